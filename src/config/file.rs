@@ -43,6 +43,12 @@ pub trait Surroundings {
 
     /// The directory in which the process was started, absolute.
     fn working_directory(&self) -> Vec<u8>;
+
+    /// Offers a line to the caller before it is parsed. Returns true if the caller handles it, as a Sentinel does with
+    /// `sentinel` lines.
+    fn take_line(&mut self, _origin: Origin<'_>, _line_number: usize, _line: &[u8]) -> bool {
+        false
+    }
 }
 
 /// One text to read, and how to call it in an error.
@@ -160,6 +166,9 @@ impl Loader<'_> {
         for (index, line) in text.split(|byte| *byte == b'\n').enumerate() {
             let line = words::trim(line);
             if line.is_empty() || line.starts_with(b"#") {
+                continue;
+            }
+            if self.surroundings.take_line(source.origin, index + 1, line) {
                 continue;
             }
             let at_this_line = |reason| LoadError {
