@@ -68,6 +68,48 @@ const SLAVES: Command = subcommand(
     PRIMARY,
 );
 
+const MASTERS: Command = subcommand(
+    "MASTERS",
+    Arity::Exactly(2),
+    ("2.8.4", "O(N), N being the primaries"),
+    "Shows all primaries.",
+    &[],
+);
+
+const MASTER: Command = subcommand(
+    "MASTER",
+    Arity::Exactly(3),
+    ("2.8.4", "O(1)"),
+    "Shows what is known of a primary.",
+    PRIMARY,
+);
+
+const GET_MASTER_ADDR_BY_NAME: Command = subcommand(
+    "GET-MASTER-ADDR-BY-NAME",
+    Arity::Exactly(3),
+    ("2.8.4", "O(1)"),
+    "Says where the primary of that name is.",
+    PRIMARY,
+);
+
+const IS_MASTER_DOWN_BY_ADDR: Command = subcommand(
+    "IS-MASTER-DOWN-BY-ADDR",
+    Arity::Exactly(6),
+    ("2.8.4", "O(1)"),
+    "Asks whether a primary is down, and for a vote.",
+    &[
+        Argument::string("ip"),
+        Argument::integer("port"),
+        Argument::integer("current-epoch"),
+        Argument::string("runid"),
+    ],
+);
+
+/// A subcommand under Valkey's name for it.
+const fn alias(name: &'static str, command: Command) -> Command {
+    Command { name, ..command }
+}
+
 const fn subcommand(
     name: &'static str,
     arity: Arity,
@@ -133,10 +175,13 @@ const SUBCOMMANDS: &[Command] = &[
     ),
     subcommand(
         "FAILOVER",
-        Arity::Exactly(3),
+        Arity::AtLeast(3),
         ("2.8.4", "O(1)"),
         "Fails over now, without asking other Sentinels.",
-        PRIMARY,
+        &[
+            NAME,
+            Argument::word("coordinated", "COORDINATED").optional(),
+        ],
     ),
     subcommand(
         "FLUSHCONFIG",
@@ -145,13 +190,8 @@ const SUBCOMMANDS: &[Command] = &[
         "Writes the configuration file anew.",
         &[],
     ),
-    subcommand(
-        "GET-MASTER-ADDR-BY-NAME",
-        Arity::Exactly(3),
-        ("2.8.4", "O(1)"),
-        "Says where the primary of that name is.",
-        PRIMARY,
-    ),
+    GET_MASTER_ADDR_BY_NAME,
+    alias("GET-PRIMARY-ADDR-BY-NAME", GET_MASTER_ADDR_BY_NAME),
     Command {
         flags: Flags::LOADING.and(Flags::STALE),
         ..subcommand(
@@ -169,32 +209,12 @@ const SUBCOMMANDS: &[Command] = &[
         "Shows the last INFO of primaries and their replicas.",
         &[Argument::string("nodename").multiple()],
     ),
-    subcommand(
-        "IS-MASTER-DOWN-BY-ADDR",
-        Arity::Exactly(6),
-        ("2.8.4", "O(1)"),
-        "Asks whether a primary is down, and for a vote.",
-        &[
-            Argument::string("ip"),
-            Argument::integer("port"),
-            Argument::integer("current-epoch"),
-            Argument::string("runid"),
-        ],
-    ),
-    subcommand(
-        "MASTER",
-        Arity::Exactly(3),
-        ("2.8.4", "O(1)"),
-        "Shows what is known of a primary.",
-        PRIMARY,
-    ),
-    subcommand(
-        "MASTERS",
-        Arity::Exactly(2),
-        ("2.8.4", "O(N), N being the primaries"),
-        "Shows all primaries.",
-        &[],
-    ),
+    IS_MASTER_DOWN_BY_ADDR,
+    alias("IS-PRIMARY-DOWN-BY-ADDR", IS_MASTER_DOWN_BY_ADDR),
+    MASTER,
+    alias("PRIMARY", MASTER),
+    MASTERS,
+    alias("PRIMARIES", MASTERS),
     subcommand(
         "MONITOR",
         Arity::Exactly(6),

@@ -37,7 +37,7 @@ impl Control {
         let (peer, local) = names(&socket, unix);
         if !unix {
             let _ = socket.set_tcp_nodelay(true);
-            self.keep_alive(socket.as_raw_fd());
+            keep_alive(&self.config, socket.as_raw_fd());
         }
         self.last_client_id += 1;
         let core = self.least_connected();
@@ -83,21 +83,21 @@ impl Control {
             .min_by_key(|(_, core)| core.connections.load(Ordering::Relaxed))
             .map_or(0, |(index, _)| index)
     }
+}
 
-    /// TCP keep-alive as `tcp-keepalive` says: first probe after that time, then three more in a third of it each.
-    fn keep_alive(&self, fd: RawFd) {
-        let seconds = self.config.tcp_keepalive_seconds as i32;
-        if seconds > 0 {
-            sys::set_socket_option(fd, libc::SOL_SOCKET, libc::SO_KEEPALIVE, 1);
-            sys::set_socket_option(fd, libc::IPPROTO_TCP, libc::TCP_KEEPIDLE, seconds);
-            sys::set_socket_option(
-                fd,
-                libc::IPPROTO_TCP,
-                libc::TCP_KEEPINTVL,
-                (seconds / 3).max(1),
-            );
-            sys::set_socket_option(fd, libc::IPPROTO_TCP, libc::TCP_KEEPCNT, 3);
-        }
+/// TCP keep-alive as `tcp-keepalive` says: first probe after that time, then three more in a third of it each.
+pub(super) fn keep_alive(config: &Config, fd: RawFd) {
+    let seconds = config.tcp_keepalive_seconds as i32;
+    if seconds > 0 {
+        sys::set_socket_option(fd, libc::SOL_SOCKET, libc::SO_KEEPALIVE, 1);
+        sys::set_socket_option(fd, libc::IPPROTO_TCP, libc::TCP_KEEPIDLE, seconds);
+        sys::set_socket_option(
+            fd,
+            libc::IPPROTO_TCP,
+            libc::TCP_KEEPINTVL,
+            (seconds / 3).max(1),
+        );
+        sys::set_socket_option(fd, libc::IPPROTO_TCP, libc::TCP_KEEPCNT, 3);
     }
 }
 

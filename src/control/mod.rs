@@ -39,6 +39,6 @@ pub use self::core::{Control, ControlParts};
 pub use cluster::ClusterBoot;
 pub use listen::{Listener, listen};
 pub use oom::OomScore;
-pub use sentinel::{SentinelFile, SentinelParts, SentinelProcess, sentinel_surroundings, split};
+pub use sentinel::{SentinelFile, SentinelParts, SentinelProcess, sentinel_surroundings};
 pub use title::ProcessTitle;
 pub use users::{all_channels, load_users};

@@ -5,8 +5,9 @@ use crate::base::number::parse_i64;
 use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
 
-use super::commands::{Outcome, text};
+use super::commands::{Outcome, reject_control_characters, text};
 use super::own::{Level, Own, Periods};
+use super::settings::canonical_name;
 use super::state::Sentinel;
 
 /// The options of SENTINEL CONFIG. The process applies the level of the log.
@@ -50,7 +51,7 @@ impl Sentinel {
         let name = self.named(args.get(2))?;
         let mut at = 3;
         while let Some(option) = args.opt(at) {
-            let lower = text(option).to_ascii_lowercase();
+            let lower = canonical_name(&text(option));
             let count = if lower == "rename-command" { 2 } else { 1 };
             let values: Vec<&[u8]> = args.iter_from(at + 1).take(count).collect();
             if values.len() < count {
@@ -83,6 +84,7 @@ impl Sentinel {
             if self.own.deny_scripts_reconfig {
                 return Err(ErrorReply::SCRIPTS_DENIED);
             }
+            reject_control_characters(lower, value)?;
             if !value.is_empty() && !self.outside.is_executable(&text(value)) {
                 return Err(match lower {
                     "notification-script" => ErrorReply::NOTIFICATION_SCRIPT,
@@ -114,6 +116,7 @@ impl Sentinel {
                 if let Some(empty) = values.iter().find(|value| value.is_empty()) {
                     return Err(refused(empty));
                 }
+                reject_control_characters("rename-command arguments", &values.concat())?;
                 let (from, to) = (text(value).to_ascii_lowercase(), text(values[1]));
                 if from == to.to_ascii_lowercase() {
                     primary.renamed.remove(&from);
@@ -249,6 +252,9 @@ fn options<'a>(args: &Args<'a>) -> Result<Vec<(&'static str, &'a [u8])>, ErrorRe
         };
         if !fits {
             return Err(ErrorReply::sentinel_config_value(value, option));
+        }
+        if *name == "announce-ip" {
+            reject_control_characters("'announce-ip'", value)?;
         }
         pairs.push((name, value));
         at += 2;

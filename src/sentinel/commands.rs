@@ -32,7 +32,7 @@ const HELP: &[(&str, &[&str])] = &[
         &["Shows or changes its times, in milliseconds."],
     ),
     (
-        "FAILOVER <master-name>",
+        "FAILOVER <master-name> [COORDINATED]",
         &["Fails over now, without asking other Sentinels."],
     ),
     ("FLUSHCONFIG", &["Writes the configuration file anew."]),
@@ -59,6 +59,10 @@ const HELP: &[(&str, &[&str])] = &[
     ),
     ("MYID", &["Says the id of this Sentinel."]),
     ("PENDING-SCRIPTS", &["Shows the scripts that run or wait."]),
+    (
+        "PRIMARY, PRIMARIES, GET-PRIMARY-ADDR-BY-NAME, IS-PRIMARY-DOWN-BY-ADDR",
+        &["Aliases of the MASTER subcommands."],
+    ),
     ("REMOVE <master-name>", &["Stops watching a primary."]),
     (
         "REPLICAS <master-name>",
@@ -92,13 +96,13 @@ impl Sentinel {
         match text(args.get(1)).to_ascii_lowercase().as_str() {
             "help" => reply.help("SENTINEL", HELP),
             "myid" => reply.bulk(self.own.id.as_bytes()),
-            "masters" => {
+            "masters" | "primaries" => {
                 reply.array(self.primaries.len());
                 for primary in self.primaries.values() {
                     show::primary(&self.own, primary, now, reply);
                 }
             }
-            "master" => {
+            "master" | "primary" => {
                 let name = self.named(args.get(2))?;
                 show::primary(&self.own, &self.primaries[&name], now, reply);
             }
@@ -120,17 +124,21 @@ impl Sentinel {
                     show::peer(&self.own, primary, peer, now, reply);
                 }
             }
-            "get-master-addr-by-name" => match self.primaries.get(&text(args.get(2))) {
-                None => reply.null_array(),
-                Some(primary) => {
-                    let address = primary.current_address();
-                    let host = address.shown(self.own.announce_hostnames);
-                    reply.array(2);
-                    reply.bulk(host.as_bytes());
-                    reply.bulk_integer(address.port.into());
+            "get-master-addr-by-name" | "get-primary-addr-by-name" => {
+                match self.primaries.get(&text(args.get(2))) {
+                    None => reply.null_array(),
+                    Some(primary) => {
+                        let address = primary.current_address();
+                        let host = address.shown(self.own.announce_hostnames);
+                        reply.array(2);
+                        reply.bulk(host.as_bytes());
+                        reply.bulk_integer(address.port.into());
+                    }
                 }
-            },
-            "is-master-down-by-addr" => self.is_down(args, reply, now)?,
+            }
+            "is-master-down-by-addr" | "is-primary-down-by-addr" => {
+                self.is_down(args, reply, now)?
+            }
             "ckquorum" => self.check_quorum(args, reply)?,
             "failover" => self.failover_by_hand(args, reply, now)?,
             "monitor" => self.monitor_by_hand(args, reply, now)?,
@@ -208,6 +216,10 @@ impl Sentinel {
     }
 
     fn failover_by_hand(&mut self, args: &Args<'_>, reply: &mut Reply<'_>, now: i64) -> Outcome {
+        // Valkey's option asks for the handover that is always attempted here.
+        if args.len() > 4 || args.len() == 4 && !args.is(3, "coordinated") {
+            return Err(ErrorReply::wrong_arity("sentinel|failover"));
+        }
         let name = self.named(args.get(2))?;
         if self.primaries[&name].fails_over() {
             return Err(ErrorReply::FAILOVER_IN_PROGRESS);
@@ -231,6 +243,7 @@ impl Sentinel {
         if quorum <= 0 {
             return Err(ErrorReply::QUORUM_TOO_SMALL);
         }
+        reject_control_characters("Master name", args.get(2))?;
         let (name, host) = (text(args.get(2)), text(args.get(3)));
         let names = self.own.resolve_hostnames;
         let outside = self.outside.as_mut();
@@ -352,9 +365,11 @@ impl Sentinel {
             u8::from(own.crash_after_election) + 2 * u8::from(own.crash_after_promotion);
         let mut info = format!(
             "# Sentinel\r\nsentinel_masters:{}\r\nsentinel_tilt:{}\r\nsentinel_tilt_since_seconds:{tilt_s}\r\n\
+             sentinel_total_tilt:{}\r\n\
              sentinel_running_scripts:{}\r\nsentinel_scripts_queue_length:{}\r\nsentinel_simulate_failure_flags:{simulated}\r\n",
             self.primaries.len(),
             u8::from(own.tilt_since.is_some()),
+            own.tilt_count,
             own.scripts.running(),
             own.scripts.all().len(),
         );
@@ -377,6 +392,14 @@ impl Sentinel {
             );
         }
         info
+    }
+}
+
+/// Such values would break the lines of INFO, the log and hello messages.
+pub(super) fn reject_control_characters(what: &str, value: &[u8]) -> Outcome {
+    match value.iter().any(u8::is_ascii_control) {
+        true => Err(ErrorReply::sentinel_control_characters(what)),
+        false => Ok(()),
     }
 }
 

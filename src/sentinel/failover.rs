@@ -3,13 +3,14 @@
 //! It can be cancelled until the chosen replica reports that it is a primary. After that it is always completed.
 
 use super::address::Address;
+use super::handover::Handover;
 use super::instance::{Reconfigured, Replica};
 use super::link::{Asked, Place, Who};
 use super::own::Level;
 use super::primary::{Primary, Step};
 use super::state::Sentinel;
 use super::value::Value;
-use super::watch::{ask_info, places};
+use super::watch::{ask_info, is_waiting};
 
 impl Sentinel {
     /// Continues a failover as far as possible.
@@ -83,6 +84,7 @@ impl Sentinel {
         if let Some(primary) = self.primaries.get_mut(name) {
             primary.failover.promoted = Some(key);
         }
+        self.begin_handover(name, now);
     }
 
     /// Whether a replica that was asked for INFO when the primary went down has not answered yet. It has a second to do so.
@@ -151,48 +153,11 @@ impl Sentinel {
             }
             return;
         }
-        let handed_over = self.hand_over(name, &key);
-        if handed_over || self.follow(name, &key, None) {
+        let handover = primary.failover.handover.as_ref();
+        if !handover.is_some_and(Handover::delays_promotion) && self.follow(name, &key, None) {
+            self.replica(name, &key).needs_role = self.primaries[name].failover.is_forced;
             self.say_of_replica(name, &key, "+failover-state-wait-promotion");
             self.enter(name, Step::WaitPromotion, now);
-        }
-    }
-
-    /// An operator has asked for the failover and the primary works: the primary pauses writes until the replica has
-    /// all of them, and then hands over by itself (FAILOVER). So nothing is lost.
-    fn hand_over(&mut self, name: &str, key: &str) -> bool {
-        let primary = &self.primaries[name];
-        let info = primary.it.info.as_deref().unwrap_or_default();
-        let knows = info
-            .windows(22)
-            .any(|part| part == b"master_failover_state:");
-        if !primary.failover.is_forced || primary.it.is_down || !knows {
-            return false;
-        }
-        let to = &primary.replicas[key].it.address;
-        let host = to.shown(self.own.announce_hostnames).to_owned();
-        let port = to.port.to_string();
-        let timeout = (primary.failover_timeout_ms / 2).max(1).to_string();
-        let command = primary.command("FAILOVER").to_owned();
-        let words = [&command, "TO", &host, &port, "TIMEOUT", &timeout];
-        let link = primary.it.link;
-        let who = Who {
-            primary: name.to_owned(),
-            place: Place::Primary,
-        };
-        self.own.ask(link, &words, Asked::Handover, who)
-    }
-
-    /// The primary has answered FAILOVER. If it refuses, the replica is promoted as if the primary were down.
-    pub(super) fn on_handover(&mut self, who: &Who, value: &Value) {
-        let Some(primary) = self.primaries.get(&who.primary) else {
-            return;
-        };
-        if !matches!(value, Value::Error(_)) || primary.failover.step != Step::WaitPromotion {
-            return;
-        }
-        if let Some((key, _)) = promoted(primary) {
-            self.follow(&who.primary, &key, None);
         }
     }
 
@@ -201,6 +166,11 @@ impl Sentinel {
         let primary = &self.primaries[name];
         if now - primary.failover.step_since > primary.failover_timeout_ms {
             self.give_up(name, "-failover-abort-slave-timeout", now);
+        } else if let Some((key, replica)) = promoted(primary)
+            && replica.needs_role
+            && !is_waiting(&self.own, replica.it.link, Asked::Role, &who(name, &key))
+        {
+            self.follow(name, &key, None); // the connection was lost before the reply
         }
     }
 
@@ -252,7 +222,9 @@ impl Sentinel {
     /// The failover ends when all replicas that can be reached follow the new primary, or when its time is over.
     fn end_if_done(&mut self, name: &str, to: &Address, now: i64) {
         let primary = &self.primaries[name];
-        if primary.promoted().is_none_or(|replica| replica.it.is_down) {
+        if primary.failover.handover.is_some()
+            || primary.promoted().is_none_or(|replica| replica.it.is_down)
+        {
             return;
         }
         let is_left = |replica: &&Replica| {
@@ -304,7 +276,13 @@ impl Sentinel {
         let text = format!("{name} {from} {shown}");
         self.own
             .say(Level::Warning, "+switch-master", Some(primary), text);
+        let needs_role = primary.failover.is_forced && !primary.failover.is_demoted;
+        let old = primary.it.address.key(self.own.announce_hostnames);
         self.change_primary(name, to, now);
+        let primary = self.primaries.get_mut(name);
+        if let Some(old) = primary.and_then(|primary| primary.replicas.get_mut(&old)) {
+            old.needs_role = needs_role;
+        }
     }
 
     /// Cancels a failover, which is only possible until the replica is a primary.
@@ -313,6 +291,7 @@ impl Sentinel {
         debug_assert!(primary.failover.step <= Step::WaitPromotion);
         self.own.event_of(Level::Warning, event, primary, "");
         self.enter(name, Step::None, now);
+        self.end_handover(name);
         let Some(primary) = self.primaries.get_mut(name) else {
             return;
         };
@@ -320,15 +299,27 @@ impl Sentinel {
         if let Some(key) = primary.failover.promoted.take()
             && let Some(replica) = primary.replicas.get_mut(&key)
         {
-            replica.is_promoted = false;
+            (replica.is_promoted, replica.needs_role) = (false, false);
         }
     }
 
-    /// Tells a replica which primary to follow, or to be a primary, and to save that in its configuration. Its clients
-    /// are disconnected, so that they ask a Sentinel again. INFO is requested at once, since only that shows the result.
+    /// Tells a replica which primary to follow, or to be a primary.
     pub(super) fn follow(&mut self, name: &str, key: &str, to: Option<&Address>) -> bool {
-        let primary = &self.primaries[name];
-        let link = primary.replicas[key].it.link;
+        let it = &self.primaries[name].replicas[key].it;
+        self.send_role(it.link, &who(name, key), to, it.is_failing_over)
+    }
+
+    /// Sends the transaction that sets a server's role, saves it in the configuration file and disconnects the clients,
+    /// so that they ask a Sentinel again. A FAILOVER in progress is aborted in the same transaction, which keeps the
+    /// paused writes from running. Returns false if there is no connection.
+    pub(super) fn send_role(
+        &mut self,
+        link: u64,
+        who: &Who,
+        to: Option<&Address>,
+        is_failing_over: bool,
+    ) -> bool {
+        let primary = &self.primaries[&who.primary];
         let (host, port) = match to {
             Some(to) => (
                 to.shown(self.own.announce_hostnames).to_owned(),
@@ -336,28 +327,55 @@ impl Sentinel {
             ),
             None => ("NO".to_owned(), "ONE".to_owned()),
         };
-        let place = Place::Replica(key.to_owned());
-        let client = primary.command("CLIENT");
-        let requests: [&[&str]; 6] = [
-            &[primary.command("MULTI")],
-            &[primary.command("SLAVEOF"), &host, &port],
-            &[primary.command("CONFIG"), "REWRITE"],
-            &[client, "KILL", "TYPE", "normal"],
-            &[client, "KILL", "TYPE", "pubsub"],
-            &[primary.command("EXEC")],
-        ];
-        for words in requests {
-            let who = Who {
-                primary: name.to_owned(),
-                place: place.clone(),
-            };
-            if !self.own.ask(link, words, Asked::Nothing, who) {
-                return false;
+        let mut send = |request: &[&str]| self.own.ask(link, request, Asked::Nothing, who.clone());
+        send(&[primary.command("MULTI")]);
+        if is_failing_over {
+            send(&[primary.command("FAILOVER"), "ABORT"]);
+        }
+        send(&[primary.command("SLAVEOF"), &host, &port]);
+        send(&[primary.command("CONFIG"), "REWRITE"]);
+        send(&[primary.command("CLIENT"), "KILL", "TYPE", "normal"]);
+        send(&[primary.command("CLIENT"), "KILL", "TYPE", "pubsub"]);
+        let exec = [primary.command("EXEC")];
+        self.own.ask(link, &exec, Asked::Role, who.clone())
+    }
+
+    /// Handles the reply to the transaction of `send_role`. Errors are only logged; INFO shows the resulting role.
+    pub(super) fn on_role(&mut self, who: &Who, value: &Value) {
+        let Some((_, it)) = self.find(who) else {
+            return;
+        };
+        let server = it.address.key(true);
+        let replies = match value {
+            Value::Array(replies) => replies,
+            reply => std::slice::from_ref(reply),
+        };
+        for reply in replies {
+            if let Value::Error(error) = reply {
+                let text = format!(
+                    "Error while reconfiguring {server}: {}",
+                    error.escape_ascii()
+                );
+                self.own.log(Level::Warning, text);
             }
         }
-        ask_info(&mut self.own, primary, &place);
-        debug_assert!(places(primary).contains(&place));
-        true
+        if let Place::Replica(key) = &who.place {
+            self.replica(&who.primary, key).needs_role = false;
+            // INFO triggers corrections, so requesting it after a rejected one would retry in a busy loop.
+            if matches!(replies.first(), Some(Value::Status(_))) {
+                ask_info(&mut self.own, &self.primaries[&who.primary], &who.place);
+            }
+        } else if let Some(primary) = self.primaries.get_mut(&who.primary) {
+            primary.failover.is_demoted = true;
+            self.end_handover(&who.primary);
+        }
+    }
+}
+
+fn who(name: &str, key: &str) -> Who {
+    Who {
+        primary: name.to_owned(),
+        place: Place::Replica(key.to_owned()),
     }
 }
 

@@ -48,6 +48,8 @@ pub(super) struct Instance {
     pub role_since: i64,
     /// It was asked to end a script that keeps it busy.
     pub script_killed: bool,
+    /// It reports a FAILOVER in progress, so it blocks writes and PUBLISH, and rejects SLAVEOF.
+    pub is_failing_over: bool,
 }
 
 impl Instance {
@@ -65,6 +67,7 @@ impl Instance {
             role: kind,
             role_since: now,
             script_killed: false,
+            is_failing_over: false,
         }
     }
 }
@@ -103,6 +106,9 @@ pub(super) struct Replica {
     /// It was chosen to become the primary.
     pub is_promoted: bool,
     pub reconfigured: Reconfigured,
+    /// It must still answer the transaction that sets its role. INFO is no proof: a handover changes the role without
+    /// saving it or disconnecting clients.
+    pub needs_role: bool,
 }
 
 impl Replica {
@@ -119,6 +125,7 @@ impl Replica {
             follows_since: now,
             is_promoted: false,
             reconfigured: Reconfigured::No,
+            needs_role: false,
         }
     }
 }

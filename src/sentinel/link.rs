@@ -40,8 +40,10 @@ pub(super) enum Asked {
     Subscribe,
     /// SENTINEL IS-MASTER-DOWN-BY-ADDR.
     Vote,
-    /// FAILOVER, which a primary carries out by itself.
-    Handover,
+    /// INFO on the connection of a handover.
+    HandoverInfo,
+    /// The EXEC of a transaction that sets a server's role.
+    Role,
 }
 
 /// An open connection.

@@ -7,7 +7,8 @@
 //! `state.rs` has the Sentinel and its entry points; `own.rs` is what it knows of itself, and its pending actions;
 //! `instance.rs` is one watched server, `primary.rs` a primary with its replicas and the other Sentinels; `link.rs`
 //! their connections. A turn goes through `watch.rs` (pings, INFO, who is down), `report.rs` (what INFO reports),
-//! `hello.rs` (how Sentinels find each other), `vote.rs` (agreement and election) and `failover.rs`. `settings.rs`
+//! `hello.rs` (how Sentinels find each other), `vote.rs` (agreement and election) and `failover.rs`;
+//! `handover.rs` is the old primary's part in a manual failover. `settings.rs`
 //! reads and writes the `sentinel` lines of the configuration file, `commands.rs` answers SENTINEL, `change.rs` changes
 //! its settings, `show.rs` writes instances for it. `scripts.rs` is the queue of the operator's scripts, `address.rs`
 //! where a server is, `value.rs` a reply of a server.
@@ -16,6 +17,7 @@ mod address;
 mod change;
 mod commands;
 mod failover;
+mod handover;
 mod hello;
 mod instance;
 mod link;
@@ -35,6 +37,6 @@ mod watch;
 pub use address::Address;
 pub use own::{Action, Level, Surroundings, Turn};
 pub use scripts::Ending;
-pub use settings::{SettingError, is_sentinel_line, rewrite};
+pub use settings::{SettingError, declare_the_same, is_sentinel_line, rewrite};
 pub use state::Sentinel;
 pub use value::{Value, ValueError};

@@ -143,6 +143,8 @@ pub(super) struct Own {
     pub random: Random,
     /// Since when the clock cannot be relied on.
     pub tilt_since: Option<i64>,
+    /// How often TILT mode was entered.
+    pub tilt_count: u64,
     pub announce_ip: Option<String>,
     pub announce_port: u16,
     pub resolve_hostnames: bool,
@@ -171,6 +173,7 @@ impl Own {
             scripts: Scripts::default(),
             random: Random::new(seed),
             tilt_since: None,
+            tilt_count: 0,
             announce_ip: None,
             announce_port: 0,
             resolve_hostnames: false,

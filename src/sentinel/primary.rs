@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::address::Address;
+use super::handover::Handover;
 use super::instance::{Instance, Peer, Replica};
 
 /// `down-after-milliseconds` if the file does not set it.
@@ -62,6 +63,9 @@ pub(super) struct Failover {
     pub promoted: Option<String>,
     /// An operator has asked for the failover, so no election is needed.
     pub is_forced: bool,
+    pub handover: Option<Handover>,
+    /// The old primary has answered the transaction that makes it a replica.
+    pub is_demoted: bool,
 }
 
 /// A watched primary.
@@ -127,6 +131,8 @@ impl Primary {
                 delay_logged: 0,
                 promoted: None,
                 is_forced: false,
+                handover: None,
+                is_demoted: false,
             },
             replicas: BTreeMap::new(),
             peers: BTreeMap::new(),

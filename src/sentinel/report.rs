@@ -10,11 +10,13 @@ use super::state::Sentinel;
 
 /// The fields of INFO that are used here.
 #[derive(Debug, Default, PartialEq, Eq)]
-struct Info {
+pub(super) struct Info {
     runid: Option<String>,
-    is_replica: bool,
+    pub is_replica: bool,
+    /// A FAILOVER command is in progress.
+    pub is_failing_over: bool,
     /// Host and port of each replica.
-    replicas: Vec<(String, u16)>,
+    pub replicas: Vec<(String, u16)>,
     link_down_ms: i64,
     primary_host: Option<String>,
     primary_port: Option<u16>,
@@ -25,7 +27,7 @@ struct Info {
 }
 
 impl Info {
-    fn read(text: &str) -> Info {
+    pub fn read(text: &str) -> Info {
         let mut info = Info::default();
         for line in text.split("\r\n") {
             let Some((name, value)) = line.split_once(':') else {
@@ -37,6 +39,7 @@ impl Info {
                 "master_link_down_since_seconds" => {
                     info.link_down_ms = value.parse::<i64>().unwrap_or(0).saturating_mul(1000);
                 }
+                "master_failover_state" => info.is_failing_over = value != "no-failover",
                 "master_host" => info.primary_host = Some(value.to_owned()),
                 "master_port" => info.primary_port = value.parse().ok(),
                 "master_link_status" => info.link_is_up = Some(value.eq_ignore_ascii_case("up")),
@@ -81,6 +84,7 @@ impl Sentinel {
             return;
         };
         (it.info, it.info_at) = (Some(text), now);
+        it.is_failing_over = info.is_failing_over;
         let rebooted = info.runid.is_some() && it.runid.is_some() && info.runid != it.runid;
         if info.runid.is_some() {
             it.runid = info.runid.clone();
@@ -195,7 +199,10 @@ impl Sentinel {
             .get_mut(name)
             .expect("its replica has just been found");
         let is_promoted = primary.replicas[key].is_promoted;
-        if is_promoted && primary.failover.step == Step::WaitPromotion {
+        if is_promoted
+            && !primary.replicas[key].needs_role
+            && primary.failover.step == Step::WaitPromotion
+        {
             // From here on the other Sentinels take this configuration over, since there is no newer one in this epoch.
             primary.config_epoch = primary.failover.epoch;
             primary.failover.step = Step::Reconfigure;
@@ -215,6 +222,7 @@ impl Sentinel {
             let to = self.own.place_of(&it.address);
             self.own.reconfigure_clients(primary, true, &from, &to);
             self.say_hello_soon(name);
+            self.poll_handover(name, now);
             self.fail_over(name, now); // the other replicas need not wait for the next tick
             return;
         }
@@ -239,19 +247,25 @@ impl Sentinel {
         let replica = &primary.replicas[key];
         let host = replica.primary_host.clone().unwrap_or_default();
         let port = replica.primary_port;
-        let wait = primary.failover_timeout_ms;
-        if !self.is_at(&primary.it.address.clone(), &host, port) {
-            let primary = &self.primaries[name];
-            let replica = &primary.replicas[key];
-            if looks_sane(primary, self.own.periods.info, now)
-                && no_trouble_for(replica.it.down_since, wait, now)
-                && now - replica.follows_since > wait
-            {
-                let to = primary.it.address.clone();
-                if self.follow(name, key, Some(&to)) {
-                    self.say_of_replica(name, key, "+fix-slave-config");
-                }
-            }
+        let to = primary.it.address.clone();
+        let follows_primary = self.is_at(&to, &host, port);
+        let primary = &self.primaries[name];
+        let replica = &primary.replicas[key];
+        let follows_ms = now - replica.follows_since;
+        let is_due = if follows_primary {
+            // An interrupted handover leaves the old primary with an unsaved role, or paused.
+            let is_stuck = replica.it.is_failing_over
+                && follows_ms > self.own.periods.publish.saturating_mul(4);
+            !primary.fails_over() && (replica.needs_role || is_stuck)
+        } else {
+            let wait = primary.failover_timeout_ms;
+            no_trouble_for(replica.it.down_since, wait, now) && follows_ms > wait
+        };
+        if is_due
+            && looks_sane(primary, self.own.periods.info, now)
+            && self.follow(name, key, Some(&to))
+        {
+            self.say_of_replica(name, key, "+fix-slave-config");
         }
         let promoted = self.primaries[name].promoted();
         let Some(to) = promoted.map(|replica| replica.it.address.clone()) else {
@@ -285,7 +299,7 @@ impl Sentinel {
     }
 
     /// Whether a server that was given as `host` and `port` is the one at `address`.
-    fn is_at(&mut self, address: &Address, host: &str, port: u16) -> bool {
+    pub(super) fn is_at(&mut self, address: &Address, host: &str, port: u16) -> bool {
         let names = self.own.resolve_hostnames;
         let outside = self.outside.as_mut();
         match Address::resolve(host, port, names, outside) {

@@ -61,6 +61,31 @@ pub fn is_sentinel_line(line: &[u8]) -> bool {
     line.len() > 8 && line[..8].eq_ignore_ascii_case(b"sentinel") && words::is_blank(line[8])
 }
 
+/// A setting's name in lower case, with old and Valkey spellings replaced by the one that is written to the file.
+pub(super) fn canonical_name(name: &str) -> String {
+    match name.to_ascii_lowercase().as_str() {
+        "known-slave" => "known-replica",
+        "primary-reboot-down-after-period" => "master-reboot-down-after-period",
+        name => name,
+    }
+    .to_owned()
+}
+
+/// Whether two lines (the arguments after `sentinel`) declare the same primary, Sentinel or renamed command.
+pub fn declare_the_same(one: &[String], other: &[String]) -> bool {
+    let identity = |line: &[String]| {
+        let name = canonical_name(line.first()?);
+        let key = match name.as_str() {
+            "monitor" => String::new(),
+            "known-sentinel" => line.get(4)?.clone(),
+            "rename-command" => line.get(2)?.to_ascii_lowercase(),
+            _ => return None,
+        };
+        Some((name, line.get(1)?.clone(), key))
+    };
+    identity(one).is_some_and(|one| Some(one) == identity(other))
+}
+
 fn yes_or_no(word: &str, name: &str) -> Result<bool, SettingError> {
     match word.to_ascii_lowercase().as_str() {
         "yes" => Ok(true),
@@ -107,7 +132,7 @@ impl Sentinel {
     fn load_line(&mut self, words: &[String], now: i64) -> Result<(), SettingError> {
         let unknown = || SettingError::from("Unrecognized sentinel configuration statement.");
         let (name, values) = words.split_first().ok_or_else(unknown)?;
-        let name = name.to_ascii_lowercase();
+        let name = canonical_name(name);
         let values: Vec<&str> = values.iter().map(String::as_str).collect();
         if GLOBAL.contains(&name.as_str()) {
             let [value] = values[..] else {
@@ -131,7 +156,7 @@ impl Sentinel {
         // First whether there is such a setting: what follows a misspelled one may be no name at all.
         let is_known = match name.as_str() {
             "known-sentinel" => matches!(values.len(), 2 | 3),
-            "known-slave" | "known-replica" | "rename-command" => values.len() == 2,
+            "known-replica" | "rename-command" => values.len() == 2,
             name => OF_PRIMARY.contains(&name) && values.len() == 1,
         };
         if !is_known {
@@ -174,10 +199,12 @@ impl Sentinel {
             ("auth-pass", [pass]) => primary.auth_pass = Some((*pass).to_owned()),
             ("auth-user", [user]) => primary.auth_user = Some((*user).to_owned()),
             ("config-epoch", [epoch]) => {
-                primary.config_epoch = epoch.parse().unwrap_or(0);
+                primary.config_epoch = primary.config_epoch.max(epoch.parse().unwrap_or(0));
                 self.own.current_epoch = self.own.current_epoch.max(primary.config_epoch);
             }
-            ("leader-epoch", [epoch]) => primary.vote_epoch = epoch.parse().unwrap_or(0),
+            ("leader-epoch", [epoch]) => {
+                primary.vote_epoch = primary.vote_epoch.max(epoch.parse().unwrap_or(0));
+            }
             ("rename-command", [from, to]) => {
                 let from = from.to_ascii_lowercase();
                 if primary.renamed.insert(from, (*to).to_owned()).is_some() {
@@ -234,10 +261,11 @@ impl Sentinel {
                 self.add_peer(primary, id, address, now);
             }
             ("known-sentinel", _) => {} // a line from before ids were written: the Sentinel is found again
-            _ if !self.add_replica(primary, address, now) => {
-                return Err("Duplicate hostname and port for replica.".into());
+            // Included files are not rewritten, so they may repeat a replica or name one that has been promoted.
+            _ if self.primaries[primary].it.address.is_same(&address) => {}
+            _ => {
+                self.add_replica(primary, address, now);
             }
-            _ => {}
         }
         Ok(())
     }
@@ -400,13 +428,10 @@ pub fn rewrite(old: &[u8], lines: Vec<(&'static str, Vec<u8>)>) -> Vec<u8> {
             continue;
         }
         let words = words::split(line).unwrap_or_default();
-        let name = words.get(1).map(|word| word.to_ascii_lowercase());
-        let name = match name.as_deref() {
-            Some(b"known-slave") => Some(&b"known-replica"[..]),
-            name => name,
-        };
-        let name = name.and_then(|name| std::str::from_utf8(name).ok());
-        let next = name.and_then(|name| new.get_mut(name)?.pop_front());
+        let name = words
+            .get(1)
+            .map(|name| canonical_name(&String::from_utf8_lossy(name)));
+        let next = name.and_then(|name| new.get_mut(name.as_str())?.pop_front());
         if let Some(line) = next {
             text.extend(line);
             text.push(b'\n');

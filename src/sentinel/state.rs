@@ -106,6 +106,7 @@ impl Sentinel {
         self.ticked_at = now;
         if !(0..=self.own.periods.tilt_trigger).contains(&passed) {
             self.own.tilt_since = Some(now);
+            self.own.tilt_count += 1;
             let text = "#tilt mode entered".to_owned();
             self.own.say(Level::Warning, "+tilt", None, text);
         } else if let Some(since) = self.own.tilt_since
@@ -195,7 +196,8 @@ impl Sentinel {
                 }
             }
             Asked::Vote => self.on_vote(&who, &value, now),
-            Asked::Handover => self.on_handover(&who, &value),
+            Asked::HandoverInfo => self.on_handover_info(&who.primary, &value, now),
+            Asked::Role => self.on_role(&who, &value),
         }
     }
 
@@ -298,6 +300,7 @@ impl Sentinel {
 
     /// Stops watching a primary.
     pub(super) fn remove_primary(&mut self, name: &str) {
+        self.end_handover(name);
         if let Some(primary) = self.primaries.remove(name) {
             let replicas = primary.replicas.values().map(|replica| replica.it.link);
             let peers = primary.peers.values().map(|peer| peer.it.link);
@@ -309,6 +312,7 @@ impl Sentinel {
 
     /// Forgets all that is known of a primary except its settings, and with `peers` also the other Sentinels.
     pub(super) fn reset(&mut self, name: &str, peers: bool, now: i64) {
+        self.end_handover(name);
         let Some(primary) = self.primaries.get_mut(name) else {
             return;
         };
@@ -333,7 +337,7 @@ impl Sentinel {
         let failover = &mut primary.failover;
         (failover.step, failover.step_since) = (Step::None, 0);
         (failover.tried_at, failover.promoted) = (0, None);
-        failover.is_forced = false;
+        (failover.is_forced, failover.is_demoted) = (false, false);
     }
 
     /// Another server is the primary from now on. The old one and all others become replicas of it.

@@ -18,6 +18,7 @@ const PROMOTION_MS: i64 = 50;
 impl Sentinel {
     /// Does the regular work for one primary and all its servers.
     pub(super) fn watch(&mut self, name: &str, now: i64) {
+        self.poll_handover(name, now);
         let primary = self
             .primaries
             .get_mut(name)
@@ -138,47 +139,21 @@ fn reconnect(
             it.address = address;
         }
     }
-    let (ip, port) = {
-        let address = &instance(primary, place).address;
-        (address.ip.clone(), address.port)
-    };
-    if ip.is_empty() {
+    let address = &instance(primary, place).address;
+    if address.ip.is_empty() {
         return;
     }
-    let open = |own: &mut Own| {
-        let number = own.new_connection();
-        own.act(Action::Connect {
-            connection: number,
-            ip: ip.clone(),
-            port,
-        });
-        Open {
-            number,
-            since: now,
-            heard: now,
-            local: None,
-            waiting: Default::default(),
-        }
-    };
-    let auth = auth_words(own, primary, kind);
-    let auth: Vec<&str> = auth.iter().map(String::as_str).collect();
-    let name = |own: &Own, what: &str| format!("sentinel-{:.8}-{what}", own.id);
     if own.links.get(key).commands.is_none() {
-        let commands = open(own);
-        own.links.get_mut(key).commands = Some(commands);
-        if !auth.is_empty() {
-            own.ask(key, &auth, Asked::Nothing, who(primary, place));
-        }
-        let name = name(own, "cmd");
-        let words = [primary.command("CLIENT"), "SETNAME", &name];
-        own.ask(key, &words, Asked::Nothing, who(primary, place));
+        connect_commands(own, primary, place, key, now);
         ping(own, primary, place, now);
     }
     if kind != Kind::Sentinel && own.links.get(key).hello.is_none() {
-        let hello = open(own);
+        let auth = auth_words(own, primary, kind);
+        let auth: Vec<&str> = auth.iter().map(String::as_str).collect();
+        let hello = connect(own, address, now);
         let connection = hello.number;
         own.links.get_mut(key).hello = Some(hello);
-        let name = name(own, "pubsub");
+        let name = format!("sentinel-{:.8}-pubsub", own.id);
         let mut requests = vec![
             vec![primary.command("CLIENT"), "SETNAME", &name],
             vec![primary.command("SUBSCRIBE"), HELLO_CHANNEL],
@@ -199,6 +174,42 @@ fn reconnect(
             });
         }
     }
+}
+
+fn connect(own: &mut Own, address: &Address, now: i64) -> Open {
+    let number = own.new_connection();
+    own.act(Action::Connect {
+        connection: number,
+        ip: address.ip.clone(),
+        port: address.port,
+    });
+    Open {
+        number,
+        since: now,
+        heard: now,
+        local: None,
+        waiting: Default::default(),
+    }
+}
+
+/// Opens the command connection of `link` and authenticates it.
+pub(super) fn connect_commands(
+    own: &mut Own,
+    primary: &Primary,
+    place: &Place,
+    link: u64,
+    now: i64,
+) {
+    let it = instance(primary, place);
+    own.links.get_mut(link).commands = Some(connect(own, &it.address, now));
+    let auth = auth_words(own, primary, it.kind);
+    if !auth.is_empty() {
+        let auth: Vec<&str> = auth.iter().map(String::as_str).collect();
+        own.ask(link, &auth, Asked::Nothing, who(primary, place));
+    }
+    let name = format!("sentinel-{:.8}-cmd", own.id);
+    let words = [primary.command("CLIENT"), "SETNAME", &name];
+    own.ask(link, &words, Asked::Nothing, who(primary, place));
 }
 
 /// The AUTH that this server needs; empty if there is no password for it.
@@ -241,7 +252,7 @@ pub(super) fn ask_info(own: &mut Own, primary: &Primary, place: &Place) {
     }
 }
 
-fn is_waiting(own: &Own, link: u64, asked: Asked, who: &Who) -> bool {
+pub(super) fn is_waiting(own: &Own, link: u64, asked: Asked, who: &Who) -> bool {
     let open = own.links.get(link).commands.as_ref();
     open.is_some_and(|open| {
         let mut waiting = open.waiting.iter();
@@ -284,7 +295,8 @@ fn ask_regularly(own: &mut Own, primary: &Primary, place: &Place, now: i64) {
     if now - pong_at > ping_ms && now - ping_at > ping_ms / 2 {
         ping(own, primary, place, now);
     }
-    if now - it.told_at > periods.publish {
+    // A blocked PUBLISH would also hold back the FAILOVER ABORT that unblocks it.
+    if now - it.told_at > periods.publish && !it.is_failing_over {
         say_hello(own, primary, place);
     }
 }

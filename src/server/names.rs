@@ -27,7 +27,7 @@ pub(super) const IMAGE_DEFAULTS: &[u8] = b"protected-mode no\nhttp-port 9121\n";
 fn part_of(name: &[u8]) -> Option<Part> {
     match name {
         b"slotwise" | b"redis-server" => Some(Part::Server),
-        b"slotwise-sentinel" | b"redis-sentinel" => Some(Part::Sentinel),
+        b"slotwise-sentinel" | b"redis-sentinel" | b"valkey-sentinel" => Some(Part::Sentinel),
         b"slotwise-cli" | b"redis-cli" => Some(Part::Client),
         _ => None,
     }
@@ -91,6 +91,7 @@ mod tests {
             ("redis-server", Part::Server),
             ("target/debug/another", Part::Server),
             ("./redis-sentinel", Part::Sentinel),
+            ("valkey-sentinel", Part::Sentinel),
             ("redis-cli", Part::Client),
         ] {
             assert_eq!(read(&[name, "a.conf"]), Ok((part, conf.clone())), "{name}");

@@ -9,11 +9,13 @@ use std::sync::atomic::AtomicBool;
 
 use crate::base::{clock, sys, words};
 use crate::command::table;
-use crate::config::{CommandLine, Config, Origin, Source, Supervised, load};
-use crate::control::{ProcessTitle, SentinelFile, SentinelParts, SentinelProcess, listen, split};
+use crate::config::{
+    CommandLine, Config, LoadError, Origin, Source, Supervised, Surroundings, load,
+};
+use crate::control::{ProcessTitle, SentinelFile, SentinelParts, SentinelProcess, listen};
 use crate::control::{logging, sentinel_surroundings};
 use crate::observe::{About, Observatory};
-use crate::sentinel::{Sentinel, is_sentinel_line};
+use crate::sentinel::{Sentinel, declare_the_same, is_sentinel_line};
 
 use super::boot::{System, initial_users, pid_file, random_id, supervision, tls_context};
 
@@ -22,12 +24,7 @@ const DEFAULTS: &[u8] = b"port 26379\nprotected-mode no\n";
 
 /// Whether the options ask for a Sentinel.
 pub(super) fn is_asked(line: &CommandLine) -> bool {
-    options(line).iter().any(|line| is_bare(line))
-}
-
-fn options(line: &CommandLine) -> Vec<Vec<u8>> {
-    let lines = line.options.split(|byte| *byte == b'\n');
-    lines.map(<[u8]>::to_vec).collect()
+    line.options.split(|byte| *byte == b'\n').any(is_bare)
 }
 
 /// `--sentinel` alone, which is no directive.
@@ -35,13 +32,81 @@ fn is_bare(line: &[u8]) -> bool {
     words::trim(line).eq_ignore_ascii_case(b"sentinel")
 }
 
+/// A `sentinel` line of the configuration.
+#[derive(Clone)]
+struct SentinelLine {
+    /// Its source, as errors name it.
+    origin: String,
+    number: usize,
+    text: String,
+    /// The arguments after `sentinel`.
+    arguments: Vec<String>,
+}
+
+/// Collects the `sentinel` lines of the file, its includes and the command line while they are loaded.
+#[derive(Default)]
+struct Collector(Vec<SentinelLine>);
+
+impl Surroundings for Collector {
+    fn include(
+        &mut self,
+        directory: &[u8],
+        pattern: &[u8],
+    ) -> Result<Vec<(String, Vec<u8>)>, String> {
+        System.include(directory, pattern)
+    }
+
+    fn is_command(&self, name: &str) -> bool {
+        System.is_command(name)
+    }
+
+    fn check_user(&self, lines: &[Vec<Vec<u8>>]) -> Result<(), String> {
+        System.check_user(lines)
+    }
+
+    fn working_directory(&self) -> Vec<u8> {
+        System.working_directory()
+    }
+
+    fn take_line(&mut self, origin: Origin<'_>, number: usize, line: &[u8]) -> bool {
+        let Some(arguments) = words::split(line).filter(|_| is_sentinel_line(line)) else {
+            return false;
+        };
+        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+        self.0.push(SentinelLine {
+            origin: origin.to_string(),
+            number,
+            text: text(line),
+            arguments: arguments.iter().skip(1).map(|it| text(it)).collect(),
+        });
+        true
+    }
+}
+
+impl Collector {
+    /// The lines to apply. A Sentinel saves its whole state in its main file, so after the first startup that file
+    /// supersedes declarations in includes and on the command line.
+    fn lines(&self, main_file: Origin<'_>) -> Vec<SentinelLine> {
+        let main_file = main_file.to_string();
+        let is_superseded = |line: &SentinelLine| {
+            let mut saved = self.0.iter().filter(|saved| saved.origin == main_file);
+            line.origin != main_file
+                && saved.any(|saved| declare_the_same(&line.arguments, &saved.arguments))
+        };
+        self.0
+            .iter()
+            .filter(|line| !is_superseded(line))
+            .cloned()
+            .collect()
+    }
+}
+
 /// What was read of the file and the options.
 struct Read {
     config: Config,
     users: Vec<Vec<Vec<u8>>>,
     warnings: Vec<String>,
-    /// The `sentinel` lines, each with the number of its line; those of options come last and have none.
-    lines: Vec<(Option<usize>, Vec<String>)>,
+    lines: Vec<SentinelLine>,
     path: PathBuf,
 }
 
@@ -59,21 +124,6 @@ fn read(line: &CommandLine) -> Result<Read, String> {
         .map_err(|error| {
             format!("Sentinel config file {shown} is not writable: {error}. Exiting...")
         })?;
-    let text = words::text_of(&text)
-        .map_err(|reason| format!("Can't read the config file '{shown}': {reason}"))?;
-    let (own, text) = split(&text);
-    let mut lines: Vec<_> = own
-        .into_iter()
-        .map(|(number, words)| (Some(number), words))
-        .collect();
-    let (of_sentinel, others): (Vec<_>, Vec<_>) = options(line)
-        .into_iter()
-        .filter(|line| !is_bare(line))
-        .partition(|line| is_sentinel_line(line));
-    for option in of_sentinel {
-        let (words, _) = split(&option);
-        lines.extend(words.into_iter().map(|(_, words)| (None, words)));
-    }
     let sources = [
         Source {
             origin: Origin::File("the defaults of a Sentinel"),
@@ -85,15 +135,16 @@ fn read(line: &CommandLine) -> Result<Read, String> {
         },
         Source {
             origin: Origin::CommandLine,
-            text: &others.join(&b'\n'),
+            text: &line.options,
         },
     ];
-    let loaded = load(&sources, &mut System).map_err(|error| error.to_string())?;
+    let mut collector = Collector::default();
+    let loaded = load(&sources, &mut collector).map_err(|error| error.to_string())?;
     Ok(Read {
         config: loaded.config,
         users: loaded.users,
         warnings: loaded.warnings,
-        lines,
+        lines: collector.lines(Origin::File(&shown)),
         path: std::fs::canonicalize(&path).unwrap_or(path),
     })
 }
@@ -119,18 +170,16 @@ pub(super) fn serve(line: &CommandLine) -> Result<(), String> {
     let mut sentinel = Sentinel::new(random_id(), port, sys::entropy(), surroundings, now);
     sentinel.set_required_pass(&config.requirepass);
     sentinel.set_log_level(config.loglevel.name());
-    let lines: Vec<Vec<String>> = read.lines.iter().map(|(_, words)| words.clone()).collect();
-    sentinel.load(&lines, now).map_err(|(place, error)| {
-        let (number, words) = &read.lines[place];
-        let place = match number {
-            Some(number) => format!("Reading the configuration file, at line {number}"),
-            None => "Reading the options of the command line".to_owned(),
+    let lines: Vec<_> = read.lines.iter().map(|it| it.arguments.clone()).collect();
+    sentinel.load(&lines, now).map_err(|(index, error)| {
+        let line = read.lines[index].clone();
+        let error = LoadError {
+            place: line.origin,
+            line_number: line.number,
+            line: line.text,
+            reason: error.0,
         };
-        format!(
-            "\n*** FATAL CONFIG FILE ERROR (Slotwise {}) ***\n{place}\n>>> 'sentinel {}'\n{error}",
-            env!("CARGO_PKG_VERSION"),
-            words.join(" ")
-        )
+        error.to_string()
     })?;
     let supervised = supervision(&config);
     if config.daemonize && supervised == Supervised::No {
@@ -138,6 +187,7 @@ pub(super) fn serve(line: &CommandLine) -> Result<(), String> {
     }
     logging::start(config.loglevel, config.logfile.as_deref())
         .map_err(|error| format!("Can't open the log file: {error}"))?;
+    logging::configure(&config);
     logging::set_sentinel();
     if config.syslog_enabled
         && let Err(error) = logging::start_syslog(&config.syslog_ident, config.syslog_facility)
@@ -155,6 +205,12 @@ pub(super) fn serve(line: &CommandLine) -> Result<(), String> {
             config.port
         )
     })?;
+    if listeners.is_empty() {
+        log::warn!("No client or Sentinel can connect: set 'port', 'tls-port' or 'unixsocket'.");
+    }
+    // Handled rather than ignored: scripts would inherit an ignored signal.
+    signal_hook::flag::register(signal_hook::consts::SIGHUP, Arc::default())
+        .map_err(|error| format!("Can't handle signals: {error}"))?;
     let mut signals = Vec::new();
     for signal in [signal_hook::consts::SIGTERM, signal_hook::consts::SIGINT] {
         let flag: Arc<AtomicBool> = Arc::default();
@@ -202,7 +258,7 @@ pub(super) fn serve(line: &CommandLine) -> Result<(), String> {
         sys::notify_systemd("STATUS=Ready to accept connections\nREADY=1\n");
     }
     process.run();
-    if let Some(path) = pid_file(&config) {
+    for path in pid_file(&config).iter().chain(&config.unixsocket) {
         let _ = std::fs::remove_file(path);
     }
     log::warn!("Sentinel is now ready to exit, bye bye...");

@@ -12,6 +12,7 @@ use crate::acl::Users;
 use crate::base::seldom::Seldom;
 use crate::command::client::Client;
 use crate::command::connection::ConnectionFacts;
+use crate::observe::CoreCounters;
 use crate::pubsub::{Publication, Registry as Subscribers, Topic};
 use crate::resp::parser::{Limits, Parsed, Parser};
 use crate::resp::request::{OwnedArgs, Span};
@@ -24,6 +25,17 @@ static TLS_FAILED: [Seldom; Failure::CAUSES] = [const { Seldom::new() }; Failure
 const UNREAD_MAX: usize = 32 << 20;
 /// Bytes of a request at most.
 const REQUEST_MAX: usize = 1 << 20;
+
+/// The state of a client's socket after a read.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Input {
+    /// More may be available without a further event from the poll.
+    More,
+    /// Nothing is available now.
+    Drained,
+    /// The client has closed its sending side. It may still read replies.
+    Ended,
+}
 
 /// A connection of a client.
 pub(super) struct Served {
@@ -116,14 +128,27 @@ impl Clients {
     }
 
     /// Sends the waiting replies, and closes clients that are done or that do not read.
-    pub fn flush(&mut self) {
+    pub fn flush(&mut self, counters: &CoreCounters) {
         let mut gone = Vec::new();
         for (token, served) in &mut self.open {
+            counters.bytes_out.add(served.out.len() as u64);
             if served.flush().is_err() || served.closes && served.has_sent() {
                 gone.push(*token);
             }
         }
         for token in gone {
+            self.remove(token);
+        }
+    }
+
+    /// Closes clients whose last command was before `since_ms`. Subscribers are exempt, as on a server.
+    pub fn close_idle(&mut self, since_ms: i64) {
+        let is_idle = |client: &Client| !client.subscribed && client.active_ms < since_ms;
+        let idle = self
+            .open
+            .iter()
+            .filter(|(_, served)| is_idle(&served.client));
+        for token in idle.map(|(token, _)| *token).collect::<Vec<_>>() {
             self.remove(token);
         }
     }
@@ -156,29 +181,27 @@ impl Served {
         }
     }
 
-    /// Reads the input that has come.
-    pub fn read(&mut self) -> io::Result<()> {
+    /// Reads one buffer of input, so that a long pipeline does not delay monitoring.
+    pub fn read(&mut self, counters: &CoreCounters) -> io::Result<Input> {
         let mut buffer = [0; 16 * 1024];
-        loop {
-            match self.socket.read(&mut buffer) {
-                Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
-                Ok(count) => {
-                    let bytes = &mut buffer[..count];
-                    let received = self
-                        .session
-                        .receive(bytes, &mut self.input, &mut self.unsent);
-                    if !received.map_err(|failure| self.refuse(&failure))? {
-                        return Err(io::ErrorKind::UnexpectedEof.into());
-                    }
-                    if self.input.len() > REQUEST_MAX {
-                        return Err(io::ErrorKind::FileTooLarge.into());
-                    }
-                }
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(()),
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                Err(error) => return Err(error),
-            }
+        let count = match self.socket.read(&mut buffer) {
+            Ok(0) => return Ok(Input::Ended),
+            Ok(count) => count,
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(Input::Drained),
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => return Ok(Input::More),
+            Err(error) => return Err(error),
+        };
+        counters.bytes_in.add(count as u64);
+        let bytes = &mut buffer[..count];
+        let received = self
+            .session
+            .receive(bytes, &mut self.input, &mut self.unsent);
+        let is_open = received.map_err(|failure| self.refuse(&failure))?;
+        if self.input.len() > REQUEST_MAX {
+            counters.input_limit_closed.add(1);
+            return Err(io::ErrorKind::FileTooLarge.into());
         }
+        Ok(if is_open { Input::More } else { Input::Ended })
     }
 
     /// The next request, if it has come whole. An error is to be sent to the client before its connection is closed.
@@ -205,7 +228,7 @@ impl Served {
 
     /// Whether nothing waits to be sent.
     fn has_sent(&self) -> bool {
-        self.out.is_empty() && self.unsent.is_empty() && self.session.is_open()
+        self.out.is_empty() && self.unsent.is_empty()
     }
 
     /// A handshake has failed: the log says why, and the client is told.

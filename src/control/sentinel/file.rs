@@ -1,12 +1,14 @@
 //! The configuration file of a Sentinel: its own lines beside those that any server has.
 
-use std::path::PathBuf;
+use std::io::ErrorKind;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
 
 use crate::acl::Users;
-use crate::base::{sys, words};
+use crate::base::sys;
 use crate::command::table::catalog;
 use crate::config::{self, Config};
-use crate::sentinel::{self, Sentinel, is_sentinel_line};
+use crate::sentinel::{self, Sentinel};
 
 /// The configuration file, without which a Sentinel cannot run: it keeps its votes there.
 pub struct SentinelFile {
@@ -14,35 +16,14 @@ pub struct SentinelFile {
     pub path: PathBuf,
 }
 
-/// The `sentinel` lines of a text, each with its number and its words behind `sentinel`; and the text without them, in which
-/// all other lines keep their numbers.
-pub fn split(text: &[u8]) -> (Vec<(usize, Vec<String>)>, Vec<u8>) {
-    let mut own = Vec::new();
-    let mut rest = Vec::new();
-    for (number, line) in text.split(|byte| *byte == b'\n').enumerate() {
-        if number > 0 {
-            rest.push(b'\n');
-        }
-        if !is_sentinel_line(line) {
-            rest.extend(line);
-            continue;
-        }
-        let words = words::split(words::trim(line)).unwrap_or_default();
-        let words = words.iter().skip(1);
-        let words = words.map(|word| String::from_utf8_lossy(word).into_owned());
-        own.push((number + 1, words.collect()));
-    }
-    (own, rest)
-}
-
 impl SentinelFile {
     /// Saves the settings and the state; they are on disk when this returns.
     ///
     /// # Errors
-    /// When the file cannot be replaced.
+    /// When the file cannot be written.
     pub fn save(&self, sentinel: &Sentinel, config: &Config, users: &Users) -> std::io::Result<()> {
         let old = std::fs::read(&self.path).or_else(|error| match error.kind() {
-            std::io::ErrorKind::NotFound => Ok(Vec::new()),
+            ErrorKind::NotFound => Ok(Vec::new()),
             _ => Err(error),
         })?;
         let lines = match config.aclfile {
@@ -51,8 +32,29 @@ impl SentinelFile {
         };
         let text = config::rewrite(&old, config, &lines, false);
         let text = sentinel::rewrite(&text, sentinel.lines());
-        sys::replace_file(&self.path, &text)
+        sys::replace_file(&self.path, &text).or_else(|error| match error.kind() {
+            // The directory is not writable, or the file is a mount point.
+            ErrorKind::PermissionDenied
+            | ErrorKind::ReadOnlyFilesystem
+            | ErrorKind::ResourceBusy => overwrite(&self.path, text),
+            _ => Err(error),
+        })
     }
+}
+
+/// Rewrites a file in place. The content changes in a single write, and the file is valid before and after it because
+/// a difference in length is padded with newlines. A full disk fails the padding, before any content has changed.
+fn overwrite(path: &Path, mut text: Vec<u8>) -> std::io::Result<()> {
+    let file = std::fs::OpenOptions::new().write(true).open(path)?;
+    let (old_length, length) = (file.metadata()?.len() as usize, text.len());
+    if length > old_length {
+        file.write_all_at(&vec![b'\n'; length - old_length], old_length as u64)?;
+        file.sync_data()?;
+    }
+    text.resize(length.max(old_length), b'\n');
+    file.write_all_at(&text, 0)?;
+    file.sync_data()?;
+    file.set_len(length as u64)
 }
 
 #[cfg(test)]
@@ -66,14 +68,5 @@ mod tests {
         let text = String::from_utf8(text).expect("it is text");
         let begin = "sentinel monitor one 127.0.0.1 6379 2\n# port\nport 6379\nsentinel myid 1\n";
         assert!(text.starts_with(begin), "{text}");
-    }
-
-    #[test]
-    fn the_lines_of_a_sentinel_are_taken_out_and_the_others_keep_their_numbers() {
-        let text = b"port 5000\nsentinel monitor one 127.0.0.1 6379 2\n# sentinel\ndir /tmp\n";
-        let (own, rest) = split(text);
-        let words = ["monitor", "one", "127.0.0.1", "6379", "2"].map(str::to_owned);
-        assert_eq!(own, [(2, words.to_vec())]);
-        assert_eq!(rest, b"port 5000\n\n# sentinel\ndir /tmp\n");
     }
 }

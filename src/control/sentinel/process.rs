@@ -1,6 +1,6 @@
 //! The loop of a Sentinel: it waits for sockets, tells the Sentinel what has happened, and does what it decides.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::io;
 use std::os::fd::AsRawFd;
 use std::os::unix::process::ExitStatusExt;
@@ -11,13 +11,13 @@ use std::time::{Duration, Instant};
 
 use mio::unix::SourceFd;
 use mio::{Events, Interest, Poll, Token};
-use socket2::Socket;
+use socket2::SockRef;
 
 use crate::acl::Users;
 use crate::base::clock::Moment;
 use crate::command::client::Client;
 use crate::config::Config;
-use crate::control::accept::{names, refusal, refuse};
+use crate::control::accept::{keep_alive, names, refusal, refuse};
 use crate::control::listen::Listener;
 use crate::control::logging;
 use crate::observe::Observatory;
@@ -25,7 +25,7 @@ use crate::script::CoreScripts;
 use crate::sentinel::{Action, Ending, Level, Sentinel, Turn};
 use crate::tls::{Session, Watcher};
 
-use super::clients::Clients;
+use super::clients::{Clients, Input};
 use super::file::SentinelFile;
 use super::servers::{Event, Servers};
 
@@ -74,10 +74,12 @@ pub struct SentinelProcess {
     signals: Vec<Arc<AtomicBool>>,
     scripts: HashMap<u64, Child>,
     poll: Poll,
+    /// Clients that may have unread input.
+    readable: BTreeSet<usize>,
     next_token: usize,
     last_client: u64,
     /// The last attempt to save the file has failed.
-    unsaved: bool,
+    pub(super) unsaved: bool,
     certificates: Watcher,
 }
 
@@ -114,6 +116,7 @@ impl SentinelProcess {
             signals: parts.signals,
             scripts: HashMap::new(),
             poll,
+            readable: BTreeSet::new(),
             next_token: CLIENTS_FROM,
             last_client: 0,
             unsaved: false,
@@ -134,7 +137,10 @@ impl SentinelProcess {
         let mut events = Events::with_capacity(EVENTS_MAX);
         let mut next_tick = Instant::now();
         while !self.stops {
-            let wait = next_tick.saturating_duration_since(Instant::now());
+            let wait = match self.readable.is_empty() {
+                true => next_tick.saturating_duration_since(Instant::now()),
+                false => Duration::ZERO,
+            };
             match self.poll.poll(&mut events, Some(wait)) {
                 Ok(()) => {}
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
@@ -148,18 +154,28 @@ impl SentinelProcess {
             for event in &events {
                 match event.token().0 {
                     token if token >= SERVERS_FROM => self.on_server((token - SERVERS_FROM) as u64),
-                    token if token >= CLIENTS_FROM => self.on_client(token),
+                    token if token >= CLIENTS_FROM => {
+                        self.readable.insert(token);
+                    }
                     token => self.accept(token),
                 }
+            }
+            for token in std::mem::take(&mut self.readable) {
+                self.on_client(token);
             }
             if Instant::now() >= next_tick {
                 self.sentinel.tick(self.now);
                 self.reap_scripts();
+                if self.config.timeout_seconds > 0 {
+                    let timeout_ms = i64::from(self.config.timeout_seconds) * 1000;
+                    self.clients.close_idle(self.steady_ms - timeout_ms);
+                }
+                self.observatory.look(self.steady_ms);
                 self.certificates.look();
                 next_tick = Instant::now() + Duration::from_millis(self.sentinel.pause_ms());
             }
             self.carry_out();
-            self.clients.flush();
+            self.clients.flush(self.observatory.core(0));
             self.stops |= self.signals.iter().any(|signal| signal.load(Relaxed));
         }
         log::warn!("User requested shutdown...");
@@ -179,11 +195,16 @@ impl SentinelProcess {
         let Some(served) = self.clients.open.get_mut(&token) else {
             return;
         };
-        if served.read().is_err() {
+        let Ok(input) = served.read(self.observatory.core(0)) else {
             self.clients.remove(token);
             return;
-        }
+        };
         self.serve(token);
+        if input == Input::More {
+            self.readable.insert(token);
+        } else if let Some(served) = self.clients.open.get_mut(&token) {
+            served.closes |= input == Input::Ended;
+        }
     }
 
     /// Accepts new connections.
@@ -192,10 +213,7 @@ impl SentinelProcess {
             return;
         };
         let (unix, tls) = (listener.unix, listener.tls);
-        let Ok(fd) = listener.fd.try_clone() else {
-            return;
-        };
-        let listener = Socket::from(fd);
+        let listener = SockRef::from(&listener.fd);
         if listener.set_nonblocking(true).is_err() {
             return; // the next accept would block the whole loop
         }
@@ -205,9 +223,14 @@ impl SentinelProcess {
                 if !tls {
                     refuse(&socket, text);
                 }
+                self.observatory.core(0).refused.add(1);
                 continue;
             }
-            let _ = socket.set_tcp_nodelay(!unix);
+            self.observatory.core(0).accepted.add(1);
+            if !unix {
+                let _ = socket.set_tcp_nodelay(true);
+                keep_alive(&self.config, socket.as_raw_fd());
+            }
             let (peer, local) = names(&socket, unix);
             self.last_client += 1;
             let fd = socket.as_raw_fd();

@@ -118,17 +118,24 @@ impl SentinelProcess {
             Ok(_) => Err(ErrorReply::NOT_FROM_HERE),
         };
         // A vote or an epoch is told only when it has been saved, so that a crash cannot undo it.
-        let unsaved = self.sentinel.must_save() && !self.save();
+        // A repeated request changes nothing, but would reveal the vote whose save has failed.
+        let tells_vote = args.len() == 6
+            && args.get(5) != b"*"
+            && (args.is(1, "is-master-down-by-addr") || args.is(1, "is-primary-down-by-addr"));
+        let must_save = self.sentinel.must_save() || self.unsaved && tells_vote;
+        let unsaved = must_save && !self.save();
         let outcome = match outcome {
             Ok(()) if unsaved => Err(ErrorReply::SENTINEL_SAVE_FAILED),
             outcome => outcome,
         };
         if let Err(error) = outcome {
+            self.observatory.core(0).errors.add(1);
             out.clear();
             Reply::new(&mut out, resp3).error(&error);
         }
         let mode = served.client.reply_mode;
-        if mode == ReplyMode::On {
+        // A successful SHUTDOWN has no reply.
+        if mode == ReplyMode::On && !self.stops {
             served.out.extend(out);
         }
         served.client.reply_mode = match mode {
@@ -150,6 +157,7 @@ impl SentinelProcess {
         let command = admit::find(commands(), args)?;
         admit_one(command, client, args)?;
         client.last_command = Some(command);
+        self.observatory.core(0).processed.add(1);
         match command.parent.unwrap_or(command.spec.name) {
             "SENTINEL" => self.sentinel.command(args, &mut reply, self.now)?,
             "INFO" => self.info(args, &mut reply),
@@ -182,6 +190,10 @@ impl SentinelProcess {
         let every = asked(b"all") || asked(b"everything") || asked(b"default") || words.is_empty();
         let mut wanted = sections(args.iter_from(1));
         wanted.retain(|section| SECTIONS.contains(section));
+        let (counters, others) = (self.observatory.core(0), self.clients.open.values());
+        counters.connected.set(others.len() as u64 + 1); // the caller is not in the map while its command runs
+        let subscribers = others.filter(|served| served.client.subscribed);
+        counters.pubsub_clients.set(subscribers.count() as u64);
         let names: Vec<&str> = Vec::new();
         let facts = Facts::now(
             &self.observatory,

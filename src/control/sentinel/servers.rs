@@ -145,7 +145,7 @@ impl Server {
         let mut has_ended = false;
         while !has_ended {
             match self.socket.read(&mut buffer) {
-                Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
+                Ok(0) => has_ended = true,
                 Ok(count) => {
                     let bytes = &mut buffer[..count];
                     let received = self

@@ -44,6 +44,11 @@ impl ErrorReply {
         "ERR Only SENTINEL CONFIG GET <param> [<param> <param> ...]/ SET <param> <value> [<param> <value> ...] are supported.",
     );
 
+    /// A name, address or path given to SENTINEL contains a control character.
+    pub fn sentinel_control_characters(what: &str) -> Self {
+        Self::text(format!("ERR {what} must not contain control characters"))
+    }
+
     /// SENTINEL CKQUORUM when a failover could not be decided on.
     pub fn no_quorum(usable: usize, lacks_quorum: bool, lacks_majority: bool) -> Self {
         let quorum = "Not enough available Sentinels to reach the specified quorum for this master";
