@@ -1,7 +1,8 @@
 //! The state of a replica's link, shared by the link's thread, the control core, and the core that applies the stream; and the
 //! messages between them.
 
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU16, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::Ordering::{Acquire, Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU16, AtomicU64, fence};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, mpsc};
 use std::time::Duration;
 
@@ -10,7 +11,7 @@ use socket2::Socket;
 use crate::config::Config;
 use crate::persistence::snapshot::StreamPlace;
 use crate::replication::report::LinkState;
-use crate::replication::{Piece, Replid};
+use crate::replication::{Piece, Replid, Status};
 use crate::tls::Stream;
 
 /// One link of this replica to its primary. REPLICAOF ends it and begins another.
@@ -167,12 +168,19 @@ impl PrimaryLink {
     }
 
     /// Tells the primary that everything up to `offset` has been applied.
-    pub fn acknowledge(&self, offset: u64) {
+    ///
+    /// A diverged replica acknowledges offset -1 instead. That keeps the link alive, and no primary counts it for any write.
+    pub fn acknowledge(&self, offset: u64, status: &Status) {
         if self.is_mute.load(Relaxed) {
             return;
         }
-        let offset = offset.to_string();
         let synced = self.synced.load(Relaxed);
+        // Pairs with the stores of `applied` and `synced`: an offset past a failed write is never seen without the flag.
+        fence(Acquire);
+        let (offset, synced) = match status.diverged.load(Relaxed) {
+            true => ("-1".to_owned(), 0),
+            false => (offset.to_string(), synced),
+        };
         let mut parts: Vec<&[u8]> = vec![b"REPLCONF", b"ACK", offset.as_bytes()];
         let digits = synced.to_string();
         if synced > 0 {

@@ -415,6 +415,7 @@ pub(super) const NEWER_FIELDS: &[Field] = &[
 
 /// Fields that the exporter does not have. Their metrics begin with `slotwise_`.
 pub(super) const OWN_FIELDS: &[Field] = &[
+    ("replica_diverged", "replica_diverged", Gauge),
     ("eventloop_duration_aof_sum", "log_seconds_total", Counter),
     (
         "expire_cycle_cpu_milliseconds",

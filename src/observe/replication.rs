@@ -10,7 +10,12 @@ pub(super) fn write(lines: &mut Lines, report: Option<&Report>, config: &Config)
     let link = report.and_then(|report| report.link.as_ref());
     lines.put("role", if link.is_some() { "slave" } else { "master" });
     if let Some(link) = link {
-        write_link(lines, link, config);
+        write_link(
+            lines,
+            link,
+            report.is_some_and(|report| report.diverged),
+            config,
+        );
     }
     let replicas = report.map_or(&[][..], |report| &report.replicas);
     lines.put("connected_slaves", replicas.len());
@@ -57,7 +62,7 @@ pub(super) fn write(lines: &mut Lines, report: Option<&Report>, config: &Config)
     lines.put("repl_backlog_histlen", length);
 }
 
-fn write_link(lines: &mut Lines, link: &LinkReport, config: &Config) {
+fn write_link(lines: &mut Lines, link: &LinkReport, diverged: bool, config: &Config) {
     let is_up = link.state == LinkState::Connected;
     lines.put("master_host", &link.host);
     lines.put("master_port", link.port);
@@ -86,8 +91,8 @@ fn write_link(lines: &mut Lines, link: &LinkReport, config: &Config) {
     if !is_up {
         lines.put("master_link_down_since_seconds", link.down_s);
     }
-    // A server without data of its primary cannot take its place, whatever the directive says.
-    let priority = if link.has_data {
+    // A replica that lacks some or all of its primary's data must not be promoted, whatever the directive says.
+    let priority = if link.has_data && !diverged {
         config.replica_priority
     } else {
         0
@@ -95,6 +100,7 @@ fn write_link(lines: &mut Lines, link: &LinkReport, config: &Config) {
     lines.put("slave_priority", priority);
     lines.put("slave_read_only", u8::from(config.replica_read_only));
     lines.put("replica_announced", u8::from(config.replica_announced));
+    lines.put("replica_diverged", u8::from(diverged));
 }
 
 #[cfg(test)]
@@ -108,6 +114,7 @@ mod tests {
         history.offset = 114;
         Report {
             link: None,
+            diverged: false,
             replicas: Vec::new(),
             good_replicas: None,
             failover: "no-failover",
@@ -177,7 +184,7 @@ mod tests {
                     slave_repl_offset:1 master_sync_total_bytes:200 master_sync_read_bytes:50 \
                     master_sync_left_bytes:150 master_sync_perc:25.00 master_sync_last_io_seconds_ago:0 \
                     master_link_down_since_seconds:-1 slave_priority:100 slave_read_only:1 replica_announced:1 \
-                    connected_slaves:0 ";
+                    replica_diverged:0 connected_slaves:0 ";
         assert!(text(&report).starts_with(head), "{}", text(&report));
         // Sentinel promotes no replica whose priority is zero, and takes a link that was never up for one that is.
         if let Some(link) = &mut report.link {

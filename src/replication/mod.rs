@@ -13,6 +13,7 @@
 //! - `spread.rs`: parallel flows, the primary's side
 //! - `standing.rs`: how a replica's data relate to its primary's
 //! - `status.rs`: what every core knows about this server's part in replication
+//! - `translate.rs`: rewrites the stream for Valkey replicas
 //! - `weave.rs`: parallel flows, the replica's side
 
 mod backlog;
@@ -27,6 +28,7 @@ pub mod report;
 mod spread;
 mod standing;
 mod status;
+mod translate;
 mod weave;
 
 pub use backlog::Backlog;
@@ -38,4 +40,5 @@ pub use peer::{Filter, PeerFacts, SyncRequest, Wanted};
 pub use spread::Spread;
 pub use standing::Standing;
 pub use status::Status;
+pub use translate::Translator;
 pub use weave::{Piece, Weave};

@@ -61,10 +61,15 @@ pub struct PeerFacts {
 }
 
 impl PeerFacts {
+    /// Whether it is Valkey 9 or later.
+    pub fn is_valkey(&self) -> bool {
+        self.reads_valkey && !self.is_slotwise
+    }
+
     /// The kind of copy that it wants.
     pub fn wanted(&self) -> Wanted {
         // Slotwise reads both forms, and so can share a copy with Redis.
-        let dialect = match self.reads_valkey && !self.is_slotwise {
+        let dialect = match self.is_valkey() {
             true => Dialect::Valkey,
             false => Dialect::Redis,
         };

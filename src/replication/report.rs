@@ -123,6 +123,8 @@ pub struct LinkReport {
 pub struct Report {
     /// A replica's link; `None` for a primary.
     pub link: Option<LinkReport>,
+    /// This replica failed to apply a write of its primary.
+    pub diverged: bool,
     /// Its replicas, in the order in which they have connected.
     pub replicas: Vec<ReplicaReport>,
     /// Replicas that count for `min-replicas-to-write`, if that is set.

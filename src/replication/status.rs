@@ -21,6 +21,8 @@ pub struct Status {
     pub is_replica: AtomicBool,
     /// A replica's link is up: it has all data and follows.
     pub link_is_up: AtomicBool,
+    /// This replica failed to apply a write of its primary and has not completed a full sync since.
+    pub diverged: AtomicBool,
     /// Replicas that have acknowledged something within `min-replicas-max-lag` seconds.
     pub good_replicas: AtomicU32,
     /// Replicas of any state.

@@ -387,6 +387,7 @@ impl World {
             is_replicating: machine.replicates.is_some(),
             is_linked: machine.is_linked,
             is_loading: false,
+            has_diverged: false,
             primary_seen_ms: machine.seen_ms,
         };
         let cluster = machine.cluster.as_mut()?;

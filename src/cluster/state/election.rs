@@ -41,6 +41,7 @@ pub(super) struct Election {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Hindrance {
     Loading,
+    Diverged,
     DataAge,
     Delay,
     Expired,
@@ -51,6 +52,9 @@ impl Hindrance {
     fn text(self) -> &'static str {
         match self {
             Hindrance::Loading => "The data set is being loaded.",
+            Hindrance::Diverged => {
+                "This replica failed to apply a write of its master. CLUSTER FAILOVER FORCE promotes it without that write."
+            }
             Hindrance::DataAge => {
                 "Disconnected from master for longer than allowed. Please check the 'cluster-replica-validity-factor' configuration option."
             }
@@ -88,6 +92,9 @@ impl Cluster {
         // As in Redis, a node that is loading does not stand for election.
         if self.observed.is_loading {
             return self.hinder(Hindrance::Loading);
+        }
+        if !is_manual && self.observed.has_diverged {
+            return self.hinder(Hindrance::Diverged);
         }
         if !is_manual && self.data_is_too_old() {
             return self.hinder(Hindrance::DataAge);

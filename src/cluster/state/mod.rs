@@ -85,6 +85,8 @@ pub struct Observed {
     pub is_linked: bool,
     /// The data are being loaded: this node cannot serve clients before that is done.
     pub is_loading: bool,
+    /// This replica failed to apply a write of its primary.
+    pub has_diverged: bool,
     /// When a replica last heard of its primary: the last byte on a link that is up, or the moment it went down, in
     /// milliseconds. `None` before it has followed that primary: the age of its data, if it has any, is not known.
     pub primary_seen_ms: Option<i64>,

@@ -83,6 +83,7 @@ impl Cluster {
                 is_replicating: false,
                 is_linked: false,
                 is_loading: false,
+                has_diverged: false,
                 primary_seen_ms: None,
             },
             random,

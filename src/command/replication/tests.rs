@@ -212,6 +212,7 @@ fn role_tells_of_online_replicas_or_of_the_link() {
     };
     let mut report = Report {
         link: None,
+        diverged: false,
         replicas: vec![
             replica(ReplicaState::WaitsForCopy),
             replica(ReplicaState::Online),

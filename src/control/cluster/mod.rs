@@ -268,16 +268,19 @@ impl Control {
     fn observe_for(&mut self, bus: &mut Bus) {
         let snapshots = &self.observatory.snapshots;
         let is_loading = snapshots.loading.load(Relaxed) || snapshots.loading_beside.load(Relaxed);
+        let has_diverged = self.has_diverged();
+        let lacks_data = is_loading || has_diverged || !self.has_primarys_data();
         let observed = Observed {
-            // A replica without any data of its primary reports offset 0. Clients are then not sent to it, and in an
+            // A replica that lacks data of its primary reports offset 0. Clients are then not sent to it, and in an
             // election replicas with data come first.
-            repl_offset: match self.is_replica() && (is_loading || !self.has_primarys_data()) {
+            repl_offset: match self.is_replica() && lacks_data {
                 true => 0,
                 false => self.replication.history.offset,
             },
             is_replicating: self.is_replica(),
             is_linked: self.is_linked(),
             is_loading,
+            has_diverged,
             primary_seen_ms: self.primary_seen_ms(),
         };
         if observed != bus.seen {

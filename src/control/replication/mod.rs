@@ -1,8 +1,9 @@
 //! Replication as the control core performs it. What is decided is decided in `replication/`.
 //!
 //! `role.rs` changes between primary and replica, `failover.rs` is FAILOVER. `replicas/` is for a server that others follow,
-//! `primary/` for one that follows another.
+//! `primary/` for one that follows another. `divergence.rs` handles a replica that failed to apply a write.
 
+mod divergence;
 mod failover;
 mod primary;
 mod replicas;

@@ -173,7 +173,7 @@ impl Core {
             self.begin_task_between_commands(|core, held| {
                 core.saving.is_due = false;
                 let status = core.observatory.snapshots.clone();
-                status.set_followed(core.feed_place());
+                status.set_followed(core.snapshot_position(None));
                 if status.saves.under_way().is_none() {
                     let mut shards: Vec<&mut Shard> =
                         held.iter_mut().map(|shard| &mut **shard).collect();
@@ -194,7 +194,7 @@ impl Core {
     ) {
         self.begin_task_between_commands(move |core, held| {
             let status = core.observatory.snapshots.clone();
-            status.set_followed(core.feed_place().or(followed));
+            status.set_followed(core.snapshot_position(followed));
             core.settle_all(held);
             let mut shards: Vec<&mut Shard> = held.iter_mut().map(|shard| &mut **shard).collect();
             let mut shards = Shards::new(&mut shards, core.shards);
@@ -217,7 +217,7 @@ impl Core {
     ) {
         self.begin_task_between_commands(move |core, held| {
             let status = core.observatory.snapshots.clone();
-            status.set_followed(core.feed_place().or(followed));
+            status.set_followed(core.snapshot_position(followed));
             if status.saves.cancel(Purpose::Snapshot) {
                 log::warn!("There is a child saving an .rdb. Killing it!");
             }

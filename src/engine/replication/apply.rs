@@ -1,7 +1,7 @@
 //! Applies the stream of a primary. A pseudo connection on the first core runs it: its requests are parsed, routed by slot and
 //! kept in order like those of any client, and each transaction runs as one step over all its shards.
 //!
-//! Its replies are dropped; errors are logged and counted. When everything up to some offset has been executed and no
+//! Its replies are dropped; an error marks the replica as diverged. When everything up to some offset has been executed and no
 //! transaction is open there, the bytes up to that offset are *applied*: they are sent to the control core, which appends them
 //! to its own stream, and they are acknowledged. So a replica never reports an offset within a transaction.
 //!
@@ -12,7 +12,7 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::Ordering::{Relaxed, Release};
 
 use crate::command::client::Client;
 use crate::command::spec::Flags;
@@ -481,7 +481,7 @@ impl Core {
                     .is_some_and(|word| word.eq_ignore_ascii_case(b"getack"))
                 {
                     let offset = feed.start + from;
-                    feed.link.acknowledge(offset);
+                    feed.link.acknowledge(offset, &self.observatory.replication);
                 }
                 return true;
             }
@@ -530,9 +530,11 @@ impl Core {
         }
     }
 
-    /// A command of the stream has failed: this replica and its primary may differ from here on.
+    /// A command of the stream has failed: this replica and its primary may differ from here on. See
+    /// `control/replication/divergence.rs` for the consequences.
     #[cold]
     pub(in crate::engine) fn feed_failed(&self, command: &str, error: &ErrorReply) {
+        self.observatory.replication.diverged.store(true, Relaxed);
         self.counters().unexpected_errors.add(1);
         // The error text may repeat arguments.
         let text = match self.config.hide_user_data_from_log {
@@ -583,7 +585,7 @@ impl Core {
             }
             if executed > feed.applied {
                 let bytes = feed.take_applied(executed);
-                feed.link.applied.store(feed.start + executed, Relaxed);
+                feed.link.applied.store(feed.start + executed, Release);
                 let message = ControlMessage::Applied(feed.link.generation, bytes);
                 self.links.tell_control(message);
             }
@@ -726,13 +728,23 @@ impl Core {
         })
     }
 
+    /// The stream position to store in a snapshot, with `followed` as the fallback while no stream is applied. Diverged data
+    /// correspond to no position, so that a server that loads them needs a full sync.
+    pub(in crate::engine) fn snapshot_position(
+        &self,
+        followed: Option<StreamPlace>,
+    ) -> Option<StreamPlace> {
+        let diverged = self.observatory.replication.diverged.load(Relaxed);
+        self.feed_place().or(followed).filter(|_| !diverged)
+    }
+
     /// The append-only files are synced up to this offset of the stream.
     pub(in crate::engine) fn feed_is_synced(&mut self, offset: u64) {
         if let Some(feed) = &self.following.feed {
             let whole = self.observatory.snapshots.log.complete.load(Relaxed);
             feed.link
                 .synced
-                .store(if whole { offset } else { 0 }, Relaxed);
+                .store(if whole { offset } else { 0 }, Release);
         }
     }
 

@@ -3,6 +3,11 @@
 use super::{ErrorReply, printed};
 
 impl ErrorReply {
+    /// A full sync requested from a replica that lacks a write. The code makes the requester retry.
+    pub const SYNC_FROM_DIVERGED: ErrorReply = ErrorReply::fixed(
+        "NOMASTERLINK Can't SYNC while diverged from my master: this replica needs a full sync first",
+    );
+
     /// An option that REPLCONF does not have.
     pub fn unrecognized_replconf(option: &[u8]) -> Self {
         Self::text(

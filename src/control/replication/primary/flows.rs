@@ -7,7 +7,7 @@
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::Ordering::{Relaxed, Release};
 use std::time::{Duration, Instant};
 
 use crate::base::clock::steady_ms;
@@ -150,7 +150,7 @@ impl Control {
             let replication = &mut self.replication;
             let append = |bytes: &[u8]| replication.append(bytes);
             weaving.weave.executed(usize::from(core), told, append);
-            weaving.link.applied.store(weaving.weave.applied(), Relaxed);
+            weaving.link.applied.store(weaving.weave.applied(), Release);
             if weaving.weave.applied() > before {
                 self.stream_grew();
             }

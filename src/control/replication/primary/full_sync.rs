@@ -185,6 +185,7 @@ impl Thread {
         } else {
             self.load_by_file(config, incoming, &form)?
         };
+        self.observatory.replication.diverged.store(false, Relaxed);
         let db = report.stream.db.unwrap_or(0);
         // What was applied is what the copy holds, for the acknowledgement that opens the stream.
         let offset = position.map_or(0, |(_, offset)| offset);

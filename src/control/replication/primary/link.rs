@@ -210,9 +210,11 @@ impl Thread {
 
     fn run(self) {
         let mut unusable_pause_s = 1;
+        let mut ended = Ended::Failed;
         while !self.is_over() {
             let begun = Instant::now();
-            let (since, pause) = match self.attempt() {
+            ended = self.attempt(ended);
+            let (since, pause) = match ended {
                 // A link that was up is made again at once.
                 Ended::WasUp => (begun, Duration::ZERO),
                 Ended::Failed => (begun, SECOND),
@@ -277,11 +279,16 @@ impl Thread {
     }
 
     /// One connection from beginning to end.
-    fn attempt(&self) -> Ended {
+    fn attempt(&self, previous: Ended) -> Ended {
         self.link.set_state(LinkState::Connect);
-        let Ok(attempt) = self.ask(|answer| self.tell(LinkEvent::Attempt(answer))) else {
+        let Ok(mut attempt) = self.ask(|answer| self.tell(LinkEvent::Attempt(answer))) else {
             return Ended::Failed;
         };
+        // Only a full sync repairs a diverged replica. If the primary's snapshot is unreadable too, following the stream is
+        // better than requesting snapshots in a loop.
+        if self.observatory.replication.diverged.load(Relaxed) && previous != Ended::Unusable {
+            attempt.position = None;
+        }
         let mut was_up = false;
         let outcome = self.follow(&attempt, &mut was_up);
         self.drop_connection();
@@ -440,7 +447,7 @@ impl Thread {
         }
         let mut chunk = vec![0; CHUNK];
         let mut acknowledged = Instant::now();
-        link.acknowledge(link.applied.load(Relaxed));
+        link.acknowledge(link.applied.load(Relaxed), &self.observatory.replication);
         let mut patience = Duration::ZERO;
         loop {
             if self.is_over() {
@@ -448,7 +455,7 @@ impl Thread {
             }
             let due = SECOND.saturating_sub(acknowledged.elapsed());
             if due.is_zero() {
-                link.acknowledge(link.applied.load(Relaxed));
+                link.acknowledge(link.applied.load(Relaxed), &self.observatory.replication);
                 acknowledged = Instant::now();
                 incoming.account.settle();
                 continue;

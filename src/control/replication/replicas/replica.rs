@@ -26,7 +26,7 @@ use crate::control::replication::replicas::flows::{FlowPlaces, Flows};
 use crate::mesh::control_message::Candidate;
 use crate::replication::psync::{self, Refusal};
 use crate::replication::report::ReplicaState;
-use crate::replication::{PeerFacts, SyncRequest};
+use crate::replication::{PeerFacts, SyncRequest, Translator};
 use crate::resp::ErrorReply;
 use crate::resp::parser::{Limits, Parsed, Parser};
 use crate::resp::request::Args;
@@ -84,6 +84,10 @@ pub(in crate::control) struct Replica {
     pub acked_ms: i64,
     /// It has acknowledged something since its copy began.
     pub has_acked: bool,
+    /// It failed to apply a write, which it reports by acknowledging a negative offset.
+    pub diverged: bool,
+    /// Rewrites the stream, if the replica is a Valkey.
+    translator: Option<Translator>,
     parser: Parser,
     input: Vec<u8>,
     receiving: bool,
@@ -239,7 +243,7 @@ impl Replicas {
                 true => replica.acked_on_disk,
                 false => replica.acked,
             };
-            replica.is_online() && acked >= offset
+            replica.is_online() && !replica.diverged && acked >= offset
         };
         self.iter().filter(has).count()
     }
@@ -300,6 +304,7 @@ impl Control {
             place,
             socket,
             client,
+            translator: facts.is_valkey().then(Translator::default),
             facts,
             is_legacy: request == SyncRequest::Legacy,
             stage: Stage::Asks,
@@ -308,6 +313,7 @@ impl Control {
             acked_on_disk: 0,
             acked_ms: now,
             has_acked: false,
+            diverged: false,
             parser: Parser::default(),
             input,
             receiving: true,
@@ -344,6 +350,7 @@ impl Control {
     /// Decides whether a new replica continues or gets a full copy.
     fn take_request(&mut self, place: u32, request: &SyncRequest) -> Result<(), ErrorReply> {
         self.drain_stream();
+        self.track_divergence();
         if let SyncRequest::Partial {
             id,
             takes_over: true,
@@ -373,6 +380,10 @@ impl Control {
                     status.syncs_partial_refused.fetch_add(1, Relaxed);
                 }
             }
+        }
+        let is_backup = |replica: &Replica| replica.facts.copy_only;
+        if self.has_diverged() && !self.replicas.get(place).is_some_and(is_backup) {
+            return Err(ErrorReply::SYNC_FROM_DIVERGED);
         }
         status.syncs_full.fetch_add(1, Relaxed);
         if self.config.repl_disable_tcp_nodelay
@@ -541,7 +552,15 @@ impl Control {
         }
         let mut bytes = std::mem::take(&mut replica.spare);
         bytes.clear();
-        replica.next += backlog.read(replica.next, SEND_MAX, &mut bytes) as u64;
+        while bytes.is_empty() {
+            if replica.next >= backlog.next() {
+                return; // the translator is waiting for the rest of a command
+            }
+            replica.next += backlog.read(replica.next, SEND_MAX, &mut bytes) as u64;
+            if let Some(translator) = &mut replica.translator {
+                translator.translate(&mut bytes);
+            }
+        }
         replica.socket.seal(&mut bytes);
         (replica.sending, replica.sent) = (true, 0);
         replica.block_bytes = bytes.capacity();
@@ -809,6 +828,7 @@ impl Control {
         let Some(offset) = parse_i64(args.get(2)) else {
             return;
         };
+        replica.diverged = offset < 0;
         replica.acked = replica.acked.max(offset.max(0) as u64);
         if args.len() > 4 && args.is(3, "FACK") {
             let Some(offset) = parse_i64(args.get(4)) else {
@@ -840,6 +860,7 @@ impl Control {
 
     /// Duties of every turn.
     pub(in crate::control) fn replicas_turn(&mut self) {
+        self.track_divergence();
         // No GETACK during a pause or a failover: it would move the offset that replicas have to reach.
         let pauses = || self.failover.is_some() || self.pause_asked_for().0 > steady_ms();
         let is_wanted = self.replicas.ack_wanted && !pauses();

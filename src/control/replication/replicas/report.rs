@@ -14,7 +14,9 @@ impl Control {
     /// Online replicas that lag no more than `min-replicas-max-lag`.
     fn good_replicas(&self, now: i64) -> u32 {
         let lag = u64::from(self.config.min_replicas_max_lag);
-        let good = |replica: &&Replica| replica.is_online() && replica.lag_s(now) <= lag;
+        let good = |replica: &&Replica| {
+            replica.is_online() && !replica.diverged && replica.lag_s(now) <= lag
+        };
         self.replicas.iter().filter(good).count() as u32
     }
 
@@ -56,6 +58,7 @@ impl Control {
     pub(in crate::control) fn report(&mut self) -> Report {
         self.drain_stream();
         self.notice_end_of_link();
+        self.track_divergence();
         let now = steady_ms();
         let replicas = self
             .replicas
@@ -72,6 +75,7 @@ impl Control {
         let backlog = self.replication.backlog.as_ref();
         Report {
             link: self.link_report(),
+            diverged: self.has_diverged(),
             replicas: replicas.collect(),
             good_replicas: (self.config.min_replicas_to_write > 0
                 && self.config.min_replicas_max_lag > 0)

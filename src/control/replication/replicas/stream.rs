@@ -6,6 +6,7 @@
 use std::collections::VecDeque;
 
 use crate::control::Control;
+use crate::control::replication::divergence::Marker;
 use crate::control::replication::role::Following;
 use crate::effect::Block;
 use crate::mesh::flow::FlowEnd;
@@ -34,6 +35,8 @@ pub(in crate::control) struct Replication {
     pub milestones: Milestones,
     /// The link to a primary, if this server is a replica.
     pub following: Following,
+    /// The file that records that this replica has diverged.
+    pub(in crate::control::replication) marker: Marker,
     flows: Vec<FlowEnd>,
     /// The number of the last cut asked for.
     last_cut: u64,
@@ -52,6 +55,7 @@ impl Replication {
             merge: Merge::new(shards),
             milestones: Milestones::default(),
             following: Following::default(),
+            marker: Marker::default(),
             flows: Vec::new(),
             last_cut: 0,
             moved: 0,

@@ -1,0 +1,103 @@
+//! A replica has *diverged* if it failed to apply a write of its primary.
+//!
+//! The core that sees the failure sets `Status::diverged`. The replica keeps applying the stream and serving reads, but it
+//! acknowledges no offset, reports priority 0, does not stand for election, and serves no full sync. A successful full sync
+//! clears the flag, and so does a manual promotion. A marker file next to the snapshot preserves it across restarts.
+//!
+//! The link is not dropped to force a full sync: the usual cause, a command or type that this server lacks, would recur and
+//! make the primary produce snapshots in a loop. The replica asks for one whenever it reconnects.
+
+use std::io;
+use std::path::PathBuf;
+use std::sync::atomic::Ordering::Relaxed;
+
+use crate::control::Control;
+use crate::persistence::file::{Disk, RealDisk};
+
+/// The state of the marker file.
+#[derive(Default)]
+pub(super) enum Marker {
+    /// Not checked since startup.
+    #[default]
+    Unknown,
+    Absent,
+    At(PathBuf),
+}
+
+impl Control {
+    /// Whether this replica failed to apply a write and has not completed a full sync since.
+    pub(in crate::control) fn has_diverged(&self) -> bool {
+        self.observatory.replication.diverged.load(Relaxed)
+    }
+
+    /// Acts on changes of the flag. Runs in every event-loop iteration, and before a report or a PSYNC is answered.
+    pub(super) fn track_divergence(&mut self) {
+        if let Marker::Unknown = self.replication.marker {
+            self.replication.marker = Marker::Absent;
+            if self.marker_path().exists() {
+                self.observatory.replication.diverged.store(true, Relaxed);
+            }
+        }
+        if self.has_diverged() && !matches!(self.replication.marker, Marker::At(_)) {
+            self.on_diverged();
+        }
+        if self.has_diverged() && !self.is_replica() {
+            // The other replicas have the writes that are missing here, so they must not continue with a partial resync.
+            log::warn!(
+                "This primary lacks writes that it failed to apply as a replica. Its replicas will need a full sync."
+            );
+            self.replication.history.previous = None;
+            self.observatory.replication.diverged.store(false, Relaxed);
+        }
+        if !self.has_diverged()
+            && let Marker::At(path) = &self.replication.marker
+        {
+            if let Err(error) = RealDisk.remove(path)
+                && error.kind() != io::ErrorKind::NotFound
+            {
+                log::warn!(
+                    "Can't remove {}: {error}. Delete it manually.",
+                    path.display()
+                );
+            }
+            self.replication.marker = Marker::Absent;
+        }
+    }
+
+    fn on_diverged(&mut self) {
+        log::warn!(
+            "This replica failed to apply a write of its primary. It does not count for WAIT and will not be promoted \
+             automatically until a full sync succeeds. Remove the cause, then run CLIENT KILL TYPE master here to start one."
+        );
+        let path = self.marker_path();
+        let created = RealDisk
+            .create(&path)
+            .and_then(|_| RealDisk.sync_directory(&self.config.dir));
+        if let Err(error) = created {
+            log::warn!(
+                "Can't create {}: {error}. After a restart, do not promote this replica before it has synced.",
+                path.display()
+            );
+        }
+        self.replication.marker = Marker::At(path);
+        // A full sync in progress may lack the write. Online replicas receive it in the primary's stream.
+        let syncing = self
+            .replicas
+            .iter()
+            .filter(|replica| !replica.is_online() && !replica.facts.copy_only);
+        let syncing: Vec<u32> = syncing.map(|replica| replica.place).collect();
+        for place in syncing {
+            self.close_replica(place);
+        }
+    }
+
+    fn marker_path(&self) -> PathBuf {
+        let mut path = self
+            .config
+            .dir
+            .join(&self.config.dbfilename)
+            .into_os_string();
+        path.push(".diverged");
+        path.into()
+    }
+}
