@@ -81,6 +81,39 @@ impl Point {
         text
     }
 
+    /// The spherical mean of some points: the direction of the sum of their unit vectors.
+    pub fn mean(points: &[Point]) -> Point {
+        let sum = |component: fn(f64, f64) -> f64| -> f64 {
+            points
+                .iter()
+                .map(|point| component(radians(point.longitude), radians(point.latitude)))
+                .sum()
+        };
+        let x = sum(|longitude, latitude| latitude.cos() * longitude.cos());
+        let y = sum(|longitude, latitude| latitude.cos() * longitude.sin());
+        let z = sum(|_, latitude| latitude.sin());
+        Point {
+            longitude: y.atan2(x) / RADIANS_PER_DEGREE,
+            latitude: z.atan2((x * x + y * y).sqrt()) / RADIANS_PER_DEGREE,
+        }
+    }
+
+    /// The even-odd rule: a ray to the east crosses an odd number of the polygon's edges.
+    fn is_inside(self, vertices: &[Point]) -> bool {
+        let edges = vertices.iter().zip(vertices.iter().cycle().skip(1));
+        let crossings = edges
+            .filter(|(from, to)| (from.latitude > self.latitude) != (to.latitude > self.latitude))
+            .map(|(from, to)| {
+                let (width, height) = (from.longitude - to.longitude, from.latitude - to.latitude);
+                to.longitude + width * (self.latitude - to.latitude) / height
+            });
+        crossings
+            .filter(|longitude| *longitude > self.longitude)
+            .count()
+            % 2
+            == 1
+    }
+
     /// Metres to another point, along a great circle (haversine).
     pub fn distance(self, other: Point) -> f64 {
         Origin::new(self).distance(other)
@@ -151,6 +184,20 @@ struct Area {
     east: f64,
     south: f64,
     north: f64,
+}
+
+impl Area {
+    /// The bounding box of some points.
+    fn around(points: &[Point]) -> Area {
+        let longitudes = || points.iter().map(|point| point.longitude);
+        let latitudes = || points.iter().map(|point| point.latitude);
+        Area {
+            west: longitudes().fold(LONGITUDE_MAX, f64::min),
+            east: longitudes().fold(-LONGITUDE_MAX, f64::max),
+            south: latitudes().fold(LATITUDE_MAX, f64::min),
+            north: latitudes().fold(-LATITUDE_MAX, f64::max),
+        }
+    }
 }
 
 impl Cell {
@@ -249,7 +296,7 @@ fn gather(bits: u64) -> u32 {
 
 /// What is searched around a point. Lengths are in the client's unit.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub enum Extent {
+pub enum Extent<'a> {
     /// All within a distance.
     Circle {
         /// The distance.
@@ -262,15 +309,17 @@ pub enum Extent {
         /// North to south.
         height: f64,
     },
+    /// The inside of a polygon with these vertices, whose edges are straight lines in degrees.
+    Polygon(&'a [Point]),
 }
 
 /// An area to be searched.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub struct Shape {
+pub struct Shape<'a> {
     /// Its middle.
     pub center: Point,
     /// Its form and size.
-    pub extent: Extent,
+    pub extent: Extent<'a>,
     /// Metres of one unit of length.
     pub unit_metres: f64,
 }
@@ -305,18 +354,21 @@ impl Far {
 
 /// An area that is asked about many points; made by [`Shape::probe`].
 #[derive(Clone, Copy, Debug)]
-pub struct Probe {
-    shape: Shape,
+pub struct Probe<'a> {
+    shape: Shape<'a>,
     origin: Origin,
     far: Far,
 }
 
-impl Probe {
+impl Probe<'_> {
     /// The distance of a point from the centre in metres, when the point is inside.
     pub fn distance_inside(&self, point: Point) -> Option<f64> {
         let center = self.origin.point;
         let unit_metres = self.shape.unit_metres;
         match self.shape.extent {
+            Extent::Polygon(vertices) => point
+                .is_inside(vertices)
+                .then(|| self.origin.distance(point)),
             Extent::Circle { radius } => {
                 let aside = (radians(point.longitude) - self.origin.longitude) / 2.0;
                 let up = (radians(point.latitude) - self.origin.latitude) / 2.0;
@@ -354,9 +406,9 @@ impl Probe {
 /// Ranges of scores, from the first of a pair to below the second.
 pub type ScoreRanges = SmallVec<[(f64, f64); 9]>;
 
-impl Shape {
+impl<'a> Shape<'a> {
     /// The area, prepared for being asked about many points.
-    pub fn probe(&self) -> Probe {
+    pub fn probe(&self) -> Probe<'a> {
         let origin = Origin::new(self.center);
         let mut far = Far {
             square: f64::INFINITY,
@@ -434,6 +486,20 @@ impl Shape {
     /// How many times both coordinates are halved so that nine cells cover the area.
     fn steps(&self) -> u32 {
         let reach = match self.extent {
+            Extent::Polygon(vertices) => {
+                let area = Area::around(vertices);
+                let corners = [area.west, area.east].map(|longitude| {
+                    [area.south, area.north].map(|latitude| Point {
+                        longitude,
+                        latitude,
+                    })
+                });
+                corners
+                    .as_flattened()
+                    .iter()
+                    .map(|corner| self.center.distance(*corner))
+                    .fold(0.0, f64::max)
+            }
             Extent::Circle { radius } => radius,
             Extent::Box { width, height } => {
                 ((width / 2.0) * (width / 2.0) + (height / 2.0) * (height / 2.0)).sqrt()
@@ -458,6 +524,7 @@ impl Shape {
     /// The rectangle around the area.
     fn bounds(&self) -> Area {
         let (width, height) = match self.extent {
+            Extent::Polygon(vertices) => return Area::around(vertices),
             Extent::Circle { radius } => (radius, radius),
             Extent::Box { width, height } => (width / 2.0, height / 2.0),
         };

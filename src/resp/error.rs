@@ -4,6 +4,7 @@
 //! client text.
 
 mod cluster;
+mod hash;
 mod hotkeys;
 mod producers;
 mod replconf;
@@ -128,22 +129,6 @@ texts! {
     APPLIED_INFINITE = "ERR applied increment would be Infinity";
     /// ... or with ENX and no expiry.
     ENX_NEEDS_EXPIRY = "ERR ENX flag requires an expiration";
-    /// HEXPIRE and its kin without the word FIELDS where it belongs.
-    FIELDS_MISSING = "ERR Mandatory argument FIELDS is missing or not at the right position";
-    /// The number behind FIELDS is not that of the fields.
-    FIELDS_NUMBER = "ERR The `numfields` parameter must match the number of arguments";
-    /// The number behind FIELDS is none that fields can have: HEXPIRE and its kin ...
-    FIELDS_NUMBER_LOW = "ERR Parameter `numFields` should be greater than 0";
-    /// ... HTTL, HPERSIST, HGETEX and theirs ...
-    FIELDS_NUMBER_POSITIVE = "ERR Number of fields must be a positive integer";
-    /// ... and HSETEX.
-    FIELDS_NUMBER_INVALID = "ERR invalid number of fields";
-    /// A field that is to expire before 1970.
-    FIELD_TIME_NEGATIVE = "ERR invalid expire time, must be >= 0";
-    /// HSETEX with two conditions.
-    FIELD_CONDITIONS = "ERR Only one of FXX or FNX arguments can be specified";
-    /// HSETEX with two expiries.
-    FIELD_EXPIRIES = "ERR Only one of EX, PX, EXAT, PXAT or KEEPTTL arguments can be specified";
     /// ZADD with NX and XX.
     ZADD_XX_NX = "ERR XX and NX options at the same time are not compatible";
     /// ZADD with GT, LT, NX together.

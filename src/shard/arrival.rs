@@ -1,18 +1,28 @@
 //! Values from elsewhere: from other shards, recorded so that this shard's stream alone reproduces its keys; and from files, as
 //! they are loaded.
 
+use std::collections::BTreeMap;
+
 use super::own::Shard;
 use crate::base::number::format_i64;
-use crate::keyspace::KeyPlace;
+use crate::effect::Effects;
+use crate::keyspace::{KeyPlace, Value};
 use crate::persistence::load::LoadError;
-use crate::persistence::rdb::{self, Loaded};
+use crate::persistence::rdb::{self, Dialect, Loaded, code::FIELD_TIME_MAX};
 use crate::resp::request::Key;
 use crate::structures::entry::{Entry, Payload};
+use crate::structures::hash::Hash;
+use crate::structures::listpack::{Item, TextBuffer};
+use crate::structures::stream::Extras;
+
+/// Fields in one recorded HPEXPIREAT.
+const FIELDS_MAX: usize = 1024;
 
 impl Shard {
     /// Records that a key has come here from another shard, with its present value. The only place that does so.
     ///
-    /// A string is recorded as SET, anything else as RESTORE with its serialized form.
+    /// A string is recorded as SET, anything else as RESTORE in the format of Redis 7.0, the newest that all supported
+    /// replicas read. What that format cannot hold follows in further commands.
     pub fn record_arrival(&mut self, db: usize, key: &Key<'_>) {
         self.effects.suppress();
         if !self.effects.wanted() {
@@ -37,16 +47,30 @@ impl Shard {
             (Some(bytes), Some(at)) => {
                 effects.record(db, &[b"SET", key.bytes, bytes, b"PXAT", at]);
             }
-            (None, None) => {
-                let dump = rdb::dump(&payload, self.config.rdbcompression);
-                effects.record(db, &[b"RESTORE", key.bytes, b"0", &dump, b"REPLACE"]);
-            }
-            (None, Some(at)) => {
-                let dump = rdb::dump(&payload, self.config.rdbcompression);
-                effects.record(
-                    db,
-                    &[b"RESTORE", key.bytes, at, &dump, b"REPLACE", b"ABSTTL"],
-                );
+            (None, _) => {
+                let mut restore = |dialect| {
+                    let dump = rdb::dump_for(&payload, self.config.rdbcompression, dialect);
+                    match &at {
+                        None => {
+                            effects.record(db, &[b"RESTORE", key.bytes, b"0", &dump, b"REPLACE"])
+                        }
+                        Some(at) => effects.record(
+                            db,
+                            &[b"RESTORE", key.bytes, at, &dump, b"REPLACE", b"ABSTTL"],
+                        ),
+                    }
+                };
+                restore(Dialect::Untimed);
+                match entry.boxed() {
+                    Some(Value::Hash(hash)) if hash.has_times() => {
+                        record_field_expiry(effects, db, key, hash)
+                    }
+                    // A replica that rejects the newer format keeps the stream from the first RESTORE.
+                    Some(Value::Stream(stream)) if stream.extras() != Extras::default() => {
+                        restore(Dialect::Redis)
+                    }
+                    _ => {}
+                }
             }
         }
     }
@@ -96,5 +120,32 @@ impl Shard {
             KeyPlace::Found(_) => return Err(LoadError::Duplicate(loaded.key, loaded.db)),
         }
         Ok(())
+    }
+}
+
+/// Records the expiry times of a hash's fields. Redis and Valkey have no common RDB encoding for them.
+fn record_field_expiry(effects: &mut Effects, db: usize, key: &Key<'_>, hash: &Hash) {
+    let mut by_time: BTreeMap<i64, Vec<Item<'_>>> = BTreeMap::new();
+    for (field, _, time) in hash.fields() {
+        if let Some(time) = time {
+            by_time
+                .entry(time.min(FIELD_TIME_MAX))
+                .or_default()
+                .push(field);
+        }
+    }
+    for (time, fields) in by_time {
+        for fields in fields.chunks(FIELDS_MAX) {
+            let (time, count) = (format_i64(time), format_i64(fields.len() as i64));
+            let mut buffers: Vec<_> = fields.iter().map(|_| TextBuffer::new()).collect();
+            let mut parts: Vec<&[u8]> = vec![b"HPEXPIREAT", key.bytes, &time, b"FIELDS", &count];
+            parts.extend(
+                fields
+                    .iter()
+                    .zip(&mut buffers)
+                    .map(|(field, buffer)| field.text(buffer)),
+            );
+            effects.record(db, &parts);
+        }
     }
 }

@@ -1,6 +1,7 @@
 //! The keys of one hash slot, for a cluster: counts, lists and deletes them.
 
 use crate::base::slot::Slot;
+use crate::cluster::SlotSet;
 use crate::resp::request::Key;
 
 use super::own::{Class, Shard, gone};
@@ -61,6 +62,35 @@ impl Shard {
             self.changed(DB, &key, Class::Generic, "del");
         }
         self.slot_len(slot) > 0
+    }
+
+    /// Deletes all keys that this shard holds in `slots`. The caller records the effect.
+    pub fn flush_slots(&mut self, db: usize, slots: &SlotSet) {
+        if self.keyspace.db(db).keys() == 0 {
+            return;
+        }
+        let is_owned = |slot: &Slot| usize::from(*slot) % self.keyspace.shards() == self.index;
+        let slots: Vec<Slot> = slots.iter().filter(is_owned).collect();
+        for slot in slots {
+            self.flush_slot_by_key(db, slot);
+        }
+    }
+
+    fn flush_slot_by_key(&mut self, db: usize, slot: Slot) {
+        let (place, mut cursor) = (self.keyspace.place(slot), 0);
+        let mut names: Vec<Box<[u8]>> = Vec::new();
+        while self.keyspace.slot_len(db, slot) > 0 {
+            cursor = self
+                .keyspace
+                .scan(db, place, cursor, |entry| names.push(entry.key().into()));
+            for name in names.drain(..) {
+                let key = Key::new(&name);
+                if let Some(entry) = self.keyspace.remove(db, &key) {
+                    self.release(db, entry);
+                    self.changed(db, &key, Class::Generic, "del");
+                }
+            }
+        }
     }
 }
 

@@ -110,7 +110,9 @@ fn bitop(
     let result = operation(&slices);
     drop(sources);
     let (length, destination) = (result.len(), args.key(2));
-    let together = keys.iter().all(|key| shards.together(&destination, key));
+    // Valkey and Redis before 8.2 lack the other operators, so their result is propagated instead.
+    let is_portable = matches!(*word, "AND" | "OR" | "XOR" | "NOT");
+    let together = is_portable && keys.iter().all(|key| shards.together(&destination, key));
     store(shards, args, &destination, result, together);
     reply.count(length);
     Ok(())

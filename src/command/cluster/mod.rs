@@ -4,10 +4,12 @@
 //! (`control/cluster/`): it gets the whole request and returns the reply.
 //!
 //! - `client.rs`: ASKING, READONLY, READWRITE
+//! - `propagated.rs`: slot commands that Redis and Valkey send to their replicas
 //! - `slot_stats.rs`: CLUSTER SLOT-STATS (Valkey 8.0): keys, time and bytes of each slot that this node's group owns
 //! - `table.rs`: CLUSTER's subcommands as COMMAND shows them
 
 mod client;
+mod propagated;
 mod slot_stats;
 mod table;
 
@@ -31,6 +33,7 @@ pub(super) const COMMANDS: &[Command] = &[
     table::CLUSTER,
     client::READONLY,
     client::READWRITE,
+    propagated::TRIMSLOTS,
 ];
 
 type Outcome = Result<Step, ErrorReply>;
@@ -44,7 +47,12 @@ fn in_cluster(config: &Config) -> Result<(), ErrorReply> {
 }
 
 /// Asks the control core.
-fn ask(context: &mut Context<'_>, args: &Args<'_>, _: &mut Reply<'_>) -> Outcome {
+fn ask(context: &mut Context<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    if args.caller.primary {
+        // Valkey propagates CLUSTER SETSLOT. It changes no data, and slot ownership is learned from the bus.
+        reply.ok();
+        return Ok(Step::Done);
+    }
     in_cluster(context.core.config)?;
     Ok(Step::Ask {
         ask: Ask::Control(ControlAsk::Cluster(Box::new(ClusterAsk {

@@ -2,6 +2,7 @@
 
 use crate::command::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group, Merge, Run};
 
+use super::propagated::{FLUSHSLOT, SYNCSLOTS};
 use super::slot_stats::slot_stats;
 use super::{ask, count_keys_in_slot, get_keys_in_slot, help, key_slot};
 
@@ -184,6 +185,7 @@ pub(super) const CLUSTER: Command = Command {
             run: Run::Client(ask),
             ..Command::PLAIN
         },
+        FLUSHSLOT,
         Command {
             name: "FLUSHSLOTS",
             arity: Arity::Exactly(2),
@@ -613,5 +615,6 @@ pub(super) const CLUSTER: Command = Command {
             run: Run::Client(ask),
             ..Command::PLAIN
         },
+        SYNCSLOTS,
     ],
 };

@@ -234,18 +234,27 @@ fn restore(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<
     let entry = content.with_new(|value| Entry::new(key.bytes, value, clock, expire_at));
     shard.put_entry(db, &key, entry);
     shard.notify(db, &key, Class::New, "new");
-    if let Some(at) = expire_at
-        && !options.absolute
-    {
-        let at = format_i64(at);
-        let mut parts: Vec<&[u8]> = args.iter_from(0).collect();
-        parts[2] = &at;
-        parts.push(b"ABSTTL");
-        shard.effects.record(db, &parts);
+    if shard.effects.wanted() {
+        restore_record(shard, args, expire_at.filter(|_| !options.absolute));
     }
     shard.changed(db, &key, Class::Generic, "restore");
     reply.ok();
     Ok(())
+}
+
+/// Records a RESTORE with a payload that any replica accepts. `expire_at` replaces a relative TTL.
+fn restore_record(shard: &mut Shard, args: &Args<'_>, expire_at: Option<i64>) {
+    let Some(payload) = rdb::portable(args.get(3)) else {
+        return shard.record_arrival(args.db(), &args.key(1));
+    };
+    let expire_at = expire_at.map(format_i64);
+    let mut parts: Vec<&[u8]> = args.iter_from(0).collect();
+    parts[3] = &payload;
+    if let Some(at) = &expire_at {
+        parts[2] = at;
+        parts.push(b"ABSTTL");
+    }
+    shard.effects.record(args.db(), &parts);
 }
 
 #[cfg(test)]

@@ -191,7 +191,9 @@ enum Order {
 struct Request {
     /// Middle and extent are not known when there is no index: then nothing is searched.
     center: Option<Point>,
-    extent: Option<(Extent, f64)>,
+    extent: Option<(Extent<'static>, f64)>,
+    /// The vertices of BYPOLYGON, which replaces `center` and `extent`.
+    polygon: Vec<Point>,
     with_distance: bool,
     with_hash: bool,
     with_point: bool,
@@ -223,7 +225,7 @@ fn member_point(zset: &Zset, name: &[u8]) -> Result<Point, ErrorReply> {
 }
 
 /// A radius and its unit, from argument `at` on.
-fn circle(args: &Args<'_>, at: usize) -> Result<(Extent, f64), ErrorReply> {
+fn circle(args: &Args<'_>, at: usize) -> Result<(Extent<'static>, f64), ErrorReply> {
     let radius = parse_f64(args.get(at)).ok_or(ErrorReply::GEO_RADIUS)?;
     if radius < 0.0 {
         return Err(ErrorReply::GEO_RADIUS_NEGATIVE);
@@ -232,7 +234,7 @@ fn circle(args: &Args<'_>, at: usize) -> Result<(Extent, f64), ErrorReply> {
 }
 
 /// Width, height and their unit, from argument `at` on.
-fn rectangle(args: &Args<'_>, at: usize) -> Result<(Extent, f64), ErrorReply> {
+fn rectangle(args: &Args<'_>, at: usize) -> Result<(Extent<'static>, f64), ErrorReply> {
     let width = parse_f64(args.get(at)).ok_or(ErrorReply::GEO_WIDTH)?;
     let height = parse_f64(args.get(at + 1)).ok_or(ErrorReply::GEO_HEIGHT)?;
     if width < 0.0 || height < 0.0 {
@@ -244,11 +246,21 @@ fn rectangle(args: &Args<'_>, at: usize) -> Result<(Extent, f64), ErrorReply> {
     ))
 }
 
+/// A vertex count and the vertices, from argument `at` on.
+fn polygon(args: &Args<'_>, at: usize) -> Result<Vec<Point>, ErrorReply> {
+    let count = usize::try_from(parse::integer(args, at)?).ok();
+    let count = count.filter(|count| (3..=(args.len() - at - 1) / 2).contains(count));
+    (0..count.ok_or(ErrorReply::SYNTAX)?)
+        .map(|index| point(args, at + 1 + 2 * index))
+        .collect()
+}
+
 /// Reads the arguments in Redis's order, which decides between errors. `zset` is the index, if there is one.
 fn read_request(args: &Args<'_>, form: Form, zset: Option<&Zset>) -> Result<Request, ErrorReply> {
     let mut request = Request {
         center: None,
         extent: None,
+        polygon: Vec::new(),
         with_distance: false,
         with_hash: false,
         with_point: false,
@@ -320,6 +332,12 @@ fn read_request(args: &Args<'_>, form: Form, zset: Option<&Zset>) -> Result<Requ
                 by_box = true;
                 at += 3;
             }
+            // Valkey propagates GEOSEARCHSTORE with this option verbatim. It is only accepted from a primary or an AOF.
+            () if search && left >= 1 && args.caller.client == 0 && args.is(at, "BYPOLYGON") => {
+                request.polygon = polygon(args, at + 1)?;
+                (from_point, by_box) = (true, true);
+                at += 1 + 2 * request.polygon.len();
+            }
             () => return Err(ErrorReply::SYNTAX),
         }
         at += 1;
@@ -350,8 +368,14 @@ fn read_request(args: &Args<'_>, form: Form, zset: Option<&Zset>) -> Result<Requ
 impl Request {
     /// The members of the index that are asked for, in order.
     fn hits<'a>(&self, zset: &'a Zset) -> Vec<Hit<'a>> {
-        let (Some(center), Some((extent, unit_metres))) = (self.center, self.extent) else {
-            return Vec::new();
+        let (center, extent, unit_metres) = match (self.center, self.extent) {
+            _ if !self.polygon.is_empty() => (
+                Point::mean(&self.polygon),
+                Extent::Polygon(&self.polygon),
+                1.0,
+            ),
+            (Some(center), Some((extent, unit_metres))) => (center, extent, unit_metres),
+            _ => return Vec::new(),
         };
         let shape = Shape {
             center,

@@ -10,14 +10,12 @@ use crate::resp::{ErrorReply, Reply};
 use crate::shard::{Class, Shard};
 use crate::structures::hash::Hash;
 
-use super::super::deadline::{CONDITION, Condition, Unit};
+use super::super::deadline::{CONDITION, Unit};
 use super::super::spec::{
     Access, Acl, Argument, ArgumentKind, Arity, Command, Docs, Flags, Group, KeySpec, Run,
 };
 use super::limits;
-
-/// The last moment at which a field may expire, in Unix milliseconds: a quarter of what six bytes hold, as in Redis.
-const TIME_MAX: i64 = (1 << 46) - 1;
+use super::options::{Expiry, Options, Syntax, time};
 
 /// What the replies say of each field.
 const NO_FIELD: i64 = -2;
@@ -295,34 +293,19 @@ pub(super) const HGETDEL: Command = Command {
 /// Names of fields that a command has done something to.
 type Names<'a> = SmallVec<[&'a [u8]; 8]>;
 
-/// A time among the arguments, in Unix milliseconds.
-fn time(text: &[u8], unit: Unit, now: i64, name: &str) -> Result<i64, ErrorReply> {
-    match unit.deadline(text, 0, now, name) {
-        Ok(time) if time <= TIME_MAX => Ok(time),
-        Ok(_) => Err(ErrorReply::invalid_expire(name)),
-        Err(_) if parse_i64(text).is_some_and(|number| number < 0) => {
-            Err(ErrorReply::FIELD_TIME_NEGATIVE)
-        }
-        Err(error) => Err(error),
-    }
-}
-
-/// The fields behind FIELDS and their number, which stand at `index` and are the last arguments.
+/// The fields of a command without options: `key FIELDS numfields field ...`.
 fn fields<'a>(
     args: &Args<'a>,
-    index: usize,
-    no_number: ErrorReply,
 ) -> Result<impl ExactSizeIterator<Item = &'a [u8]> + Clone, ErrorReply> {
-    if index + 1 >= args.len() || !args.is(index, "FIELDS") {
+    if !args.is(2, "FIELDS") {
         return Err(ErrorReply::FIELDS_MISSING);
     }
-    let number = parse_i64(args.get(index + 1)).filter(|number| *number > 0);
-    let number = number.ok_or(no_number)?;
-    if usize::try_from(number) != Ok(args.len() - index - 2) {
+    let number = parse_i64(args.get(3)).filter(|number| *number > 0);
+    let number = number.ok_or(ErrorReply::FIELDS_NUMBER_POSITIVE)?;
+    if usize::try_from(number) != Ok(args.len() - 4) {
         return Err(ErrorReply::FIELDS_NUMBER);
     }
-    let names: SmallVec<[&'a [u8]; 8]> = args.iter_from(index + 2).collect();
-    Ok(names.into_iter())
+    Ok(args.iter_from(4))
 }
 
 /// Removes those of the fields that are due, as what comes before the running command; whether the key is there.
@@ -437,10 +420,9 @@ fn set_times(
 ) -> Result<(), ErrorReply> {
     let (db, key) = (args.db(), args.key(1));
     shard.write_as::<Hash>(&args.caller, &key)?; // the type is looked at before the arguments
-    let time = time(args.get(2), unit, shard.now, name)?;
-    let mut condition = Condition::default();
-    let fields_at = if condition.add(args, 3) { 4 } else { 3 };
-    let fields = fields(args, fields_at, ErrorReply::FIELDS_NUMBER_LOW)?;
+    let time = time(shard, args.get(2), unit, name)?;
+    let options = Options::parse(shard, args, Syntax::Expire)?;
+    let (condition, fields) = (options.condition, options.fields(args));
     let is_there = settle(shard, args, &key, fields.clone())?;
     let is_past = shard.is_past(time);
     let (mut done, mut answers) = (Timed::default(), SmallVec::<[i64; 8]>::new());
@@ -500,7 +482,7 @@ fn tell_times(
 ) -> Result<(), ErrorReply> {
     let now = shard.fields_now();
     let hash = shard.read_as::<Hash>(&args.caller, &args.key(1))?;
-    let fields = fields(args, 2, ErrorReply::FIELDS_NUMBER_POSITIVE)?;
+    let fields = fields(args)?;
     reply.array(fields.len());
     for field in fields {
         reply.integer(match hash.and_then(|hash| hash.time(field)) {
@@ -516,7 +498,7 @@ fn tell_times(
 fn hpersist(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
     let (db, key) = (args.db(), args.key(1));
     shard.write_as::<Hash>(&args.caller, &key)?;
-    let fields = fields(args, 2, ErrorReply::FIELDS_NUMBER_POSITIVE)?;
+    let fields = fields(args)?;
     settle(shard, args, &key, fields.clone())?;
     let (mut done, mut answers) = (Names::new(), SmallVec::<[i64; 8]>::new());
     let mut hash = shard.write_as::<Hash>(&args.caller.again(), &key)?;
@@ -544,41 +526,11 @@ fn tell_persisted(shard: &mut Shard, db: usize, key: &Key<'_>, fields: &[&[u8]])
     }
 }
 
-/// What becomes of the expiry of fields that are read or set.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Expiry {
-    /// HGETEX leaves it, HSETEX drops it.
-    Unsaid,
-    Persist,
-    Keep,
-    At(i64),
-}
-
-/// EX, PX, EXAT or PXAT with the time behind it.
-fn expiry_at(
-    args: &Args<'_>,
-    index: usize,
-    now: i64,
-    name: &str,
-) -> Result<Option<i64>, ErrorReply> {
-    match Unit::at(args, index) {
-        Some(unit) if index + 1 < args.len() => {
-            time(args.get(index + 1), unit, now, name).map(Some)
-        }
-        Some(_) => Err(ErrorReply::SYNTAX),
-        None => Ok(None),
-    }
-}
-
 fn hgetex(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
     let (db, key) = (args.db(), args.key(1));
     shard.write_as::<Hash>(&args.caller, &key)?;
-    let (expiry, fields_at) = match expiry_at(args, 2, shard.now, "hgetex")? {
-        Some(time) => (Expiry::At(time), 4),
-        None if args.is(2, "PERSIST") => (Expiry::Persist, 3),
-        None => (Expiry::Unsaid, 2),
-    };
-    let fields = fields(args, fields_at, ErrorReply::FIELDS_NUMBER_POSITIVE)?;
+    let options = Options::parse(shard, args, Syntax::GetEx)?;
+    let (expiry, fields) = (options.expiry, options.fields(args));
     settle(shard, args, &key, fields.clone())?;
     let now = shard.fields_now();
     let hash = shard.write_as::<Hash>(&args.caller.again(), &key)?;
@@ -619,65 +571,10 @@ fn hgetex(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(
     Ok(())
 }
 
-/// What HSETEX asks for beside fields and values.
-struct SetOptions {
-    /// FXX: all fields are there; FNX: none is.
-    wanted: Option<bool>,
-    expiry: Expiry,
-    /// Where the first field stands.
-    first: usize,
-}
-
-impl SetOptions {
-    fn read(args: &Args<'_>, now: i64) -> Result<SetOptions, ErrorReply> {
-        let (mut wanted, mut expiry, mut at) = (None, Expiry::Unsaid, 2);
-        while at < args.len() {
-            if args.is(at, "FIELDS") {
-                if at + 3 >= args.len() {
-                    return Err(ErrorReply::wrong_arity("hsetex"));
-                }
-                let number = parse_i64(args.get(at + 1))
-                    .filter(|number| (1..=i32::MAX.into()).contains(number))
-                    .ok_or(ErrorReply::FIELDS_NUMBER_INVALID)?;
-                if 2 * number as usize != args.len() - at - 2 {
-                    return Err(ErrorReply::wrong_arity("hsetex"));
-                }
-                let first = at + 2;
-                return Ok(SetOptions {
-                    wanted,
-                    expiry,
-                    first,
-                });
-            }
-            let is_condition = args.is(at, "FXX") || args.is(at, "FNX");
-            if is_condition && wanted.is_some() {
-                return Err(ErrorReply::FIELD_CONDITIONS);
-            }
-            if is_condition {
-                wanted = Some(args.is(at, "FXX"));
-                at += 1;
-                continue;
-            }
-            if Unit::at(args, at).is_none() && !args.is(at, "KEEPTTL") {
-                return Err(ErrorReply::unknown_argument(args.get(at)));
-            }
-            if expiry != Expiry::Unsaid {
-                return Err(ErrorReply::FIELD_EXPIRIES);
-            }
-            expiry = match expiry_at(args, at, now, "hsetex")? {
-                Some(time) => Expiry::At(time),
-                None => Expiry::Keep,
-            };
-            at += if expiry == Expiry::Keep { 1 } else { 2 };
-        }
-        Err(ErrorReply::FIELDS_MISSING)
-    }
-}
-
 fn hsetex(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
     let (db, key, limits) = (args.db(), args.key(1), limits(shard));
-    let options = SetOptions::read(args, shard.now)?;
-    let names = args.iter_from(options.first).step_by(2);
+    let options = Options::parse(shard, args, Syntax::SetEx)?;
+    let names = options.fields(args).step_by(2);
     settle(shard, args, &key, names.clone())?;
     if let Some(wanted) = options.wanted {
         let hash = shard.write_as::<Hash>(&args.caller.again(), &key)?;
@@ -687,9 +584,7 @@ fn hsetex(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(
             return Ok(());
         }
     }
-    let pairs = names
-        .clone()
-        .zip(args.iter_from(options.first + 1).step_by(2));
+    let pairs = names.clone().zip(options.fields(args).skip(1).step_by(2));
     let hash = shard.create_as(&args.caller.again(), &key, Hash::new)?;
     hash.expect(names.len(), limits);
     for (field, value) in pairs {
@@ -701,7 +596,7 @@ fn hsetex(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(
         hash.set_until(field, value, time, limits);
     }
     shard.changed_by(db, &key, Class::Hash, "hset", names.len() as u64);
-    let parts = args.iter_from(options.first);
+    let parts = options.fields(args);
     let parts: SmallVec<[&[u8]; 8]> = parts.collect();
     let number = format_u64(names.len() as u64);
     match options.expiry {
@@ -740,7 +635,7 @@ fn hsetex(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(
 fn hgetdel(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
     let (db, key) = (args.db(), args.key(1));
     shard.write_as::<Hash>(&args.caller, &key)?;
-    let fields = fields(args, 2, ErrorReply::FIELDS_NUMBER_POSITIVE)?;
+    let fields = fields(args)?;
     settle(shard, args, &key, fields.clone())?;
     let now = shard.fields_now();
     let mut hash = shard.write_as::<Hash>(&args.caller.again(), &key)?;

@@ -221,9 +221,9 @@ fn what_is_wrong_with_arguments_is_said_as_redis_says_it() {
     let positive = "Number of fields must be a positive integer";
     let conditions = "Only one of FXX or FNX arguments can be specified";
     let expiries = "Only one of EX, PX, EXAT, PXAT or KEEPTTL arguments can be specified";
-    let arity = "wrong number of arguments for 'hsetex' command";
+    let arity = "wrong number of arguments";
     for (line, error) in [
-        ("HEXPIRE h 10 FIELDS 1 a b", number),
+        ("HEXPIRE h 10 FIELDS 1 a b", "unknown argument: b"),
         (
             "HEXPIRE h 10 FIELDS 0 a",
             "Parameter `numFields` should be greater than 0",
@@ -244,13 +244,19 @@ fn what_is_wrong_with_arguments_is_said_as_redis_says_it() {
             "HPEXPIREAT h 70368744177664 FIELDS 1 a",
             "invalid expire time in 'hpexpireat' command",
         ),
-        ("HEXPIRE h 10 NX XX FIELDS 1 a", missing),
+        (
+            "HEXPIRE h 10 NX XX FIELDS 1 a",
+            "Multiple condition flags specified",
+        ),
         ("HTTL h FIELDS 0 a", positive),
         ("HTTL h FIELDS 2 a", number),
         ("HTTL h X 1 a", missing),
         ("HPERSIST h FIELDS 3 b", number),
-        ("HGETEX h EX 10 PX 5 FIELDS 1 a", missing),
-        ("HGETEX h FIELDS 1 a EX 10", number),
+        (
+            "HGETEX h EX 10 PX 5 FIELDS 1 a",
+            "Only one of EX, PX, EXAT, PXAT or PERSIST arguments can be specified",
+        ),
+        ("HGETEX h FIELDS 1 a EX", "missing expire time"),
         (
             "HGETEX h EX FIELDS 1 a",
             "value is not an integer or out of range",

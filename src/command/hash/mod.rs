@@ -2,10 +2,12 @@
 //!
 //! - `expiry.rs`: fields that expire (Redis 7.4), and the commands that read
 //! - `fields.rs`: fields by name: setting, reading, removing and counting them, and arithmetic on their values
+//! - `options.rs`: argument parsing for HEXPIRE, HGETEX and HSETEX
 //! - `whole.rs`: a hash as a whole: all fields or values, a scan over them, some drawn at random
 
 mod expiry;
 mod fields;
+mod options;
 mod whole;
 
 use crate::shard::Shard;

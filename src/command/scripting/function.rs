@@ -8,7 +8,7 @@ use std::sync::Arc;
 use crate::base::glob;
 use crate::command::client::{Context, Step};
 use crate::command::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group, Run};
-use crate::persistence::rdb::{PayloadError, What, dump_functions, restore_functions};
+use crate::persistence::rdb::{PayloadError, What, dump_functions, portable, restore_functions};
 use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
 use crate::script::{CoreScripts, Libraries, Library, Metadata};
@@ -441,6 +441,14 @@ enum Policy {
 
 fn function_restore(shards: &mut Shards<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Done {
     change(shards, args, restore)?;
+    // Replicas may not accept the RDB version of the server that made the payload.
+    if let Some(payload) = portable(args.get(2))
+        && let Some(shard) = shards.iter_mut().find(|shard| shard.effects.has_changed())
+    {
+        let mut parts: Vec<&[u8]> = args.iter_from(0).collect();
+        parts[2] = &payload;
+        shard.effects.record(args.db(), &parts);
+    }
     reply.ok();
     Ok(())
 }

@@ -430,7 +430,9 @@ fn combine(
     }
     let result = Zset::of_rising(result.iter().copied(), limits);
     let destination = args.key(1);
-    let together = keys.iter().all(|key| shards.together(&destination, key));
+    // Valkey and Redis before 8.8 lack AGGREGATE COUNT, so its result is propagated instead.
+    let is_portable = !matches!(options.aggregate, Aggregate::Count);
+    let together = is_portable && keys.iter().all(|key| shards.together(&destination, key));
     store(shards, args, &destination, result, name, together, reply);
     Ok(())
 }

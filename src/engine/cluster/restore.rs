@@ -13,7 +13,7 @@ use crate::command::client::ReplyMode;
 use crate::command::spec::Flags;
 use crate::command::table::Registered;
 use crate::net::Connection;
-use crate::persistence::rdb::{Limits, Restoring};
+use crate::persistence::rdb::{Limits, Restoring, has_checksum};
 use crate::resp::request::{Args, Key, OwnedArgs};
 use crate::transaction::Work;
 
@@ -35,6 +35,9 @@ impl Core {
     ) -> Option<Flow> {
         let decodes = command.spec.flags.has(Flags::DECODES);
         let payload = args.opt(3).filter(|it| decodes && it.len() >= HEAVY)?;
+        if !has_checksum(payload) {
+            return None; // `Restoring::is_of` could not tell it from another payload of the same length
+        }
         let known = connection.restoring.take();
         let mut restoring = known
             .filter(|known| known.is_of(payload))

@@ -12,6 +12,8 @@ pub const VERSION_GIVEN_BACK: u16 = 14;
 pub const VERSION_MAX: u16 = 15;
 /// The version of Valkey 9.0 and 9.1, which no longer uses Redis's numbers.
 pub const VERSION_VALKEY: u16 = 80;
+/// The latest expiry of a hash field that Redis accepts in a command, in Unix milliseconds. Files may hold later ones.
+pub const FIELD_TIME_MAX: i64 = (1 << 46) - 1;
 /// What a file begins with, before the four digits of its version.
 pub const MAGIC: &[u8; 5] = b"REDIS";
 /// The same of Valkey since 9.0, before three digits.

@@ -6,7 +6,7 @@
 
 use super::code::{self, value_type};
 use super::input::Input;
-use super::payload::{FOOTER_BYTES, PayloadError, refused, restored};
+use super::payload::{FOOTER_BYTES, PayloadError, has_checksum, refused, restored};
 use super::problem::Halt;
 use super::stream::GroupsAt;
 use super::value::{Building, Content, Limits};
@@ -271,6 +271,7 @@ impl Restoring {
             return Some(Err(PayloadError::Footer));
         };
         let (body, footer) = payload.split_at(body_len);
+        let verify = verify && has_checksum(payload);
         let signed = &payload[..body_len + 2];
         if verify && self.summed < signed.len() {
             let end = signed.len().min(self.summed + SUMMED_BYTES);

@@ -40,7 +40,8 @@ pub use dumping::{Dumping, Restoring};
 pub use lzf::Compressor;
 pub use outline::Outline;
 pub use payload::{
-    PayloadError, dump, dump_bytes, dump_for, dump_functions, restore, restore_functions, seal,
+    PayloadError, dump, dump_bytes, dump_for, dump_functions, has_checksum, portable, restore,
+    restore_functions, seal,
 };
 pub use problem::{Problem, What};
 pub use read::{Event, Loaded, Reader};

@@ -1,6 +1,8 @@
 //! DUMP payloads: a value, or function libraries, followed by version and checksum.
 
-use super::code::{self, VERSION, opcode};
+use std::borrow::Cow;
+
+use super::code::{self, VERSION, opcode, value_type};
 use super::input::Input;
 use super::problem::{Halt, Problem, What};
 use super::value::{Building, Content, Limits};
@@ -64,6 +66,25 @@ fn seal_as(mut out: Vec<u8>, version: u16) -> Vec<u8> {
     out
 }
 
+/// Whether a payload has a checksum. Zero means none: Redis omits it during atomic slot migration.
+pub fn has_checksum(payload: &[u8]) -> bool {
+    !payload.ends_with(&[0; 8])
+}
+
+/// A valid payload in a form that every server since Redis 7.0 accepts, or `None` if its value needs another encoding for that.
+pub fn portable(payload: &[u8]) -> Option<Cow<'_, [u8]>> {
+    let (body, version) = open(payload, false).ok()?;
+    match body.first() {
+        None | Some(&(..=value_type::STREAM_2 | opcode::FUNCTION)) => {
+            Some(match version <= VERSION && has_checksum(payload) {
+                true => Cow::Borrowed(payload),
+                false => Cow::Owned(seal(body.to_vec())),
+            })
+        }
+        Some(_) => None,
+    }
+}
+
 /// The body of a payload and its version, if version and checksum are right.
 fn open(payload: &[u8], verify: bool) -> Result<(&[u8], u16), PayloadError> {
     let body_len = payload
@@ -73,6 +94,7 @@ fn open(payload: &[u8], verify: bool) -> Result<(&[u8], u16), PayloadError> {
     let (body, footer) = payload.split_at(body_len);
     let version = u16::from_le_bytes([footer[0], footer[1]]);
     let sum = u64::from_le_bytes(footer[2..].try_into().expect("eight bytes"));
+    let verify = verify && has_checksum(payload);
     if !code::is_read(version) || verify && sum != crc64(&payload[..body_len + 2]) {
         return Err(PayloadError::Footer);
     }

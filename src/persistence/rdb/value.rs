@@ -322,7 +322,8 @@ impl Stated {
         let at = input.at;
         match input.i64_le()? {
             -1 => Ok(None),
-            time if (0..=TIME_MAX).contains(&time) => Ok(Some(time)),
+            // Valkey allows any 63-bit time.
+            time @ 0.. => Ok(Some(time.min(TIME_MAX))),
             _ => Err(input.bad_at(at, What::Time)),
         }
     }
