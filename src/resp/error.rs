@@ -3,6 +3,7 @@
 //! The texts are Redis 7.2's (7.0's where both agree). Other rooms hand back an `ErrorReply`; none of them formats
 //! client text.
 
+mod acl;
 mod cluster;
 mod hash;
 mod hotkeys;
@@ -263,8 +264,6 @@ texts! {
     EXEC_NO_KEY_PERMISSION = "NOPERM ACLs rules changed between the moment the transaction was accumulated and the EXEC call. This command is no longer allowed for the following reason: no permission to touch the specified keys";
     /// EXEC of a command with a channel that the user may no longer use.
     EXEC_NO_CHANNEL_PERMISSION = "NOPERM ACLs rules changed between the moment the transaction was accumulated and the EXEC call. This command is no longer allowed for the following reason: no permission to access one of the channels used as argument to the command";
-    /// SORT BY without the right to read every key.
-    SORT_BY_DENIED = "ERR BY option of SORT denied due to insufficient ACL permissions.";
     /// SORT GET without the right to read every key.
     SORT_GET_DENIED = "ERR GET option of SORT denied due to insufficient ACL permissions.";
     /// MODULE LOAD and its kin while `enable-module-command` does not let this client.

@@ -168,7 +168,7 @@ impl Thread {
         let straight = match config.repl_diskless_load {
             DisklessLoad::Disabled => false,
             DisklessLoad::OnEmptyDb => self.observatory.keys() == 0,
-            DisklessLoad::SwapDb => true,
+            _ => true,
         };
         let to = if straight { "to parser" } else { "to disk" };
         match &form {
