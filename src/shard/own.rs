@@ -54,6 +54,8 @@ pub enum Class {
     Evicted,
     New,
     Miss,
+    Overwritten,
+    TypeChanged,
 }
 
 impl Class {
@@ -72,6 +74,8 @@ impl Class {
             Class::Stream => 10,
             Class::Miss => 11,
             Class::New => 14,
+            Class::Overwritten => 15,
+            Class::TypeChanged => 16,
         }
     }
 }
