@@ -589,7 +589,7 @@ pub(super) fn pid_file(config: &Config) -> Option<PathBuf> {
 }
 
 /// Raises the limit of open files to what `maxclients` needs, or lowers `maxclients` to what the limit allows.
-fn adjust_descriptors(config: &mut Config, shards: usize) {
+pub(super) fn adjust_descriptors(config: &mut Config, shards: usize) {
     let reserved = sys::RESERVED_FDS + FDS_OF_CORE * (shards as u64 + 1);
     let wanted = u64::from(config.maxclients) + reserved;
     let limit = sys::raise_open_files(wanted);
@@ -632,7 +632,7 @@ fn check_descriptors(config: &Config, shards: usize) -> Result<(), String> {
 }
 
 /// Faults in machine code, of C libraries above all, are reported to the log as well.
-fn report_faults(config: &Config) {
+pub(super) fn report_faults(config: &Config) {
     let log = match &config.logfile {
         None if is_one_place() => None,
         None => Some(libc::STDOUT_FILENO),
@@ -681,7 +681,7 @@ fn bug_report(what: &str, facts: &str, stack: &str) -> String {
 }
 
 /// A panic writes a report and ends the process: a half-changed shard never serves on.
-fn crash_reports(config: &Config) {
+pub(super) fn crash_reports(config: &Config) {
     let facts = facts(config);
     let is_log_enough = config.logfile.is_none() && is_one_place();
     std::panic::set_hook(Box::new(move |panic| {
