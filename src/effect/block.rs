@@ -71,6 +71,8 @@ pub struct Part {
     pub head: usize,
     /// Bytes of EXEC at its end.
     pub tail: usize,
+    /// Number of marks within it. Offsets cannot tell: a mark at its end may belong to the next unit.
+    pub marks: usize,
 }
 
 impl Block {

@@ -411,6 +411,7 @@ impl Effects {
                 length,
                 head,
                 tail: length - head - body,
+                marks: self.marks.len() - within,
             };
             let what = Marked::Part(part);
             self.marks.insert(within, Mark { at: from, what });

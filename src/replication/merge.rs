@@ -57,6 +57,16 @@ enum Head {
     Barrier(u64),
 }
 
+/// Where a shard's part of a cross-shard transaction ends in its block.
+struct PartEnd {
+    /// Offset after its last command.
+    at: usize,
+    /// Index after its last mark.
+    mark: usize,
+    /// Length of the EXEC that follows.
+    tail: usize,
+}
+
 /// See the head of the file.
 #[derive(Debug)]
 pub struct Merge {
@@ -236,7 +246,7 @@ impl Merge {
         let is_message = |mark: &Mark| matches!(mark.what, Marked::ReplicasOnly { .. });
         let has_message = block.marks[input.mark..].iter().any(is_message);
         sink.begin_run((!has_message).then_some(shard), self.db());
-        self.emit(shard, next.map_or(end, |(at, _)| at), false, sink);
+        self.emit(shard, next.map_or(end, |(at, _)| at), None, sink);
         match (next, barrier) {
             (Some((_, number)), _) => Head::Part(number),
             (None, Some(number)) => Head::Barrier(number),
@@ -256,9 +266,15 @@ impl Merge {
         }
     }
 
-    /// Writes a shard's bytes up to offset `to` of its first block. Within a step it stops at the next command that
+    /// Writes a shard's bytes up to offset `to` of its first block. Within `part` it stops at the next command that
     /// every shard recorded, and returns true.
-    fn emit(&mut self, shard: usize, to: usize, in_step: bool, sink: &mut impl Sink) -> bool {
+    fn emit(
+        &mut self,
+        shard: usize,
+        to: usize,
+        part: Option<&PartEnd>,
+        sink: &mut impl Sink,
+    ) -> bool {
         let Input {
             blocks,
             at,
@@ -269,8 +285,9 @@ impl Merge {
         let Some(block) = blocks.front() else {
             return false;
         };
+        let marks = &block.marks[..part.map_or(block.marks.len(), |end| end.mark)];
         loop {
-            let next = block.marks.get(*mark).filter(|mark| mark.at <= to);
+            let next = marks.get(*mark).filter(|mark| mark.at <= to);
             let until = next.map_or(to, |mark| mark.at);
             plain(&block.bytes, *at..until, *db, &mut self.db, sink);
             *at = until;
@@ -279,7 +296,7 @@ impl Merge {
             };
             match &next.what {
                 Marked::Part(_) => return false,
-                Marked::Everywhere { .. } if in_step => return true,
+                Marked::Everywhere { .. } if part.is_some() => return true,
                 Marked::Everywhere { .. } => {}
                 Marked::Select { length, db: new } => {
                     *at += length;
@@ -299,15 +316,19 @@ impl Merge {
         let mut ends = Vec::with_capacity(shards.len());
         for &shard in shards {
             let part = self.part_of(shard.into()).expect("the head is a part");
-            let (head, length, tail) = (part.head, part.length, part.tail);
+            let (head, length, tail, marks) = (part.head, part.length, part.tail, part.marks);
             let input = &mut self.inputs[usize::from(shard)];
-            ends.push((input.at + length - tail, tail));
-            input.at += head;
             input.mark += 1;
+            ends.push(PartEnd {
+                at: input.at + length - tail,
+                mark: input.mark + marks,
+                tail,
+            });
+            input.at += head;
         }
-        let everywhere = shards.iter().zip(&ends).all(|(&shard, (end, _))| {
+        let everywhere = shards.iter().zip(&ends).all(|(&shard, end)| {
             let input = &self.inputs[usize::from(shard)];
-            input.is_one_command_everywhere(*end)
+            input.is_one_command_everywhere(end)
         });
         sink.begin_run(None, self.db());
         if !everywhere {
@@ -315,8 +336,8 @@ impl Merge {
         }
         loop {
             let mut common = None;
-            for (&shard, (end, _)) in shards.iter().zip(&ends) {
-                if self.emit(shard.into(), *end, true, sink) {
+            for (&shard, end) in shards.iter().zip(&ends) {
+                if self.emit(shard.into(), end.at, Some(end), sink) {
                     common.get_or_insert(usize::from(shard));
                 }
             }
@@ -335,10 +356,10 @@ impl Merge {
                     sink,
                 );
             }
-            for &shard in shards {
+            for (&shard, end) in shards.iter().zip(&ends) {
                 let input = &mut self.inputs[usize::from(shard)];
                 let length = input.everywhere_here();
-                if length > 0 {
+                if length > 0 && input.mark < end.mark {
                     input.at += length;
                     input.mark += 1;
                 }
@@ -347,8 +368,8 @@ impl Merge {
         if !everywhere {
             sink.append(EXEC);
         }
-        for (&shard, (_, tail)) in shards.iter().zip(&ends) {
-            self.inputs[usize::from(shard)].at += tail;
+        for (&shard, end) in shards.iter().zip(&ends) {
+            self.inputs[usize::from(shard)].at += end.tail;
         }
     }
 }
@@ -370,15 +391,18 @@ impl Input {
     }
 
     /// Whether the current part, which ends at `end`, is only one such command.
-    fn is_one_command_everywhere(&self, end: usize) -> bool {
+    fn is_one_command_everywhere(&self, end: &PartEnd) -> bool {
         let Some(block) = self.blocks.front() else {
             return false;
         };
         let mut at = self.at;
-        for mark in &block.marks[self.mark..] {
+        let mut marks = block.marks[self.mark..end.mark].iter();
+        while let Some(mark) = marks.next() {
             match mark.what {
                 Marked::Select { length, .. } if mark.at == at => at += length,
-                Marked::Everywhere { length } => return mark.at == at && at + length == end,
+                Marked::Everywhere { length } => {
+                    return mark.at == at && at + length == end.at && marks.next().is_none();
+                }
                 _ => return false,
             }
         }
@@ -592,6 +616,57 @@ mod tests {
         let expected = "SELECT 1,SET before,MULTI,SET a,SET b,SELECT 2,SET c,EXEC,SET after";
         assert_eq!(words(&out.bytes).join(","), expected);
         assert!(merge.has_passed(&position));
+    }
+
+    #[test]
+    fn every_transaction_reaches_replicas_whole_and_alone() {
+        let mut random = Random::new(7200);
+        for _ in 0..2000 {
+            let mut model = Model::new(3);
+            let mut expected = Vec::new();
+            for unit in 0..5 {
+                let mut commands = Vec::new();
+                model.step(|model| {
+                    for number in 0..=random.below(3) {
+                        let name = format!("{unit}.{number}");
+                        let (shard, db) = (random.below(3) as usize, random.below(2) as u32);
+                        let command = match random.below(5) {
+                            0 => {
+                                (0..3).for_each(|shard| model.flush(shard, db, &name));
+                                "FLUSHALL"
+                            }
+                            1 | 2 => {
+                                let parts = [b"PUBLISH", name.as_bytes()].into_iter();
+                                model.shards[shard].tell_replicas(db as usize, 2, parts);
+                                "PUBLISH"
+                            }
+                            _ => {
+                                model.set(shard, db, &name);
+                                "SET"
+                            }
+                        };
+                        commands.push(format!("SELECT {db} {command} {name}"));
+                    }
+                });
+                commands.sort();
+                expected.push(commands);
+            }
+            let stream = words(&merged(&mut model).bytes);
+            let (mut found, mut open, mut select) = (Vec::new(), None, "");
+            for command in &stream {
+                match (command.as_str(), &mut open) {
+                    ("MULTI", _) => assert!(open.replace(Vec::new()).is_none(), "{stream:?}"),
+                    ("EXEC", _) => found.push(open.take().expect("EXEC follows MULTI")),
+                    (command, _) if command.starts_with("SELECT") => select = command,
+                    (command, Some(open)) => open.push(format!("{select} {command}")),
+                    (command, None) => found.push(vec![format!("{select} {command}")]),
+                }
+            }
+            found.iter_mut().for_each(|commands| commands.sort());
+            found.sort();
+            expected.sort();
+            assert_eq!(found, expected, "{stream:?}");
+        }
     }
 
     #[test]
