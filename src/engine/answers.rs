@@ -21,12 +21,19 @@ pub(super) struct Mail {
     inbox: VecDeque<CoreMessage>,
     /// Messages that need the shard, which is lent.
     deferred: Vec<CoreMessage>,
+    /// Messages that wait for the running script. They are handled before any newer message, with or without the shard.
+    postponed: Vec<CoreMessage>,
 }
 
 impl Mail {
     /// Keeps a message until the shard is back.
     pub(super) fn defer(&mut self, message: CoreMessage) {
         self.deferred.push(message);
+    }
+
+    /// Whether messages have waited for a script.
+    pub(super) fn has_postponed(&self) -> bool {
+        !self.postponed.is_empty()
     }
 
     /// Whether messages wait for the shard.
@@ -41,9 +48,18 @@ impl Mail {
 }
 
 impl Core {
+    /// Whether there are messages for [`Core::take_mail`].
+    #[inline]
+    pub(super) fn has_mail(&self) -> bool {
+        self.link().has_mail() || self.mail.has_postponed()
+    }
+
     /// Handles the messages in the inbox.
     pub(super) fn take_mail(&mut self) {
         self.before_mail();
+        for message in self.mail.postponed.drain(..).rev() {
+            self.mail.inbox.push_front(message);
+        }
         // A script that runs too long handles messages from within: the order stays.
         self.mail
             .inbox
@@ -53,20 +69,23 @@ impl Core {
         }
     }
 
-    /// Handles the messages that have waited for a script to end, now that it is over its time limit.
-    pub(super) fn take_deferred_mail(&mut self) {
-        self.gates.busy = true;
-        for message in self.mail.take_deferred() {
-            self.on_message(message);
+    /// Whether a message must wait for the running script, whose client is not in the connection table. Past the script's time
+    /// limit only ACL changes wait, because that client must not miss them.
+    fn waits_for_script(&self, message: &CoreMessage) -> bool {
+        match message {
+            CoreMessage::Ask {
+                ask: CoreAsk::SetUsers { .. },
+                ..
+            } => true,
+            CoreMessage::Ask { .. } | CoreMessage::Stop => !self.gates.busy,
+            _ => false,
         }
     }
 
     /// Handles one message.
     pub(super) fn on_message(&mut self, message: CoreMessage) {
-        // The client of a running script is not in its place, and the script ends before the server does.
-        let waits = matches!(message, CoreMessage::Ask { .. } | CoreMessage::Stop);
-        if waits && self.scripting.runs() && !self.gates.busy {
-            return self.mail.defer(message);
+        if self.scripting.runs() && self.waits_for_script(&message) {
+            return self.mail.postponed.push(message);
         }
         match message {
             CoreMessage::Accept(accepted) => self.accept(accepted),

@@ -20,7 +20,7 @@ pub(super) struct Connections {
     generations: Vec<u32>,
     free: Vec<u32>,
     /// Connections with output that can be sent.
-    dirty: Vec<u32>,
+    dirty: Vec<Place>,
     /// Connections with kept input to execute.
     ready: VecDeque<u32>,
     /// More work follows as soon as a send that was queued in this turn has ended.
@@ -116,8 +116,10 @@ impl Connections {
 
     /// Calls `act` with each connection that has output to send.
     pub(super) fn for_each_dirty(&mut self, mut act: impl FnMut(&mut Connection)) {
-        for index in &self.dirty {
-            if let Some(connection) = &mut self.places[*index as usize] {
+        for place in &self.dirty {
+            if let Some(connection) = &mut self.places[place.index as usize]
+                && connection.place == *place
+            {
                 act(connection);
             }
         }
@@ -131,7 +133,7 @@ impl Connections {
             }
             if connection.output.has_more() && !connection.dirty && !connection.closed {
                 connection.dirty = true;
-                self.dirty.push(connection.place.index);
+                self.dirty.push(connection.place);
             }
         }
     }
@@ -180,7 +182,6 @@ impl Core {
 
     /// Puts a connection back after work on it; frees it when it has ended.
     pub(super) fn put_back(&mut self, mut connection: Box<Connection>) {
-        let index = connection.place.index;
         if self.telling.is_noted() {
             self.hold_for_noted(&mut connection);
         }
@@ -225,7 +226,7 @@ impl Core {
         };
         if sends && !connection.dirty && !connection.closed {
             connection.dirty = true;
-            self.connections.dirty.push(index);
+            self.connections.dirty.push(connection.place);
         }
         self.connections.put(connection);
     }
@@ -339,11 +340,10 @@ impl Core {
         }
         let mut dirty = std::mem::take(&mut self.connections.dirty);
         let stamp = self.links.stamps.next();
-        let mut in_hand = None;
-        for index in dirty.drain(..) {
-            let Some(mut connection) = self.connections.take_at(index as usize) else {
-                if self.scripting.runs() {
-                    in_hand = Some(index); // its script is running, and its earlier replies are sent afterwards
+        for place in dirty.drain(..) {
+            let Some(mut connection) = self.connections.take(place) else {
+                if self.connections.is_in_hand(place) {
+                    self.connections.dirty.push(place); // sent when its script has ended
                 }
                 continue;
             };
@@ -373,7 +373,7 @@ impl Core {
             }
             self.connections.put(connection);
         }
-        dirty.extend(in_hand);
+        dirty.append(&mut self.connections.dirty);
         self.connections.dirty = dirty;
     }
 
@@ -393,15 +393,22 @@ impl Core {
             return;
         };
         connection.ready = false;
-        let free = !connection.waiting && !connection.held.is_any();
-        if free && !connection.ending && !connection.closed {
-            if connection.client.primary {
-                self.run_feed_input(&mut connection);
-            } else {
-                self.run_kept_input(&mut connection);
-            }
+        if !connection.waiting && !connection.held.is_any() {
+            self.run_buffered(&mut connection);
         }
         self.put_back(connection);
+    }
+
+    /// Executes the buffered input of a connection that has waited. One that was closed meanwhile has lost the input that its
+    /// parser state refers to, and runs nothing.
+    pub(super) fn run_buffered(&mut self, connection: &mut Connection) {
+        if connection.ending {
+            return;
+        }
+        match connection.client.primary {
+            true => self.run_feed_input(connection),
+            false => self.run_kept_input(connection),
+        }
     }
 
     /// Ends a connection: no more input or output. It is freed when the ring has finished its operations.

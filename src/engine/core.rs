@@ -4,6 +4,7 @@
 //! shard while it is awake. While it sleeps the shard lies in its berth, and at times another core or a transaction has
 //! borrowed it; then the core still reads, sends and answers, and only requests that need the shard wait.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -89,17 +90,15 @@ pub struct CoreParts {
 /// Completions from the ring.
 #[derive(Default)]
 pub(super) struct Completions {
-    /// Completions that have not been handled, the oldest at the end.
-    waiting: Vec<Completion>,
+    /// Unhandled completions, oldest first. A single queue keeps the bytes of each connection in order.
+    queue: VecDeque<Completion>,
     fresh: Vec<Completion>,
-    /// Completions for the connection whose script is running.
-    late: Vec<Completion>,
 }
 
 impl Completions {
-    /// Whether some wait for a script to end.
-    pub(super) fn has_late(&self) -> bool {
-        !self.late.is_empty()
+    /// Whether completions that arrived during a script are still queued.
+    pub(super) fn has_queued(&self) -> bool {
+        !self.queue.is_empty()
     }
 }
 
@@ -251,7 +250,7 @@ impl Core {
         self.submit_and_collect();
         self.counters().turns.add(1);
         // Messages first: one that was sent before a client wrote its request must precede the reply.
-        if self.link().has_mail() {
+        if self.has_mail() {
             self.take_mail();
         }
         self.take_completions();
@@ -349,31 +348,24 @@ impl Core {
         }
     }
 
-    /// Handles the ring's completions. A script that runs too long calls this again from within: completions that the
-    /// interrupted turn has not handled yet come first.
+    /// Handles the ring's completions in order. A long script calls this reentrantly; completions for the script's own
+    /// connection then stay at the front of the queue.
     pub(super) fn take_completions(&mut self) {
         let mut fresh = std::mem::take(&mut self.completions.fresh);
         self.ring.completions(&mut fresh);
         if fresh.len() > 1 {
             self.prefetch_first_keys(&fresh);
         }
-        // In reverse, so that taking one from the end takes the oldest.
-        // A turn within a turn finds some that the outer one has left.
-        let left = match self.completions.waiting.is_empty() {
-            true => Vec::new(),
-            false => std::mem::take(&mut self.completions.waiting),
-        };
-        self.completions.waiting.extend(fresh.drain(..).rev());
+        self.completions.queue.extend(fresh.drain(..));
         self.completions.fresh = fresh;
-        if !self.scripting.runs() {
-            self.completions
-                .waiting
-                .extend(self.completions.late.drain(..).rev());
-        }
-        self.completions.waiting.extend(left);
-        while let Some(completion) = self.completions.waiting.pop() {
+        let mut postponed = Vec::new();
+        // Bounded, because nested calls refill the queue for as long as a client keeps sending scripts.
+        for _ in 0..self.completions.queue.len() {
+            let Some(completion) = self.completions.queue.pop_front() else {
+                break;
+            };
             if self.scripting.runs() && self.is_away(&completion) {
-                self.completions.late.push(completion);
+                postponed.push(completion);
                 continue;
             }
             match completion.operation {
@@ -383,6 +375,9 @@ impl Core {
                 Operation::Sync => self.on_synced(&completion),
                 Operation::Wake | Operation::Accept | Operation::Writable => {}
             }
+        }
+        for completion in postponed.into_iter().rev() {
+            self.completions.queue.push_front(completion);
         }
     }
 

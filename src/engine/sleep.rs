@@ -35,7 +35,8 @@ impl Core {
             // This core may have been the last to arrive, after it looked for complete ones.
             || self.transactions.has_complete()
             || self.exchange.has_outgoing()
-            || self.completions.has_late()
+            || self.completions.has_queued()
+            || self.mail.has_postponed()
             || self.ring.has_completions();
         if busy {
             self.ring.turn(None);
@@ -147,6 +148,7 @@ impl Core {
     /// The core has its shard again: applies what has changed while it was lent.
     pub(super) fn on_shard_returned(&mut self, mut shard: Box<Shard>) {
         self.absence.end();
+        self.connections.follow_up(self.mail.has_deferred());
         if let Some(away) = self.transactions.end_lending() {
             let away_ns = self.observatory.scale.ns(away);
             self.counters().lent_ns.add(away_ns);

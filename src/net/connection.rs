@@ -82,6 +82,8 @@ pub struct Connection {
     pub late: Vec<u8>,
     /// Its subscriptions have changed, and not all shards have been told.
     pub unconfirmed: bool,
+    /// It is `waiting` for all shards to confirm its subscriptions, and for nothing else.
+    pub awaits_confirmation: bool,
     /// The last announcement of its subscriptions for which its output is held back, and how many there were in a row.
     pub announced: (u64, u32),
     /// Number of cores that have still to tell their clients of this one's changes (`engine/clients/told.rs`).
@@ -279,6 +281,7 @@ impl Connection {
             publishing: false,
             late: Vec::new(),
             unconfirmed: false,
+            awaits_confirmation: false,
             untold: 0,
             announced: (0, 0),
             heard: 0,
@@ -372,6 +375,12 @@ impl Connection {
             let awaiting = blocking.awaiting.as_ref();
             awaiting.is_none_or(|awaiting| !awaiting.is_over)
         })
+    }
+
+    /// Suspends its requests until all shards have confirmed its subscriptions.
+    pub fn wait_for_confirmation(&mut self) {
+        self.waiting = true;
+        self.awaits_confirmation = true;
     }
 
     /// Whether it waits for something or for its turn: then its kept input may hold whole requests.

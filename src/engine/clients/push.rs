@@ -642,7 +642,9 @@ impl Core {
 
     /// Announces the turn's changes to all shards.
     fn announce_changes(&mut self, told: &mut Vec<usize>) {
-        if self.pushing.changes.is_empty() {
+        // An EXEC that spans several iterations waits for an announcement after its changes were announced.
+        let awaited = self.pushing.unconfirmed.back().map_or(0, |last| last.0);
+        if self.pushing.changes.is_empty() && awaited <= self.pushing.announced {
             return;
         }
         let own = self.index;
@@ -673,7 +675,8 @@ impl Core {
         number: u64,
         changes: Arc<[Change]>,
     ) {
-        let Some(shard) = &mut self.shard else {
+        // It must not overtake an announcement that was deferred while the shard was lent.
+        let Some(shard) = self.shard.as_mut().filter(|_| !self.mail.has_deferred()) else {
             self.mail.defer(CoreMessage::Audience {
                 from,
                 number,
@@ -717,7 +720,10 @@ impl Core {
     /// All shards know the connection's subscriptions: sends the confirmations.
     fn confirmed(&mut self, connection: &mut Connection) {
         connection.announced = (0, 0);
-        connection.waiting = false;
+        // A later request may be waiting for something else, such as shards or the end of a pause.
+        if std::mem::take(&mut connection.awaits_confirmation) {
+            connection.waiting = false;
+        }
         connection.output.hold(connection.untold > 0);
         if std::mem::take(&mut connection.client.announcing) {
             connection.client.refresh();
@@ -728,7 +734,7 @@ impl Core {
     /// Holds back a connection whose subscriptions have changed, with its written reply, until all shards know them.
     pub(in crate::engine) fn await_confirmation(&mut self, connection: &mut Connection) {
         if self.hold_unconfirmed(connection) {
-            connection.waiting = true;
+            connection.wait_for_confirmation();
         }
     }
 
@@ -738,7 +744,9 @@ impl Core {
         if self.hold_unconfirmed(connection) {
             connection.client.announcing = true;
             connection.client.refresh();
-            connection.waiting = connection.announced.1 >= ANNOUNCEMENTS_MAX;
+            if connection.announced.1 >= ANNOUNCEMENTS_MAX {
+                connection.wait_for_confirmation();
+            }
         }
     }
 
@@ -755,6 +763,7 @@ impl Core {
             connection.announced = (number, connection.announced.1 + 1);
             let waiting = (number, connection.place);
             self.pushing.unconfirmed.push_back(waiting);
+            self.pushing.due = true;
         }
         true
     }

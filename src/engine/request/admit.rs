@@ -174,7 +174,7 @@ impl Core {
             && !(command.spec.flags.has(Flags::PUBSUB)
                 && matches!(command.spec.run, Run::Client(_)))
         {
-            connection.waiting = true;
+            connection.wait_for_confirmation();
             return Some(Flow::Hold);
         }
         connection.client.take_turn();

@@ -24,7 +24,7 @@ impl Core {
         self.wait_no_longer();
         self.ring.turn(None);
         self.take_completions();
-        if self.link().has_mail() {
+        if self.has_mail() {
             self.take_mail();
         }
         if self.shards > 1 {

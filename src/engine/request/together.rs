@@ -288,7 +288,7 @@ impl Core {
         connection.waiting = false;
         self.keep_shards(held, u64::MAX, true);
         self.set_known(known);
-        self.run_kept_input(connection);
+        self.run_buffered(connection);
         self.take_all_at_hand()
     }
 

@@ -386,7 +386,6 @@ impl Host for ScriptHost<'_> {
         if !self.is_busy {
             self.is_busy = true;
             self.begin_busy();
-            self.core.take_deferred_mail();
         }
         self.turn_at = now.wrapping_add(self.turn_ticks);
         self.run_turn(|core, held| core.busy_turn(held));
