@@ -270,6 +270,7 @@ lane_busy() {
     for shards in 2 5; do
         client "history-$shards" history --shards "$shards" --seconds 4 --seed 7200 --signals push,exec,mset
     done
+    client interleaving interleaving --shards 2
     client effects effects --rounds 3 --seconds 40 --commands 2000 --seed 7200 --rewrite
     client eviction-4 eviction --shards 4
     if [ -n "$client_python" ]; then
@@ -302,6 +303,7 @@ lane_waiting() {
         client "operations-$shards" operations --shards "$shards"
         client "starts-$shards" starts --shards "$shards"
         client "pipelines-$shards" pipelines --shards "$shards"
+        client "visibility-$shards" visibility --shards "$shards"
         client "blocking-$shards" blocking --shards "$shards" --seconds 3 --seed 7200
         client "acl-$shards" acl --shards "$shards"
         client "streams-$shards" streams --shards "$shards"

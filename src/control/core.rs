@@ -19,7 +19,7 @@ use crate::base::seldom::Seldom;
 use crate::base::sys;
 use crate::config::Config;
 use crate::engine::SharedLinks;
-use crate::mesh::control_message::{ControlAsk, ControlMessage};
+use crate::mesh::control_message::{ControlAsk, ControlMessage, FailoverOrder};
 use crate::mesh::message::{ClientsAsk, CoreAnswer, CoreAsk, CoreMessage};
 use crate::observe::{CoreCounters, Observatory};
 use crate::persistence::file;
@@ -141,7 +141,7 @@ pub struct Control {
     pub(super) bus: Option<Box<Bus>>,
     /// Until when a manual failover within the cluster pauses writes, in milliseconds on the steady clock.
     pub(super) bus_pause_until_ms: i64,
-    /// CLUSTER subcommands under way that need all cores to hold writes back.
+    /// CLUSTER subcommands and transactions in progress that need all cores to hold writes back.
     pub(super) writes_held: usize,
     /// Random numbers for replication ids.
     pub(super) random: Random,
@@ -415,16 +415,9 @@ impl Control {
                 waits,
             } => {
                 self.pause_for(until_ms, writes_only);
-                let (until_ms, writes_only) = self.pause_in_force();
-                self.ask_all(
-                    CoreAsk::Pause {
-                        until_ms,
-                        writes_only,
-                        waits,
-                    },
-                    Some((from, ticket)),
-                );
+                self.send_pause((from, ticket), waits);
             }
+            ControlAsk::AwaitPause => self.send_pause((from, ticket), true),
             ControlAsk::SetMonitor { core, client, on } => {
                 self.monitors.retain(|monitor| *monitor != (core, client));
                 if on {
@@ -435,11 +428,10 @@ impl Control {
             }
             ControlAsk::Cluster(ask) => self.on_cluster_ask((from, ticket), *ask),
             ControlAsk::ClusterChanges(asks) => self.on_cluster_changes((from, ticket), asks),
-            ControlAsk::ReplicaOf {
-                primary,
-                waits,
-                client,
-            } => self.replica_of((from, ticket), primary, waits, &client),
+            ControlAsk::ReplicaOf { primary, client } => {
+                let answer = self.replica_of(primary, &client);
+                self.answer(from, ticket, answer);
+            }
             ControlAsk::AwaitRole => self.await_role((from, ticket)),
             ControlAsk::AbortShutdown => {
                 let answer = match self.abort_shutdown() {
@@ -452,8 +444,11 @@ impl Control {
                 let order = ShutdownOrder { save, now, force };
                 self.shut_down(order, Some((from, ticket)));
             }
-            ControlAsk::Replication { note } => {
-                let report = Box::new(self.report());
+            ControlAsk::Replication { note } | ControlAsk::ReplicationAfterChange { note } => {
+                let mut report = Box::new(self.report());
+                if matches!(ask, ControlAsk::ReplicationAfterChange { .. }) {
+                    report.link = self.link_report_after_change();
+                }
                 self.answer(from, ticket, CoreAnswer::Replication { report, note });
             }
             ControlAsk::CountReplicas { on_disk } => {
@@ -479,6 +474,14 @@ impl Control {
                     },
                 });
                 first.wake_by_event();
+            }
+            ControlAsk::AbortFailoverInExec => {
+                self.writes_held += 1;
+                self.on_ask(from, ticket, ControlAsk::Failover(FailoverOrder::Abort));
+            }
+            ControlAsk::ReleaseWrites => {
+                self.writes_held -= 1;
+                self.send_pause((from, ticket), false);
             }
             ControlAsk::Failover(order) => {
                 let answer = match self.order_failover(order) {
@@ -539,13 +542,19 @@ impl Control {
     /// Sends the pause in force to all cores. The control core gets an answer with this ticket when nothing that the pause stops
     /// runs on any of them.
     pub(super) fn pause_cores(&mut self, ticket: u64) {
+        self.send_pause((self.links.shards() as u16, ticket), true);
+    }
+
+    /// Sends the current pause to all cores, and answers `asker` when they have it. With `waits`, the commands that it stops
+    /// must also have finished.
+    fn send_pause(&mut self, asker: (u16, u64), waits: bool) {
         let (until_ms, writes_only) = self.pause_in_force();
         let ask = CoreAsk::Pause {
             until_ms,
             writes_only,
-            waits: true,
+            waits,
         };
-        self.ask_all(ask, Some((self.links.shards() as u16, ticket)));
+        self.ask_all(ask, Some(asker));
     }
 
     /// Whether some core may not know the latest pause yet.

@@ -7,7 +7,7 @@ use crate::base::clock::ticks;
 use crate::command::client::{Context, FinishFn};
 use crate::command::table::Registered;
 use crate::mesh::Place;
-use crate::mesh::control_message::{ControlAsk, ControlMessage};
+use crate::mesh::control_message::{ControlAsk, ControlMessage, FailoverOrder};
 use crate::mesh::message::{Ask, CoreAnswer, CoreAsk, CoreMessage};
 use crate::net::Connection;
 use crate::resp::Reply;
@@ -54,9 +54,16 @@ impl Core {
         command: &'static Registered,
         args: &Args<'_>,
         question: Question,
-        exec: Option<Box<Exec>>,
+        mut exec: Option<Box<Exec>>,
     ) {
-        let Question { ask, then } = question;
+        let Question { mut ask, then } = question;
+        let barrier = match &mut ask {
+            // A role change waits for the primary's connection, which therefore cannot wait for it.
+            Ask::Control(ask) if !connection.client.primary => {
+                plan_barrier(ask, exec.as_deref_mut())
+            }
+            _ => None,
+        };
         connection.waiting = true;
         let place = connection.place;
         // A client that waits for the server to stop counts as blocked, as in Redis.
@@ -80,6 +87,7 @@ impl Core {
                 },
                 asked: self.clock.last(),
                 blocks,
+                barrier: barrier.map(Box::new),
                 exec,
             },
         );
@@ -187,20 +195,22 @@ impl Core {
             .tell_control(ControlMessage::Ask { from, ticket, ask });
     }
 
-    /// Delays the reply of an EXEC that has changed the server's role until every core knows the new role.
-    pub(super) fn await_role(&mut self, connection: &Connection, exec: Box<Exec>) {
+    /// Waits for the next barrier of an EXEC that has released its shards, or replies if none is left.
+    pub(super) fn await_barriers(&mut self, connection: &mut Connection, mut exec: Box<Exec>) {
+        let Some(barrier) = exec.barriers.pop() else {
+            return self.answer_exec(connection, *exec);
+        };
         let place = connection.place;
-        self.transactions.wait(place.index, Pending::Role(exec));
-        self.ask_control(place, 0, ControlAsk::AwaitRole);
+        self.transactions.wait(place.index, Pending::Barrier(exec));
+        self.ask_control(place, 0, barrier);
     }
 
-    /// Every core knows the new role: sends the reply of the EXEC that changed it.
-    fn on_role_known(&mut self, place: Place) {
-        let Some(Pending::Role(exec)) = self.transactions.end_wait(place.index) else {
+    fn on_barrier_passed(&mut self, place: Place) {
+        let Some(Pending::Barrier(exec)) = self.transactions.end_wait(place.index) else {
             return;
         };
         if let Some(mut connection) = self.take_connection(place) {
-            self.answer_exec(&mut connection, *exec);
+            self.await_barriers(&mut connection, exec);
             self.put_back(connection);
         }
     }
@@ -216,15 +226,23 @@ impl Core {
         let Some(place) = self.questions.asked.remove(&ticket) else {
             return;
         };
-        let answers = match self.transactions.pending_mut(place.index) {
-            Some(Pending::Answers { answers, .. }) => answers,
-            Some(Pending::Role(_)) => return self.on_role_known(place),
+        let (answers, barrier) = match self.transactions.pending_mut(place.index) {
+            Some(Pending::Answers {
+                answers, barrier, ..
+            }) => (answers, barrier),
+            Some(Pending::Barrier(_)) => return self.on_barrier_passed(place),
             Some(Pending::Each(..)) => return self.on_each_answer(place, answer),
             _ => return,
         };
-        answers[(ticket & 0xffff) as usize] = Some(answer);
+        // The answer to a barrier does not replace the answer to the request.
+        answers[(ticket & 0xffff) as usize].get_or_insert(answer);
         if answers.iter().any(Option::is_none) {
             return;
+        }
+        if let Some(barrier) = barrier.take()
+            && !matches!(answers[0], Some(CoreAnswer::Failed(_)))
+        {
+            return self.ask_control(place, 0, *barrier);
         }
         let Some(Pending::Answers {
             answers,
@@ -232,6 +250,7 @@ impl Core {
             asked,
             blocks,
             exec,
+            ..
         }) = self.transactions.end_wait(place.index)
         else {
             return;
@@ -251,6 +270,9 @@ impl Core {
         self.note_tracking(&mut connection);
         match exec {
             Some(mut exec) => {
+                for shard in &mut exec.held {
+                    shard.configure(&self.config); // CONFIG SET applies to the rest of the transaction
+                }
                 let start = exec.out.len();
                 exec.out.extend_from_slice(&out);
                 exec.mute(connection.client.reply_mode, start);
@@ -271,4 +293,27 @@ impl Core {
         }
         self.put_back(connection);
     }
+}
+
+/// Returns the barrier to wait for before the next command. An EXEC that holds shards waits at its end instead, and until then
+/// is shown the role that it has requested.
+fn plan_barrier(ask: &mut ControlAsk, exec: Option<&mut Exec>) -> Option<ControlAsk> {
+    let Some(exec) = exec else {
+        return ask.barrier();
+    };
+    if matches!(ask, ControlAsk::Failover(FailoverOrder::Abort)) {
+        *ask = ControlAsk::AbortFailoverInExec;
+        exec.barriers.push(ControlAsk::ReleaseWrites); // awaited after the barriers of later commands
+    }
+    if exec.held.is_empty() {
+        return ask.barrier();
+    }
+    exec.barriers.extend(ask.barrier());
+    let is_role = |barrier: &ControlAsk| matches!(barrier, ControlAsk::AwaitRole);
+    if let ControlAsk::Replication { note } = *ask
+        && exec.barriers.iter().any(is_role)
+    {
+        *ask = ControlAsk::ReplicationAfterChange { note };
+    }
+    None
 }

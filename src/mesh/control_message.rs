@@ -192,13 +192,23 @@ pub enum ControlAsk {
     ReplicaOf {
         /// Host and port; `None` for NO ONE.
         primary: Option<(Vec<u8>, u16)>,
-        /// Answer when the change is in force on all cores, not when it has begun.
-        waits: bool,
         /// The client that asks, for the log.
         client: String,
     },
     /// Answer when every core knows of all role changes requested so far.
     AwaitRole,
+    /// Answer when no command that the current pause stops is running.
+    AwaitPause,
+    /// FAILOVER ABORT within EXEC. Writes stay paused until `ReleaseWrites`, since a REPLICAOF may follow that would lose them.
+    AbortFailoverInExec,
+    /// That EXEC has ended.
+    ReleaseWrites,
+    /// Like `Replication`, but with the role that the server has after all requested changes: for an EXEC that has requested
+    /// one and cannot wait for it.
+    ReplicationAfterChange {
+        /// A value that the answer repeats for the asker.
+        note: u32,
+    },
     /// SHUTDOWN ABORT. The answer is `Failed` if no shutdown is running.
     AbortShutdown,
     /// The state of replication, including everything executed so far.
@@ -217,6 +227,25 @@ pub enum ControlAsk {
     Cluster(Box<ClusterAsk>),
     /// Subcommands of CLUSTER that change slots and that a client has sent together. Answered `Each`.
     ClusterChanges(Vec<ClusterAsk>),
+}
+
+impl ControlAsk {
+    /// For a request that is answered before it has taken effect on every core: the request whose answer says that it has.
+    /// Waiting for that answer while holding shards can deadlock.
+    pub fn barrier(&self) -> Option<ControlAsk> {
+        match self {
+            ControlAsk::ReplicaOf { .. }
+            | ControlAsk::AbortFailoverInExec
+            | ControlAsk::Failover(FailoverOrder::Abort) => Some(ControlAsk::AwaitRole),
+            ControlAsk::Cluster(ask) if ask.may_change_role() => Some(ControlAsk::AwaitRole),
+            ControlAsk::SetPause {
+                until_ms: 1..,
+                waits: false,
+                ..
+            } => Some(ControlAsk::AwaitPause),
+            _ => None,
+        }
+    }
 }
 
 /// A connection that a data core passes to the control core: a replica from now on.
@@ -301,6 +330,15 @@ pub struct ClusterAsk {
     pub tls: bool,
     /// The sender may hold shards, so the control core must not wait for any.
     pub in_transaction: bool,
+}
+
+impl ClusterAsk {
+    fn may_change_role(&self) -> bool {
+        let subcommand = self.args.get(1).map_or(&[][..], Vec::as_slice);
+        ["REPLICATE", "RESET", "FAILOVER"]
+            .iter()
+            .any(|name| subcommand.eq_ignore_ascii_case(name.as_bytes()))
+    }
 }
 
 /// A change of the users.

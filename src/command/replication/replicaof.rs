@@ -72,8 +72,6 @@ fn replicaof(
     Ok(Step::Ask {
         ask: Ask::Control(ControlAsk::ReplicaOf {
             primary,
-            // Within EXEC the change cannot be waited for: it may need shards that the transaction holds.
-            waits: !args.caller.deny_blocking,
             client: context.client.peer.clone(),
         }),
         then: replied,

@@ -172,9 +172,14 @@ impl Control {
         }
     }
 
-    /// A change of the role is done. If it has ended a cancelled failover, writes are allowed again.
+    /// Whether a FAILOVER is in progress and has not been aborted.
+    pub(super) fn is_failing_over(&self) -> bool {
+        self.failover.as_ref().is_some_and(|one| !one.is_aborted)
+    }
+
+    /// All role changes are complete. If they have ended a cancelled failover, writes are allowed again.
     pub(super) fn role_has_changed(&mut self) {
-        if self.failover.as_ref().is_some_and(|one| one.is_aborted) && !self.is_replica() {
+        if self.failover.as_ref().is_some_and(|one| one.is_aborted) {
             self.clear_failover();
         }
     }

@@ -26,7 +26,9 @@ use crate::resp::ErrorReply;
 pub(in crate::control) struct Following {
     /// Host and port of the primary; none for a primary.
     primary: Option<(Vec<u8>, u16)>,
-    /// The link to it, once begun.
+    /// The primary before the last role change.
+    previous: Option<(Vec<u8>, u16)>,
+    /// The link to the primary, once begun.
     pub(super) link: Option<Arc<PrimaryLink>>,
     /// The last link's number.
     generation: u64,
@@ -147,26 +149,17 @@ impl Control {
         }
     }
 
-    /// REPLICAOF.
+    /// REPLICAOF: begins the role change. The client's core waits for its end with [`Control::await_role`].
     pub(in crate::control) fn replica_of(
         &mut self,
-        asker: (u16, u64),
         primary: Option<(Vec<u8>, u16)>,
-        waits: bool,
         client: &str,
-    ) {
-        if self.failover.is_some() {
-            let text = ErrorReply::REPLICAOF_IN_FAILOVER.as_bytes().to_vec();
-            self.answer(asker.0, asker.1, CoreAnswer::Failed(text));
-            return;
+    ) -> CoreAnswer {
+        if self.is_failing_over() {
+            return CoreAnswer::Failed(ErrorReply::REPLICAOF_IN_FAILOVER.as_bytes().to_vec());
         }
-        let last = self.replication.following.changes.back();
-        let now = last.map_or(&self.replication.following.primary, |last| &last.primary);
-        match (&primary, now) {
-            (None, None) => {
-                self.answer(asker.0, asker.1, CoreAnswer::Done);
-                return;
-            }
+        match (&primary, self.primary_to_be()) {
+            (None, None) => return CoreAnswer::Done,
             (Some((host, port)), Some((old_host, old_port)))
                 if host.eq_ignore_ascii_case(old_host) && port == old_port =>
             {
@@ -174,8 +167,7 @@ impl Control {
                     "REPLICAOF would result into synchronization with the master we are already connected with. No \
                      operation performed."
                 );
-                self.answer(asker.0, asker.1, CoreAnswer::Known);
-                return;
+                return CoreAnswer::Known;
             }
             _ => {}
         }
@@ -186,20 +178,18 @@ impl Control {
                 String::from_utf8_lossy(host)
             ),
         }
-        if !waits {
-            self.answer(asker.0, asker.1, CoreAnswer::Done);
-        }
         // `has_its_data`: Sentinel moves replicas from one primary to the next by this command.
         self.change_role(Change {
             primary,
             has_its_data: true,
             failover: false,
-            askers: Vec::from_iter(waits.then_some(asker)),
+            askers: Vec::new(),
             step: Step::Waits,
         });
+        CoreAnswer::Done
     }
 
-    /// Answers `asker` when all changes of the role that have been asked for are done.
+    /// Answers `asker` when all requested role changes are complete.
     pub(in crate::control) fn await_role(&mut self, asker: (u16, u64)) {
         match self.replication.following.changes.back_mut() {
             Some(last) => last.askers.push(asker),
@@ -259,8 +249,10 @@ impl Control {
         primary.as_ref()
     }
 
-    /// Queues a change of the role.
+    /// Queues a role change. The configuration changes immediately, so that no CONFIG REWRITE saves the old role.
     fn change_role(&mut self, change: Change) {
+        self.config = Arc::new(self.config.with_primary(change.primary.clone()));
+        self.ask_all(CoreAsk::Configure(self.config.clone()), None);
         self.replication.following.changes.push_back(change);
         self.continue_change();
     }
@@ -311,12 +303,9 @@ impl Control {
         let (new, failover) = (change.primary.clone(), change.failover);
         let was_replica = following.primary.is_some();
         let has_its_data = was_replica && new.is_some() && change.has_its_data;
-        following.primary = new.clone();
+        following.previous = std::mem::replace(&mut following.primary, new.clone());
         following.standing.turn_to(steady_ms(), has_its_data);
         following.failover = failover;
-        let config = self.config.with_primary(new.clone());
-        self.config = Arc::new(config);
-        self.ask_all(CoreAsk::Configure(self.config.clone()), None);
         let step = match (was_replica, &new) {
             (false, Some(_)) => {
                 log::info!(
@@ -428,7 +417,9 @@ impl Control {
         for (core, ticket) in change.askers {
             self.answer(core, ticket, CoreAnswer::Done);
         }
-        self.role_has_changed();
+        if self.replication.following.changes.is_empty() {
+            self.role_has_changed();
+        }
         if !self.replication.following.changes.is_empty() {
             self.continue_change();
         } else if self.replication.following.primary.is_some() {
@@ -696,13 +687,29 @@ impl Control {
     /// What INFO and ROLE say of the link; `None` when this server is a primary.
     pub(in crate::control) fn link_report(&self) -> Option<LinkReport> {
         let following = &self.replication.following;
-        let (host, port) = following.primary.clone()?;
-        let link = following.link.as_deref();
+        let step = following.changes.front().map(|change| change.step);
+        self.report_link_to(match (&following.primary, step) {
+            // The cores refuse writes until the promotion is announced, so it is not reported earlier.
+            (None, Some(Step::Cuts(_))) => following.previous.as_ref(),
+            (primary, _) => primary.as_ref(),
+        })
+    }
+
+    /// The same as of the end of all requested role changes.
+    pub(in crate::control) fn link_report_after_change(&self) -> Option<LinkReport> {
+        self.report_link_to(self.primary_to_be())
+    }
+
+    fn report_link_to(&self, primary: Option<&(Vec<u8>, u16)>) -> Option<LinkReport> {
+        let following = &self.replication.following;
+        let (host, port) = primary.cloned()?;
+        let is_current = primary == following.primary.as_ref();
+        let link = following.link.as_deref().filter(|_| is_current);
         let ago = |ms: i64| match ms {
             0 => -1,
             ms => (steady_ms() - ms).max(0) / 1000,
         };
-        let is_up = following.standing.is_up();
+        let is_up = is_current && following.standing.is_up();
         let state = match link {
             Some(_) if is_up => LinkState::Connected,
             // The link's thread has not reported yet that the connection has ended.

@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use crate::command::client::{ClientFn, Context, CoreView, Step};
 use crate::command::table::Registered;
-use crate::mesh::control_message::{ControlAsk, ControlMessage};
-use crate::mesh::message::{Ask, CoreMessage};
+use crate::mesh::control_message::ControlMessage;
+use crate::mesh::message::CoreMessage;
 use crate::net::Connection;
 use crate::resp::request::{Args, OwnedArgs};
 use crate::resp::{ErrorReply, Reply};
@@ -171,7 +171,6 @@ impl Core {
         match step {
             Step::Close => connection.ending = true,
             Step::Ask { ask, then } => {
-                exec.changes_role |= matches!(ask, Ask::Control(ControlAsk::ReplicaOf { .. }));
                 let question = Question { ask, then };
                 self.settle_all(&mut exec.held); // the EXEC's unit stays open
                 self.ask(connection, command, args, question, Some(exec));

@@ -12,6 +12,7 @@ use crate::command::keys::key_places;
 use crate::command::spec::{Flags, Run};
 use crate::command::table::Registered;
 use crate::keyspace::watch::WatchToken;
+use crate::mesh::control_message::ControlAsk;
 use crate::mesh::message::CoreMessage;
 use crate::mesh::part::{ExecUnit, Watch};
 use crate::net::Connection;
@@ -35,8 +36,8 @@ pub(in crate::engine) struct Exec {
     /// Messages to the client itself, which are sent after the reply.
     pub(in crate::engine) messages: Vec<u8>,
     pub(in crate::engine) started: bool,
-    /// One of its commands has changed the server's role. The cores learn that after the EXEC.
-    pub(in crate::engine) changes_role: bool,
+    /// Barriers of its commands, awaited once its shards are released ([`ControlAsk::barrier`]).
+    pub(in crate::engine) barriers: Vec<ControlAsk>,
     /// CLIENT REPLY suppresses replies at present.
     pub(in crate::engine) muted: bool,
     /// EXEC itself.
@@ -189,7 +190,7 @@ impl Core {
             out: Vec::new(),
             messages: Vec::new(),
             started: false,
-            changes_role: false,
+            barriers: Vec::new(),
             muted: false,
             command,
             begun,
@@ -343,10 +344,9 @@ impl Core {
         self.send_to_monitors(block);
         self.serve_held(&mut held);
         self.ran_exec(connection, exec.command, exec.begun);
-        if exec.changes_role {
-            // The change of the role may have waited for the shards, and the reply has to wait for the change.
+        if !exec.barriers.is_empty() {
             self.give_back(held);
-            self.await_role(connection, Box::new(exec));
+            self.await_barriers(connection, Box::new(exec));
             return None;
         }
         self.end_step(&mut held);

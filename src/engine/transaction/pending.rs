@@ -10,6 +10,7 @@ use crate::command::client::{PlanFn, Reload};
 use crate::command::spec::Merge;
 use crate::command::table::Registered;
 use crate::mesh::Part;
+use crate::mesh::control_message::ControlAsk;
 use crate::mesh::message::CoreAnswer;
 use crate::persistence::rdb::Restoring;
 use crate::resp::request::OwnedArgs;
@@ -38,13 +39,15 @@ pub(in crate::engine) enum Pending {
         asked: u64,
         /// The client counts as blocked.
         blocks: bool,
+        /// Requested after the answers, and awaited before the reply ([`ControlAsk::barrier`]).
+        barrier: Option<Box<ControlAsk>>,
         /// An EXEC that continues after the answer.
         exec: Option<Box<Exec>>,
     },
     /// The control core's answer to several requests that were asked about together, at this time in clock ticks.
     Each(Vec<Asked>, u64),
-    /// A change of the server's role, which an EXEC has requested.
-    Role(Box<Exec>),
+    /// A barrier that an EXEC could not wait for while it held shards.
+    Barrier(Box<Exec>),
     /// A thread that holds all shards and reads files.
     Reloading(Reloading),
 }

@@ -683,7 +683,7 @@ impl Core {
                 Pending::Keys
                 | Pending::Answers { .. }
                 | Pending::Each(..)
-                | Pending::Role(_)
+                | Pending::Barrier(_)
                 | Pending::Reloading(_) => {
                     unreachable!("a connection waits for one thing at a time")
                 }

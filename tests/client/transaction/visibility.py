@@ -1,0 +1,140 @@
+"""An administrative command has taken effect before the next command runs, also within MULTI.
+
+usage: visibility.py [WORD ...] [--shards N] [--slotwise PATH]
+"""
+
+import signal
+import sys
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+
+import runtime
+from runtime import equal, main, true
+from support import ErrorReply, readable, wait_until
+
+TESTS = []
+# An EXEC without keys holds no shard; the others hold one or all.
+HOLDING = [("PING",), ("EXISTS", "a"), ("DBSIZE",)]
+
+
+def test(function):
+    TESTS.append(function)
+    return function
+
+
+@contextmanager
+def primary_and_node(house):
+    """A primary, and a second server with a configuration file."""
+    node = house.server("--appendonly", "yes")
+    config = Path(node.dir, "node.conf")
+    config.touch()
+    node.command.insert(1, str(config))
+    with house.server("--repl-diskless-sync-delay", "0") as primary, node:
+        yield primary, node, config
+
+
+def wait_for_link(client):
+    wait_until(lambda: b"master_link_status:up" in client.must("INFO", "replication"), 10, "the link")
+
+
+@test
+def a_transaction_saves_and_reports_the_role_that_it_has_set(house):
+    with primary_and_node(house) as (primary, node, config), node.client() as client:
+        checks = [("CONFIG", "REWRITE"), ("CONFIG", "GET", "replicaof"), ("ROLE",), ("INFO", "replication")]
+        for holding in HOLDING:
+            *_, setting, role, info = client.transaction([holding, ("REPLICAOF", "127.0.0.1", primary.port), *checks])
+            equal((setting[1], role[:3]), (b"127.0.0.1 %d" % primary.port, [b"slave", b"127.0.0.1", primary.port]), holding)
+            true(b"role:slave" in info and "replicaof" in config.read_text(), f"demoted beside {holding}")
+            wait_for_link(client)
+            *_, setting, role, info = client.transaction([holding, ("SLAVEOF", "NO", "ONE"), *checks])
+            equal((setting[1], role[0]), (b"", b"master"), holding)
+            true(b"role:master" in info and "replicaof" not in config.read_text(), f"promoted beside {holding}")
+            equal(client.call("MSET", "a", 1, "b", 2), b"OK")
+
+
+@test
+def writes_after_a_promotion_survive_a_restart(house):
+    with primary_and_node(house) as (primary, node, _):
+        with node.client() as client:
+            client.transaction([("REPLICAOF", "127.0.0.1", primary.port), ("CONFIG", "REWRITE")])
+            wait_for_link(client)
+            equal(client.transaction([("SLAVEOF", "NO", "ONE"), ("CONFIG", "REWRITE")]), [b"OK", b"OK"])
+            client.must("SET", "acknowledged", 1)
+            wait_until(lambda: client.call("WAITAOF", 1, 0, 1000) == [1, 0], 10, "the AOF")
+        node.process.kill()
+        node.process.wait()
+        with node.start().client() as client:
+            equal((client.call("ROLE")[0], client.call("GET", "acknowledged")), (b"master", b"1"))
+
+
+@test
+def a_server_that_confirms_or_reports_its_promotion_accepts_writes(house):
+    with primary_and_node(house) as (primary, node, _), ExitStack() as stack:
+        admin, *others = [stack.enter_context(node.client()) for _ in range(4)]
+        for _ in range(5):
+            admin.must("REPLICAOF", "127.0.0.1", primary.port)
+            wait_for_link(admin)
+            admin.send("REPLICAOF", "NO", "ONE")
+            for other in others[1:]:
+                other.send("REPLICAOF", "NO", "ONE")
+                other.send("SET", "a", 1)
+            replies = others[0].pipeline([("ROLE",), ("SET", "b", 1)] * 20)
+            for role, written in zip(replies[::2], replies[1::2], strict=True):
+                true(role[0] == b"slave" or written == b"OK", f"a primary replied {written}")
+            equal([other.read()[0].value() for other in [admin, *others[1:] * 2]], [b"OK"] * 5)
+
+
+@test
+def no_write_is_accepted_between_failover_abort_and_replicaof(house):
+    for holding in HOLDING:
+        with primary_and_node(house) as (primary, node, _), node.client() as replica, primary.client() as admin, primary.client() as writer:
+            replica.must("REPLICAOF", "127.0.0.1", primary.port)
+            wait_until(lambda: b"state=online" in admin.must("INFO", "replication"), 10, "the replica")
+            node.process.send_signal(signal.SIGSTOP)
+            try:
+                admin.must("FAILOVER", "TO", "127.0.0.1", node.port, "FORCE", "TIMEOUT", 1)
+                wait_until(lambda: b"failover-in-progress" in admin.must("INFO", "replication"), 10, "the handover")
+                writer.send("SET", "lost", 1)
+                equal(admin.transaction([holding, ("FAILOVER", "ABORT"), ("REPLICAOF", "127.0.0.1", node.port)])[1:], [b"OK", b"OK"])
+                equal(writer.read()[0].value()[:8], b"READONLY")
+                equal(admin.pipeline([("REPLICAOF", "NO", "ONE"), ("SET", "kept", 1)]), [b"OK", b"OK"])
+            finally:
+                node.process.send_signal(signal.SIGCONT)
+
+
+@test
+def config_set_applies_to_the_rest_of_its_transaction(house):
+    with house.server() as server, server.client() as client:
+        for key in "abcd":
+            for limit, encoding in [(0, b"hashtable"), (128, b"listpack")]:
+                commands = [("CONFIG", "SET", "hash-max-listpack-entries", limit), ("HSET", key, "f", "v"), ("OBJECT", "ENCODING", key), ("DEL", key)]
+                equal(client.transaction(commands), [b"OK", 1, encoding, 1])
+
+
+@test
+def a_transaction_may_subscribe_before_it_asks_other_cores(house):
+    with house.server() as server:
+        for first in [("SUBSCRIBE", "news"), ("CLIENT", "TRACKING", "ON")]:
+            with server.client(resp=3) as client:
+                equal(client.transaction([first, ("CONFIG", "SET", "timeout", 0)])[1], b"OK")
+
+
+@test
+def a_user_deleted_during_its_own_slow_script_is_disconnected(house):
+    with house.server("--busy-reply-threshold", "300") as server, ExitStack() as stack:
+        user, killer, *admins = [stack.enter_context(server.client()) for _ in range(6)]
+        killer.must("ACL", "SETUSER", "doomed", "on", "nopass", "+@all")
+        user.must("AUTH", "doomed", "any")
+        user.send("EVAL", "while true do end", 0)
+        for admin in admins:
+            admin.send("ACL", "DELUSER", "doomed")
+        wait_until(lambda: readable(user) or killer.call("SCRIPT", "KILL") == b"OK", 10, "the script's end")
+        if all([isinstance(admin.read()[0].value(), ErrorReply) for admin in admins]):  # BUSY
+            wait_until(lambda: killer.call("ACL", "DELUSER", "doomed") == 1, 10, "the deletion")
+        runtime.read_to_end(user.socket, 30)
+        true(b"user=doomed" not in killer.must("CLIENT", "LIST"), "the deleted user has no connection")
+
+
+if __name__ == "__main__":
+    runtime.TESTS[:] = TESTS
+    sys.exit(main())
