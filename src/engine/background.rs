@@ -125,6 +125,7 @@ impl Core {
             self.write_on();
         }
         self.memory_tick();
+        self.limit_tracking();
         if self.clients.are_limited() {
             self.limit_clients();
         }
@@ -157,12 +158,33 @@ impl Core {
         }
     }
 
+    /// Enforces `tracking-table-max-keys`. If this shard cannot, wakes the core whose shard tracks the most keys.
+    fn limit_tracking(&mut self) {
+        let Some(shard) = &mut self.shard else {
+            return;
+        };
+        if !shard.news.has_trackers() {
+            return;
+        }
+        shard.limit_tracking(FORGET_STEP);
+        if shard
+            .news
+            .tracking
+            .exceeds(shard.config.tracking_table_max_keys)
+        {
+            let tracked = |core: &usize| self.observatory.core(*core).tracking_keys.get();
+            match (0..self.shards).max_by_key(tracked) {
+                Some(core) if core != self.index => self.wake(core),
+                _ => self.cron.bring_forward(self.clock.steady_ms() + TICK_MS),
+            }
+        }
+    }
+
     fn tick(&mut self) {
         if self.pauses.is_on() && self.pauses.until_ms() <= self.clock.steady_ms() {
             self.end_pause();
         }
         if let Some(shard) = &mut self.shard {
-            shard.limit_tracking(FORGET_STEP); // the limit may have been lowered
             shard.held_keys.forget_ended(); // a large one would keep its memory until the next request
             shard.blocked.signal_due(self.clock.unix_ms());
             let bytes = shard.weigh();

@@ -20,4 +20,4 @@ pub use message::{Message, Publication, confirmation};
 pub use news::{Change, News, Outgoing};
 pub use registry::Registry;
 pub use subscriptions::{Subscriptions, Topic};
-pub use tracking::{Form, Group, Invalidation, Tracker, Whereabouts};
+pub use tracking::{Form, Group, Invalidation, Tracker, Tracking, Whereabouts};

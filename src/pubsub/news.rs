@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use super::audience::{Audience, Cores, Subscription};
 use super::message::Publication;
 use super::subscriptions::Topic;
-use super::tracking::{Group, Tracker, Tracking};
+use super::tracking::{Group, Readers, Tracker, Tracking};
 
 /// Bits of `notify-keyspace-events` that say on which channels events appear: `K` and `E`.
 const ON_KEY_CHANNEL: u32 = 1;
@@ -156,12 +156,13 @@ impl News {
             let key = key.into();
             self.say(Outgoing::Changed { group, key, aside });
         }
-        self.forget(key);
+        let readers = self.tracking.forget(key);
+        self.invalidate(key, readers);
     }
 
-    /// Forgets which clients have read a key, and tells them.
-    pub fn forget(&mut self, key: &[u8]) {
-        for tracker in self.tracking.forget(key) {
+    /// Queues an invalidation of `key` for each of its readers.
+    pub fn invalidate(&mut self, key: &[u8], readers: Readers) {
+        for tracker in readers {
             self.say(Outgoing::Invalid(tracker, Some(key.into())));
         }
     }

@@ -2,7 +2,10 @@
 //!
 //! Each shard remembers which clients, by number, have read which of its keys, and knows every tracking client and
 //! every broadcast prefix of the server. The entries of a client that has gone are ignored when the key changes.
+//!
+//! `tracking-table-max-keys` limits the sum over all shards, which is kept in one shared counter.
 
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 
 use hashbrown::{HashMap, HashTable};
@@ -16,6 +19,9 @@ const DRAWS_MAX: usize = 64;
 
 /// Where a client is: its core, and the token of its place there.
 pub type Whereabouts = (u16, u64);
+
+/// The clients that have read a key.
+pub type Readers = SmallVec<[Arc<Tracker>; 2]>;
 
 /// A client that tracks keys.
 #[derive(Debug)]
@@ -55,9 +61,19 @@ pub struct Tracking {
     groups: Vec<Arc<Group>>,
     table: HashTable<Entry>,
     items: usize,
+    /// The number of keys in the tables of all shards.
+    total: Arc<AtomicU64>,
 }
 
 impl Tracking {
+    /// An empty table that counts its keys in `total`, together with the other shards.
+    pub fn new(total: Arc<AtomicU64>) -> Self {
+        Tracking {
+            total,
+            ..Tracking::default()
+        }
+    }
+
     /// A client begins to track keys, tracks them in another way, or ends.
     pub fn set(&mut self, client: u64, tracker: Option<Arc<Tracker>>) {
         if let Some(old) = self.trackers.remove(&client)
@@ -133,6 +149,9 @@ impl Tracking {
                 clients: SmallVec::new(),
             })
             .into_mut();
+        if entry.clients.is_empty() {
+            self.total.fetch_add(1, Relaxed);
+        }
         if !entry.clients.contains(&client) {
             entry.clients.push(client);
             self.items += 1;
@@ -140,15 +159,44 @@ impl Tracking {
     }
 
     /// Forgets which clients have read a key; returns those that must be told.
-    pub fn forget(&mut self, key: &[u8]) -> SmallVec<[Arc<Tracker>; 2]> {
-        let same = |entry: &Entry| *entry.key == *key;
-        let Ok(entry) = self.table.find_entry(hash(key), same) else {
-            return SmallVec::new();
+    pub fn forget(&mut self, key: &[u8]) -> Readers {
+        let Some(readers) = self.remove(key) else {
+            return Readers::new();
         };
+        self.total.fetch_sub(1, Relaxed);
+        readers
+    }
+
+    /// Whether all shards together track more than `limit` keys. Zero means no limit.
+    pub fn exceeds(&self, limit: u64) -> bool {
+        limit > 0 && self.total.load(Relaxed) > limit
+    }
+
+    /// Evicts a random key if all shards together exceed `limit`; returns it with the clients that must be told.
+    pub fn evict(
+        &mut self,
+        limit: u64,
+        chance: impl FnMut() -> u64,
+    ) -> Option<(Box<[u8]>, Readers)> {
+        if !self.exceeds(limit) {
+            return None;
+        }
+        let key = self.any_key(chance)?;
+        // Checked and decremented atomically, so that shards evicting concurrently stop exactly at the limit.
+        let decrement = |total| (total > limit).then(|| total - 1);
+        self.total.fetch_update(Relaxed, Relaxed, decrement).ok()?;
+        let readers = self.remove(&key).expect("the key was drawn from the table");
+        Some((key, readers))
+    }
+
+    /// Removes a key's entry. The caller updates `total`.
+    fn remove(&mut self, key: &[u8]) -> Option<Readers> {
+        let same = |entry: &Entry| *entry.key == *key;
+        let entry = self.table.find_entry(hash(key), same).ok()?;
         let (entry, _) = entry.remove();
         self.items -= entry.clients.len();
         let known = entry.clients.iter().filter_map(|id| self.trackers.get(id));
-        known.filter(|tracker| !tracker.bcast).cloned().collect()
+        Some(known.filter(|tracker| !tracker.bcast).cloned().collect())
     }
 
     /// The groups whose prefix a key has.
@@ -159,7 +207,7 @@ impl Tracking {
     }
 
     /// A random key that is remembered; `None` when there is none.
-    pub fn any_key(&self, mut chance: impl FnMut() -> u64) -> Option<Box<[u8]>> {
+    fn any_key(&self, mut chance: impl FnMut() -> u64) -> Option<Box<[u8]>> {
         let places = self.table.num_buckets() as u64;
         let drawn = (0..DRAWS_MAX).find_map(|_| {
             let place = chance() % places.max(1);
@@ -171,6 +219,7 @@ impl Tracking {
 
     /// Forgets what has been read.
     pub fn clear(&mut self) {
+        self.total.fetch_sub(self.table.len() as u64, Relaxed);
         self.table = HashTable::new();
         self.items = 0;
     }

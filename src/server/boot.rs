@@ -24,6 +24,7 @@ use crate::engine::{Core, CoreParts, SharedLinks};
 use crate::mesh::{Batch, Links, Receiver, Sender, channel};
 use crate::observe::{About, Observatory};
 use crate::persistence::file;
+use crate::pubsub::Tracking;
 use crate::shard::Shard;
 use crate::web;
 
@@ -466,6 +467,7 @@ fn run(
         }
     }
     let mut serving = Vec::new();
+    let tracked_keys = Arc::default();
     let seed = sys::entropy();
     let cpus = std::thread::available_parallelism().map_or(1, usize::from);
     for (index, ((senders, receivers), thread)) in
@@ -475,6 +477,7 @@ fn run(
         shard.snapshots = observatory.snapshots.clone();
         shard.scripts = observatory.scripts.clone();
         shard.hottest = observatory.hottest.clone();
+        shard.news.tracking = Tracking::new(Arc::clone(&tracked_keys));
         let parts = CoreParts {
             index,
             shard,

@@ -415,30 +415,26 @@ impl Shard {
     }
 
     /// Remembers that a tracking client has read this key, so that it is told when the key changes. If more keys are remembered
-    /// than this shard's share of `tracking-table-max-keys`, others are dropped, as if they had changed.
+    /// than `tracking-table-max-keys` allows, others are dropped, as if they had changed.
     pub fn remember_read(&mut self, client: u64, key: &[u8]) {
         self.news.tracking.remember(client, key);
         self.limit_tracking(2);
     }
 
-    /// Drops at most `most` remembered keys, while there are more than this shard's share of the limit.
+    /// Evicts at most `most` tracked keys while the server exceeds `tracking-table-max-keys`. Only shards with more than an equal
+    /// share evict, so a shard that filled the table first cannot keep the others from tracking anything.
     pub fn limit_tracking(&mut self, most: usize) {
         let limit = self.config.tracking_table_max_keys;
-        if limit == 0 {
-            return;
-        }
-        // All shares add up to the limit exactly, so that small limits hold too; a shard's share may be zero.
-        let shards = self.keyspace.shards() as u64;
-        let share = limit / shards + u64::from((self.index as u64) < limit % shards);
+        let share = limit / self.keyspace.shards() as u64;
         for _ in 0..most {
             if self.news.tracking.keys() as u64 <= share {
                 break;
             }
             let random = &mut self.random;
-            let Some(key) = self.news.tracking.any_key(|| random.next_u64()) else {
+            let Some((key, readers)) = self.news.tracking.evict(limit, || random.next_u64()) else {
                 break;
             };
-            self.news.forget(&key);
+            self.news.invalidate(&key, readers);
         }
     }
 

@@ -624,6 +624,34 @@ def keys_beyond_the_limit_are_forgotten_and_told_of(house):
         writer.call("CONFIG", "SET", "tracking-table-max-keys", "1000000")
 
 
+@test
+def the_tracking_limit_applies_to_the_sum_over_all_shards(house):
+    server = house.common()
+    with server.client(resp=3) as client, server.client() as writer:
+        def expect_tracked(count):
+            wait_until(lambda: b"tracking_total_keys:%d\r" % count in writer.call("INFO"), 30, f"{count} tracked keys")
+
+        def invalidated_by_reading(keys, count):
+            client.send("MGET", *keys)
+            replies = [read(client) for _ in range(count + 1)]
+            equal(client.call("PING"), b"PONG")
+            replies.remove([None] * len(keys))
+            return [reply[1][0] for reply in replies]
+
+        for limit in (1, 2, 3, 200):
+            expect_tracked(0)
+            writer.call("CONFIG", "SET", "tracking-table-max-keys", limit)
+            client.call("CLIENT", "TRACKING", "ON")
+            equal(invalidated_by_reading([f"{{one-shard}}{n}" for n in range(limit)], 0), [])
+            expect_tracked(limit)
+            evicted = invalidated_by_reading([f"spread:{n}" for n in range(20)], 20)
+            equal(len(set(evicted)), 20)
+            expect_tracked(limit)
+            client.call("CLIENT", "TRACKING", "OFF")
+        true(sum(key.startswith(b"{one-shard}") for key in evicted) > 10, "the fullest shard makes room for the others")
+        writer.call("CONFIG", "SET", "tracking-table-max-keys", "1000000")
+
+
 # --- all of them ------------------------------------------------------------------------------------------------------
 
 def main():
