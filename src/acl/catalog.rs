@@ -26,14 +26,39 @@ pub struct Catalog {
 }
 
 impl Catalog {
-    /// A catalogue of `entries`, whose index is the command's place.
+    /// A catalogue of `entries`, whose index is the command's place. The commands of `foreign.rs` follow them.
     pub fn new(entries: Vec<Entry>) -> Self {
         let places = entries
             .iter()
             .enumerate()
             .map(|(place, entry)| (entry.name.clone(), place as u16))
             .collect();
-        Catalog { entries, places }
+        let mut catalog = Catalog { entries, places };
+        super::foreign::commands().for_each(|name| catalog.add_foreign(name));
+        catalog
+    }
+
+    /// Adds a command that rules may name, unless it exists already or its container does not.
+    fn add_foreign(&mut self, name: String) {
+        if self.places.contains_key(&name) {
+            return;
+        }
+        let index = self.entries.len() as u16;
+        let mut parent = None;
+        if let Some((container, _)) = name.split_once('|') {
+            let Some(&container) = self.places.get(container) else {
+                return;
+            };
+            self.entries[usize::from(container)].children.push(index);
+            parent = Some(container);
+        }
+        self.places.insert(name.clone(), index);
+        self.entries.push(Entry {
+            name,
+            categories: Category::NONE,
+            parent,
+            children: Vec::new(),
+        });
     }
 
     /// How many commands and subcommands there are.

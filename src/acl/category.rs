@@ -51,11 +51,13 @@ bits! {
 }
 
 impl Category {
-    /// The category of that name, in any case.
+    /// The category of that name, in any case. One that has no commands here (`foreign.rs`) is [`Category::NONE`].
     pub fn named(name: &[u8]) -> Option<Category> {
         Self::NAMES
             .iter()
+            .copied()
+            .chain(super::foreign::CATEGORIES.map(|name| (Category::NONE, name)))
             .find(|(_, known)| known.as_bytes().eq_ignore_ascii_case(name))
-            .map(|(category, _)| *category)
+            .map(|(category, _)| category)
     }
 }

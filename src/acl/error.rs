@@ -21,12 +21,15 @@ pub enum RuleError {
     BadHash,
     /// `+container|sub|word`.
     WordOfSubcommand,
+    /// `db=` with a number that cannot be a database index.
+    DatabaseRange,
 }
 
 impl fmt::Display for RuleError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             RuleError::Unknown => "Unknown command or category name in ACL",
+            RuleError::DatabaseRange => "The provided database ID is out of range",
             RuleError::Syntax => "Syntax error",
             RuleError::KeysAlreadyAll => {
                 "Adding a pattern after the * pattern (or the 'allkeys' flag) is not valid and does not have any \

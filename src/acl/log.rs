@@ -36,6 +36,7 @@ impl Reason {
     pub fn name(self) -> &'static str {
         match self {
             Reason::Command => "command",
+            Reason::Database => "database",
             Reason::Key => "key",
             Reason::Auth => "auth",
             Reason::Channel => "channel",

@@ -6,16 +6,20 @@
 //!
 //! - `catalog.rs`: what users' rules need to know of the commands: their names, categories and subcommands
 //! - `category.rs`: the categories that commands fall into, with the words of ACL CAT in its order
+//! - `databases.rs`: the databases that a selector may access
 //! - `error.rs`: what can be wrong with a rule or a user's definition, and the client error it becomes
 //! - `file.rs`: ACL files: a `user` line each, no comments, because ACL SAVE would lose them
+//! - `foreign.rs`: commands and categories of Redis and Valkey that this server lacks
 //! - `log.rs`: the log of denials: who was refused what, and how often of late
 //! - `selector.rs`: a selector: commands, keys and channels that go together
 //! - `users.rs`: all users as of one moment
 
 mod catalog;
 mod category;
+mod databases;
 mod error;
 mod file;
+mod foreign;
 mod log;
 mod selector;
 #[cfg(test)]
@@ -25,9 +29,11 @@ mod users;
 
 pub use catalog::{Catalog, Entry};
 pub use category::Category;
+pub use databases::DatabaseNeed;
 #[cfg(test)]
 pub use error::SetUserError;
 pub use error::UserLineError;
+pub use foreign::is_foreign_command;
 pub use log::{Context, DenialLog, LogEntry};
 pub use selector::{Need, Selector};
 pub use user::{Asked, ChannelNeed, Denial, Reason, User};

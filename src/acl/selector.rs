@@ -11,6 +11,7 @@ use crate::base::{glob, words};
 
 use super::catalog::Catalog;
 use super::category::Category;
+use super::databases::Databases;
 use super::error::RuleError;
 
 /// What a command does with a key, as far as permissions ask.
@@ -69,6 +70,7 @@ pub struct Selector {
     pub(super) all_commands: bool,
     /// It began with every command: those of later versions are allowed.
     starts_full: bool,
+    pub(super) databases: Databases,
     keys: Vec<KeyPattern>,
     channels: Vec<Vec<u8>>,
     /// One bit a command, by its place in the catalogue.
@@ -119,6 +121,8 @@ impl Selector {
             self.set_all(true, catalog);
         } else if is("nocommands") || is("-@all") {
             self.set_all(false, catalog);
+        } else if let Some(databases) = Databases::parse(rule)? {
+            self.databases = databases;
         } else {
             match rule {
                 [b'~', pattern @ ..] => self.add_keys(
@@ -202,11 +206,11 @@ impl Selector {
         let category = Category::named(name).ok_or(RuleError::Unknown)?;
         self.note(&format!("@{}", String::from_utf8_lossy(name)), allow);
         for (place, entry) in catalog.top() {
-            if entry.categories.has(category) {
+            if entry.categories.any(category) {
                 self.set_command(place, allow, catalog);
             }
             for &child in &entry.children {
-                if catalog.entry(child).categories.has(category) {
+                if catalog.entry(child).categories.any(category) {
                     self.set_command(child, allow, catalog);
                 }
             }
@@ -368,6 +372,11 @@ impl Selector {
         text
     }
 
+    /// The databases as ACL GETUSER shows them, if a rule names any.
+    pub fn databases_text(&self) -> Option<String> {
+        self.databases.text()
+    }
+
     /// All of it in one line, as ACL LIST shows it.
     pub(super) fn describe(&self, text: &mut Vec<u8>) {
         let keys = self.keys_text();
@@ -381,6 +390,11 @@ impl Selector {
         let channels = self.channels_text();
         if !channels.is_empty() {
             text.extend_from_slice(&channels);
+            text.push(b' ');
+        }
+        if let Some(rule) = self.databases_text() {
+            let rule = if rule.is_empty() { "resetdbs" } else { &rule };
+            text.extend_from_slice(rule.as_bytes());
             text.push(b' ');
         }
         text.extend_from_slice(&self.commands_text());

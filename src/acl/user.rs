@@ -5,6 +5,7 @@ use sha2::{Digest, Sha256};
 use crate::resp::request::Args;
 
 use super::catalog::Catalog;
+use super::databases::DatabaseNeed;
 use super::error::RuleError;
 use super::selector::{Need, Selector};
 
@@ -38,6 +39,8 @@ pub struct Asked<'a> {
     pub word: usize,
     /// All arguments.
     pub args: &'a Args<'a>,
+    /// The databases that it accesses, each with the position of the argument that names it, or zero.
+    pub databases: &'a [(u32, DatabaseNeed)],
     /// Positions of keys, and what is done with each.
     pub keys: &'a [(u32, Need)],
     /// Positions of channels that are published or subscribed to.
@@ -58,6 +61,8 @@ pub enum ChannelNeed {
 pub enum Reason {
     /// The command.
     Command,
+    /// A database.
+    Database,
     /// A key.
     Key,
     /// A password, or a user that there is not.
@@ -118,9 +123,18 @@ impl User {
 
     /// Whether nothing is kept from it, so that there is nothing to check.
     pub fn is_unrestricted(&self) -> bool {
-        self.selectors
-            .iter()
-            .any(|one| one.all_commands && one.all_keys && one.all_channels)
+        self.selectors.iter().any(|one| {
+            one.all_commands
+                && one.all_keys
+                && one.all_channels
+                && one.databases.allow(DatabaseNeed::All)
+        })
+    }
+
+    /// Whether any of its selectors is limited to certain databases.
+    pub fn has_database_limits(&self) -> bool {
+        let mut selectors = self.selectors.iter();
+        selectors.any(|one| !one.databases.allow(DatabaseNeed::All))
     }
 
     /// The selectors: its own first.
@@ -241,9 +255,11 @@ impl User {
         })
     }
 
-    /// Whether it may use a key for this, by any of its selectors.
+    /// Whether it may use a key for this in every database, by any of its selectors.
     pub fn may_use_key(&self, key: &[u8], need: Need) -> bool {
-        self.selectors.iter().any(|one| one.allows_key(key, need))
+        self.selectors
+            .iter()
+            .any(|one| one.allows_key(key, need) && one.databases.allow(DatabaseNeed::All))
     }
 
     /// Whether it may use a channel, or a pattern of channels, by any of its selectors.
@@ -290,6 +306,14 @@ fn check_selector(selector: &Selector, asked: &Asked<'_>) -> Result<(), Denial> 
             reason: Reason::Command,
             at: 0,
         });
+    }
+    for &(at, need) in asked.databases {
+        if !selector.databases.allow(need) {
+            return Err(Denial {
+                reason: Reason::Database,
+                at: at as usize,
+            });
+        }
     }
     for &(place, need) in asked.keys {
         let at = place as usize;

@@ -8,6 +8,14 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use tikv_jemalloc_ctl::{arenas, raw, stats_print, thread};
 
+/// Bytes in unused pages that the kernel may reclaim, as of the last statistics epoch.
+pub fn muzzy_bytes() -> u64 {
+    // SAFETY: both entries below have the type `size_t`.
+    let read = |name: &[u8]| unsafe { raw::read::<usize>(name) }.unwrap_or(0) as u64;
+    // Arena 4096 stands for the sum of all arenas.
+    read(b"stats.arenas.4096.pmuzzy\0") * read(b"arenas.page\0")
+}
+
 /// jemalloc's own report.
 pub fn report() -> Vec<u8> {
     let mut text = Vec::new();

@@ -113,7 +113,10 @@ pub fn admit_client(command: &Registered, client: &Client, args: &Args<'_>) -> R
         return Err(Refusal::Error(ErrorReply::NOT_IN_MULTI));
     }
     if !client.is_trusted() {
-        permit::check(&client.user, command, args)?;
+        match &client.multi {
+            Some(multi) => permit::check_queued(&client.user, multi, command, args)?,
+            None => permit::check(&client.user, command, args)?,
+        }
     }
     Ok(())
 }

@@ -6,10 +6,12 @@
 
 use smallvec::SmallVec;
 
-use crate::acl::{Asked, ChannelNeed, Denial, Need, Reason, User};
+use crate::acl::{Asked, Category, ChannelNeed, DatabaseNeed, Denial, Need, Reason, User};
+use crate::base::number::parse_i64;
 use crate::resp::ErrorReply;
 use crate::resp::request::Args;
 
+use super::client::Multi;
 use super::keys::key_places;
 use super::server::access_of;
 use super::spec::{Access, Flags};
@@ -30,6 +32,7 @@ impl Refusal {
         match self {
             Refusal::Denied(denial) => match denial.reason {
                 Reason::Command => ErrorReply::no_command_permission(user.name(), &command.name),
+                Reason::Database => ErrorReply::NO_DATABASE_PERMISSION,
                 Reason::Key => ErrorReply::NO_KEY_PERMISSION,
                 Reason::Channel => ErrorReply::NO_CHANNEL_PERMISSION,
                 Reason::Auth | Reason::Certificate => ErrorReply::WRONG_PASS,
@@ -42,6 +45,7 @@ impl Refusal {
     pub fn into_exec_reply(self) -> ErrorReply {
         match self {
             Refusal::Denied(denial) => match denial.reason {
+                Reason::Database => ErrorReply::NO_DATABASE_PERMISSION,
                 Reason::Key => ErrorReply::EXEC_NO_KEY_PERMISSION,
                 Reason::Channel => ErrorReply::EXEC_NO_CHANNEL_PERMISSION,
                 Reason::Command | Reason::Auth | Reason::Certificate => {
@@ -64,18 +68,38 @@ pub fn check(user: &User, command: &Registered, args: &Args<'_>) -> Result<(), R
     }
 }
 
+/// The same for a command that is being queued after MULTI: it will run in the database of the last queued SELECT. That
+/// SELECT may still fail, but EXEC checks every command again.
+pub fn check_queued(
+    user: &User,
+    multi: &Multi,
+    command: &Registered,
+    args: &Args<'_>,
+) -> Result<(), Refusal> {
+    let mut args = *args;
+    if user.has_database_limits() {
+        args.caller.db = multi.selected_db().unwrap_or(args.caller.db);
+    }
+    check(user, command, &args)
+}
+
 /// Which permission `user` lacks to run `command` with these arguments, if any.
 pub fn denial(user: &User, command: &Registered, args: &Args<'_>) -> Option<Denial> {
-    asked(command, args, |asked| user.check(asked).err())
+    asked(user, command, args, |asked| user.check(asked).err())
 }
 
 fn may_read_all(user: &User, command: &Registered, args: &Args<'_>) -> bool {
-    asked(command, args, |asked| {
+    asked(user, command, args, |asked| {
         user.check_with_all_keys(asked, Need::READ)
     })
 }
 
-fn asked<T>(command: &Registered, args: &Args<'_>, ask: impl FnOnce(&Asked<'_>) -> T) -> T {
+fn asked<T>(
+    user: &User,
+    command: &Registered,
+    args: &Args<'_>,
+    ask: impl FnOnce(&Asked<'_>) -> T,
+) -> T {
     let flags = command.spec.flags;
     // Arguments that do not fit the specifications name no key: the command itself will refuse them.
     let places = key_places(command.spec, args).unwrap_or_default();
@@ -92,11 +116,16 @@ fn asked<T>(command: &Registered, args: &Args<'_>, ask: impl FnOnce(&Asked<'_>) 
         true => channels(command, args),
         false => Channels::new(),
     };
+    let databases = match user.has_database_limits() {
+        true => databases(command, args),
+        false => Databases::new(),
+    };
     ask(&Asked {
         command: command.id,
         is_open: flags.has(Flags::NO_AUTH),
         word: if command.parent.is_some() { 2 } else { 1 },
         args,
+        databases: &databases,
         keys: &keys,
         channels: &channels,
     })
@@ -108,6 +137,35 @@ fn need_of(access: Access) -> Need {
         read: access.has(Access::ACCESS),
         write: access.any(Access::INSERT.and(Access::DELETE).and(Access::UPDATE)),
     }
+}
+
+type Databases = SmallVec<[(u32, DatabaseNeed); 2]>;
+
+/// The databases that a command accesses. MOVE and COPY need both source and destination; Valkey 9.1.0 checks only one.
+fn databases(command: &Registered, args: &Args<'_>) -> Databases {
+    // The command itself refuses an argument that is not an index.
+    let named = |at: usize| {
+        let index = u32::try_from(parse_i64(args.opt(at)?)?).ok()?;
+        Some((at as u32, DatabaseNeed::One(index)))
+    };
+    let spec = command.spec;
+    let data = Category::KEYSPACE.and(Category::READ).and(Category::WRITE);
+    let has_keys = !spec.keys.is_empty() && !spec.flags.has(Flags::PUBSUB);
+    let mut needs = Databases::new();
+    if has_keys || spec.categories().any(data) {
+        needs.push((0, DatabaseNeed::One(args.caller.db)));
+    }
+    match command.name.as_str() {
+        "select" | "swapdb" => needs = (1..args.len()).filter_map(named).collect(),
+        "move" => needs.extend(named(2)),
+        "copy" => {
+            let options = (3..args.len()).filter(|at| args.is(*at, "DB"));
+            needs.extend(options.filter_map(|at| named(at + 1)));
+        }
+        "flushall" => needs.push((0, DatabaseNeed::All)),
+        _ => {}
+    }
+    needs
 }
 
 type Channels = SmallVec<[(u32, ChannelNeed); 8]>;

@@ -3,7 +3,7 @@
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use crate::acl::{Catalog, Entry};
+use crate::acl::{Catalog, Entry, is_foreign_command};
 use crate::config::Config;
 use crate::resp::request::Args;
 
@@ -106,9 +106,9 @@ pub fn catalog() -> &'static Catalog {
     })
 }
 
-/// Whether there is a command of that name (lower case), for `rename-command`.
+/// Whether there is a command of that name (lower case) here or in Redis or Valkey, for `rename-command`.
 pub fn is_known(name: &str) -> bool {
-    declared().any(|command| command.name.eq_ignore_ascii_case(name))
+    declared().any(|command| command.name.eq_ignore_ascii_case(name)) || is_foreign_command(name)
 }
 
 /// Builds the table with renamed commands; must come before the first `commands()`. Names of unknown commands are

@@ -3,6 +3,8 @@
 //! Slot `s` is on shard `s % shards`, as table `s / shards`. With a table for each slot it is simple to count, list, move and
 //! flush a slot; a bitmap of used slots lets walks skip the empty ones.
 
+use std::cell::Cell;
+
 use crate::base::random::Random;
 use crate::base::slot::{SLOTS, Slot};
 use crate::resp::request::Key;
@@ -11,6 +13,7 @@ use crate::structures::stream::{Extras, Producers};
 use crate::structures::table::{self, Found, Table};
 use crate::structures::times::NEVER;
 
+use super::sizes::{SizeClass, Sizes};
 use super::value::{Remains, Value};
 
 /// A key with its value.
@@ -50,6 +53,7 @@ pub(super) struct Counts {
     pub(super) fields: FieldTimes,
     /// Parts of streams, present or past, that not every format of snapshots holds.
     pub(super) streams: Extras,
+    pub(super) sizes: Sizes,
 }
 
 /// When fields of hashes expire: for each slot a time before which none does, as `times.rs` keeps it for the ranges of one
@@ -181,6 +185,7 @@ pub struct FoundKey<'a> {
     counts: &'a mut Counts,
     place: usize,
     slots: usize,
+    hash: u64,
     stamp: u8,
 }
 
@@ -191,7 +196,7 @@ impl<'a> FoundKey<'a> {
         self.found.get()
     }
 
-    /// The entry, to change it. Change its expiry only with `set_expire_at`.
+    /// The entry, to change its metadata. Change its value with `update` or `into_mut`, and its expiry with `set_expire_at`.
     #[inline]
     pub fn get_mut(&mut self) -> &mut KeyEntry {
         self.found.get_mut()
@@ -199,8 +204,26 @@ impl<'a> FoundKey<'a> {
 
     /// The entry, for the lifetime of the keyspace's borrow.
     #[inline]
-    pub fn into_mut(self) -> &'a mut KeyEntry {
+    pub fn into_ref(self) -> &'a KeyEntry {
         self.found.into_mut()
+    }
+
+    /// The same, to edit its value.
+    #[inline]
+    pub fn into_mut(self) -> &'a mut KeyEntry {
+        let entry = self.found.into_mut();
+        self.counts.sizes.begin_edit(self.place, self.hash, entry);
+        entry
+    }
+
+    /// Edits the value. Cheaper than `into_mut`, after which the entry has to be looked up again (`sizes.rs`).
+    #[inline]
+    pub fn update<T>(&mut self, edit: impl FnOnce(&mut KeyEntry) -> T) -> T {
+        let entry = self.found.get_mut();
+        let before = SizeClass::of(entry);
+        let result = edit(entry);
+        self.counts.sizes.reclassify(before, entry);
+        result
     }
 
     /// Sets or removes the expiry.
@@ -228,12 +251,13 @@ impl<'a> FoundKey<'a> {
             (true, false) => self.counts.drop_volatile(self.place),
             _ => {}
         }
-        self.found.replace(entry)
+        self.update(|old| std::mem::replace(old, entry))
     }
 
     /// Removes the key.
     pub fn remove(self) -> KeyEntry {
         self.counts.keys -= 1;
+        self.counts.sizes.add(SizeClass::of(self.get()), -1);
         if self.found.get().expire_at().is_some() {
             self.counts.drop_volatile(self.place);
         }
@@ -251,7 +275,15 @@ impl Db {
         if self.tables.is_empty() {
             self.tables.resize_with(slots, Table::new);
             self.counts.used.resize(slots.div_ceil(64), 0);
+            self.counts.sizes = Sizes::new();
         }
+    }
+
+    /// Passes the group index and buckets of each size histogram that has changed since the last call.
+    #[inline]
+    pub fn report_sizes(&self, report: impl FnMut(usize, &[Cell<u64>])) {
+        self.counts.sizes.settle(&self.tables);
+        self.counts.sizes.report(report);
     }
 
     /// Draws a table with a probability in proportion to its keys.
@@ -324,13 +356,20 @@ impl<'a> VacantKey<'a> {
         self.insert(entry)
     }
 
-    /// Adds `entry`, which must have the key that was searched.
+    /// Adds `entry`, and returns it to edit its value.
+    pub fn insert_to_edit(self, entry: KeyEntry) -> &'a mut KeyEntry {
+        self.counts.sizes.begin_edit(self.place, self.hash, &entry);
+        self.insert(entry)
+    }
+
+    /// Adds `entry`, which must have the key that was searched. The caller may only change its metadata.
     pub fn insert(self, mut entry: KeyEntry) -> &'a mut KeyEntry {
         entry.set_stamp(self.stamp);
         if entry.expire_at().is_some() {
             self.counts.add_volatile(self.place, self.slots);
         }
         self.counts.keys += 1;
+        self.counts.sizes.add(SizeClass::of(&entry), 1);
         self.counts.fullest = self.counts.fullest.max(self.table.len() + 1);
         self.counts.used[self.place / 64] |= 1 << (self.place % 64);
         self.table.insert(self.hash, entry)
@@ -594,11 +633,7 @@ impl Keyspace {
     /// The entry of a key, to change it. Change its expiry only with `set_expire_at`.
     #[inline]
     pub fn find_mut(&mut self, db: usize, key: &Key<'_>) -> Option<&mut KeyEntry> {
-        let place = self.place(key.slot);
-        self.dbs[db]
-            .tables
-            .get_mut(place)?
-            .find_mut(key.hash, key.bytes)
+        self.found(db, key).map(FoundKey::into_mut)
     }
 
     /// Adds a key that does not exist.
@@ -636,6 +671,7 @@ impl Keyspace {
                 counts,
                 place,
                 slots,
+                hash,
                 stamp,
             }),
             table::Entry::Vacant(vacant) => KeyPlace::Vacant(VacantKey {
@@ -656,6 +692,7 @@ impl Keyspace {
         let (place, slots, stamp) = (self.place(key.slot), self.slots(), self.stamp);
         self.dbs[db].make_tables(slots);
         let Db { tables, counts } = &mut self.dbs[db];
+        counts.sizes.settle(tables);
         VacantKey {
             table: &mut tables[place],
             counts,
@@ -671,12 +708,14 @@ impl Keyspace {
     pub fn found(&mut self, db: usize, key: &Key<'_>) -> Option<FoundKey<'_>> {
         let (place, slots, stamp) = (self.place(key.slot), self.slots(), self.stamp);
         let Db { tables, counts } = &mut self.dbs[db];
+        counts.sizes.settle(tables);
         let found = tables.get_mut(place)?.found(key.hash, key.bytes)?;
         Some(FoundKey {
             found,
             counts,
             place,
             slots,
+            hash: key.hash,
             stamp,
         })
     }
@@ -782,9 +821,8 @@ impl Keyspace {
         }
         let taken = std::mem::take(&mut self.dbs[db]);
         let fresh = &mut self.dbs[db];
-        fresh.tables.resize_with(taken.tables.len(), Table::new);
-        fresh.counts.used.resize(taken.counts.used.len(), 0);
         let slots = taken.tables.len();
+        fresh.make_tables(slots);
         fresh.counts.volatile.resize(slots, 0);
         taken
     }
@@ -792,6 +830,9 @@ impl Keyspace {
     /// Swaps two databases.
     pub fn swap(&mut self, a: usize, b: usize) {
         self.dbs.swap(a, b);
+        for db in [a, b] {
+            self.dbs[db].counts.sizes.invalidate_report();
+        }
     }
 
     /// Compares everything with the counters. For tests.
@@ -815,6 +856,7 @@ impl Keyspace {
             }
             assert_eq!((db.counts.keys, db.counts.expires), (keys, expires));
             db.check_field_times();
+            db.counts.sizes.check(&db.tables);
         }
     }
 }
@@ -883,68 +925,4 @@ impl Db {
 }
 
 #[cfg(test)]
-mod tests {
-    use std::collections::BTreeMap;
-
-    use super::*;
-
-    /// How often each of these keys comes up in `draws` draws.
-    fn drawn(names: &[String], shards: usize, draws: usize) -> BTreeMap<Vec<u8>, usize> {
-        let mut keyspace = Keyspace::new(0, shards, 1);
-        let mut counts = BTreeMap::new();
-        for name in names {
-            let key = Key::new(name.as_bytes());
-            if usize::from(key.slot) % shards == 0 {
-                keyspace.insert(0, &key, NewValue::Int(1), 0, None);
-                counts.insert(name.clone().into_bytes(), 0);
-            }
-        }
-        let mut random = Random::new(5);
-        for _ in 0..draws {
-            let entry = keyspace.random(0, &mut random).expect("it holds keys");
-            *counts.get_mut(entry.key()).expect("it is one of them") += 1;
-        }
-        keyspace.check();
-        counts
-    }
-
-    #[test]
-    fn every_key_is_drawn_as_often_as_any_other_however_they_are_spread() {
-        let names = |count: usize, form: &dyn Fn(usize) -> String| (0..count).map(form).collect();
-        let few: Vec<String> = names(10, &|n| format!("m{n}"));
-        let tagged: Vec<String> = names(200, &|n| match n {
-            0 => "{b}x".to_owned(),
-            n => format!("{{a}}m{n}"),
-        });
-        let many: Vec<String> = names(400, &|n| format!("key:{n}"));
-        for (names, shards) in [(&few, 1), (&tagged, 1), (&many, 1), (&many, 4)] {
-            let counts = drawn(names, shards, 400 * names.len());
-            let draws: usize = counts.values().sum();
-            let mean = draws / counts.len();
-            // The standard deviation for 400 draws is twenty.
-            for (name, &count) in &counts {
-                let name = String::from_utf8_lossy(name);
-                assert!(
-                    count.abs_diff(mean) < mean / 3,
-                    "{name}: {count} draws where {mean} are its share"
-                );
-            }
-        }
-    }
-
-    #[test]
-    fn a_table_that_was_the_fullest_once_does_not_slow_draws_for_ever() {
-        let mut keyspace = Keyspace::new(0, 1, 1);
-        let key = |n: usize| format!("{{t}}{n}");
-        for n in 0..10_000 {
-            keyspace.insert(0, &Key::new(key(n).as_bytes()), NewValue::Int(1), 0, None);
-        }
-        for n in 1..10_000 {
-            keyspace.remove(0, &Key::new(key(n).as_bytes()));
-        }
-        assert_eq!(keyspace.dbs[0].counts.fullest, 10_000);
-        let mut random = Random::new(5);
-        assert!(keyspace.random(0, &mut random).is_some());
-        assert_eq!(keyspace.dbs[0].counts.fullest, 1);
-    }
-}
+mod tests;

@@ -3,6 +3,7 @@
 //! - `blocked.rs`: blocked keys
 //! - `db.rs`: one shard's databases
 //! - `evict.rs`: finds keys to evict: which slot to search, and the best candidates so far
+//! - `sizes.rs`: histograms of the sizes of values
 //! - `slots.rs`: moves whole slots when the number of shards changes
 //! - `value.rs`: values other than strings
 //! - `watch.rs`: watched keys: which clients' EXEC must fail because a key changed
@@ -10,6 +11,7 @@
 pub mod blocked;
 mod db;
 mod evict;
+pub mod sizes;
 mod slots;
 mod value;
 pub mod watch;

@@ -1,12 +1,14 @@
 //! Moves whole slots when the number of shards changes.
 //!
-//! A slot's table is moved as it is, together with its counters: no key is hashed, copied or read.
+//! A slot's table is moved as it is, together with its counters: no key is hashed or copied. Only the size histograms are
+//! counted again, since they are not kept by slot.
 
 use crate::base::slot::{SLOTS, Slot};
 use crate::structures::stream::Extras;
 use crate::structures::table::Table;
 
 use super::db::{KeyEntry, Keyspace};
+use super::sizes::SizeClass;
 
 /// A slot's keys in all databases.
 pub struct SlotTables {
@@ -55,6 +57,9 @@ impl Keyspace {
             db.make_tables(slots);
             assert!(db.tables[place].is_empty(), "the slot holds no key");
             db.counts.put_slot(place, slots, table.len(), volatile);
+            for entry in table.iter() {
+                db.counts.sizes.add(SizeClass::of(entry), 1);
+            }
             db.tables[place] = table;
         }
     }

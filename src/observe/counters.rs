@@ -1,17 +1,19 @@
 //! Counters with one writer: a plain load and store each, visible to every core.
 
 use crate::persistence::Status;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use crate::acl::DenialLog;
-use crate::base::clock::TickScale;
+use crate::base::clock::{TickScale, unix_ms};
 use crate::script::Scripts;
 use crate::shard::Hottest;
 
 use super::errors::ErrorKinds;
 use super::histogram::Histogram;
+use super::keyspace::Histograms;
 use super::latency::LatencyEvents;
+use super::primary_link::LinkStats;
 use super::rates::{Look, Rates};
 use super::slowlog::SlowLog;
 use super::window::Window;
@@ -118,6 +120,10 @@ macro_rules! core_counters {
             pub expires: Vec<Counter>,
             /// Mean time to live by database in milliseconds, as active expiry estimates it from the keys it meets.
             pub avg_ttl_ms: Vec<Counter>,
+            /// Histograms of the sizes of values by database.
+            pub(super) sizes: Vec<Histograms>,
+            /// Each client that began a WATCH on this core holds a clone until the watch ends, wherever that happens.
+            pub watchers: Arc<()>,
             /// Errors by kind.
             pub error_kinds: ErrorKinds,
         }
@@ -267,6 +273,8 @@ core_counters! {
     channel_denied,
     /// Clients whose certificate names a user that may not log in.
     certificate_denied,
+    /// Commands refused because the user may not access a database.
+    database_denied,
     /// Clients closed because all of them took too much memory (`maxmemory-clients`). The engine adds.
     evicted_clients,
     /// Active expiry stopped because its time was up. The engine adds.
@@ -304,6 +312,7 @@ impl CoreCounters {
         counters.keys.resize_with(databases, Default::default);
         counters.expires.resize_with(databases, Default::default);
         counters.avg_ttl_ms.resize_with(databases, Default::default);
+        counters.sizes.resize_with(databases, Default::default);
         counters
     }
 
@@ -383,7 +392,10 @@ pub struct Observatory {
     /// The settings and the role, as the control core publishes them for metrics and the web page.
     pub window: Window,
     memory_peak: AtomicU64,
+    /// When the peak was noticed, in Unix seconds.
+    pub(super) memory_peak_time: AtomicI64,
     denials: Mutex<DenialLog>,
+    primary_link: Mutex<LinkStats>,
 }
 
 /// What INFO says of this process besides counters. Boot fills it in before the cores start.
@@ -428,7 +440,9 @@ impl Observatory {
             clients_wander: AtomicBool::new(false),
             window: Window::default(),
             memory_peak: AtomicU64::new(0),
+            memory_peak_time: AtomicI64::new(unix_ms() / 1000),
             denials: Mutex::default(),
+            primary_link: Mutex::default(),
         }
     }
 
@@ -451,6 +465,13 @@ impl Observatory {
     /// Keys in all databases, as the cores last said.
     pub fn keys(&self) -> u64 {
         self.sum(|core| core.keys.iter().map(|keys| keys.get()).sum())
+    }
+
+    /// Statistics of the link to the primary. The control core updates them.
+    pub fn primary_link(&self) -> MutexGuard<'_, LinkStats> {
+        self.primary_link
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The log of denials. Only denials and ACL LOG lock it.
@@ -476,9 +497,13 @@ impl Observatory {
 
     /// The highest memory use that was noticed.
     pub fn memory_peak(&self) -> u64 {
-        self.memory_peak
-            .fetch_max(self.used_memory(), Ordering::Relaxed);
-        self.memory_peak.load(Ordering::Relaxed)
+        let used = self.used_memory();
+        let peak = self.memory_peak.fetch_max(used, Ordering::Relaxed);
+        if used > peak {
+            self.memory_peak_time
+                .store(unix_ms() / 1000, Ordering::Relaxed);
+        }
+        peak.max(used)
     }
 
     /// Records what rates and peaks are made of. The control core calls it every 100 milliseconds.

@@ -1,11 +1,12 @@
 //! The text of INFO, section by section: a pure function of counters and facts.
 //!
-//! Names and order of the fields are Redis 7.2's, because tools read them. Fields for parts that this build does not
+//! Names and order of the fields are Redis 8.2's, because tools read them. Fields for parts that this build does not
 //! have (defragmentation, modules) stand with the value they have in a Redis that does not use them. `shards` is ours.
 
 use std::cell::OnceCell;
 use std::collections::BTreeMap;
 use std::fmt::Write;
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use crate::base::system::{self, CpuTime, Whose};
@@ -15,6 +16,7 @@ use crate::replication::report::Report;
 
 use super::certificates;
 use super::counters::{CommandTotals, CoreCounters, Observatory};
+use super::keyspace::{keysizes, keyspace};
 use super::latencies::{self, Durations};
 use super::memory::{AllocatorFacts, MemoryFacts, STARTUP_BYTES, ratio};
 use super::rates::Rate;
@@ -27,6 +29,7 @@ pub enum Section {
     Clients,
     Memory,
     Persistence,
+    Threads,
     Stats,
     Replication,
     Cpu,
@@ -36,6 +39,7 @@ pub enum Section {
     Latencystats,
     Cluster,
     Keyspace,
+    Keysizes,
     Shards,
     Tls,
     Debug,
@@ -49,6 +53,7 @@ const SECTIONS: &[(Section, &str, bool, bool)] = &[
     (Clients, "clients", true, true),
     (Memory, "memory", true, true),
     (Persistence, "persistence", true, true),
+    (Threads, "threads", true, true),
     (Stats, "stats", true, true),
     (Replication, "replication", true, true),
     (Cpu, "cpu", true, true),
@@ -58,6 +63,7 @@ const SECTIONS: &[(Section, &str, bool, bool)] = &[
     (Latencystats, "latencystats", false, true),
     (Cluster, "cluster", true, true),
     (Keyspace, "keyspace", true, true),
+    (Keysizes, "keysizes", true, true),
     (Shards, "shards", false, true),
     (Tls, "tls", false, true),
     (Debug, "debug", false, false), // only when asked for by name (INFO, 7.2)
@@ -202,6 +208,7 @@ pub fn render(sections: &[Section], facts: &Facts<'_>) -> String {
             Clients => ("Clients", clients),
             Memory => ("Memory", memory),
             Persistence => ("Persistence", persistence),
+            Threads => ("Threads", threads),
             Stats => ("Stats", stats),
             Replication => ("Replication", replication),
             Cpu => ("CPU", cpu),
@@ -213,6 +220,7 @@ pub fn render(sections: &[Section], facts: &Facts<'_>) -> String {
                 lines.put("cluster_enabled", u8::from(facts.config.cluster_enabled));
             }),
             Keyspace => ("Keyspace", keyspace),
+            Keysizes => ("Keysizes", keysizes),
             Shards => ("Shards", shards),
             Tls => ("TLS", certificates::write),
             Debug => ("Debug", debug),
@@ -336,6 +344,10 @@ fn clients(lines: &mut Lines, facts: &Facts<'_>) {
         observatory.sum(|core| core.pubsub_clients.get()),
     );
     lines.put(
+        "watching_clients",
+        observatory.sum(|core| Arc::strong_count(&core.watchers) as u64 - 1),
+    );
+    lines.put(
         "clients_in_timeout_table",
         observatory.sum(|core| core.timed.get()),
     );
@@ -380,6 +392,8 @@ fn memory(lines: &mut Lines, facts: &Facts<'_>) {
     lines.bytes("used_memory", memory.used);
     lines.bytes("used_memory_rss", memory.resident);
     lines.bytes("used_memory_peak", memory.peak);
+    let peak_time = facts.observatory.memory_peak_time.load(Relaxed);
+    lines.put("used_memory_peak_time", peak_time);
     lines.put(
         "used_memory_peak_perc",
         format!("{:.2}%", memory.peak_percentage()),
@@ -394,6 +408,7 @@ fn memory(lines: &mut Lines, facts: &Facts<'_>) {
     lines.put("allocator_allocated", allocator.allocated);
     lines.put("allocator_active", allocator.active);
     lines.put("allocator_resident", allocator.resident);
+    lines.put("allocator_muzzy", allocator.muzzy);
     lines.bytes("total_system_memory", memory.machine);
     lines.put("cgroup_memory_limit", facts.observatory.about.memory_limit);
     scripting(lines, facts);
@@ -414,12 +429,14 @@ fn memory(lines: &mut Lines, facts: &Facts<'_>) {
     lines.put("mem_not_counted_for_evict", links.uncounted_bytes());
     lines.put("mem_replication_backlog", memory.backlog);
     lines.put("mem_total_replication_buffers", memory.backlog + beyond);
+    lines.put("mem_replica_full_sync_buffer", 0); // the primary buffers writes during a full sync
     lines.put("mem_clients_slaves", memory.replicas);
     lines.put("mem_clients_normal", memory.clients);
     let cluster_links = links.cluster_link_bytes.load(Relaxed);
     lines.put("mem_cluster_links", cluster_links);
     lines.put("mem_aof_buffer", 0);
     lines.put("mem_allocator", AllocatorFacts::name());
+    lines.put("mem_overhead_db_hashtable_rehashing", 0); // tables grow without a second copy
     lines.put("active_defrag_running", 0);
     lines.put(
         "lazyfree_pending_objects",
@@ -607,6 +624,7 @@ fn stats(lines: &mut Lines, facts: &Facts<'_>) {
         "evicted_clients",
         observatory.sum(|core| core.evicted_clients.get()),
     );
+    lines.put("evicted_scripts", 0); // only SCRIPT FLUSH removes scripts
     lines.put(
         "client_query_buffer_limit_disconnections",
         observatory.sum(|core| core.input_limit_closed.get()),
@@ -690,6 +708,8 @@ fn stats(lines: &mut Lines, facts: &Facts<'_>) {
     lines.all(&[
         ("io_threaded_reads_processed", "0"),
         ("io_threaded_writes_processed", "0"),
+        ("io_threaded_total_prefetch_batches", "0"),
+        ("io_threaded_total_prefetch_entries", "0"),
         ("reply_buffer_shrinks", "0"),
         ("reply_buffer_expands", "0"),
     ]);
@@ -725,10 +745,21 @@ fn stats(lines: &mut Lines, facts: &Facts<'_>) {
         "acl_access_denied_tls_cert",
         observatory.sum(|core| core.certificate_denied.get()),
     );
+    lines.put(
+        "acl_access_denied_db",
+        observatory.sum(|core| core.database_denied.get()),
+    );
 }
 
 fn replication(lines: &mut Lines, facts: &Facts<'_>) {
     super::replication::write(lines, facts.replication, facts.config);
+    if facts
+        .replication
+        .is_some_and(|report| report.link.is_some())
+    {
+        let stats = *facts.observatory.primary_link();
+        stats.write(lines, facts.steady_ms);
+    }
 }
 
 fn cpu(lines: &mut Lines, facts: &Facts<'_>) {
@@ -788,30 +819,14 @@ fn error_stats(lines: &mut Lines, facts: &Facts<'_>) {
     }
 }
 
-fn keyspace(lines: &mut Lines, facts: &Facts<'_>) {
+/// The core of each shard is an I/O thread: it serves its own clients.
+fn threads(lines: &mut Lines, facts: &Facts<'_>) {
     let cores = facts.observatory.cores();
-    for db in 0..facts.config.databases as usize {
-        let sum = |of: fn(&super::CoreCounters) -> &Vec<super::Counter>| -> u64 {
-            cores
-                .iter()
-                .filter_map(|core| of(core).get(db))
-                .map(super::Counter::get)
-                .sum()
-        };
-        let (keys, expires) = (sum(|core| &core.keys), sum(|core| &core.expires));
-        if keys == 0 && expires == 0 {
-            continue;
-        }
-        // Each core's estimate counts by the keys it stands for.
-        let weighted: u128 = cores
-            .iter()
-            .filter_map(|core| Some((core.avg_ttl_ms.get(db)?.get(), core.expires.get(db)?.get())))
-            .map(|(ttl_ms, keys)| u128::from(ttl_ms) * u128::from(keys))
-            .sum();
-        let avg_ttl = weighted.checked_div(u128::from(expires)).unwrap_or(0);
+    for (index, core) in cores[..cores.len() - 1].iter().enumerate() {
+        let (clients, reads, writes) = (core.connected.get(), core.reads.get(), core.writes.get());
         lines.put(
-            &format!("db{db}"),
-            format!("keys={keys},expires={expires},avg_ttl={avg_ttl}"),
+            &format!("io_thread_{index}"),
+            format!("clients={clients},reads={reads},writes={writes}"),
         );
     }
 }
@@ -951,7 +966,7 @@ mod tests {
             "repl_backlog_size:1048576",
             "errorstat_WRONGTYPE:count=2",
             "cmdstat_client|id:calls=0,usec=0,usec_per_call=0.00,rejected_calls=1,failed_calls=0",
-            "db3:keys=20,expires=8,avg_ttl=1500",
+            "db3:keys=20,expires=8,avg_ttl=1500,subexpiry=0",
             "cluster_enabled:0",
             "shards:2",
         ] {

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use crate::base::system;
+use crate::base::{allocator, system};
 
 use super::counters::Observatory;
 
@@ -19,6 +19,8 @@ pub struct AllocatorFacts {
     pub active: u64,
     /// In memory, its own structures included.
     pub resident: u64,
+    /// In unused pages that the kernel may reclaim.
+    pub muzzy: u64,
 }
 
 impl AllocatorFacts {
@@ -41,6 +43,7 @@ impl AllocatorFacts {
             allocated: bytes(stats::allocated::read()),
             active: bytes(stats::active::read()),
             resident: bytes(stats::resident::read()),
+            muzzy: allocator::muzzy_bytes(),
         }
     }
 }

@@ -5,10 +5,12 @@
 //! - `errors.rs`: errors by their first word, as INFO errorstats counts them
 //! - `histogram.rs`: a histogram of durations with a relative error below four percent, in eight kilobytes
 //! - `info.rs`: the text of INFO, section by section: a pure function of counters and facts
+//! - `keyspace.rs`: the INFO sections `keyspace` and `keysizes`
 //! - `latency.rs`: latency events
 //! - `memory.rs`: where memory goes, for INFO and MEMORY STATS
 //! - `metric_names.rs`: which field of INFO becomes which metric
 //! - `metrics.rs`: metrics for Prometheus, with the names and labels of the widely used Redis exporter
+//! - `primary_link.rs`: statistics of a replica's link to its primary
 //! - `rates.rs`: rates: how much happens each second now
 //! - `replication.rs`: INFO's section on replication, from the report of the control core
 //! - `slowlog.rs`: the command logs: the last commands that took long, or whose request or reply was large
@@ -20,11 +22,13 @@ mod counters;
 mod errors;
 mod histogram;
 pub mod info;
+mod keyspace;
 pub mod latencies;
 pub mod latency;
 mod memory;
 mod metric_names;
 pub mod metrics;
+mod primary_link;
 mod rates;
 mod replication;
 pub mod slowlog;

@@ -4,11 +4,11 @@ use std::collections::HashSet;
 use std::ops::Range;
 
 use crate::config::Config;
-use crate::keyspace::{KeyEntry, KeyPlace, Kind, Value};
+use crate::keyspace::{FoundKey, KeyEntry, KeyPlace, Kind, Value};
 use crate::persistence::rdb::Usage;
 use crate::resp::ErrorReply;
 use crate::resp::request::{Caller, Key};
-use crate::structures::entry::{Entry, NewValue};
+use crate::structures::entry::{Entry, NewValue, Payload};
 
 use super::own::{Beside, Class, Shard};
 
@@ -17,11 +17,20 @@ const LFU_START: u32 = 5;
 
 /// What happens to a key's expiry when its value is replaced.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Ttl {
+pub enum Ttl {
+    /// It is removed.
     Drop,
+    /// It stays.
     Keep,
-    /// Unix milliseconds.
+    /// It is set, in Unix milliseconds.
     At(i64),
+}
+
+/// How a new value relates to the old one. Only an overwrite publishes the `overwritten` event.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Write {
+    Overwrite,
+    Increment,
 }
 
 /// What a command does to a key's expiry, after it has seen the present one.
@@ -104,7 +113,24 @@ pub fn usage(entry: &KeyEntry, config: &Config, now: i64) -> Usage {
     }
 }
 
+/// The reply of TYPE for a value.
+fn type_name(payload: &Payload<'_, Value>) -> &'static str {
+    match payload {
+        Payload::Boxed(value) => value.type_name(),
+        Payload::Int(_) | Payload::Bytes(_) => "string",
+    }
+}
+
 impl Beside<'_> {
+    /// Publishes the events for a value of type `old` that is replaced by one of type `new`.
+    #[cold]
+    fn notify_overwritten(&mut self, db: usize, key: &Key<'_>, old: &str, new: &str) {
+        self.notify(db, key, Class::Overwritten, "overwritten");
+        if old != new {
+            self.notify(db, key, Class::TypeChanged, "type_changed");
+        }
+    }
+
     #[inline]
     fn is_due(&self, entry: &KeyEntry) -> bool {
         is_due(entry, self.now) && !self.replaying
@@ -247,7 +273,7 @@ impl Shard {
         }
         beside.stats.hits += 1;
         beside.touch_by_read(caller, found.get_mut());
-        Some(found.into_mut())
+        Some(found.into_ref())
     }
 
     /// Finds a key for OBJECT, TYPE, TTL and the like: updates no clock and counts nothing.
@@ -261,7 +287,7 @@ impl Shard {
             }
             return None;
         }
-        Some(found.into_mut())
+        Some(found.into_ref())
     }
 
     /// The same, but counts a hit or a miss.
@@ -287,7 +313,18 @@ impl Shard {
     /// Finds a key for a write command. An expired key is deleted first. Change its expiry only with `set_expire_at`.
     #[inline]
     pub fn write(&mut self, caller: &Caller, key: &Key<'_>) -> Option<&mut KeyEntry> {
-        self.change(caller, key, None)
+        self.change(caller, key, None).map(FoundKey::into_mut)
+    }
+
+    /// The same with the edit as a closure, which is cheaper. Returns its result, or `None` if there is no such key.
+    #[inline]
+    pub fn update<T>(
+        &mut self,
+        caller: &Caller,
+        key: &Key<'_>,
+        edit: impl FnOnce(&mut KeyEntry) -> T,
+    ) -> Option<T> {
+        Some(self.change(caller, key, None)?.update(edit))
     }
 
     /// Finds a key for a command that changes a string in place: at most these bytes, and it may append others.
@@ -299,6 +336,7 @@ impl Shard {
         bytes: Range<usize>,
     ) -> Option<&mut KeyEntry> {
         self.change(caller, key, Some(bytes))
+            .map(FoundKey::into_mut)
     }
 
     #[inline]
@@ -307,7 +345,7 @@ impl Shard {
         caller: &Caller,
         key: &Key<'_>,
         bytes: Option<Range<usize>>,
-    ) -> Option<&mut KeyEntry> {
+    ) -> Option<FoundKey<'_>> {
         let db = caller.db as usize;
         let (keyspace, mut beside) = self.split();
         let mut found = keyspace.found(db, key)?;
@@ -317,7 +355,7 @@ impl Shard {
         }
         beside.before_change(db, found.get_mut(), bytes);
         beside.touch(caller, found.get_mut());
-        Some(found.into_mut())
+        Some(found)
     }
 
     /// Finds a structure for a read command.
@@ -417,7 +455,7 @@ impl Shard {
             KeyPlace::Vacant(vacant) => {
                 beside.before_insert(db, key);
                 beside.notify(db, key, Class::New, "new");
-                (vacant.insert(new()), true)
+                (vacant.insert_to_edit(new()), true)
             }
         }
     }
@@ -436,6 +474,7 @@ impl Shard {
             key,
             value,
             if keep_ttl { Ttl::Keep } else { Ttl::Drop },
+            Write::Overwrite,
         );
     }
 
@@ -447,15 +486,49 @@ impl Shard {
         value: NewValue<'_, Value>,
         expire_at: i64,
     ) {
-        self.replace(caller, key, value, Ttl::At(expire_at));
+        self.replace(caller, key, value, Ttl::At(expire_at), Write::Overwrite);
         if self.follows {
             self.note_own_expiry(caller.db as usize, key);
         }
     }
 
+    /// Stores the result of an increment, which does not count as overwriting the key.
+    pub fn put_sum(&mut self, caller: &Caller, key: &Key<'_>, sum: NewValue<'_, Value>, ttl: Ttl) {
+        self.replace(caller, key, sum, ttl, Write::Increment);
+        if self.follows && matches!(ttl, Ttl::At(_)) {
+            self.note_own_expiry(caller.db as usize, key);
+        }
+    }
+
+    /// Deletes a key that RENAME, COPY or RESTORE is about to replace. Returns its type, or `None` if there was no such key.
+    pub fn delete_replaced(&mut self, db: usize, key: &Key<'_>) -> Option<&'static str> {
+        let entry = self.take_living(db, key)?;
+        let name = type_name(&entry.payload());
+        self.release(db, entry);
+        Some(name)
+    }
+
+    /// Publishes `overwritten` and `type_changed` once the new value is stored. `old` is from [`Shard::delete_replaced`].
+    pub fn notify_replaced(&mut self, db: usize, key: &Key<'_>, old: Option<&str>) {
+        let (keyspace, mut beside) = self.split();
+        if beside.config.notify_keyspace_events != 0
+            && let Some(old) = old
+            && let Some(new) = keyspace.find(db, key)
+        {
+            beside.notify_overwritten(db, key, old, type_name(&new.payload()));
+        }
+    }
+
     /// Takes one search, and usually no allocation, since the new value replaces the old one in place.
     #[inline]
-    fn replace(&mut self, caller: &Caller, key: &Key<'_>, value: NewValue<'_, Value>, ttl: Ttl) {
+    fn replace(
+        &mut self,
+        caller: &Caller,
+        key: &Key<'_>,
+        value: NewValue<'_, Value>,
+        ttl: Ttl,
+        write: Write,
+    ) {
         let db = caller.db as usize;
         let (keyspace, mut beside) = self.split();
         let mut found = match keyspace.entry(db, key) {
@@ -481,16 +554,21 @@ impl Shard {
             Ttl::At(at) => Some(at),
         };
         let stays = !due || beside.expiry_paused;
+        if beside.config.notify_keyspace_events != 0 && !due && write == Write::Overwrite {
+            let old = type_name(&found.get().payload());
+            beside.notify_overwritten(db, key, old, type_name(&value.payload()));
+        }
         if stays
             && found.get().is_string()
             && expire_at.is_some() == old_expiry.is_some()
             && beside.before_overwrite(db, found.get_mut())
         {
             let clock = beside.clock_after_overwrite(caller, found.get().clock());
-            let entry = found.get_mut();
-            beside.free_value(entry);
-            entry.set_value(value);
-            entry.set_clock(clock);
+            found.update(|entry| {
+                beside.free_value(entry);
+                entry.set_value(value);
+                entry.set_clock(clock);
+            });
             found.set_expire_at(expire_at);
             return;
         }

@@ -42,7 +42,7 @@ mod undo;
 mod walk;
 mod weight;
 
-pub use access::{ExpiryChange, usage};
+pub use access::{ExpiryChange, Ttl, usage};
 pub use evict::Eviction;
 #[cfg(test)]
 pub use held_keys::HeldKeys;

@@ -353,7 +353,11 @@ fn acl_getuser(context: &mut Context<'_>, args: &Args<'_>, reply: &mut Reply<'_>
         reply.null();
         return Ok(Step::Done);
     };
-    reply.map(6);
+    let (own, others) = user
+        .selectors()
+        .split_first()
+        .expect("a user has a selector of its own");
+    reply.map(3 + selector_field_count(own));
     reply.bulk(b"flags");
     reply.set(user.flags().count());
     for flag in user.flags() {
@@ -364,18 +368,18 @@ fn acl_getuser(context: &mut Context<'_>, args: &Args<'_>, reply: &mut Reply<'_>
     for hash in user.passwords() {
         reply.bulk(hash);
     }
-    let (own, others) = user
-        .selectors()
-        .split_first()
-        .expect("a user has a selector of its own");
     selector_fields(own, reply);
     reply.bulk(b"selectors");
     reply.array(others.len());
     for selector in others {
-        reply.map(3);
+        reply.map(selector_field_count(selector));
         selector_fields(selector, reply);
     }
     Ok(Step::Done)
+}
+
+fn selector_field_count(selector: &Selector) -> usize {
+    3 + usize::from(selector.databases_text().is_some())
 }
 
 fn selector_fields(selector: &Selector, reply: &mut Reply<'_>) {
@@ -385,6 +389,10 @@ fn selector_fields(selector: &Selector, reply: &mut Reply<'_>) {
     reply.bulk(&selector.keys_text());
     reply.bulk(b"channels");
     reply.bulk(&selector.channels_text());
+    if let Some(databases) = selector.databases_text() {
+        reply.bulk(b"databases");
+        reply.bulk(databases.as_bytes());
+    }
 }
 
 fn acl_cat(_: &mut Context<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Outcome {
@@ -400,7 +408,7 @@ fn acl_cat(_: &mut Context<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Outco
                 .ok_or_else(|| ErrorReply::unknown_category(args.get(2)))?;
             let all = commands().all().iter();
             let found: Vec<_> = all
-                .filter(|command| command.spec.categories().has(category))
+                .filter(|command| command.spec.categories().any(category))
                 .collect();
             reply.array(found.len());
             for command in found {
@@ -451,6 +459,10 @@ fn acl_dryrun(context: &mut Context<'_>, args: &Args<'_>, reply: &mut Reply<'_>)
 
 /// A denial in the words of ACL DRYRUN, which names the key or channel.
 fn explained(user: &User, denial: acl::Denial, command: &str, args: &Args<'_>) -> Vec<u8> {
+    if denial.reason == acl::Reason::Database {
+        let text = b" has no permissions to access database ";
+        return [b"User ", user.name(), text, args.get(denial.at)].concat();
+    }
     let (what, object): (&[u8], &[u8]) = match denial.reason {
         acl::Reason::Key => (b"key", args.get(denial.at)),
         acl::Reason::Channel => (b"channel", args.get(denial.at)),

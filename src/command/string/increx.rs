@@ -12,7 +12,7 @@ use crate::command::spec::{
 use crate::keyspace::Value;
 use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
-use crate::shard::{Class, Shard};
+use crate::shard::{Class, Shard, Ttl};
 use crate::structures::entry::{NewValue, Payload};
 
 use super::set::Expiry;
@@ -274,10 +274,12 @@ fn increx(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(
     };
     let caller = args.caller.again();
     let persists = options.expiry == Expiry::Persist;
-    match deadline {
-        Some(at) => shard.put_until(&caller, &key, value, at),
-        None => shard.put(&caller, &key, value, !persists),
-    }
+    let ttl = match deadline {
+        Some(at) => Ttl::At(at),
+        None if persists => Ttl::Drop,
+        None => Ttl::Keep,
+    };
+    shard.put_sum(&caller, &key, value, ttl);
     shard.changed(db, &key, Class::String, event);
     // The outcome, since a replica's clock and floats may differ.
     if let Some(at) = deadline {

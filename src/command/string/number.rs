@@ -4,7 +4,7 @@ use crate::base::long_double::LongDouble;
 use crate::base::number::parse_i64;
 use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
-use crate::shard::{Class, Shard};
+use crate::shard::{Class, Shard, Ttl};
 use crate::structures::entry::{NewValue, Payload};
 
 use crate::command::spec::{
@@ -144,22 +144,23 @@ fn add(
     reply: &mut Reply<'_>,
 ) -> Result<(), ErrorReply> {
     let key = args.key(1);
-    let sum = match shard.write(&args.caller, &key) {
+    let updated = shard.update(&args.caller, &key, |entry| {
+        let old = match entry.payload() {
+            Payload::Int(old) => old,
+            Payload::Bytes(bytes) => parse_i64(bytes).ok_or(ErrorReply::NOT_INTEGER)?,
+            Payload::Boxed(_) => return Err(ErrorReply::WRONG_TYPE),
+        };
+        let sum = old.checked_add(increment).ok_or(ErrorReply::OVERFLOW)?;
+        if !entry.set_int_in_place(sum) {
+            entry.set_value(NewValue::Int(sum));
+        }
+        Ok(sum)
+    });
+    let sum = match updated {
+        Some(sum) => sum?,
         None => {
             shard.put(&args.caller, &key, NewValue::Int(increment), false);
             increment
-        }
-        Some(entry) => {
-            let old = match entry.payload() {
-                Payload::Int(old) => old,
-                Payload::Bytes(bytes) => parse_i64(bytes).ok_or(ErrorReply::NOT_INTEGER)?,
-                Payload::Boxed(_) => return Err(ErrorReply::WRONG_TYPE),
-            };
-            let sum = old.checked_add(increment).ok_or(ErrorReply::OVERFLOW)?;
-            if !entry.set_int_in_place(sum) {
-                entry.set_value(NewValue::Int(sum));
-            }
-            sum
         }
     };
     shard.changed(args.db(), &key, Class::String, "incrby");
@@ -185,7 +186,7 @@ fn incrbyfloat(
         .ok_or(ErrorReply::NAN_OR_INFINITY)?
         .to_text();
     // Never kept as an integer, even when it is one: OBJECT ENCODING says `embstr`.
-    shard.put(&args.caller.again(), &key, NewValue::Bytes(&sum), true);
+    shard.put_sum(&args.caller.again(), &key, NewValue::Bytes(&sum), Ttl::Keep);
     shard.changed(args.db(), &key, Class::String, "incrbyfloat");
     // The sum, because another machine's floats may differ in the last digit.
     shard

@@ -88,6 +88,7 @@ impl Core {
     ) {
         let object = match denial.reason {
             Reason::Command => command.name.as_bytes(),
+            Reason::Database if denial.at == 0 => command.name.as_bytes(),
             _ => args.get(denial.at),
         };
         let user = who.0.user.name().to_vec();
@@ -130,6 +131,7 @@ impl Core {
         let counters = self.counters();
         match reason {
             Reason::Command => counters.command_denied.add(1),
+            Reason::Database => counters.database_denied.add(1),
             Reason::Key => counters.key_denied.add(1),
             Reason::Channel => counters.channel_denied.add(1),
             Reason::Auth => counters.auth_denied.add(1),

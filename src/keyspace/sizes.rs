@@ -1,0 +1,192 @@
+//! Exact histograms of the sizes of one database's values, for INFO keysizes and `subexpiry`.
+//!
+//! Handlers edit values through a plain reference and do not report the new size. Instead the database remembers the one
+//! entry that it last handed out for editing, and [`Sizes::settle`] reclassifies that entry before the next key is changed
+//! or the histograms are read. The entry is still in the CPU cache then. Rejected: a call in every handler, where one
+//! omission makes the counts drift, and a scan during INFO, which takes time in proportion to the number of keys.
+
+use std::cell::Cell;
+
+use crate::structures::entry::Payload;
+use crate::structures::table::{Element, Table};
+use crate::structures::times::NEVER;
+
+use super::db::KeyEntry;
+use super::value::Value;
+
+/// Buckets in a histogram. Bucket 0 counts empty values, bucket `n` sizes from `2^(n-1)`; the last has no upper bound.
+pub const BUCKETS: usize = 36;
+/// The number of [`Group`]s.
+pub const GROUPS: usize = Group::Streams as usize + 1;
+
+/// The values that share a histogram.
+#[derive(Clone, Copy, Debug)]
+pub enum Group {
+    /// Strings, by bytes. The others count elements.
+    Strings,
+    /// Lists.
+    Lists,
+    /// Sets.
+    Sets,
+    /// Sorted sets.
+    Zsets,
+    /// Hashes without a field TTL.
+    Hashes,
+    /// Hashes with a field TTL.
+    ExpiringHashes,
+    /// Streams, which INFO does not report. All are in bucket 0.
+    Streams,
+}
+
+/// A bucket of one group: `group * BUCKETS + bucket`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct SizeClass(usize);
+
+impl SizeClass {
+    #[inline]
+    pub(super) fn of(entry: &KeyEntry) -> Self {
+        let (group, size) = match entry.payload() {
+            Payload::Bytes(bytes) => (Group::Strings, bytes.len()),
+            Payload::Int(number) => (Group::Strings, digits_rounded_down(number)),
+            Payload::Boxed(Value::List(list)) => (Group::Lists, list.len()),
+            Payload::Boxed(Value::Set(set)) => (Group::Sets, set.len()),
+            Payload::Boxed(Value::Zset(zset)) => (Group::Zsets, zset.len()),
+            Payload::Boxed(Value::Hash(hash)) => match hash.earliest() {
+                NEVER => (Group::Hashes, hash.len()),
+                _ => (Group::ExpiringHashes, hash.len()),
+            },
+            Payload::Boxed(Value::Stream(_)) => (Group::Streams, 0),
+        };
+        let bucket = (usize::BITS - size.leading_zeros()) as usize;
+        SizeClass(group as usize * BUCKETS + bucket.min(BUCKETS - 1))
+    }
+}
+
+/// The length of an integer as text, rounded down to a power of two.
+#[inline]
+fn digits_rounded_down(number: i64) -> usize {
+    let is_outside = |low: i64, high: i64| u32::from(!(low..=high).contains(&number));
+    1 << (is_outside(0, 9)
+        + is_outside(-99, 999)
+        + is_outside(-999_999, 9_999_999)
+        + is_outside(-99_999_999_999_999, 999_999_999_999_999))
+}
+
+/// An entry that may have changed since it was counted.
+#[derive(Clone, Copy)]
+struct Edit {
+    table: usize,
+    hash: u64,
+    counted_as: SizeClass,
+}
+
+/// The histograms of one database. The cells let a reader settle them through a shared reference.
+#[derive(Default)]
+pub(super) struct Sizes {
+    /// Keys by size class; empty until the database has tables.
+    counts: Box<[Cell<u64>]>,
+    edit: Cell<Option<Edit>>,
+    /// One bit per group: it has not changed since it was last reported.
+    reported: Cell<u8>,
+}
+
+impl Sizes {
+    pub(super) fn new() -> Self {
+        Sizes {
+            counts: vec![Cell::new(0); GROUPS * BUCKETS].into(),
+            ..Sizes::default()
+        }
+    }
+
+    /// Adds `keys`, which may be negative, to a bucket.
+    #[inline]
+    pub(super) fn add(&self, SizeClass(class): SizeClass, keys: i64) {
+        let count = &self.counts[class];
+        count.set(count.get().saturating_add_signed(keys));
+        let reported = self.reported.get() & !(1 << (class / BUCKETS));
+        self.reported.set(reported);
+    }
+
+    /// Moves a key to the bucket of its present value.
+    #[inline]
+    pub(super) fn reclassify(&self, counted_as: SizeClass, entry: &KeyEntry) {
+        let class = SizeClass::of(entry);
+        if class != counted_as {
+            self.add(counted_as, -1);
+            self.add(class, 1);
+        }
+    }
+
+    /// Remembers an entry that is about to be edited.
+    #[inline]
+    pub(super) fn begin_edit(&self, table: usize, hash: u64, entry: &KeyEntry) {
+        debug_assert!(self.edit.get().is_none(), "the lookup has settled");
+        self.edit.set(Some(Edit {
+            table,
+            hash,
+            counted_as: SizeClass::of(entry),
+        }));
+    }
+
+    /// Accounts for the last edit. Must precede every change to `tables`.
+    #[inline]
+    pub(super) fn settle(&self, tables: &[Table<KeyEntry>]) {
+        if self.edit.get().is_some() {
+            self.finish_edit(tables);
+        }
+    }
+
+    #[inline(never)]
+    fn finish_edit(&self, tables: &[Table<KeyEntry>]) {
+        // The keyed 64-bit hash identifies the entry, which saves copying its key. A collision would only skew a count.
+        if let Some(edit) = self.edit.take()
+            && let Some(entry) =
+                tables[edit.table].find_by(edit.hash, |entry| entry.hash() == edit.hash)
+        {
+            self.reclassify(edit.counted_as, entry);
+        }
+    }
+
+    /// Passes the index and buckets of each group that has changed since the last call.
+    #[inline]
+    pub(super) fn report(&self, mut report: impl FnMut(usize, &[Cell<u64>])) {
+        let reported = self.reported.replace(u8::MAX);
+        if reported != u8::MAX {
+            for (group, buckets) in self.counts.chunks(BUCKETS).enumerate() {
+                if reported >> group & 1 == 0 {
+                    report(group, buckets);
+                }
+            }
+        }
+    }
+
+    /// Makes the next report complete, because the database has another index now.
+    pub(super) fn invalidate_report(&self) {
+        self.reported.set(0);
+    }
+
+    /// Compares the histograms with a full count. For tests.
+    pub(super) fn check(&self, tables: &[Table<KeyEntry>]) {
+        self.settle(tables);
+        let expected = Sizes::new();
+        for entry in tables.iter().flat_map(Table::iter) {
+            expected.add(SizeClass::of(entry), 1);
+        }
+        assert!(tables.is_empty() || self.counts == expected.counts);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_integer_is_classified_by_its_length_as_text() {
+        let powers = (0..19).map(|exponent| 10i64.pow(exponent));
+        let edges = powers.flat_map(|power| [power - 1, power, 1 - power, -power]);
+        for number in edges.chain([i64::MIN, i64::MAX]) {
+            let expected = 1 << number.to_string().len().ilog2();
+            assert_eq!(digits_rounded_down(number), expected, "{number}");
+        }
+    }
+}

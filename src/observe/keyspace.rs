@@ -1,0 +1,107 @@
+//! The INFO sections `keyspace` and `keysizes`, and the per-database counters that each shard publishes for them.
+
+use std::sync::OnceLock;
+
+use crate::keyspace::Keyspace;
+use crate::keyspace::sizes::{BUCKETS, GROUPS, Group};
+
+use super::counters::{CoreCounters, Counter};
+use super::info::{Facts, Lines};
+
+/// The published size histograms of one database of a shard. Only valid while that database has keys.
+pub(super) type Histograms = OnceLock<Box<[Counter]>>;
+
+/// The lines of `keysizes`, and the groups that each adds up.
+const DISTRIBUTIONS: [(&str, &[Group]); 5] = [
+    ("strings_sizes", &[Group::Strings]),
+    ("lists_items", &[Group::Lists]),
+    ("sets_items", &[Group::Sets]),
+    ("zsets_items", &[Group::Zsets]),
+    ("hashes_items", &[Group::Hashes, Group::ExpiringHashes]),
+];
+
+impl CoreCounters {
+    /// Publishes the counts of a shard's databases. Only the core that holds the shard may call this.
+    #[inline]
+    pub fn publish_keyspace(&self, keyspace: &Keyspace) {
+        for index in 0..keyspace.databases() {
+            let db = keyspace.db(index);
+            if db.keys() > 0 {
+                db.report_sizes(|group, buckets| {
+                    let new = || (0..GROUPS * BUCKETS).map(|_| Counter::default()).collect();
+                    let published = &self.sizes[index].get_or_init(new)[group * BUCKETS..];
+                    for (counter, keys) in published.iter().zip(buckets) {
+                        counter.set(keys.get());
+                    }
+                });
+            }
+            self.keys[index].set(db.keys() as u64);
+            self.expires[index].set(db.expires() as u64);
+        }
+    }
+}
+
+pub(super) fn keyspace(lines: &mut Lines, facts: &Facts<'_>) {
+    let observatory = facts.observatory;
+    for (db, keys) in databases_in_use(facts) {
+        let expires = observatory.sum(|core| core.expires[db].get());
+        // Each core's estimate is weighted by its keys with a TTL.
+        let weighted = |core: &CoreCounters| {
+            u128::from(core.avg_ttl_ms[db].get()) * u128::from(core.expires[db].get())
+        };
+        let total_ttl: u128 = observatory.cores().iter().map(weighted).sum();
+        let avg_ttl = total_ttl.checked_div(u128::from(expires)).unwrap_or(0);
+        let subexpiry: u64 = histogram(facts, db, &[Group::ExpiringHashes]).iter().sum();
+        lines.put(
+            &format!("db{db}"),
+            format!("keys={keys},expires={expires},avg_ttl={avg_ttl},subexpiry={subexpiry}"),
+        );
+    }
+}
+
+pub(super) fn keysizes(lines: &mut Lines, facts: &Facts<'_>) {
+    for (db, _) in databases_in_use(facts) {
+        for (name, groups) in DISTRIBUTIONS {
+            let buckets = histogram(facts, db, groups).into_iter().enumerate();
+            let buckets: Vec<String> = buckets
+                .filter(|(_, keys)| *keys > 0)
+                .map(|(bucket, keys)| format!("{}={keys}", label(bucket)))
+                .collect();
+            if !buckets.is_empty() {
+                lines.put(&format!("db{db}_distrib_{name}"), buckets.join(","));
+            }
+        }
+    }
+}
+
+/// The index and number of keys of each database that is not empty.
+fn databases_in_use(facts: &Facts<'_>) -> impl Iterator<Item = (usize, u64)> {
+    let observatory = facts.observatory;
+    (0..observatory.core(0).keys.len())
+        .map(move |db| (db, observatory.sum(|core| core.keys[db].get())))
+        .filter(|(_, keys)| *keys > 0)
+}
+
+/// The sum of these groups over all shards.
+fn histogram(facts: &Facts<'_>, db: usize, groups: &[Group]) -> [u64; BUCKETS] {
+    let mut totals = [0; BUCKETS];
+    let cores = facts.observatory.cores().iter();
+    let cores = cores.filter(|core| core.keys[db].get() > 0);
+    for published in cores.filter_map(|core| core.sizes[db].get()) {
+        for &group in groups {
+            let buckets = &published[group as usize * BUCKETS..];
+            for (total, keys) in totals.iter_mut().zip(buckets) {
+                *total += keys.get();
+            }
+        }
+    }
+    totals
+}
+
+/// The lower bound of a bucket: `0`, `1`, `2`, ... `512`, `1K`, `2K`, ...
+fn label(bucket: usize) -> String {
+    match bucket.checked_sub(1) {
+        None => "0".to_owned(),
+        Some(power) => format!("{}{}", 1 << (power % 10), ["", "K", "M", "G"][power / 10]),
+    }
+}
