@@ -70,6 +70,8 @@ choices! {
         Legacy = "legacy",
         /// Names and values: `pid=1 role=primary timestamp="..." level=notice message="..."`.
         Logfmt = "logfmt",
+        /// The same fields as one JSON object per line.
+        Json = "json",
     }
 
     /// How it tells the time (`log-timestamp-format`).
@@ -214,6 +216,8 @@ choices! {
         OnEmptyDb = "on-empty-db",
         /// Always; the old data is kept until the copy is complete.
         SwapDb = "swapdb",
+        /// Always; the old data is deleted first. The second name is Valkey's.
+        FlushDb = "flushdb" | "flush-before-load",
     }
 
     /// What moves bytes between clients and the server (`io-backend`).
@@ -253,6 +257,8 @@ choices! {
         Off = "off",
         /// The common name.
         CommonName = "CN",
+        /// A URI among the subject alternative names.
+        Uri = "URI",
     }
 
     /// In which order the effects of one connection's pipelined commands on different shards happen

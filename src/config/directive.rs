@@ -33,6 +33,8 @@ pub struct Directive {
     pub volatile: bool,
     /// Cannot be set while a data set is being loaded.
     pub not_while_loading: bool,
+    /// The feature that [`Role::Refused`] names only matters in cluster mode, so other servers accept every value.
+    pub refused_in_cluster_only: bool,
 }
 
 /// When a directive can be changed.
@@ -88,6 +90,7 @@ impl Directive {
             sensitive: false,
             volatile: false,
             not_while_loading: false,
+            refused_in_cluster_only: false,
         }
     }
 
@@ -111,14 +114,21 @@ impl Directive {
         self
     }
 
+    pub(super) const fn refused_in_cluster_only(mut self) -> Directive {
+        self.refused_in_cluster_only = true;
+        self
+    }
+
     /// The text that refuses `value`, if it asks for what this build does not have.
-    pub(super) fn refusal(&self, value: &Value) -> Option<String> {
+    pub(super) fn refusal(&self, value: &Value, is_cluster: bool) -> Option<String> {
         match self.role {
             Role::Refused {
                 asks,
                 feature,
                 instead,
-            } if asks(value) => Some(refusal_text(feature, Some(instead))),
+            } if asks(value) && (is_cluster || !self.refused_in_cluster_only) => {
+                Some(refusal_text(feature, Some(instead)))
+            }
             _ => None,
         }
     }

@@ -15,7 +15,10 @@ use super::choice::{
     TlsAuthClients, TlsAuthClientsUser,
 };
 use super::directive::{self, Directive};
-use super::special::{BufferLimits, SHUTDOWN_FORCE, SHUTDOWN_NOSAVE, SHUTDOWN_NOW, SHUTDOWN_SAVE};
+use super::special::{
+    BufferLimits, SHUTDOWN_FORCE, SHUTDOWN_NOSAVE, SHUTDOWN_NOW, SHUTDOWN_SAVE, SLOT_STATS_CPU,
+    SLOT_STATS_NET,
+};
 use super::value::{Kind, Value};
 
 /// A command that goes by another name (`rename-command`).
@@ -45,6 +48,15 @@ pub struct ShutdownWay {
     pub now: bool,
     /// Also when the snapshot cannot be written.
     pub force: bool,
+}
+
+/// The optional metrics that CLUSTER SLOT-STATS reports (`cluster-slot-stats-enabled`).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SlotMetrics {
+    /// CPU time.
+    pub cpu: bool,
+    /// Bytes received and sent.
+    pub net: bool,
 }
 
 /// How a field is made from a value. The types agree because the table says which type a directive has; the test
@@ -112,7 +124,7 @@ macro_rules! variants {
     )*};
 }
 variants! {
-    bool: Value::YesNo(yes) => *yes,
+    SlotMetrics: Value::Choice(flags) => SlotMetrics { cpu: flags & SLOT_STATS_CPU != 0, net: flags & SLOT_STATS_NET != 0 },
     Vec<u8>: Value::Text(text) => text.clone(),
     String: Value::Text(text) => String::from_utf8_lossy(text).into_owned(),
     PathBuf: Value::Text(text) => PathBuf::from(OsString::from_vec(text.clone())),
@@ -123,6 +135,16 @@ variants! {
     [i32; 3]: Value::OomValues(values) => *values,
     Option<(Vec<u8>, u16)>: Value::Primary(primary) => primary.clone(),
     Vec<f64>: Value::Percentiles(percentiles) => percentiles.clone(),
+}
+
+impl FromValue for bool {
+    fn from_value(value: &Value) -> Option<bool> {
+        match value {
+            Value::YesNo(yes) => Some(*yes),
+            Value::Choice(flags) => Some(*flags != 0),
+            _ => None,
+        }
+    }
 }
 
 impl FromValue for ShutdownWay {
@@ -483,6 +505,8 @@ fields! {
     cluster_node_timeout_ms: i64 = "cluster-node-timeout";
     /// Whether it is counted what each slot costs.
     cluster_slot_stats_enabled: bool = "cluster-slot-stats-enabled";
+    /// Which of these costs are reported.
+    cluster_slot_metrics: SlotMetrics = "cluster-slot-stats-enabled";
     /// Milliseconds after which a node is asked again; 0 means half of the time-out.
     cluster_ping_interval_ms: i64 = "cluster-ping-interval";
     /// The address that other nodes and clients are told; empty leaves it to be learned.

@@ -245,7 +245,7 @@ impl Loader<'_> {
             rest => rest,
         };
         let value = Value::parse(&one.kind, rest, &self.values[place])?;
-        if let Some(reason) = one.refusal(&value) {
+        if let Some(reason) = one.refusal(&value, self.is_cluster()) {
             return Err(reason);
         }
         self.values[place] = match (value, &mut self.values[place]) {
@@ -258,7 +258,20 @@ impl Loader<'_> {
             (value, _) => value,
         };
         self.save_was_read |= matches!(one.kind, Kind::SavePoints);
+        if one.name == "cluster-enabled" && self.is_cluster() {
+            // Earlier lines were checked as those of a standalone server.
+            for (earlier, value) in directive::all().iter().zip(&self.values) {
+                if let Some(reason) = earlier.refusal(value, true) {
+                    return Err(format!("'{}' in cluster mode: {reason}", earlier.name));
+                }
+            }
+        }
         Ok(())
+    }
+
+    fn is_cluster(&self) -> bool {
+        let index = directive::find(b"cluster-enabled").expect("the table has it");
+        self.values[index] == Value::YesNo(true)
     }
 
     fn take_file_directive(&mut self, name: &str, rest: &[Vec<u8>]) -> Result<Next, String> {
@@ -340,7 +353,7 @@ impl Loader<'_> {
             ));
         }
         let place = |name: &[u8]| directive::find(name).expect("the table has it");
-        if self.values[place(b"cluster-enabled")] == Value::YesNo(true) {
+        if self.is_cluster() {
             self.values[place(b"databases")] = Value::Number(1); // a cluster has no more, and says so when asked
         }
         Loaded {

@@ -34,7 +34,7 @@ pub use command_line::{CommandLine, Invocation};
 pub use directive::{
     Change, Directive, FileDirective, Role, accepted, all, find, honoured, is_sensitive, refused,
 };
-pub use fields::{ClientMemory, Config, RenamedCommand, ShutdownWay};
+pub use fields::{ClientMemory, Config, RenamedCommand, ShutdownWay, SlotMetrics};
 pub use file::{LoadError, Loaded, Origin, Source, Surroundings, load};
 pub use rewrite::rewrite;
 pub use set::{Changed, SetContext, SetError};

@@ -175,7 +175,9 @@ fn lines_of(one: &Directive, value: &Value) -> Vec<(Vec<u8>, bool)> {
             };
             classes.map(limit).collect()
         }
-        (kind, Value::Events(_)) => vec![(quoted(&value.show(kind)), differs)],
+        (_, Value::Events(events)) => {
+            vec![(quoted(special::show_events(*events).as_bytes()), differs)]
+        }
         (_, Value::Addresses(_)) if !differs => Vec::new(),
         (_, Value::Addresses(addresses)) if addresses.is_empty() => vec![(line(b"\"\""), true)],
         (_, Value::Primary(None)) => Vec::new(),

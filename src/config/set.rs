@@ -147,7 +147,7 @@ impl Config {
                 reason,
             };
             let value = Value::parse(&one.kind, &words, &values[*place]).map_err(failed)?;
-            if let Some(reason) = one.refusal(&value) {
+            if let Some(reason) = one.refusal(&value, self.cluster_enabled) {
                 return Err(failed(reason));
             }
             if one.change == Change::Settled && value != values[*place] {

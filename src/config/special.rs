@@ -21,6 +21,8 @@ pub(super) const SHUTDOWN_FLAGS: &[(&str, u8)] = &[
     ("nosave", SHUTDOWN_NOSAVE),
     ("now", SHUTDOWN_NOW),
     ("force", SHUTDOWN_FORCE),
+    ("safe", SHUTDOWN_SAFE),
+    ("failover", SHUTDOWN_FAILOVER),
 ];
 /// The bit of `save` in a set of shutdown flags.
 pub(super) const SHUTDOWN_SAVE: u8 = 1;
@@ -30,6 +32,20 @@ pub(super) const SHUTDOWN_NOSAVE: u8 = 2;
 pub(super) const SHUTDOWN_NOW: u8 = 4;
 /// The bit of `force`.
 pub(super) const SHUTDOWN_FORCE: u8 = 8;
+const SHUTDOWN_SAFE: u8 = 16;
+const SHUTDOWN_FAILOVER: u8 = 32;
+
+/// The values of `cluster-slot-stats-enabled`, with their bits.
+pub(super) const SLOT_STATS: &[(&str, u8)] = &[
+    ("no", 0),
+    ("yes", SLOT_STATS_CPU | SLOT_STATS_NET | SLOT_STATS_MEM),
+    ("cpu", SLOT_STATS_CPU),
+    ("net", SLOT_STATS_NET),
+    ("mem", SLOT_STATS_MEM),
+];
+pub(super) const SLOT_STATS_CPU: u8 = 1;
+pub(super) const SLOT_STATS_NET: u8 = 2;
+const SLOT_STATS_MEM: u8 = 4;
 
 /// How CONFIG GET names the classes of clients; files may say `replica`.
 const CLASSES: [&str; 3] = ["normal", "slave", "pubsub"];
@@ -38,8 +54,8 @@ const CLASSES: [&str; 3] = ["normal", "slave", "pubsub"];
 const ADDRESSES_MAX: usize = 16;
 
 /// Letters of `notify-keyspace-events` with their bits, in the order in which CONFIG GET shows them: first what `A`
-/// stands for, then the rest. The bits are those of Redis, which RESP clients never see but modules do.
-const EVENT_CLASSES: [(u8, u32); 10] = [
+/// stands for, then the rest. `shard::Class` uses the same bits.
+const EVENT_LETTERS: [(u8, u32); 21] = [
     (b'g', 1 << 2),
     (b'$', 1 << 3),
     (b'l', 1 << 4),
@@ -50,14 +66,40 @@ const EVENT_CLASSES: [(u8, u32); 10] = [
     (b'e', 1 << 9),
     (b't', 1 << 10),
     (b'd', 1 << 13),
+    (b'a', EVENTS_ARRAY),
+    (b'n', 1 << 14),
+    (b'o', 1 << 15),
+    (b'c', 1 << 16),
+    (b'K', 1),
+    (b'E', 1 << 1),
+    (b'm', 1 << 11),
+    (b'S', 1 << 18),
+    (b'T', 1 << 19),
+    (b'I', 1 << 20),
+    (b'V', 1 << 21),
 ];
-const EVENT_NEW: (u8, u32) = (b'n', 1 << 14);
-const EVENT_CHANNELS: [(u8, u32); 3] = [(b'K', 1), (b'E', 1 << 1), (b'm', 1 << 11)];
+/// `A`, without arrays, which this server does not have.
 const EVENTS_ALL: u32 = 0x27fc;
+const EVENTS_ARRAY: u32 = 1 << 17;
+/// `n`, `o` and `c`. CONFIG GET of Redis omits them next to `A`, although `A` does not include them.
+const EVENTS_HIDDEN_BY_ALL: u32 = 0b111 << 14;
+/// `S`, `T`, `I` and `V`.
+const EVENTS_SUBKEY: u32 = 0b1111 << 18;
+
+/// Whether a value of `notify-keyspace-events` enables the subkey channels of Redis 8.8.
+pub(super) fn has_subkey_events(value: &Value) -> bool {
+    matches!(value, Value::Events(events) if events & EVENTS_SUBKEY != 0)
+}
+
+/// Whether shutdown flags include those that Valkey has for cluster nodes.
+pub(super) fn has_cluster_shutdown_flags(value: &Value) -> bool {
+    matches!(value, Value::Choice(flags) if flags & (SHUTDOWN_SAFE | SHUTDOWN_FAILOVER) != 0)
+}
 
 pub(super) fn parse(kind: &Kind, words: &[Vec<u8>], old: &Value) -> Result<Value, String> {
     match kind {
         Kind::ShutdownFlags => parse_shutdown_flags(words),
+        Kind::SlotStats => parse_flags(SLOT_STATS, words).map(Value::Choice),
         Kind::SavePoints => {
             parse_save_points(words).ok_or_else(|| "Invalid save parameters".to_string())
         }
@@ -85,6 +127,9 @@ pub(super) fn show(value: &Value) -> Vec<u8> {
             )
         })),
         Value::OomValues(values) => join(values.iter().map(i32::to_string)),
+        Value::Events(events) if events & EVENTS_ALL == EVENTS_ALL => {
+            show_events(events & !EVENTS_HIDDEN_BY_ALL)
+        }
         Value::Events(events) => show_events(*events),
         Value::Addresses(addresses) => return addresses.join(&b' '),
         Value::Primary(None) => String::new(),
@@ -114,15 +159,17 @@ fn unless_empty(words: &[Vec<u8>]) -> &[Vec<u8>] {
     }
 }
 
+/// The union of the flags that `words` name. There must be at least one.
+fn parse_flags(names: &[(&str, u8)], words: &[Vec<u8>]) -> Result<u8, String> {
+    words
+        .iter()
+        .try_fold(0, |flags, word| Some(flags | choice::code_of(names, word)?))
+        .filter(|_| !words.is_empty())
+        .ok_or_else(|| choice::expected_one_of(names))
+}
+
 fn parse_shutdown_flags(words: &[Vec<u8>]) -> Result<Value, String> {
-    let mut flags = 0;
-    for word in words {
-        flags |= choice::code_of(SHUTDOWN_FLAGS, word)
-            .ok_or_else(|| choice::expected_one_of(SHUTDOWN_FLAGS))?;
-    }
-    if words.is_empty() {
-        return Err(choice::expected_one_of(SHUTDOWN_FLAGS));
-    }
+    let flags = parse_flags(SHUTDOWN_FLAGS, words)?;
     if flags & SHUTDOWN_SAVE != 0 && flags & SHUTDOWN_NOSAVE != 0 {
         return Err("shutdown options SAVE and NOSAVE can't be used simultaneously".to_string());
     }
@@ -202,46 +249,29 @@ fn parse_oom_values(words: &[Vec<u8>]) -> Result<Value, String> {
 }
 
 fn parse_events(letters: &[u8]) -> Result<Value, String> {
-    let known = || {
-        EVENT_CLASSES
-            .iter()
-            .chain([&EVENT_NEW])
-            .chain(&EVENT_CHANNELS)
-    };
     let bits = |letter: &u8| match letter {
         b'A' => Some(EVENTS_ALL),
-        letter => known()
+        letter => EVENT_LETTERS
+            .iter()
             .find(|(other, _)| other == letter)
             .map(|(_, bits)| *bits),
     };
     let events = letters
         .iter()
         .try_fold(0, |events, letter| Some(events | bits(letter)?));
-    let error = || "Invalid event class character. Use 'Ag$lshzxeKEtmdn'.".to_string();
+    let error = || "Invalid event class character. Use 'Ag$lshzxeKEtmdnocaSTIV'.".to_string();
     events.map(Value::Events).ok_or_else(error)
 }
 
-/// Redis leaves `n` out once `A` is shown (7.2), although `A` does not include it.
-fn show_events(events: u32) -> String {
-    let has = |(_, bits): &&(u8, u32)| events & bits != 0;
+/// The letters of all these event classes.
+pub(super) fn show_events(mut events: u32) -> String {
     let mut text = String::new();
     if events & EVENTS_ALL == EVENTS_ALL {
         text.push('A');
-    } else {
-        text.extend(
-            EVENT_CLASSES
-                .iter()
-                .chain([&EVENT_NEW])
-                .filter(has)
-                .map(|(letter, _)| *letter as char),
-        );
+        events &= !(EVENTS_ALL | EVENTS_ARRAY);
     }
-    text.extend(
-        EVENT_CHANNELS
-            .iter()
-            .filter(has)
-            .map(|(letter, _)| *letter as char),
-    );
+    let letters = EVENT_LETTERS.iter().filter(|(_, bit)| events & bit != 0);
+    text.extend(letters.map(|(letter, _)| char::from(*letter)));
     text
 }
 
@@ -390,7 +420,7 @@ mod tests {
         assert_eq!(parse("").unwrap(), "");
         assert_eq!(
             parse("q").unwrap_err(),
-            "Invalid event class character. Use 'Ag$lshzxeKEtmdn'."
+            "Invalid event class character. Use 'Ag$lshzxeKEtmdnocaSTIV'."
         );
     }
 
@@ -405,7 +435,7 @@ mod tests {
         );
         assert_eq!(
             parse("x").unwrap_err(),
-            "argument(s) must be one of the following: default, save, nosave, now, force"
+            "argument(s) must be one of the following: default, save, nosave, now, force, safe, failover"
         );
     }
 

@@ -167,7 +167,7 @@ fn a_field_holds_every_value_that_its_directive_takes() {
 fn no_default_is_refused() {
     for one in all() {
         let value = fields::default_value(one, b"/");
-        assert_eq!(one.refusal(&value), None, "{}", one.name);
+        assert_eq!(one.refusal(&value, true), None, "{}", one.name);
     }
 }
 

@@ -22,10 +22,14 @@ pub enum Kind {
     Memory(u64, u64),
     /// A number of bytes, or a percentage of `maxmemory` up to 100.
     MemoryOrPercent,
+    /// A number of bytes, or -1 for no limit.
+    MemoryOrUnlimited,
     /// One word of a list.
     Choice(&'static [(&'static str, u8)]),
     /// Words of a list, of which `save` and `nosave` exclude each other.
     ShutdownFlags,
+    /// `yes`, `no`, or a list of per-slot metrics.
+    SlotStats,
     /// Text; `unset_when_empty` says that the empty text means "not set", so that CONFIG REWRITE removes the line.
     Text {
         /// See above.
@@ -68,6 +72,7 @@ impl Kind {
         matches!(
             self,
             Kind::ShutdownFlags
+                | Kind::SlotStats
                 | Kind::SavePoints
                 | Kind::BufferLimits
                 | Kind::OomValues
@@ -139,6 +144,8 @@ impl Value {
                     Err(between(*low, *high))
                 }
             }
+            Kind::MemoryOrUnlimited if word == b"-1" => Ok(Value::Number(-1)),
+            Kind::MemoryOrUnlimited => Value::parse(&Kind::Memory(0, i64::MAX as u64), words, old),
             Kind::MemoryOrPercent => parse_memory_or_percent(word),
             Kind::Choice(names) => choice::code_of(names, word)
                 .map(Value::Choice)
@@ -163,6 +170,7 @@ impl Value {
             Value::Percent(percent) => format!("{percent}%").into(),
             Value::Choice(code) => match kind {
                 Kind::Choice(names) => choice::name_of(names, *code).into(),
+                Kind::SlotStats => choice::names_of_flags(special::SLOT_STATS, *code).into(),
                 _ => choice::names_of_flags(special::SHUTDOWN_FLAGS, *code).into(),
             },
             Value::Text(text) => text.clone(),

@@ -133,9 +133,8 @@ fn stamp(now: chrono::DateTime<chrono::Local>, form: u8) -> String {
     now.format(form).to_string()
 }
 
-/// A line of names and values (`log-format logfmt`). Line ends and double quotes in the message, which would end the
-/// value, become a blank and a single quote.
-fn named_values(level: Level, time: &str, message: &str) -> String {
+/// The names of the server's role and of a level in the structured formats.
+fn role_and_level(level: Level) -> (&'static str, &'static str) {
     let role = if IS_REPLICA.load(Relaxed) {
         "replica"
     } else {
@@ -147,6 +146,23 @@ fn named_values(level: Level, time: &str, message: &str) -> String {
         Level::Debug => "info",
         Level::Trace => "debug",
     };
+    (role, level)
+}
+
+/// A line for `log-format json`.
+fn json_object(level: Level, time: &str, message: &str) -> String {
+    let (role, level) = role_and_level(level);
+    format!(
+        r#"{{"pid":{},"role":"{role}","timestamp":"{time}","level":"{level}","message":{}}}"#,
+        std::process::id(),
+        serde_json::Value::from(message)
+    )
+}
+
+/// A line of names and values (`log-format logfmt`). Line ends and double quotes in the message, which would end the
+/// value, become a blank and a single quote.
+fn named_values(level: Level, time: &str, message: &str) -> String {
+    let (role, level) = role_and_level(level);
     let message = message.replace(['\n', '\r'], " ").replace('"', "'");
     format!(
         "pid={} role={role} timestamp=\"{time}\" level={level} message=\"{message}\"",
@@ -193,9 +209,14 @@ pub fn start(level: LogLevel, file: Option<&Path>) -> io::Result<()> {
             _ => name,
         };
         tell_syslog(record.level(), &format!("{core}: {}", record.args()));
-        if FORMAT.load(Relaxed) == LogFormat::Logfmt as u8 {
+        let format = FORMAT.load(Relaxed);
+        if format != LogFormat::Legacy as u8 {
             let message = format!("{core}: {}", record.args());
-            return writeln!(out, "{}", named_values(record.level(), &now, &message));
+            let line = match format == LogFormat::Json as u8 {
+                true => json_object(record.level(), &now, &message),
+                false => named_values(record.level(), &now, &message),
+            };
+            return writeln!(out, "{line}");
         }
         writeln!(
             out,

@@ -3,6 +3,7 @@
 use crate::base::number::parse_i64;
 use crate::base::slot::{SLOTS, Slot};
 use crate::command::client::{Context, Step};
+use crate::config::SlotMetrics;
 use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
 use crate::shard::{Shard, Shards};
@@ -42,11 +43,10 @@ pub(super) fn slot_stats(context: &mut Context<'_>, _: &Args<'_>, _: &mut Reply<
 }
 
 fn plan(shards: &mut Shards<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
-    let shown = match shards.any().config.cluster_slot_stats_enabled {
-        true => METRICS.len(),
-        false => 1,
-    };
-    let wanted = parse(args, shown)?;
+    let SlotMetrics { cpu, net } = shards.any().config.cluster_slot_metrics;
+    let enabled = [true, cpu, net, net];
+    let shown: Vec<usize> = (0..METRICS.len()).filter(|at| enabled[*at]).collect();
+    let wanted = parse(args, &shown)?;
     let (first, last) = match wanted {
         Wanted::Range(first, last) => (first, last),
         Wanted::Best { .. } => (0, SLOTS as Slot - 1),
@@ -72,10 +72,10 @@ fn plan(shards: &mut Shards<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Resu
     for line in lines {
         reply.array(2);
         reply.integer(line.slot.into());
-        reply.map(shown);
-        for (name, value) in METRICS.iter().zip(line.values).take(shown) {
-            reply.bulk(name.as_bytes());
-            reply.integer(i64::try_from(value).unwrap_or(i64::MAX));
+        reply.map(shown.len());
+        for &metric in &shown {
+            reply.bulk(METRICS[metric].as_bytes());
+            reply.integer(i64::try_from(line.values[metric]).unwrap_or(i64::MAX));
         }
     }
     Ok(())
@@ -106,8 +106,8 @@ fn line(shard: &Shard, slot: Slot) -> Option<Line> {
     Some(Line { slot, values })
 }
 
-/// Reads the arguments; `shown` is how many of the metrics there are.
-fn parse(args: &Args<'_>, shown: usize) -> Result<Wanted, ErrorReply> {
+/// Reads the arguments; `shown` has the indexes of the enabled metrics.
+fn parse(args: &Args<'_>, shown: &[usize]) -> Result<Wanted, ErrorReply> {
     if args.is(2, "SLOTSRANGE") && args.len() == 5 {
         let (first, last) = (slot(args.get(3))?, slot(args.get(4))?);
         return match first <= last {
@@ -118,7 +118,7 @@ fn parse(args: &Args<'_>, shown: usize) -> Result<Wanted, ErrorReply> {
     if !args.is(2, "ORDERBY") {
         return Err(ErrorReply::subcommand_syntax(args.get(1), "CLUSTER"));
     }
-    let metric = METRICS.iter().take(shown).position(|name| args.is(3, name));
+    let metric = shown.iter().copied().find(|at| args.is(3, METRICS[*at]));
     let metric = metric.ok_or(ErrorReply::STATS_METRIC)?;
     let (mut limit, mut ascending) = (None, None);
     let mut at = 4;
@@ -161,7 +161,7 @@ mod tests {
 
     fn parsed(line: &str, shown: usize) -> Result<Wanted, ErrorReply> {
         let owned: OwnedArgs = line.split(' ').map(str::as_bytes).collect();
-        parse(&owned.args(Caller::default()), shown)
+        parse(&owned.args(Caller::default()), &[0, 1, 2, 3][..shown])
     }
 
     #[test]

@@ -178,7 +178,7 @@ pub(super) const DIRECTIVES: &[Directive] = &[
     Directive::new(
         "cluster-slot-stats-enabled",
         None,
-        Kind::YesNo,
+        Kind::SlotStats,
         "no",
         AtRunTime,
         Honoured,
@@ -263,7 +263,7 @@ pub(super) const DIRECTIVES: &[Directive] = &[
         TEXT,
         "",
         AtRunTime,
-        Accepted("keys are agreed on over elliptic curves, which need no file"),
+        Accepted("DHE ciphers use OpenSSL's built-in parameters"),
     )
     .volatile(),
     Directive::new("tls-ca-cert-file", None, TEXT, "", AtRunTime, Honoured).volatile(),

@@ -94,6 +94,15 @@ const fn refused(feature: &'static str, instead: &'static str) -> Role {
     }
 }
 
+/// Refused only for the values that `asks` selects.
+const fn only(asks: fn(&Value) -> bool, feature: &'static str, instead: &'static str) -> Role {
+    Role::Refused {
+        asks,
+        feature,
+        instead,
+    }
+}
+
 fn is_set(value: &Value) -> bool {
     match value {
         Value::YesNo(yes) => *yes,

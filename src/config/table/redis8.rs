@@ -1,7 +1,7 @@
 //! The directives that Redis 7.4 to 8.8 added to those of 7.2. CONFIG GET shows them when asked for by name.
 
 use super::{INT_MAX, LONG_COUNT, LONG_MAX};
-use crate::config::directive::Change::{AtRunTime, AtStart};
+use crate::config::directive::Change::AtRunTime;
 use crate::config::directive::Directive;
 use crate::config::directive::Role::{self, Accepted, Honoured};
 use crate::config::value::Kind;
@@ -37,8 +37,8 @@ pub(super) const DIRECTIVES: &[Directive] = &[
         None,
         Kind::YesNo,
         "no",
-        AtStart,
-        Accepted("INFO has no histogram of how large keys are"),
+        AtRunTime,
+        Accepted("INFO keysizes reports lengths, not memory usage"),
     )
     .hidden(),
     Directive::new(
@@ -147,6 +147,51 @@ pub(super) const DIRECTIVES: &[Directive] = &[
         "10000",
         AtRunTime,
         BY_KEYS,
+    )
+    .hidden(),
+    Directive::new(
+        "cluster-slot-migration-max-archived-tasks",
+        None,
+        Kind::Number(1, INT_MAX),
+        "32",
+        AtRunTime,
+        BY_KEYS,
+    )
+    .hidden(),
+    Directive::new(
+        "cluster-slot-migration-sync-buffer-drain-timeout",
+        None,
+        LONG_COUNT,
+        "60000",
+        AtRunTime,
+        BY_KEYS,
+    )
+    .hidden(),
+    Directive::new(
+        "repl-rdb-channel",
+        None,
+        Kind::YesNo,
+        "yes",
+        AtRunTime,
+        ONE_CONNECTION,
+    )
+    .hidden(),
+    Directive::new(
+        "lazyexpire-nested-arbitrary-keys",
+        None,
+        Kind::YesNo,
+        "yes",
+        AtRunTime,
+        Accepted("SCAN and RANDOMKEY expire keys the same way inside and outside transactions"),
+    )
+    .hidden(),
+    Directive::new(
+        "lua-enable-deprecated-api",
+        Some("lua-enable-insecure-api"),
+        Kind::YesNo,
+        "no",
+        AtRunTime,
+        Accepted("scripts always have a restricted getfenv and setfenv, and never newproxy"),
     )
     .hidden(),
 ];

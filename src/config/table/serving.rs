@@ -1,10 +1,11 @@
 //! Where clients connect, how the shards are laid out, and how much one client may take.
 
-use super::{BYTES, COUNT, INT_MAX, LONG_MAX, PORT, UINT_MAX, refused};
+use super::{BYTES, COUNT, INT_MAX, LONG_MAX, PORT, UINT_MAX, only, refused};
 use crate::config::choice::{IoBackend, Pin, PipelineOrder};
 use crate::config::directive::Change::{AtRunTime, AtStart, Settled};
 use crate::config::directive::Directive;
 use crate::config::directive::Role::{Accepted, Honoured};
+use crate::config::special;
 use crate::config::value::Kind;
 
 pub(super) const DIRECTIVES: &[Directive] = &[
@@ -116,7 +117,7 @@ pub(super) const DIRECTIVES: &[Directive] = &[
     Directive::new(
         "io-threads",
         None,
-        Kind::Number(1, 128),
+        Kind::Number(1, 256),
         "1",
         AtStart,
         Accepted("every shard serves its own connections; `shards` says how many there are"),
@@ -126,7 +127,7 @@ pub(super) const DIRECTIVES: &[Directive] = &[
         None,
         Kind::YesNo,
         "no",
-        AtStart,
+        Settled,
         Accepted("every shard reads and parses for its own connections"),
     ),
     Directive::new(
@@ -224,7 +225,11 @@ pub(super) const DIRECTIVES: &[Directive] = &[
         Kind::Events,
         "",
         AtRunTime,
-        Honoured,
+        only(
+            special::has_subkey_events,
+            "subkey notifications (S, T, I and V)",
+            "a value without these letters",
+        ),
     ),
     Directive::new(
         "stream-node-max-bytes",

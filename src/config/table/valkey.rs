@@ -1,9 +1,9 @@
 //! What a valkey.conf has beside the directives of Redis 7.2. CONFIG GET shows these when asked for by name.
 
 use super::redis8::{BY_KEYS, ONE_CONNECTION};
-use super::{COUNT, INT_MAX, LONG_COUNT, PORT, refused};
+use super::{COUNT, INT_MAX, LONG_COUNT, PORT, only, refused};
 use crate::config::choice::{LogFormat, LogTimestampFormat, TlsAuthClientsUser};
-use crate::config::directive::Change::{AtRunTime, AtStart};
+use crate::config::directive::Change::{AtRunTime, Settled};
 use crate::config::directive::Directive;
 use crate::config::directive::Role::{self, Accepted, Honoured};
 use crate::config::value::{Kind, Value};
@@ -21,17 +21,8 @@ const OTHER_PORTS: Role = refused(
 );
 const NO_RDMA: Role = Accepted("it only matters with an rdma-port, which is refused");
 
-/// Refused for every number but the one that is the rule here.
-const fn only(asks: fn(&Value) -> bool, feature: &'static str, instead: &'static str) -> Role {
-    Role::Refused {
-        asks,
-        feature,
-        instead,
-    }
-}
-
 pub(super) const DIRECTIVES: &[Directive] = &[
-    Directive::new("unixsocketgroup", None, TEXT, "", AtStart, Honoured).hidden(),
+    Directive::new("unixsocketgroup", None, TEXT, "", Settled, Honoured).hidden(),
     Directive::new(
         "max-new-connections-per-cycle",
         None,
@@ -55,7 +46,7 @@ pub(super) const DIRECTIVES: &[Directive] = &[
         None,
         Kind::Number(2, 3),
         "2",
-        AtStart,
+        Settled,
         only(
             |value| matches!(value, Value::Number(3)),
             "RESP3 for clients that have not asked for it",
@@ -72,13 +63,13 @@ pub(super) const DIRECTIVES: &[Directive] = &[
         refused("RDMA", "0"),
     )
     .hidden(),
-    Directive::new("rdma-bind", None, Kind::TEXT, "", AtRunTime, NO_RDMA).hidden(),
+    Directive::new("rdma-bind", None, Kind::Addresses, "", AtRunTime, NO_RDMA).hidden(),
     Directive::new(
         "rdma-rx-size",
         None,
         Kind::Memory(64 << 10, 16 << 20),
         "1mb",
-        AtStart,
+        Settled,
         NO_RDMA,
     )
     .hidden(),
@@ -87,7 +78,7 @@ pub(super) const DIRECTIVES: &[Directive] = &[
         None,
         Kind::Number(-1, 1024),
         "-1",
-        AtStart,
+        Settled,
         NO_RDMA,
     )
     .hidden(),
@@ -201,6 +192,7 @@ pub(super) const DIRECTIVES: &[Directive] = &[
     )
     .hidden(),
     // Replication and cluster.
+    Directive::new("cluster-message-gossip-perc", None, Kind::Number(1, 100), "10", AtRunTime, Accepted("each packet gossips about a tenth of the nodes")).hidden(),
     Directive::new(
         "dual-channel-replication-enabled",
         None,
@@ -231,7 +223,7 @@ pub(super) const DIRECTIVES: &[Directive] = &[
             "60",
         ),
     )
-    .hidden(),
+    .refused_in_cluster_only().hidden(),
     Directive::new(
         "cluster-manual-failover-timeout",
         None,
@@ -244,7 +236,7 @@ pub(super) const DIRECTIVES: &[Directive] = &[
             "5000",
         ),
     )
-    .hidden(),
+    .refused_in_cluster_only().hidden(),
     Directive::new(
         "cluster-announce-client-ipv4",
         None,
@@ -256,7 +248,7 @@ pub(super) const DIRECTIVES: &[Directive] = &[
             "",
         ),
     )
-    .hidden(),
+    .refused_in_cluster_only().hidden(),
     Directive::new(
         "cluster-announce-client-ipv6",
         None,
@@ -268,7 +260,7 @@ pub(super) const DIRECTIVES: &[Directive] = &[
             "",
         ),
     )
-    .hidden(),
+    .refused_in_cluster_only().hidden(),
     Directive::new(
         "cluster-announce-client-port",
         None,
@@ -277,7 +269,7 @@ pub(super) const DIRECTIVES: &[Directive] = &[
         AtRunTime,
         OTHER_PORTS,
     )
-    .hidden(),
+    .refused_in_cluster_only().hidden(),
     Directive::new(
         "cluster-announce-client-tls-port",
         None,
@@ -286,20 +278,20 @@ pub(super) const DIRECTIVES: &[Directive] = &[
         AtRunTime,
         OTHER_PORTS,
     )
-    .hidden(),
+    .refused_in_cluster_only().hidden(),
     Directive::new(
         "cluster-databases",
         None,
         Kind::Number(1, INT_MAX),
         "1",
-        AtStart,
+        Settled,
         only(
             |value| !matches!(value, Value::Number(1)),
             "more than one database in a cluster",
             "1",
         ),
     )
-    .hidden(),
+    .refused_in_cluster_only().hidden(),
     Directive::new(
         "cluster-slot-migration-log-max-len",
         None,
@@ -312,7 +304,7 @@ pub(super) const DIRECTIVES: &[Directive] = &[
     Directive::new(
         "slot-migration-max-failover-repl-bytes",
         None,
-        Kind::Number(-1, i64::MAX),
+        Kind::MemoryOrUnlimited,
         "0",
         AtRunTime,
         BY_KEYS,
@@ -332,7 +324,7 @@ pub(super) const DIRECTIVES: &[Directive] = &[
         None,
         TEXT,
         "",
-        AtStart,
+        Settled,
         Accepted("keys are hashed with a seed of each start, and the order of SCAN does not depend on it"),
     )
     .hidden(),
@@ -345,15 +337,13 @@ pub(super) const DIRECTIVES: &[Directive] = &[
         Accepted("certificates are read again within a second after their files have changed"),
     )
     .hidden(),
-    Directive::new("mptcp", None, Kind::YesNo, "no", AtStart, PLAIN_TCP).hidden(),
-    Directive::new("repl-mptcp", None, Kind::YesNo, "no", AtStart, PLAIN_TCP).hidden(),
+    Directive::new("mptcp", None, Kind::YesNo, "no", Settled, PLAIN_TCP).hidden(),
+    Directive::new("repl-mptcp", None, Kind::YesNo, "no", Settled, PLAIN_TCP).hidden(),
     Directive::new(
         "tls-auth-clients-user",
         None,
         Kind::Choice(TlsAuthClientsUser::NAMES),
-        "off",
-        AtRunTime,
-        Honoured,
+        "off", AtRunTime, only(|value| *value == Value::Choice(TlsAuthClientsUser::Uri as u8), "authentication by the URI of a certificate", "CN"),
     )
     .hidden(),
     // Snapshots and replies.
@@ -363,11 +353,7 @@ pub(super) const DIRECTIVES: &[Directive] = &[
         Kind::Choice(&[("strict", 0), ("relaxed", 1)]),
         "strict",
         AtRunTime,
-        only(
-            |value| matches!(value, Value::Choice(1)),
-            "a way to try snapshots of versions that it does not know",
-            "strict",
-        ),
+        Accepted("an RDB file of an unknown version is always refused"),
     )
     .hidden(),
     Directive::new(
@@ -398,6 +384,7 @@ pub(super) const DIRECTIVES: &[Directive] = &[
     )
     .hidden(),
     // For tests of Valkey itself.
+    Directive::new("io-threads-always-active", None, Kind::YesNo, "no", AtRunTime, FOR_DEBUGGING).hidden(),
     Directive::new(
         "debug-context",
         None,
@@ -412,9 +399,9 @@ pub(super) const DIRECTIVES: &[Directive] = &[
         None,
         Kind::YesNo,
         "no",
-        AtStart,
+        Settled,
         FOR_DEBUGGING,
     )
     .hidden(),
-    Directive::new("req-res-logfile", None, TEXT, "", AtStart, FOR_DEBUGGING).hidden(),
+    Directive::new("req-res-logfile", None, TEXT, "", Settled, FOR_DEBUGGING).hidden(),
 ];
