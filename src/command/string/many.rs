@@ -216,7 +216,6 @@ fn msetex(
             Some(at) => shard.put_until(&args.caller, &key, value, at),
             None => shard.put(&args.caller, &key, value, keeps),
         }
-        shard.changed(db, &key, Class::String, "set");
         let mut effect: SmallVec<[&[u8]; 5]> = SmallVec::new();
         effect.extend_from_slice(&[b"SET", key.bytes, args.get(value_at)]);
         if let Some(at) = &at_text {
@@ -225,6 +224,8 @@ fn msetex(
         } else if keeps {
             effect.push(b"KEEPTTL");
         }
+        // Unlike SET, MSETEX publishes `expire` before `set` (Redis 8.8).
+        shard.changed(db, &key, Class::String, "set");
         shard.effects.record(db, &effect);
     }
     reply.integer(1);
