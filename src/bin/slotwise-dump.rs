@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::{Arg, ArgAction, ArgMatches, Command};
-use slotwise::recovery::export::{self, Names};
+use slotwise::recovery::export::{self, Names, Written};
 use slotwise::recovery::{check, inspect};
 
 #[global_allocator]
@@ -105,14 +105,9 @@ fn path<'a>(matches: &'a ArgMatches, name: &str) -> &'a Path {
 
 fn merge(matches: &ArgMatches) -> Result<bool, String> {
     let out = path(matches, "OUT.rdb");
-    if out.exists() && !matches.get_flag("force") {
-        return Err(format!(
-            "'{}' is there already; --force replaces it",
-            out.display()
-        ));
-    }
-    let keys = inspect::merge(path(matches, "DIR"), out)?;
-    println!("{}: {keys} keys", out.display());
+    let written = export::merge(path(matches, "DIR"), out, matches.get_flag("force"))?;
+    println!("{}: {} keys", out.display(), written.keys);
+    describe(&written);
     let beside = out.parent().unwrap_or(Path::new("."));
     if let Some(file) = export::passed_over(beside) {
         println!(
@@ -134,23 +129,64 @@ fn run_export(matches: &ArgMatches) -> Result<bool, String> {
         log: name("appendfilename", usual.log),
     };
     let out = path(matches, "OUT");
-    let keys = export::export(
+    let written = export::export(
         path(matches, "DIR|FILE"),
         out,
         &names,
         matches.get_flag("force"),
     )?;
     println!(
-        "{}: {keys} keys. redis-server --dir {0} starts with them.",
-        out.display()
+        "{}: {} keys. redis-server --dir {0} starts with them.",
+        out.display(),
+        written.keys
     );
+    describe(&written);
     Ok(true)
 }
 
+fn describe(written: &Written) {
+    println!("Read from {}", written.source.display());
+    println!(
+        "RDB version {}: needs {}.",
+        written.version,
+        written.readers()
+    );
+    if let Some(databases) = written.databases {
+        println!("The server needs 'databases {databases}' or more.");
+    }
+}
+
+/// Checks without the warnings of recovery, which describe changes that a check does not make.
+fn check_quietly(path: &Path) -> Result<check::Findings, String> {
+    log::set_max_level(log::LevelFilter::Error);
+    let findings = check::check(path);
+    log::set_max_level(log::LevelFilter::Warn);
+    findings
+}
+
 fn run_check(matches: &ArgMatches) -> Result<bool, String> {
-    let findings = check::check(path(matches, "DIR"))?;
+    let path = path(matches, "DIR");
+    let _locks = if matches.get_flag("fix") {
+        check::lock(path)?
+    } else {
+        if check::is_live(path) {
+            println!(
+                "A server is writing these files: a write or rewrite in progress can look like corruption."
+            );
+        }
+        Vec::new()
+    };
+    let findings = check_quietly(path)?;
+    for note in &findings.notes {
+        println!("Note: {note}");
+    }
     if findings.is_clean() {
-        println!("Everything is as it should be.");
+        let rest = if findings.notes.is_empty() {
+            ""
+        } else {
+            " else"
+        };
+        println!("Everything{rest} is as it should be.");
         return Ok(true);
     }
     for line in &findings.lines {
@@ -186,9 +222,16 @@ fn run_check(matches: &ArgMatches) -> Result<bool, String> {
     }
     let copies = mend
         .apply()
-        .map_err(|error| format!("Mending failed: {error}"))?;
+        .map_err(|error| format!("Repair failed: {error}"))?;
     for copy in copies {
         println!("Kept as it was: {}", copy.display());
+    }
+    let after = check_quietly(path)?;
+    if after.stops_start {
+        return Err(format!(
+            "{}\nA server still does not start with these files.",
+            after.lines.join("\n")
+        ));
     }
     println!("Done.");
     Ok(true)

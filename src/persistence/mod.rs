@@ -3,12 +3,13 @@
 //! `rdb/` is the format; `snapshot.rs` writes a keyspace in it while nothing changes, `background.rs` while the server keeps
 //! running (with `parts.rs`, `spill.rs`, `packing.rs`); `load.rs` reads a file back, `flow.rs` sends its keys to the cores that
 //! own them; `aof/` is the append-only files; `file.rs` is the only place that creates files; `status.rs` publishes the state
-//! of all that.
+//! of all that; `guard.rs` preserves snapshots that were never loaded.
 
 pub mod aof;
 pub mod background;
 pub mod file;
 pub mod flow;
+pub mod guard;
 pub mod load;
 mod packing;
 pub mod parts;

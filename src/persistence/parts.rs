@@ -20,9 +20,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::background::Consumer;
-use super::file::{Disk, Output, directory_of, has_unfinished, temporary_in, temporary_part};
+use super::file::{
+    Disk, Output, RealDisk, directory_of, has_unfinished, temporary_in, temporary_part,
+};
+use super::guard;
 use super::rdb::{Event, Limits, Reader};
 use crate::base::number::parse_i64;
+use crate::base::slot::SLOTS;
 use crate::config::Config;
 
 /// The beginning of a snapshot of this many bytes contains the facts about it.
@@ -120,6 +124,7 @@ impl Files {
         {
             return Ok(false);
         }
+        guard::before_replacing(&self.path, &self.temporary);
         self.rename(&self.temporary[0], &self.named[0])?;
         Ok(true)
     }
@@ -194,6 +199,7 @@ impl Consumer for Files {
         // First sync what a killed process may have renamed. The temporary name of a set's first file shows that the set is not
         // valid yet.
         self.sync()?;
+        guard::before_replacing(&self.path, &self.temporary);
         let mut earlier = self.disk.list(self.directory())?;
         earlier.retain(|file| {
             file.file_name() == self.path.file_name() || part_of(&self.path, file).is_some()
@@ -263,6 +269,37 @@ pub fn configured_name(file: &Path) -> PathBuf {
     }
 }
 
+/// The names of all parts of the snapshot that `file` belongs to.
+pub fn set_of(file: &Path) -> Vec<PathBuf> {
+    let path = configured_name(file);
+    match part_of(&path, file) {
+        Some((number, _, parts)) if parts <= SLOTS => (0..parts)
+            .map(|part| path.with_file_name(name_of(&path, number, part, parts)))
+            .collect(),
+        _ => vec![file.to_owned()],
+    }
+}
+
+/// The snapshot files that a save under the configured name `path` replaces, except the leftovers of an interrupted save.
+pub fn all(path: &Path) -> Vec<PathBuf> {
+    let listed = RealDisk.list(directory_of(path)).unwrap_or_default();
+    let is_unfinished = has_unfinished(&listed);
+    let counts = |file: &&PathBuf| match part_of(path, file) {
+        Some((number, _, parts)) => {
+            !is_unfinished || listed.contains(&file.with_file_name(name_of(path, number, 0, parts)))
+        }
+        None => file.file_name() == path.file_name(),
+    };
+    let names = listed
+        .iter()
+        .filter(counts)
+        .filter_map(|file| file.file_name());
+    let mut files: Vec<PathBuf> = names.map(|name| path.with_file_name(name)).collect();
+    files.retain(|file| file.is_file());
+    files.sort();
+    files
+}
+
 /// Why it is unclear which snapshot to load.
 #[derive(Debug)]
 pub enum Unclear {
@@ -304,8 +341,12 @@ impl fmt::Display for Unclear {
 pub struct Origin {
     /// Slotwise wrote it, and not Redis.
     pub is_ours: bool,
+    /// The RDB version.
+    pub version: u16,
     /// The Unix second in which its writing began.
     pub second: Option<i64>,
+    /// Whether `appendonly` was on. Only servers that record their snapshots in the AOF manifest write this.
+    pub aof_enabled: Option<bool>,
 }
 
 impl Origin {
@@ -325,8 +366,11 @@ impl Origin {
             origin.is_ours |= name == b"slotwise-ver";
             if name == b"ctime" {
                 origin.second = parse_i64(&value);
+            } else if name == b"slotwise-aof" {
+                origin.aof_enabled = Some(value == b"1");
             }
         }
+        origin.version = reader.version();
         origin
     }
 }
@@ -365,6 +409,7 @@ pub fn find(disk: &dyn Disk, path: &Path) -> Result<Vec<PathBuf>, Unclear> {
             Origin {
                 is_ours: true,
                 second: Some(second),
+                ..
             } => match second >= set.0 / 1000 {
                 true => Ok(vec![one]),
                 false => Ok(files_of(*set)),

@@ -146,6 +146,8 @@ pub struct Header {
     pub used_memory: u64,
     /// It is the base of an append-only file.
     pub aof_base: bool,
+    /// Whether the server had `appendonly` on; `None` unless the file may become its snapshot.
+    pub aof_enabled: Option<bool>,
     /// Sources of function libraries.
     pub functions: Vec<Vec<u8>>,
     /// Its offset in the replication stream, if there is one.
@@ -177,6 +179,9 @@ pub fn header(writer: &mut Writer, about: &Header, newer: Newer) {
     writer.aux(b"redis-ver", b"7.2.4");
     // Redis ignores names it does not know. This one tells our own files from copied ones.
     writer.aux(b"slotwise-ver", env!("CARGO_PKG_VERSION").as_bytes());
+    if let Some(enabled) = about.aof_enabled {
+        writer.aux(b"slotwise-aof", if enabled { b"1" } else { b"0" });
+    }
     writer.aux(b"redis-bits", b"64");
     writer.aux(b"ctime", &format_i64(about.now / 1000));
     writer.aux(b"used-mem", &format_u64(about.used_memory));

@@ -1,9 +1,13 @@
 //! Checks files without a server, and repairs what can be repaired (`slotwise-dump check`).
 //!
+//! The verdict comes from running the recovery of startup without its writes, so the two cannot disagree. The rest of this file
+//! only explains the verdict and plans a repair.
+//!
 //! It reports what a start would handle by itself (an incomplete unit or transaction). Damage in a log, which stops a start,
 //! can be repaired by dropping what was written after it, on all shards together, so that the rest is one consistent moment;
 //! only the operator may decide that. Files are copied before they are changed.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -11,11 +15,12 @@ use std::path::{Path, PathBuf};
 use crate::base::clock::unix_ms;
 use crate::base::sys;
 use crate::persistence::Status;
+use crate::persistence::aof::hold::{Held, hold_for_repair};
 use crate::persistence::aof::manifest::Manifest;
-use crate::persistence::aof::recovery::Position;
+use crate::persistence::file::directory_of;
 
-use super::inspect::{Source, find};
-use super::own::{Logs, cut_file, has_lost_power, judge_damaged, judge_examined};
+use super::own::{Logs, cut_file, has_lost_power, judge, judge_damaged};
+use super::source::{Found, Latest, Source, databases_needed};
 use super::{Halt, inspect};
 
 /// The result of a check.
@@ -23,6 +28,8 @@ use super::{Halt, inspect};
 pub struct Findings {
     /// One sentence each.
     pub lines: Vec<String>,
+    /// Remarks that do not affect the verdict.
+    pub notes: Vec<String>,
     /// A start would refuse the files.
     pub stops_start: bool,
     /// The possible repair; `None` if there is nothing to repair, or no way to.
@@ -45,6 +52,8 @@ pub struct Mend {
     cuts: Vec<(PathBuf, u64)>,
     /// The manifest without the generations after the damage, if there are any.
     manifest: Option<Manifest>,
+    /// The files of those generations. A server reuses their names.
+    dropped: Vec<PathBuf>,
 }
 
 impl Mend {
@@ -68,7 +77,8 @@ impl Mend {
         lines
     }
 
-    /// Makes the changes. Each changed file is copied first, to a name with the present time; returns these names.
+    /// Makes the changes. Each changed file is copied first, to a name with the present time; returns these names. The caller
+    /// must have held the [`lock`] since before the check.
     pub fn apply(self) -> io::Result<Vec<PathBuf>> {
         let stamp = unix_ms();
         let mut copies = Vec::new();
@@ -81,56 +91,129 @@ impl Mend {
             copies.push(copy);
             Ok(())
         };
-        for (path, length) in &self.cuts {
+        for path in self.cuts.iter().map(|(path, _)| path).chain(&self.dropped) {
             keep_copy(path)?;
-            cut_file(path, *length).map_err(|halt| io::Error::other(halt.text(true)))?;
         }
+        sys::sync_directory(directory_of(&self.path))?;
+        // The manifest comes first: if the repair is interrupted, later generations must not be loaded over truncated logs.
         if let Some(manifest) = &self.manifest {
             keep_copy(&self.path)?;
             sys::replace_file(&self.path, manifest.to_text().as_bytes())?;
+            sys::sync_directory(directory_of(&self.path))?;
         }
-        sys::sync_directory(inspect::directory_of(&self.path))?;
+        for (path, length) in &self.cuts {
+            cut_file(path, *length).map_err(|halt| io::Error::other(halt.text(true)))?;
+        }
         Ok(copies)
     }
 }
 
+/// Keeps servers away from the AOF at a path until the result is dropped. Fails if one is using it.
+pub fn lock(path: &Path) -> Result<Vec<Held>, String> {
+    let source = Found::at(path)?.source;
+    let Source::Own(path, manifest) = &source else {
+        return Ok(Vec::new()); // other files are never repaired
+    };
+    // After a change of `dir` the files are in several directories.
+    let files = source.files();
+    let directories = files
+        .iter()
+        .chain([path])
+        .filter_map(|file| fs::canonicalize(directory_of(file)).ok());
+    let hold = |directory: &PathBuf| {
+        hold_for_repair(directory, manifest.prefix().unwrap_or_default()).map_err(|error| {
+            format!(
+                "Can't repair '{}': {error}. Nothing was changed.",
+                directory.display()
+            )
+        })
+    };
+    directories
+        .collect::<BTreeSet<_>>()
+        .iter()
+        .map(hold)
+        .collect()
+}
+
 /// Checks the files at a path.
 pub fn check(path: &Path) -> Result<Findings, String> {
-    match find(path)? {
-        Source::Own(path, manifest) => check_own(&path, &manifest).map_err(|halt| halt.text(true)),
-        Source::Redis(path, manifest) => {
-            let directory = path.parent().unwrap_or(Path::new("."));
-            let files: Vec<PathBuf> = manifest.files().map(|name| directory.join(name)).collect();
-            Ok(check_files(&files))
-        }
-        Source::Snapshots(files) => Ok(check_files(&files)),
-        Source::File(file) => Ok(check_files(&[file])),
+    let found = Found::at(path)?;
+    let loaded = found
+        .source
+        .load()
+        .map(|(data, _)| databases_needed(&data.keyspaces[0]));
+    let mut findings = match &found.source {
+        // If the explanation fails, the verdict still stands.
+        Source::Own(path, manifest) => explain(path, manifest, loaded.is_ok()).unwrap_or_default(),
+        Source::Redis(_, files) if loaded.is_ok() => Findings {
+            lines: unreadable(files),
+            ..Findings::default()
+        },
+        _ => Findings::default(),
+    };
+    if let Ok(Some(databases)) = loaded {
+        findings
+            .notes
+            .push(format!("The server needs 'databases {databases}' or more."));
     }
-}
-
-/// Checks files of Redis and snapshots: problems are reported, and Redis's own tools can repair them.
-fn check_files(files: &[PathBuf]) -> Findings {
-    let mut findings = Findings::default();
-    for path in files {
-        if let Err(text) = inspect::readable(path) {
-            findings.stops_start = true;
-            findings.lines.push(format!("{}: {text}", path.display()));
-        }
-    }
+    let refusals = [loaded.err(), found.check_conflicts().err()];
+    findings.stops_start = refusals.iter().any(Option::is_some);
+    let refusals = refusals.iter().flatten();
     findings
+        .lines
+        .extend(refusals.map(|text| format!("Startup fails with: {text}")));
+    check_snapshot_beside(&found, path, &mut findings);
+    Ok(findings)
 }
 
-fn check_own(path: &Path, manifest: &Manifest) -> Result<Findings, Halt> {
-    let directory = inspect::directory_of(path);
+/// Whether a server is writing the AOF at a path.
+pub fn is_live(path: &Path) -> bool {
+    Found::at(path).is_ok_and(|found| found.source.is_live())
+}
+
+/// Adds notes about the snapshot that a server with `appendonly yes` skips.
+fn check_snapshot_beside(found: &Found, path: &Path, findings: &mut Findings) {
+    let mut problems = Vec::new();
+    match found.rival() {
+        Ok(None) => {}
+        Ok(Some((snapshot, latest))) => {
+            if matches!(latest, Latest::Snapshot | Latest::Unknown) {
+                findings.notes.push(format!(
+                    "'{}' may be newer than the AOF, or restored. A server with 'appendonly yes' does not load it.",
+                    snapshot.path().display()
+                ));
+            }
+            if snapshot.path().starts_with(path) {
+                problems = unreadable(&snapshot.files());
+            }
+        }
+        Err(text) => problems.push(text),
+    }
+    let note = |text| format!("The snapshot, which 'appendonly no' needs, is unusable: {text}");
+    findings.notes.extend(problems.into_iter().map(note));
+}
+
+/// One line for each file that cannot be read to its end.
+fn unreadable(files: &[PathBuf]) -> Vec<String> {
+    let problem = |path: &PathBuf| {
+        Some(format!(
+            "{}: {}",
+            path.display(),
+            inspect::readable(path).err()?
+        ))
+    };
+    files.iter().filter_map(problem).collect()
+}
+
+/// Describes what startup drops if it `starts`, or else the corruption and its repair.
+fn explain(path: &Path, manifest: &Manifest, starts: bool) -> Result<Findings, Halt> {
+    let directory = directory_of(path);
+    let mut all_cuts = Vec::new();
     let mut findings = Findings::default();
     let status = Status::default();
     let last = manifest.generations.len();
     for (at, generation) in manifest.generations.iter().enumerate() {
-        let set = Logs {
-            directory,
-            generation,
-            is_last: at + 1 == last,
-        };
+        let set = Logs::new(directory, generation, at + 1 == last);
         let missing = generation
             .files
             .iter()
@@ -143,7 +226,7 @@ fn check_own(path: &Path, manifest: &Manifest) -> Result<Findings, Halt> {
             ));
         }
         for shard in 0..generation.shards {
-            if let Some(base) = set.base(shard).filter(|base| base.is_file())
+            if let Some(base) = set.base(shard).filter(|base| !starts && base.is_file())
                 && let Err(text) = inspect::readable(&base)
             {
                 findings.stops_start = true;
@@ -158,13 +241,22 @@ fn check_own(path: &Path, manifest: &Manifest) -> Result<Findings, Halt> {
         }
         let lost = set.is_last && has_lost_power(manifest);
         // A start handles what a power loss leaves by itself; only what it cannot handle is damage.
-        let judged = match judge_examined(&set, lost.then_some(manifest.durability), &status) {
-            Ok(judged) => judged,
-            Err(_) => judge_damaged(&set, &status)?,
+        let judged = match starts {
+            true => judge(&set, lost.then_some(manifest.durability), &status)?,
+            false => judge_damaged(&set, &status)?,
         };
-        let mut is_broken = !judged.damaged.is_empty();
+        if starts && !set.is_last {
+            if judged.verdict.steps_dropped > 0 {
+                findings.notes.push(format!(
+                    "Generation {} has incomplete transactions, so one of its logs has lost its end. A server loads what is left.",
+                    generation.number
+                ));
+            }
+            continue;
+        }
+        let mut is_broken =
+            !judged.damaged.is_empty() || !set.is_last && judged.verdict.steps_dropped > 0;
         for (_, path, reason) in &judged.damaged {
-            findings.stops_start = true;
             findings
                 .lines
                 .push(format!("{}: damaged {reason}", path.display()));
@@ -181,7 +273,6 @@ fn check_own(path: &Path, manifest: &Manifest) -> Result<Findings, Halt> {
                 end.offset
             ));
             if !set.is_last {
-                findings.stops_start = true;
                 is_broken = true;
             }
         }
@@ -198,7 +289,7 @@ fn check_own(path: &Path, manifest: &Manifest) -> Result<Findings, Halt> {
             };
             findings.lines.push(format!("{why} epoch {epoch}"));
         }
-        let cuts = cuts_of(&set, &judged.verdict.keep);
+        let mut cuts = set.cuts(&judged.verdict.keep);
         let is_damaged = |path: &Path| judged.damaged.iter().any(|(_, other, _)| other == path);
         if judged.verdict.cut_to_epoch.is_none()
             && is_broken
@@ -213,15 +304,28 @@ fn check_own(path: &Path, manifest: &Manifest) -> Result<Findings, Halt> {
                 generation.number
             ));
         }
-        if !cuts.is_empty() || is_broken {
-            let manifest = (is_broken && !set.is_last).then(|| Manifest {
-                generations: manifest.generations[..=at].to_vec(),
+        // Corrupt files come last, so that an interrupted repair still stops startup.
+        cuts.sort_by_key(|(path, _)| is_damaged(path));
+        all_cuts.extend(cuts);
+        if !all_cuts.is_empty() || is_broken {
+            let (kept, dropped) =
+                manifest
+                    .generations
+                    .split_at(if is_broken { at + 1 } else { last });
+            let manifest = (!dropped.is_empty()).then(|| Manifest {
+                generations: kept.to_vec(),
+                boot: String::new(), // they were synced before the next generation began
                 ..manifest.clone()
             });
+            let dropped = dropped
+                .iter()
+                .flat_map(|one| &one.files)
+                .map(|file| directory.join(&file.name));
             findings.mend = Some(Mend {
                 path: path.to_owned(),
-                cuts,
+                cuts: all_cuts.clone(),
                 manifest,
+                dropped: dropped.filter(|file| file.is_file()).collect(),
             });
         }
         if is_broken {
@@ -229,22 +333,4 @@ fn check_own(path: &Path, manifest: &Manifest) -> Result<Findings, Halt> {
         }
     }
     Ok(findings)
-}
-
-/// The files that are longer than the part of them that is kept.
-fn cuts_of(set: &Logs<'_>, keep: &[Position]) -> Vec<(PathBuf, u64)> {
-    let mut cuts = Vec::new();
-    for (shard, keep) in keep.iter().enumerate() {
-        for (at, path) in set.incrementals(shard).into_iter().enumerate() {
-            let length = match at.cmp(&keep.file) {
-                std::cmp::Ordering::Less => continue,
-                std::cmp::Ordering::Equal => keep.offset,
-                std::cmp::Ordering::Greater => 0,
-            };
-            if fs::metadata(&path).is_ok_and(|facts| facts.len() > length) {
-                cuts.push((path, length));
-            }
-        }
-    }
-    cuts
 }

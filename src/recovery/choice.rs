@@ -45,6 +45,8 @@ pub struct Foreign {
     pub has_base: bool,
     /// A snapshot by itself, of which expired keys are left out.
     pub is_snapshot: bool,
+    /// Load the expired keys of a snapshot too.
+    pub keeps_expired: bool,
 }
 
 impl Choice {
@@ -106,15 +108,15 @@ impl Places {
         self.logs().join(manifest::name_of(&self.log_name))
     }
 
-    fn redis_manifest(&self) -> PathBuf {
+    pub(super) fn redis_manifest(&self) -> PathBuf {
         self.logs().join(format!("{}.manifest", self.log_name))
     }
 
-    fn single_log(&self) -> PathBuf {
+    pub(super) fn single_log(&self) -> PathBuf {
         self.dir.join(&self.log_name)
     }
 
-    fn snapshot_file(&self) -> PathBuf {
+    pub(super) fn snapshot_file(&self) -> PathBuf {
         self.dir.join(&self.snapshot)
     }
 
@@ -122,8 +124,7 @@ impl Places {
     fn beside(&self) -> Vec<PathBuf> {
         let mut files = taken::files_of_redis(&self.dir, &self.logs(), &self.log_name);
         if !self.snapshot.is_empty() {
-            // If it is unclear which of several snapshots is valid, that is reported when one has to be loaded.
-            files.extend(parts::find(&RealDisk, &self.snapshot_file()).unwrap_or_default());
+            files.extend(parts::all(&self.snapshot_file()));
         }
         files
     }
@@ -178,6 +179,7 @@ pub fn choose_in(places: &Places) -> Result<Choice, String> {
             files: vec![path],
             has_base: true,
             is_snapshot: false,
+            keeps_expired: false,
         }));
     }
     if places.snapshot.is_empty() {
@@ -196,6 +198,7 @@ pub fn choose_in(places: &Places) -> Result<Choice, String> {
         files,
         has_base: true,
         is_snapshot: true,
+        keeps_expired: false,
     }))
 }
 
@@ -276,11 +279,12 @@ pub(super) fn redis_set(places: &Places) -> Result<Option<Foreign>, String> {
         files,
         has_base: manifest.base.is_some(),
         is_snapshot: false,
+        keeps_expired: false,
     }))
 }
 
 /// An error if there are append-only files without a manifest: they contain data, but nothing says which of them are valid.
-fn orphans(places: &Places) -> Result<(), String> {
+pub(super) fn orphans(places: &Places) -> Result<(), String> {
     let logs = places.logs();
     let Ok(entries) = fs::read_dir(&logs) else {
         return Ok(());
@@ -345,7 +349,6 @@ fn renew_notes(places: &Places, manifest: &mut Manifest) {
     let files = places.beside();
     let is_noted = |path: &PathBuf| {
         taken::is_noted(&manifest.taken, path, &taken::name_below(&places.dir, path))
-            || is_ours(path)
     };
     if !files.iter().all(is_noted) {
         manifest.taken = taken::note_all(&places.dir, &files);
@@ -354,7 +357,7 @@ fn renew_notes(places: &Places, manifest: &mut Manifest) {
 }
 
 /// Stops the start if there are other data sets beside our own that it was not made from.
-fn ask_about_strangers(
+pub(super) fn ask_about_strangers(
     places: &Places,
     manifest: &Manifest,
     redis: Option<&Foreign>,

@@ -1,18 +1,51 @@
-//! Writes files that a redis-server can start from (`slotwise-dump export`), and warns where that is needed.
+//! Writes files that a redis-server can start from (`slotwise-dump export` and `merge`), and warns where that is needed.
 //!
 //! With `appendonly yes` Redis reads only its append-only directory, so a snapshot beside older append-only files is ignored,
 //! and then overwritten. An export is a directory with both: the snapshot, and an append-only directory whose base has the same
 //! content.
 
-use std::fs;
+use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
+use crate::base::clock::unix_ms;
+use crate::base::sys::is_open_elsewhere;
 use crate::config::{Config, SnapshotFiles};
+use crate::persistence::aof::hold::{Held, hold_directory};
 use crate::persistence::aof::redis_set;
 use crate::persistence::aof::taken::files_of_redis;
+use crate::persistence::file::{RealDisk, directory_of};
+use crate::persistence::parts::{self, Origin};
+use crate::persistence::rdb::{Dialect, Usage};
+use crate::persistence::snapshot::{self, About, Header};
 
-use super::inspect;
+use super::source::{self, Found, Source};
+
+/// The result of a merge or an export.
+#[derive(Debug)]
+pub struct Written {
+    /// The manifest or file that was read.
+    pub source: PathBuf,
+    /// Number of keys.
+    pub keys: u64,
+    /// The RDB version of the output.
+    pub version: u16,
+    /// The `databases` setting that the output needs, if the default is too low.
+    pub databases: Option<usize>,
+}
+
+impl Written {
+    /// The servers that can read the output, and why older ones cannot.
+    pub fn readers(&self) -> &'static str {
+        match self.version {
+            ..=10 => "Redis 7.0 or newer",
+            11..=12 => "Redis 7.4 or newer, because hash fields have a TTL",
+            13 => "Redis 8.6 or newer, because streams have idempotent producers",
+            14.. => "Redis 8.8 or newer, because streams have NACKed entries",
+        }
+    }
+}
 
 /// File names in Redis's configuration.
 #[derive(Clone, Debug)]
@@ -37,23 +70,110 @@ impl Default for Names {
 }
 
 /// Writes all data at `path` into the directory `out`, as files that Redis 7.0 and newer start from with `appendonly yes` and
-/// with `no`. With `replace`, files of Redis that are there are superseded. Returns the number of keys.
-pub fn export(path: &Path, out: &Path, names: &Names, replace: bool) -> Result<u64, String> {
+/// with `no`. With `replace`, files of Redis that are there are superseded.
+pub fn export(path: &Path, out: &Path, names: &Names, replace: bool) -> Result<Written, String> {
     let snapshot = out.join(&names.snapshot);
     let logs = out.join(&names.log_directory);
     let earlier = files_of_redis(out, &logs, &names.log);
-    let there = snapshot.exists().then_some(&snapshot).or(earlier.first());
-    if let Some(there) = there.filter(|_| !replace) {
-        return Err(format!(
-            "'{}' is there already; --force replaces it",
-            there.display()
-        ));
-    }
+    let _locks = (lock(out)?, lock(&logs)?);
+    refuse_if_open(&earlier)?;
+    check_output(&snapshot, &earlier, replace)?;
+    let source = Found::at(path)?.current(&snapshot)?;
     let failed = |error: io::Error| format!("Can't write in '{}': {error}", out.display());
     fs::create_dir_all(&logs).map_err(failed)?;
-    let keys = inspect::merge(path, &snapshot)?;
+    let written = write(&source, &snapshot)?;
     redis_set::write(&snapshot, &logs, &names.log, &earlier).map_err(failed)?;
-    Ok(keys)
+    Ok(written)
+}
+
+/// Writes all data at `path` into the snapshot `out`. With `replace`, an existing snapshot is replaced atomically.
+pub fn merge(path: &Path, out: &Path, replace: bool) -> Result<Written, String> {
+    // A backup may be written into the directory of a running server, but not over the server's own snapshot.
+    let is_from_server = |file: &PathBuf| Origin::of(&RealDisk, file).aof_enabled.is_some();
+    let is_servers =
+        out.ends_with(Names::default().snapshot) || parts::all(out).iter().any(is_from_server);
+    let _lock = if is_servers {
+        lock(directory_of(out))?
+    } else {
+        None
+    };
+    check_output(out, &[], replace)?;
+    write(&Found::at(path)?.current(out)?, out)
+}
+
+/// Fails if a server is using the directory. `None` if it does not exist.
+fn lock(directory: &Path) -> Result<Option<Held>, String> {
+    let held = directory.is_dir().then(|| hold_directory(directory));
+    held.transpose()
+        .map_err(|error| format!("Can't write in '{}': {error}.", directory.display()))
+}
+
+/// Fails if Redis, which takes no locks, has a file of its AOF open.
+fn refuse_if_open(files: &[PathBuf]) -> Result<(), String> {
+    let is_open = |path: &&PathBuf| File::open(path).is_ok_and(|file| is_open_elsewhere(&file));
+    let open: Vec<&PathBuf> = files.iter().filter(is_open).collect();
+    // Redis does not keep its manifest open. If every file seems open, the system cannot tell.
+    match open.first().filter(|_| open.len() < files.len()) {
+        Some(file) => Err(format!(
+            "Can't replace '{}': a running server is using it; stop the server first.",
+            file.display()
+        )),
+        None => Ok(()),
+    }
+}
+
+/// Fails if `out` is a file of an AOF, or, unless `replace` is set, if it or any of `others` exists.
+fn check_output(out: &Path, others: &[PathBuf], replace: bool) -> Result<(), String> {
+    for manifest in source::manifests_in(directory_of(out)) {
+        let mut files = source::of_file(&manifest)
+            .map(|aof| aof.files())
+            .unwrap_or_default();
+        files.push(manifest);
+        let is_lock = out.extension().is_some_and(|extension| extension == "lock");
+        if is_lock || files.iter().any(|file| file.file_name() == out.file_name()) {
+            return Err(format!(
+                "'{}' belongs to an AOF: choose another name",
+                out.display()
+            ));
+        }
+    }
+    let mut existing = parts::all(out);
+    existing.extend(out.exists().then(|| out.to_owned()));
+    match existing.first().or(others.first()).filter(|_| !replace) {
+        Some(file) => Err(format!(
+            "'{}' is there already; --force replaces it",
+            file.display()
+        )),
+        None => Ok(()),
+    }
+}
+
+fn write(source: &Source, out: &Path) -> Result<Written, String> {
+    let (mut recovered, scripts) = source.load()?;
+    let keyspace = &mut recovered.keyspaces[0];
+    keyspace.forget_newer(usize::MAX); // so that the oldest possible RDB version is written
+    let about = About {
+        header: Header {
+            now: unix_ms(),
+            functions: scripts.libraries().codes().map(<[u8]>::to_vec).collect(),
+            ..Header::default()
+        },
+        dialect: Dialect::Redis,
+        compress: true,
+        check_sum: true,
+        incremental_sync: true,
+        key_delay_us: 0,
+        usage: &|_| Usage::None,
+    };
+    let mut files = parts::Files::one(Arc::new(RealDisk), out.to_owned());
+    let keys = snapshot::save(&mut files, &[&[&*keyspace]], &about)
+        .map_err(|error| format!("Can't write '{}': {error}", out.display()))?;
+    Ok(Written {
+        source: source.path().to_owned(),
+        keys,
+        version: Origin::of(&RealDisk, out).version,
+        databases: source::databases_needed(keyspace),
+    })
 }
 
 /// The file that a Redis with `appendonly yes` and the default names would load from a directory, ignoring any snapshot.
@@ -118,7 +238,10 @@ mod tests {
             refused.contains("--force") && refused.contains("appendonly.aof.7"),
             "{refused}"
         );
-        assert_eq!(export(&snapshot, &scratch.path, &names, true), Ok(0));
+        assert_eq!(
+            export(&snapshot, &scratch.path, &names, true).unwrap().keys,
+            0
+        );
         let manifest =
             RedisManifest::parse(&fs::read(logs.join("appendonly.aof.manifest")).unwrap()).unwrap();
         let files: Vec<&str> = manifest.files().collect();

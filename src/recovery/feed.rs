@@ -17,8 +17,13 @@ use super::{Halt, number_of};
 
 /// Bytes of a snapshot read at a time.
 const CHUNK: usize = 1 << 20;
-/// The first bytes of a snapshot.
-pub(super) const SNAPSHOT_MAGIC: &[u8] = b"REDIS";
+/// Bytes that tell a snapshot from a log.
+pub(super) const MAGIC_BYTES: u64 = 6;
+
+/// Whether a file with these first bytes begins with a snapshot, in the format of Redis or of Valkey 9.
+pub(super) fn is_snapshot(first: &[u8]) -> bool {
+    first.starts_with(b"REDIS") || first.starts_with(b"VALKEY")
+}
 
 /// A file that counts the bytes read from it, and stops when the server does.
 pub(super) struct Counted<'a> {
@@ -204,15 +209,14 @@ impl<'a> Feed<'a> {
     pub fn log(&mut self, path: &Path, limit: u64) -> Result<LogEnd, Halt> {
         let mut file = Counted::open(path, self.status)?;
         let mut first = Vec::new();
-        let magic = SNAPSHOT_MAGIC.len() as u64;
         (&mut file)
-            .take(magic)
+            .take(MAGIC_BYTES)
             .read_to_end(&mut first)
             .map_err(|error| self.disk(path, &error))?;
-        if first == SNAPSHOT_MAGIC {
+        if is_snapshot(&first) {
             log::info!("Reading RDB base file on AOF loading...");
             let again = Counted::open(path, self.status)?;
-            self.status.load_done.fetch_sub(magic, Relaxed);
+            self.status.load_done.fetch_sub(first.len() as u64, Relaxed);
             let (file, rest, offset) = self.snapshot_of(again, path, None)?;
             return self.commands(rest.chain(file), path, offset);
         }

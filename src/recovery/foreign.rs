@@ -64,7 +64,7 @@ fn read_files(
     let mut feed = Feed::new(Executor::new(keyspace, config, now), config, status);
     if foreign.is_snapshot {
         for path in &foreign.files {
-            feed.snapshot(path, Some(now))?;
+            feed.snapshot(path, (!foreign.keeps_expired).then_some(now))?;
         }
         return Ok(feed.executor.into_keyspace());
     }

@@ -1,4 +1,4 @@
-//! Inspects files without a server: what they are, and all of their data as one snapshot (`slotwise-dump info` and `merge`).
+//! Describes files without a server (`slotwise-dump info`).
 //!
 //! It changes nothing in the directories it reads.
 
@@ -6,252 +6,52 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::fs::{self, File};
 use std::io::{self, Read};
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::path::Path;
 
-use crate::base::clock::unix_ms;
 use crate::config::Config;
-use crate::keyspace::Keyspace;
-use crate::persistence::Status;
-use crate::persistence::aof::manifest::{self, Durability, FileKind, Manifest};
+use crate::persistence::aof::manifest::{Durability, FileKind, Manifest};
 use crate::persistence::aof::reader::{Item, LogReader};
-use crate::persistence::aof::redis_set::RedisManifest;
-use crate::persistence::file::RealDisk;
+use crate::persistence::file::directory_of;
 use crate::persistence::parts;
-use crate::persistence::rdb::{Dialect, Event, Limits, Reader, Usage};
-use crate::persistence::snapshot::{self, About, Header};
-use crate::script::Scripts;
+use crate::persistence::rdb::{Event, Limits, Reader};
 
-use super::choice::{Foreign, own_manifest};
-use super::feed::SNAPSHOT_MAGIC;
-use super::own::Files;
-use super::{FunctionChange, Halt, foreign, functions, number_of, own};
-
-/// Number of databases that files may have: more than any server has.
-const DATABASES: u32 = 16384;
-
-/// What there is at a path.
-#[derive(Debug)]
-pub enum Source {
-    /// A set of our own: the path of its manifest, and the manifest.
-    Own(PathBuf, Manifest),
-    /// Redis's append-only directory: the path of its manifest, and the manifest.
-    Redis(PathBuf, RedisManifest),
-    /// Snapshots, one for each shard.
-    Snapshots(Vec<PathBuf>),
-    /// A snapshot or a log.
-    File(PathBuf),
-}
-
-/// Finds out what there is at a path: a file, a directory of append-only files, or a server's directory.
-pub fn find(path: &Path) -> Result<Source, String> {
-    if path.is_file() {
-        return match path.file_name() {
-            Some(name) if manifest::is_manifest(&name.to_string_lossy()) => listing(path)?
-                .map(|manifest| Source::Own(path.to_owned(), manifest))
-                .ok_or_else(|| {
-                    format!(
-                        "'{}' lists nothing: the first files were not complete",
-                        path.display()
-                    )
-                }),
-            Some(name)
-                if Path::new(name)
-                    .extension()
-                    .is_some_and(|ext| ext == "manifest") =>
-            {
-                redis_manifest(path)
-            }
-            _ => Ok(Source::File(path.to_owned())),
-        };
-    }
-    let entries = fs::read_dir(path).map_err(|error| cannot_read(path, &error))?;
-    let mut found: Vec<PathBuf> = entries.flatten().map(|entry| entry.path()).collect();
-    found.sort();
-    let mut own = Vec::new();
-    for path in found.iter().filter(|path| is_own_manifest(path)) {
-        own.extend(listing(path)?.map(|manifest| (path.clone(), manifest)));
-    }
-    match own.len() {
-        0 => {}
-        1 => {
-            return Ok(own
-                .pop()
-                .map(|(path, manifest)| Source::Own(path, manifest))
-                .expect("one is there"));
-        }
-        _ => return Err(several(path, &own[0].0, &own[1].0)),
-    }
-    let with = |ending: &str| -> Vec<PathBuf> {
-        let fits = |path: &&PathBuf| path.extension().is_some_and(|ext| ext == ending);
-        found.iter().filter(fits).cloned().collect()
-    };
-    let mut manifests = with("manifest");
-    manifests.retain(|path| !is_own_manifest(path));
-    match &manifests[..] {
-        [] => {}
-        [only] => return redis_manifest(only),
-        [first, second, ..] => return Err(several(path, first, second)),
-    }
-    let has_own = |path: &&PathBuf| {
-        let entries = fs::read_dir(path).into_iter().flatten().flatten();
-        let mut manifests = entries
-            .map(|entry| entry.path())
-            .filter(|path| is_own_manifest(path));
-        manifests.any(|path| !matches!(listing(&path), Ok(None)))
-    };
-    if let Some(directory) = found.iter().filter(|path| path.is_dir()).find(has_own) {
-        return find(directory);
-    }
-    let mut snapshots = with("rdb");
-    snapshots.retain(|path| !is_unfinished(path));
-    let mut names: Vec<PathBuf> = snapshots
-        .iter()
-        .map(|path| parts::configured_name(path))
-        .collect();
-    names.dedup();
-    if let [first, second, ..] = &names[..] {
-        return Err(format!(
-            "'{}' has several snapshots: name one ('{}' or '{}')",
-            path.display(),
-            first.display(),
-            second.display()
-        ));
-    }
-    if let [only] = &names[..] {
-        snapshots = parts::find(&RealDisk, only).map_err(|why| why.to_string())?;
-    }
-    if snapshots.is_empty() {
-        return Err(format!(
-            "There is nothing in '{}' that a server would start from: no manifest and no snapshot",
-            path.display()
-        ));
-    }
-    Ok(Source::Snapshots(snapshots))
-}
-
-/// Whether a snapshot still has its temporary name.
-fn is_unfinished(path: &Path) -> bool {
-    path.file_name()
-        .is_some_and(|name| name.to_string_lossy().starts_with("temp-"))
-}
-
-fn is_own_manifest(path: &Path) -> bool {
-    path.file_name()
-        .is_some_and(|name| manifest::is_manifest(&name.to_string_lossy()))
-}
-
-/// One of our manifests. A manifest without files was written before the first files were complete, and does not count.
-fn listing(path: &Path) -> Result<Option<Manifest>, String> {
-    let manifest = own_manifest(path)?;
-    Ok(manifest.filter(|manifest| !manifest.generations.is_empty()))
-}
-
-fn several(directory: &Path, first: &Path, second: &Path) -> String {
-    format!(
-        "'{}' has several manifests: name one ('{}' or '{}')",
-        directory.display(),
-        first.display(),
-        second.display()
-    )
-}
-
-/// The directory of a manifest.
-pub(super) fn directory_of(path: &Path) -> &Path {
-    path.parent().unwrap_or(Path::new("."))
-}
-
-fn cannot_read(path: &Path, error: &io::Error) -> String {
-    format!("Can't read '{}': {error}", path.display())
-}
-
-fn redis_manifest(path: &Path) -> Result<Source, String> {
-    let text = fs::read(path).map_err(|error| cannot_read(path, &error))?;
-    let manifest = RedisManifest::parse(&text)
-        .map_err(|(line, reason)| format!("'{}', line {line}: {reason}", path.display()))?;
-    Ok(Source::Redis(path.to_owned(), manifest))
-}
-
-/// Reads all data at a path and writes it into one snapshot, which replaces the file `out` when it is complete. Returns the
-/// number of keys.
-pub fn merge(path: &Path, out: &Path) -> Result<u64, String> {
-    let mut config = Config::default();
-    config.databases = DATABASES;
-    let config = Arc::new(config);
-    let status = Status::default();
-    let (mut keyspaces, changes) =
-        read(find(path)?, &config, &status).map_err(|halt| halt.text(true))?;
-    let scripts = Arc::new(Scripts::default());
-    functions::apply(&changes, &scripts)?;
-    let libraries = scripts.libraries();
-    let functions: Vec<Vec<u8>> = libraries.codes().map(<[u8]>::to_vec).collect();
-    let about = About {
-        header: Header {
-            now: unix_ms(),
-            used_memory: 0,
-            aof_base: false,
-            functions,
-            stream: None,
-        },
-        dialect: Dialect::Redis,
-        compress: config.rdbcompression,
-        check_sum: config.rdbchecksum,
-        incremental_sync: true,
-        key_delay_us: 0,
-        usage: &|_| Usage::None,
-    };
-    let shares: Vec<&Keyspace> = keyspaces.iter_mut().map(|one| &*one).collect();
-    let mut files = parts::Files::one(Arc::new(RealDisk), out.to_owned());
-    snapshot::save(&mut files, &[&shares[..]], &about)
-        .map_err(|error| format!("Can't write '{}': {error}", out.display()))
-}
-
-fn read(
-    source: Source,
-    config: &Arc<Config>,
-    status: &Status,
-) -> Result<(Vec<Keyspace>, Vec<FunctionChange>), Halt> {
-    let files = match source {
-        Source::Own(path, manifest) => {
-            let directory = directory_of(&path);
-            let read = own::recover(directory, manifest, config, 1, status, Files::Leave)?;
-            return Ok((read.keyspaces, read.functions));
-        }
-        Source::Redis(path, manifest) => {
-            let directory = path.parent().unwrap_or(Path::new("."));
-            manifest.files().map(|name| directory.join(name)).collect()
-        }
-        Source::Snapshots(files) => files,
-        Source::File(file) => vec![file],
-    };
-    let foreign = Foreign {
-        files,
-        ..Foreign::default()
-    };
-    let read = foreign::recover(&foreign, config, 1, status)?;
-    Ok((read.keyspaces, read.functions))
-}
+use super::feed::{MAGIC_BYTES, is_snapshot};
+use super::number_of;
+use super::source::{Found, Source, cannot_read};
 
 /// Describes what there is at a path.
 pub fn info(path: &Path) -> Result<String, String> {
     let mut text = String::new();
+    if path.is_file()
+        && path
+            .extension()
+            .is_none_or(|extension| extension != "manifest")
+    {
+        file_info(&mut text, path, "");
+        return Ok(text);
+    }
+    let found = Found::at(path)?;
     // Writing to a string cannot fail.
-    match find(path)? {
-        Source::Own(path, manifest) => own_info(&mut text, directory_of(&path), &manifest),
-        Source::Redis(path, manifest) => {
+    match &found.source {
+        Source::Own(path, manifest) => own_info(&mut text, directory_of(path), manifest),
+        Source::Redis(path, files) => {
             let _ = writeln!(text, "Redis append-only files: {}", path.display());
-            let directory = path.parent().unwrap_or(Path::new("."));
-            for name in manifest.files() {
-                file_info(&mut text, &directory.join(name), "  ");
-            }
+            files
+                .iter()
+                .for_each(|file| file_info(&mut text, file, "  "));
         }
-        Source::Snapshots(files) => {
+        Source::Snapshot(files) => {
             let _ = writeln!(text, "{} snapshots", files.len());
             files
                 .iter()
                 .for_each(|file| file_info(&mut text, file, "  "));
         }
-        Source::File(file) => file_info(&mut text, &file, ""),
+    }
+    if let Some(name) = found.snapshot.filter(|name| name.starts_with(path)) {
+        let _ = writeln!(text, "Snapshot beside the append-only files:");
+        parts::all(&name)
+            .iter()
+            .for_each(|file| file_info(&mut text, file, "  "));
     }
     Ok(text)
 }
@@ -269,7 +69,7 @@ fn own_info(text: &mut String, directory: &Path, manifest: &Manifest) {
     let _ = writeln!(text, "  boot id {}; {durability}", manifest.boot);
     for taken in &manifest.taken {
         let (name, bytes) = (&taken.name, taken.bytes);
-        let _ = writeln!(text, "  begun beside {name} ({bytes} bytes)");
+        let _ = writeln!(text, "  supersedes {name} ({bytes} bytes)");
     }
     for generation in &manifest.generations {
         let _ = writeln!(
@@ -315,11 +115,9 @@ pub(super) fn readable(path: &Path) -> Result<(), String> {
 fn look(path: &Path) -> io::Result<(Vec<String>, Option<String>)> {
     let mut file = File::open(path)?;
     let mut first = Vec::new();
-    (&mut file)
-        .take(SNAPSHOT_MAGIC.len() as u64)
-        .read_to_end(&mut first)?;
+    (&mut file).take(MAGIC_BYTES).read_to_end(&mut first)?;
     let mut lines = Vec::new();
-    if first != SNAPSHOT_MAGIC {
+    if !is_snapshot(&first) {
         let problem = look_at_log(first.chain(file), 0, &mut lines);
         return Ok((lines, problem));
     }

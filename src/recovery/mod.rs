@@ -11,6 +11,8 @@
 //! server gives these shards to its cores and continues writing as [`Recovered::manifest`] says.
 //!
 //! - `check.rs`: checks files without a server, and repairs what can be repaired (`slotwise-dump check`)
+//! - `source.rs`: finds and loads the data set at a path given to `slotwise-dump`
+//! - `skipped.rs`: reports the files that startup does not load
 //! - `power_disk.rs`: a simulated disk that knows what a power loss would leave
 
 pub mod check;
@@ -25,6 +27,8 @@ pub mod functions;
 pub mod inspect;
 mod own;
 mod script;
+mod skipped;
+mod source;
 
 #[cfg(test)]
 mod power_disk;
@@ -50,6 +54,7 @@ use own::Files;
 
 pub use choice::{Choice, choose};
 pub use functions::FunctionChange;
+pub use skipped::Skipped;
 
 /// How often progress is logged while files are read.
 const PROGRESS_EVERY: Duration = Duration::from_secs(5);

@@ -58,11 +58,7 @@ pub(super) fn recover(
         } else {
             Keyspace::redistribute(keyspaces, generation.shards)
         };
-        let set = Logs {
-            directory,
-            generation,
-            is_last: at + 1 == last,
-        };
+        let set = Logs::new(directory, generation, at + 1 == last);
         let mut limits = set.all();
         let is_surveyed =
             set.is_last && (generation.shards > 1 || power_lost || set.ends_with_zeros()?);
@@ -72,7 +68,9 @@ pub(super) fn recover(
             number_max = number_max.max(judged.number_max);
             report(&set, &judged, config)?;
             if files == Files::Cut {
-                set.cut(&judged.verdict.keep)?;
+                for (path, length) in set.cuts(&judged.verdict.keep) {
+                    cut_file(&path, length)?;
+                }
                 if power_lost {
                     note_whole(directory, &mut manifest)?;
                 }
@@ -131,12 +129,7 @@ fn note_whole(directory: &Path, manifest: &mut Manifest) -> Result<(), Halt> {
         return Ok(());
     }
     if let Some(generation) = manifest.generations.last() {
-        let last = Logs {
-            directory,
-            generation,
-            is_last: true,
-        };
-        last.sync()?; // the earlier files were synced when this one began
+        Logs::new(directory, generation, true).sync()?; // the earlier files were synced when this one began
     }
     manifest.boot.clear();
     let path = directory.join(manifest.name());
@@ -160,6 +153,8 @@ pub(super) struct Logs<'a> {
     pub generation: &'a Generation,
     /// It is the last generation: its logs may have incomplete ends.
     pub is_last: bool,
+    /// The incremental files of each shard.
+    incrementals: Vec<Vec<PathBuf>>,
 }
 
 /// The result of reading one shard's files.
@@ -186,7 +181,7 @@ pub(super) enum Tolerance {
     End,
     /// Missing data that was not synced.
     Torn,
-    /// Damage anywhere.
+    /// Corruption anywhere, including commands that cannot be replayed.
     Anything,
 }
 
@@ -194,8 +189,6 @@ pub(super) enum Tolerance {
 #[derive(Clone, Copy)]
 struct Manner {
     tolerance: Tolerance,
-    /// Also check whether a start could replay the commands.
-    examines: bool,
     /// Ignore what was written at this moment and later.
     before: Option<u64>,
 }
@@ -207,14 +200,35 @@ struct Surveyed {
     damage: Option<(PathBuf, String)>,
 }
 
-impl Logs<'_> {
-    /// A shard's incremental files, in order.
-    pub fn incrementals(&self, shard: usize) -> Vec<PathBuf> {
-        self.generation
-            .of_shard(shard)
-            .filter(|file| file.kind == FileKind::Incremental)
-            .map(|file| self.directory.join(&file.name))
-            .collect()
+impl<'a> Logs<'a> {
+    pub fn new(directory: &'a Path, generation: &'a Generation, is_last: bool) -> Self {
+        let is_empty = |path: &PathBuf| {
+            path.metadata()
+                .is_ok_and(|file| file.is_file() && file.len() == 0)
+        };
+        let of_shard = |shard| {
+            let mut files: Vec<PathBuf> = generation
+                .of_shard(shard)
+                .filter(|file| file.kind == FileKind::Incremental)
+                .map(|file| directory.join(&file.name))
+                .collect();
+            // A rewrite lists the next file before the shard switches to it, so a crash can tear the file before an empty one.
+            while files.len() > 1 && files.last().is_some_and(is_empty) {
+                files.pop();
+            }
+            files
+        };
+        Logs {
+            directory,
+            generation,
+            is_last,
+            incrementals: (0..generation.shards).map(of_shard).collect(),
+        }
+    }
+
+    /// A shard's incremental files in order, up to the last one that was written to.
+    pub fn incrementals(&self, shard: usize) -> &[PathBuf] {
+        &self.incrementals[shard]
     }
 
     pub fn base(&self, shard: usize) -> Option<PathBuf> {
@@ -246,28 +260,29 @@ impl Logs<'_> {
         vec![everything; self.generation.shards]
     }
 
-    /// Cuts off what is not valid.
-    pub fn cut(&self, keep: &[Position]) -> Result<(), Halt> {
-        for (shard, keep) in keep.iter().enumerate() {
-            for (at, path) in self.incrementals(shard).iter().enumerate() {
-                let length = match at.cmp(&keep.file) {
-                    std::cmp::Ordering::Less => continue,
-                    std::cmp::Ordering::Equal => keep.offset,
-                    std::cmp::Ordering::Greater => 0,
-                };
-                cut_file(path, length)?;
+    /// The files that extend beyond `keep`, each with its new length. A shard's later files come first, so that a crash between
+    /// two truncations leaves no gap in its log.
+    pub fn cuts(&self, keep: &[Position]) -> Vec<(PathBuf, u64)> {
+        let mut cuts = Vec::new();
+        for (files, keep) in self.incrementals.iter().zip(keep) {
+            for (at, path) in files.iter().enumerate().skip(keep.file).rev() {
+                let length = if at == keep.file { keep.offset } else { 0 };
+                if !path.metadata().is_ok_and(|file| file.len() <= length) {
+                    cuts.push((path.clone(), length));
+                }
             }
         }
-        Ok(())
+        cuts
     }
 
     /// Syncs all logs.
     fn sync(&self) -> Result<(), Halt> {
-        for shard in 0..self.generation.shards {
-            for path in self.incrementals(shard) {
-                let synced = File::open(&path).and_then(|file| file.sync_all());
-                synced.map_err(|error| failed("sync", &path, &error))?;
-            }
+        // Empty files too: a truncation may not be on disk yet.
+        let files = self.generation.files.iter();
+        for file in files.filter(|file| file.kind == FileKind::Incremental) {
+            let path = self.directory.join(&file.name);
+            let synced = File::open(&path).and_then(|file| file.sync_all());
+            synced.map_err(|error| failed("sync", &path, &error))?;
         }
         let synced = crate::base::sys::sync_directory(self.directory);
         synced.map_err(|error| failed("sync", self.directory, &error))
@@ -378,30 +393,11 @@ pub(super) fn judge(
     lost: Option<Durability>,
     status: &Status,
 ) -> Result<Judged, Halt> {
-    judge_as(set, lost, false, status)
-}
-
-/// The same for a check, which is not followed by a start: also finds commands that cannot be replayed.
-pub(super) fn judge_examined(
-    set: &Logs<'_>,
-    lost: Option<Durability>,
-    status: &Status,
-) -> Result<Judged, Halt> {
-    judge_as(set, lost, true, status)
-}
-
-fn judge_as(
-    set: &Logs<'_>,
-    lost: Option<Durability>,
-    examines: bool,
-    status: &Status,
-) -> Result<Judged, Halt> {
     let manner = Manner {
         tolerance: match lost {
             Some(_) => Tolerance::Torn,
             None => Tolerance::End,
         },
-        examines,
         before: None,
     };
     let surveyed = survey_all(set, manner, status)?;
@@ -419,7 +415,6 @@ fn judge_as(
 pub(super) fn judge_damaged(set: &Logs<'_>, status: &Status) -> Result<Judged, Halt> {
     let mut manner = Manner {
         tolerance: Tolerance::Anything,
-        examines: true,
         before: None,
     };
     let mut surveyed = survey_all(set, manner, status)?;
@@ -455,11 +450,15 @@ fn survey_all(set: &Logs<'_>, manner: Manner, status: &Status) -> Result<Vec<Sur
     let shards: Vec<usize> = (0..set.generation.shards).collect();
     in_parallel(shards, status, |shard| {
         let files = set.incrementals(shard);
-        if !manner.examines {
-            return survey(&files, manner, status, &mut |_| Ok(()));
+        // Startup fails on a missing file when it syncs, even beyond the valid part of the log.
+        for path in files {
+            Counted::open(path, status)?;
+        }
+        if manner.tolerance != Tolerance::Anything {
+            return survey(files, manner, status, &mut |_| Ok(()));
         }
         let mut examiner = Examiner::new(shard, set.generation.shards);
-        survey(&files, manner, status, &mut |args| examiner.examine(args))
+        survey(files, manner, status, &mut |args| examiner.examine(args))
     })
 }
 
@@ -551,6 +550,13 @@ fn survey(
                 path.display(),
                 survey.end().offset
             )));
+        }
+        if !is_last && tolerance == Tolerance::Anything && damage.is_none() {
+            let reason = format!(
+                "at offset {}: it is truncated, and is not the last file",
+                survey.end().offset
+            );
+            damage = Some((path.clone(), reason));
         }
         return Ok(Surveyed {
             survey,

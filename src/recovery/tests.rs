@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::own::Files;
-use super::{Choice, Halt, Recovered, check, choice, inspect, own, recover};
+use super::{Choice, Halt, Recovered, check, choice, export, inspect, own, recover};
 use crate::base::random::Random;
 use crate::command::harness::Harness;
 use crate::config::Config;
@@ -656,7 +656,7 @@ fn a_snapshot_of_all_that_lies_there_is_made_without_touching_it() {
     let mut manifest = manifest_of(&boot_id(), Durability::Relaxed);
     lay_down(&scratch.path, &mut manifest, &world.logs, 1);
     let out = scratch.path.join("out.rdb");
-    inspect::merge(&scratch.path, &out).unwrap();
+    export::merge(&scratch.path, &out, false).unwrap();
     let other = Scratch::new();
     std::fs::rename(&out, other.path.join("dump.rdb")).unwrap();
     let text = inspect::info(&other.path).unwrap();

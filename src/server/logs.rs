@@ -17,7 +17,7 @@ use crate::persistence::aof::manifest::{Durability, FileKind, Manifest};
 use crate::persistence::aof::rewrite::{NUMBERS_OF_A_RUN, durability};
 use crate::persistence::aof::set::{Set, boot_id, is_full, latest, settle_name};
 use crate::persistence::file::{Disk, RealDisk};
-use crate::recovery::{self, Choice, Recovered, export};
+use crate::recovery::{self, Choice, Recovered, Skipped, export};
 
 use super::recover;
 
@@ -93,6 +93,7 @@ pub(super) fn start(
         }
         other => (other, Vec::new()),
     };
+    Skipped::with_aof(config, &choice).preserve();
     let Some(recovered) = recover::bring_back(choice, config, shards, observatory)? else {
         return Ok(()); // told to stop meanwhile
     };

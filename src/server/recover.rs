@@ -51,6 +51,7 @@ pub(super) fn write_bases(
                 now,
                 used_memory,
                 aof_base: true,
+                aof_enabled: None,
                 // They are the server's, not a shard's: one file has them.
                 functions: if shard == 0 {
                     functions.clone()

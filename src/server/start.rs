@@ -22,17 +22,20 @@ use crate::persistence::flow::Sender;
 use crate::persistence::load::{self, LoadError, Plan, Report, StreamFacts};
 use crate::persistence::parts;
 use crate::persistence::rdb::Limits;
+use crate::recovery::Skipped;
 use crate::replication::{Backlog, Replid};
 use crate::resp::request::write_command;
 use crate::script::{CoreScripts, Scripts};
 
 /// The files to load: one for all shards, one for each of a server like this, or none.
 pub(super) fn snapshot_files(config: &Config) -> Result<Vec<PathBuf>, String> {
-    if config.dbfilename.is_empty() {
-        return Ok(Vec::new());
-    }
     let path = config.dir.join(&config.dbfilename);
-    parts::find(&RealDisk, &path).map_err(|error| error.to_string())
+    let files = match config.dbfilename.is_empty() {
+        true => Vec::new(),
+        false => parts::find(&RealDisk, &path).map_err(|error| error.to_string())?,
+    };
+    Skipped::without_aof(config, &files);
+    Ok(files)
 }
 
 /// Loads the files into the shards. The text of an error is for whoever started the server.

@@ -13,7 +13,7 @@ use super::access::usage;
 use super::own::Shard;
 use super::shards::Shards;
 use crate::config::{Config, RdbVersion};
-use crate::persistence::aof::redis_set;
+use crate::persistence::aof::{redis_set, taken};
 use crate::persistence::background::{self, Bound, Consumer, Ending, Feed, Layout, Plan, Wake};
 use crate::persistence::file::{Disk, Output, RealDisk};
 use crate::persistence::parts::Files;
@@ -111,6 +111,10 @@ pub fn cut(
     };
     let ended = status.clone();
     let feed = background::start(plan, consumer, move |feed, ending| {
+        if matches!(ending, Ending::Done { .. }) {
+            // For any purpose: a disk-based full sync replaces the snapshot too.
+            taken::record_snapshot(&config, &ended.log);
+        }
         on_end(&ending);
         ended.saves.writer_ends(feed);
         if let Some(wake) = ended.saves.wake() {
@@ -183,6 +187,7 @@ fn header(now: i64, status: &crate::persistence::Status, aof_base: bool) -> Head
         now,
         used_memory: tikv_jemalloc_ctl::stats::allocated::read().unwrap_or(0) as u64,
         aof_base,
+        aof_enabled: (!aof_base).then(|| status.log.on.load(Relaxed)),
         functions: status.functions.sources(),
         stream: status.followed(),
     }
@@ -314,6 +319,7 @@ pub fn save_now(shards: &mut Shards<'_>) -> bool {
             let changes = shards.iter().map(|shard| shard.effects.changes()).sum();
             status.saved(now, changes);
             log::info!("DB saved on disk");
+            taken::record_snapshot(&config, &status.log);
             keep_up_for_redis(&config, &status);
             true
         }

@@ -9,6 +9,7 @@ use crate::mesh::control_message::ControlAsk;
 use crate::mesh::message::{Ask, CoreAnswer};
 use crate::persistence::Status;
 use crate::persistence::file::RealDisk;
+use crate::persistence::guard;
 use crate::persistence::load::{self, LoadError, Plan};
 use crate::persistence::parts;
 use crate::persistence::rdb::{Limits, Loaded};
@@ -311,6 +312,7 @@ pub fn reload_snapshot(
     });
     match loaded {
         Ok(()) => {
+            guard::accept(&files);
             log::warn!("DB reloaded by DEBUG RELOAD");
             Ok(())
         }

@@ -29,17 +29,21 @@ fn busy(text: String) -> io::Error {
 /// Locks the set whose files begin with `prefix`. The error is `ResourceBusy` if another server holds it, and names that
 /// server.
 pub fn hold(directory: &Path, prefix: &str) -> io::Result<Held> {
+    Ok(Held {
+        _directory: share_directory(directory)?,
+        _set: hold_set(directory, prefix)?,
+    })
+}
+
+fn share_directory(directory: &Path) -> io::Result<File> {
     let shared = opened(|| File::open(directory))?;
     if let Err(TryLockError::WouldBlock) = shared.try_lock_shared() {
         return Err(busy(
-            "a server of an earlier version writes there, which shares its directory with no other"
+            "slotwise-dump or a server of an earlier version writes there, which shares its directory with no other"
                 .to_owned(),
         ));
     }
-    Ok(Held {
-        _directory: shared,
-        _set: hold_set(directory, prefix)?,
-    })
+    Ok(shared)
 }
 
 fn hold_set(directory: &Path, prefix: &str) -> io::Result<Option<File>> {
@@ -75,6 +79,46 @@ fn hold_set(directory: &Path, prefix: &str) -> io::Result<Option<File>> {
         }
         Err(TryLockError::Error(_)) => Ok(None), // a file system without locks
     }
+}
+
+/// Locks a set for `slotwise-dump`. Creates no lock file, since the server's user might be unable to open it.
+pub fn hold_for_repair(directory: &Path, prefix: &str) -> io::Result<Held> {
+    // Earlier versions have no lock file, and it may have been deleted. Every server locks the directory.
+    let whole = hold_directory(directory);
+    let Ok(file) = File::open(directory.join(format!("{prefix}.lock"))) else {
+        return whole;
+    };
+    let is_locked = matches!(file.try_lock(), Err(TryLockError::WouldBlock));
+    let held = match whole {
+        Ok(held) => held,
+        Err(_) => Held {
+            _directory: share_directory(directory)?,
+            _set: None,
+        }, // with the servers of other sets
+    };
+    match is_locked {
+        true => Err(in_use()),
+        false => Ok(Held {
+            _set: Some(file),
+            ..held
+        }),
+    }
+}
+
+/// Locks a whole directory. The error is `ResourceBusy` if a server keeps its snapshot or its AOF there.
+pub fn hold_directory(directory: &Path) -> io::Result<Held> {
+    let file = File::open(directory)?;
+    match file.try_lock() {
+        Err(TryLockError::WouldBlock) => Err(in_use()),
+        _ => Ok(Held {
+            _directory: file,
+            _set: None,
+        }),
+    }
+}
+
+fn in_use() -> io::Error {
+    busy("a running server is using it; stop the server first".to_owned())
 }
 
 /// Whether a server holds the set whose files begin with `prefix`.

@@ -6,7 +6,7 @@ mod late;
 mod place;
 
 pub use late::is_full;
-pub use place::latest;
+pub use place::{latest, newest};
 
 use std::fs;
 use std::io;
@@ -17,6 +17,7 @@ use super::hold::Held;
 use super::log::Growing;
 use super::manifest::{self, Durability, FileEntry, FileKind, Generation, Manifest, Taken};
 use crate::persistence::file::{self, Disk};
+use crate::persistence::parts;
 
 /// A set of files and their directory.
 pub struct Set {
@@ -233,6 +234,20 @@ impl Set {
                 .filter(|one| !taken.contains(one))
                 .collect::<Vec<_>>(),
         );
+    }
+
+    /// Records that the set supersedes the snapshot `files`, which have replaced the earlier ones of the configured `name`.
+    pub fn supersede(&mut self, name: &str, files: Vec<Taken>) -> io::Result<()> {
+        let taken = &mut self.manifest.taken;
+        taken.retain(|one| {
+            one.name != name && parts::configured_name(Path::new(&one.name)) != Path::new(name)
+        });
+        taken.extend(files);
+        // Until then the manifest on disk lists other files, for which this is not true.
+        if self.is_beginning() || self.is_late() {
+            return Ok(());
+        }
+        self.publish()
     }
 
     /// Sets what the next manifest says about the present run of the server.

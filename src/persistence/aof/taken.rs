@@ -2,18 +2,22 @@
 //!
 //! The manifest notes the files that were there when the set was begun, so that a later start does not ask whether they are
 //! another data set. Comparing name, size and time costs nothing; the checksum recognizes a file that was copied, renamed or
-//! given a new owner.
+//! given a new owner. Each snapshot saved while the set is written is recorded too, so one without a record was restored, or
+//! saved with `appendonly no`.
 
 use std::fs::{self, File, Metadata};
 use std::io::{self, Read, Seek, SeekFrom};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::Ordering::Relaxed;
 
 use xxhash_rust::xxh64::Xxh64;
 
 use super::manifest::Taken;
+use super::status::LogStatus;
 use crate::config::Config;
 use crate::persistence::file::{RealDisk, opened};
+use crate::persistence::guard;
 use crate::persistence::parts::{self, Origin};
 
 /// In a longer file the checksum covers this many pieces of [`PIECE`] bytes, the beginning and the end included. Snapshots end
@@ -170,6 +174,31 @@ pub fn beside(config: &Config) -> Vec<Taken> {
         );
     }
     note_all(&config.dir, &files)
+}
+
+/// Records the server's own snapshot in the manifest, if the AOF has every write that the snapshot has. Waits for the disk.
+pub fn record_snapshot(config: &Config, status: &LogStatus) {
+    if !status.on.load(Relaxed) || status.trouble().is_some() || config.dbfilename.is_empty() {
+        return;
+    }
+    let Some(recorded) = status
+        .lock_set()
+        .as_ref()
+        .map(|set| set.manifest().taken.clone())
+    else {
+        return;
+    };
+    let files = parts::find(&RealDisk, &config.dir.join(&config.dbfilename)).unwrap_or_default();
+    let is_recorded = |file: &PathBuf| is_noted(&recorded, file, &name_below(&config.dir, file));
+    if files.iter().all(is_recorded) || files.iter().any(|file| guard::is_unknown(file)) {
+        return;
+    }
+    let files = note_all(&config.dir, &files);
+    if let Some(set) = &mut *status.lock_set()
+        && let Err(error) = set.supersede(&config.dbfilename, files)
+    {
+        log::warn!("Can't record the snapshot in the AOF manifest: {error}");
+    }
 }
 
 /// Notes these files in a server's directory, without those that cannot be read.

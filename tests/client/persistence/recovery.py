@@ -659,29 +659,29 @@ CHECKS = {
 }
 
 
-def main():
+def main(suite, checks, shards):
     parser = argparse.ArgumentParser()
     parser.add_argument("--slotwise", default=default_slotwise())
     parser.add_argument("--redis", default="redis-server")
-    parser.add_argument("--shards", type=int, default=1)
+    parser.add_argument("--shards", type=int, default=shards)
     parser.add_argument("--seed", type=int, default=7200)
     parser.add_argument("--cuts", type=int, default=4)
-    parser.add_argument("checks", nargs="*", choices=[*CHECKS, []])
+    parser.add_argument("checks", nargs="*", choices=[*checks, []])
     options = parser.parse_args()
     passed = failed = 0
-    for name in options.checks or CHECKS:
+    for name in options.checks or checks:
         print(f"{name}:")
         try:
-            CHECKS[name](options)
+            checks[name](options)
             passed += 1
         except (Failure, OSError, RuntimeError, TimeoutError, StopIteration) as error:
             failed += 1
             print(f"  FAILED (seed {options.seed}): {error}")
         while LIVE:
             LIVE.pop().stop()
-    print(f"recovery with {options.shards} shards: {passed} passed, {failed} failed")
+    print(f"{suite} with {options.shards} shards: {passed} passed, {failed} failed")
     return 1 if failed else 0
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    sys.exit(main("recovery", CHECKS, shards=1))

@@ -253,6 +253,7 @@ impl Control {
             now: unix_ms(),
             used_memory: self.observatory.used_memory(),
             aof_base: false,
+            aof_enabled: None,
             functions,
             stream: Some(start.stream.clone()),
         };

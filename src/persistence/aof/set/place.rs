@@ -129,15 +129,10 @@ pub fn latest(
     disk: &dyn Disk,
     directory: &Path,
     prefix: &str,
-    mut found: Manifest,
+    found: Manifest,
 ) -> io::Result<(Manifest, Vec<Other>)> {
-    let paths = names_of(&found.generations).map(Path::new);
-    let elsewhere = paths.filter(|path| path.is_absolute());
-    let elsewhere: BTreeSet<PathBuf> = elsewhere
-        .filter_map(|path| Some(path.parent()?.to_owned()))
-        .collect();
     let mut others = Vec::new();
-    for other in elsewhere {
+    for other in elsewhere(&found) {
         let held = disk.hold(&other, prefix).map_err(|error| {
             io::Error::new(error.kind(), format!("in '{}': {error}", other.display()))
         })?;
@@ -146,6 +141,17 @@ pub fn latest(
             directory.display(),
             other.display()
         );
+        others.push(Other {
+            directory: other,
+            _held: held,
+        });
+    }
+    Ok((newest(directory, prefix, found)?, others))
+}
+
+/// The manifest that [`latest`] returns, without taking any lock.
+pub fn newest(directory: &Path, prefix: &str, mut found: Manifest) -> io::Result<Manifest> {
+    for other in elsewhere(&found) {
         let text = fs::read_to_string(other.join(manifest::name_of(prefix)));
         if let Some(there) = text.ok().and_then(|text| Manifest::parse(&text).ok())
             && there.next_number > found.next_number
@@ -157,12 +163,17 @@ pub fn latest(
                 ..there
             };
         }
-        others.push(Other {
-            directory: other,
-            _held: held,
-        });
     }
-    Ok((found, others))
+    Ok(found)
+}
+
+/// The other directories in which a manifest lists files.
+fn elsewhere(manifest: &Manifest) -> BTreeSet<PathBuf> {
+    let paths = names_of(&manifest.generations).map(Path::new);
+    paths
+        .filter(|path| path.is_absolute())
+        .filter_map(|path| Some(path.parent()?.to_owned()))
+        .collect()
 }
 
 fn names_of(generations: &[Generation]) -> impl Iterator<Item = &str> {
