@@ -52,11 +52,7 @@ pub(super) fn publish_shard(counters: &CoreCounters, shard: &Shard) {
     counters
         .evictable
         .set((shard.evictable() + freed_later) as u64);
-    for db in 0..shard.keyspace.databases() {
-        let db_counts = shard.keyspace.db(db);
-        counters.keys[db].set(db_counts.keys() as u64);
-        counters.expires[db].set(db_counts.expires() as u64);
-    }
+    counters.publish_keyspace(&shard.keyspace);
 }
 
 /// When the core does its regular work.
