@@ -17,7 +17,10 @@ use crate::control::{logging, sentinel_surroundings};
 use crate::observe::{About, Observatory};
 use crate::sentinel::{Sentinel, declare_the_same, is_sentinel_line};
 
-use super::boot::{System, initial_users, pid_file, random_id, supervision, tls_context};
+use super::boot::{
+    System, adjust_descriptors, crash_reports, initial_users, pid_file, random_id, report_faults,
+    supervision, tls_context,
+};
 
 /// What a Sentinel does otherwise than a server where nothing is said: others must reach it.
 const DEFAULTS: &[u8] = b"port 26379\nprotected-mode no\n";
@@ -153,7 +156,7 @@ fn read(line: &CommandLine) -> Result<Read, String> {
 pub(super) fn serve(line: &CommandLine) -> Result<(), String> {
     table::be_sentinel();
     let read = read(line)?;
-    let config = read.config;
+    let mut config = read.config;
     table::start(&config)?;
     // The paths of scripts are relative to it.
     if config.dir != Path::new("") {
@@ -198,6 +201,7 @@ pub(super) fn serve(line: &CommandLine) -> Result<(), String> {
         log::warn!("{warning}");
     }
     let users = initial_users(&config, &read.users)?;
+    adjust_descriptors(&mut config, 0);
     let tls = tls_context(&config)?;
     let listeners = listen(&config).map_err(|error| {
         format!(
@@ -229,6 +233,8 @@ pub(super) fn serve(line: &CommandLine) -> Result<(), String> {
         std::os::unix::ffi::OsStringExt::into_vec(program),
         Some(&read.path),
     );
+    crash_reports(&config);
+    report_faults(&config);
     let mut observatory = Observatory::new(
         1,
         table::commands().all().len(),
