@@ -2,7 +2,7 @@
 
 Three Sentinels, Slotwise's and Redis's in any mixture, watch a primary with two replicas. The primary is killed, sleeps
 (DEBUG SLEEP) or is cut off; a replica takes over, the others follow it, the old one comes back as a replica, and nothing that
-two replicas had acknowledged is lost.
+two replicas had acknowledged is lost. After each failover all running nodes and Sentinels are killed and restarted.
 
     tests/run.py sentinel [WORD ...] [--nodes s4,r,s1] [--sentinels s,r,s] [--slotwise PATH] [--redis PATH]
 
@@ -21,12 +21,14 @@ import time
 import traceback
 
 import replication_kit as kit
+import sentinel_manual
+import sentinel_process
 import support
 from replication_kit import equal, same_data, test, true, wait_same_offset
+from sentinel_kit import FAILOVER_SECONDS_MAX, Bench, config_file, survives_restart
 from sentinel_split import NoNamespaces, Split
 from support import wait_until
 
-FAILOVER_SECONDS_MAX = 90
 CONFIGURATION = """port {port}
 bind 127.0.0.1
 sentinel monitor mine {host} {primary} 2
@@ -41,7 +43,8 @@ class Watched:
     the test's own clients say after AUTH, to servers and Sentinels."""
 
     def __init__(self, options, *extra, lines="", host="127.0.0.1", login=()):
-        self.bench = kit.Bench(options, "r", "r")
+        self.bench = Bench(options)
+        self.promoted = None
         self.bench.login = login
         self.sentinels = []
         kinds = options.nodes.split(",")
@@ -50,6 +53,7 @@ class Watched:
             self.primary, self.replicas = self.nodes[0], self.nodes[1:]
             for replica in self.replicas:
                 replica.follow(self.primary)
+                replica.must("CONFIG", "REWRITE")
             for replica in self.replicas:
                 replica.wait_up()
             for number, kind in enumerate(options.sentinels.split(",")):
@@ -87,16 +91,23 @@ class Watched:
         port = self.address()
         promoted = next(node for node in self.nodes if node.port == port)
         wait_until(lambda: promoted.info()["role"] == "master", 20, "the promoted one to be a primary")
+        self.promoted = promoted
         return promoted
 
     def __enter__(self):
         return self
 
     def __exit__(self, kind, *_):
-        if kind is not None:
-            print(self.bench.logs(12))
-            print("\n".join(server.log_tail(int(os.environ.get("SLOTWISE_TEST_LOG", "8"))) for server in self.sentinels))
-        self.close()
+        failed = True
+        try:
+            if kind is None and self.promoted is not None:
+                survives_restart(self.promoted, self.nodes, self.sentinels)
+            failed = kind is not None
+        finally:
+            if failed:
+                print(self.bench.logs(12))
+                print("\n".join(server.log_tail(int(os.environ.get("SLOTWISE_TEST_LOG", "8"))) for server in self.sentinels))
+            self.close()
 
     def close(self):
         for server in self.sentinels:
@@ -176,7 +187,7 @@ def three_files_of_four_lines_are_enough(options):
     """The exercise that everybody begins with: a primary, a replica, three Sentinels, all of them asked by redis-cli."""
     if not shutil.which("redis-cli"):
         return "redis-cli is missing"
-    bench, sentinels = kit.Bench(options, "r", "r"), []
+    bench, sentinels = Bench(options), []
     try:
         primary, replica = [bench.node(kind) for kind in options.nodes.split(",")[:2]]
         replica.follow(primary)
@@ -206,6 +217,8 @@ def three_files_of_four_lines_are_enough(options):
                                == ["127.0.0.1", str(replica.port)], FAILOVER_SECONDS_MAX, "the new address")
             finally:
                 sleep.kill()
+        primary.end(9)
+        survives_restart(replica, [], sentinels)
     finally:
         for server in sentinels:
             server.stop()
@@ -215,17 +228,18 @@ def three_files_of_four_lines_are_enough(options):
 
 @test()
 def a_file_that_windows_has_saved_is_read(options):
+    primary = support.free_port()
     for encoding in ("utf-8-sig", "utf-16"):
         server = support.Server(encoding, [options.slotwise, "{conf}", "--sentinel", "--bind", "127.0.0.1"])
         path = os.path.join(server.dir, "sentinel.conf")
         with open(path, "w", encoding=encoding, newline="\r\n") as file:
-            file.write(f"sentinel monitor mymaster 127.0.0.1 6379 2\nport {server.port}\n")
+            file.write(f"sentinel monitor mymaster 127.0.0.1 {primary} 2\nport {server.port}\n")
         server.command = [word.replace("{conf}", path) for word in server.command]
         try:
             server.start()
             with server.client() as client:
                 address = client.must("SENTINEL", "GET-MASTER-ADDR-BY-NAME", "mymaster")
-            equal(address, [b"127.0.0.1", b"6379"], encoding)
+            equal(address, [b"127.0.0.1", b"%d" % primary], encoding)
         finally:
             server.stop()
 
@@ -264,6 +278,8 @@ def a_replica_without_its_primarys_data_is_not_chosen(options):
         write_for_sure(watched.primary, "sure", 50)
         watched.primary.must("ACL", "SETUSER", "default", "-psync", "-sync")  # those who follow go on
         empty.end(9)
+        path = config_file(empty.server)
+        path.write_text(re.sub(r"(?m)^replicaof .*", "", path.read_text()))  # it restarts as an empty primary
         empty.start()
         empty.config(replica_priority=1)  # it would be the first
         equal(empty.must("DBSIZE"), 0)
@@ -386,6 +402,7 @@ def subscribers_learn_each_step(options):
         old, new = heard[-1][1].split(b" ")[1:3], heard[-1][1].split(b" ")[3:5]
         equal(old, [b"127.0.0.1", str(watched.primary.port).encode()])
         true(new != old, heard[-1])
+        watched.wait_failover()
 
 
 @test()
@@ -414,6 +431,7 @@ def a_client_that_asks_the_sentinels_follows(options):
         wait_until(written, FAILOVER_SECONDS_MAX, "a write by the name of the service")
         equal(primary.get("a"), b"1")
         true(sentinel.discover_master("mine")[1] != watched.primary.port, "another address")
+        watched.wait_failover()
     return None
 
 
@@ -448,6 +466,7 @@ def a_primary_on_the_minoritys_side_is_replaced_and_steps_down(options):
         for node in others:
             same_data(promoted, node)
         equal(promoted.must("GET", "sure"), b"1")
+        survives_restart(promoted, others, [host.sentinel for host in split.hosts])
     return None
 
 
@@ -496,15 +515,17 @@ def main():
     options.full = False
     kit.ports_of_environment()
     from concurrent.futures import ThreadPoolExecutor
-    chosen = [one for one in kit.TESTS if one.__module__ == __name__ and (not options.words or any(word in one.__name__ for word in options.words))]
+    modules = (__name__, sentinel_manual.__name__, sentinel_process.__name__)  # the longest tests first
+    chosen = [one for module in modules for one in kit.TESTS
+              if one.__module__ == module and (not options.words or any(word in one.__name__ for word in options.words))]
     results = []
 
     def run(one):
         began = time.monotonic()
         try:
             skipped = one(options)
-            print(f"ok    {one.__name__} ({time.monotonic() - began:.1f} s){f': skipped, {skipped}' if skipped else ''}", flush=True)
-            results.append(True)
+            print(f"{'skip' if skipped else 'ok  '}  {one.__name__} ({time.monotonic() - began:.1f} s){f': skipped, {skipped}' if skipped else ''}", flush=True)
+            results.append(None if skipped else True)
         except Exception as problem:  # noqa: BLE001 (whatever it is, it is this test's result)
             plain = isinstance(problem, (AssertionError, TimeoutError, RuntimeError))
             print(f"FAIL  {one.__name__}: {problem if plain else traceback.format_exc()}", flush=True)
@@ -513,7 +534,7 @@ def main():
     with ThreadPoolExecutor(options.jobs) as pool:
         list(pool.map(run, chosen))
     print(f"sentinel {options.sentinels} over {options.nodes}: {results.count(True)} passed, {results.count(False)} failed")
-    return 0 if all(results) else 1
+    return 1 if False in results else 0
 
 
 if __name__ == "__main__":

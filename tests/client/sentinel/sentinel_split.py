@@ -11,6 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 import partitions
 import replication_kit as kit
 import support
+from sentinel_kit import Bench
 from support import Client, ErrorReply, wait_until
 
 CLONE_NEWNET = 0x4000_0000
@@ -79,7 +80,7 @@ class Split:
     """The hosts, the primary on the first of them."""
 
     def __init__(self, options, sentinel_command, configuration):
-        self.network, self.bench, self.hosts = partitions.Network(), kit.Bench(options, "r", "r"), []
+        self.network, self.bench, self.hosts = partitions.Network(), Bench(options), []
         try:
             self.network.open()
             self.hosts = [Host(self.network) for _ in range(3)]
@@ -95,6 +96,7 @@ class Split:
             first = self.hosts[0]
             for host in self.hosts[1:]:
                 host.node.must("REPLICAOF", first.address, first.node.port)
+                host.node.must("CONFIG", "REWRITE")
             for host in self.hosts[1:]:
                 host.node.wait_up()
             for host, kind in zip(self.hosts, options.sentinels.split(",")):

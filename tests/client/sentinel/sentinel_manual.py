@@ -1,0 +1,173 @@
+"""SENTINEL FAILOVER with a primary that cooperates, and with one that cannot. Part of the `sentinel` suite.
+
+`failover-timeout` keeps its default and `down-after-milliseconds` is longer than any wait, so neither can rescue a stalled handover.
+"""
+
+import contextlib
+from concurrent.futures import ThreadPoolExecutor
+
+import support
+from replication_kit import equal, test, true
+from sentinel_kit import FAILOVER_SECONDS_MAX, Bench, fields, saved_primary, survives_restart
+from support import wait_until
+
+
+class Pair:
+    """A primary and a replica behind a password, with one Sentinel."""
+
+    def __init__(self, bench):
+        bench.login = ("pw",)
+        passwords = ("--requirepass", "pw", "--masterauth", "pw")
+        kinds = bench.options.nodes.split(",")
+        self.old = bench.node(kinds[0], *passwords)
+        self.new = bench.node(kinds[-1], *passwords, "--replicaof", "127.0.0.1", str(self.old.port))
+        with self.old.client() as client:
+            client.must("SET", "count", 0)
+            equal(client.must("WAIT", 1, 25_000), 1)
+        self.sentinel = bench.sentinel(f"sentinel monitor mine 127.0.0.1 {self.old.port} 1\nsentinel auth-pass mine pw\n"
+                                       "sentinel down-after-milliseconds mine 600000\n").start()
+        self.sentinel.must("SENTINEL", "DEBUG", "info-period", 1000, "publish-period", 200, "tilt-trigger", 60_000)
+        wait_until(lambda: [fields(one)[b"master-link-status"] for one in self.sentinel.must("SENTINEL", "REPLICAS", "mine")] == [b"ok"],
+                   30, "the Sentinel to know the replica")
+
+    def request(self, *option):
+        wait_until(lambda: self.sentinel.call("SENTINEL", "FAILOVER", "mine", *option) == b"OK", 30, "SENTINEL FAILOVER to be accepted")
+
+    def wait_switch(self):
+        wait_until(lambda: int(fields(self.sentinel.must("SENTINEL", "MASTER", "mine"))[b"port"]) == self.new.port, FAILOVER_SECONDS_MAX,
+                   "the failover to end")
+        equal(saved_primary(self.new), None, "replicaof in the file of the new primary")
+
+    def finish(self):
+        """The old primary ends as an ordinary replica, and a restart changes nothing."""
+        self.wait_switch()
+        wait_until(lambda: saved_primary(self.old) == self.new.port, FAILOVER_SECONDS_MAX, "the old primary to save its role")
+        equal(self.old.info()["master_failover_state"], "no-failover")
+        self.old.must("PUBLISH", "probe", "blocks while writes are paused")
+        self.old.config(masterauth="pw")
+        self.old.must("CONFIG", "REWRITE")
+        survives_restart(self.new, [self.old], [self.sentinel.server])
+
+
+def increment_until_demoted(node):
+    """Returns the last acknowledged value."""
+    last = 0
+    with node.client() as client, contextlib.suppress(ConnectionError):
+        while isinstance(reply := client.call("INCR", "count"), int):
+            last = reply
+            support.readable(client, 0.002)
+    return last
+
+
+def loses_no_write(options, masterauth):
+    with ThreadPoolExecutor(1) as pool, Bench(options) as bench:
+        pair = Pair(bench)
+        pair.old.config(masterauth=masterauth)
+        clients = [bench.keep(node.client()) for node in (pair.old, pair.old, pair.new)]
+        clients[0].must("SUBSCRIBE", "news")
+        writer = pool.submit(increment_until_demoted, pair.old)
+        wait_until(lambda: pair.new.must("GET", "count") != b"0", 30, "the first write")
+        pair.request("COORDINATED")
+        pair.wait_switch()
+        equal(int(pair.new.must("GET", "count")), writer.result(FAILOVER_SECONDS_MAX), "the last acknowledged write")
+        for client in clients:
+            equal(client.socket.recv(1), b"", "a client is disconnected")
+        pair.finish()
+
+
+@test()
+def manual_failover_loses_no_write_and_disconnects_clients(options):
+    loses_no_write(options, "pw")
+
+
+@test()
+def manual_failover_of_a_primary_with_a_wrong_masterauth(options):
+    """Its FAILOVER never ends by itself."""
+    loses_no_write(options, "wrong")
+
+
+@test()
+def manual_failover_of_a_primary_without_masterauth(options):
+    with Bench(options) as bench:
+        pair = Pair(bench)
+        pair.old.config(masterauth="")
+        pair.request()
+        pair.finish()
+
+
+@test()
+def manual_failover_of_a_paused_primary(options):
+    with Bench(options) as bench:
+        pair = Pair(bench)
+        pair.old.must("CLIENT", "PAUSE", 600_000, "WRITE")
+        wait_until(lambda: int(fields(pair.sentinel.must("SENTINEL", "MASTER", "mine"))[b"link-pending-commands"]) > 2, 30,
+                   "the pause to block the Sentinel's connection")
+        pair.request()
+        pair.wait_switch()
+        pair.old.must("CLIENT", "UNPAUSE")
+        pair.finish()
+
+
+@test()
+def manual_failover_of_a_frozen_primary_is_not_undone_when_it_wakes(options):
+    with Bench(options) as bench:
+        pair = Pair(bench)
+        pair.old.stop_running()
+        pair.request()
+        pair.wait_switch()
+        pair.new.must("SET", "meanwhile", 1)
+        pair.old.go_on()
+        pair.finish()
+        equal(pair.old.must("GET", "meanwhile"), b"1")
+        true("FAILOVER requested" not in pair.old.log(), "no FAILOVER was queued for the frozen primary")
+
+
+@test()
+def manual_failover_of_a_primary_that_stops_during_the_handover(options):
+    with Bench(options) as bench:
+        pair = Pair(bench)
+        pair.old.config(masterauth="wrong")  # keeps the handover from completing
+        pair.request()
+        pair.old.logged("FAILOVER requested")
+        pair.old.end()
+        pair.wait_switch()
+        pair.old.start()
+        pair.finish()
+
+
+@test()
+def manual_failover_of_a_primary_that_freezes_during_the_handover(options):
+    with Bench(options) as bench:
+        pair = Pair(bench)
+        pair.request()
+        pair.old.logged("FAILOVER requested")
+        pair.old.stop_running()
+        pair.wait_switch()
+        pair.new.must("SET", "meanwhile", 1)
+        pair.old.go_on()
+        pair.finish()
+        equal(pair.old.must("GET", "meanwhile"), b"1")
+
+
+@test()
+def manual_failover_to_a_frozen_replica_unpauses_the_primary(options):
+    with Bench(options) as bench:
+        pair = Pair(bench)
+        pair.new.stop_running()
+        pair.request()
+        pair.old.logged("FAILOVER requested")
+        wait_until(lambda: pair.old.call("SET", "unpaused", 1) == b"OK", 30, "the primary to accept writes again")
+        pair.new.go_on()
+        pair.finish()
+
+
+@test()
+def manual_failover_is_completed_after_the_sentinel_crashes(options):
+    with Bench(options) as bench:
+        pair = Pair(bench)
+        pair.old.config(masterauth="wrong")
+        pair.sentinel.must("SENTINEL", "SIMULATE-FAILURE", "crash-after-promotion")
+        pair.request()
+        equal(pair.sentinel.server.process.wait(FAILOVER_SECONDS_MAX), 99)
+        pair.sentinel.start().must("SENTINEL", "DEBUG", "info-period", 1000, "publish-period", 200)
+        pair.finish()
