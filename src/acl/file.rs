@@ -1,4 +1,5 @@
-//! ACL files: a `user` line each, no comments, because ACL SAVE would lose them. All of a file is taken or none of it.
+//! ACL files: a `user` line each. Comment lines are skipped, as in Redis 8.8, and ACL SAVE drops them.
+//! All of a file is taken or none of it.
 
 use super::catalog::Catalog;
 use super::error::RuleError;
@@ -49,7 +50,7 @@ impl Users {
         for (index, line) in text.split(|byte| *byte == b'\n').enumerate() {
             let number = index + 1;
             let line = trim(line, b" \t\r\n");
-            if line.is_empty() {
+            if line.is_empty() || line.starts_with(b"#") {
                 continue;
             }
             let words: Vec<&[u8]> = line.split(|byte| *byte == b' ').collect();

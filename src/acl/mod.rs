@@ -8,7 +8,7 @@
 //! - `category.rs`: the categories that commands fall into, with the words of ACL CAT in its order
 //! - `databases.rs`: the databases that a selector may access
 //! - `error.rs`: what can be wrong with a rule or a user's definition, and the client error it becomes
-//! - `file.rs`: ACL files: a `user` line each, no comments, because ACL SAVE would lose them
+//! - `file.rs`: ACL files: a `user` line each
 //! - `foreign.rs`: commands and categories of Redis and Valkey that this server lacks
 //! - `log.rs`: the log of denials: who was refused what, and how often of late
 //! - `selector.rs`: a selector: commands, keys and channels that go together

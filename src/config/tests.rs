@@ -671,6 +671,23 @@ fn get_answers_names_patterns_and_aliases_once() {
 }
 
 #[test]
+fn set_accepts_the_current_value_of_every_directive_that_is_not_immutable() {
+    let config = read("enable-protected-configs yes\n");
+    let settable = all().iter().filter(|one| one.change != Change::AtStart);
+    let values: Vec<_> = settable
+        .map(|one| (one.name, shown(&config, one.name)))
+        .collect();
+    let pairs: Vec<_> = values
+        .iter()
+        .map(|(name, value)| (*name, value.as_str()))
+        .collect();
+    for pairs in pairs.chunks(1).chain([&pairs[..]]) {
+        let changed = set(&config, pairs).unwrap_or_else(|error| panic!("{error}"));
+        assert!(changed.config.values() == config.values(), "{pairs:?}");
+    }
+}
+
+#[test]
 fn set_changes_all_or_nothing() {
     let config = Config::default();
     let changed = set(

@@ -1,0 +1,199 @@
+"""Configuration files, directives and ACL rules of Redis 8.8 and Valkey 9.1 work in Slotwise.
+
+The names and values come from the running peers, so a newer peer shows what is missing.
+"""
+
+import json
+import sys
+from pathlib import Path
+
+from peer_kit import pairs, run, same
+from support import ErrorReply, redis, slotwise
+
+ADMIN = "enable-debug-command yes\nenable-protected-configs yes\n"
+NO_DATABASE = b"NOPERM No permissions to access database"
+
+
+def with_files(server, config, acl=None):
+    """The server, not yet started, with a configuration file and perhaps an ACL file."""
+    if acl is not None:
+        Path(server.dir, "users.acl").write_text(acl)
+        config += "aclfile users.acl\n"
+    Path(server.dir, "server.conf").write_text(config)
+    server.command.insert(1, "server.conf")
+    return server
+
+
+def ours(options, config="", acl=None):
+    return with_files(slotwise(options.slotwise, options.shards), config, acl)
+
+
+def full_config(server):
+    """The file that a server writes when it includes defaults and hidden directives."""
+    with server.client() as client:
+        client.must("DEBUG", "CONFIG-REWRITE-FORCE-ALL")
+    return Path(server.dir, "server.conf").read_text()
+
+
+def all_directives(server, client):
+    """Names and values of all directives, including those that `*` does not match."""
+    names = {line.split()[0] for line in full_config(server).splitlines() if line}
+    return pairs(client.must("CONFIG", "GET", "*", *sorted(names)))
+
+
+def startup_error(server):
+    try:
+        with server:
+            return ""
+    except RuntimeError as error:
+        return str(error)
+
+
+def every_directive_and_enum_value_is_accepted(options):
+    for path in (options.redis, options.valkey):
+        with with_files(redis(path), ADMIN) as peer, ours(options, full_config(peer)) as server, peer.client() as theirs, server.client() as client:
+            directives = all_directives(peer, theirs)
+            same([name for name in directives if not client.must("CONFIG", "GET", name)], [], "unknown directives")
+            tried, refused = 0, set()
+            for name, current in directives.items():
+                if not current[:1].isalpha():
+                    continue
+                # The second pair makes the command fail even if the directive takes any text.
+                error = theirs.call("CONFIG", "SET", name, "?", "hz", "x")
+                for value in error.partition(b"one of the following: ")[2].replace(b",", b"").split():
+                    tried += 1
+                    reply = client.call("CONFIG", "SET", name, value)
+                    if reply != b"OK":
+                        assert b"does not have" in reply, reply
+                        refused.add((name, value))
+                    client.must("CONFIG", "SET", name, current)
+            assert tried > 50, tried
+            same(refused - {(b"tls-auth-clients-user", b"URI")}, set(), "refused values")
+
+
+def newer_values_survive_a_rewrite(options):
+    lines = [
+        'notify-keyspace-events "AnocE"', "cluster-slot-stats-enabled cpu net", "repl-diskless-load flushdb", "log-format json", "io-threads 256",
+        "slot-migration-max-failover-repl-bytes 1mb", "shutdown-on-sigterm safe failover", 'rename-command ARSET ""', "cluster-databases 4",
+    ]
+    with ours(options, ADMIN + "\n".join(lines)) as server:
+        same(set(lines) - set(full_config(server).splitlines()), set(), "lost lines")
+        first = Path(server.log_path).read_text().splitlines()[0]
+        same(list(json.loads(first)), ["pid", "role", "timestamp", "level", "message"], "fields of a log line")
+
+
+def typos_and_missing_features_stop_the_startup(options):
+    for config, message in [
+        ("repl-rdb-chanel no", "Bad directive"),
+        ("cluster-slot-stats-enabled cpu nett", "must be one of"),
+        ("notify-keyspace-events KS", "does not have subkey notifications"),
+        ("cluster-enabled yes\nshutdown-on-sigterm failover", "does not have the shutdown options"),
+        ("shutdown-on-sigterm safe\ncluster-enabled yes", "'shutdown-on-sigterm' in cluster mode"),
+        ("user app -json.sett", "Unknown command"),
+    ]:
+        error = startup_error(ours(options, config))
+        assert message in error, (config, error)
+
+
+def slot_stats_report_the_selected_metrics(options):
+    with ours(options, "cluster-enabled yes") as server, server.client() as client:
+        client.must("CLUSTER", "ADDSLOTS", 0)
+        for value, metrics in [("no", []), ("cpu", [b"cpu-usec"]), ("net", [b"network-bytes-in", b"network-bytes-out"])]:
+            client.must("CONFIG", "SET", "cluster-slot-stats-enabled", value)
+            same(client.must("CLUSTER", "SLOT-STATS", "SLOTSRANGE", 0, 0)[0][1][::2], [b"key-count", *metrics], value)
+
+
+def config_get_can_be_written_back(options):
+    with with_files(redis(options.redis), ADMIN) as peer, peer.client() as theirs:
+        # Redis checks for immutable directives before it reaches the unknown one, and changes nothing.
+        immutable = {name for name in all_directives(peer, theirs) if b"immutable" in theirs.call("CONFIG", "SET", name, "", "unknown", "")}
+    for config in ("", "cluster-enabled yes"):
+        with ours(options, ADMIN + config) as server, server.client() as client:
+            before = all_directives(server, client)
+            settable = [pair for pair in before.items() if pair[0] not in immutable]
+            assert len(settable) > 200, len(settable)
+            same([reply for pair in settable if (reply := client.call("CONFIG", "SET", *pair)) != b"OK"], [], "one by one")
+            client.must("CONFIG", "SET", *(word for pair in settable for word in pair))
+            same(all_directives(server, client), before, "values")
+            assert b"immutable" in client.call("CONFIG", "SET", "compat-version", "7.2")
+
+
+def every_acl_name_is_accepted_and_kept(options):
+    for path in (options.redis, options.valkey):
+        with with_files(redis(path), "", acl="") as peer, peer.client() as theirs:
+            names = theirs.must("COMMAND", "LIST") + [b"@" + name for name in theirs.must("ACL", "CAT")]
+            # Containers first, since a rule about one replaces those about its subcommands.
+            names.sort(key=len)
+            theirs.must("ACL", "SETUSER", "allowed", *(b"+" + name for name in names))
+            theirs.must("ACL", "SETUSER", "denied", "+@all", *(b"-" + name for name in names), "(~a* +get)")
+            theirs.must("ACL", "SAVE")
+            text = Path(peer.dir, "users.acl").read_text()
+            for server, save, file in [(ours(options, acl=text), "ACL SAVE", "users.acl"), (ours(options, text), "CONFIG REWRITE", "server.conf")]:
+                with server, server.client() as client:
+                    for command in ("ACL LIST", "ACL GETUSER allowed", "ACL GETUSER denied"):
+                        same(client.must(*command.split()), theirs.must(*command.split()), command)
+                    Path(server.dir, file).write_text("")
+                    client.must(*save.split())
+                    lost = set(text.splitlines()) - set(Path(server.dir, file).read_text().splitlines())
+                    same([line for line in lost if not line.startswith("user default")], [], save)
+
+
+def rules_about_missing_commands_grant_nothing(options):
+    rules = "+@array +@json +@search +@bloom +@cuckoo +@cms +@topk +@tdigest +@timeseries +json.get +ft.config -ft.config|set +script|show"
+    with ours(options, acl=f"# A comment.\nuser app on ~* {rules}") as server, server.client() as client:
+        same(pairs(client.must("ACL", "GETUSER", "app"))[b"commands"].decode(), "-@all " + rules, "rules")
+        for command in ("GET k", "PING", "SCRIPT FLUSH"):
+            assert b"no permissions" in client.must("ACL", "DRYRUN", "app", *command.split()), command
+        same(client.must("ACL", "CAT", "array"), [], "commands of a missing category")
+        for typo in ("-vad", "-@jsno", "+ft.serach", "+cluster|migratio", "+ft.config|sett", "alldb"):
+            assert isinstance(client.call("ACL", "SETUSER", "app", typo), ErrorReply), typo
+
+
+def database_rules_work_as_in_valkey(options):
+    script = [
+        "GET a", "DBSIZE", "WATCH a", "PING", "PUBLISH c m", "SPUBLISH c m", "EVAL return(1) 0", "SELECT 3", "SELECT x", "SWAPDB 1 2", "SWAPDB 1 0",
+        "MULTI", "SELECT 1", "SET a 1", "EXEC", "MSET a 1 b 2 c 3", "MOVE a 0", "MOVE a 2", "COPY b d DB 0", "COPY b d DB 2", "FLUSHALL", "FLUSHDB",
+        "MULTI", "SELECT 0", "EXEC", "EVAL return(redis.acl_check_cmd('get','a')) 0", "EVAL return(redis.pcall('select',0)) 0",
+        "SELECT 5", "GET a", "GET b",
+    ]
+    with redis(options.valkey) as peer, ours(options) as server:
+        transcripts = []
+        for one in (server, peer):
+            with one.client() as admin, one.client() as client:
+                replies = []
+                for rule in ("alldbs", "DB=2,1,1", "resetdbs", "db=", "db=1,", "db=-1", "db=a", "db=99999999999", "db=3"):
+                    replies.append((rule, admin.call("ACL", "SETUSER", "u", rule), admin.must("ACL", "GETUSER", "u"), admin.must("ACL", "LIST")[1]))
+                admin.must("ACL", "SETUSER", "u", "on", "nopass", "~*", "&*", "+@all", "db=1,2", "(db=5 ~a +get +select)")
+                client.must("AUTH", "u", "x")
+                replies += [(line, client.call(*line.split())) for line in script]
+                assert client.call("SET", "a", 1).startswith(b"NOPERM")
+                transcripts.append(replies)
+        same([pair for pair in zip(*transcripts, strict=True) if pair[0] != pair[1]], [], "replies")
+
+
+def database_rules_cover_indirect_access(options):
+    with ours(options, "user u on nopass ~* &* +@all db=1,99") as server, server.client() as admin, server.client() as client:
+        admin.must("SET", "secret", "x")
+        client.must("AUTH", "u", "x")
+        same(client.pipeline([("GET", f"key:{n}") for n in range(40)]), [NO_DATABASE] * 40, "a pipeline")
+        for line in ("MOVE secret 1", "COPY secret copy DB 1", "SCAN 0", "RANDOMKEY", "MEMORY USAGE secret"):
+            same(client.call(*line.split()), NO_DATABASE, line)
+        same(client.transaction([("SELECT", 99), ("GET", "secret")])[1], NO_DATABASE, "after a SELECT that fails")
+        client.must("SELECT", 1)
+        for line in ("COPY a b REPLACE DB 0", "COPY a b DB 1 DB 0"):
+            same(client.call(*line.split()), NO_DATABASE, line)
+        client.pipeline([("MULTI",), ("SET", "a", 1)])
+        admin.must("ACL", "SETUSER", "u", "resetdbs")
+        same(client.call("EXEC"), [NO_DATABASE], "after the rule has changed")
+        same(pairs(admin.must("ACL", "LOG", 1)[0])[b"reason"], b"database", "ACL LOG")
+        assert b"acl_access_denied_db:49\r\n" in admin.must("INFO", "stats")
+
+
+TESTS = [
+    every_directive_and_enum_value_is_accepted, newer_values_survive_a_rewrite, typos_and_missing_features_stop_the_startup,
+    slot_stats_report_the_selected_metrics, config_get_can_be_written_back, every_acl_name_is_accepted_and_kept,
+    rules_about_missing_commands_grant_nothing, database_rules_work_as_in_valkey, database_rules_cover_indirect_access,
+]
+
+if __name__ == "__main__":
+    sys.exit(run(__doc__, TESTS))
