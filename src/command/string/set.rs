@@ -218,10 +218,10 @@ pub(super) fn options<'a>(
     let mut at = from;
     while at < args.len() {
         let unsaid = options.expiry == Expiry::Unsaid;
-        let compares = options.comparison.is_some();
-        if args.is(at, "NX") && !options.if_present && !compares && !reading {
+        // As in Redis 8.8, NX and XX may follow a comparison but not precede it.
+        if args.is(at, "NX") && !options.if_present && !reading {
             options.if_absent = true;
-        } else if args.is(at, "XX") && !options.if_absent && !compares && !reading {
+        } else if args.is(at, "XX") && !options.if_absent && !reading {
             options.if_present = true;
         } else if !(reading || options.if_absent || options.if_present)
             && let Some(comparison) = Comparison::at(args, at)
@@ -238,7 +238,8 @@ pub(super) fn options<'a>(
         } else if let Some(unit) = Unit::at(args, at)
             && let Some(number) = args.opt(at + 1)
             // The same unit may be named twice, and the last number counts, as in Redis.
-            && (unsaid || matches!(options.expiry, Expiry::At(known, _) if known == unit))
+            // A primary rewrites only one of them to PXAT (MSETEX).
+            && (unsaid || args.caller.primary || matches!(options.expiry, Expiry::At(known, _) if known == unit))
         {
             options.expiry = Expiry::At(unit, number);
             at += 1;
@@ -288,7 +289,7 @@ fn set_with(
     } else if options.if_absent || options.if_present {
         let found = shard.write(&caller, key).is_some();
         caller = caller.again();
-        if found == options.if_absent {
+        if found == options.if_absent || !is_wanted {
             reply.null();
             return Ok(());
         }
