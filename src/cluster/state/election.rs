@@ -251,7 +251,9 @@ impl Cluster {
         let quiet_ms = self.settings.timeout_ms() + LOG_QUIET_MS;
         let failed_ms = self.me().primary.map(|key| &self.nodes[key]);
         let failed_ms = failed_ms.filter(|node| node.has_failed());
-        if failed_ms.is_some_and(|node| self.now_ms - node.fail_ms < quiet_ms) {
+        // Divergence needs an operator, so it is logged at once.
+        let may_pass = hindrance != Hindrance::Diverged;
+        if may_pass && failed_ms.is_some_and(|node| self.now_ms - node.fail_ms < quiet_ms) {
             return;
         }
         self.election.logged_ms = self.now_ms;

@@ -589,7 +589,7 @@ def main():
             version = pair.admin[1].must("INFO", "server").split(b"redis_version:")[1].split(b".")
             grammar_streams.LENIENT = int(version[0]) == 7 and int(version[1]) < 2
             known = grammar_newer if int(version[0]) >= 8 else grammar
-            grammar_newer.reworded = grammar_newer.WITH_FIELDS if (int(version[0]), int(version[1])) > (8, 2) else ()
+            grammar_newer.reworded = grammar_newer.WITH_FIELDS if (int(version[0]), int(version[1])) < (8, 8) else ()
             if known is grammar:
                 # What a group has yet to read is counted as Redis 8 does.
                 grammar_streams.LEFT_OUT |= {b"lag", b"entries-read"}

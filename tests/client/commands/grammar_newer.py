@@ -217,7 +217,7 @@ def commands(version):
 
 HOW = {name: how for name, _, how, _ in NEW if how != "exact"}
 
-# Slotwise says as 8.2 what is wrong with the arguments of these, and later versions say it otherwise: there an error agrees with any other.
+# Slotwise says as 8.8 what is wrong with the arguments of these, and earlier versions say it otherwise: there an error agrees with any other.
 REWORDED = "reworded "
 WITH_FIELDS = {name for name, *_ in NEW if name.startswith("H")}
 reworded = ()  # those of them whose words the present reference has changed

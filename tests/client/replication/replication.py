@@ -51,6 +51,18 @@ def run(one, options, primary, replica):
         bench.close()
 
 
+def run_all(suite, tests, options):
+    """Runs the tests of a suite that has no --ends; both ends default to four shards. Returns the exit status."""
+    chosen = [one for one in tests if not options.words or any(word in one.__name__ for word in options.words)]
+    failed = 0
+    with ThreadPoolExecutor(3) as pool:
+        for one, (_, failure, seconds) in zip(chosen, pool.map(lambda one: run(one, options, "s4", "s4"), chosen)):
+            failed += failure is not None
+            print(f"{'FAIL' if failure else 'ok':5} {one.__name__} ({seconds:.1f} s) {failure or ''}", flush=True)
+    print(f"{suite}: {len(chosen) - failed} passed, {failed} failed")
+    return 1 if failed else 0
+
+
 def main():
     import replication_data  # noqa: F401 (they register their tests)
     import replication_feed  # noqa: F401

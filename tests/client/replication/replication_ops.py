@@ -646,7 +646,7 @@ def info_tells_both_sides_of_a_link(bench):
     equal(int(found["repl_backlog_first_byte_offset"]) + int(found["repl_backlog_histlen"]), int(found["master_repl_offset"]) + 1,
           "the end of the backlog")
     found = replica.info()
-    own = [name for name in found if "_flow" in name or name in VALKEY_FIELDS]
+    own = [name for name in found if "_flow" in name or name == "replica_diverged" or name in VALKEY_FIELDS]
     equal([name for name in found if name not in own], REPLICA_FIELDS, "fields of the replica")
     equal((found["role"], found["master_host"], found["master_port"], found["master_link_status"], found["master_sync_in_progress"],
            found["slave_priority"], found["slave_read_only"], found["replica_announced"]),

@@ -1,0 +1,251 @@
+"""Differential replication with Redis 8.8 or Valkey 9.1: random writes in both directions must leave identical data.
+
+    tests/run.py replication_peers --peer PATH [WORD ...] [--seed N] [--rounds N]
+
+Every test runs Slotwise with one and with four shards. A replica must also report no failed command.
+"""
+
+import argparse
+import random
+import shutil
+import sys
+from pathlib import Path
+
+import effects
+import grammar
+import grammar_newer
+import replication
+import replication_kit as kit
+from replication_kit import equal, true
+from support import wait_until
+
+OURS = ("s1", "s4")
+COMMANDS_PER_ROUND = 500
+FIELD_TIME_MAX = 2**46 - 1  # later times, which only Valkey accepts, are capped
+AOF = ("--appendonly", "yes", "--appendfsync", "no", "--auto-aof-rewrite-percentage", "0")
+
+
+def is_valkey(node):
+    return "valkey_version" in node.info("server")
+
+
+def write_commands(node):
+    """{name: ACL categories} of all write commands and subcommands."""
+    return {one[0].decode().upper(): one[6] for entry in node.must("COMMAND") for one in (entry, *entry[9])
+            if b"write" in one[2] and b"module" not in one[2]}
+
+
+def hash_options(d, options, values=False):
+    """A FIELDS block among random options, which may repeat or conflict."""
+    names = [b"m%d" % d.random.randrange(4) for _ in range(d.random.randint(1, 3))]
+    block = ["FIELDS", len(names), *(word for name in names for word in ([name, d.bytes()] if values else [name]))]
+    parts = [option.split() for option in d.random.choices(options, k=d.random.randint(0, 3))]
+    parts.insert(d.random.choice([len(parts), d.random.randint(0, len(parts))]), block)
+    return [word for part in parts for word in part]
+
+
+def polygon(d):
+    count = d.random.randint(3, 6)
+    options = d.random.choice([[], ["STOREDIST"], ["COUNT", 3], ["COUNT", 2, "ANY"]])
+    return ["polygon", grammar.geo_key(d), "BYPOLYGON", count, *(word for _ in range(count) for word in grammar.place(d)), *options]
+
+
+EXPIRIES = ["EX 100000", "PXAT 4000000000000", "PXAT 9000000000000000000", "PXAT 1"]
+EXTRA = [
+    ("HSETEX", lambda d: [d.key("h"), *hash_options(d, [*EXPIRIES, "KEEPTTL", "FNX", "FXX", "NX", "XX"], values=True)], 8),
+    ("HGETEX", lambda d: [d.key("h"), *hash_options(d, [*EXPIRIES, "PERSIST"])], 3),
+    ("HPEXPIRE", lambda d: [d.key("h"), d.random.choice([10**8, 10**9, 10**14, 10**17]), *hash_options(d, ["NX", "XX", "GT", "LT"])], 5),
+    ("RENAME", lambda d: d.keys(d.random.choice("hr"), 2, 2), 3),
+    ("COPY", lambda d: [*d.keys(d.random.choice("hr"), 2, 2), "DB", d.random.randrange(2), "REPLACE"], 3),
+    ("XADD", lambda d: [d.key("r"), "IDMP", "p", d.small(), "*", "f", "v"], 1),
+    ("ZUNIONSTORE", lambda d: [d.key("z"), *grammar.numkeys(d, "z"), "AGGREGATE", "COUNT"], 1),
+    ("ZINTERSTORE", lambda d: [d.key("z"), *grammar.numkeys(d, "z"), "AGGREGATE", "COUNT"], 1),
+    ("GEOSEARCHSTORE", polygon, 2),
+    ("DELIFEQ", lambda d: [d.key("s"), d.bytes()], 1),
+]
+
+
+class Writes(kit.Words):
+    """The write commands of all grammars that a primary knows."""
+
+    def __init__(self, seed, primary):
+        super().__init__(random.Random(seed))
+        known = {name.split("|")[0] for name in write_commands(primary)} | {"SELECT", "EVAL", "PFCOUNT"}
+        entries = [(*entry, weight) for entry, weight in zip(self.table, self.weights)] + grammar_newer.commands((8, 8)) + EXTRA
+        entries = [entry for entry in entries if entry[0] in known]
+        self.table, self.weights = [entry[:2] for entry in entries], [entry[-1] for entry in entries]
+        self.primary, self.history = primary, []
+
+    def round(self):
+        goal = len(self.history) + COMMANDS_PER_ROUND
+        with self.primary.client() as client:
+            while len(self.history) < goal:
+                batch = self.batch()
+                self.history += zip(batch, client.pipeline(batch))
+            effects.drop_what_expires(client)
+
+
+def stream_groups(client, key):
+    """Each group's position and pending entries. A NACKed entry has the empty owner on every server."""
+    groups = [dict(zip(group[::2], group[1::2])) for group in client.must("XINFO", "GROUPS", key)]
+    return [(group[b"name"], group[b"last-delivered-id"], [entry[:2] for entry in client.must("XPENDING", key, group[b"name"], "-", "+", 10**6)])
+            for group in groups]
+
+
+def dataset(node):
+    """{(db, key): type, expiry and value}, including field expiry and consumer groups."""
+    found = {}
+    with node.client() as client:
+        for db in node.info("keyspace"):
+            client.must("SELECT", db.removeprefix("db"))
+            for key in client.must("KEYS", "*"):
+                kind, expiry, value = kit.content(client, key)
+                if kind == b"hash":
+                    times = client.must("HPEXPIRETIME", key, "FIELDS", len(value), *(field for field, _ in value))
+                    value = [(*pair, min(time, FIELD_TIME_MAX)) for pair, time in zip(value, times)]
+                elif kind == b"stream":
+                    value = [value[0], dict(value[1][0])[b"last-generated-id"], stream_groups(client, key)]
+                found[db, key] = (kind, expiry, kit.lenient(value) if kind == b"string" else value)
+    return found
+
+
+def compare(primary, others, history=()):
+    expected = dataset(primary)
+    for other in others:
+        failed = [line for line in other.log().splitlines() if "CRITICAL" in line]
+        equal(failed, [], f"commands that failed on {other.kind}")
+        found = dataset(other)
+        for name in sorted(expected.keys() | found.keys()):
+            if expected.get(name) != found.get(name):
+                recent = "\n".join([str(entry)[:250] for entry in history if name[1] in entry[0]][-8:])
+                raise AssertionError(f"{name} on {primary.kind} and {other.kind}: {kit.difference(expected.get(name), found.get(name))}\n{recent}")
+    return len(expected)
+
+
+def converge(primary, replicas, history=()):
+    kit.wait_same_offset(primary, *replicas)
+    return compare(primary, replicas, history)
+
+
+def replicas_of(bench, primary, kinds, *extra):
+    replicas = [bench.node(kind, "--replicaof", "127.0.0.1", str(primary.port), *extra) for kind in kinds]
+    for replica in replicas:
+        replica.wait_up()
+    return replicas
+
+
+def start_primary(bench, kind, *extra):
+    # After a diskless sync the stream may start only with the replica's next periodic ACK.
+    return bench.node(kind, "--repl-diskless-sync", "no", *extra)
+
+
+def load_aof_of(bench, peer):
+    node = kit.Node(bench.server("s4", AOF), "s4")
+    bench.nodes.append(node)
+    shutil.copytree(Path(peer.server.dir, "appendonlydir"), Path(node.server.dir, "appendonlydir"))
+    return node.start()
+
+
+def replicate_random_writes(bench, primary, kinds):
+    """Compares the data after each round, and after a full sync at the end."""
+    replicas, writes = replicas_of(bench, primary, kinds), Writes(f"{bench.options.seed} {primary.kind}", primary)
+    keys = 0
+    for _ in range(bench.options.rounds):
+        writes.round()
+        keys += converge(primary, replicas, writes.history)
+    true(keys > 0, "no keys were compared")
+    equal(primary.syncs()[0], len(kinds), "full syncs")
+    converge(primary, replicas_of(bench, primary, kinds[-1:]), writes.history)
+
+
+def every_write_command_for_our_types_is_known(bench):
+    theirs = {name for name, categories in write_commands(bench.node("v")).items() if b"@array" not in categories}
+    equal(theirs - write_commands(bench.node("s1")).keys(), set(), "unknown commands")
+
+
+def random_writes_of_the_peer_are_applied_from_its_stream_and_aof(bench):
+    primary = start_primary(bench, "v", *AOF)
+    replicate_random_writes(bench, primary, OURS)
+    compare(primary, [load_aof_of(bench, primary)])
+
+
+def random_writes_are_applied_by_the_peer(bench):
+    for kind in OURS:
+        replicate_random_writes(bench, start_primary(bench, kind), ["v"])
+
+
+def newer_values_reach_the_peer_through_copy_restore_and_partial_resync(bench):
+    for kind in OURS:
+        primary = start_primary(bench, kind)
+        replicas = replicas_of(bench, primary, ["v"])
+        primary.must("HSETEX", "hash", "EX", 10**6, "FIELDS", 1500, *range(3000))
+        primary.must("HSET", "hash", "persistent", 1)
+        primary.must("SET", "string", "value")
+        first, _, _ = (primary.must("XADD", "stream", "IDMP", "p", name, "*", "f", "v") for name in "aba")
+        primary.must("XGROUP", "CREATE", "stream", "g", 0)
+        primary.must("XREADGROUP", "GROUP", "g", "c", "STREAMS", "stream", ">")
+        primary.must("XNACK", "stream", "g", "FAIL", "IDS", 1, first)
+        converge(primary, replicas)
+        primary.must("CLIENT", "KILL", "TYPE", "replica")
+        for key in ("hash", "string", "stream"):
+            for tag in "abcd":
+                primary.must("COPY", key, f"{{{tag}}}{key}")
+            # RDB version 15 and no checksum: neither peer accepts this footer.
+            primary.must("RESTORE", f"restored {key}", 10**9, primary.must("DUMP", key)[:-10] + b"\x0f" + bytes(9))
+        primary.must("FUNCTION", "LOAD", kit.LIBRARY.format(name="library"))
+        primary.must("FUNCTION", "RESTORE", primary.must("FUNCTION", "DUMP")[:-10] + b"\x0f" + bytes(9), "FLUSH")
+        equal(converge(primary, replicas), 18, "keys")
+        equal(primary.syncs()[:2], (1, 1), "full and partial syncs")
+
+
+def atomic_slot_migration_is_applied_from_the_stream_and_aof(bench):
+    source, target = nodes = [start_primary(bench, "v", "--cluster-enabled", "yes", *AOF) for _ in range(2)]
+    for index, node in enumerate(nodes):
+        node.must("CLUSTER", "ADDSLOTSRANGE", 8192 * index, 8192 * index + 8191)
+        node.must("CLUSTER", "SET-CONFIG-EPOCH", index + 1)
+    source.must("CLUSTER", "MEET", "127.0.0.1", target.port)
+    replicas = [replicas_of(bench, node, OURS, *AOF) for node in nodes]
+    wait_until(lambda: all(b"cluster_state:ok" in node.must("CLUSTER", "INFO") for node in nodes), 20, "the cluster")
+    for tag in ("{b}", "{c}", "{f}"):  # slots 3300, 7365 and 3168
+        source.must("SET", tag + "string", 1, "EX", 10**6)
+        source.must("HSETEX", tag + "hash", "EX", 10**6, "FIELDS", 1, "f", "v")
+        source.must("SADD", tag + "set", *range(2000))
+        source.must("XADD", tag + "stream", "*", "f", "v")
+        source.must("XGROUP", "CREATE", tag + "stream", "g", 0)
+        source.must("XREADGROUP", "GROUP", "g", "c", "STREAMS", tag + "stream", ">")
+    if is_valkey(source):
+        source.must("CLUSTER", "FLUSHSLOT", 3168)
+        source.must("CLUSTER", "SETSLOT", 1, "STABLE", "TIMEOUT", 0)
+        source.must("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", 3200, 3400, "NODE", target.must("CLUSTER", "MYID"))
+    else:
+        target.must("CLUSTER", "MIGRATION", "IMPORT", 3168, 3168, 3200, 3400)
+    wait_until(lambda: source.must("DBSIZE") == 4 and target.call("GET", "{b}string") == b"1", 20, "the migration")
+    for node, its_replicas in zip(nodes, replicas):
+        converge(node, its_replicas)
+        restarted = its_replicas[-1]
+        restarted.end()
+        restarted.server.command += ["--replicaof", "no", "one"]
+        compare(node, [load_aof_of(bench, node), restarted.start()])
+
+
+TESTS = [
+    every_write_command_for_our_types_is_known,
+    random_writes_of_the_peer_are_applied_from_its_stream_and_aof,
+    random_writes_are_applied_by_the_peer,
+    newer_values_reach_the_peer_through_copy_restore_and_partial_resync,
+    atomic_slot_migration_is_applied_from_the_stream_and_aof,
+]
+
+
+def main():
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("words", nargs="*", metavar="WORD")
+    parser.add_argument("--seed", type=int, default=1)
+    parser.add_argument("--rounds", type=int, default=6, help=f"of {COMMANDS_PER_ROUND} commands each")
+    kit.add_peers(parser)
+    options = parser.parse_args()
+    return replication.run_all(f"replication_peers, seed {options.seed}", TESTS, options)
+
+
+if __name__ == "__main__":
+    sys.exit(main())
