@@ -185,7 +185,7 @@ def what_the_documents_say_to_alert_on_works_for_several_servers(house):
     text = (support.ROOT / "docs" / "monitoring.md").read_text(encoding="utf-8").split("## What to alert on")[1].split("\n\n")[1]
     asked = [expression for line in text.splitlines()[2:] for expression in re.findall("`([^`]+)`", line.split("|")[1])]
     true(len(asked) >= 10, asked)
-    series = [f'{name}{{instance="{server}"}}' for name in sorted(set(re.findall(r"redis_\w+", " ".join(asked)))) for server in ("a", "b")]
+    series = [f'{name}{{instance="{server}"}}' for name in sorted(set(re.findall(r"(?:redis|slotwise)_\w+", " ".join(asked)))) for server in ("a", "b")]
     with tempfile.TemporaryDirectory(dir=support.scratch_root()) as folder:
         # JSON is YAML.
         rules = [{"record": f"alert:{number}", "expr": expression} for number, expression in enumerate(asked)]
