@@ -3,6 +3,7 @@
 //! - `admit.rs`: whether a command may run: the gates in their fixed order
 //! - `client.rs`: what is remembered of a client, and what the handlers of client commands may ask of their core
 //! - `deadline.rs`: when a key or a field of a hash expires, as clients write it
+//! - `decimal.rs`: floating-point arguments in a notation that every replica accepts
 //! - `desk.rs`: runs client commands without a server, for the unit tests of connection, transaction and server
 //!   commands
 //! - `draw.rs`: drawing elements at random: what HRANDFIELD, SRANDMEMBER and ZRANDMEMBER have in common
@@ -54,6 +55,7 @@ mod acl;
 mod bitmap;
 mod cluster;
 mod deadline;
+mod decimal;
 mod draw;
 mod flush;
 mod generic;

@@ -9,6 +9,7 @@ use std::ops::Range;
 
 use crate::base::collate::Collation;
 use crate::base::number::parse_f64;
+use crate::command::decimal;
 use crate::command::list::fill;
 use crate::command::parse;
 use crate::command::spec::{
@@ -452,14 +453,15 @@ fn sort_any(
     }
     reply.count(result.len());
     let (source, destination) = (args.key(1), args.key(destination));
-    let together = shards.together(&source, &destination) && !request.reaches_everything();
+    let together = shards.together(&source, &destination)
+        && !request.reaches_everything()
+        && (0..elements.len()).all(|index| decimal::is_portable(elements.get(index)));
     store(shards, args, &destination, result, together);
     Ok(())
 }
 
 /// Puts the result in place of whatever the key held; an empty one deletes the key.
 fn store(shards: &mut Shards<'_>, args: &Args<'_>, key: &Key<'_>, result: List, together: bool) {
-    let together = together || shards.total() == 1;
     let shard = shards.of(key);
     if !result.is_empty() {
         let elements = result.len() as u64;

@@ -3,6 +3,7 @@
 use smallvec::SmallVec;
 
 use crate::base::geo::Point;
+use crate::command::decimal;
 use crate::command::sorted_set::pack_limits;
 use crate::command::spec::{
     Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run,
@@ -164,6 +165,11 @@ fn geoadd(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(
     }
     if added + updated > 0 {
         shard.changed_by(args.db(), &key, Class::Zset, "zadd", added + updated);
+        decimal::record(
+            shard,
+            args,
+            (first..args.len()).step_by(3).flat_map(|at| [at, at + 1]),
+        );
     }
     reply.integer(if count_updated {
         added + updated

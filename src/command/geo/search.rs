@@ -8,11 +8,11 @@ use std::ops::ControlFlow;
 
 use crate::base::geo::{Extent, Point, Shape};
 use crate::base::number::parse_f64;
-use crate::command::parse;
 use crate::command::sorted_set::{in_order, pack_limits};
 use crate::command::spec::{
     Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run,
 };
+use crate::command::{decimal, parse};
 use crate::keyspace::{Kind, Value};
 use crate::resp::request::{Args, Key};
 use crate::resp::{ErrorReply, Reply};
@@ -526,7 +526,8 @@ pub(super) fn search_and_store(
         "georadiusstore"
     };
     let destination = args.key(destination);
-    let together = shards.together(&source, &destination);
+    let together =
+        shards.together(&source, &destination) && decimal::all_portable(args, form.source() + 1);
     let result = result.filter(|zset| !zset.is_empty());
     reply.count(result.as_ref().map_or(0, Zset::len));
     store(

@@ -105,7 +105,7 @@ impl Options {
             return Err(ErrorReply::FIELDS_TWICE);
         }
         let first = at + 2;
-        if first >= args.len() {
+        if first + usize::from(syntax == Syntax::Expire) > args.len() {
             return Err(match syntax {
                 Syntax::Expire => ErrorReply::FIELDS_EMPTY,
                 Syntax::GetEx => ErrorReply::wrong_arity("hgetex"),

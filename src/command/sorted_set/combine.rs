@@ -10,10 +10,10 @@ use hashbrown::hash_table::Entry;
 
 use crate::base::hash::hash;
 use crate::base::number::parse_f64;
-use crate::command::parse;
 use crate::command::spec::{
     Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run,
 };
+use crate::command::{decimal, parse};
 use crate::keyspace::{KeyEntry, Value};
 use crate::resp::request::{Args, Key};
 use crate::resp::{ErrorReply, Reply};
@@ -431,7 +431,8 @@ fn combine(
     let result = Zset::of_rising(result.iter().copied(), limits);
     let destination = args.key(1);
     // Valkey and Redis before 8.8 lack AGGREGATE COUNT, so its result is propagated instead.
-    let is_portable = !matches!(options.aggregate, Aggregate::Count);
+    let is_portable = !matches!(options.aggregate, Aggregate::Count)
+        && decimal::all_portable(args, 3 + keys.len());
     let together = is_portable && keys.iter().all(|key| shards.together(&destination, key));
     store(shards, args, &destination, result, name, together, reply);
     Ok(())

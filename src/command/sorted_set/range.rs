@@ -2,10 +2,10 @@
 
 use std::ops::Range;
 
-use crate::command::parse;
 use crate::command::spec::{
     Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run,
 };
+use crate::command::{decimal, parse};
 use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
 use crate::shard::{Elements, Full, Shard, Shards};
@@ -495,7 +495,9 @@ fn zrangestore(
         Some(zset) => Zset::of_rising(zset.iter(query.ranks(zset)), limits),
         None => Zset::new(),
     };
-    let together = shards.together(&destination, &source);
+    // With a negative offset, Valkey selects other members than Redis.
+    let is_portable = query.offset >= 0 && decimal::all_portable(args, 3);
+    let together = is_portable && shards.together(&destination, &source);
     store(
         shards,
         args,

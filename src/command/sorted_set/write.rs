@@ -3,10 +3,10 @@
 use smallvec::SmallVec;
 
 use crate::base::number::parse_f64;
-use crate::command::parse;
 use crate::command::spec::{
     Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run,
 };
+use crate::command::{decimal, parse};
 use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
 use crate::shard::{Class, Shard};
@@ -245,6 +245,7 @@ fn add(
     if added + updated > 0 {
         let event = if options.increment { "zincr" } else { "zadd" };
         shard.changed_by(args.db(), &key, Class::Zset, event, added + updated);
+        decimal::record(shard, args, (first..args.len()).step_by(2));
     }
     match last {
         Some(score) if options.increment => reply.double(score),
@@ -332,7 +333,11 @@ fn zremrangebyscore(
 ) -> Result<(), ErrorReply> {
     let (min, max) = score_bounds(args.get(2), args.get(3))?;
     let ranks = |zset: &Zset| zset.ranks_by_score(min, max);
-    remove_range(shard, args, ranks, "zremrangebyscore", reply)
+    remove_range(shard, args, ranks, "zremrangebyscore", reply)?;
+    if shard.effects.has_changed() {
+        decimal::record(shard, args, 2..4);
+    }
+    Ok(())
 }
 
 fn zremrangebylex(

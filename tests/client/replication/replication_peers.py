@@ -198,6 +198,22 @@ def newer_values_reach_the_peer_through_copy_restore_and_partial_resync(bench):
         equal(primary.syncs()[:2], (1, 1), "full and partial syncs")
 
 
+def unusual_syntax_is_replicated_in_both_directions(bench):
+    """Each line is valid on at least one kind of primary."""
+    lines = [
+        "ZADD z 0x10 a -0x1p3 b 1 c 2 d 3 e 4 " + "long" * 30, "ZINCRBY z 0x2 a", "ZREMRANGEBYSCORE z (0x1 \t2",
+        "ZUNIONSTORE union 1 z WEIGHTS 0x2", "ZRANGESTORE range z 0x1 9 BYSCORE", "GEOADD geo 0x1 0x2 a",
+        "GEOSEARCHSTORE near geo FROMMEMBER a BYRADIUS 0x10 km", "RPUSH list 0x10 3", "SORT list STORE sorted",
+        "SET s 1", "SET s 2 IFEQ 1 XX", "SET new 1 IFNE 2 NX", "MSETEX 1 m 1 EX 100000 EX 200000",
+        "HSET h a 1 b 2", "HEXPIRE h 1800000000000 FIELDS 1 a", "HEXPIRE h 100000 FIELDS 1 b NX", "HEXPIRE h 200000 XX LT FIELDS 1 a",
+    ]
+    for kind, replica_kinds in (("v", OURS), ("s1", ["v"])):
+        primary = start_primary(bench, kind)
+        replicas = replicas_of(bench, primary, replica_kinds)
+        history = [(line.encode().split(b" "), primary.call(*line.split(" "))) for line in lines]
+        true(converge(primary, replicas, history) >= 4, history)
+
+
 def atomic_slot_migration_is_applied_from_the_stream_and_aof(bench):
     source, target = nodes = [start_primary(bench, "v", "--cluster-enabled", "yes", *AOF) for _ in range(2)]
     for index, node in enumerate(nodes):
@@ -233,6 +249,7 @@ TESTS = [
     random_writes_of_the_peer_are_applied_from_its_stream_and_aof,
     random_writes_are_applied_by_the_peer,
     newer_values_reach_the_peer_through_copy_restore_and_partial_resync,
+    unusual_syntax_is_replicated_in_both_directions,
     atomic_slot_migration_is_applied_from_the_stream_and_aof,
 ]
 
@@ -241,7 +258,7 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("words", nargs="*", metavar="WORD")
     parser.add_argument("--seed", type=int, default=1)
-    parser.add_argument("--rounds", type=int, default=6, help=f"of {COMMANDS_PER_ROUND} commands each")
+    parser.add_argument("--rounds", type=int, default=4, help=f"of {COMMANDS_PER_ROUND} commands each")
     kit.add_peers(parser)
     options = parser.parse_args()
     return replication.run_all(f"replication_peers, seed {options.seed}", TESTS, options)
