@@ -220,10 +220,13 @@ fn restore(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<
         at if options.absolute => Some(at),
         after => Some(shard.now.saturating_add(after)),
     };
-    let deleted = options.replace && shard.delete(db, &key);
+    let replaced = match options.replace {
+        true => shard.delete_replaced(db, &key),
+        false => None,
+    };
     if expire_at.is_some_and(|at| shard.is_past(at)) {
         // The value was bound to be gone by now; what remains is that the old one is gone too.
-        if deleted {
+        if replaced.is_some() {
             shard.changed(db, &key, Class::Generic, "del");
             shard.record_removal(db, &key);
         }
@@ -238,6 +241,7 @@ fn restore(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<
         restore_record(shard, args, expire_at.filter(|_| !options.absolute));
     }
     shard.changed(db, &key, Class::Generic, "restore");
+    shard.notify_replaced(db, &key, replaced);
     reply.ok();
     Ok(())
 }

@@ -165,9 +165,7 @@ fn rename_key(
         .take_out(db, &from, together)
         .ok_or(ErrorReply::NO_SUCH_KEY)?;
     let target = shards.of(&to);
-    if taken {
-        target.delete(db, &to);
-    }
+    let replaced = taken.then(|| target.delete_replaced(db, &to)).flatten();
     settle(target, db, &to, entry.renamed(to.bytes));
     let source = shards.of(&from);
     source.changed(db, &from, Class::Generic, "rename_from");
@@ -177,6 +175,7 @@ fn rename_key(
     let target = shards.of(&to);
     // The move is one change, counted where the key was.
     target.changed_by(db, &to, Class::Generic, "rename_to", u64::from(!together));
+    target.notify_replaced(db, &to, replaced);
     if !together {
         target.record_arrival(db, &to);
     }
@@ -246,16 +245,18 @@ fn copy(shards: &mut Shards<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Resu
     };
     let together = shards.together(&from, &to);
     let target = shards.of(&to);
+    let mut replaced = None;
     if target.write(&there, &to).is_some() {
         if !replace {
             target.release(to_db, entry);
             reply.integer(0);
             return Ok(());
         }
-        target.delete(to_db, &to);
+        replaced = target.delete_replaced(to_db, &to);
     }
     settle(target, to_db, &to, entry);
     target.changed(to_db, &to, Class::Generic, "copy_to");
+    target.notify_replaced(to_db, &to, replaced);
     if !together {
         target.record_arrival(to_db, &to);
     }

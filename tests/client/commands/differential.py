@@ -57,6 +57,7 @@ WORDS_OF_FIELDS = "8.6 says otherwise than 8.2, which Slotwise follows, what is 
 RAW_DIFFERENCES = {
     b"scan 0 type nosuch\r\n": "with several shards a cursor leads from one to the next",
     b"wait\r\n": "WAIT comes with replication",
+    b"config set notify-keyspace-events Q\r\n": "8.8 lists more event classes",
     b"config set loglevel loud\r\n": "7.2 lists one more level, nothing",
     b"config set maxmemory-policy bogus\r\n": "volatile-lrm and allkeys-lrm came with 8.6",
     b"xread streams a b c\r\n": "see XREAD above",
