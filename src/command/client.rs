@@ -368,6 +368,8 @@ impl ClientTracking {
 /// Keys watched.
 #[derive(Debug)]
 pub struct Watching {
+    /// A clone of `CoreCounters::watchers`, which counts this client in `watching_clients`.
+    pub counted: Arc<()>,
     /// Shared with the shards that own the keys.
     pub token: Arc<WatchToken>,
     /// Database and key.

@@ -271,13 +271,14 @@ impl Core {
                 self.limit_clients();
                 let mut lines = Vec::new();
                 for connection in self.connections.iter().filter(|one| !one.closed) {
-                    let mut facts = connection.facts();
+                    let mut facts = connection.facts(self.index);
                     // The request that asks has left its input buffer; Redis counts it while it runs.
                     if let Some(Pending::Answers { request, .. }) =
                         self.transactions.pending(connection.place.index)
                     {
                         facts.input_bytes += request.args.wire_bytes();
                         facts.argument_bytes += request.args.size();
+                        facts.commands = facts.commands.saturating_sub(1);
                     }
                     list_lines(
                         &connection.client,

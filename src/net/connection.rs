@@ -475,7 +475,7 @@ impl Connection {
 
 impl Connection {
     /// What CLIENT LIST and CLIENT INFO show about it beyond the client itself.
-    pub fn facts(&self) -> ConnectionFacts {
+    pub fn facts(&self, core: usize) -> ConnectionFacts {
         let output = self.output.shown();
         // Redis removes whole arguments from its query buffer; here they stay in place until the request runs.
         let long_bytes = self.long.as_ref().map_or(0, |long| long.argument_bytes());
@@ -493,6 +493,10 @@ impl Connection {
             sending: self.output.is_sending(),
             blocked: self.blocked.is_some(),
             closing: self.ending,
+            core,
+            bytes_in: self.bytes_in,
+            bytes_out: self.bytes_out,
+            commands: self.commands.saturating_sub(self.blocked.is_some().into()),
         }
     }
 }

@@ -31,6 +31,14 @@ pub struct ConnectionFacts {
     pub blocked: bool,
     /// Closes once what is written is sent, or as soon as can be.
     pub closing: bool,
+    /// The index of the core that serves it.
+    pub core: usize,
+    /// Bytes received.
+    pub bytes_in: u64,
+    /// Bytes sent.
+    pub bytes_out: u64,
+    /// Commands completed.
+    pub commands: u64,
 }
 
 /// One line, its end included.
@@ -79,7 +87,13 @@ pub fn client_line(client: &Client, facts: &ConnectionFacts, now_ms: i64) -> Vec
     line.extend(&client.lib_name);
     line.extend(b" lib-ver=");
     line.extend(&client.lib_version);
-    line.push(b'\n');
+    // Redis has `watch` after `multi`. Here it follows the fields of 7.2, so that these keep their positions.
+    let watched = client.watching.as_ref().map_or(0, |watch| watch.keys.len());
+    let newer = format!(
+        " watch={watched} io-thread={} tot-net-in={} tot-net-out={} tot-cmds={}\n",
+        facts.core, facts.bytes_in, facts.bytes_out, facts.commands
+    );
+    line.extend(newer.as_bytes());
     line
 }
 

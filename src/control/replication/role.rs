@@ -305,6 +305,7 @@ impl Control {
         let has_its_data = was_replica && new.is_some() && change.has_its_data;
         following.previous = std::mem::replace(&mut following.primary, new.clone());
         following.standing.turn_to(steady_ms(), has_its_data);
+        self.observatory.primary_link().reset();
         following.failover = failover;
         let step = match (was_replica, &new) {
             (false, Some(_)) => {
@@ -483,6 +484,7 @@ impl Control {
                 bytes,
             } => self.on_arrived(connection, way, bytes),
             LinkEvent::Attempt(answer) => {
+                self.observatory.primary_link().on_attempt();
                 following.attempt_waits = Some(answer);
                 self.allow_attempt();
             }
@@ -574,6 +576,7 @@ impl Control {
         following.feed = true;
         following.cached_db = Some(db);
         following.standing.follow();
+        self.observatory.primary_link().on_up(steady_ms());
         let failed_over = std::mem::take(&mut following.failover);
         self.announce_role(false);
         if failed_over {
@@ -621,6 +624,7 @@ impl Control {
         }
         let following = &mut self.replication.following;
         if following.standing.lose(since_ms) {
+            self.observatory.primary_link().on_down(since_ms);
             self.announce_role(false);
         }
         self.continue_change();
@@ -680,6 +684,7 @@ impl Control {
         let has_ended = following.standing.is_up()
             && following.link.as_ref().is_some_and(|link| link.has_ended());
         if has_ended && following.standing.lose(steady_ms()) {
+            self.observatory.primary_link().on_down(steady_ms());
             self.announce_role(false);
         }
     }

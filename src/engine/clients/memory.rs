@@ -156,7 +156,7 @@ impl Core {
             };
             let line = client_line(
                 &connection.client,
-                &connection.facts(),
+                &connection.facts(self.index),
                 self.clock.steady_ms(),
             );
             log::info!(

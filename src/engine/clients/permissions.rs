@@ -61,7 +61,7 @@ impl Core {
             Some(_) => acl::Context::Multi,
             None => acl::Context::TopLevel,
         };
-        let who = (&connection.client, &connection.facts());
+        let who = (&connection.client, &connection.facts(self.index));
         self.note_denial_in(context, who, command, args, denial);
     }
 
@@ -108,14 +108,14 @@ impl Core {
             true => acl::Context::Multi,
             false => acl::Context::TopLevel,
         };
-        let who = (&connection.client, &connection.facts());
+        let who = (&connection.client, &connection.facts(self.index));
         self.write_denial(who, Reason::Auth, context, args.get(0).to_vec(), user);
     }
 
     /// Logs that the certificate of a client names a user that may not log in.
     #[cold]
     pub(in crate::engine) fn note_refused_certificate(&self, connection: &Connection, user: &[u8]) {
-        let who = (&connection.client, &connection.facts());
+        let who = (&connection.client, &connection.facts(self.index));
         let (reason, context) = (Reason::Certificate, acl::Context::TopLevel);
         self.write_denial(who, reason, context, Vec::new(), user.to_vec());
     }
@@ -197,7 +197,7 @@ impl Core {
         }
         let refusal = permit::check(&client.user, command, args).err()?;
         if let Refusal::Denied(denial) = refusal {
-            let who = (client, &connection.facts());
+            let who = (client, &connection.facts(self.index));
             self.note_denial_in(acl::Context::Multi, who, command, args, denial);
         }
         Some(refusal.into_exec_reply())

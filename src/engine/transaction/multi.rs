@@ -406,6 +406,7 @@ impl Core {
         let db = connection.client.db;
         let watching = connection.client.watching.get_or_insert_with(|| {
             Box::new(Watching {
+                counted: Arc::clone(&self.counters().watchers),
                 token: Arc::new(WatchToken::default()),
                 keys: Vec::new(),
                 bytes: 0,

@@ -265,6 +265,9 @@ impl Core {
         let mut out = std::mem::take(connection.output.buffer());
         let start = out.len();
         self.failed(command, error, &mut out, start);
+        if args.caller.primary {
+            self.feed_failed(&command.name, error);
+        }
         self.ran(command, args, 0);
         *connection.output.buffer() = out;
         self.after_reply(connection, start);
@@ -411,7 +414,12 @@ impl Core {
                 self.scripting.lines.truncate(shown);
                 return false;
             }
-            Err(error) => self.failed(command, &error, out, start),
+            Err(error) => {
+                self.failed(command, &error, out, start);
+                if args.caller.primary {
+                    self.feed_failed(&command.name, &error);
+                }
+            }
         }
         // The time of the called commands is counted for them and for the script.
         self.clock.restart(begun);

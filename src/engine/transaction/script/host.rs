@@ -416,7 +416,10 @@ impl Host for ScriptHost<'_> {
     }
 
     fn may_run(&mut self, args: &OwnedArgs) -> Option<bool> {
-        let args = args.args(Caller::default());
+        let args = args.args(Caller {
+            db: self.db,
+            ..Caller::default()
+        });
         let command = self.core.table.find(args.get(0))?;
         let command = match (command.subcommands.is_empty(), args.opt(1)) {
             (false, Some(word)) => command.subcommand(word)?,
