@@ -25,7 +25,8 @@ def test(function):
 @contextmanager
 def primary_and_node(house):
     """A primary, and a second server with a configuration file."""
-    node = house.server("--appendonly", "yes")
+    # Without `force`, SIGTERM is refused until the AOF has been rewritten after a full sync.
+    node = house.server("--appendonly", "yes", "--shutdown-on-sigterm", "force")
     config = Path(node.dir, "node.conf")
     config.touch()
     node.command.insert(1, str(config))
