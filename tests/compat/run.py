@@ -4,17 +4,18 @@ The suite is not part of this repository. REDIS_SRC names a checkout of redis/re
 redis-cli and redis-benchmark on the path); without it nothing runs, and that is said. The checkout stays as it is: the
 suite runs in a scratch copy below target/tmp.
 
-Five modes. *external*: each unit runs against a server that we start (`runtest --host --port`). *replace*: our binary
+Six modes. *external*: each unit runs against a server that we start (`runtest --host --port`). *replace*: our binary
 stands in the place of src/redis-server, so that units run which start servers of their own. *replication*: the same for
 the units about replication, and with the checks of other units that read the stream (tagged needs:repl), which the other
 modes leave out. *needs-repl*: of all units those checks alone, which takes two minutes. *cluster*: the same for
 unit/cluster, and for `runtest-cluster`, whose twenty nodes are started anew for each of its units (cluster/00-base and so on).
+*sentinel*: `runtest-sentinel`, with our binary as its five Sentinels and five servers.
 
 A check that does not pass must stand in known.txt, with its reason; an entry whose check passes is stale, and that is
 a failure too. So are checks that Redis passes and that we never came to (known.txt has the numbers).
 
     REDIS_SRC=~/redis python3 tests/compat/run.py [UNIT ...] [--shards 1,4] [--binary PATH] [--tls]
-        [--replace|--replication|--needs-repl|--cluster]
+        [--replace|--replication|--needs-repl|--cluster|--sentinel]
 
 With --tls everything goes over TLS, between servers too. The suite needs Tcl's package tls for that, and a checkout built with
 BUILD_TLS=yes.
@@ -81,6 +82,12 @@ CLUSTER_UNITS = [f"unit/cluster/{name}" for name in """
     12.1-replica-migration-3 13-no-failover-option 14-consistency-check 15-cluster-slots 16-transactions-on-replica
     17-diskless-load-swapdb 18-info 19-cluster-nodes-slots 22-replica-in-sync 25-pubsubshard-slot-migration 26-pubsubshard
     28-cluster-shards 29-slot-migration-response
+""".split()]
+
+# The units of runtest-sentinel. 04-slave-selection has no checks.
+SENTINEL_UNITS = [f"sentinel/{name}" for name in """
+    00-base 01-conf-update 02-slaves-reconf 03-runtime-reconf 05-manual 06-ckquorum 07-down-conditions 08-hostname-conf
+    09-acl-support 10-replica-priority 11-port-0 12-master-reboot 13-info-command 14-debug-command 15-config-set-config-get
 """.split()]
 
 FAST_ONLY = ["--tags", "-slow"]
@@ -231,7 +238,7 @@ class InstancesOutcome(Outcome):
             found = re.match(r"\d\d:\d\d:\d\d> (.*)$", line)
             if found:
                 current = found.group(1)
-            failed = re.match(r"(?:.*?: )?(FAILED: .*)$", line) or re.match(r"(?:.*: )?(\[exception\].*|WARNING: .*)$", line)
+            failed = re.match(r"(?:.*?: )?(FAILED: .*)$", line) or re.match(r"(?:.*: )?(\[exception\].*|WARNING: .*|ERROR: Sentinel .*)$", line)
             name = current.split(": ")[0]
             if failed and line.startswith("FAILED: caught an error in the test"):
                 # The check before has said what it was; an error outside of checks has no name.
@@ -270,7 +277,7 @@ def prepare(source, binary, shards, replace, stream_only=False, tls=None):
     shutil.copytree(source / "tests", scratch / "tests")
     if tls:
         shutil.copytree(tls, scratch / "tests" / "tls", dirs_exist_ok=True)
-    for program in ("runtest", "runtest-cluster"):
+    for program in ("runtest", "runtest-cluster", "runtest-sentinel"):
         shutil.copy(source / program, scratch / program)
     for optional in ("redis.conf", "sentinel.conf", "utils"):
         if (source / optional).is_dir():
@@ -279,6 +286,10 @@ def prepare(source, binary, shards, replace, stream_only=False, tls=None):
             shutil.copy(source / optional, scratch / optional)
     (scratch / "tests" / "tmp").mkdir(exist_ok=True)
     (scratch / "tests" / "cluster" / "tmp").mkdir(exist_ok=True)
+    (scratch / "tests" / "sentinel" / "tmp").mkdir(exist_ok=True)
+    # The Sentinels also monitor a primary that does not exist. Keep their connection attempts on this machine.
+    path = scratch / "tests" / "sentinel" / "tests" / "includes" / "sentinel.conf"
+    path.write_text(path.read_text().replace("10.0.0.1 30000", f"127.0.0.1 {free_port()}"))
     for unit, parts in LEFT_OUT.items() if replace and not is_redis(binary) else ():
         path = scratch / "tests" / f"{unit}.tcl"
         text = path.read_text()
@@ -303,6 +314,7 @@ def prepare(source, binary, shards, replace, stream_only=False, tls=None):
         elif tool in ("redis-cli", "redis-benchmark"):
             sys.exit(f"compat: {built} is not built and there is no {tool} on the path")
     if replace:
+        (tools / "redis-sentinel").symlink_to(binary)
         server = tools / "redis-server"
         options = "" if is_redis(binary) else f"--shards {shards}"
         # The suite knows a server by the process that it started, so the shell gives way to it. Our option stands at the
@@ -326,13 +338,13 @@ def prepare(source, binary, shards, replace, stream_only=False, tls=None):
 
 def run_suite(scratch, unit, arguments, baseport, seconds_max, log):
     """Runs one unit and returns what it said. All its processes are in one session, which is ended with it."""
-    if unit.startswith("cluster/"):
+    if unit.startswith(("cluster/", "sentinel/")):
         # Ports are not among its options; its own would have the buses where the system takes ports for connections from.
         instances = scratch / "tests" / "instances.tcl"
         text = instances.read_text()
         instances.write_text(text.replace("set ::redis_base_port 30000", f"set ::redis_base_port {baseport}"))
         over_tls = ["--tls"] if "--tls" in arguments else []
-        command = ["./runtest-cluster", "--single", f"/{unit.split('/')[1]}.tcl", *over_tls]
+        command = [f"./runtest-{unit.split('/')[0]}", "--single", f"/{unit.split('/')[1]}.tcl", *over_tls]
         seconds_max = max(seconds_max, CLUSTER_SECONDS_MAX)
         outcome = InstancesOutcome()
     else:
@@ -443,6 +455,7 @@ def main():
     parser.add_argument("--replication", action="store_true", help="the same, for what concerns replication")
     parser.add_argument("--needs-repl", action="store_true", help="the same, only the checks with this tag, of all units")
     parser.add_argument("--cluster", action="store_true", help="the same, for what concerns clusters")
+    parser.add_argument("--sentinel", action="store_true", help="the same, for the Sentinel suite")
     parser.add_argument("--tls", action="store_true", help="clients and servers speak TLS")
     parser.add_argument("--tries", type=int, default=2, help="how often a unit with failures is run at most")
     parser.add_argument("--seconds", type=int, default=UNIT_SECONDS_MAX, help="bound of one unit's run")
@@ -469,11 +482,11 @@ def main():
             sys.exit("compat: --tls needs Tcl's package tls (tcl-tls)")
         options.tls = certificates(source)
 
-    mode = next((mode for mode in ("cluster", "needs-repl", "replication", "replace")
+    mode = next((mode for mode in ("sentinel", "cluster", "needs-repl", "replication", "replace")
                  if getattr(options, mode.replace("-", "_"))), "external")
     options.replace = mode != "external"
     units = options.units or {"replication": REPLICATION_UNITS, "needs-repl": units_with_stream(source), "replace": REPLACE_UNITS,
-                              "cluster": CLUSTER_UNITS, "external": EXTERNAL_UNITS}[mode]
+                              "cluster": CLUSTER_UNITS, "sentinel": SENTINEL_UNITS, "external": EXTERNAL_UNITS}[mode]
     if options.tls and mode == "replace" and not options.units:
         units = ["unit/tls", *units]
     counts = [int(count) for count in options.shards.split(",")]
