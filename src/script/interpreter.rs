@@ -100,6 +100,8 @@ impl Interpreter {
             .set_mode(ChunkMode::Text);
         let next: Function = lua.globals().get("next")?;
         let sandbox: Table = prelude.call((api::host_table(&lua, &shared, kind)?, libraries))?;
+        let array_metatable: Table = sandbox.get("array_metatable")?;
+        lua.set_named_registry_value(json::ARRAY_METATABLE, array_metatable)?;
         let environment: Table = sandbox.get("environment")?;
         lua.set_globals(environment.clone())?;
         let doom: Function = sandbox.get("doom")?;

@@ -12,6 +12,9 @@ use super::raised::raise_text;
 /// Most tables within one another, whatever the settings allow: the thread's own stack is bounded.
 pub(super) const DEPTH_LIMIT: usize = 1000;
 
+/// Registry key of the read-only metatable that marks decoded arrays (`decode_array_with_array_mt`).
+pub(super) const ARRAY_METATABLE: &str = "cjson.array";
+
 /// What scripts can set.
 #[derive(Clone)]
 pub(super) struct Settings {
@@ -22,6 +25,7 @@ pub(super) struct Settings {
     pub decode_max_depth: i64,
     encode_invalid: u8,
     pub decode_invalid: bool,
+    pub mark_arrays: bool,
     keep_buffer: bool,
     precision: i64,
 }
@@ -36,6 +40,7 @@ impl Default for Settings {
             decode_max_depth: 1000,
             encode_invalid: 0,
             decode_invalid: true,
+            mark_arrays: false,
             keep_buffer: true,
             precision: 14,
         }
@@ -49,9 +54,13 @@ pub(super) fn library(lua: &Lua) -> mlua::Result<Table> {
     let table = lua.create_table()?;
     let shared = Shared::default();
     type Function = fn(&Arguments<'_>, &mut Settings) -> mlua::Result<MultiValue>;
-    let functions: [(&'static str, Function); 9] = [
+    let functions: [(&'static str, Function); 10] = [
         ("encode", encode),
         ("decode", decode),
+        ("decode_array_with_array_mt", |args, settings| {
+            at_most(args, 1)?;
+            one(on_or_off(args, 1, &mut settings.mark_arrays)?)
+        }),
         ("encode_sparse_array", |args, settings| {
             at_most(args, 3)?;
             let convert = on_or_off(args, 1, &mut settings.sparse_convert)?;
@@ -220,8 +229,12 @@ impl Writer<'_> {
             let text = format!("Cannot serialise, excessive nesting ({depth})");
             return Err(raise_text(self.lua, text));
         }
-        match self.array_length(table)? {
-            Some(length) if length > 0 => {
+        let length = match self.is_marked_as_array(table)? {
+            true => Some(self.marked_length(table)?),
+            false => self.array_length(table)?.filter(|length| *length > 0),
+        };
+        match length {
+            Some(length) => {
                 self.out.push(b'[');
                 for place in 1..=length {
                     if place > 1 {
@@ -231,9 +244,18 @@ impl Writer<'_> {
                 }
                 self.out.push(b']');
             }
-            _ => self.object(table, depth)?,
+            None => self.object(table, depth)?,
         }
         Ok(())
+    }
+
+    /// Whether the table's metatable has `__is_cjson_array`. Ours is a proxy, whose fields a raw lookup does not find.
+    fn is_marked_as_array(&self, table: &Table) -> mlua::Result<bool> {
+        let Some(metatable) = table.metatable() else {
+            return Ok(false);
+        };
+        let ours: Option<Table> = self.lua.named_registry_value(ARRAY_METATABLE)?;
+        Ok(metatable.raw_get::<bool>("__is_cjson_array")? || Some(metatable) == ours)
     }
 
     fn object(&mut self, table: &Table, depth: usize) -> mlua::Result<()> {
@@ -260,6 +282,16 @@ impl Writer<'_> {
         }
         self.out.push(b'}');
         Ok(())
+    }
+
+    /// The length of a marked array. Lua's `#` can be huge for a table with few elements, so the holes are limited.
+    fn marked_length(&self, table: &Table) -> mlua::Result<i64> {
+        const HOLES_MAX: usize = 1 << 20;
+        let length = table.raw_len();
+        if length > HOLES_MAX && length - HOLES_MAX > table.pairs::<Value, Value>().count() {
+            return Err(self.cannot(&Value::Table(table.clone()), "excessively sparse array"));
+        }
+        Ok(length as i64)
     }
 
     /// How long an array a table is, `None` for an object.

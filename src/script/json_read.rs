@@ -2,7 +2,7 @@
 
 use mlua::{Lua, Table, Value};
 
-use super::json::{DEPTH_LIMIT, Settings};
+use super::json::{ARRAY_METATABLE, DEPTH_LIMIT, Settings};
 use super::raised::raise_text;
 
 /// The parts of a JSON text.
@@ -293,6 +293,9 @@ impl<'a> Parser<'a> {
     fn array(&mut self) -> mlua::Result<Table> {
         self.descend()?;
         let table = self.lua.create_table()?;
+        if self.settings.mark_arrays {
+            table.set_metatable(self.lua.named_registry_value(ARRAY_METATABLE)?)?;
+        }
         let mut token = self.token();
         if matches!(token, Token::ArrayEnd) {
             self.depth -= 1;

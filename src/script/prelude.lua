@@ -305,6 +305,7 @@ sandbox.environment = shown
 sandbox.globals = globals
 sandbox.functions = functions
 sandbox.on_error = on_error
+sandbox.array_metatable = protect({ __is_cjson_array = true })
 
 function sandbox.define(name, f)
   functions[name] = f

@@ -648,13 +648,21 @@ impl Shard {
             return true;
         };
         let mut big = Vec::new();
-        let done = match garbage {
-            Garbage::Value(value) => value.drain_some(budget),
-            Garbage::Db(db) => db.drain_some(budget, FREE_AT_ONCE_MAX, |remains| big.push(remains)),
+        let (done, freed) = match garbage {
+            Garbage::Value(value) => {
+                let done = value.drain_some(budget);
+                (done, usize::from(done))
+            }
+            Garbage::Db(db) => {
+                let before = db.keys();
+                let done = db.drain_some(budget, FREE_AT_ONCE_MAX, |remains| big.push(remains));
+                // Big values are counted later, when they have been freed.
+                (done, (before - db.keys()).saturating_sub(big.len()))
+            }
         };
+        self.stats.lazy_freed += freed as u64;
         if done {
             self.garbage.pop();
-            self.stats.lazy_freed += 1;
         }
         self.garbage.extend(big.into_iter().map(Garbage::Value));
         self.garbage.is_empty()
@@ -686,7 +694,7 @@ mod tests {
         let db = shard.keyspace.take_db(0);
         shard.discard_db(db);
         assert!(steps(&mut shard) > Some(10));
-        assert_eq!((shard.garbage_len(), shard.stats.lazy_freed), (0, 3));
+        assert_eq!((shard.garbage_len(), shard.stats.lazy_freed), (0, 2));
     }
 
     #[test]
@@ -716,6 +724,6 @@ mod tests {
             steps += 1;
         }
         assert!((100..2000).contains(&steps), "{steps} steps");
-        assert_eq!((shard.garbage_len(), shard.stats.lazy_freed), (0, 2));
+        assert_eq!((shard.garbage_len(), shard.stats.lazy_freed), (0, 101));
     }
 }

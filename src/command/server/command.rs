@@ -535,9 +535,16 @@ fn keys_of(args: &Args<'_>) -> Result<KeyPlaces, ErrorReply> {
 /// What a command whose specification leaves it open does to its key, read off its options.
 pub(in crate::command) fn access_of(command: &Registered, args: &Args<'_>) -> Access {
     let reads_and_writes = Access::RW.and(Access::ACCESS).and(Access::UPDATE);
+    let compares_from = |first| {
+        let conditions = ["IFEQ", "IFNE", "IFDEQ", "IFDNE"];
+        (first..args.len()).any(|index| conditions.iter().any(|option| args.is(index, option)))
+    };
     match command.name.as_str() {
         "set" if (3..args.len()).any(|place| args.is(place, "GET")) => reads_and_writes,
+        "set" if compares_from(3) => Access::RW.and(Access::UPDATE),
         "set" => Access::OW.and(Access::UPDATE),
+        "delex" if compares_from(2) => Access::RW.and(Access::DELETE),
+        "delex" => Access::RM.and(Access::DELETE),
         "bitfield" if bitfield_only_reads(args) => Access::RO.and(Access::ACCESS),
         _ => reads_and_writes,
     }

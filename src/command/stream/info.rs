@@ -2,6 +2,7 @@
 
 use crate::base::number::parse_i64;
 use crate::command::client::{Context, Step};
+use crate::config::CompatVersion;
 use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
 use crate::shard::Shard;
@@ -218,9 +219,13 @@ fn xinfo_stream(
     reply: &mut Reply<'_>,
 ) -> Result<(), ErrorReply> {
     let (now, memory) = (shard.now, producers::memory(shard));
+    let is_redis_8 = shard.config.compat_version == CompatVersion::Redis8_2;
     let stream = existing(shard, args)?;
     let full = full(args)?;
-    reply.map(if full.is_some() { 15 } else { 16 });
+    // Clients written for Redis 7 may reject unknown fields, so they get the newer ones only for streams that use the feature.
+    let shows_producers = is_redis_8 || stream.producers().is_some();
+    let fields = if full.is_some() { 9 } else { 10 };
+    reply.map(fields + if shows_producers { 6 } else { 0 });
     reply.bulk(b"length");
     reply.integer(stream.length() as i64);
     reply.bulk(b"radix-tree-keys");
@@ -236,9 +241,11 @@ fn xinfo_stream(
     reply.integer(stream.entries_added as i64);
     reply.bulk(b"recorded-first-entry-id");
     write_id(reply, stream.first_id());
-    write_producers(reply, stream, memory, now);
+    if shows_producers {
+        write_producers(reply, stream, memory, now);
+    }
     match full {
-        Some(count) => write_full(reply, stream, count),
+        Some(count) => write_full(reply, stream, count, is_redis_8),
         None => {
             reply.bulk(b"groups");
             reply.count(stream.groups().len());
@@ -278,7 +285,7 @@ fn write_producers(reply: &mut Reply<'_>, stream: &Stream, memory: Memory, now: 
     }
 }
 
-fn write_full(reply: &mut Reply<'_>, stream: &Stream, count: usize) {
+fn write_full(reply: &mut Reply<'_>, stream: &Stream, count: usize, is_redis_8: bool) {
     reply.bulk(b"entries");
     write_entries(
         reply,
@@ -287,14 +294,17 @@ fn write_full(reply: &mut Reply<'_>, stream: &Stream, count: usize) {
     reply.bulk(b"groups");
     reply.array(stream.groups().len());
     for group in stream.groups() {
-        reply.map(8);
+        let shows_nacked = is_redis_8 || group.given_back_len() > 0;
+        reply.map(7 + usize::from(shows_nacked));
         reply.bulk(b"name");
         reply.bulk(group.name());
         write_progress(reply, stream, group);
         reply.bulk(b"pel-count");
         reply.count(group.pending_len());
-        reply.bulk(b"nacked-count");
-        reply.count(group.given_back_len());
+        if shows_nacked {
+            reply.bulk(b"nacked-count");
+            reply.count(group.given_back_len());
+        }
         reply.bulk(b"pending");
         reply.array(group.pending_len().min(count));
         for (id, pending) in group.pending_from(StreamId::MIN).take(count) {

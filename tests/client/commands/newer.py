@@ -8,6 +8,7 @@
     back      rdb-version 10 writes what older servers read; compat-version decides what clients are told
     producers what producers have added under ids of their own is known to replicas, files, logs and payloads of both servers
     streams   what XNACK has given back, and an acknowledged entry that XTRIM has passed over, are alike on a replica and after a restart
+    details   what Redis 8 changed in older commands: key flags, redaction, cjson arrays, lazy-free counts
 
 The peer is a redis-server of 7.4 or later, or a valkey-server of 9.0 or later.
 
@@ -241,6 +242,11 @@ def back(options):
     with here:
         ours = here.client()
         expect(ours.call("HELLO")[3], b"7.2.4", "the version in HELLO")
+        ours.call("XGROUP", "CREATE", "stream", "group", 0, "MKSTREAM")
+        full = ours.call("XINFO", "STREAM", "stream", "FULL")
+        expect([len(ours.call("XINFO", "STREAM", "stream")), len(full), len(full[-1][0])], [20, 18, 14], "the XINFO fields of 7.2")
+        sent(ours, "producer", "1")
+        expect(len(ours.call("XINFO", "STREAM", "stream")), 32, "the XINFO fields of a stream with an idempotent producer")
         ours.call("HSET", "hash", "a", 1, "b", "two")
         ours.call("HPEXPIREAT", "hash", FAR, "FIELDS", 1, "a")
         file = os.path.join(os.fsdecode(ours.call("CONFIG", "GET", "dir")[1]), "dump.rdb")
@@ -368,7 +374,35 @@ def producers(options):
         wait_until(lambda: saved_version(ours, here) == b"REDIS0010", 10, "a file that older servers read")
 
 
-CHECKS = {"producers": producers, "payloads": payloads, "moves": moves, "files": files, "follow": follow, "restart": restart, "back": back, "streams": streams}
+def details(options):
+    with slotwise(options.slotwise, options.shards, ("--slowlog-log-slower-than", "0")) as here:
+        ours = here.client()
+        for command, flags in (("SET k v IFNE w", b"RW update"), ("SET k v IFEQ w GET", b"RW access update"),
+                               ("SET k IFEQ", b"OW update"), ("DELEX k", b"RM delete"), ("DELEX k IFDEQ 0", b"RW delete")):
+            expect(ours.call("COMMAND", "GETKEYSANDFLAGS", *command.split()), [[b"k", flags.split()]], command)
+        for subcommand in (b"GETUSER", b"DELUSER"):
+            ours.call("ACL", subcommand, "alice")
+            expect(ours.call("SLOWLOG", "GET", 1)[0][3], [b"ACL", subcommand, b"(redacted)"], "a user name in the slow log")
+
+        def lua(marks, code):
+            return ours.call("EVAL", f"cjson.decode_array_with_array_mt({marks}) {code}", 0)
+
+        round_trip = "return cjson.encode(cjson.decode('[[],{},[7]]'))"
+        expect(lua("true", round_trip), b"[[],{},[7]]", "marked arrays")
+        expect(lua("false", round_trip), b"[{},{},[7]]", "unmarked arrays")
+        expect(lua("false", "return cjson.encode(setmetatable({}, {__is_cjson_array = 1}))"), b"[]", "a script's own mark")
+        refused = lua("true", "rawset(getmetatable(cjson.decode('[1]')), 'leak', 1)")
+        expect("readonly table" in str(refused), True, f"writing to the array metatable ({refused})")
+
+        for number in range(50):
+            ours.call("SET", number, "value")
+        ours.call("SADD", "big", *(f"member:{number}" for number in range(1000)))
+        ours.call("FLUSHALL", "ASYNC")
+        wait_until(lambda: b"lazyfreed_objects:51\r" in ours.call("INFO", "memory"), 30, "one freed object per flushed key")
+
+
+CHECKS = {"details": details, "producers": producers,
+          "payloads": payloads, "moves": moves, "files": files, "follow": follow, "restart": restart, "back": back, "streams": streams}
 
 
 def main():
