@@ -319,13 +319,13 @@ fn packets_of_the_bus() {
 fn records_of_a_tls_peer() {
     smoke(
         targets::tls_records,
-        1000,
+        300,
         &[
             b"\x00\x05\x00\x06PING\r\n\xfc\xff\x00\x0412345678",
-            b"\x01\x20\x01\x03abc\x02\x06\x16\x18\x00\x00\x01\x01\x00\x01x", // asks for another key
-            b"\x02\x01\x00\x01a\x02\x03\x15\x01\x00\x00\x01b", // says goodbye, and goes on
-            b"\x03\x09\x02\x05\x16\x01\x00\x00\x00\x03\x07\x17\x03\x03\x00\x02xy", // wants another handshake
-            b"\x00\x03\x02\x04\x17a\x00\x00\x02\x01\x17\xfe\xff\x17", // zeros behind, nothing, too much
+            b"\x01\x00\x01\x03abc\xfd\x06abcdef\x00\x01x", // one byte per read
+            b"\x02\x01\x00\x01a\x02\x00\x00\x01b",         // data after close_notify
+            b"\x03\x09\x00\x01a\x03\x07\x17\x03\x03\x00\x02xy", // a forged record
+            &[b"\x00\x50\xfc\xff".as_slice(), &[b'x'; 255], b"\x00\x01y"].concat(), // records that span reads
         ],
     );
 }

@@ -65,6 +65,7 @@ const UNSAFE: &[(&str, &str)] = &[
         "the host of a running script, for its run",
     ),
     ("script/stack.rs", "Lua's stack, where every call passes"),
+    ("tls/ffi.rs", "OpenSSL functions without a safe wrapper"),
     (
         "structures/bitmap.rs",
         "counting with what the processor is found to have",

@@ -56,15 +56,23 @@ for script in postinst prerm postrm; do
     install -m755 "deploy/debian/$script" "$tree/DEBIAN/$script"
 done
 printf '/etc/slotwise/slotwise.conf\n/etc/logrotate.d/slotwise\n' >"$tree/DEBIAN/conffiles"
-# The newest symbol of the C library that the programs use says which version they need.
-libc=$(objdump -T "$tree/usr/bin/slotwise" "$tree/usr/bin/slotwise-dump" 2>/dev/null |
-    sed -n 's/.*GLIBC_\([0-9.]*\).*/\1/p' | sort -V | tail -n 1)
+# The version of a library that the programs need: the newest of the symbols that they use.
+needed() {
+    objdump -T "$tree/usr/bin/slotwise" "$tree/usr/bin/slotwise-dump" 2>/dev/null |
+        sed -n "s/.*$1_\([0-9][0-9.]*\).*/\1/p" | sort -V | tail -n 1
+}
+libc=$(needed GLIBC)
+libssl=$(needed OPENSSL)
+case $libssl in
+1*) libssl=libssl1.1 ;;
+*) libssl="libssl3 (>= ${libssl:-3.0.0}) | libssl3t64 (>= ${libssl:-3.0.0})" ;;
+esac
 cat >"$tree/DEBIAN/control" <<END
 Package: slotwise
 Version: $version
 Architecture: $architecture
 Maintainer: The Slotwise developers <slotwise@localhost>
-Depends: libc6 (>= ${libc:-2.31}), libgcc-s1, passwd
+Depends: libc6 (>= ${libc:-2.31}), libgcc-s1, $libssl, passwd
 Suggests: redis-tools
 Section: database
 Priority: optional

@@ -42,11 +42,12 @@ rust_is_new_enough() {
     [ -n "$minor" ] && [ "$minor" -ge "$RUST_VERSION_MIN" ]
 }
 
-# A C compiler, make and Rust. Exits with a message when something cannot be had.
+# A C compiler, make, OpenSSL's headers and Rust. Exits with a message when something cannot be had.
 need_build_tools() {
     missing=""
     command -v cc >/dev/null 2>&1 || missing="$missing gcc libc6-dev"
     command -v make >/dev/null 2>&1 || missing="$missing make"
+    [ -n "${OPENSSL_DIR:-}" ] || pkg-config --exists openssl 2>/dev/null || missing="$missing pkg-config libssl-dev"
     if ! rust_is_new_enough; then
         command -v curl >/dev/null 2>&1 || missing="$missing curl ca-certificates"
     fi

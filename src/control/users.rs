@@ -58,6 +58,7 @@ impl Control {
         match outcome {
             Ok((users, answer)) => {
                 self.users = Arc::new(users);
+                self.update_window();
                 let users = self.users.clone();
                 self.ask_all_then(CoreAsk::SetUsers { users, asker }, Some(from), answer);
                 self.replicas_take_over_users();
@@ -87,6 +88,7 @@ impl Control {
         let users = Users::clone(&self.users);
         let users = users.with_default_password(&self.config.requirepass, catalog());
         self.users = Arc::new(users);
+        self.update_window();
         let ask = CoreAsk::SetUsers {
             users: self.users.clone(),
             asker: 0,

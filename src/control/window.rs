@@ -6,7 +6,7 @@ use crate::observe::Shown;
 use super::core::Control;
 
 impl Control {
-    /// Called ten times a second.
+    /// Called ten times a second, and when the ACL users change.
     pub(super) fn update_window(&mut self) {
         if self.config.http_port == 0 {
             return;
@@ -16,6 +16,7 @@ impl Control {
         }
         let shown = Shown {
             config: self.config.clone(),
+            users: self.users.clone(),
             replication: self.report(),
             cluster_is_up: self.bus.as_ref().map(|bus| !bus.is_down()),
             cluster_info: self.bus.as_ref().map(|bus| bus.info()),

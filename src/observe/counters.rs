@@ -485,7 +485,7 @@ impl Observatory {
     pub fn used_memory(&self) -> u64 {
         let beside = self.snapshots.beside.bytes();
         let cores = self.sum(|core| core.allocated.get());
-        (cores.wrapping_add(beside) as i64).max(0) as u64
+        (cores.wrapping_add(beside) as i64).max(0) as u64 + crate::tls::library_bytes()
     }
 
     /// Bytes of large replies that are not counted for a client: they are on their way to one, or about to be freed.

@@ -4,6 +4,7 @@
 use std::os::fd::OwnedFd;
 use std::sync::{Arc, Mutex, PoisonError};
 
+use crate::acl::Users;
 use crate::config::Config;
 use crate::replication::report::Report;
 
@@ -12,6 +13,8 @@ use crate::replication::report::Report;
 pub struct Shown {
     /// The configuration in force.
     pub config: Arc<Config>,
+    /// The ACL users. A change is published before its command replies.
+    pub users: Arc<Users>,
     /// INFO's part on replication.
     pub replication: Report,
     /// For a node of a cluster: whether the cluster is up.

@@ -1,174 +1,191 @@
-//! What the server itself reads of a certificate: until when it holds, whose it is, and what `trust.rs` needs of those that
-//! the library does not take.
+//! Loads certificates and private keys from PEM files, and extracts the fields that the server shows or uses.
 
-use chrono::{NaiveDate, NaiveDateTime};
+use std::path::{Path, PathBuf};
 
-use super::der::{
-    BIT_STRING, BOOLEAN, Der, GENERAL_TIME, INTEGER, Item, OBJECT, OCTET_STRING, SEQUENCE, SET,
-    UTC_TIME,
-};
+use openssl::asn1::{Asn1Time, Asn1TimeRef};
+use openssl::nid::Nid;
+use openssl::pkey::{PKey, Private};
+use openssl::ssl::SslContextBuilder;
+use openssl::x509::{X509, X509Ref};
 
-/// The tag of the version, and that of the extensions.
-const VERSION: u8 = 0xa0;
-const EXTENSIONS: u8 = 0xa3;
-/// Object identifiers, as DER writes them.
-const COMMON_NAME: &[u8] = &[0x55, 4, 3];
-const BASIC_CONSTRAINTS: &[u8] = &[0x55, 29, 19];
-const EXTENDED_KEY_USAGE: &[u8] = &[0x55, 29, 37];
-/// Extensions that restrict nothing here, or are looked at: key usage, names, the two above.
-const KNOWN_CRITICAL: &[&[u8]] = &[
-    &[0x55, 29, 15],
-    &[0x55, 29, 17],
-    BASIC_CONSTRAINTS,
-    EXTENDED_KEY_USAGE,
-];
+use crate::config::Config;
 
-/// A certificate, as it lies in its DER.
-#[derive(Clone, Debug)]
-pub(super) struct Certificate<'a> {
-    /// 1 or 3.
-    pub version: u32,
-    pub serial: &'a [u8],
-    /// What is signed.
-    pub signed: &'a [u8],
-    /// How: an algorithm's identifier without its tag.
-    pub algorithm: &'a [u8],
-    pub signature: &'a [u8],
-    pub issuer: &'a [u8],
-    pub subject: &'a [u8],
-    /// Unix seconds.
+use super::error::{ContextError, reasons};
+use super::ffi;
+use super::files::Files;
+
+/// A certificate, as INFO shows it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Facts {
+    /// The serial number in hexadecimal.
+    pub serial: String,
+    /// The start of its validity, in Unix seconds.
     pub from_s: i64,
-    /// Unix seconds.
+    /// The end of its validity, in Unix seconds.
     pub until_s: i64,
-    /// The public key with its kind, as DER.
-    pub key_info: &'a [u8],
-    /// The kind alone, without its tag.
-    pub key_algorithm: &'a [u8],
-    pub key: &'a [u8],
-    /// Whether it says that it may sign others; none if it says nothing about that.
-    pub is_authority: Option<bool>,
-    /// What it may be used for, if that is limited.
-    pub purposes: Option<Vec<&'a [u8]>>,
-    /// An extension must be understood that is not.
-    pub has_unknown: bool,
 }
 
-impl<'a> Certificate<'a> {
-    /// None if it is no certificate.
-    pub fn parse(der: &'a [u8]) -> Option<Self> {
-        let mut whole = Der(der).sequence()?;
-        let signed = whole.expect(SEQUENCE)?;
-        let algorithm = whole.expect(SEQUENCE)?.content;
-        let signature = whole.expect(BIT_STRING)?.bits()?;
-        let mut fields = Der(signed.content);
-        let version = match fields.optional(VERSION) {
-            Some(version) => Der(version.content).expect(INTEGER)?.number()? + 1,
-            None => 1,
+impl Facts {
+    pub(super) fn of(certificate: &X509Ref) -> Option<Self> {
+        let unix_s = |time: &Asn1TimeRef| {
+            let elapsed = Asn1Time::from_unix(0).ok()?.diff(time).ok()?;
+            Some(i64::from(elapsed.days) * 86_400 + i64::from(elapsed.secs))
         };
-        let serial = fields.expect(INTEGER)?.content;
-        fields.expect(SEQUENCE)?;
-        let issuer = fields.expect(SEQUENCE)?.content;
-        let mut times = fields.sequence()?;
-        let (from_s, until_s) = (time(times.next()?)?, time(times.next()?)?);
-        let subject = fields.expect(SEQUENCE)?.content;
-        let key_info = fields.expect(SEQUENCE)?;
-        let mut parts = Der(key_info.content);
-        let key_algorithm = parts.expect(SEQUENCE)?.content;
-        let key = parts.expect(BIT_STRING)?.bits()?;
-        let mut certificate = Certificate {
-            version,
-            serial,
-            signed: signed.whole,
-            algorithm,
-            signature,
-            issuer,
-            subject,
-            from_s,
-            until_s,
-            key_info: key_info.whole,
-            key_algorithm,
+        let serial = certificate.serial_number().to_bn().ok()?;
+        Some(Facts {
+            serial: serial.to_hex_str().ok()?.to_string(),
+            from_s: unix_s(certificate.not_before())?,
+            until_s: unix_s(certificate.not_after())?,
+        })
+    }
+}
+
+/// The subject's first common name in UTF-8. A name that contains NUL is unusable: truncated, it could name another user.
+pub(super) fn common_name(certificate: &X509Ref) -> Option<Vec<u8>> {
+    let mut names = certificate.subject_name().entries_by_nid(Nid::COMMONNAME);
+    let name = names.next()?.data().to_string().ok()?;
+    (!name.is_empty() && !name.contains('\0')).then(|| name.into_bytes())
+}
+
+/// A certificate with its issuers and its private key.
+pub(super) struct Identity {
+    path: PathBuf,
+    leaf: X509,
+    issuers: Vec<X509>,
+    key: PKey<Private>,
+    pub facts: Facts,
+}
+
+impl Identity {
+    pub fn load(
+        files: &mut Files,
+        path: &Path,
+        key_path: &Path,
+        password: &[u8],
+    ) -> Result<Self, ContextError> {
+        let bad = |error: &str| failed("load certificate", path, error);
+        let bad_key = |error: &str| failed("load private key", key_path, error);
+        let mut issuers = certificates(files, path).map_err(|error| bad(&error))?;
+        let leaf = issuers.remove(0);
+        let facts = Facts::of(&leaf).ok_or_else(|| bad("invalid validity period"))?;
+        let public = leaf.public_key().map_err(|errors| bad(&reasons(&errors)))?;
+        let key = private_key(files, key_path, password).map_err(|error| bad_key(&error))?;
+        if !public.public_eq(&key) {
+            return Err(bad_key(
+                "key values mismatch: it belongs to another certificate",
+            ));
+        }
+        Ok(Identity {
+            path: path.to_owned(),
+            leaf,
+            issuers,
             key,
-            is_authority: None,
-            purposes: None,
-            has_unknown: false,
-        };
-        while let Some(field) = fields.next() {
-            if field.tag == EXTENSIONS {
-                let mut extensions = Der(field.content).sequence()?;
-                while let Some(extension) = extensions.sequence() {
-                    certificate.take_extension(extension)?;
-                }
-            }
-        }
-        Some(certificate)
+            facts,
+        })
     }
 
-    fn take_extension(&mut self, mut parts: Der<'a>) -> Option<()> {
-        let name = parts.expect(OBJECT)?.content;
-        let is_critical = parts
-            .optional(BOOLEAN)
-            .is_some_and(|critical| critical.content != [0]);
-        let value = parts.expect(OCTET_STRING)?.content;
-        if name == BASIC_CONSTRAINTS {
-            let says = Der(value).sequence()?.optional(BOOLEAN);
-            self.is_authority = Some(says.is_some_and(|yes| yes.content != [0]));
-        } else if name == EXTENDED_KEY_USAGE {
-            let mut purposes = Der(value).sequence()?;
-            let mut all = Vec::new();
-            while let Some(purpose) = purposes.next() {
-                all.push(purpose.content);
-            }
-            self.purposes = Some(all);
+    /// Makes a context present this identity. If the file had no issuers, OpenSSL completes the chain from the trusted CAs.
+    pub fn install(&self, context: &mut SslContextBuilder) -> Result<(), ContextError> {
+        let bad = |errors| failed("load certificate", &self.path, &reasons(&errors));
+        context.set_certificate(&self.leaf).map_err(bad)?;
+        for issuer in &self.issuers {
+            ffi::add_chain_certificate(context, issuer).map_err(bad)?;
         }
-        self.has_unknown |= is_critical && !KNOWN_CRITICAL.contains(&name);
-        Some(())
-    }
-
-    /// The first common name of its subject. None if it has none, or one with a zero in it: what reads names up to there would
-    /// take it for somebody else.
-    pub fn common_name(&self) -> Option<Vec<u8>> {
-        let mut sets = Der(self.subject);
-        while let Some(set) = sets.expect(SET) {
-            let mut pairs = Der(set.content);
-            while let Some(mut pair) = pairs.sequence() {
-                if pair.expect(OBJECT)?.content == COMMON_NAME {
-                    // UTF-8, numbers, printable, the alphabet of teletex and that of ASCII; others take two or four bytes.
-                    let is_text = |name: &Item<'_>| matches!(name.tag, 0x0c | 0x12..=0x14 | 0x16);
-                    let name = pair.next().filter(is_text)?.content;
-                    return (!name.is_empty() && !name.contains(&0)).then(|| name.to_vec());
-                }
-            }
-        }
-        None
-    }
-
-    /// Its serial number as OpenSSL writes it.
-    pub fn serial_text(&self) -> String {
-        let digits = self.serial.strip_prefix(&[0]).unwrap_or(self.serial);
-        digits.iter().map(|digit| format!("{digit:02X}")).collect()
+        context.set_private_key(&self.key).map_err(bad)
     }
 }
 
-/// Unix seconds of a moment in a certificate.
-fn time(item: Item<'_>) -> Option<i64> {
-    let text = std::str::from_utf8(item.content).ok()?.strip_suffix('Z')?;
-    if !text.is_ascii() {
-        return None;
+/// The certificates in `tls-ca-cert-file` and `tls-ca-cert-dir`. The directory is read now, so that handshakes need no disk.
+pub(super) fn trusted(files: &mut Files, config: &Config) -> Result<Vec<X509>, ContextError> {
+    const ACTION: &str = "configure CA certificate(s) file/directory";
+    let mut trusted = Vec::new();
+    if let Some(path) = &config.tls_ca_cert_file {
+        trusted = certificates(files, path).map_err(|error| failed(ACTION, path, &error))?;
     }
-    let (year, rest) = match item.tag {
-        UTC_TIME => {
-            let (year, rest) = text.split_at_checked(2)?;
-            let year: i32 = year.parse().ok()?;
-            (if year < 50 { 2000 + year } else { 1900 + year }, rest)
+    if let Some(directory) = &config.tls_ca_cert_dir {
+        let paths = files.hashed(directory);
+        let paths = paths.map_err(|error| failed(ACTION, directory, &error))?;
+        if paths.is_empty() {
+            log::warn!(
+                "tls-ca-cert-dir: '{}' has no hashed file names. Run 'openssl rehash' there.",
+                directory.display()
+            );
         }
-        GENERAL_TIME => {
-            let (year, rest) = text.split_at_checked(4)?;
-            (year.parse().ok()?, rest)
+        for path in paths {
+            trusted.extend(certificates(files, &path).unwrap_or_default());
         }
-        _ => return None,
+    }
+    let is_root = |ca: &X509| {
+        ca.subject_name()
+            .try_cmp(ca.issuer_name())
+            .is_ok_and(|order| order.is_eq())
     };
-    let part = |at: usize| rest.get(2 * at..2 * at + 2)?.parse::<u32>().ok();
-    let date = NaiveDate::from_ymd_opt(year, part(0)?, part(1)?)?;
-    let moment: NaiveDateTime = date.and_hms_opt(part(2)?, part(3)?, part(4)?)?;
-    Some(moment.and_utc().timestamp())
+    if !trusted.is_empty() && !trusted.iter().any(is_root) {
+        log::warn!(
+            "No trusted CA certificate is self-signed. If peers are rejected, add the root CA to tls-ca-cert-file."
+        );
+    }
+    Ok(trusted)
+}
+
+fn failed(action: &str, path: &Path, error: &str) -> ContextError {
+    ContextError(format!("Failed to {action}: {}: {error}", path.display()))
+}
+
+/// The certificates in a file: at least one.
+fn certificates(files: &mut Files, path: &Path) -> Result<Vec<X509>, String> {
+    let mut found = Vec::new();
+    for block in blocks(&files.read(path)?, "CERTIFICATE-----") {
+        match ffi::certificate_from_pem(block.as_bytes()) {
+            Ok(certificate) => found.push(certificate),
+            Err(errors) => log::warn!(
+                "Skipping a corrupt certificate in {}: {}",
+                path.display(),
+                reasons(&errors)
+            ),
+        }
+    }
+    match found.is_empty() {
+        true => Err("no certificate in PEM form".to_owned()),
+        false => Ok(found),
+    }
+}
+
+/// The first private key in a file.
+fn private_key(files: &mut Files, path: &Path, password: &[u8]) -> Result<PKey<Private>, String> {
+    let blocks = blocks(&files.read(path)?, "PRIVATE KEY-----");
+    let block = blocks.first().ok_or("no private key in PEM form")?;
+    if password.contains(&0) {
+        return Err("the password contains a NUL byte".to_owned());
+    }
+    PKey::private_key_from_pem_passphrase(block.as_bytes(), password).map_err(|errors| {
+        match (block.contains("ENCRYPTED"), password.is_empty()) {
+            (true, true) => "it is encrypted, and no password is configured for it".to_owned(),
+            (true, false) => format!("bad decrypt: check the password ({})", reasons(&errors)),
+            (false, _) => reasons(&errors),
+        }
+    })
+}
+
+/// The PEM blocks whose first line ends with `suffix`, for OpenSSL to decode. Removes the byte order marks, indentation and
+/// blank lines that editors and templates add.
+fn blocks(text: &[u8], suffix: &str) -> Vec<String> {
+    let text = String::from_utf8_lossy(text);
+    let lines = text
+        .lines()
+        .map(|line| line.trim_start_matches('\u{feff}').trim());
+    let lines: Vec<&str> = lines.filter(|line| !line.is_empty()).collect();
+    // The header of a traditional encrypted key must end with a blank line.
+    let end = |line: &str| {
+        if line.starts_with("DEK-Info:") {
+            "\n\n"
+        } else {
+            "\n"
+        }
+    };
+    lines
+        .chunk_by(|_, next| !next.starts_with("-----BEGIN "))
+        .filter(|block| block[0].starts_with("-----BEGIN ") && block[0].ends_with(suffix))
+        .map(|block| block.iter().flat_map(|line| [line, end(line)]).collect())
+        .collect()
 }

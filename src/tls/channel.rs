@@ -1,146 +1,242 @@
-//! The records of a connection whose handshake is over: sealed in the block that is sent, opened where they were received.
+//! An established TLS connection without a socket: OpenSSL reads records from memory and writes them to memory.
 //!
-//! The library gives its keys away when both sides agree and keeps what new keys are derived from. Its own record layer copies
-//! each record into memory of its own, and ends connections of TLS 1.2 after 16 million of them, which a busy client has sent
-//! within minutes. What must hold is kept here instead: a number is used once with a key, a record that was changed on its way
-//! ends the connection, and a key of TLS 1.3 is replaced long before it has sealed too much.
+//! The owner of the socket does all I/O. OpenSSL's writes always succeed, and every call consumes all of its input, so there is
+//! nothing to retry. An idle connection holds no record buffers.
 
-use std::sync::{Arc, Mutex};
+use std::io::{self, Read, Write};
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
-use ring::aead::{AES_128_GCM, AES_256_GCM, CHACHA20_POLY1305, LessSafeKey, UnboundKey};
-use rustls::client::ClientConnectionData;
-use rustls::kernel::KernelConnection;
-use rustls::server::ServerConnectionData;
-use rustls::{ConnectionTrafficSecrets as Secrets, Error, ExtractedSecrets, ProtocolVersion};
+use openssl::ssl::{ErrorCode, SslStream, SslVersion};
 
-use super::opening::{Opened, Opener};
-use super::records::{Form, Keys, Way};
-use super::sealing::Sealer;
+use super::error::received_alert;
+use super::ffi;
 
-/// The record layer of one connection.
-pub struct Channel {
-    pub(super) opener: Opener,
-    pub(super) sealer: Sealer,
+/// Plaintext bytes in one record.
+const RECORD_BYTES_MAX: usize = 16 * 1024;
+/// Space reserved for each record's header, IV, MAC and padding.
+const RECORD_OVERHEAD_BYTES: usize = 96;
+/// TLS 1.3 records per key. AES-GCM is safe for about 2^24.5 (RFC 8446, 5.5), and OpenSSL does not enforce that.
+pub(super) const RECORDS_PER_KEY_MAX: usize = 1 << 23;
+/// Unsent responses to TLS 1.3 protocol messages. A peer that provokes more is disconnected.
+const UNSENT_BYTES_MAX: usize = 4096;
+/// An unencrypted fatal `internal_error` alert, on which any peer aborts.
+const ABORT: [u8; 7] = [21, 3, 3, 0, 2, 2, 80];
+/// OpenSSL's memory for an idle connection, measured with version 3.0.
+const CONNECTION_BYTES: usize = 19 * 1024;
+/// The same for each certificate that the peer sent.
+const CERTIFICATE_BYTES: usize = 5 * 1024;
+
+static LIBRARY_BYTES: AtomicUsize = AtomicUsize::new(0);
+
+/// An estimate of OpenSSL's memory for all channels. It uses the C library's allocator, which jemalloc's counters do not cover.
+pub fn library_bytes() -> u64 {
+    LIBRARY_BYTES.load(Relaxed) as u64
 }
 
-impl std::fmt::Debug for Channel {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Channel")
-            .field("form", &self.sealer.form)
-            .finish_non_exhaustive()
+/// What OpenSSL uses in place of a socket.
+#[derive(Debug, Default)]
+pub(super) struct Buffers {
+    input: io::Cursor<Vec<u8>>,
+    pub output: Vec<u8>,
+}
+
+impl Buffers {
+    pub fn set_input(&mut self, bytes: &[u8]) {
+        self.input = io::Cursor::new(bytes.to_vec());
     }
+
+    pub fn unread(&self) -> &[u8] {
+        &self.input.get_ref()[self.input.position() as usize..]
+    }
+}
+
+impl Read for Buffers {
+    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+        match self.input.read(into)? {
+            0 => Err(io::ErrorKind::WouldBlock.into()),
+            count => Ok(count),
+        }
+    }
+}
+
+impl Write for Buffers {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.output.write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// Why a channel delivers no more data.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Ending {
+    /// The peer sent close_notify. It may still read.
+    Closed,
+    /// The peer sent this fatal alert.
+    Refused(u8),
+    /// The peer sent a corrupt record or violated the protocol.
+    Broken,
+}
+
+/// Decrypted data.
+#[derive(Debug)]
+pub struct Opened<'a> {
+    in_place: &'a [u8],
+    /// What did not fit into the caller's buffer, because a record began in an earlier one.
+    overflow: Vec<u8>,
+    /// Set if no data follows.
+    pub ending: Option<Ending>,
+}
+
+impl Opened<'_> {
+    /// The plaintext, in order.
+    #[inline]
+    pub fn parts(&self) -> [&[u8]; 2] {
+        [self.in_place, &self.overflow]
+    }
+}
+
+/// Encrypts and decrypts the data of one connection.
+#[derive(Debug)]
+pub struct Channel {
+    stream: SslStream<Buffers>,
+    ending: Option<Ending>,
+    is_tls13: bool,
+    /// OpenSSL may be buffering part of a record.
+    wants_input: bool,
+    /// Records sent with the current key.
+    pub(super) records: usize,
+    library_bytes: usize,
 }
 
 impl Channel {
-    /// What a server keeps of a handshake that is over.
-    pub(super) fn of_server(
-        (secrets, keys): (ExtractedSecrets, KernelConnection<ServerConnectionData>),
-    ) -> Result<Self, Error> {
-        let version = keys.protocol_version();
-        Channel::new(secrets, version, Keys::Server(keys))
-    }
-
-    /// The same for a client.
-    pub(super) fn of_client(
-        (secrets, keys): (ExtractedSecrets, KernelConnection<ClientConnectionData>),
-    ) -> Result<Self, Error> {
-        let version = keys.protocol_version();
-        Channel::new(secrets, version, Keys::Client(keys))
-    }
-
-    fn new(secrets: ExtractedSecrets, version: ProtocolVersion, keys: Keys) -> Result<Self, Error> {
-        let ExtractedSecrets { tx, rx } = secrets;
-        let is_13 = version == ProtocolVersion::TLSv1_3;
-        let form = match &tx.1 {
-            _ if is_13 => Form::Of13,
-            Secrets::Chacha20Poly1305 { .. } => Form::Of12,
-            _ => Form::Of12WithNonce,
-        };
-        let is_client = matches!(keys, Keys::Client(_));
-        let keys = is_13.then(|| Arc::new(Mutex::new(keys)));
-        let ways = (Way::new(&rx.1, rx.0)?, Way::new(&tx.1, tx.0)?);
-        Ok(Channel::with(ways, form, keys, is_client))
-    }
-
-    fn with(
-        (receives, sends): (Way, Way),
-        form: Form,
-        keys: Option<Arc<Mutex<Keys>>>,
-        is_client: bool,
-    ) -> Self {
+    /// Takes over a connection whose handshake is complete.
+    pub(super) fn new(stream: SslStream<Buffers>) -> Self {
+        let ssl = stream.ssl();
+        // A server's view of the chain omits the leaf.
+        let certificates = ssl.peer_cert_chain().map_or(0, |chain| chain.len())
+            + usize::from(ssl.is_server() && ssl.peer_certificate().is_some());
+        let library_bytes = CONNECTION_BYTES + certificates * CERTIFICATE_BYTES;
+        LIBRARY_BYTES.fetch_add(library_bytes, Relaxed);
         Channel {
-            opener: Opener {
-                form,
-                way: receives,
-                keys: keys.clone(),
-                is_client,
-                unfinished: Vec::new(),
-                message: Vec::new(),
-                asks_for_key: false,
-                ending: None,
-            },
-            sealer: Sealer {
-                form,
-                way: sends,
-                keys,
-                ahead: Vec::new(),
-            },
+            is_tls13: ssl.version2() == Some(SslVersion::TLS1_3),
+            stream,
+            ending: None,
+            wants_input: false,
+            records: 0,
+            library_bytes,
         }
     }
 
-    /// Both ends of a connection whose keys anybody can compute: for fuzzers, which have no time for handshakes. `form` chooses
-    /// how records look; keys cannot be renewed.
-    pub fn pair(form: u8) -> [Self; 2] {
-        let (form, algorithm) = match form % 4 {
-            0 => (Form::Of13, &AES_256_GCM),
-            1 => (Form::Of13, &CHACHA20_POLY1305),
-            2 => (Form::Of12WithNonce, &AES_128_GCM),
-            _ => (Form::Of12, &CHACHA20_POLY1305),
-        };
-        let way = |first: u8| {
-            let key = UnboundKey::new(algorithm, &[first; 32][..algorithm.key_len()]);
-            Way {
-                key: LessSafeKey::new(key.expect("the key has the cipher's length")),
-                iv: [first; 12],
-                count: 0,
-            }
-        };
-        let end = |is_client: bool| {
-            let (receives, sends) = (u8::from(is_client), u8::from(!is_client));
-            Channel::with((way(receives), way(sends)), form, None, is_client)
-        };
-        [end(true), end(false)]
-    }
-
-    /// A record of any kind with any content, as a peer may send it: for fuzzers too.
-    pub fn record(&mut self, kind: u8, bytes: &[u8]) -> Vec<u8> {
-        self.sealer.record(kind, bytes)
-    }
-
-    /// Bytes of memory it takes.
+    /// Estimated memory in bytes, including OpenSSL's.
     pub fn memory(&self) -> usize {
-        let received = self.opener.unfinished.capacity() + self.opener.message.capacity();
-        size_of::<Self>() + size_of::<Keys>() + received + self.sealer.ahead.capacity()
+        size_of::<Self>()
+            + self.library_bytes
+            + usize::from(self.wants_input) * RECORD_BYTES_MAX
+            + self.stream.get_ref().output.capacity()
     }
 
-    /// Opens what has arrived, in its place. The part of an unfinished record is kept until the rest arrives.
-    #[inline]
+    /// Set once no more data can arrive, which may be right after the handshake.
+    pub fn ending(&self) -> Option<Ending> {
+        self.ending
+    }
+
+    /// Decrypts received bytes, overwriting them. An incomplete record is buffered until the rest arrives.
     pub fn open<'a>(&mut self, bytes: &'a mut [u8]) -> Opened<'a> {
-        let opened = self.opener.open(bytes);
-        if std::mem::take(&mut self.opener.asks_for_key) {
-            self.sealer.give_key();
+        self.stream.get_mut().set_input(bytes);
+        let mut length = 0;
+        while length < bytes.len() && self.is_readable() {
+            length += self.read(&mut bytes[length..]);
         }
-        opened
+        let mut overflow = Vec::new();
+        while self.is_readable() {
+            let at = overflow.len();
+            overflow.resize(at + self.unread_bytes(), 0);
+            let count = self.read(&mut overflow[at..]);
+            overflow.truncate(at + count);
+        }
+        let buffers = self.stream.get_mut();
+        buffers.set_input(&[]);
+        // In TLS 1.2, reading produces output only to refuse a renegotiation. The peer waits for that alert; closing sends it.
+        if buffers.output.len() > if self.is_tls13 { UNSENT_BYTES_MAX } else { 0 } {
+            self.ending.get_or_insert(Ending::Broken);
+        }
+        Opened {
+            in_place: &bytes[..length],
+            overflow,
+            ending: self.ending,
+        }
     }
 
-    /// Seals a block that is about to be sent, in its place: it becomes longer by some bytes for each 16 KB.
-    #[inline]
+    /// Exact because read-ahead is off: OpenSSL holds at most one record.
+    fn unread_bytes(&self) -> usize {
+        self.stream.get_ref().unread().len() + self.stream.ssl().pending()
+    }
+
+    fn is_readable(&self) -> bool {
+        self.ending.is_none() && self.unread_bytes() > 0
+    }
+
+    fn read(&mut self, into: &mut [u8]) -> usize {
+        let result = self.stream.ssl_read(into);
+        self.wants_input = result.is_err();
+        result.unwrap_or_else(|error| {
+            let alert = error.ssl_error().and_then(received_alert);
+            self.ending = match error.code() {
+                ErrorCode::WANT_READ => None,
+                ErrorCode::ZERO_RETURN => Some(Ending::Closed),
+                _ => Some(alert.map_or(Ending::Broken, Ending::Refused)),
+            };
+            0
+        })
+    }
+
+    /// Replaces plaintext with its records, or with a fatal alert if the connection has failed.
     pub fn seal(&mut self, block: &mut Vec<u8>) {
-        self.sealer.seal(block);
+        // Callers recycle small buffers, so those keep their allocation. Large ones are not worth the copy.
+        let plain = match block.len() < RECORD_BYTES_MAX {
+            true => block.clone(),
+            false => std::mem::take(block),
+        };
+        block.clear();
+        self.seal_into(&plain, block);
     }
 
-    /// The last record of the connection: it says why it ends. Nothing is sealed after it.
+    /// Like `seal`, but appends to `out`.
+    pub(super) fn seal_into(&mut self, plain: &[u8], out: &mut Vec<u8>) {
+        if self.is_tls13
+            && self.records >= RECORDS_PER_KEY_MAX
+            && ffi::update_key(&mut self.stream).is_ok()
+        {
+            self.records = 0;
+        }
+        let records = plain.len().div_ceil(RECORD_BYTES_MAX);
+        self.records += records;
+        out.reserve(plain.len() + records * RECORD_OVERHEAD_BYTES);
+        let output = &mut self.stream.get_mut().output;
+        out.append(output);
+        *output = std::mem::take(out);
+        let written = self.stream.ssl_write(plain);
+        *out = std::mem::take(&mut self.stream.get_mut().output);
+        if written.ok() != Some(plain.len()) {
+            self.ending = Some(Ending::Broken);
+            out.extend_from_slice(&ABORT);
+        }
+    }
+
+    /// The last bytes to send: close_notify, or the alert that explains a failure.
     pub fn farewell(&mut self) -> Vec<u8> {
-        self.sealer.farewell(self.opener.ending)
+        if matches!(self.ending, None | Some(Ending::Closed)) {
+            let _ = self.stream.shutdown(); // the socket is closed either way
+        }
+        std::mem::take(&mut self.stream.get_mut().output)
+    }
+}
+
+impl Drop for Channel {
+    fn drop(&mut self) {
+        LIBRARY_BYTES.fetch_sub(self.library_bytes, Relaxed);
     }
 }

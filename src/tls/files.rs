@@ -1,12 +1,15 @@
 //! The files that certificates and keys come from, and whether they have changed since.
 
-use std::io;
+use std::io::{self, Read};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use crate::base::sys;
 
-/// What tells one state of a file from another: its place on the disk, its size, and when it was written.
+/// A longer file is rejected. A bundle of all public CAs has about 250 KB.
+const FILE_BYTES_MAX: u64 = 64 << 20;
+
+/// A file's inode, size and ctime. Unlike mtime, ctime also changes with its mode or owner, which can make it readable.
 type Stamp = (u64, u64, i64, i64);
 
 /// Files that have been read, and how they were.
@@ -15,7 +18,7 @@ pub(super) struct Files(Vec<(PathBuf, Option<Stamp>)>);
 
 fn stamp(path: &Path) -> Option<Stamp> {
     let facts = std::fs::metadata(path).ok()?;
-    Some((facts.ino(), facts.size(), facts.mtime(), facts.mtime_nsec()))
+    Some((facts.ino(), facts.size(), facts.ctime(), facts.ctime_nsec()))
 }
 
 impl Files {
@@ -25,7 +28,14 @@ impl Files {
     /// In the system's words.
     pub fn read(&mut self, path: &Path) -> Result<Vec<u8>, String> {
         self.0.push((path.to_owned(), stamp(path))); // before it is read: a change meanwhile is seen the next time
-        std::fs::read(path).map_err(|error| words(&error))
+        let mut text = Vec::new();
+        std::fs::File::open(path)
+            .and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut text))
+            .map_err(|error| words(&error))?;
+        match text.len() as u64 > FILE_BYTES_MAX {
+            true => Err(format!("larger than {} MB", FILE_BYTES_MAX >> 20)),
+            false => Ok(text),
+        }
     }
 
     /// The files of a directory that OpenSSL would find there: `openssl rehash` names them by a hash of what they hold.

@@ -13,14 +13,15 @@ use std::time::{Duration, Instant};
 
 use mio::unix::SourceFd;
 use mio::{Events, Interest, Poll, Token, Waker};
-use rustls::ClientConfig;
 use socket2::SockRef;
 
 use crate::base::allocator::Beside;
 use crate::base::sys;
 
 use super::context::{Shared, Watcher};
-use super::handshake::{Failure, Handshake, Peer, Progress, Serving};
+use super::error::Failure;
+use super::handshake::{Handshake, Peer, Progress};
+use super::settings::{ClientConfig, Serving};
 
 /// Threads at most. One makes some hundred signatures of RSA a second, or some ten thousand of ECDSA.
 const THREADS_MAX: usize = 4;
@@ -299,7 +300,8 @@ impl Work {
         match self.send() {
             Ok(true) => self.done.take().map(Ok),
             Ok(false) => None,
-            Err(_) => Some(Err(Failure::Ended)),
+            // A client may send requests and disconnect without waiting for its session ticket.
+            Err(_) => Some(self.done.take().ok_or(Failure::Ended)),
         }
     }
 

@@ -1,50 +1,38 @@
 //! TLS without a socket: what the `tls-` directives name, handshakes, and records afterwards.
 //!
-//! `context.rs` makes of certificates and directives what handshakes need. `handshake.rs` takes bytes and gives bytes until
-//! both sides agree; what remains of it is a [`Channel`] (`channel.rs`), which seals and opens records where they are. The
-//! threads of `handshakes.rs` do the first part for sockets, so that nobody who serves requests waits for it.
+//! OpenSSL implements the protocol and verifies certificates. `context.rs` holds the configuration in use and reloads it.
+//! `handshake.rs` exchanges bytes until it yields a [`Channel`] (`channel.rs`), which encrypts and decrypts data. The threads
+//! of `handshakes.rs` run handshakes on sockets, so that no core waits for one.
 //!
-//! - `certificate.rs`: what the server itself reads of a certificate
-//! - `ciphers.rs`: `tls-protocols`, `tls-ciphers` and `tls-ciphersuites`: OpenSSL's words for what the library has
-//! - `der.rs`: reads DER, as far as certificates and encrypted keys need it: a tag, a length, and what they enclose
+//! - `certificate.rs`: loads certificates and private keys
+//! - `error.rs`: why a configuration or a handshake failed
+//! - `ffi.rs`: OpenSSL functions that the `openssl` crate does not expose
 //! - `files.rs`: the files that certificates and keys come from, and whether they have changed since
-//! - `key.rs`: private keys out of PEM files
-//! - `opening.rs`: the receiving half of a channel: records are opened where they were received
-//! - `pem.rs`: PEM: DER between two lines that say what it is, perhaps encrypted
-//! - `records.rs`: the form of TLS records: what both halves of a channel need of it, and where their keys come from
-//! - `sealing.rs`: the sending half of a channel: blocks are sealed in their own memory
 //! - `session.rs`: TLS from the first byte of a connection to its last
-//! - `sessions.rs`: sessions that clients may resume (`tls-session-caching`)
+//! - `settings.rs`: translates the `tls-` directives into OpenSSL contexts
 //! - `stream.rs`: a connected socket with or without TLS, for the links between servers
-//! - `trust.rs`: who is trusted
 
 mod certificate;
 mod channel;
-mod ciphers;
 mod context;
-mod der;
+mod error;
+mod ffi;
 mod files;
 mod handshake;
 mod handshakes;
-mod key;
-mod opening;
-mod pem;
-mod records;
-mod sealing;
 mod session;
-mod sessions;
+mod settings;
 mod stream;
-mod trust;
 
 #[cfg(test)]
 mod tests;
 
-pub use channel::Channel;
-pub use context::{Context, ContextError, Facts, Shared, Watcher, of_client};
-pub use rustls::ClientConfig;
-
-pub use handshake::{Failure, Handshake, Peer, Progress, Serving};
+pub use certificate::Facts;
+pub use channel::{Channel, Ending, Opened, library_bytes};
+pub use context::{Context, Shared, Watcher, of_client};
+pub use error::{ContextError, Failure};
+pub use handshake::{Handshake, Peer, Progress};
 pub use handshakes::{Handshakes, Outcome, Secured};
-pub use opening::{Ending, Opened};
 pub use session::Session;
+pub use settings::{ClientConfig, Serving};
 pub use stream::{Stream, meet};

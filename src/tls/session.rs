@@ -3,10 +3,10 @@
 
 use std::sync::Arc;
 
-use rustls::ClientConfig;
-
 use super::channel::Channel;
-use super::handshake::{Failure, Handshake, Progress, Serving};
+use super::error::Failure;
+use super::handshake::{Handshake, Progress};
+use super::settings::{ClientConfig, Serving};
 
 /// A connection's way through TLS, or past it.
 pub enum Session {
@@ -72,8 +72,10 @@ impl Session {
                 if let Progress::Done(peer) = handshake.advance(bytes, out)? {
                     into.extend_from_slice(&peer.early);
                     let waiting = std::mem::take(waiting);
+                    let is_open = peer.channel.ending().is_none();
                     *self = Session::Speaks(peer.channel);
                     self.send(waiting, out);
+                    return Ok(is_open);
                 }
             }
         }

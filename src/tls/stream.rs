@@ -1,26 +1,24 @@
 //! A connected socket with or without TLS, for the links between servers: the control core's ring and threads that may
 //! wait use it side by side.
 //!
-//! Each direction has a lock of its own, so that a thread that is sending holds up nobody who receives. There is one sender
-//! of whole blocks at a time, as without TLS; short messages are sealed and sent under the lock.
+//! The channel is locked to encrypt or decrypt, never while waiting for the socket. There is one sender of whole blocks at a
+//! time, as without TLS; short messages are sealed and sent under the lock.
 
 use std::borrow::Cow;
 use std::io::{self, Read};
 use std::net::Shutdown;
 use std::os::fd::{AsRawFd, RawFd};
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use rustls::ClientConfig;
 use socket2::Socket;
 
-use super::channel::Channel;
-use super::handshake::{Failure, Handshake, Peer, Progress};
-use super::opening::{Ending, Opener};
-use super::sealing::Sealer;
+use super::channel::{Channel, Ending};
+use super::error::Failure;
+use super::handshake::{Handshake, Peer, Progress};
+use super::settings::ClientConfig;
 
-/// Bytes read at a time.
+/// Bytes read, or encrypted under the lock, at a time.
 const CHUNK: usize = 64 * 1024;
 
 /// A connection to another server.
@@ -31,10 +29,7 @@ pub struct Stream {
 }
 
 struct Tunnel {
-    opener: Mutex<Opener>,
-    sealer: Mutex<Sealer>,
-    /// The peer has asked for another key, which the next sender makes.
-    asks_for_key: AtomicBool,
+    channel: Mutex<Channel>,
     /// What a thread has received and not read.
     rest: Mutex<Rest>,
 }
@@ -61,11 +56,8 @@ impl Stream {
     /// A socket and, if it speaks TLS, its peer after the handshake.
     pub fn new(socket: Socket, peer: Option<Peer>) -> Self {
         let tunnel = peer.map(|Peer { channel, early, .. }| {
-            let Channel { opener, sealer } = *channel;
             Arc::new(Tunnel {
-                opener: Mutex::new(opener),
-                sealer: Mutex::new(sealer),
-                asks_for_key: AtomicBool::new(false),
+                channel: Mutex::new(*channel),
                 rest: Mutex::new(Rest {
                     plain: early,
                     ..Rest::default()
@@ -104,7 +96,7 @@ impl Stream {
     /// Makes a block ready to be sent over the socket. All of it has to be, in this order.
     pub fn seal(&self, block: &mut Vec<u8>) {
         if let Some(tunnel) = &self.tunnel {
-            tunnel.sealer().seal(block);
+            lock(&tunnel.channel).seal(block);
         }
     }
 
@@ -113,8 +105,10 @@ impl Stream {
         match &self.tunnel {
             None => Cow::Borrowed(bytes),
             Some(tunnel) => {
-                let mut block = bytes.to_vec();
-                tunnel.sealer().seal(&mut block);
+                let mut block = Vec::with_capacity(bytes.len() + bytes.len() / 128);
+                for chunk in bytes.chunks(CHUNK) {
+                    lock(&tunnel.channel).seal_into(chunk, &mut block);
+                }
                 Cow::Owned(block)
             }
         }
@@ -131,9 +125,9 @@ impl Stream {
         let Some(tunnel) = &self.tunnel else {
             return is_sent(bytes);
         };
-        let mut sealer = tunnel.sealer();
+        let mut channel = lock(&tunnel.channel);
         let mut block = bytes.to_vec();
-        sealer.seal(&mut block);
+        channel.seal(&mut block);
         let done = is_sent(&block);
         if !done {
             self.shut_down();
@@ -165,11 +159,7 @@ impl Stream {
         while rest.at == rest.plain.len() {
             rest.plain.clear();
             rest.at = 0;
-            rest.sealed.resize(CHUNK, 0);
-            let count = (&self.socket).read(&mut rest.sealed)?;
-            match tunnel.open(&mut rest.sealed[..count], &mut rest.plain) {
-                _ if count == 0 => return Ok(0),
-                _ if !rest.plain.is_empty() => {}
+            match lock(&tunnel.channel).ending() {
                 Some(Ending::Closed) => return Ok(0),
                 Some(ending) => {
                     let text = format!("the TLS connection has ended: {ending:?}");
@@ -177,6 +167,12 @@ impl Stream {
                 }
                 None => {}
             }
+            rest.sealed.resize(CHUNK, 0);
+            let count = (&self.socket).read(&mut rest.sealed)?;
+            if count == 0 {
+                return Ok(0);
+            }
+            tunnel.open(&mut rest.sealed[..count], &mut rest.plain);
         }
         let count = into.len().min(rest.plain.len() - rest.at);
         into[..count].copy_from_slice(&rest.plain[rest.at..rest.at + count]);
@@ -231,26 +227,13 @@ impl AsRawFd for Stream {
 }
 
 impl Tunnel {
-    /// What seals, with the key that the peer wants.
-    fn sealer(&self) -> MutexGuard<'_, Sealer> {
-        let mut sealer = lock(&self.sealer);
-        if self.asks_for_key.swap(false, Relaxed) {
-            sealer.give_key();
-        }
-        sealer
-    }
-
     /// Opens records and adds their bytes to `into`. The reason, if nothing follows them.
     fn open(&self, bytes: &mut [u8], into: &mut Vec<u8>) -> Option<Ending> {
-        let mut opener = lock(&self.opener);
-        let opened = opener.open(bytes);
+        let opened = lock(&self.channel).open(bytes);
         opened
             .parts()
             .iter()
             .for_each(|part| into.extend_from_slice(part));
-        if std::mem::take(&mut opener.asks_for_key) {
-            self.asks_for_key.store(true, Relaxed);
-        }
         opened.ending
     }
 }

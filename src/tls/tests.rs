@@ -2,68 +2,37 @@
 
 use std::sync::Arc;
 
-use ring::rand::SystemRandom;
-use ring::signature::{ECDSA_P256_SHA256_ASN1_SIGNING, EcdsaKeyPair, KeyPair};
+use openssl::asn1::Asn1Time;
+use openssl::bn::BigNum;
+use openssl::hash::MessageDigest;
+use openssl::pkey::PKey;
+use openssl::x509::{X509, X509Name};
 
-use super::certificate::Certificate;
-use super::channel::Channel;
+use super::certificate::common_name;
+use super::channel::{Channel, Ending, RECORDS_PER_KEY_MAX};
 use super::context::Context;
 use super::handshake::{Handshake, Peer, Progress};
-use super::opening::Ending;
-use super::pem::to_base64;
-use super::records::{HANDSHAKE, KEY_UPDATE, RECORDS_OF_KEY};
 use crate::base::random::Random;
 use crate::config::{Config, SetContext};
 
-/// A value of DER.
-fn der(tag: u8, parts: &[&[u8]]) -> Vec<u8> {
-    let content = parts.concat();
-    let length = content.len();
-    let head = match length {
-        0..=127 => vec![tag, length as u8],
-        _ => vec![tag, 0x82, (length >> 8) as u8, length as u8],
-    };
-    [head, content].concat()
-}
-
-/// A certificate of version 1 that has signed itself, and its key, both as PEM.
-fn identity(until: &str) -> (String, String) {
-    let random = SystemRandom::new();
-    let algorithm = &ECDSA_P256_SHA256_ASN1_SIGNING;
-    let key = EcdsaKeyPair::generate_pkcs8(algorithm, &random).unwrap();
-    let pair = EcdsaKeyPair::from_pkcs8(algorithm, key.as_ref(), &random).unwrap();
-    let with_sha256 = der(
-        0x30,
-        &[&der(6, &[&[0x2a, 0x86, 0x48, 0xce, 0x3d, 4, 3, 2]])],
-    );
-    let name = der(0x30, &[&der(6, &[&[0x55, 4, 3]]), &der(0x0c, &[b"alice"])]);
-    let name = der(0x30, &[&der(0x31, &[&name])]);
-    let times = [
-        der(0x17, &[b"200101000000Z"]),
-        der(0x17, &[until.as_bytes()]),
-    ];
-    let times = der(0x30, &[&times.concat()]);
-    let kind = [
-        &[0x2a, 0x86, 0x48, 0xce, 0x3d, 2, 1][..],
-        &[0x2a, 0x86, 0x48, 0xce, 0x3d, 3, 1, 7],
-    ];
-    let kind = der(0x30, &[&der(6, &[kind[0]]), &der(6, &[kind[1]])]);
-    let public = der(0x30, &[&kind, &der(3, &[&[0], pair.public_key().as_ref()])]);
-    let serial = der(2, &[&[0, 0xab, 1]]);
-    let signed = der(
-        0x30,
-        &[&serial, &with_sha256, &name, &times, &name, &public],
-    );
-    let signature = pair.sign(&random, &signed).unwrap();
-    let whole = der(
-        0x30,
-        &[&signed, &with_sha256, &der(3, &[&[0], signature.as_ref()])],
-    );
-    let pem = |label: &str, der: &[u8]| {
-        let text = to_base64(der);
-        format!("-----BEGIN {label}-----\n{text}\n-----END {label}-----\n")
-    };
-    (pem("CERTIFICATE", &whole), pem("PRIVATE KEY", key.as_ref()))
+/// A self-signed version 1 certificate and its key, both as PEM.
+fn identity(common_name: &str, until: &str) -> (Vec<u8>, Vec<u8>) {
+    let key = PKey::ec_gen("P-256").unwrap();
+    let mut name = X509Name::builder().unwrap();
+    name.append_entry_by_text("CN", common_name).unwrap();
+    let name = name.build();
+    let serial = BigNum::from_u32(0xab01).unwrap().to_asn1_integer().unwrap();
+    let time = |text| Asn1Time::from_str(text).unwrap();
+    let mut builder = X509::builder().unwrap();
+    builder.set_serial_number(&serial).unwrap();
+    builder.set_subject_name(&name).unwrap();
+    builder.set_issuer_name(&name).unwrap();
+    builder.set_not_before(&time("200101000000Z")).unwrap();
+    builder.set_not_after(&time(until)).unwrap();
+    builder.set_pubkey(&key).unwrap();
+    builder.sign(&key, MessageDigest::sha256()).unwrap();
+    let certificate = builder.build().to_pem().unwrap();
+    (certificate, key.private_key_to_pem_pkcs8().unwrap())
 }
 
 /// A context whose certificate ends then.
@@ -73,7 +42,7 @@ fn context(until: &str, more: &[(&str, &str)]) -> Context {
     let directory =
         std::env::temp_dir().join(format!("slotwise-tls-{}-{number}", std::process::id()));
     std::fs::create_dir_all(&directory).unwrap();
-    let (certificate, key) = identity(until);
+    let (certificate, key) = identity("alice", until);
     let path = |name: &str| directory.join(name).to_str().unwrap().to_owned();
     std::fs::write(path("crt"), certificate).unwrap();
     std::fs::write(path("key"), key).unwrap();
@@ -156,6 +125,10 @@ const FORMS: &[&[(&str, &str)]] = &[
         ("tls-protocols", "TLSv1.2"),
         ("tls-ciphers", "ECDHE-ECDSA-CHACHA20-POLY1305"),
     ],
+    &[
+        ("tls-protocols", "TLSv1.2"),
+        ("tls-ciphers", "ECDHE-ECDSA-AES256-SHA384"),
+    ],
 ];
 
 fn sealed(channel: &mut Channel, bytes: &[u8]) -> Vec<u8> {
@@ -208,21 +181,13 @@ fn keys_are_renewed_after_many_records_and_nobody_notices() {
     let context = context("400101000000Z", FORMS[0]);
     let (mut client, mut server) = meet(&context, 9999).unwrap();
     for _ in 0..3 {
-        server.channel.sealer.way.count += RECORDS_OF_KEY; // as if so many had been sent
-        client.channel.opener.way.count += RECORDS_OF_KEY;
+        server.channel.records = RECORDS_PER_KEY_MAX - 1;
         for round in 0..3u8 {
             let block = sealed(&mut server.channel, &[round; 50]);
+            assert_eq!(block.len() > 50 + 22, round == 1, "a KeyUpdate record");
             assert_eq!(opened(&mut client.channel, &block, 10), [round; 50]);
         }
     }
-}
-
-/// Sends with another key from now on, and asks the peer for the same.
-fn ask_for_key(channel: &mut Channel) -> Vec<u8> {
-    let note = channel.record(HANDSHAKE, &[KEY_UPDATE, 0, 0, 1, 1]);
-    let keys = channel.sealer.keys.clone().unwrap();
-    channel.sealer.way = keys.lock().unwrap().next(true).unwrap();
-    note
 }
 
 #[test]
@@ -235,10 +200,9 @@ fn talk_of_any_length_arrives_both_ways_while_keys_change() {
         let mut under_way = [Vec::new(), Vec::new()];
         for step in 0..600 {
             let from = random.below(2) as usize;
-            let is_13 = ends[from].sealer.keys.is_some();
             match random.below(8) {
-                0 if is_13 => under_way[from].extend(ask_for_key(&mut ends[from])),
-                0..=3 => {
+                0 => ends[from].records = RECORDS_PER_KEY_MAX,
+                1..=3 => {
                     let most = [30, 3000, 40_000][random.below(3) as usize];
                     let bytes = vec![step as u8; random.below(most) as usize];
                     under_way[from].extend(sealed(&mut ends[from], &bytes));
@@ -270,7 +234,7 @@ fn changed_repeated_and_foreign_records_end_the_connection() {
             block.extend([0; 20_000]);
             let ending = server.channel.open(&mut block).ending;
             assert!(
-                matches!(ending, Some(Ending::Broken(_))),
+                matches!(ending, Some(Ending::Broken)),
                 "byte {spoil}: {ending:?}"
             );
             let mut farewell = server.channel.farewell();
@@ -281,7 +245,7 @@ fn changed_repeated_and_foreign_records_end_the_connection() {
         let block = sealed(&mut client.channel, b"once");
         assert_eq!(opened(&mut server.channel, &block, 9999), b"once");
         let again = server.channel.open(&mut block.clone()).ending;
-        assert!(matches!(again, Some(Ending::Broken(_))));
+        assert!(matches!(again, Some(Ending::Broken)));
     }
 }
 
@@ -305,7 +269,7 @@ fn the_end_is_told() {
         block.extend(client.channel.farewell());
         let opened = server.channel.open(&mut block);
         assert_eq!(
-            (opened.parts()[1], opened.ending),
+            (opened.parts()[0], opened.ending),
             (&b"last words"[..], Some(Ending::Closed))
         );
     }
@@ -314,25 +278,39 @@ fn the_end_is_told() {
 #[test]
 fn a_certificate_that_has_expired_is_not_accepted() {
     let error = meet(&context("210101000000Z", &[]), 9999).unwrap_err();
-    assert!(error.contains("Expired"), "{error}");
+    assert!(error.contains("certificate has expired"), "{error}");
 }
 
 #[test]
-fn what_is_no_certificate_is_none() {
+fn serial_number_and_expiry_are_read() {
     let context = context("400101000000Z", &[]);
     assert_eq!(
         (&*context.server.serial, context.server.until_s),
         ("AB01", 2_208_988_800)
     );
-    let (pem, _) = identity("400101000000Z");
-    let der = super::pem::blocks(pem.as_bytes()).remove(0).der;
-    assert!(Certificate::parse(&der).is_some());
-    for end in 0..der.len() {
-        assert!(Certificate::parse(&der[..end]).is_none());
-    }
-    for at in 0..der.len() {
-        let mut other = der.clone();
-        other[at] ^= 0xff;
-        let _ = Certificate::parse(&other).and_then(|known| known.common_name()); // it does not panic
+}
+
+#[test]
+fn a_common_name_with_nul_names_no_user() {
+    let read = |name| common_name(&X509::from_pem(&identity(name, "400101000000Z").0).unwrap());
+    assert_eq!(read("zoë"), Some("zoë".into()));
+    assert_eq!(read("admin\0.example"), None);
+}
+
+#[test]
+fn a_failed_channel_sends_an_alert_instead_of_data() {
+    for form in FORMS {
+        let (mut client, mut server) = meet(&context("400101000000Z", form), 9999).unwrap();
+        let mut block = sealed(&mut client.channel, b"request");
+        *block.last_mut().unwrap() ^= 1;
+        assert_eq!(server.channel.open(&mut block).ending, Some(Ending::Broken));
+        for _ in 0..2 {
+            let mut block = sealed(&mut server.channel, &[b'x'; 1000]);
+            assert!((1..200).contains(&block.len()));
+            assert_eq!(
+                client.channel.open(&mut block).ending,
+                Some(Ending::Refused(20))
+            );
+        }
     }
 }

@@ -1,5 +1,5 @@
-//! Who may look: a user of the server who may run INFO. Commands are asked over an ordinary connection, logged in as that user,
-//! so the rules for users hold here without being written down twice.
+//! HTTP authentication. Every request is checked against the current ACL users, so no verdict outlives a change, and a paused
+//! or busy server still serves its metrics. Commands run over an ordinary connection, logged in as the user.
 
 use std::collections::HashMap;
 use std::os::fd::OwnedFd;
@@ -10,16 +10,17 @@ use std::time::{Duration, Instant};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 
+use crate::acl::Users;
+use crate::command::permit;
+use crate::command::table::commands;
 use crate::observe::Observatory;
-use crate::resp::request::write_command;
+use crate::resp::request::{Caller, OwnedArgs, write_command};
 use crate::sentinel::Value;
 
-/// For how long a user who was let in is let in again without a question.
-const TRUSTED: Duration = Duration::from_secs(10);
 /// How long the server may take to answer a question of the page.
 const PATIENCE: Duration = Duration::from_secs(5);
-/// How long it may take to ask again about a user who was let in before.
-const PATIENCE_AGAIN: Duration = Duration::from_secs(1);
+/// How long a rejected request waits for its entry in ACL LOG.
+const DENIAL_TIMEOUT: Duration = Duration::from_secs(1);
 /// Users with a connection of their own at the same time; the one who was here longest ago goes.
 const USERS_MAX: usize = 16;
 
@@ -41,10 +42,6 @@ pub(super) enum Refused {
 
 struct Visitor {
     stream: UnixStream,
-    /// When INFO was last allowed.
-    allowed: Option<Instant>,
-    /// HOTKEYS GET was allowed, so the user may see names of keys.
-    sees_keys: bool,
     used: Instant,
 }
 
@@ -62,43 +59,31 @@ impl Door {
         }
     }
 
-    /// Lets a user in who may run INFO. While the server does not answer (a pause, a command that takes long), a user who was
-    /// let in before still is: that is when people look.
-    pub async fn let_in(&mut self, who: &Credentials) -> Result<(), Refused> {
-        let known = self.visitors.get(who).and_then(|visitor| visitor.allowed);
-        if known.is_some_and(|since| since.elapsed() < TRUSTED) {
-            return Ok(());
-        }
-        // A new connection: one that was let in once stays so when passwords and rules change.
-        let before = self.visitors.remove(who);
-        let patience = known.map_or(PATIENCE * 2, |_| PATIENCE_AGAIN);
-        let asked = tokio::time::timeout(patience, self.ask(who, &["INFO", "nothing"])).await;
-        match (asked.unwrap_or(Err(Refused::Silence)), before) {
-            (Err(Refused::Silence), Some(before)) if known.is_some() => {
-                self.keep(who.clone(), before);
+    /// Checks that the credentials are valid and allow `command`.
+    pub async fn authorize(&mut self, who: &Credentials, command: &[&str]) -> Result<(), Refused> {
+        let shown = self.observatory.window.look().ok_or(Refused::Silence)?;
+        let verdict = check(&shown.users, who, command);
+        if verdict == Err(Refused::Password) {
+            self.visitors.remove(who);
+            if who.is_none() {
+                return verdict; // not a login attempt
             }
-            (answer, _) => may(answer)?,
         }
-        if let Some(visitor) = self.visitors.get_mut(who) {
-            visitor.allowed = Some(Instant::now());
+        if verdict.is_err() {
+            // Repeat the attempt as a client, so that ACL LOG and INFO count it.
+            let _ = tokio::time::timeout(DENIAL_TIMEOUT, self.run(who, command)).await;
         }
-        Ok(())
-    }
-
-    /// Lets a user see names of keys who may run HOTKEYS GET.
-    pub async fn show_keys(&mut self, who: &Credentials) -> Result<(), Refused> {
-        if self.visitors.get(who).is_some_and(|one| one.sees_keys) {
-            return Ok(());
-        }
-        may(self.ask(who, &["HOTKEYS", "GET"]).await)?;
-        if let Some(visitor) = self.visitors.get_mut(who) {
-            visitor.sees_keys = true;
-        }
-        Ok(())
+        verdict
     }
 
     /// The reply to a command of that user.
-    pub async fn ask(&mut self, who: &Credentials, words: &[&str]) -> Result<Value, Refused> {
+    pub async fn ask(&mut self, who: &Credentials, command: &[&str]) -> Result<Value, Refused> {
+        // An open connection stays logged in after `off` or a password change.
+        self.authorize(who, command).await?;
+        self.run(who, command).await
+    }
+
+    async fn run(&mut self, who: &Credentials, words: &[&str]) -> Result<Value, Refused> {
         // A connection that was closed meanwhile (CLIENT KILL, another password) is made anew once.
         for _ in 0..2 {
             let mut visitor = match self.visitors.remove(who) {
@@ -112,8 +97,11 @@ impl Door {
                 Err(_) => return Err(Refused::Silence),
             };
             visitor.used = Instant::now();
-            self.keep(who.clone(), visitor);
-            return refused(&reply).map_or(Ok(reply), Err);
+            let refusal = refused(&reply);
+            if refusal != Some(Refused::Password) {
+                self.keep(who.clone(), visitor);
+            }
+            return refusal.map_or(Ok(reply), Err);
         }
         Err(Refused::Silence)
     }
@@ -139,8 +127,6 @@ impl Door {
         let stream = UnixStream::from_std(ours).map_err(|_| Refused::Silence)?;
         let mut visitor = Visitor {
             stream,
-            allowed: None,
-            sees_keys: false,
             used: Instant::now(),
         };
         if let Some((user, password)) = who {
@@ -175,12 +161,20 @@ async fn exchange(stream: &mut UnixStream, words: &[&str]) -> Option<Value> {
     }
 }
 
-/// Whether an answer says that the user may run the command. The server looks at permissions before it looks at its own state.
-fn may(answer: Result<Value, Refused>) -> Result<(), Refused> {
-    match answer {
-        Ok(_) | Err(Refused::Later) => Ok(()),
-        Err(why) => Err(why),
-    }
+/// Whether a new client with these credentials could run `command`.
+pub(super) fn check(users: &Users, who: &Credentials, command: &[&str]) -> Result<(), Refused> {
+    let user = match who {
+        Some((name, password)) => users
+            .get(name.as_bytes())
+            .filter(|user| user.accepts(password.as_bytes())),
+        None => Some(users.default_user()).filter(|user| user.is_open()),
+    };
+    let user = user.ok_or(Refused::Password)?;
+    let args: OwnedArgs = command.iter().map(|argument| argument.as_bytes()).collect();
+    let args = args.args(Caller::default());
+    // `rename-command` may have removed it.
+    let command = commands().resolve(&args).ok_or(Refused::Permission)?;
+    permit::check(user, command, &args).map_err(|_| Refused::Permission)
 }
 
 fn refused(reply: &Value) -> Option<Refused> {

@@ -1,7 +1,7 @@
 //! Metrics, a page that shows the server at work, and answers for probes, over HTTP (`http-port`).
 //!
 //! All of it is served by a thread of its own, which reads the counters of all cores and asks none of them. What only a core
-//! knows (the slow log, the list of clients, the cluster's nodes) is asked over an ordinary connection, logged in as the user of
+//! knows (the list of clients, the cluster's nodes) is asked over an ordinary connection, logged in as the user of
 //! the page, whose permissions hold.
 //!
 //! - `reading.rs`: the counters of one moment, and what has happened since another one

@@ -15,11 +15,12 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
+use openssl::ssl::Ssl;
 use serde_json::{Map, Value as Json, json};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::sync::mpsc::{Receiver, Sender, channel};
-use tokio_rustls::TlsAcceptor;
+use tokio_openssl::SslStream;
 
 use crate::base::clock::Moment;
 use crate::command::table::commands;
@@ -30,9 +31,10 @@ use crate::observe::metrics::{self, Beside, Form};
 use crate::observe::{Histogram, Observatory, Shown};
 use crate::replication::report::LinkState;
 use crate::sentinel::Value;
+use crate::tls::Serving;
 
 use super::details;
-use super::door::{Credentials, Door, Refused};
+use super::door::{self, Credentials, Door, Refused};
 use super::history::History;
 use super::reading::Reading;
 
@@ -47,6 +49,8 @@ const KEYS_SHOWN: usize = 8;
 const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
 /// What a client that speaks TLS begins with.
 const HANDSHAKE: [u8; 1] = [22];
+/// The command whose permission every route needs, except the probes.
+const INFO: &[&str] = &["INFO", "everything"];
 /// What the page shows of INFO.
 const SHOWN: &[Section] = &[
     Section::Server,
@@ -108,7 +112,14 @@ struct Watched {
     last: Option<Reading>,
     /// What cores and commands did in the last second.
     work: Json,
-    pages: Vec<Sender<Bytes>>,
+    pages: Vec<Subscriber>,
+}
+
+/// An open `/events` stream. Its access is checked again before each event.
+struct Subscriber {
+    events: Sender<Bytes>,
+    who: Credentials,
+    peer: SocketAddr,
 }
 
 struct Site {
@@ -211,6 +222,16 @@ async fn accept(
     }
 }
 
+/// Performs the server's side of a TLS handshake.
+async fn secure(
+    stream: TcpStream,
+    serving: &Serving,
+) -> Result<SslStream<TcpStream>, openssl::ssl::Error> {
+    let mut stream = SslStream::new(Ssl::new(serving)?, stream)?;
+    Pin::new(&mut stream).accept().await?;
+    Ok(stream)
+}
+
 fn whole(status: StatusCode, kind: &'static str, text: impl Into<Bytes>) -> Reply {
     let mut reply = Response::new(Content::Whole(Some(text.into())));
     *reply.status_mut() = status;
@@ -242,8 +263,8 @@ impl Site {
         let context = self.observatory.tls.get();
         match (begun, context) {
             (Ok(Ok(1)), Some(context)) if first == HANDSHAKE => {
-                let acceptor = TlsAcceptor::from(context.clients.quick.clone());
-                let secured = tokio::time::timeout(HEAD_TIMEOUT, acceptor.accept(stream)).await;
+                let secured =
+                    tokio::time::timeout(HEAD_TIMEOUT, secure(stream, &context.clients)).await;
                 match secured {
                     Ok(Ok(stream)) => self.converse(stream, (peer, true)).await,
                     Ok(Err(error)) => log::debug!("No TLS with {peer} on http-port: {error}"),
@@ -275,6 +296,12 @@ impl Site {
     fn look(&self) {
         let reading = Reading::take(&self.observatory, Moment::now().unix_ms);
         let mut watched = self.watched();
+        if let Some(shown) = self.observatory.window.look() {
+            watched.pages.retain(|page| {
+                !is_protected(&shown, page.peer)
+                    && door::check(&shown.users, &page.who, INFO).is_ok()
+            });
+        }
         if let Some(last) = watched.last.take() {
             let second = reading.since(&last, &self.observatory);
             watched.history.add(second);
@@ -289,7 +316,7 @@ impl Site {
                 // A page that does not keep up comes back by itself.
                 watched
                     .pages
-                    .retain(|page| page.try_send(event.clone()).is_ok());
+                    .retain(|page| page.events.try_send(event.clone()).is_ok());
             }
             watched.work = work;
         }
@@ -330,8 +357,10 @@ impl Site {
             "/ready" => return self.ready(),
             _ => {}
         }
-        let shown = self.observatory.window.look();
-        let ports = shown.map_or((0, 0), |shown| (shown.config.port, shown.config.tls_port));
+        let Ok(shown) = tokio::time::timeout(HEAD_TIMEOUT, self.started()).await else {
+            return turned_away(Refused::Silence);
+        };
+        let ports = (shown.config.port, shown.config.tls_port);
         if !is_tls && needs_tls(ports, peer) {
             return plain(
                 StatusCode::FORBIDDEN,
@@ -345,19 +374,19 @@ impl Site {
             );
         }
         let who = credentials(&request);
-        if let Err(reply) = self.let_in(&who, peer).await {
+        if let Err(reply) = self.let_in(&shown, &who, peer).await {
             return reply;
         }
         match path {
             "/" => whole(StatusCode::OK, "text/html; charset=utf-8", PAGE),
             "/metrics" => self.metrics(wants_open_metrics(&request)),
-            "/events" => self.events(),
-            "/keys" => match self.door.lock().await.show_keys(&who).await {
+            "/events" => self.events(who, peer),
+            "/keys" => match self.authorize(&who, &["HOTKEYS", "GET"]).await {
                 Ok(()) => json_reply(&details::keys(&self.observatory.hottest.of_all(KEYS_SHOWN))),
-                Err(why) => turned_away(why),
+                Err(reply) => reply,
             },
-            "/slowlog" => match self.ask(&who, &["SLOWLOG", "LEN"]).await {
-                Ok(_) => json_reply(&details::slow_log(&self.observatory.slow_log.newest(50))),
+            "/slowlog" => match self.authorize(&who, &["SLOWLOG", "GET"]).await {
+                Ok(()) => json_reply(&details::slow_log(&self.observatory.slow_log.newest(50))),
                 Err(reply) => reply,
             },
             "/clients" => match self.ask(&who, &["CLIENT", "LIST"]).await {
@@ -372,6 +401,16 @@ impl Site {
                 StatusCode::NOT_FOUND,
                 "There are /, /metrics, /health and /ready.\n",
             ),
+        }
+    }
+
+    /// The published state. Waits for it during startup.
+    async fn started(&self) -> Arc<Shown> {
+        loop {
+            match self.observatory.window.look() {
+                Some(shown) => return shown,
+                None => tokio::time::sleep(Duration::from_millis(10)).await,
+            }
         }
     }
 
@@ -396,18 +435,25 @@ impl Site {
     }
 
     /// Lets in who may run INFO; otherwise what he gets instead.
-    async fn let_in(&self, who: &Credentials, peer: SocketAddr) -> Result<(), Reply> {
-        let mut door = self.door.lock().await;
-        let shown = self.observatory.window.look();
-        let protected = shown.is_some_and(|shown| shown.config.protected_mode);
-        if protected && !is_loopback(peer.ip()) && door.let_in(&None).await.is_ok() {
+    async fn let_in(
+        &self,
+        shown: &Shown,
+        who: &Credentials,
+        peer: SocketAddr,
+    ) -> Result<(), Reply> {
+        if is_protected(shown, peer) {
             return Err(plain(
                 StatusCode::FORBIDDEN,
                 "protected-mode is on and the default user has no password: only this machine is served. Set a password \
                  (requirepass), or protected-mode no.\n",
             ));
         }
-        door.let_in(who).await.map_err(turned_away)
+        self.authorize(who, INFO).await
+    }
+
+    async fn authorize(&self, who: &Credentials, command: &[&str]) -> Result<(), Reply> {
+        let mut door = self.door.lock().await;
+        door.authorize(who, command).await.map_err(turned_away)
     }
 
     async fn ask(&self, who: &Credentials, words: &[&str]) -> Result<Value, Reply> {
@@ -457,14 +503,18 @@ impl Site {
     }
 
     /// The last hour, then each second as it comes.
-    fn events(&self) -> Reply {
+    fn events(&self, who: Credentials, peer: SocketAddr) -> Reply {
         let (page, live) = channel(BEHIND_MAX);
         let mut watched = self.watched();
         let history = json!({
             "history": watched.history.json(), "work": watched.work, "info": self.info_fields(),
         });
         let _ = page.try_send(Bytes::from(format!("data: {history}\n\n")));
-        watched.pages.push(page);
+        watched.pages.push(Subscriber {
+            events: page,
+            who,
+            peer,
+        });
         let mut reply = whole(StatusCode::OK, "text/event-stream", Bytes::new());
         *reply.body_mut() = Content::Live(live);
         reply
@@ -502,6 +552,13 @@ fn turned_away(why: Refused) -> Reply {
             "The server did not answer in time.\n",
         ),
     }
+}
+
+/// Whether `protected-mode` excludes this peer.
+fn is_protected(shown: &Shown, peer: SocketAddr) -> bool {
+    shown.config.protected_mode
+        && !is_loopback(peer.ip())
+        && door::check(&shown.users, &None, INFO).is_ok()
 }
 
 fn is_loopback(ip: IpAddr) -> bool {

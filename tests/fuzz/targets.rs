@@ -4,6 +4,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use openssl::ssl::{SslContext, SslMethod, SslMode, SslVersion};
 use slotwise::base::{glob, words};
 use slotwise::cluster::packet::{self, Body, Frame, Packet};
 use slotwise::command::merge::merge;
@@ -24,7 +25,7 @@ use slotwise::script::{Call, Host, Interpreter, Kind, Pulse};
 use slotwise::sentinel::{Sentinel, Value as ServerReply, rewrite as rewrite_sentinel};
 use slotwise::structures::listpack::Listpack;
 use slotwise::structures::table::{Element, Table, walked};
-use slotwise::tls::{Channel, Ending};
+use slotwise::tls::{Channel, Ending, Handshake, Progress};
 
 /// Requests with their arguments, and the error that ended the reading.
 type Requests = (Vec<Vec<Vec<u8>>>, Option<Vec<u8>>);
@@ -742,73 +743,92 @@ impl slotwise::sentinel::Surroundings for NoNames {
     }
 }
 
-/// What a TLS peer may send that has the keys. The first byte chooses the form of records, the second how they are cut into
-/// pieces. Then come steps: what to do, a length and bytes, which are sealed as they should be, or sealed as a record of any kind,
-/// or sent as they are.
+/// Records of a TLS peer. The first byte selects the version and cipher, the second the size of the reads. Each following step
+/// has an action, a length and bytes: it sends them encrypted, sends them as they are, or sends close_notify.
 pub fn tls_records(data: &[u8]) {
     let [form, cut, steps @ ..] = data else {
         return;
     };
-    let [mut peer, _] = Channel::pair(*form);
-    let (mut sent, mut text, mut is_honest) = (Vec::new(), Vec::new(), true);
+    let (mut peer, mut channel) = tls_pair(usize::from(*form));
+    let (mut sent, mut expected) = (Vec::new(), Vec::new());
+    let (mut is_corrupt, mut is_closed) = (false, false);
+    let mut valid_bytes = 0;
     let mut steps = steps;
     while let [step, length, rest @ ..] = steps {
         let (bytes, rest) = rest.split_at(usize::from(*length).min(rest.len()));
         steps = rest;
-        // Up to 17 KB of them: more than a record may hold.
-        let many = bytes.repeat(1 + usize::from(step >> 2));
         match step % 4 {
             0 | 1 => {
-                text.extend_from_slice(&many);
-                let mut block = many;
+                // Up to 32 KB: more than one record.
+                let mut block = bytes.repeat(1 + usize::from(step >> 1));
+                if !is_closed {
+                    expected.extend_from_slice(&block);
+                }
                 peer.seal(&mut block);
                 sent.append(&mut block);
             }
             2 => {
-                is_honest = false;
-                let (kind, content) = many.split_first().unwrap_or((&0, &[]));
-                sent.append(&mut peer.record(*kind, content));
+                is_closed = true;
+                sent.extend(peer.farewell());
             }
             _ => {
-                is_honest = false;
+                is_corrupt |= !is_closed;
                 sent.extend_from_slice(bytes);
             }
         }
-    }
-    let whole = tls_received(*form, &sent, usize::MAX);
-    for piece in [1, usize::from(*cut) * 7 + 2] {
-        let pieces = tls_received(*form, &sent, piece);
-        assert!(pieces == whole, "in pieces of {piece}");
-    }
-    assert!(!is_honest || whole == (text, None), "not what was sealed");
-}
-
-/// What arrives at the other end, and why nothing follows. Which alert a broken record deserves depends on how much has come.
-fn tls_received(form: u8, sent: &[u8], piece: usize) -> (Vec<u8>, Option<Ending>) {
-    let [mut peer, mut channel] = Channel::pair(form);
-    let mut text = Vec::new();
-    for part in sent.chunks(piece) {
-        let mut part = part.to_vec();
-        let opened = channel.open(&mut part);
-        opened
-            .parts()
-            .iter()
-            .for_each(|part| text.extend_from_slice(part));
-        let ending = opened.ending;
-        assert!(
-            channel.memory() < 100_000,
-            "a peer takes {} bytes",
-            channel.memory()
-        );
-        if let Some(ending) = ending {
-            let heard = peer.open(&mut channel.farewell()).ending;
-            assert!(heard.is_some(), "the peer is told");
-            let is_broken = matches!(ending, Ending::Broken(_));
-            return (
-                text,
-                Some(if is_broken { Ending::Broken(0) } else { ending }),
-            );
+        if !is_corrupt {
+            valid_bytes = expected.len();
         }
     }
-    (text, None)
+    let mut received = Vec::new();
+    for part in sent.chunks_mut(usize::from(*cut).pow(2) + 1) {
+        received.extend(channel.open(part).parts().concat());
+        assert!(channel.memory() < 100_000, "{} bytes", channel.memory());
+    }
+    assert!(expected.starts_with(&received), "data that was not sent");
+    assert!(received.len() >= valid_bytes, "data was lost");
+    assert!(is_corrupt || channel.ending() == is_closed.then_some(Ending::Closed));
+}
+
+/// The client's and the server's end of a connection. A pre-shared key keeps the handshake cheap.
+fn tls_pair(form: usize) -> (Box<Channel>, Box<Channel>) {
+    static CONTEXTS: std::sync::LazyLock<[SslContext; 4]> = std::sync::LazyLock::new(|| {
+        [
+            (SslVersion::TLS1_3, "PSK"),
+            (SslVersion::TLS1_2, "PSK-AES128-GCM-SHA256"),
+            (SslVersion::TLS1_2, "PSK-CHACHA20-POLY1305"),
+            (SslVersion::TLS1_2, "PSK-AES128-CBC-SHA256"),
+        ]
+        .map(|(version, ciphers)| {
+            let mut context = SslContext::builder(SslMethod::tls()).unwrap();
+            context.set_max_proto_version(Some(version)).unwrap();
+            context.set_cipher_list(ciphers).unwrap();
+            context.set_mode(SslMode::RELEASE_BUFFERS);
+            let fill = |key: &mut [u8]| {
+                key[..32].fill(7);
+                Ok(32)
+            };
+            context.set_psk_server_callback(move |_, _, key| fill(key));
+            context.set_psk_client_callback(move |_, _, identity, key| {
+                identity[..2].copy_from_slice(b"a\0");
+                fill(key)
+            });
+            context.build()
+        })
+    });
+    let context = &CONTEXTS[form % CONTEXTS.len()];
+    let mut sides = [
+        Handshake::of_client(context.clone().into(), "").unwrap(),
+        Handshake::of_server(context.clone()).unwrap(),
+    ];
+    let (mut channels, mut flight) = ([None, None], Vec::new());
+    for side in [0, 1, 0, 1, 0] {
+        let input = std::mem::take(&mut flight);
+        if channels[side].is_none()
+            && let Progress::Done(peer) = sides[side].advance(&input, &mut flight).unwrap()
+        {
+            channels[side] = Some(peer.channel);
+        }
+    }
+    channels.map(Option::unwrap).into()
 }

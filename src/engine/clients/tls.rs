@@ -17,6 +17,7 @@ impl Core {
             early,
             name,
         } = peer;
+        let ending = channel.ending();
         connection.tls = Some(channel);
         connection.client.tls = true;
         if let Some(name) = name
@@ -27,6 +28,7 @@ impl Core {
         if !early.is_empty() {
             self.on_bytes(&mut connection, &early);
         }
+        self.on_tls_ending(&mut connection, ending);
         self.put_back(connection);
     }
 
@@ -50,10 +52,14 @@ impl Core {
                 self.on_bytes(connection, part);
             }
         }
-        match opened.ending {
+        self.on_tls_ending(connection, opened.ending);
+    }
+
+    fn on_tls_ending(&mut self, connection: &mut Connection, ending: Option<Ending>) {
+        match ending {
             None => {}
             // The client reads on: replies that are due, and why the connection ends.
-            Some(Ending::Closed | Ending::Broken(_)) => connection.at_end = true,
+            Some(Ending::Closed | Ending::Broken) => connection.at_end = true,
             Some(Ending::Refused(alert)) => {
                 log::debug!(
                     "Closing client {}: it has ended its TLS connection with alert {alert}",

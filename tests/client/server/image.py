@@ -20,6 +20,7 @@ from pathlib import Path
 import filtered
 import runtime
 import support
+import tls_kit
 from runtime import equal, main, true
 from support import wait_until
 
@@ -173,8 +174,13 @@ def the_image_serves_under_the_usual_restrictions_and_keeps_its_data(house):
                                       capture_output=True, text=True, timeout=120)
                 equal(done.returncode, 0, done.stderr)
             equal(container.end(), 0, "the status after SIGTERM")
-        with Container(image, port, *arguments) as container:
+        data, tls_port = image.dir / "data", support.free_port()
+        for file in tls_kit.Authority(data).sign("server"):
+            os.chown(file, 999, 0)
+        with Container(image, port, *arguments, *tls_kit.arguments("/data", port=tls_port)) as container:
             wait_until(container.answers, 30, "the second start")
+            with tls_kit.TlsClient(tls_port, tls_kit.context(data, "server")) as client:
+                equal(client.call("PING"), b"PONG", "over TLS")
             with container.client() as client:
                 equal(client.call("GET", "key"), b"value")
             asked = subprocess.run([*container.crun, "exec", container.name, "redis-cli", "-p", str(port), "ping"],

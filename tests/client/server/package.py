@@ -16,6 +16,7 @@ from pathlib import Path
 
 import runtime
 import support
+import tls_kit
 from runtime import equal, main, true
 from support import wait_until
 
@@ -117,6 +118,7 @@ def the_package_keeps_data_and_configuration_until_it_is_purged(house):
     program = Path(house.options.slotwise or support.default_slotwise()).resolve()
     made = run(str(ROOT / "tools" / "package.sh"), "--program", str(program.parent)).split()
     package = next(ROOT / name for name in made if name.endswith(".deb"))
+    true("libssl" in run("dpkg-deb", "--field", str(package), "Depends"), "the package depends on OpenSSL")
     with ExitStack() as stack:
         try:
             root = Root(stack)
@@ -149,8 +151,10 @@ def the_tarball_runs_with_its_own_libraries(house):
     with tempfile.TemporaryDirectory(dir=support.scratch_root()) as directory:
         run("tar", "-xzf", str(tarball), "-C", directory)
         place = next(Path(directory).iterdir())
-        port = support.free_port()
-        process = subprocess.Popen([str(place / "slotwise"), "--port", str(port), "--dir", directory],
+        port, tls_port = support.free_port(), support.free_port()
+        tls_kit.Authority(directory).sign("server")
+        tls = tls_kit.arguments(directory, port=tls_port)
+        process = subprocess.Popen([str(place / "slotwise"), "--port", str(port), "--dir", directory, *tls],
                                    stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
         try:
             def answers():
@@ -161,6 +165,8 @@ def the_tarball_runs_with_its_own_libraries(house):
                 except OSError:
                     return False
             wait_until(answers, 30, "the first answer")
+            with tls_kit.TlsClient(tls_port, tls_kit.context(directory, "server")) as client:
+                equal(client.call("PING"), b"PONG", "over TLS")
             loaded = {line.split()[-1] for line in Path(f"/proc/{process.pid}/maps").read_text().splitlines() if ".so" in line}
             true(loaded, "the server loads libraries")
             equal([library for library in loaded if not library.startswith(str(place))], [], "libraries of the system")

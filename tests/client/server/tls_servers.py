@@ -162,7 +162,7 @@ def who_speaks_plain_text_or_is_of_another_authority_gets_no_stream(house):
                 true(not is_up(replica), "no link")
         with server(house, "slotwise", certificate="stranger") as two, two.client() as replica:
             replica.must("REPLICAOF", "127.0.0.1", one.tls_port)
-            log_says(one, "UnknownIssuer")
+            log_says(one, "unable to get local issuer certificate")
             true(not is_up(replica), "no link")
 
 

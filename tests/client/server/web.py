@@ -12,7 +12,7 @@ import re
 import ssl
 import sys
 import tempfile
-import time
+from pathlib import Path
 
 import runtime
 import support
@@ -58,6 +58,15 @@ class Site:
         finally:
             connection.close()
 
+    def events(self, user):
+        """An open event stream."""
+        connection = http.client.HTTPConnection("127.0.0.1", self.port, timeout=20)
+        login = {"Authorization": "Basic " + base64.b64encode(user.encode()).decode()} if user else {}
+        connection.request("GET", "/events", headers={"Connection": "close", **login})
+        reply = connection.getresponse()
+        equal(reply.status, 200)
+        return reply
+
     def metrics(self, **options):
         status, _, text = self.get("/metrics", **options)
         equal(status, 200, text[:200])
@@ -95,6 +104,49 @@ def only_a_user_who_may_run_info_sees_anything(house):
 
 
 @test
+def each_route_needs_the_permission_of_its_command(house):
+    routes = {"/": "info", "/metrics": "info", "/slowlog": "slowlog|get", "/clients": "client|list", "/keys": "hotkeys|get",
+              "/nodes": "cluster|nodes"}
+    with Site(house, "--cluster-enabled", "yes", "--cluster-port", str(support.free_port())) as site, site.server.client() as client:
+        for path, command in routes.items():
+            client.must("ACL", "SETUSER", "viewer", "reset", "on", ">p", "+info", f"+{command}")
+            equal(site.get(path, user="viewer:p")[0], 200, path)
+            client.must("ACL", "SETUSER", "viewer", "+@all", f"-{command}")
+            equal(site.get(path, user="viewer:p")[0], 403, path)
+        equal(site.get("/", user="viewer:wrong")[0], 401)
+
+        def logged():
+            return {entry[entry.index(b"object") + 1].decode() for entry in client.must("ACL", "LOG")}
+        wait_until(lambda: logged() == {"AUTH", *routes.values()}, 20, "the denials in ACL LOG")
+
+
+@test
+def logins_and_streams_end_when_access_is_revoked(house):
+    changes = [("loaded:p", "ACL LOAD", 401), ("deleted:p", "ACL DELUSER deleted", 401), ("off:p", "ACL SETUSER off off", 401),
+               ("rotated:p", "ACL SETUSER rotated resetpass >q", 401), ("limited:p", "ACL SETUSER limited -info", 403),
+               (None, "CONFIG SET requirepass secret", 401)]
+    lines = [f"user {name} on >p +@all\n" for name in ("loaded", "deleted", "off", "rotated", "limited", "kept")]
+    with tempfile.TemporaryDirectory(dir=support.scratch_root()) as directory:
+        users = Path(directory, "users.acl")
+        users.write_text("".join(lines))
+        with Site(house, "--aclfile", str(users)) as site, site.server.client() as client:
+            users.write_text("".join(lines[1:]))
+            kept, streams = site.events("kept:p"), {}
+            for user, change, status in changes:
+                streams[change] = site.events(user)
+                equal(site.get("/clients", user=user)[0], 200, change)
+                client.must(*change.split())
+                for path in ("/clients", "/metrics"):
+                    equal(site.get(path, user=user)[0], status, f"{path} after {change}")
+            client.must("CONFIG", "SET", "maxmemory", 987654321)  # marks later events
+            true(any(b"987654321" in kept.readline() for _ in range(200)), "an unaffected stream continues")
+            for change, stream in streams.items():
+                for line in stream:
+                    true(b"987654321" not in line, f"an event after {change}")
+            kept.close()
+
+
+@test
 def trouble_does_not_hide_the_metrics(house):
     with Site(house, "--busy-reply-threshold", "100") as site, site.server.client() as client, site.server.client() as busy:
         equal(site.get("/metrics")[0], 200)
@@ -107,11 +159,10 @@ def trouble_does_not_hide_the_metrics(house):
         equal(site.get("/clients")[0], 503)
         client.must("SCRIPT", "KILL")
         busy.read()
-        client.must("CLIENT", "PAUSE", 14000)
-        begun = time.monotonic()
-        while time.monotonic() < begun + 12:  # longer than a user is let in without a question
-            equal(site.get("/metrics")[0], 200, "paused")
-            time.sleep(0.5)
+        client.must("ACL", "SETUSER", "newcomer", "on", ">n", "+info")
+        client.must("CLIENT", "PAUSE", 600_000)
+        for user in (None, "watcher:w", "newcomer:n"):
+            equal(site.get("/metrics", user=user)[0], 200, "paused")
 
 
 @test
