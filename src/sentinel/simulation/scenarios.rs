@@ -54,6 +54,28 @@ fn the_replica_with_the_most_data_takes_over_and_the_old_primary_follows_it() {
 }
 
 #[test]
+fn a_manual_failover_completes_whenever_the_primary_is_lost() {
+    for seed in seeds(40) {
+        let _seed = Seed(seed);
+        let mut world = formed(seed, 1, 1, 2); // the quorum rules out an automatic failover
+        world.watcher_answers(0, &["sentinel", "failover", "p0"].map(Vec::from));
+        let delay_ms = world.random.below(500) as i64;
+        world.run_ms(delay_ms);
+        match seed % 2 {
+            0 => world.crash_server(0),
+            _ => world.servers[0].side = 1,
+        }
+        assert!(world.run_until(3000, |world| world.told(0, "p0") != Some(0)));
+        let promoted = world.told(0, "p0");
+        world.run_ms(5000);
+        world.servers[0].side = 0;
+        world.start_server(0);
+        settles(&mut world, 60_000);
+        assert_eq!(world.told(0, "p0"), promoted);
+    }
+}
+
+#[test]
 fn a_primary_with_the_longest_time_limit_there_is_is_replaced() {
     let mut world = formed(1, 3, 1, 2);
     for watcher in &mut world.watchers {

@@ -443,7 +443,7 @@ impl World {
     }
 
     /// A Sentinel answers another one. `None` when it crashes while doing so.
-    fn watcher_answers(&mut self, at: usize, words: &[Vec<u8>]) -> Option<Value> {
+    pub(super) fn watcher_answers(&mut self, at: usize, words: &[Vec<u8>]) -> Option<Value> {
         let now = self.clock(at);
         let sentinel = self.watchers[at].sentinel.as_mut()?;
         let request: OwnedArgs = words.iter().map(Vec::as_slice).collect();
