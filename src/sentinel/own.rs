@@ -322,9 +322,10 @@ impl Own {
         }
     }
 
-    /// Closes the connections to a server, which are then made again.
+    /// Closes the connections to a server, which are made again at the next tick: a delay would count as downtime.
     pub fn drop_connections(&mut self, link: u64) {
         let link = self.links.get_mut(link);
+        link.tried_at = 0;
         let open = [link.commands.take(), link.hello.take()];
         for open in open.into_iter().flatten() {
             self.act(Action::Close(open.number));

@@ -78,6 +78,16 @@ def process_restarts_with_settings_from_includes_and_options(options):
         equal((found[b"parallel-syncs"], found[b"num-slaves"]), (b"7", b"1"))
 
 
+@test()
+def process_reconnects_at_once_with_a_new_password(options):
+    with Bench(options) as bench:
+        bench.login = ("pw",)
+        sentinel = bench.sentinel(monitor(bench.node("s1", "--requirepass", "pw"))).start()
+        sentinel.must("SENTINEL", "DEBUG", "ping-period", 600_000)  # also the delay between connection attempts
+        sentinel.must("SENTINEL", "SET", "mine", "auth-pass", "pw")
+        wait_until(lambda: fields(sentinel.must("SENTINEL", "MASTER", "mine"))[b"runid"], 20, "INFO from the primary")
+
+
 def saves_in_place(bench, sentinel):
     """The file grows and shrinks, keeps its inode, and is read back each time."""
     path = config_file(sentinel.server)
