@@ -432,6 +432,8 @@ impl Control {
                 let answer = self.replica_of(primary, &client);
                 self.answer(from, ticket, answer);
             }
+            ControlAsk::LockRole => self.lock_role((from, ticket)),
+            ControlAsk::UnlockRole => self.unlock_role((from, ticket)),
             ControlAsk::AwaitRole => self.await_role((from, ticket)),
             ControlAsk::AbortShutdown => {
                 let answer = match self.abort_shutdown() {

@@ -195,7 +195,7 @@ impl Core {
             .tell_control(ControlMessage::Ask { from, ticket, ask });
     }
 
-    /// Waits for the next barrier of an EXEC that has released its shards, or replies if none is left.
+    /// Waits for the next barrier of an EXEC that holds no shard, or replies if none is left.
     pub(super) fn await_barriers(&mut self, connection: &mut Connection, mut exec: Box<Exec>) {
         let Some(barrier) = exec.barriers.pop() else {
             return self.answer_exec(connection, *exec);
@@ -205,14 +205,22 @@ impl Core {
         self.ask_control(place, 0, barrier);
     }
 
-    fn on_barrier_passed(&mut self, place: Place) {
-        let Some(Pending::Barrier(exec)) = self.transactions.end_wait(place.index) else {
+    fn on_barrier_passed(&mut self, place: Place, answer: &CoreAnswer) {
+        let Some(Pending::Barrier(mut exec)) = self.transactions.end_wait(place.index) else {
             return;
         };
-        if let Some(mut connection) = self.take_connection(place) {
+        let Some(mut connection) = self.take_connection(place) else {
+            return;
+        };
+        // Several Sentinels send the same transaction at once. As in Redis, the first one kills the other senders,
+        // whose commands are skipped.
+        exec.started |= connection.closed && matches!(answer, CoreAnswer::Count(1..));
+        if exec.started {
             self.await_barriers(&mut connection, exec);
-            self.put_back(connection);
+        } else if let Some(held) = self.run_exec(&mut connection, exec) {
+            self.give_back(held);
         }
+        self.put_back(connection);
     }
 
     fn ticket(&mut self, place: Place, answer: usize) -> u64 {
@@ -230,7 +238,7 @@ impl Core {
             Some(Pending::Answers {
                 answers, barrier, ..
             }) => (answers, barrier),
-            Some(Pending::Barrier(_)) => return self.on_barrier_passed(place),
+            Some(Pending::Barrier(_)) => return self.on_barrier_passed(place, &answer),
             Some(Pending::Each(..)) => return self.on_each_answer(place, answer),
             _ => return,
         };

@@ -203,6 +203,10 @@ pub enum ControlAsk {
     AbortFailoverInExec,
     /// That EXEC has ended.
     ReleaseWrites,
+    /// Serializes transactions that change the role but hold no shard. Answered with the `Count` of those that went first.
+    LockRole,
+    /// The transaction that was granted `LockRole` has ended.
+    UnlockRole,
     /// Like `Replication`, but with the role that the server has after all requested changes: for an EXEC that has requested
     /// one and cannot wait for it.
     ReplicationAfterChange {

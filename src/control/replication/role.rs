@@ -50,6 +50,8 @@ pub(in crate::control) struct Following {
     parked: Vec<(u32, SyncRequest)>,
     /// Changes of the role to make; the first one is under way.
     changes: VecDeque<Change>,
+    /// Transactions that change the role, each with the number that were ahead of it. The first one is running.
+    transactions: VecDeque<((u16, u64), usize)>,
 }
 
 /// A change of the role.
@@ -187,6 +189,26 @@ impl Control {
             step: Step::Waits,
         });
         CoreAnswer::Done
+    }
+
+    /// Answers `asker` when no earlier transaction that changes the role is running.
+    pub(in crate::control) fn lock_role(&mut self, asker: (u16, u64)) {
+        let transactions = &mut self.replication.following.transactions;
+        let ahead = transactions.len();
+        transactions.push_back((asker, ahead));
+        if ahead == 0 {
+            self.answer(asker.0, asker.1, CoreAnswer::Count(0));
+        }
+    }
+
+    /// Ends such a transaction and starts the next.
+    pub(in crate::control) fn unlock_role(&mut self, asker: (u16, u64)) {
+        self.answer(asker.0, asker.1, CoreAnswer::Done);
+        let transactions = &mut self.replication.following.transactions;
+        transactions.pop_front();
+        if let Some(&((core, ticket), ahead)) = transactions.front() {
+            self.answer(core, ticket, CoreAnswer::Count(ahead));
+        }
     }
 
     /// Answers `asker` when all requested role changes are complete.

@@ -36,7 +36,7 @@ pub(in crate::engine) struct Exec {
     /// Messages to the client itself, which are sent after the reply.
     pub(in crate::engine) messages: Vec<u8>,
     pub(in crate::engine) started: bool,
-    /// Barriers of its commands, awaited once its shards are released ([`ControlAsk::barrier`]).
+    /// Barriers of its commands, awaited last to first once its shards are released ([`ControlAsk::barrier`]).
     pub(in crate::engine) barriers: Vec<ControlAsk>,
     /// CLIENT REPLY suppresses replies at present.
     pub(in crate::engine) muted: bool,
@@ -183,7 +183,7 @@ impl Core {
             self.ran_exec(connection, command, begun);
             return;
         }
-        let exec = Box::new(Exec {
+        let mut exec = Box::new(Exec {
             queue: multi.queue.into_iter(),
             watching,
             held: Held::new(),
@@ -199,7 +199,12 @@ impl Core {
         });
         if owners.is_empty() {
             connection.waiting = true;
-            if let Some(held) = self.run_exec(connection, exec) {
+            let changes_role =
+                |queued: &Queued| matches!(queued.command.spec.name, "REPLICAOF" | "SLAVEOF");
+            if exec.queue.as_slice().iter().any(changes_role) && !connection.client.primary {
+                exec.barriers = vec![ControlAsk::UnlockRole, ControlAsk::LockRole];
+                self.await_barriers(connection, exec);
+            } else if let Some(held) = self.run_exec(connection, exec) {
                 self.give_back(held);
             }
         } else {

@@ -46,7 +46,7 @@ pub(in crate::engine) enum Pending {
     },
     /// The control core's answer to several requests that were asked about together, at this time in clock ticks.
     Each(Vec<Asked>, u64),
-    /// A barrier that an EXEC could not wait for while it held shards.
+    /// A barrier before or after the commands of an EXEC.
     Barrier(Box<Exec>),
     /// A thread that holds all shards and reads files.
     Reloading(Reloading),

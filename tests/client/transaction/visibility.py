@@ -5,12 +5,12 @@ usage: visibility.py [WORD ...] [--shards N] [--slotwise PATH]
 
 import signal
 import sys
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
 import runtime
 from runtime import equal, main, true
-from support import ErrorReply, readable, wait_until
+from support import ErrorReply, encode, readable, wait_until
 
 TESTS = []
 # An EXEC without keys holds no shard; the others hold one or all.
@@ -101,6 +101,22 @@ def no_write_is_accepted_between_failover_abort_and_replicaof(house):
                 equal(admin.pipeline([("REPLICAOF", "NO", "ONE"), ("SET", "kept", 1)]), [b"OK", b"OK"])
             finally:
                 node.process.send_signal(signal.SIGCONT)
+
+
+@test
+def only_one_of_several_concurrent_sentinel_transactions_runs(house):
+    with primary_and_node(house) as (_, node, _):
+        commands = [("MULTI",), ("SLAVEOF", "NO", "ONE"), ("CONFIG", "REWRITE"), ("CLIENT", "KILL", "TYPE", "normal"), ("EXEC",), ("QUIT",)]
+        for count in range(1, 6):
+            with ExitStack() as stack:
+                clients = [stack.enter_context(node.client(resp=3)) for _ in range(4)]
+                for client in clients:
+                    with suppress(ConnectionError):
+                        client.send_raw(b"".join(encode(*command) for command in commands))
+                for client in clients:
+                    runtime.read_to_end(client.socket, 30)
+            with node.client() as client:
+                true(b"cmdstat_client|kill:calls=%d," % count in client.must("INFO", "commandstats"), "one CLIENT KILL per round")
 
 
 @test
