@@ -259,13 +259,22 @@ lane_busy() {
     if [ -n "${REDIS8:-}" ]; then
         client differential-redis8 differential --reference "$REDIS8" --shards 2 --seconds 15 --seed 8200
         client newer newer --peer "$REDIS8"
+        client replication-redis8 replication_peers --peer "$REDIS8"
     else
         skip differential-redis8 "there is no redis-server 8: $unserved with REDIS8=path"
     fi
     if [ -n "${VALKEY9:-}" ]; then
         client newer-valkey newer --peer "$VALKEY9"
+        client replication-valkey replication_peers --peer "$VALKEY9"
     else
         skip newer-valkey "there is no valkey-server 9: $unserved with VALKEY9=path"
+    fi
+    if [ -n "${REDIS8:-}" ] && [ -n "${VALKEY9:-}" ]; then
+        client peer-config peer_config
+        client peer-info peer_info
+    else
+        skip peer-config "redis-server 8 and valkey-server 9 are both needed"
+        skip peer-info "redis-server 8 and valkey-server 9 are both needed"
     fi
     for shards in 2 5; do
         client "history-$shards" history --shards "$shards" --seconds 4 --seed 7200 --signals push,exec,mset
@@ -294,6 +303,9 @@ lane_busy() {
     for ends in s4:r r:s4 s4:s1; do
         client "replication-$ends" replication --ends "$ends" --jobs 6
     done
+    client replication-diverged replication_diverged
+    client data-files data_files --shards 2
+    client tls-verdicts tls_verdicts --shards 2
 }
 
 # What waits: for time to pass, for disks, for other servers.

@@ -788,7 +788,7 @@ fn set_refuses_in_redis_words() {
             &[("shutdown-on-sigint", "")],
             failed(
                 "shutdown-on-sigint",
-                "argument(s) must be one of the following: default, save, nosave, now, force",
+                "argument(s) must be one of the following: default, save, nosave, now, force, safe, failover",
             ),
         ),
     ] {

@@ -18,7 +18,8 @@ fn help_has_a_line_for_each_subcommand() {
         let is_told = HELP
             .iter()
             .any(|(line, _)| line.split(' ').next() == Some(subcommand.name));
-        let is_left_out = ["SLAVES", "HELP"].contains(&subcommand.name);
+        // Only a primary can send FLUSHSLOT and SYNCSLOTS.
+        let is_left_out = ["SLAVES", "HELP", "FLUSHSLOT", "SYNCSLOTS"].contains(&subcommand.name);
         assert!(is_told || is_left_out, "{}", subcommand.name);
     }
 }

@@ -630,6 +630,8 @@ slave_read_repl_offset slave_repl_offset slave_priority slave_read_only replica_
 master_failover_state master_replid master_replid2 master_repl_offset second_repl_offset repl_backlog_active repl_backlog_size
 repl_backlog_first_byte_offset repl_backlog_histlen""".split()
 VALKEY_FIELDS = ("replicas_repl_buffer_size", "replicas_repl_buffer_peak", "replicas_waiting_psync")
+REDIS8_FIELDS = ("replica_full_sync_buffer_size", "replica_full_sync_buffer_peak", "master_current_sync_attempts",
+                 "master_total_sync_attempts", "master_link_up_since_seconds", "total_disconnect_time_sec")
 
 
 @test()
@@ -646,7 +648,7 @@ def info_tells_both_sides_of_a_link(bench):
     equal(int(found["repl_backlog_first_byte_offset"]) + int(found["repl_backlog_histlen"]), int(found["master_repl_offset"]) + 1,
           "the end of the backlog")
     found = replica.info()
-    own = [name for name in found if "_flow" in name or name == "replica_diverged" or name in VALKEY_FIELDS]
+    own = [name for name in found if "_flow" in name or name == "replica_diverged" or name in VALKEY_FIELDS + REDIS8_FIELDS]
     equal([name for name in found if name not in own], REPLICA_FIELDS, "fields of the replica")
     equal((found["role"], found["master_host"], found["master_port"], found["master_link_status"], found["master_sync_in_progress"],
            found["slave_priority"], found["slave_read_only"], found["replica_announced"]),

@@ -72,6 +72,22 @@ def metrics(port, path="/metrics"):
     return {name: float(value) for name, value in (line.rsplit(" ", 1) for line in lines)}
 
 
+def metrics_with_client(server, port):
+    """/metrics with one client connected, because the exporter counts its own connection."""
+    with server.client() as client:
+        replication = client.must("INFO", "replication").decode()
+        clients = 1 + replication.count("master_link_status:up")
+
+        def current():
+            # The replication metrics are refreshed ten times a second.
+            found = metrics(port)
+            online = sum('slave_state="online"' in name for name in found if name.startswith("redis_connected_slave_lag_seconds"))
+            link_up = sum(value for name, value in found.items() if name.startswith("redis_master_link_up"))
+            wanted = (clients, replication.count("state=online"), clients - 1)
+            return found if (found["redis_connected_clients"], online, link_up) == wanted else None
+        return wait_until(current, 10, "/metrics to agree with INFO")
+
+
 @contextlib.contextmanager
 def beside_redis(house, *extra):
     """This server with its HTTP port, and a redis-server, both after the same commands."""
@@ -138,8 +154,9 @@ def the_usual_exporter_reads_the_same_from_here_and_from_redis_and_so_does_prome
             with beside_redis(house, *extra) as (ours, theirs, port):
                 from_redis, from_here = scrape(theirs), scrape(ours)
                 compare(from_here, from_redis, f"the exporter, {extra}")
-                compare(metrics(port), from_redis, f"/metrics, {extra}")
-                compare(metrics(port), from_here, f"/metrics and the exporter, {extra}")
+                direct = metrics_with_client(ours, port)
+                compare(direct, from_redis, f"/metrics, {extra}")
+                compare(direct, from_here, f"/metrics and the exporter, {extra}")
     return None
 
 
@@ -160,7 +177,7 @@ def primaries_and_replicas_look_the_same_to_the_usual_exporter(house):
             for here, there, http_port, what in ((ours, theirs, port, "a primary"), (our_replica, their_replica, other, "a replica")):
                 from_redis, from_here = scrape(there), scrape(here)
                 compare(from_here, from_redis, f"{what} through the exporter")
-                compare(metrics(http_port), from_redis, what)
+                compare(metrics_with_client(here, http_port), from_redis, what)
     return None
 
 
