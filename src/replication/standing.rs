@@ -53,9 +53,10 @@ impl Standing {
         };
     }
 
-    /// The link went down at `since_ms`. Returns false when it was not up.
+    /// The link went down at `since_ms`. Returns false when it was not up. The earliest report of an outage counts: a stalled
+    /// control core may notice it before it reads the report of the link's thread.
     pub fn lose(&mut self, since_ms: i64) -> bool {
-        if self.is_up {
+        if self.is_up || self.down_since_ms.is_some_and(|known| since_ms < known) {
             self.down_since_ms = Some(since_ms);
         }
         std::mem::replace(&mut self.is_up, false)
@@ -98,6 +99,14 @@ impl Standing {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_earliest_report_of_an_outage_counts() {
+        let mut standing = Standing::default();
+        standing.follow();
+        assert!(standing.lose(20) && !standing.lose(5) && !standing.lose(30));
+        assert_eq!(standing.seen_ms(None), Some(5));
+    }
 
     #[test]
     fn a_link_that_was_never_up_is_not_down_since_now() {

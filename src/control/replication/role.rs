@@ -40,6 +40,8 @@ pub(in crate::control) struct Following {
     pub(super) weaving: Option<Box<Weaving>>,
     /// The link's thread is replacing the data and has not reported the outcome.
     loading: bool,
+    /// It has flushed the old data for that. A promotion then waits for the load: aborting it would leave no data.
+    flushed: bool,
     /// Whether the link is up, and whether the data are the primary's.
     standing: Standing,
     /// The next attempt asks the other end to become the primary of this one.
@@ -287,6 +289,11 @@ impl Control {
                 return;
             };
             match change.step {
+                Step::Waits
+                    if following.loading && following.flushed && change.primary.is_none() =>
+                {
+                    return;
+                }
                 Step::Waits => {
                     change.step = Step::Unlinks;
                     self.unlink();
@@ -489,6 +496,10 @@ impl Control {
         };
         // `Lost` and `Loaded` are handled even when the link is to end, since the change of the role waits for them.
         match event {
+            LinkEvent::Lost { .. } if link.is_stopped() => {
+                following.loading = false;
+                self.continue_change();
+            }
             LinkEvent::Lost { refused, since_ms } => {
                 self.on_link_lost(&link, refused, since_ms);
             }
@@ -536,7 +547,7 @@ impl Control {
                 if following.cached_db.take().is_some() {
                     log::info!("Discarding previously cached master state.");
                 }
-                following.loading = true;
+                (following.loading, following.flushed) = (true, empties);
                 if empties {
                     following.standing.drop_data();
                 }
@@ -626,7 +637,7 @@ impl Control {
         *backlog = Some(Backlog::new(offset + 1));
         self.replication.following.loading = false;
         self.replication.following.cached_db = Some(db);
-        if link.is_stopped() {
+        if link.is_stopped() || !self.replication.following.changes.is_empty() {
             self.continue_change();
         } else {
             self.begin_feed(link, db, offset, answer);

@@ -301,11 +301,9 @@ impl Thread {
             Err(Failure::Silent) => log::warn!("Timeout connecting to the MASTER..."),
             Ok(()) | Err(Failure::Stopped | Failure::Logged) => {}
         }
-        if !self.link.is_stopped() {
-            let refused = matches!(outcome, Err(Failure::Refused(_)));
-            let since_ms = steady_ms();
-            self.tell(LinkEvent::Lost { refused, since_ms });
-        }
+        let refused = matches!(outcome, Err(Failure::Refused(_)));
+        let since_ms = steady_ms();
+        self.tell(LinkEvent::Lost { refused, since_ms });
         match outcome {
             _ if was_up => Ended::WasUp,
             Err(Failure::Unusable(_)) if !self.is_over() => Ended::Unusable,
