@@ -128,6 +128,8 @@ pub struct Control {
     pause: (i64, bool),
     /// Pauses that were sent to the cores and that not all of them have confirmed yet.
     pauses_under_way: usize,
+    /// The end of the last pause sent to the cores if it covers reads too, else 0.
+    reads_paused_until_ms: i64,
     pub(super) stopping: bool,
     next_cron_ms: i64,
     pub(super) replication: Replication,
@@ -182,6 +184,7 @@ impl Control {
             title: parts.title,
             pause: (0, false),
             pauses_under_way: 0,
+            reads_paused_until_ms: 0,
             allocation: Allocation::of_this_thread(),
             held_before: 0,
             stopping: false,
@@ -280,6 +283,7 @@ impl Control {
             self.check_cores();
             self.observatory.snapshots.set_key_delay(&self.config);
             self.update_window();
+            self.end_expired_read_pause(now);
             self.link_cron();
             self.replicas_cron(now);
             self.bus_cron(now);
@@ -535,6 +539,13 @@ impl Control {
         (i64::MAX, writes_only || until_ms <= steady_ms())
     }
 
+    /// The cores know a single deadline. Lets them serve reads again if CLIENT PAUSE ALL has expired within a longer write pause.
+    fn end_expired_read_pause(&mut self, now_ms: i64) {
+        if self.reads_paused_until_ms > now_ms && self.pause.0 <= now_ms {
+            self.spread_pause();
+        }
+    }
+
     /// Sends the pause in force to all cores.
     pub(super) fn spread_pause(&mut self) {
         self.pauses_under_way += 1;
@@ -551,6 +562,7 @@ impl Control {
     /// must also have finished.
     fn send_pause(&mut self, asker: (u16, u64), waits: bool) {
         let (until_ms, writes_only) = self.pause_in_force();
+        self.reads_paused_until_ms = if writes_only { 0 } else { until_ms };
         let ask = CoreAsk::Pause {
             until_ms,
             writes_only,

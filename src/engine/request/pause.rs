@@ -74,11 +74,13 @@ impl Pauses {
 impl Core {
     /// Begins, changes or ends a pause. The asker gets an answer at once unless it `waits`.
     pub(in crate::engine) fn pause(&mut self, pause: Pause, waits: bool, asker: (u16, u64)) {
-        self.pauses.now = pause;
+        let old = std::mem::replace(&mut self.pauses.now, pause);
         self.tick_at_end_of_pause();
         self.settle_expiry();
         if pause.until_ms == 0 {
             self.end_pause();
+        } else if pause.writes_only && !old.writes_only {
+            self.resume_paused();
         }
         if !waits {
             self.reply_to(asker.0.into(), asker.1, CoreAnswer::Done);

@@ -26,7 +26,7 @@ def test(function):
 def primary_and_node(house):
     """A primary, and a second server with a configuration file."""
     # Without `force`, SIGTERM is refused until the AOF has been rewritten after a full sync.
-    node = house.server("--appendonly", "yes", "--shutdown-on-sigterm", "force")
+    node = house.server("--appendonly", "yes", "--shutdown-on-sigterm", "force", "--enable-debug-command", "yes")
     config = Path(node.dir, "node.conf")
     config.touch()
     node.command.insert(1, str(config))
@@ -101,6 +101,35 @@ def no_write_is_accepted_between_failover_abort_and_replicaof(house):
                 equal(admin.pipeline([("REPLICAOF", "NO", "ONE"), ("SET", "kept", 1)]), [b"OK", b"OK"])
             finally:
                 node.process.send_signal(signal.SIGCONT)
+
+
+@test
+def a_promotion_just_before_a_full_sync_is_loaded_completes_with_data(house):
+    with primary_and_node(house) as (primary, node, _), node.client() as client, primary.client() as source:
+        source.must("MSET", *range(200))
+        source.must("CONFIG", "SET", "rdb-key-save-delay", 5000)
+        client.must("SET", "own", 1)
+        client.must("REPLICAOF", "127.0.0.1", primary.port)
+        wait_until(lambda: b"master_sync_in_progress:1" in client.must("INFO", "replication"), 10, "the full sync")
+        # The transaction holds all shards while the transfer ends. On a slow machine the load may come first.
+        replies = client.transaction([("DBSIZE",), ("DEBUG", "SLEEP", 1), ("REPLICAOF", "NO", "ONE")])
+        if isinstance(replies, ErrorReply):
+            wait_until(lambda: client.call("REPLICAOF", "NO", "ONE") == b"OK", 10, "the load")
+        true(client.must("DBSIZE") in (1, 100), "the old data set or the new one")
+        equal(client.call("SET", "a", 1), b"OK")
+
+
+@test
+def a_pause_of_all_clients_ends_while_a_failover_waits(house):
+    with primary_and_node(house) as (primary, node, _), node.client() as replica, primary.client() as admin:
+        replica.must("REPLICAOF", "127.0.0.1", primary.port)
+        wait_until(lambda: b"state=online" in admin.must("INFO", "replication"), 10, "the replica")
+        node.process.send_signal(signal.SIGSTOP)
+        try:
+            commands = [("SET", "a", 1), ("FAILOVER",), ("CLIENT", "PAUSE", 50), ("GET", "a"), ("FAILOVER", "ABORT")]
+            equal([admin.call(*command) for command in commands], [b"OK", b"OK", b"OK", b"1", b"OK"])
+        finally:
+            node.process.send_signal(signal.SIGCONT)
 
 
 @test
