@@ -5,10 +5,11 @@ use crate::base::number::parse_i64;
 use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
 
-use super::commands::{Outcome, reject_control_characters, text};
+use super::commands::{Outcome, reject_control_characters};
 use super::own::{Level, Own, Periods};
 use super::settings::canonical_name;
 use super::state::Sentinel;
+use super::text::text;
 
 /// The options of SENTINEL CONFIG. The process applies the level of the log.
 const OPTIONS: &[&str] = &[

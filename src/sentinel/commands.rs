@@ -10,6 +10,7 @@ use crate::resp::{ErrorReply, Reply};
 use super::own::Level;
 use super::show;
 use super::state::Sentinel;
+use super::text::text;
 use super::watch::HELLO_CHANNEL;
 
 pub(super) type Outcome = Result<(), ErrorReply>;
@@ -401,8 +402,4 @@ pub(super) fn reject_control_characters(what: &str, value: &[u8]) -> Outcome {
         true => Err(ErrorReply::sentinel_control_characters(what)),
         false => Ok(()),
     }
-}
-
-pub(super) fn text(bytes: &[u8]) -> String {
-    String::from_utf8_lossy(bytes).into_owned()
 }

@@ -4,7 +4,7 @@
 
 use super::address::Address;
 use super::handover::Handover;
-use super::instance::{Reconfigured, Replica};
+use super::instance::{Kind, Reconfigured, Replica};
 use super::link::{Asked, Place, Who};
 use super::own::Level;
 use super::primary::{Primary, Step};
@@ -276,7 +276,9 @@ impl Sentinel {
         let text = format!("{name} {from} {shown}");
         self.own
             .say(Level::Warning, "+switch-master", Some(primary), text);
-        let needs_role = primary.failover.is_forced && !primary.failover.is_demoted;
+        // A primary that already is a replica may have handed over for a Sentinel that died before the role was saved.
+        let may_be_unsaved = primary.failover.is_forced || primary.it.role == Kind::Replica;
+        let needs_role = may_be_unsaved && !primary.failover.is_demoted;
         let old = primary.it.address.key(self.own.announce_hostnames);
         self.change_primary(name, to, now);
         let primary = self.primaries.get_mut(name);

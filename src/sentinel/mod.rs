@@ -11,7 +11,7 @@
 //! `handover.rs` is the old primary's part in a manual failover. `settings.rs`
 //! reads and writes the `sentinel` lines of the configuration file, `commands.rs` answers SENTINEL, `change.rs` changes
 //! its settings, `show.rs` writes instances for it. `scripts.rs` is the queue of the operator's scripts, `address.rs`
-//! where a server is, `value.rs` a reply of a server.
+//! where a server is, `value.rs` a reply of a server, `text.rs` how bytes are kept in strings.
 
 mod address;
 mod change;
@@ -30,6 +30,7 @@ mod show;
 #[cfg(test)]
 mod simulation;
 mod state;
+mod text;
 mod value;
 mod vote;
 mod watch;
@@ -39,4 +40,5 @@ pub use own::{Action, Level, Surroundings, Turn};
 pub use scripts::Ending;
 pub use settings::{SettingError, declare_the_same, is_sentinel_line, rewrite};
 pub use state::Sentinel;
+pub use text::text;
 pub use value::{Value, ValueError};

@@ -9,6 +9,7 @@ use super::instance::{Instance, Kind};
 use super::link::{Asked, Links, Who};
 use super::primary::{DOWN_AFTER_MS, FAILOVER_TIMEOUT_MS, Primary};
 use super::scripts::Scripts;
+use super::text::bytes_of;
 
 /// What has to be asked of the system.
 pub trait Surroundings {
@@ -336,7 +337,8 @@ impl Own {
 /// A request as bytes.
 pub(super) fn request_of(words: &[&str]) -> Vec<u8> {
     let mut request = Vec::new();
-    let words: Vec<&[u8]> = words.iter().map(|word| word.as_bytes()).collect();
+    let words: Vec<Vec<u8>> = words.iter().map(|word| bytes_of(word)).collect();
+    let words: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
     write_command(&mut request, &words);
     request
 }

@@ -11,6 +11,7 @@ use super::address::Address;
 use super::instance::Kind;
 use super::own::Periods;
 use super::state::Sentinel;
+use super::text::bytes_of;
 
 /// What is wrong with a line. The text is Redis's.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -307,7 +308,7 @@ impl Sentinel {
                 let plain = |byte: u8| byte.is_ascii_graphic() && !b"\"'\\".contains(&byte);
                 match !value.is_empty() && value.bytes().all(plain) {
                     true => line.extend(value.as_bytes()),
-                    false => words::quote(&mut line, value.as_bytes()),
+                    false => words::quote(&mut line, &bytes_of(value)),
                 }
             }
             lines.push((name, line));

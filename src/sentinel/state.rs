@@ -40,7 +40,7 @@ impl Sentinel {
 
     /// The password that clients of this Sentinel need, and that other Sentinels are expected to have as well.
     pub fn set_required_pass(&mut self, pass: &[u8]) {
-        let pass = String::from_utf8_lossy(pass).into_owned();
+        let pass = super::text(pass);
         self.own.required_pass = (!pass.is_empty()).then_some(pass);
     }
 
@@ -168,7 +168,7 @@ impl Sentinel {
                 && kind.bulk() == Some(b"message")
                 && let Some(message) = message.bulk()
             {
-                self.hello(&String::from_utf8_lossy(message), now);
+                self.hello(&super::text(message), now);
             }
             return;
         }

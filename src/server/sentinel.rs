@@ -15,7 +15,7 @@ use crate::config::{
 use crate::control::{ProcessTitle, SentinelFile, SentinelParts, SentinelProcess, listen};
 use crate::control::{logging, sentinel_surroundings};
 use crate::observe::{About, Observatory};
-use crate::sentinel::{Sentinel, declare_the_same, is_sentinel_line};
+use crate::sentinel::{Sentinel, declare_the_same, is_sentinel_line, text};
 
 use super::boot::{
     System, adjust_descriptors, crash_reports, initial_users, pid_file, random_id, report_faults,
@@ -75,11 +75,10 @@ impl Surroundings for Collector {
         let Some(arguments) = words::split(line).filter(|_| is_sentinel_line(line)) else {
             return false;
         };
-        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         self.0.push(SentinelLine {
             origin: origin.to_string(),
             number,
-            text: text(line),
+            text: String::from_utf8_lossy(line).into_owned(),
             arguments: arguments.iter().skip(1).map(|it| text(it)).collect(),
         });
         true

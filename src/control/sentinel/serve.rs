@@ -39,7 +39,7 @@ impl SentinelProcess {
             let Some(served) = self.clients.open.get_mut(&token) else {
                 return;
             };
-            if served.closes {
+            if served.closes || self.stops {
                 return;
             }
             let request = match served.next(bulk_max) {

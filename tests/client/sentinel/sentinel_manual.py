@@ -171,3 +171,15 @@ def manual_failover_is_completed_after_the_sentinel_crashes(options):
         equal(pair.sentinel.server.process.wait(FAILOVER_SECONDS_MAX), 99)
         pair.sentinel.start().must("SENTINEL", "DEBUG", "info-period", 1000, "publish-period", 200)
         pair.finish()
+
+
+@test()
+def manual_failover_is_saved_after_the_sentinel_crashes_during_the_handover(options):
+    with Bench(options) as bench:
+        pair = Pair(bench)
+        pair.sentinel.must("SENTINEL", "SET", "mine", "down-after-milliseconds", 3000)
+        pair.sentinel.end(9)
+        pair.old.must("FAILOVER")  # the Sentinel's last request
+        wait_until(lambda: pair.new.info()["role"] == "master", 30, "the handover")
+        pair.sentinel.start().must("SENTINEL", "DEBUG", "info-period", 500, "publish-period", 200, "tilt-trigger", 60_000)
+        pair.finish()

@@ -25,10 +25,11 @@ def process_survives_sighup_and_cleans_up_at_shutdown(options):
         equal(sentinel.must("PING"), b"PONG")
         equal([path.exists() for path in files], [True, True])
         with sentinel.client() as client:
-            client.send("SHUTDOWN")
+            client.send_raw(b"SHUTDOWN\r\nSENTINEL CONFIG SET sentinel-user late\r\n")
             equal(client.socket.recv(9), b"", "SHUTDOWN has no reply")
         equal(sentinel.server.process.wait(20), 0)
         equal([path.exists() for path in files], [False, False])
+        true("sentinel-user" not in config_file(sentinel.server).read_text(), "nothing runs after SHUTDOWN")
 
 
 @test()
@@ -86,6 +87,17 @@ def process_reconnects_at_once_with_a_new_password(options):
         sentinel.must("SENTINEL", "DEBUG", "ping-period", 600_000)  # also the delay between connection attempts
         sentinel.must("SENTINEL", "SET", "mine", "auth-pass", "pw")
         wait_until(lambda: fields(sentinel.must("SENTINEL", "MASTER", "mine"))[b"runid"], 20, "INFO from the primary")
+
+
+@test()
+def process_keeps_a_password_that_is_not_utf8(options):
+    with Bench(options) as bench:
+        node = bench.node("s1")
+        node.must("ACL", "SETUSER", "watcher", "on", b">p\xe4ss", "+@all", "&*")
+        sentinel = bench.sentinel(monitor(node) + 'sentinel auth-user mine watcher\nsentinel auth-pass mine "p\\xe4ss"\n').start()
+        wait_until(lambda: b"user=watcher" in node.must("CLIENT", "LIST"), 20, "the Sentinel to log in")
+        sentinel.must("SENTINEL", "FLUSHCONFIG")
+        true('"p\\xe4ss"' in config_file(sentinel.server).read_text(), "the saved password")
 
 
 def saves_in_place(bench, sentinel):
