@@ -249,6 +249,8 @@ globals.os = (protect({ clock = builtins.os.clock }))
 for name, library in real_pairs(libraries) do
   globals[name] = (protect(library))
 end
+-- Valkey's name for the API, which its scripts and function libraries may use.
+globals.server = globals.redis
 
 -- Strings find their methods here; the table behind them is out of reach.
 local of_strings = builtins.getmetatable("")
@@ -277,7 +279,8 @@ end
 local loading = nil
 if host.registering then
   real_setmetatable(host.registering, { __index = missing_global })
-  loading = real_setmetatable({ redis = (protect(host.registering)) }, { __index = missing_global })
+  local api = (protect(host.registering))
+  loading = real_setmetatable({ redis = api, server = api }, { __index = missing_global })
 end
 
 -- Running.

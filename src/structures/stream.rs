@@ -170,6 +170,12 @@ impl Stream {
         self.nodes.len()
     }
 
+    /// 1 if a trim has left the first node without live entries, else 0. No other node is ever empty. Snapshots omit such a
+    /// node, because Redis 8.8 rejects it.
+    pub fn empty_nodes(&self) -> usize {
+        usize::from(self.nodes.first().is_some_and(|(_, node)| node.live() == 0))
+    }
+
     /// How many rows hold the nodes: the inner size of the index.
     pub fn node_rows(&self) -> usize {
         self.nodes.rows()

@@ -78,7 +78,9 @@ impl Dumping {
             Payload::Boxed(Value::List(list @ List::Quick(_))) => {
                 (list.walk_now().count(), At::Node(0))
             }
-            Payload::Boxed(Value::Stream(stream)) => (stream.nodes_len(), At::StreamNode(0)),
+            Payload::Boxed(Value::Stream(stream)) => {
+                (stream.nodes_len() - stream.empty_nodes(), At::StreamNode(0))
+            }
             _ => return None,
         };
         let mut writer = Writer::new(compress)

@@ -279,7 +279,7 @@ impl Writer {
 
     /// Writes a stream in one call; `spill` as in [`Writer::value`].
     pub(super) fn stream(&mut self, stream: &Stream, spill: &mut impl FnMut(&mut Vec<u8>)) {
-        self.count(stream.nodes_len());
+        self.count(stream.nodes_len() - stream.empty_nodes());
         for (id, node) in stream.nodes() {
             self.stream_node(id, node);
             spill(&mut self.out);
@@ -293,8 +293,10 @@ impl Writer {
     }
 
     fn stream_node(&mut self, id: StreamId, node: &Node) {
-        self.string(&id.to_bytes());
-        self.string(node.bytes());
+        if node.live() > 0 {
+            self.string(&id.to_bytes());
+            self.string(node.bytes());
+        }
     }
 
     /// Writes nodes from index `from` on until `bytes` or more are in the buffer, and returns their number.

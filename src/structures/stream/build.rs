@@ -24,6 +24,9 @@ impl StreamBuilder {
     /// Adds a node: the id it is saved under and its listpack. Nodes may come in any order.
     pub fn node(&mut self, id: StreamId, listpack: &[u8]) -> Result<(), StreamError> {
         let node = Node::from_bytes(listpack)?;
+        if node.live() == 0 {
+            return Ok(()); // earlier versions and Redis 7 write such nodes
+        }
         self.stream.length += node.live();
         match self.stream.nodes.insert(id, node) {
             None => Ok(()),

@@ -82,7 +82,8 @@ impl Stream {
                 }
             }
             trimmed += leaving.len() as u64;
-            if leaving.len() as u64 == live && goes {
+            let is_first = self.nodes.first().is_some_and(|(first, _)| first == own);
+            if leaving.len() as u64 == live && (goes || !is_first) {
                 self.nodes.remove(own);
                 self.length -= live;
             } else if leaving.len() as u64 == live {

@@ -201,7 +201,7 @@ impl Stream {
         self.put_walk(Box::new(Walk {
             begun: false,
             extras,
-            nodes: self.nodes.len(),
+            nodes: self.nodes.len() - self.empty_nodes(),
             numbers: Numbers {
                 length: self.length,
                 last_id: self.last_id,

@@ -214,6 +214,32 @@ def unusual_syntax_is_replicated_in_both_directions(bench):
         true(converge(primary, replicas, history) >= 4, history)
 
 
+def a_stream_node_without_live_entries_reaches_the_peer(bench):
+    primary = start_primary(bench, "s4")
+    for key, entries in (("small", 2), ("large", 3000)):
+        for number in range(1, entries + 1):
+            primary.must("XADD", key, number, "f", "v" * 30)
+        last = min(entries, 100)  # of the first node
+        primary.must("XDEL", key, last)
+        primary.must("XTRIM", key, "MINID", last)
+    replicas = replicas_of(bench, primary, ["v"])
+    for key in ("small", "large"):
+        equal(replicas[0].must("XLEN", key), primary.must("XLEN", key))
+        primary.must("RESTORE", f"restored {key}", 0, primary.must("DUMP", key))
+    equal(converge(primary, replicas), 4, "keys")
+
+
+def function_libraries_of_the_peer_are_applied(bench):
+    primary = start_primary(bench, "v")
+    api = "server" if is_valkey(primary) else "redis"
+    replicas = replicas_of(bench, primary, ["s1"])
+    primary.must("FUNCTION", "LOAD", f"#!lua name=l\n{api}.register_function{{function_name='f', flags={{'no-writes'}}, "
+                                     f"callback=function() return {api}.call('ping') end}}")
+    replicas += replicas_of(bench, primary, ["s4"])
+    converge(primary, replicas)
+    equal([replica.must("FCALL_RO", "f", 0) for replica in replicas], [b"PONG"] * 2)
+
+
 def atomic_slot_migration_is_applied_from_the_stream_and_aof(bench):
     source, target = nodes = [start_primary(bench, "v", "--cluster-enabled", "yes", *AOF) for _ in range(2)]
     for index, node in enumerate(nodes):
@@ -250,6 +276,8 @@ TESTS = [
     random_writes_are_applied_by_the_peer,
     newer_values_reach_the_peer_through_copy_restore_and_partial_resync,
     unusual_syntax_is_replicated_in_both_directions,
+    a_stream_node_without_live_entries_reaches_the_peer,
+    function_libraries_of_the_peer_are_applied,
     atomic_slot_migration_is_applied_from_the_stream_and_aof,
 ]
 
