@@ -78,6 +78,7 @@ mod wait;
 
 pub use generic::{cursor_begins, cursor_slot};
 pub use scripting::change_functions;
+pub use server::digest::digest_of;
 
 #[cfg(test)]
 mod desk;

@@ -21,7 +21,7 @@ use crate::persistence::file::directory_of;
 
 use super::own::{Logs, cut_file, has_lost_power, judge, judge_damaged};
 use super::source::{Found, Latest, Source, databases_needed};
-use super::{Halt, inspect};
+use super::{Halt, Recovered, inspect};
 
 /// The result of a check.
 #[derive(Debug, Default)]
@@ -138,23 +138,17 @@ pub fn lock(path: &Path) -> Result<Vec<Held>, String> {
 /// Checks the files at a path.
 pub fn check(path: &Path) -> Result<Findings, String> {
     let found = Found::at(path)?;
-    let loaded = found
-        .source
-        .load()
-        .map(|(data, _)| databases_needed(&data.keyspaces[0]));
+    let loaded = found.source.load();
+    let loaded = loaded.map(|(data, _)| (databases_needed(&data.keyspaces[0]), lost_writes(&data)));
     let mut findings = match &found.source {
         // If the explanation fails, the verdict still stands.
         Source::Own(path, manifest) => explain(path, manifest, loaded.is_ok()).unwrap_or_default(),
-        Source::Redis(_, files) if loaded.is_ok() => Findings {
-            lines: unreadable(files),
-            ..Findings::default()
-        },
         _ => Findings::default(),
     };
-    if let Ok(Some(databases)) = loaded {
-        findings
-            .notes
-            .push(format!("The server needs 'databases {databases}' or more."));
+    if let Ok((databases, lost)) = &loaded {
+        findings.lines.extend_from_slice(lost);
+        let note = |databases| format!("The server needs 'databases {databases}' or more.");
+        findings.notes.extend(databases.map(note));
     }
     let refusals = [loaded.err(), found.check_conflicts().err()];
     findings.stops_start = refusals.iter().any(Option::is_some);
@@ -164,6 +158,24 @@ pub fn check(path: &Path) -> Result<Findings, String> {
         .extend(refusals.map(|text| format!("Startup fails with: {text}")));
     check_snapshot_beside(&found, path, &mut findings);
     Ok(findings)
+}
+
+/// One line for each kind of write that is in the files, but not in the loaded data.
+fn lost_writes(data: &Recovered) -> Vec<String> {
+    let mut lines = Vec::new();
+    if let Some((path, offset)) = &data.truncated {
+        lines.push(format!(
+            "{}: it ends within a command or transaction; the complete part ends at offset {offset}",
+            path.display()
+        ));
+    }
+    if data.failed_commands > 0 {
+        lines.push(format!(
+            "{} commands fail on replay; the server's log names them at startup",
+            data.failed_commands
+        ));
+    }
+    lines
 }
 
 /// Whether a server is writing the AOF at a path.

@@ -27,18 +27,9 @@ pub(super) fn recover(
     let mut read = in_parallel(vec![foreign], status, |foreign| {
         read_files(foreign, config, status)
     })?;
-    let (keyspace, mut functions) = read.pop().expect("one piece of work was given");
-    drop_repeated(&mut functions);
-    Ok(Recovered {
-        manifest: Manifest {
-            taken: foreign.taken.clone(),
-            ..Manifest::default()
-        },
-        keyspaces: Keyspace::redistribute(vec![keyspace], shards),
-        functions,
-        needs_base: true,
-        keys: 0,
-    })
+    let mut recovered = read.pop().expect("one piece of work was given");
+    recovered.keyspaces = Keyspace::redistribute(recovered.keyspaces, shards);
+    Ok(recovered)
 }
 
 /// Drops repeated libraries, since each file of a snapshot contains all of them.
@@ -54,26 +45,22 @@ fn drop_repeated(functions: &mut Vec<FunctionChange>) {
     });
 }
 
-fn read_files(
-    foreign: &Foreign,
-    config: &Arc<Config>,
-    status: &Status,
-) -> Result<(Keyspace, Vec<FunctionChange>), Halt> {
+fn read_files(foreign: &Foreign, config: &Arc<Config>, status: &Status) -> Result<Recovered, Halt> {
     let keyspace = Keyspace::new(0, 1, config.databases as usize);
     let now = unix_ms();
     let mut feed = Feed::new(Executor::new(keyspace, config, now), config, status);
-    if foreign.is_snapshot {
-        for path in &foreign.files {
-            feed.snapshot(path, (!foreign.keeps_expired).then_some(now))?;
-        }
-        return Ok(feed.executor.into_keyspace());
-    }
+    let mut truncated_at = None;
     let last = foreign.files.len().saturating_sub(1);
     for (at, path) in foreign.files.iter().enumerate() {
+        if foreign.is_snapshot {
+            feed.snapshot(path, (!foreign.keeps_expired).then_some(now))?;
+            continue;
+        }
         let began = Instant::now();
         let end = feed.log(path, u64::MAX)?;
         if !end.is_whole {
             truncated(path, end.offset, at == last, config)?;
+            truncated_at = Some((path.clone(), end.offset));
         }
         log::info!(
             "DB loaded from {} file {}: {:.3} seconds",
@@ -86,7 +73,21 @@ fn read_files(
             began.elapsed().as_secs_f64()
         );
     }
-    Ok(feed.executor.into_keyspace())
+    let failed_commands = feed.executor.errors;
+    let (keyspace, mut functions) = feed.executor.into_keyspace();
+    drop_repeated(&mut functions);
+    Ok(Recovered {
+        manifest: Manifest {
+            taken: foreign.taken.clone(),
+            ..Manifest::default()
+        },
+        keyspaces: vec![keyspace],
+        functions,
+        needs_base: true,
+        keys: 0,
+        failed_commands,
+        truncated: truncated_at,
+    })
 }
 
 /// Handles a log with an incomplete end: only the last one may have one, and only if the configuration allows it. The messages

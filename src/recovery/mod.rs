@@ -73,6 +73,10 @@ pub struct Recovered {
     pub needs_base: bool,
     /// Number of keys.
     pub keys: u64,
+    /// Number of logged commands that failed on replay.
+    pub failed_commands: u64,
+    /// A Redis AOF that ends within a command or transaction, with the offset up to which it was loaded.
+    pub truncated: Option<(PathBuf, u64)>,
 }
 
 /// Why a data set cannot be recovered.
@@ -153,6 +157,8 @@ pub fn recover(
             functions: Vec::new(),
             needs_base: false,
             keys: 0,
+            failed_commands: 0,
+            truncated: None,
         }),
         Choice::Own {
             directory,

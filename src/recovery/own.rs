@@ -50,7 +50,7 @@ pub(super) fn recover(
     }
     let mut keyspaces: Vec<Keyspace> = Vec::new();
     let mut functions = Vec::new();
-    let mut number_max = 0;
+    let (mut number_max, mut failed_commands) = (0, 0);
     let last = manifest.generations.len();
     for (at, generation) in manifest.generations.clone().iter().enumerate() {
         keyspaces = if keyspaces.is_empty() {
@@ -81,6 +81,7 @@ pub(super) fn recover(
         keyspaces = Vec::new();
         for share in read {
             number_max = number_max.max(share.number_max);
+            failed_commands += share.failed_commands;
             functions.extend(share.functions);
             keyspaces.push(share.keyspace);
         }
@@ -98,6 +99,8 @@ pub(super) fn recover(
         functions,
         needs_base: false,
         keys: 0,
+        failed_commands,
+        truncated: None,
     })
 }
 
@@ -162,6 +165,7 @@ struct Share {
     keyspace: Keyspace,
     functions: Vec<FunctionChange>,
     number_max: u64,
+    failed_commands: u64,
 }
 
 /// How much of the logs is valid, and what was found.
@@ -336,11 +340,13 @@ impl<'a> Logs<'a> {
                     cut_file(path, end.offset)?;
                 }
             }
+            let failed_commands = feed.executor.errors;
             let (keyspace, functions) = feed.executor.into_keyspace();
             Ok(Share {
                 keyspace,
                 functions,
                 number_max,
+                failed_commands,
             })
         })
     }

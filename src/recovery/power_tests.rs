@@ -534,7 +534,10 @@ fn lives(seed: u64, lies: bool) -> Result<usize, String> {
         if !manifest.generations.is_empty() {
             disk.sync_directory(&places.logs()).unwrap();
             let path = places.manifest();
-            assert_eq!(after[&path], manifest.to_text().as_bytes());
+            // The records of superseded snapshots are renewed in memory, and stored with the next manifest.
+            let mut stored = Manifest::parse(std::str::from_utf8(&after[&path]).unwrap()).unwrap();
+            stored.taken.clone_from(&manifest.taken);
+            assert_eq!(stored.to_text(), manifest.to_text());
             assert!(manifest.boot.is_empty(), "from here on the power may go");
             let note = |output: &mut dyn Output| output.append(&after[&path]);
             file::replace(&disk, &path, false, note).unwrap();

@@ -9,6 +9,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use crate::command::digest_of;
 use crate::config::Config;
 use crate::keyspace::Keyspace;
 use crate::persistence::Status;
@@ -258,7 +259,7 @@ impl Found {
             }
             Some((rival, Latest::Unknown)) => {
                 return Err(format!(
-                    "There are two data sets: the AOF '{}' and the snapshot '{}', which was saved with appendonly off, or restored. \
+                    "There are two data sets: the AOF '{}' and the snapshot '{}', which may have been saved with appendonly off, or restored. \
                      Give one of these paths instead of the directory: the snapshot if the server last ran with 'appendonly no'.",
                     self.source.path().display(),
                     rival.path().display()
@@ -312,10 +313,22 @@ fn latest(aof: &Source, snapshot: &Source) -> Latest {
             Latest::Snapshot
         }
         (Source::Own(..), None) => Latest::ProbablyAof,
+        // Within one second, Redis may have appended during a background save, or turned the AOF off before a save.
+        _ if ended_later && begun_second == aof_second && !origin.is_ours => {
+            match digest(aof).is_some_and(|of_aof| Some(of_aof) == digest(snapshot)) {
+                true => Latest::Aof,
+                false => Latest::Unknown,
+            }
+        }
         _ if ended_later && begun_second >= aof_second => Latest::Snapshot,
         _ if origin.is_ours => Latest::Unknown,
         _ => Latest::ProbablyAof,
     }
+}
+
+fn digest(source: &Source) -> Option<String> {
+    let (data, _) = source.load().ok()?;
+    Some(digest_of(&[&data.keyspaces[0]]))
 }
 
 pub(super) fn of_file(path: &Path) -> Result<Source, String> {

@@ -255,6 +255,14 @@ impl Shard {
         at <= self.now && !self.replaying && !self.follows
     }
 
+    /// The largest string that a write may produce. A replayed write was accepted under another server's `proto-max-bulk-len`,
+    /// so it may go up to the 2 GiB that a snapshot can hold.
+    #[inline]
+    pub fn string_bytes_max(&self) -> u64 {
+        let floor = if self.replaying { i32::MAX as u64 } else { 0 };
+        self.config.proto_max_bulk_len.max(floor)
+    }
+
     /// Finds a key for a read command: counts a hit or miss, and updates the access clock.
     #[inline]
     pub fn read(&mut self, caller: &Caller, key: &Key<'_>) -> Option<&KeyEntry> {

@@ -40,7 +40,7 @@ fn bit_offset(shard: &Shard, word: &[u8]) -> Result<u64, ErrorReply> {
 /// An offset that was read must be within the longest string there may be (`proto-max-bulk-len`).
 fn check_bit_offset(shard: &Shard, offset: Option<i64>) -> Result<u64, ErrorReply> {
     match offset.map(u64::try_from) {
-        Some(Ok(offset)) if offset / 8 < shard.config.proto_max_bulk_len => Ok(offset),
+        Some(Ok(offset)) if offset / 8 < shard.string_bytes_max() => Ok(offset),
         _ => Err(ErrorReply::BIT_OFFSET),
     }
 }

@@ -7,7 +7,7 @@
 use sha1::{Digest, Sha1};
 
 use crate::base::number::format_f64_shortest;
-use crate::keyspace::{KeyEntry, Value};
+use crate::keyspace::{KeyEntry, Keyspace, Value};
 use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
 use crate::shard::Shards;
@@ -103,23 +103,27 @@ pub(in crate::command) fn digest(
     _: &Args<'_>,
     reply: &mut Reply<'_>,
 ) -> Result<(), ErrorReply> {
+    let keyspaces: Vec<&Keyspace> = shards.iter().map(|shard| &shard.keyspace).collect();
+    reply.simple(&digest_of(&keyspaces));
+    Ok(())
+}
+
+/// The digest of a data set, given the keyspaces of its shards.
+pub fn digest_of(keyspaces: &[&Keyspace]) -> String {
     let mut total = Sum::default();
-    for db in 0..shards.any().keyspace.databases() {
-        if shards.iter().all(|shard| shard.keyspace.db(db).keys() == 0) {
+    for db in 0..keyspaces[0].databases() {
+        if keyspaces.iter().all(|keyspace| keyspace.db(db).keys() == 0) {
             continue;
         }
         total.mix(&(db as u32).to_be_bytes());
-        for shard in shards.iter() {
-            for entry in shard.keyspace.entries(db) {
-                let mut sum = Sum::default();
-                sum.mix(entry.key());
-                sum.value(entry);
-                total.add(&sum.0);
-            }
+        for entry in keyspaces.iter().flat_map(|keyspace| keyspace.entries(db)) {
+            let mut sum = Sum::default();
+            sum.mix(entry.key());
+            sum.value(entry);
+            total.add(&sum.0);
         }
     }
-    reply.simple(&total.text());
-    Ok(())
+    total.text()
 }
 
 /// DEBUG DIGEST-VALUE key [key ...].

@@ -126,7 +126,7 @@ fn length(entry: &KeyEntry) -> Result<usize, ErrorReply> {
 /// Refuses a string that would pass `proto-max-bulk-len`.
 fn check_length(shard: &Shard, length: usize, more: usize) -> Result<(), ErrorReply> {
     match length.checked_add(more) {
-        Some(total) if total as u64 <= shard.config.proto_max_bulk_len => Ok(()),
+        Some(total) if total as u64 <= shard.string_bytes_max() => Ok(()),
         _ => Err(ErrorReply::STRING_TOO_LONG),
     }
 }

@@ -6,6 +6,7 @@
     stale      `export` and `merge` read the latest data set, or refuse
     versions   `export` names the Redis version that reads its output
     restored   a snapshot that was never loaded is reported, and survives the next save
+    replay     limits for clients drop no logged write, and `check` reports the writes that replay does drop
 
     tests/run.py data_files [--slotwise PATH] [--redis PATH] [--shards N] [--seed N] [CHECK ...]
 """
@@ -273,7 +274,41 @@ def check_stale(options):
             theirs.client().must("CONFIG", "SET", "appendonly", "no")
             write(theirs.client(), "c")
             theirs.client().must("SAVE")
+        date_aof(place, -1)
         expect(": 60 keys" in exported(options, place.path), "Redis's stale AOF is read")
+    # The last append and the save began in the same second, so only equal contents settle it.
+    for later_writes, text in ((0, ": 20 keys"), (20, "two data sets")):
+        with Place() as place:
+            with redis(options.redis, place.args(*AOF)) as theirs:
+                write(theirs.client(), "a")
+                theirs.client().must("SAVE")
+                write(theirs.client(), "b", later_writes)
+            date_aof(place, 0)
+            said = exported(options, place.path)
+            expect(text in said, said)
+
+
+def date_aof(place, seconds):
+    """Sets the time of the AOF files relative to the second in which Redis began the snapshot."""
+    begun_second = int.from_bytes(Path(place.file).read_bytes().split(b"\x05ctime\xc2")[1][:4], "little")
+    for path in contents(place, "appendonlydir/*"):
+        os.utime(path, (begun_second + seconds,) * 2)
+
+
+def check_replay(options):
+    with Place() as place:
+        server = start(options, place, *AOF, "--appendfsync", "always")
+        commands = [("SETRANGE", "a", 2 << 20, "x"), ("APPEND", "a", "y"), ("SETBIT", "b", 16 << 20, 1), ("BITFIELD", "c", "SET", "u8", 16 << 20, 1)]
+        lengths = [("STRLEN", key) for key in "abc"]
+        expected = server.client().pipeline(commands + lengths)[-3:]
+        killed(server)
+        server = start(options, place, *AOF, "--proto-max-bulk-len", "1mb")
+        expect(server.client().pipeline(lengths) == expected, "a lower proto-max-bulk-len loses writes")
+    for tail, text in ((encode("INCR", "k"), "1 commands fail"), (encode("MULTI") + encode("DEL", "k"), "ends within")):
+        with Place() as place:
+            Path(place.path, "appendonly.aof").write_bytes(encode("SET", "k", "text") + tail)
+            done = tool(options, "check", place.path)
+            expect(done.returncode == 0 and text in done.stdout and "A server starts" in done.stdout, str(done))
 
 
 def check_versions(options):
@@ -339,7 +374,7 @@ def check_restored(options):
 
 CHECKS = {
     "verdicts": check_verdicts, "kills": check_kills, "live": check_live, "stale": check_stale, "versions": check_versions,
-    "restored": check_restored,
+    "restored": check_restored, "replay": check_replay,
 }
 
 if __name__ == "__main__":
