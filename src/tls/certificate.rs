@@ -102,18 +102,23 @@ pub(super) fn trusted(files: &mut Files, config: &Config) -> Result<Vec<X509>, C
     if let Some(path) = &config.tls_ca_cert_file {
         trusted = certificates(files, path).map_err(|error| failed(ACTION, path, &error))?;
     }
-    if let Some(directory) = &config.tls_ca_cert_dir {
-        let paths = files.hashed(directory);
-        let paths = paths.map_err(|error| failed(ACTION, directory, &error))?;
-        if paths.is_empty() {
-            log::warn!(
-                "tls-ca-cert-dir: '{}' has no hashed file names. Run 'openssl rehash' there.",
-                directory.display()
-            );
+    // OpenSSL takes a list separated by colons.
+    let directories = config
+        .tls_ca_cert_dir
+        .iter()
+        .flat_map(std::env::split_paths);
+    let mut unreadable = Vec::new();
+    for directory in directories {
+        match hashed_certificates(files, &directory) {
+            Ok(found) => trusted.extend(found),
+            Err(error) => unreadable.push(failed(ACTION, &directory, &error)),
         }
-        for path in paths {
-            trusted.extend(certificates(files, &path).unwrap_or_default());
+    }
+    for error in unreadable {
+        if trusted.is_empty() {
+            return Err(error);
         }
+        log::warn!("{error}");
     }
     let is_root = |ca: &X509| {
         ca.subject_name()
@@ -126,6 +131,26 @@ pub(super) fn trusted(files: &mut Files, config: &Config) -> Result<Vec<X509>, C
         );
     }
     Ok(trusted)
+}
+
+/// The certificates that OpenSSL finds in a directory: those in files named by the hash of a subject that they hold.
+fn hashed_certificates(files: &mut Files, directory: &Path) -> Result<Vec<X509>, String> {
+    let mut found = Vec::new();
+    for path in files.hashed(directory)? {
+        let in_file = certificates(files, &path).unwrap_or_default();
+        let stem = path.file_stem().unwrap_or_default();
+        let has_hash = |ca: &X509| *stem == *format!("{:08x}", ca.subject_name_hash());
+        if in_file.iter().any(has_hash) {
+            found.extend(in_file);
+        }
+    }
+    if found.is_empty() {
+        log::warn!(
+            "tls-ca-cert-dir: '{}' has no hashed file names. Run 'openssl rehash' there.",
+            directory.display()
+        );
+    }
+    Ok(found)
 }
 
 fn failed(action: &str, path: &Path, error: &str) -> ContextError {

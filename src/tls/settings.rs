@@ -16,8 +16,9 @@ use super::certificate::Identity;
 use super::error::{ContextError, reasons};
 use super::ffi;
 
-/// Clients get the names of the trusted CAs to select a certificate by. A longer list is omitted: some clients limit its size.
-const CA_NAMES_MAX: usize = 200;
+/// Clients get the names of the trusted CAs to select a certificate by. A larger list is omitted: the protocol allows 64 KB, and
+/// Java clients 32 KB for the whole message.
+const CA_NAMES_BYTES_MAX: usize = 24 << 10;
 /// The size of the session cache if `tls-session-cache-size` is 0.
 const SESSIONS_MAX: i32 = 1 << 20;
 
@@ -40,7 +41,8 @@ pub(super) fn serving(
         TlsAuthClients::Optional => SslVerifyMode::PEER,
         TlsAuthClients::Yes => SslVerifyMode::PEER | SslVerifyMode::FAIL_IF_NO_PEER_CERT,
     });
-    if trusted.len() <= CA_NAMES_MAX {
+    let size = |ca: &X509| ca.subject_name().to_der().map(|name| name.len() + 2);
+    if trusted.iter().map(size).sum::<Result<usize, _>>()? <= CA_NAMES_BYTES_MAX {
         for ca in trusted {
             context.add_client_ca(ca)?;
         }
@@ -86,9 +88,6 @@ fn builder(
     context.set_options(SslOptions::NO_RENEGOTIATION | SslOptions::NO_COMPRESSION);
     context.set_options(disabled_versions(&config.tls_protocols)?);
     context.set_mode(SslMode::RELEASE_BUFFERS);
-    if let Some(identity) = identity {
-        identity.install(&mut context)?;
-    }
     for ca in trusted {
         context.cert_store_mut().add_cert(ca.clone())?;
     }
@@ -98,6 +97,10 @@ fn builder(
     set_list("ciphersuites", &config.tls_ciphersuites, |list| {
         context.set_ciphersuites(list)
     })?;
+    // After the cipher list, whose @SECLEVEL decides which certificates are too weak.
+    if let Some(identity) = identity {
+        identity.install(&mut context)?;
+    }
     Ok(context)
 }
 

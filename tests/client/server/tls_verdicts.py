@@ -91,7 +91,7 @@ def cases(house):
 
 @functools.cache
 def key_file(name, kind):
-    path = DIRECTORY / f"{name}-{kind}.key"
+    path = DIRECTORY / f"{next(SERIALS)}.key"
     algorithm = ["EC", "-pkeyopt", f"ec_paramgen_curve:{kind}"] if kind.startswith("P-") else [kind]
     openssl("genpkey", "-algorithm", *algorithm, "-out", path)
     return path
@@ -219,6 +219,40 @@ def ca_files_are_read_alike(house):
         subject.trust(forms[name])
         return subject.accepts_client(Case())
     compare(house, forms, verdict)
+
+
+@test
+def ca_directories_are_read_alike(house):
+    root, empty = chain(Case(), "r"), tempfile.mkdtemp(dir=DIRECTORY)
+    hashed, misnamed = (Path(tempfile.mkdtemp(dir=DIRECTORY)) for _ in range(2))
+    (hashed / f"{openssl('x509', '-noout', '-subject_hash', text=root).strip()}.0").write_text(root)
+    (misnamed / "00000000.0").write_text(root)
+
+    def verdict(subject, directories):
+        subject.admin.must("CONFIG", "SET", "tls-ca-cert-dir", directories)
+        return subject.accepts_client(Case())
+    compare(house, [str(hashed), str(misnamed), f"{empty}:{hashed}", f"{empty}/missing"], verdict)
+
+
+@test
+def many_cas_with_long_names_are_served_alike(house):
+    others = "".join(issue(f"{number}" + f"/OU={'x' * 60}" * 40, Profile(CA)) for number in range(30))
+
+    def verdict(subject, trusted):
+        subject.trust(others + chain(Case(), trusted))
+        return subject.accepts_client(Case())
+    compare(house, ["r", ""], verdict)
+
+
+@test
+def a_weak_own_certificate_is_served_at_security_level_zero(house):
+    with contextlib.ExitStack() as stack:
+        subject = Subject(stack, house.server)
+        subject.trust(chain(Case(), "r"))
+        weak = chain(Case(leaf=Profile(LEAF, options="-sha1")), "li")
+        subject.admin.must("CONFIG", "SET", "tls-cert-file", str(file_with(weak)), "tls-key-file", str(key_file("leaf", "P-256")),
+                           "tls-ciphers", "DEFAULT@SECLEVEL=0")
+        true(subject.accepts_client(Case()), "the client is served")
 
 
 @test
