@@ -287,7 +287,9 @@ impl Loader<'_> {
                 return Err("sentinel directive while not in sentinel mode".to_string());
             }
             (name, [_]) if DROPPED.contains(&name) => {}
-            (name, _) if name.contains('.') => return Err(refusal_text("modules", None)),
+            (name, _) if name.contains('.') && name.is_ascii() => {
+                return Err(refusal_text("modules", None));
+            }
             (name, rest) => {
                 let known = FILE_ONLY.iter().find(|one| one.name == name);
                 return Err(match known.and_then(|one| one.lacks) {

@@ -545,7 +545,7 @@ fn turned_away(why: Refused) -> Reply {
         ),
         Refused::Later => plain(
             StatusCode::SERVICE_UNAVAILABLE,
-            "The server does not answer this while it loads data, or while a script runs over its time limit.\n",
+            "The server does not answer this while it loads data, runs a script over its time limit, or has reached maxclients.\n",
         ),
         Refused::Silence => plain(
             StatusCode::SERVICE_UNAVAILABLE,

@@ -166,6 +166,14 @@ def trouble_does_not_hide_the_metrics(house):
 
 
 @test
+def a_full_server_is_unavailable_rather_than_forbidden(house):
+    with Site(house) as site, site.server.client() as client:
+        client.must("ACL", "SETUSER", "watcher", "on", ">w", "+info", "+client|list")
+        client.must("CONFIG", "SET", "maxclients", 1)
+        equal([site.get("/clients", user=user)[0] for user in (None, "watcher:w")], [503, 503])
+
+
+@test
 def what_users_store_stays_text(house):
     name = "<img/src=x/onerror=alert(1)>"
     with Site(house, "--slowlog-log-slower-than", "0") as site, site.server.client() as client:
