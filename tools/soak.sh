@@ -84,6 +84,7 @@ while [ "$turns" -eq 0 ] || [ "$(date +%s)" -lt "$end" ]; do
     check 3600 python3 "$root/tests/compat/run.py" --replace
     check 7200 python3 "$root/tests/compat/run.py" --replication
     check 7200 python3 "$root/tests/compat/run.py" --cluster
+    check 3600 python3 "$root/tests/compat/run.py" --sentinel
     turns=$((turns + 1))
     echo "turn $turns done"
 done

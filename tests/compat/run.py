@@ -1,8 +1,8 @@
 """Does Slotwise pass what Redis passes of Redis's own test suite, with one shard and with four?
 
-The suite is not part of this repository. REDIS_SRC names a checkout of redis/redis at tag 7.2.4 (built, or with
+The suite is not part of this repository. REDIS_SRC names a checkout of redis/redis at version 7.2.4 or 8.8 (built, or with
 redis-cli and redis-benchmark on the path); without it nothing runs, and that is said. The checkout stays as it is: the
-suite runs in a scratch copy below target/tmp.
+suite runs in a scratch copy below target/tmp. For 8.8, known-8.8.txt replaces known.txt.
 
 Six modes. *external*: each unit runs against a server that we start (`runtest --host --port`). *replace*: our binary
 stands in the place of src/redis-server, so that units run which start servers of their own. *replication*: the same for
@@ -41,7 +41,6 @@ from support import default_slotwise, free_port, is_redis, scratch_root, slotwis
 from tls_kit import arguments as tls_arguments  # noqa: E402
 from tls_kit import openssl  # noqa: E402
 
-KNOWN = HERE / "known.txt"
 UNIT_SECONDS_MAX = 420
 CLUSTER_SECONDS_MAX = 900  # of one unit of runtest-cluster
 FAILURES_SHOWN_MAX = 12  # of one unit; the whole output of each unit stays in target/test-logs/compat
@@ -52,6 +51,9 @@ EXTERNAL_UNITS = [f"unit/{name}" for name in """
     slowlog sort tracking violations type/hash type/incr type/list type/list-2 type/list-3 type/set type/stream
     type/stream-cgroups type/string type/zset
 """.split()] + ["integration/redis-cli", "integration/redis-benchmark"]
+
+# Units of Redis 8.8 that 7.2.4 lacks, except type/array and gcra, whose commands Slotwise does not have.
+EXTERNAL_UNITS_OF_REDIS8 = ["unit/hotkeys", "unit/info-keysizes", "unit/type/hash-field-expire", "unit/type/increx"]
 
 # Units of which most checks start servers of their own.
 REPLACE_UNITS = [f"unit/{name}" for name in """
@@ -151,7 +153,7 @@ class Known:
             fields = [field.strip() for field in line.split(" | ")]
             if len(fields) == 3 and fields[1].startswith("passes "):
                 self.passes[(fields[0], fields[1].split()[1])] = int(fields[2])
-            elif len(fields) == 5 and fields[1] in ("differs", "varies", "spoils", "ends") and fields[4]:
+            elif len(fields) == 5 and fields[1] in ("differs", "varies", "spoils", "ends", "hangs") and fields[4]:
                 mode, shards = fields[2].split()
                 self.differs.append({
                     "unit": fields[0], "kind": fields[1], "mode": mode,
@@ -253,6 +255,11 @@ class InstancesOutcome(Outcome):
         return self
 
 
+def is_redis8(source):
+    """Whether the checkout is newer than 7.2."""
+    return '"7.2.' not in (source / "src" / "version.h").read_text()
+
+
 def units_with_stream(source):
     """The units that have checks with the tag needs:repl (those about modules ask for one to be built)."""
     tests = source / "tests"
@@ -294,10 +301,15 @@ def prepare(source, binary, shards, replace, stream_only=False, tls=None):
         path = scratch / "tests" / f"{unit}.tcl"
         text = path.read_text()
         for left_out, instead in parts.items():
-            if left_out not in text:
+            if left_out not in text and not is_redis8(source):
                 sys.exit(f"compat: {path} has no {left_out!r}")
             text = text.replace(left_out, instead)
         path.write_text(text)
+    if is_redis8(source) and not is_redis(binary):
+        # Subkey notifications are missing, and the unit enables them outside of any check.
+        path = scratch / "tests" / "unit" / "pubsub.tcl"
+        setup = r"(?m)^        (r config set notify-keyspace-events Sh|assert_equal .*__subkey.*myhash\"\])$"
+        path.write_text(re.sub(setup, "", path.read_text(), count=2))
     if stream_only:
         path = scratch / "tests" / "support" / "test.tcl"
         text = path.read_text()
@@ -381,14 +393,14 @@ def end_session(process):
     process.wait()
 
 
-def run_unit(options, source, unit, shards, log):
+def run_unit(options, source, unit, shards, log, skip):
     """One run of one unit in a fresh scratch copy and, in the first mode, against a fresh server."""
     scratch = prepare(source, options.binary, shards, options.replace, options.needs_repl, options.tls)
-    over_tls = ["--tls"] if options.tls else []
+    common = (["--tls"] if options.tls else []) + [word for name in skip for word in ("--skiptest", name)]
     try:
         if options.replace:
             tags = FAST_ONLY + ([] if options.replication or options.needs_repl or options.cluster else WITHOUT_STREAM)
-            arguments = ["--clients", "1", "--portcount", str(options.portcount), *tags, *over_tls]
+            arguments = ["--clients", "1", "--portcount", str(options.portcount), *tags, *common]
             return run_suite(scratch, unit, arguments, options.baseport, options.seconds, log)
         extra = ["--enable-debug-command", "yes", "--enable-protected-configs", "yes", *options.extra.split()]
         tls_port = free_port()
@@ -402,7 +414,7 @@ def run_unit(options, source, unit, shards, log):
             return outcome
         try:
             port = tls_port if options.tls else server.port
-            arguments = ["--host", "127.0.0.1", "--port", str(port), *FAST_ONLY, *WITHOUT_STREAM, *over_tls]
+            arguments = ["--host", "127.0.0.1", "--port", str(port), *FAST_ONLY, *WITHOUT_STREAM, *common]
             outcome = run_suite(scratch, unit, arguments, options.baseport, options.seconds, log)
             if not server.alive():
                 outcome.broken = "the server ended"
@@ -424,9 +436,12 @@ def judge(outcome, entries, expected):
         spoilt = spoilt or entries.get(name, {}).get("kind") == "spoils"
     ends = [name for name, entry in entries.items() if entry["kind"] == "ends"]
     not_run = sum(int(name) for name in ends)
-    entries = {name: entry for name, entry in entries.items() if entry["kind"] != "ends" and name not in outcome.skipped}
+    hanging = [name for name, entry in entries.items() if entry["kind"] == "hangs"]
+    left_out = [name for name in outcome.skipped
+                if any(re.search(one[1:], name) if one.startswith("/") else one == name for one in hanging)]
+    entries = {name: entry for name, entry in entries.items() if entry["kind"] not in ("ends", "hangs") and name not in outcome.skipped}
     unknown = {name: text for name, text in outcome.failed.items() if name not in entries}
-    known = [name for name in outcome.failed if name in entries]
+    known = [name for name in outcome.failed if name in entries] + left_out
     passed = set(outcome.passed)
     stale = [name for name, entry in entries.items()
              if name in passed and name not in outcome.failed and entry["kind"] == "differs"]
@@ -434,7 +449,7 @@ def judge(outcome, entries, expected):
     if expected is not None:
         # Checks that differ may fail or, standing behind one that breaks off, not run.
         unseen = sum(1 for name in entries if name not in outcome.failed)
-        missing = expected - len(outcome.passed) - outcome.failures - unseen
+        missing = expected - len(outcome.passed) - outcome.failures - unseen - len(left_out)
         if not_run and missing <= 0:
             stale += [f"the unit ends early ({name} checks)" for name in ends]
         missing = max(0, missing - not_run)
@@ -463,12 +478,12 @@ def main():
     parser.add_argument("--portcount", type=int, default=400, help="how many ports its servers may use")
     parser.add_argument("--extra", default="", help="further arguments of the server (external mode)")
     parser.add_argument("--record", action="store_true",
-                        help="print the lines with reference numbers; for --binary .../redis-server 7.2.4")
+                        help="print the lines with reference numbers; for the redis-server of the checkout's version")
     options = parser.parse_args()
 
     named = os.environ.get("REDIS_SRC", "")
     if not named:
-        print("compat: skipped, REDIS_SRC does not name a checkout of redis/redis at tag 7.2.4")
+        print("compat: skipped, REDIS_SRC does not name a checkout of redis/redis at version 7.2.4 or 8.8")
         return 0
     source = Path(named).resolve()
     if not (source / "runtest").exists():
@@ -487,13 +502,16 @@ def main():
     options.replace = mode != "external"
     units = options.units or {"replication": REPLICATION_UNITS, "needs-repl": units_with_stream(source), "replace": REPLACE_UNITS,
                               "cluster": CLUSTER_UNITS, "sentinel": SENTINEL_UNITS, "external": EXTERNAL_UNITS}[mode]
+    if is_redis8(source) and mode == "external" and not options.units:
+        units = [*units, *EXTERNAL_UNITS_OF_REDIS8]
     if options.tls and mode == "replace" and not options.units:
         units = ["unit/tls", *units]
     counts = [int(count) for count in options.shards.split(",")]
     if is_redis(options.binary):
         counts = [1]
-    known = Known(KNOWN)
-    logs = scratch_root().parent / "test-logs" / "compat"
+    suffix = "-8.8" if is_redis8(source) else ""
+    known = Known(HERE / f"known{suffix}.txt")
+    logs = scratch_root().parent / "test-logs" / f"compat{suffix}"
     logs.mkdir(parents=True, exist_ok=True)
 
     totals = {"passed": 0, "failed": 0, "known": 0, "skipped": 0}
@@ -504,9 +522,10 @@ def main():
             began = time.monotonic()
             entries = known.of(unit, mode, shards, options.tls)
             expected = known.expected(unit, mode, options.tls)
+            hanging = [name for name, entry in entries.items() if entry["kind"] == "hangs" and not is_redis(options.binary)]
             best = None
             for _ in range(options.tries):
-                outcome = run_unit(options, source, unit, shards, log)
+                outcome = run_unit(options, source, unit, shards, log, hanging)
                 if best is not None:
                     # What failed in both runs stays; what passed in either has passed.
                     outcome.failed = {name: text for name, text in outcome.failed.items() if name in best.failed}
