@@ -165,6 +165,7 @@ impl World {
                 is_replicating: cluster.me().is_replica(),
                 is_linked: cluster.me().is_replica(),
                 is_loading: false,
+                has_diverged: false,
                 primary_seen_ms: Some(now_ms),
             });
             cluster.tick(now_ms);

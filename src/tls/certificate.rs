@@ -107,14 +107,18 @@ pub(super) fn trusted(files: &mut Files, config: &Config) -> Result<Vec<X509>, C
         .tls_ca_cert_dir
         .iter()
         .flat_map(std::env::split_paths);
-    let mut unreadable = Vec::new();
+    let mut missing = Vec::new();
     for directory in directories {
         match hashed_certificates(files, &directory) {
             Ok(found) => trusted.extend(found),
-            Err(error) => unreadable.push(failed(ACTION, &directory, &error)),
+            Err(error) if matches!(directory.try_exists(), Ok(false)) => {
+                missing.push(failed(ACTION, &directory, &error));
+            }
+            Err(error) => return Err(failed(ACTION, &directory, &error)),
         }
     }
-    for error in unreadable {
+    // As in Redis, a missing directory does not stop a server that has other CAs.
+    for error in missing {
         if trusted.is_empty() {
             return Err(error);
         }

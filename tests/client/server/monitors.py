@@ -28,6 +28,8 @@ TESTS = []
 UNPACKED = Path(os.environ.get("MONITORS", "/nonexistent"))
 # What the exporter says of itself and of its own work.
 OF_EXPORTER = re.compile(r"redis_(exporter_|target_scrape|last_key_groups)")
+# Debian's exporter predates Redis 8: it takes a histogram of INFO keysizes for a number, and `subexpiry` for KeyDB's `cached_keys`.
+MISREAD = re.compile(r"redis_db\d+_distrib_|redis_db_keys_cached")
 # What depends on the machine, on the program and on the moment.
 MEASURED = re.compile(
     r"allocator_|fork|cow_size|_cpu_|cpu_|duration|_usec|fragmentation|memory_(used|total|rss)|mem_clients|net_|process_id|slow|start_time|uptime|"
@@ -136,7 +138,7 @@ def shape(name):
 def compare(one, other, what):
     """All metrics of the second are in the first, with the same values where they do not depend on the server."""
     one = {shape(name): value for name, value in one.items()}
-    other = {shape(name): value for name, value in other.items() if not OF_EXPORTER.match(name)}
+    other = {shape(name): value for name, value in other.items() if not OF_EXPORTER.match(name) and not MISREAD.match(name)}
     missing = {name for name in set(other) - set(one) if not name.startswith("redis_instance_info")}
     equal(sorted(missing), [], f"{what}: missing")
     true(len(other) > 150, f"{what}: {len(other)} metrics")
