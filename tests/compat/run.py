@@ -209,12 +209,12 @@ class Outcome:
             kind, rest = found.groups()
             current = None
             if kind == "ok":
-                self.passed.append(re.sub(r" \(\d+ ms\)$", "", rest))
+                self.passed.append(re.sub(r" +\(\d+ ms\)$", "", rest))
             elif kind == "err" and not re.search(r" in tests/\S+\.tcl$", rest):
                 loose = f"outside the checks: {rest}"
             elif kind == "err":
                 loose = ""
-                current = re.sub(r" in tests/\S+\.tcl$", "", rest)
+                current = re.sub(r" +in tests/\S+\.tcl$", "", rest)
                 self.failed.setdefault(current, [])
                 self.failures += 1
             elif kind in ("skip", "ignore"):
