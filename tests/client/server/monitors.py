@@ -81,12 +81,12 @@ def metrics_with_client(server, port):
         clients = 1 + replication.count("master_link_status:up")
 
         def current():
-            # The replication metrics are refreshed ten times a second.
+            # The replication and cluster metrics are refreshed ten times a second.
             found = metrics(port)
             online = sum('slave_state="online"' in name for name in found if name.startswith("redis_connected_slave_lag_seconds"))
             link_up = sum(value for name, value in found.items() if name.startswith("redis_master_link_up"))
-            wanted = (clients, replication.count("state=online"), clients - 1)
-            return found if (found["redis_connected_clients"], online, link_up) == wanted else None
+            state = (found["redis_connected_clients"], online, link_up, found.get("redis_cluster_state", 1))
+            return found if state == (clients, replication.count("state=online"), clients - 1, 1) else None
         return wait_until(current, 10, "/metrics to agree with INFO")
 
 
