@@ -149,7 +149,8 @@ impl Wire {
         let length = self.sealed.len();
         if let Some(channel) = self.tls.as_mut().filter(|_| length > 0) {
             channel.seal(&mut self.sealed);
-            self.queued_bytes += self.sealed.len() - length;
+            // A failed channel replaces the packets with an alert, which may be shorter.
+            self.queued_bytes = self.queued_bytes + self.sealed.len() - length;
         }
     }
 }
@@ -444,6 +445,7 @@ impl Control {
         self.ring.receive(fd, TOKEN | link.0 & LINK_MASK);
         let mut wire = Wire::new(socket, true);
         if let Some(peer) = peer {
+            bus.broken.extend(peer.channel.ending().map(|_| link));
             (wire.tls, wire.input) = (Some(peer.channel), peer.early);
         }
         bus.wires.insert(link, wire);
@@ -517,6 +519,7 @@ impl Control {
         };
         (wire.is_connected, wire.is_awaited) = (true, false);
         if let Some(peer) = peer {
+            bus.broken.extend(peer.channel.ending().map(|_| link));
             (wire.tls, wire.input) = (Some(peer.channel), peer.early);
         }
         let local = ip_of(wire.socket.local_addr());
