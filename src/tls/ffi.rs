@@ -6,7 +6,7 @@ use std::ptr::null_mut;
 
 use foreign_types::{ForeignType, ForeignTypeRef};
 use openssl::error::ErrorStack;
-use openssl::ssl::{SslContextBuilder, SslStream};
+use openssl::ssl::{SslContextBuilder, SslSessionRef, SslStream};
 use openssl::x509::{X509, X509Ref};
 use openssl_sys as sys;
 
@@ -16,6 +16,7 @@ const SSL_KEY_UPDATE_NOT_REQUESTED: c_int = 0;
 unsafe extern "C" {
     fn SSL_CTX_set_timeout(context: *mut sys::SSL_CTX, seconds: c_long) -> c_long;
     fn SSL_key_update(ssl: *mut sys::SSL, kind: c_int) -> c_int;
+    fn SSL_SESSION_get_max_fragment_length(session: *const sys::SSL_SESSION) -> u8;
     fn PEM_read_bio_X509_AUX(
         source: *mut sys::BIO,
         reuse: *mut *mut sys::X509,
@@ -61,6 +62,13 @@ pub(super) fn add_chain_certificate(
 pub(super) fn update_key<S>(stream: &mut SslStream<S>) -> Result<(), ErrorStack> {
     // SAFETY: the connection is valid and borrowed exclusively.
     check(unsafe { SSL_key_update(stream.ssl().as_ptr(), SSL_KEY_UPDATE_NOT_REQUESTED) } == 1)
+}
+
+/// Whether the peers agreed on smaller records (`max_fragment_length`, RFC 6066).
+pub(super) fn limits_fragments(session: &SslSessionRef) -> bool {
+    // SAFETY: the session is valid, and only read.
+    let code = unsafe { SSL_SESSION_get_max_fragment_length(session.as_ptr()) };
+    (1..=4).contains(&code)
 }
 
 /// Like `X509::from_pem`, but also reads a `TRUSTED CERTIFICATE` with its trust settings.

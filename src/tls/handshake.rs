@@ -6,10 +6,11 @@ use std::sync::Arc;
 use openssl::ssl::{ErrorCode, Ssl, SslStream};
 
 use super::certificate::common_name;
-use super::channel::{Buffers, Channel};
+use super::channel::Channel;
 use super::error::Failure;
-use super::ffi;
+use super::library::Buffers;
 use super::settings::{ClientConfig, Serving};
+use super::{ffi, keys};
 
 /// What the first record of a handshake begins with, and that of an answer which refuses one.
 const FIRST: [u8; 2] = [22, 21];
@@ -77,7 +78,8 @@ impl Handshake {
         Handshake::new(ssl)
     }
 
-    fn new(ssl: Ssl) -> Result<Self, Failure> {
+    fn new(mut ssl: Ssl) -> Result<Self, Failure> {
+        keys::prepare(&mut ssl);
         Ok(Handshake {
             stream: Some(SslStream::new(ssl, Buffers::default())?),
             has_begun: false,
@@ -98,9 +100,10 @@ impl Handshake {
         let mut stream = self.stream.take().ok_or(Failure::Ended)?;
         stream.get_mut().set_input(bytes);
         let result = stream.do_handshake();
-        out.extend(std::mem::take(&mut stream.get_mut().output));
+        let flight = std::mem::take(&mut stream.get_mut().output);
+        out.extend_from_slice(&flight);
         match result {
-            Ok(()) => Ok(Progress::Done(finish(stream))),
+            Ok(()) => Ok(Progress::Done(finish(stream, &flight))),
             Err(error) if error.code() == ErrorCode::WANT_READ => {
                 self.stream = Some(stream);
                 Ok(Progress::Waits)
@@ -111,12 +114,12 @@ impl Handshake {
 }
 
 /// Creates the channel, and decrypts what arrived together with the last handshake message.
-fn finish(stream: SslStream<Buffers>) -> Peer {
+fn finish(stream: SslStream<Buffers>, last_flight: &[u8]) -> Peer {
     let certificate = stream.ssl().peer_certificate();
     let name = certificate.as_deref().and_then(common_name);
     ffi::clear_errors();
     let mut unread = stream.get_ref().unread().to_vec();
-    let mut channel = Box::new(Channel::new(stream));
+    let mut channel = Box::new(Channel::new(stream, last_flight));
     let early = channel.open(&mut unread).parts().concat();
     Peer {
         channel,

@@ -1,6 +1,6 @@
 //! TLS without a socket: what the `tls-` directives name, handshakes, and records afterwards.
 //!
-//! OpenSSL implements the protocol and verifies certificates. `context.rs` holds the configuration in use and reloads it.
+//! OpenSSL performs handshakes and verifies certificates. `context.rs` holds the configuration in use and reloads it.
 //! `handshake.rs` exchanges bytes until it yields a [`Channel`] (`channel.rs`), which encrypts and decrypts data. The threads
 //! of `handshakes.rs` run handshakes on sockets, so that no core waits for one.
 //!
@@ -8,6 +8,9 @@
 //! - `error.rs`: why a configuration or a handshake failed
 //! - `ffi.rs`: OpenSSL functions that the `openssl` crate does not expose
 //! - `files.rs`: the files that certificates and keys come from, and whether they have changed since
+//! - `keys.rs`: the traffic keys of TLS 1.3
+//! - `library.rs`: OpenSSL's record layer
+//! - `records.rs`: the record layer of TLS 1.3, in place
 //! - `session.rs`: TLS from the first byte of a connection to its last
 //! - `settings.rs`: translates the `tls-` directives into OpenSSL contexts
 //! - `stream.rs`: a connected socket with or without TLS, for the links between servers
@@ -20,6 +23,9 @@ mod ffi;
 mod files;
 mod handshake;
 mod handshakes;
+mod keys;
+mod library;
+mod records;
 mod session;
 mod settings;
 mod stream;
@@ -28,11 +34,13 @@ mod stream;
 mod tests;
 
 pub use certificate::Facts;
-pub use channel::{Channel, Ending, Opened, library_bytes};
+pub use channel::{Channel, Ending, Opened};
 pub use context::{Context, Shared, Watcher, of_client};
 pub use error::{ContextError, Failure};
 pub use handshake::{Handshake, Peer, Progress};
 pub use handshakes::{Handshakes, Outcome, Secured};
+pub use keys::capture_secrets;
+pub use library::library_bytes;
 pub use session::Session;
 pub use settings::{ClientConfig, Serving};
 pub use stream::{Stream, meet};

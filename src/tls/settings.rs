@@ -14,7 +14,7 @@ use crate::config::{Config, TlsAuthClients};
 
 use super::certificate::Identity;
 use super::error::{ContextError, reasons};
-use super::ffi;
+use super::{ffi, keys};
 
 /// Clients get the names of the trusted CAs to select a certificate by. A larger list is omitted: the protocol allows 64 KB, and
 /// Java clients 32 KB for the whole message.
@@ -88,6 +88,7 @@ fn builder(
     context.set_options(SslOptions::NO_RENEGOTIATION | SslOptions::NO_COMPRESSION);
     context.set_options(disabled_versions(&config.tls_protocols)?);
     context.set_mode(SslMode::RELEASE_BUFFERS);
+    keys::capture_secrets(&mut context);
     for ca in trusted {
         context.cert_store_mut().add_cert(ca.clone())?;
     }

@@ -9,7 +9,7 @@ use openssl::pkey::PKey;
 use openssl::x509::{X509, X509Name};
 
 use super::certificate::common_name;
-use super::channel::{Channel, Ending, RECORDS_PER_KEY_MAX};
+use super::channel::{Channel, Ending};
 use super::context::Context;
 use super::handshake::{Handshake, Peer, Progress};
 use crate::base::random::Random;
@@ -129,6 +129,8 @@ const FORMS: &[&[(&str, &str)]] = &[
         ("tls-protocols", "TLSv1.2"),
         ("tls-ciphers", "ECDHE-ECDSA-AES256-SHA384"),
     ],
+    &[("tls-ciphersuites", "TLS_AES_128_GCM_SHA256")],
+    &[("tls-ciphersuites", "TLS_AES_128_CCM_SHA256")],
 ];
 
 fn sealed(channel: &mut Channel, bytes: &[u8]) -> Vec<u8> {
@@ -178,16 +180,27 @@ fn what_one_side_seals_the_other_opens_however_it_is_cut() {
 
 #[test]
 fn keys_are_renewed_after_many_records_and_nobody_notices() {
-    let context = context("400101000000Z", FORMS[0]);
-    let (mut client, mut server) = meet(&context, 9999).unwrap();
-    for _ in 0..3 {
-        server.channel.records = RECORDS_PER_KEY_MAX - 1;
-        for round in 0..3u8 {
-            let block = sealed(&mut server.channel, &[round; 50]);
-            assert_eq!(block.len() > 50 + 22, round == 1, "a KeyUpdate record");
-            assert_eq!(opened(&mut client.channel, &block, 10), [round; 50]);
+    for form in [FORMS[0], FORMS[6]] {
+        let (mut client, mut server) = meet(&context("400101000000Z", form), 9999).unwrap();
+        for _ in 0..3 {
+            server.channel.update_key_after(1);
+            for round in 0..3u8 {
+                let block = sealed(&mut server.channel, &[round; 50]);
+                assert_eq!(block.len() > 50 + 22, round == 1, "a KeyUpdate record");
+                assert_eq!(opened(&mut client.channel, &block, 10), [round; 50]);
+            }
         }
     }
+}
+
+#[test]
+fn only_tls_13_with_the_usual_ciphers_leaves_openssl() {
+    let in_place = FORMS.iter().map(|form| {
+        let (client, server) = meet(&context("400101000000Z", form), 9999).unwrap();
+        [client, server].map(|peer| peer.channel.memory() == size_of::<Channel>())
+    });
+    let expected = [true, true, false, false, false, true, false].map(|is| [is; 2]);
+    assert_eq!(in_place.collect::<Vec<_>>(), expected);
 }
 
 #[test]
@@ -201,7 +214,7 @@ fn talk_of_any_length_arrives_both_ways_while_keys_change() {
         for step in 0..600 {
             let from = random.below(2) as usize;
             match random.below(8) {
-                0 => ends[from].records = RECORDS_PER_KEY_MAX,
+                0 => ends[from].update_key_after(0),
                 1..=3 => {
                     let most = [30, 3000, 40_000][random.below(3) as usize];
                     let bytes = vec![step as u8; random.below(most) as usize];

@@ -804,6 +804,7 @@ fn tls_pair(form: usize) -> (Box<Channel>, Box<Channel>) {
             context.set_max_proto_version(Some(version)).unwrap();
             context.set_cipher_list(ciphers).unwrap();
             context.set_mode(SslMode::RELEASE_BUFFERS);
+            slotwise::tls::capture_secrets(&mut context);
             let fill = |key: &mut [u8]| {
                 key[..32].fill(7);
                 Ok(32)

@@ -719,24 +719,38 @@ def two_thousand_handshakes_at_once_hold_up_no_request(house):
         print(f"      the slowest PING took {slowest * 1000:.0f} ms", flush=True)
 
 
-@test
-def an_idle_connection_takes_little_memory(house):
+def check_idle_memory(house, version, least, most):
     with server(house) as one, one.client() as plain:
         def used():
             time.sleep(0.3)  # cores tell of their memory in turns
             return int(re.search(rb"used_memory:(\d+)", plain.must("INFO", "memory"))[1])
 
-        made, before = context(certificates()), used()
+        made, before = context(certificates(), version=version), used()
         clients = [TlsClient(one.tls_port, made) for _ in range(200)]
         for client in clients:
             equal(client.call("ECHO", "x" * 10_000), b"x" * 10_000)
         each = (used() - before) / len(clients)
-        true(16 * 1024 < each < 36 * 1024, f"{each:.0f} bytes")
+        true(least * 1024 < each < most * 1024, f"{each:.0f} bytes")
         sizes = re.findall(rb"tot-mem=(\d+)", plain.must("CLIENT", "LIST"))
-        true(all(int(size) < 36 * 1024 for size in sizes), sizes)
+        true(all(int(size) < most * 1024 for size in sizes), sizes)
         print(f"      {each:.0f} bytes for each", flush=True)
         [client.close() for client in clients]
         wait_until(lambda: used() - before < 8 * 1024 * len(clients), 20, "the memory to be released")
+
+
+@test
+def an_idle_connection_takes_little_memory(house):
+    check_idle_memory(house, TLS13, 1, 12)
+    check_idle_memory(house, TLS12, 16, 36)  # OpenSSL's state is counted too
+
+
+@test
+def a_client_that_asks_for_small_records_gets_them(house):
+    at = certificates()
+    with server(house) as one:
+        said = openssl("s_client", "-quiet", "-connect", f"127.0.0.1:{one.tls_port}", "-CAfile", at / "ca.crt", "-cert", at / "client.crt",
+                       "-key", at / "client.key", "-maxfraglen", "512", text=f"ECHO {'x' * 5000}\r\nQUIT\r\n")
+        true("x" * 5000 in said, said[-300:])
 
 
 if __name__ == "__main__":
