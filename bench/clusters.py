@@ -6,12 +6,9 @@ hand, so that nothing but the nodes runs. A figure counts beside the other one o
 """
 
 import binascii
-import sys
 import time
-from pathlib import Path
 
-# After bench, since some names stand in both.
-sys.path.extend(sorted({str(path.parent) for path in Path(__file__).resolve().parent.parent.glob("tests/client/**/*.py")}))
+import harness  # noqa: F401 (sets the import path)
 import support
 from measure import probed, run_command
 from support import wait_until

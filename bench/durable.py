@@ -7,13 +7,10 @@ from starting the process to the first PONG.
 
 import shutil
 import signal
-import sys
 import tempfile
 import time
-from pathlib import Path
 
-# After bench, since some names stand in both.
-sys.path.extend(sorted({str(path.parent) for path in Path(__file__).resolve().parent.parent.glob("tests/client/**/*.py")}))
+import harness  # noqa: F401 (sets the import path)
 from support import load_pipelined, scratch_root, wait_until
 
 VALUE = b"x" * 64

@@ -14,8 +14,7 @@ import sys
 import time
 from pathlib import Path
 
-sys.path.extend(sorted({str(path.parent) for path in Path(__file__).resolve().parent.parent.glob("tests/client/**/*.py")}))
-
+import harness  # noqa: F401 (sets the import path)
 import replication_kit as kit
 import support
 

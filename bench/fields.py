@@ -14,11 +14,9 @@ import json
 import os
 import random
 import statistics
-import sys
 import time
-from pathlib import Path
 
-sys.path.append(str(Path(__file__).resolve().parent.parent / "tests" / "client"))  # after bench: some names stand in both
+import harness  # noqa: F401 (sets the import path)
 from measure import probed, serving_of
 from support import default_slotwise, encode, slotwise
 

@@ -16,12 +16,9 @@ import json
 import os
 import socket
 import statistics
-import sys
 import time
-from pathlib import Path
 
-# After bench, since some names stand in both.
-sys.path.extend(sorted({str(path.parent) for path in Path(__file__).resolve().parent.parent.glob("tests/client/**/*.py")}))
+import harness  # noqa: F401 (sets the import path)
 from measure import probed, serving_of
 from support import default_slotwise, encode, redis, slotwise
 

@@ -14,11 +14,8 @@ import threading
 import time
 from pathlib import Path
 
-# After bench, since some names stand in both.
-sys.path.extend(sorted({str(path.parent) for path in Path(__file__).resolve().parent.parent.glob("tests/client/**/*.py")}))
+import harness  # noqa: F401 (sets the import path)
 import support
-
-support.TEST_OPTIONS.clear()  # what is measured is what a user gets
 
 RUN_SECONDS_MAX = 180.0
 BUSY_SHARE_MAX = 0.90

@@ -19,10 +19,10 @@ import tempfile
 import time
 from pathlib import Path
 
+import harness  # noqa: F401 (sets the import path)
+from support import default_slotwise, redis, slotwise
+
 HERE = Path(__file__).resolve().parent
-# After bench, since some names stand in both.
-sys.path.extend(sorted({str(path.parent) for path in Path(__file__).resolve().parent.parent.glob("tests/client/**/*.py")}))
-from support import default_slotwise, redis, slotwise  # noqa: E402
 
 INTERVAL_US = 1000
 STILL_SECONDS = 2

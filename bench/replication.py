@@ -13,8 +13,7 @@ import threading
 import time
 from pathlib import Path
 
-# After bench, since some names stand in both.
-sys.path.extend(sorted({str(path.parent) for path in Path(__file__).resolve().parent.parent.glob("tests/client/**/*.py")}))
+import harness  # noqa: F401 (sets the import path)
 from measure import probed, rss_bytes, server_cpu_ns
 from replication_kit import FakePrimary, FakeReplica, snapshot
 from snapshots import Load

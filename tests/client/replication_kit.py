@@ -1,12 +1,10 @@
 """What the replication suites stand on: nodes of either kind, data sets compared, a fake replica, a fake primary, a proxy.
 
-A node is "r" (redis-server), "sN" (Slotwise with N shards) or "v" (a peer of another make, such as Valkey: --peer). A test gets
-a `Bench` that starts nodes and ends them with the test; which kinds stand at which end is the run's choice (`--ends s4:r`), so
-that every test is a sentence about both. What a fake peer says on the wire is written out here by hand: it shares no code with
+A node's kind is "sN" (Slotwise with N shards), "r" (Redis 7), "r8" (Redis 8) or "v" (Valkey 9). A `Topology` starts the nodes of
+one test, with a kind for each end of the link. What a fake peer says on the wire is written out here by hand: it shares no code with
 any server.
 """
 
-import os
 import random
 import re
 import signal
@@ -15,12 +13,11 @@ import threading
 import time
 from pathlib import Path
 
-import effects
+import dataset_kit
 import grammar
-import persistence
 import support
-from persistence import content
-from recovery import timeless
+from dataset_kit import content, timeless
+from grammar import writes
 from support import ErrorReply, Incomplete, encode, parse, wait_until
 
 QUICK = ("--repl-diskless-sync-delay", "0", "--repl-ping-replica-period", "1")
@@ -30,54 +27,6 @@ GETACK = encode("REPLCONF", "GETACK", "*")
 PING = encode("ping")
 LIBRARY = "#!lua name={name}\nredis.register_function('{name}', function(keys, args) return redis.call('SET', keys[1], args[1]) end)"
 
-TESTS = []
-
-
-def test(*ends, full=False):
-    """Registers a test. `ends` names what it is about: "both" (the default), "primary" or "replica" alone, or "chain".
-
-    `full` keeps it for long runs.
-    """
-    def register(function):
-        function.end = ends[0] if ends else "both"
-        function.full = full
-        TESTS.append(function)
-        return function
-    return register
-
-
-def ports_of_environment():
-    """SLOTWISE_TEST_PORTS=LOW-HIGH keeps all servers within a range, where several runs share a machine."""
-    named = os.environ.get("SLOTWISE_TEST_PORTS")
-    if not named:
-        return
-    low, high = map(int, named.split("-"))
-    state = {"next": low + os.getpid() * 7 % (high - low)}
-    lock = threading.Lock()
-
-    def free_port():
-        with lock:
-            for _ in range(high - low):
-                port = state["next"]
-                state["next"] = low + (port + 1 - low) % (high - low)
-                with socket.socket() as probe:
-                    try:
-                        probe.bind(("127.0.0.1", port))
-                    except OSError:
-                        continue
-                    return port
-        raise RuntimeError(f"no free port between {low} and {high}")
-    support.free_port = free_port
-
-
-def equal(found, expected, what=""):
-    if found != expected:
-        raise AssertionError(f"{what}: {str(found)[:600]} instead of {str(expected)[:600]}")
-
-
-def true(condition, what):
-    if not condition:
-        raise AssertionError(what)
 
 
 def difference(a, b):
@@ -97,17 +46,9 @@ def starts(found, prefix, what=""):
         raise AssertionError(f"{what}: {str(found)[:300]} instead of {prefix}...")
 
 
-def add_peers(parser):
-    """The options that say what nodes are made of."""
-    parser.add_argument("--slotwise", default=support.default_slotwise())
-    parser.add_argument("--redis", default="redis-server")
-    parser.add_argument("--peer", default="valkey-server", help="what v stands for")
-    parser.add_argument("--peer-options", default="", help="more of its configuration, as on its command line")
-
-
 def is_foreign(kind):
     """Whether a node of this kind is no Slotwise."""
-    return kind in ("r", "v")
+    return not kind.startswith("s")
 
 
 # --- nodes ---------------------------------------------------------------------------------------------------------------
@@ -224,23 +165,17 @@ class Node:
         wait_until(self.link_up, seconds, f"{what} ({self.kind}, port {self.port})")
 
 
-class Bench:
-    """Starts the nodes of one test."""
+class Topology:
+    """Starts the nodes of one test. `options` go to every Slotwise node."""
 
-    def __init__(self, options, primary, replica):
-        self.options, self.primary_kind, self.replica_kind = options, primary, replica
+    def __init__(self, servers, primary, replica, options=()):
+        self.servers, self.primary_kind, self.replica_kind, self.options = servers, primary, replica, options
         self.nodes, self.others = [], []
         self.login = ()  # of the test's own clients
 
     def server(self, kind, arguments):
         """A server of a kind, not yet started."""
-        if kind == "r":
-            return support.redis(self.options.redis, extra=arguments)
-        if kind == "v":
-            return support.redis(self.options.peer, extra=[*arguments, *self.options.peer_options.split()], name="peer")
-        if getattr(self.options, "flows", False):
-            arguments = ["--repl-parallel-flows", "yes", *arguments]
-        return support.slotwise(self.options.slotwise, shards=int(kind[1:]), extra=arguments)
+        return self.servers.of_kind(kind, *(() if is_foreign(kind) else self.options), *arguments)
 
     def node(self, kind, *extra, quick=True):
         node = Node(self.server(kind, [*DEBUG, *(QUICK if quick else ()), *extra]), kind)
@@ -277,13 +212,6 @@ class Bench:
                 pass
         for node in self.nodes:
             node.forget()
-            if node.server.alive():
-                node.server.process.kill()
-            node.server.stop()
-
-    def logs(self, lines=5):
-        lines = int(os.environ.get("SLOTWISE_TEST_LOG", lines))
-        return "\n".join(f"--- {node.kind} {node.port}\n{node.server.log_tail(lines)}" for node in self.nodes)
 
 
 def caught_up(primary, replica):
@@ -337,17 +265,18 @@ def same_data(a, b, encodings=False, strict=False):
     left, right = picture(a, strict), picture(b, strict)
     lost, added = sorted(set(left) - set(right)), sorted(set(right) - set(left))
     held = [str((left if name in left else right)[name])[:200] for name in (*lost[:2], *added[:2])]
-    true(not lost and not added, f"keys missing on {b.kind} {b.port}: {lost[:5]} ({len(lost)}), there in addition: {added[:5]} ({len(added)});"
+    assert not lost and not added, \
+        (f"keys missing on {b.kind} {b.port}: {lost[:5]} ({len(lost)}), there in addition: {added[:5]} ({len(added)});"
          f" they hold {held}")
     for name, (value, form) in left.items():
         if right[name][0] != value:
             raise AssertionError(f"{name} ({value[0].decode()}) on {a.kind} and {b.kind}: {difference(value, right[name][0])}")
         if encodings and form != right[name][1]:
             pair = {form, right[name][1]}
-            true(pair <= STRING_FORMS or a.kind != b.kind and pair in ENCODING_TWINS,
-                 f"{name}: encoding {form} on {a.kind}, {right[name][1]} on {b.kind}")
+            assert pair <= STRING_FORMS or a.kind != b.kind and pair in ENCODING_TWINS, \
+                f"{name}: encoding {form} on {a.kind}, {right[name][1]} on {b.kind}"
     functions = [sorted(library[1] for library in node.must("FUNCTION", "LIST")) for node in (a, b)]
-    equal(functions[1], functions[0], "libraries of functions")
+    assert functions[1] == functions[0], "libraries of functions"
     return len(left)
 
 
@@ -359,7 +288,7 @@ def equal_digest(a, b):
     """The same by DEBUG DIGEST; between the kinds key by key, 7.0 writing scores otherwise than 7.2, and streams of either make
     not telling the same of what groups have read."""
     if a.is_redis == b.is_redis and (a.kind == b.kind or not a.is_redis):
-        equal(digest(b), digest(a), f"DEBUG DIGEST of {b.kind} {b.port} and {a.kind} {a.port}")
+        assert digest(b) == digest(a), f"DEBUG DIGEST of {b.kind} {b.port} and {a.kind} {a.port}"
     else:
         same_data(a, b)
 
@@ -373,8 +302,8 @@ def wait_same(primary, *replicas, **options):
 def fill_all(node, seed=1, keys=40, dbs=(0, 3, 15), streams=True):
     """Keys of every type and encoding, with expiries, in several databases, and a library."""
     with node.client(timeout=60) as client:
-        values = persistence.Values(seed)
-        names = persistence.fill(client, values, keys, streams, dbs)
+        values = dataset_kit.Values(seed)
+        names = dataset_kit.fill(client, values, keys, streams, dbs)
         client.must("SELECT", dbs[-1])
         client.must("SET", b"\x00\xff\r\nbinary", b"\x00\r\n\xff")
         client.must("SET", "", "empty key")
@@ -415,7 +344,7 @@ class Writers:
         self.stopped.set()
         for thread in self.threads:
             thread.join(30)
-        true(not self.problems, f"a writer was stopped by {self.problems}")
+        assert not self.problems, f"a writer was stopped by {self.problems}"
 
     def __enter__(self):
         return self
@@ -458,9 +387,9 @@ class Words:
     def __init__(self, source):
         self.source, self.draw = source, grammar.Draw(source)
         known = [(name, arguments, weight) for name, arguments, _, weight in grammar.COMMANDS
-                 if name.split()[0].upper() not in effects.SKIPPED]
-        self.table = [one[:2] for one in known] + effects.MORE
-        self.weights = [one[2] for one in known] + effects.MORE_WEIGHTS
+                 if name.split()[0].upper() not in writes.SKIPPED]
+        self.table = [one[:2] for one in known] + writes.MORE
+        self.weights = [one[2] for one in known] + writes.MORE_WEIGHTS
 
     def batch(self):
         """Some commands for one connection, now and then a transaction."""
@@ -576,12 +505,12 @@ class FakeReplica(Wire):
         self.newlines = 0
         self.rdb = None
         if auth:
-            equal(self.ask("AUTH", *auth), b"+OK", "AUTH")
-        equal(self.ask("PING"), b"+PONG", "PING")
+            assert self.ask("AUTH", *auth) == b"+OK", "AUTH"
+        assert self.ask("PING") == b"+PONG", "PING"
         if port:
-            equal(self.ask("REPLCONF", "listening-port", port), b"+OK", "REPLCONF listening-port")
+            assert self.ask("REPLCONF", "listening-port", port) == b"+OK", "REPLCONF listening-port"
         if capa:
-            equal(self.ask("REPLCONF", *[word for one in capa for word in ("capa", one)]), b"+OK", "REPLCONF capa")
+            assert self.ask("REPLCONF", *[word for one in capa for word in ("capa", one)]) == b"+OK", "REPLCONF capa"
 
     def answer(self):
         """The next line that is no keepalive."""
@@ -606,7 +535,7 @@ class FakeReplica(Wire):
         head = self.answer()
         if head.startswith(b"$EOF:"):
             mark = head[5:]
-            equal(len(mark), 40, "the mark's length")
+            assert len(mark) == 40, "the mark's length"
             while mark not in self.buffer:
                 self.more()
             at = self.buffer.index(mark)
@@ -614,7 +543,7 @@ class FakeReplica(Wire):
             self.exactly(40)
             self.ack()
         else:
-            true(re.fullmatch(rb"\$\d+", head), f"{head} instead of the snapshot's length")
+            assert re.fullmatch(rb"\$\d+", head), f"{head} instead of the snapshot's length"
             self.rdb = self.exactly(int(head[1:]))
         starts(self.rdb, b"REDIS00", "the snapshot")
 

@@ -5,7 +5,6 @@ hands those over. Invariants: a server is ended by its process id and never by n
 files live in a temporary directory that goes with it, and every wait has a bound.
 """
 
-import fcntl
 import os
 import re
 import resource
@@ -17,20 +16,24 @@ import subprocess
 import tempfile
 import threading
 import time
-import weakref
 from pathlib import Path
 
+from ports import free_port
+
 ROOT = Path(__file__).resolve().parent.parent.parent
+CRASH = re.compile(rb"panicked at|ERROR: \w+Sanitizer")
+FATAL_SIGNALS = (signal.SIGSEGV, signal.SIGBUS, signal.SIGILL, signal.SIGFPE, signal.SIGABRT)
 START_SECONDS_MAX = 60.0
 STOP_SECONDS_MAX = 60.0
-PATIENCE = 4  # so many times as long as a test says may something take, since the machine may be busy
-SERVERS = weakref.WeakSet()
-TLS = None  # set by tls_kit.everywhere()
+WAIT_SECONDS_MIN = 60.0  # a wait only detects a hang, so it must hold on a loaded machine
+TLS = None  # a tls_kit.Everywhere while all servers and clients of a test use TLS
+SERVERS = []  # every server created since the current test began
+EXTRA_ARGUMENTS = []  # for every server; empty in tests, which use default settings
 
 
 def end_all(*_):
-    """A suite that is ended from outside takes its servers with it."""
-    for server in list(SERVERS):
+    """Kills all servers when the run is terminated."""
+    for server in SERVERS:
         if server.alive():
             server.process.kill()
     os._exit(128 + signal.SIGTERM)
@@ -41,7 +44,7 @@ if threading.current_thread() is threading.main_thread():
 
 
 def default_slotwise():
-    """Path of the server under test: $SLOTWISE, else the quick build, else the release build."""
+    """Path of the server under test: $SLOTWISE (which pytest sets), else the quick build, else the release build."""
     named = os.environ.get("SLOTWISE")
     if named:
         return named
@@ -56,65 +59,6 @@ def scratch_root():
     return path
 
 
-class Ports:
-    """The ports that this process has taken for its servers, each with the one 10,000 above it for the bus of a cluster.
-
-    Suites run side by side, and a server needs a moment until it listens. Without a note of who is to have a port, another
-    suite's server could take it meanwhile, and answer this one's test. So each process locks a byte for each of its ports in a
-    file that all share; the locks end with the process.
-    """
-
-    def __init__(self):
-        self.lock, self.taken, self.file = threading.Lock(), set(), None
-
-    def take(self, port):
-        """Whether both ports were free, and are this process's from now on."""
-        both = (port, port + 10000)
-        with self.lock:
-            if self.file is None:
-                # Kept open: closing it would give up all locks.
-                self.file = os.open(Path(tempfile.gettempdir(), f"slotwise-test-ports-{os.getuid()}"), os.O_RDWR | os.O_CREAT, 0o600)
-            if not self.taken.isdisjoint(both):
-                return False
-            locked = []
-            try:
-                for one in both:
-                    fcntl.lockf(self.file, fcntl.LOCK_EX | fcntl.LOCK_NB, 1, one)
-                    locked.append(one)
-                for one in both:
-                    with socket.socket() as probe:
-                        probe.bind(("127.0.0.1", one))
-            except OSError:
-                for one in locked:
-                    fcntl.lockf(self.file, fcntl.LOCK_UN, 1, one)
-                return False
-            self.taken.update(both)
-            return True
-
-
-PORTS = Ports()
-
-
-def free_port():
-    """A loopback port that nobody uses and no other suite will take, as is the port 10,000 above it.
-
-    Both lie below the range the kernel gives to outgoing connections: a port from there can be taken by any client socket
-    between our look and the server's bind.
-    """
-    lowest_ephemeral = 32768
-    try:
-        lowest_ephemeral = int(Path("/proc/sys/net/ipv4/ip_local_port_range").read_text().split()[0])
-    except (OSError, ValueError):
-        pass
-    if lowest_ephemeral < 22000:
-        with socket.socket() as probe:
-            probe.bind(("127.0.0.1", 0))
-            return probe.getsockname()[1]
-    for _ in range(1000):
-        port = 10000 + int.from_bytes(os.urandom(4), "big") % (lowest_ephemeral - 21000)
-        if PORTS.take(port):
-            return port
-    raise RuntimeError("no free loopback port found in 1000 tries")
 
 
 class Server:
@@ -134,7 +78,10 @@ class Server:
         self.log_path = os.path.join(self.dir, "server.log")
         self.process = None
         self.login = ()  # what client() says after AUTH, where the server wants it
-        SERVERS.add(self)
+        self.may_crash = False  # set by a test that provokes a panic or a fatal signal
+        self.final_log = ""  # the log's tail, kept after stop() has removed the file
+        self.crash = None  # the crash report found by stop()
+        SERVERS.append(self)
 
     def start(self):
         """Starts the process and waits until it answers PING; raises RuntimeError with the log's end if it does not."""
@@ -160,7 +107,7 @@ class Server:
                         return self
             except (OSError, ConnectionError):
                 pass
-            time.sleep(0.02)
+            time.sleep(0.01)
         tail = self.log_tail()
         status = self.process.poll()
         self.stop()
@@ -171,11 +118,11 @@ class Server:
         try:
             with open(self.log_path, "rb") as log:
                 written = log.read().splitlines()
-            panic = next((at for at, line in enumerate(written) if b"panicked at" in line), None)
+            panic = next((at for at, line in enumerate(written) if CRASH.search(line)), None)
             shown = written[-lines:] if panic is None else written[panic:panic + lines]
             return b"\n".join(shown).decode("utf-8", "replace")
         except OSError:
-            return ""
+            return self.final_log
 
     def alive(self):
         """Whether the process still runs."""
@@ -185,7 +132,7 @@ class Server:
     def pid(self):
         return self.process.pid
 
-    def client(self, resp=2, timeout=30.0, unix=False):
+    def client(self, resp=2, timeout=WAIT_SECONDS_MIN, unix=False):
         """A new connection to this server."""
         address = self.socket_path if unix else ("127.0.0.1", self.port)
         client = Client(address, timeout=timeout, resp=resp)
@@ -193,18 +140,21 @@ class Server:
             client.must("AUTH", *self.login)
         return client
 
-    def stop(self):
-        """Ends the process (SIGTERM, then SIGKILL) and removes its directory. Returns its exit status."""
+    def stop(self, number=signal.SIGTERM):
+        """Ends the process (with this signal, then SIGKILL) and removes its directory. Returns its exit status."""
         status = None
         if self.process is not None:
             if self.process.poll() is None:
-                self.process.send_signal(signal.SIGTERM)
+                self.process.send_signal(number)
                 try:
                     self.process.wait(STOP_SECONDS_MAX)
                 except subprocess.TimeoutExpired:
                     self.process.kill()
                     self.process.wait(STOP_SECONDS_MAX)
             status = self.process.returncode
+            self.final_log = self.log_tail()
+            if CRASH.search(self.final_log.encode()) or -status in FATAL_SIGNALS:
+                self.crash = f"{self.name} crashed (exit status {status}):\n{self.final_log}"
         shutil.rmtree(self.dir, ignore_errors=True)
         shutil.rmtree(self.socket_dir, ignore_errors=True)
         return status
@@ -213,7 +163,7 @@ class Server:
         return self.start()
 
     def __exit__(self, *_):
-        self.stop()
+        self.stop(signal.SIGKILL)  # a graceful shutdown would save a snapshot that nobody reads
 
 
 def fill(word, places):
@@ -223,16 +173,12 @@ def fill(word, places):
     return word
 
 
-COMMON_ARGUMENTS = [
-    "--port", "{port}", "--bind", "127.0.0.1", "--save", "", "--dir", "{dir}", "--unixsocket", "{socket}",
-]
 
 
 def common_arguments():
-    """What every server is started with."""
-    if TLS is None:
-        return COMMON_ARGUMENTS
-    return ["--port", "0", "--tls-port", "{port}", *TLS.arguments, *COMMON_ARGUMENTS[2:]]
+    """Where a server listens and keeps its files. Every other setting has its default."""
+    listen = ["--port", "{port}"] if TLS is None else ["--port", "0", "--tls-port", "{port}", *TLS.arguments]
+    return [*listen, "--bind", "127.0.0.1", "--dir", "{dir}", "--unixsocket", "{socket}", *EXTRA_ARGUMENTS]
 
 
 def secured(connection, is_server=False):
@@ -242,8 +188,6 @@ def secured(connection, is_server=False):
     return (TLS.server if is_server else TLS.client).wrap_socket(connection, server_side=is_server)
 
 
-# What every server of a test starts with. Clients stay where they are: tests need several cores on a machine that is busy, too.
-TEST_OPTIONS = ["--move-clients", "no"]
 
 
 def slotwise(path=None, shards=1, extra=(), cpus=None, name="slotwise"):
@@ -251,7 +195,7 @@ def slotwise(path=None, shards=1, extra=(), cpus=None, name="slotwise"):
     binary = path or default_slotwise()
     binary = os.path.abspath(binary) if os.sep in binary else binary
     number = [] if shards is None else ["--shards", str(shards)]  # `None`: as many as it chooses itself
-    own = [] if is_redis(binary) else [*number, *TEST_OPTIONS, *os.environ.get("SLOTWISE_OPTIONS", "").split()]
+    own = [] if is_redis(binary) else [*number, *os.environ.get("SLOTWISE_OPTIONS", "").split()]
     return Server(name, [binary, *common_arguments(), *own, *extra], cpus=cpus)
 
 
@@ -288,15 +232,19 @@ def readable(client, seconds=0.0):
 
 
 def wait_until(condition, seconds, what):
-    """Polls `condition` until it is true; raises TimeoutError naming `what` after PATIENCE times `seconds`."""
-    seconds *= PATIENCE
-    limit = time.monotonic() + seconds
-    while time.monotonic() < limit:
-        value = condition()
-        if value:
-            return value
-        time.sleep(0.01)
-    raise TimeoutError(f"after {seconds} s still waiting for {what}")
+    """Polls `condition` and returns its first true value.
+
+    `seconds` is a generous estimate for an idle machine. TimeoutError is raised after four times that, and never before
+    WAIT_SECONDS_MIN.
+    """
+    began = time.monotonic()
+    seconds = max(seconds * 4, WAIT_SECONDS_MIN)
+    while not (value := condition()):
+        waited = time.monotonic() - began
+        if waited > seconds:
+            raise TimeoutError(f"after {seconds} s still waiting for {what}")
+        time.sleep(min(0.005 + waited / 10, 0.1))
+    return value
 
 
 class Beside:
@@ -420,7 +368,7 @@ def encode(*args):
 class Client:
     """A blocking connection that keeps the exact bytes of each reply."""
 
-    def __init__(self, address, timeout=30.0, resp=2):
+    def __init__(self, address, timeout=WAIT_SECONDS_MIN, resp=2):
         family = socket.AF_UNIX if isinstance(address, str) else socket.AF_INET
         self.socket = socket.socket(family, socket.SOCK_STREAM)
         self.socket.settimeout(timeout)

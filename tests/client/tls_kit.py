@@ -1,13 +1,9 @@
 """Certificates made by the openssl program, and clients that speak TLS: what tls.py and its kin stand on."""
 
-import atexit
-import shutil
 import ssl
 import subprocess
-import tempfile
 from pathlib import Path
 
-import support
 from support import Client, free_port, slotwise
 
 
@@ -101,13 +97,6 @@ class Everywhere:
         self.client = context(directory, "server")
         self.server = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         self.server.load_cert_chain(Path(directory) / "server.crt", Path(directory) / "server.key")
-
-
-def everywhere():
-    """From now on all servers speak TLS alone, also to each other, and so do clients and peers made by hand."""
-    place = tempfile.mkdtemp(prefix="tls-", dir=support.scratch_root())
-    atexit.register(shutil.rmtree, place, True)
-    support.TLS = Everywhere(place)
 
 
 class TlsClient(Client):

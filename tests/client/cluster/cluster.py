@@ -20,262 +20,30 @@ import support
 import tls_kit
 from support import Client, ErrorReply, readable, wait_until
 
-TESTS = []
 NODE_TIMEOUT_MS = 2000
-CLI = ["redis-cli"]
 
 
-def test(function):
-    TESTS.append(function)
-    return function
-
-
-def true(value, what):
-    if not value:
-        raise AssertionError(what)
-
-
-def equal(found, expected):
-    if found != expected:
-        raise AssertionError(f"{found!r} instead of {expected!r}")
-
-
-class House:
-    """Makes nodes and clusters; all of them end with it."""
-
-    def __init__(self, options):
-        self.options = options
-        self.nodes = []
-
-    def node(self, redis=False, extra=(), kind=None):
-        kind = kind or ("r" if redis else "s")
-        arguments = ["--cluster-enabled", "yes", "--cluster-node-timeout", str(NODE_TIMEOUT_MS),
-                     "--repl-diskless-sync-delay", "0", *extra]
-        if kind in "rv":
-            server = support.redis(self.options.redis if kind == "r" else self.options.valkey, extra=arguments)
-        else:
-            server = support.slotwise(self.options.slotwise, shards=self.options.shards, extra=arguments)
-        server.kind, server.is_redis = kind, kind == "r"
-        self.nodes.append(server)
-        return server.start()
-
-    def single(self, redis, extra=()):
-        """A server that is no node of a cluster."""
-        make = support.redis if redis else support.slotwise
-        options = {} if redis else {"shards": self.options.shards}
-        server = make(self.options.redis if redis else self.options.slotwise, extra=extra, **options)
-        self.nodes.append(server)
-        return server.start()
-
-    def cluster(self, kinds, replicas=0, extra=()):
-        """A cluster of nodes; `kinds` has an `s` for each of ours, an `r` for each of Redis's and a `v` for each of Valkey's."""
-        nodes = [self.node(extra=extra, kind=kind) for kind in kinds]
-        cli("--cluster", "create", *map(address, nodes), "--cluster-replicas", replicas, "--cluster-yes")
-        wait_until(lambda: all(is_ok(node) for node in nodes), 20, "a cluster that works")
-        return nodes
-
-    def close(self):
-        for node in self.nodes:
-            node.stop()
-        self.nodes = []
-
-
-def address(node):
-    return f"127.0.0.1:{node.port}"
-
-
-def cli(*words, bound=90):
-    done = subprocess.run([*CLI, *map(str, words)], capture_output=True, text=True, timeout=bound)
-    end = (done.stdout + done.stderr)[-600:]
-    true(done.returncode == 0, f"redis-cli {' '.join(map(str, words))}:\n{end}")
-    return done.stdout
-
-
-def ask(node, *words):
-    with node.client(timeout=10) as client:
-        return client.call(*words)
-
-
-def is_ok(node):
-    try:
-        return b"cluster_state:ok" in ask(node, "CLUSTER", "INFO")
-    except (OSError, ConnectionError):
-        return False
-
-
-def lines(node):
-    return [line.split() for line in ask(node, "CLUSTER", "NODES").decode().splitlines()]
-
-
-def is_primary(node):
-    return any("myself" in line[2] and "master" in line[2] for line in lines(node))
-
-
-def node_id(node):
-    return ask(node, "CLUSTER", "MYID").decode()
-
-
-def owners(node):
-    """Slot ranges by node as this one sees them."""
-    return sorted((line[0], sorted(item for item in line[8:] if not item.startswith("["))) for line in lines(node) if line[8:])
-
-
-def agree(nodes):
-    """Whether all see the same owners, and no slot is under way."""
-    seen = [owners(node) for node in nodes]
-    return all(one == seen[0] for one in seen) and not any("[" in " ".join(line) for node in nodes for line in lines(node))
-
-
-def knows_replicas(nodes, count):
-    """Whether everybody knows so many replicas."""
-    return all(sum("slave" in line[2] and "fail" not in line[2] for line in lines(node)) == count for node in nodes)
-
-
-def filled(nodes, keys=400):
-    follower = Follower(nodes)
-    for number in range(keys):
-        follower.write(f"key:{number}", str(number))
-    return follower
-
-
-def has_data(node):
-    return is_primary(node) or b"master_link_status:up" in ask(node, "INFO", "replication")
-
-
-def ready(nodes, replicas):
-    wait_until(lambda: knows_replicas(nodes, replicas), 15, "everybody to know the replicas")
-    for node in nodes:
-        wait_until(lambda: has_data(node), 20, "replicas with their data")
-
-
-def up_to_date(primary):
-    """Waits until a replica has acknowledged everything that was written so far."""
-    written = int(re.search(rb"master_repl_offset:(\d+)", ask(primary, "INFO", "replication"))[1])
-
-    def acknowledged():
-        return [int(offset) for offset in re.findall(rb"slave\d+:.*offset=(\d+)", ask(primary, "INFO", "replication"))]
-
-    wait_until(lambda: max(acknowledged(), default=-1) >= written, 10, "a replica with all data")
-
-
-def killed_and_back(nodes, is_victim):
-    """One of three primaries of this kind is killed, replaced by its replica, and follows that when it comes back."""
-    ready(nodes, 3)
-    victim = next(node for node in nodes if is_primary(node) and is_victim(node))
-    follower = filled(nodes)
-    for primary in [node for node in nodes if is_primary(node)]:
-        up_to_date(primary)
-    victim.process.kill()
-    victim.process.wait()
-    rest = [node for node in nodes if node is not victim]
-    follower.ports = [node.port for node in rest]
-    wait_until(lambda: sum(is_primary(node) for node in rest) == 3 and all(is_ok(node) for node in rest), 30, "a successor")
-    follower.check()
-    for number in range(400, 500):
-        follower.write(f"key:{number}", "after")
-    victim.start()
-    wait_until(lambda: not is_primary(victim), 20, "the old primary to follow")
-    wait_until(lambda: has_data(victim), 20, "the old primary's data")
-    wait_until(lambda: agree(nodes) and all(is_ok(node) for node in nodes), 15, "everybody to agree")
-    follower.check()
-
-
-def primary_of(node):
-    """The name of this replica's primary."""
-    return next(line[3] for line in lines(node) if "myself" in line[2])
-
-
-def named(nodes, name):
-    """The node of that name."""
-    return next(node for node in nodes if node_id(node) == name)
-
-
-class Follower:
-    """Follows redirections and remembers what it wrote."""
-
-    def __init__(self, nodes):
-        self.ports = [node.port for node in nodes]
-        self.port = self.ports[0]
-        self.connections = {}
-        self.owners = {}
-        self.wrote = {}
-
-    def connection(self, port):
-        if port not in self.connections:
-            self.connections[port] = Client(("127.0.0.1", port), timeout=5)
-        return self.connections[port]
-
-    def drop(self, port):
-        connection = self.connections.pop(port, None)
-        if connection:
-            connection.close()
-
-    def call(self, key, *words, seconds=15):
-        limit, asking, at = time.monotonic() + seconds, False, None
-        tries = 0
-        while time.monotonic() < limit:
-            port = at or self.owners.get(key, self.port)
-            try:
-                connection = self.connection(port)
-                if asking:
-                    connection.call("ASKING")
-                answer = connection.call(*words)
-            except (OSError, ConnectionError):
-                self.drop(port)
-                self.owners.pop(key, None)
-                tries += 1
-                self.port, at, asking = self.ports[tries % len(self.ports)], None, False
-                time.sleep(0.02)
-                continue
-            at, asking = None, False
-            if not isinstance(answer, ErrorReply):
-                return answer
-            word, *rest = answer.decode().split()
-            if word == "MOVED":
-                self.owners[key] = int(rest[1].rsplit(":", 1)[1])
-            elif word == "ASK":
-                at, asking = int(rest[1].rsplit(":", 1)[1]), True
-            elif word in ("TRYAGAIN", "CLUSTERDOWN", "LOADING", "MASTERDOWN"):
-                self.owners.pop(key, None)
-                tries += 1
-                self.port = self.ports[tries % len(self.ports)]
-                time.sleep(0.02)
-            else:
-                raise AssertionError(f"{words}: {answer!r}")
-        raise AssertionError(f"{words}: not served within {seconds} s")
-
-    def write(self, key, value):
-        equal(self.call(key, "SET", key, value), b"OK")
-        self.wrote[key] = value
-
-    def check(self):
-        lost = [key for key, value in self.wrote.items() if self.call(key, "GET", key) != value.encode()]
-        true(not lost, f"{len(lost)} of {len(self.wrote)} keys are lost or old: {lost[:5]}")
-
-
-@test
-def a_cluster_forms_and_sends_clients_where_keys_are(house):
+def test_a_cluster_forms_and_sends_clients_where_keys_are(house):
     nodes = house.cluster("sss")
     answers = {ask(node, "SET", "foo", "1") for node in nodes}
     moved = {answer for answer in answers if answer.startswith(b"MOVED 12182 127.0.0.1:")}
-    true(b"OK" in answers and len(moved) == 1, f"{answers}")
+    assert b"OK" in answers and len(moved) == 1, f"{answers}"
     owner = next(node for node in nodes if ask(node, "GET", "foo") == b"1")
-    equal(ask(owner, "MGET", "foo", "bar"), ErrorReply(b"CROSSSLOT Keys in request don't hash to the same slot"))
-    equal(ask(owner, "SELECT", "1"), ErrorReply(b"ERR SELECT is not allowed in cluster mode"))
+    assert ask(owner, "MGET", "foo", "bar") == ErrorReply(b"CROSSSLOT Keys in request don't hash to the same slot")
+    assert ask(owner, "SELECT", "1") == ErrorReply(b"ERR SELECT is not allowed in cluster mode")
     other = next(node for node in nodes if node is not owner)
     with other.client() as client:
         client.call("MULTI")
-        true(client.call("GET", "foo").startswith(b"MOVED"), "a queued command is sent away")
-        true(client.call("EXEC").startswith(b"EXECABORT"), "and its transaction is over")
-        true(client.call("EVAL", "return redis.call('get', KEYS[1])", "1", "foo").startswith(b"MOVED"), "scripts too")
+        assert client.call("GET", "foo").startswith(b"MOVED"), "a queued command is sent away"
+        assert client.call("EXEC").startswith(b"EXECABORT"), "and its transaction is over"
+        assert client.call("EVAL", "return redis.call('get', KEYS[1])", "1", "foo").startswith(b"MOVED"), "scripts too"
     follower = Follower(nodes)
     for number in range(300):
         follower.write(f"key:{number}", str(number))
     follower.check()
 
 
-@test
-def slots_move_under_load_and_nothing_is_lost(house):
+def test_slots_move_under_load_and_nothing_is_lost(house):
     nodes = house.cluster("sss")
     move_under_load(nodes)
 
@@ -304,7 +72,7 @@ class Load:
     def __exit__(self, *_):
         self.stop.set()
         self.thread.join()
-        true(not self.problems, f"{self.problems}")
+        assert not self.problems, f"{self.problems}"
 
 
 def move_under_load(nodes, slots=100):
@@ -319,8 +87,7 @@ def move_under_load(nodes, slots=100):
     cli("--cluster", "check", address(nodes[0]))
 
 
-@test
-def a_replica_takes_over_when_its_primary_is_killed(house):
+def test_a_replica_takes_over_when_its_primary_is_killed(house):
     nodes = house.cluster("ssssss", replicas=1)
     follower = Follower(nodes)
     for number in range(200):
@@ -336,8 +103,7 @@ def a_replica_takes_over_when_its_primary_is_killed(house):
     follower.check()
 
 
-@test
-def a_replica_without_its_primarys_data_leaves_the_place_to_it(house):
+def test_a_replica_without_its_primarys_data_leaves_the_place_to_it(house):
     nodes = house.cluster("sss", extra=("--appendonly", "yes"))
     primary, replica = nodes[0], house.node()
     keys = [f"{{{tag}}}" for tag in range(100) if not isinstance(ask(primary, "SET", f"{{{tag}}}", "there"), ErrorReply)]
@@ -357,14 +123,13 @@ def a_replica_without_its_primarys_data_leaves_the_place_to_it(house):
             replica.start()
         wait_until(lambda: any("fail" in line[2].split(",") for line in lines(replica)), 20, "the primary to be missed")
         time.sleep(2 * NODE_TIMEOUT_MS / 1000)
-        true(not is_primary(replica), "it waits for its primary")
+        assert not is_primary(replica), "it waits for its primary"
         primary.start()  # without the password
         wait_until(lambda: is_ok(primary) and has_data(replica), 20, "both to be there again")
-        equal([ask(primary, "GET", key) for key in keys], [b"there"] * len(keys))
+        assert [ask(primary, "GET", key) for key in keys] == [b"there"] * len(keys)
 
 
-@test
-def a_manual_failover_loses_nothing(house):
+def test_a_manual_failover_loses_nothing(house):
     nodes = house.cluster("ssssss", replicas=1)
     follower = Follower(nodes)
     for number in range(200):
@@ -377,29 +142,26 @@ def a_manual_failover_loses_nothing(house):
     follower.check()
 
 
-@test
-def a_node_remembers_its_cluster_over_a_restart(house):
+def test_a_node_remembers_its_cluster_over_a_restart(house):
     nodes = house.cluster("sss")
     node = nodes[0]
     before = ask(node, "CLUSTER", "MYID")
     node.process.kill()
     node.process.wait()
     node.start()
-    equal(ask(node, "CLUSTER", "MYID"), before)
+    assert ask(node, "CLUSTER", "MYID") == before
     wait_until(lambda: all(is_ok(node) for node in nodes), 20, "a cluster that works")
 
 
-@test
-def messages_reach_subscribers_of_other_nodes(house):
+def test_messages_reach_subscribers_of_other_nodes(house):
     nodes = house.cluster("sss")
     with nodes[1].client() as subscriber:
         subscriber.call("SUBSCRIBE", "news")
         wait_until(lambda: ask(nodes[0], "PUBLISH", "news", "hello") is not None, 5, "the message to leave")
-        equal(subscriber.read()[0].value(), [b"message", b"news", b"hello"])
+        assert subscriber.read()[0].value() == [b"message", b"news", b"hello"]
 
 
-@test
-def ours_and_redis_are_one_cluster(house):
+def test_ours_and_redis_are_one_cluster(house):
     nodes = house.cluster("srs")
     follower = Follower(nodes)
     for number in range(300):
@@ -416,82 +178,78 @@ def blocks(node, count):
     return f"blocked_clients:{count}\r\n".encode() in ask(node, "INFO", "clients")
 
 
-@test
-def who_waits_for_a_slot_is_sent_away_when_it_goes(house):
+def test_who_waits_for_a_slot_is_sent_away_when_it_goes(house):
     nodes = house.cluster("sss")
     source = owner_of(nodes, "foo")
     target = next(node for node in nodes if node is not source)
     with source.client(timeout=10) as blocked, source.client(timeout=10) as subscriber, source.client(timeout=10) as stays:
         blocked.send("BLPOP", "foo", "0")
-        equal(subscriber.call("SSUBSCRIBE", "foo"), [b"ssubscribe", b"foo", 1])
-        equal(stays.call("SUBSCRIBE", "foo"), [b"subscribe", b"foo", 1])
+        assert subscriber.call("SSUBSCRIBE", "foo") == [b"ssubscribe", b"foo", 1]
+        assert stays.call("SUBSCRIBE", "foo") == [b"subscribe", b"foo", 1]
         wait_until(lambda: blocks(source, 1), 5, "a client that waits")
-        equal(ask(target, "CLUSTER", "SETSLOT", 12182, "IMPORTING", node_id(source)), b"OK")
-        equal(ask(source, "CLUSTER", "SETSLOT", 12182, "MIGRATING", node_id(target)), b"OK")
+        assert ask(target, "CLUSTER", "SETSLOT", 12182, "IMPORTING", node_id(source)) == b"OK"
+        assert ask(source, "CLUSTER", "SETSLOT", 12182, "MIGRATING", node_id(target)) == b"OK"
         for node in (target, source):
-            equal(ask(node, "CLUSTER", "SETSLOT", 12182, "NODE", node_id(target)), b"OK")
-        equal(blocked.read()[0].value(), ErrorReply(f"MOVED 12182 127.0.0.1:{target.port}".encode()))
-        equal(subscriber.read()[0].value(), [b"sunsubscribe", b"foo", 0])
-        equal(subscriber.call("PING"), b"PONG")
-        equal(ask(source, "PUBLISH", "foo", "still here"), 1)
-        equal(stays.read()[0].value(), [b"message", b"foo", b"still here"])
+            assert ask(node, "CLUSTER", "SETSLOT", 12182, "NODE", node_id(target)) == b"OK"
+        assert blocked.read()[0].value() == ErrorReply(f"MOVED 12182 127.0.0.1:{target.port}".encode())
+        assert subscriber.read()[0].value() == [b"sunsubscribe", b"foo", 0]
+        assert subscriber.call("PING") == b"PONG"
+        assert ask(source, "PUBLISH", "foo", "still here") == 1
+        assert stays.read()[0].value() == [b"message", b"foo", b"still here"]
         wait_until(lambda: blocks(source, 0), 5, "nobody to wait")
 
 
-@test
-def replicas_serve_reads_to_who_asks_for_them(house):
+def test_replicas_serve_reads_to_who_asks_for_them(house):
     nodes = house.cluster("ssssss", replicas=1)
     primary = next(node for node in nodes if is_primary(node) and not isinstance(ask(node, "EXISTS", "foo"), ErrorReply))
-    equal(ask(primary, "SET", "foo", "1"), b"OK")
+    assert ask(primary, "SET", "foo", "1") == b"OK"
     wait_until(lambda: knows_replicas(nodes, 3), 10, "everybody to know the replicas")
     replica = next(node for node in nodes if not is_primary(node) and primary_of(node) == node_id(primary))
     moved = ErrorReply(f"MOVED 12182 127.0.0.1:{primary.port}".encode())
     with replica.client(timeout=10) as client:
-        equal(client.call("GET", "foo"), moved)
-        equal(client.call("READONLY"), b"OK")
+        assert client.call("GET", "foo") == moved
+        assert client.call("READONLY") == b"OK"
         wait_until(lambda: client.call("GET", "foo") == b"1", 10, "the key")
-        equal(client.call("SET", "foo", "2"), moved)
-        equal(client.transaction([("GET", "foo"), ("STRLEN", "foo")]), [b"1", 1])
-        equal(client.pipeline([("MULTI",), ("GET", "foo"), ("SET", "foo", "2")])[2], moved)
-        true(client.call("EXEC").startswith(b"EXECABORT"), "the transaction is over")
-        equal(client.call("EVAL_RO", "return redis.call('get', KEYS[1])", 1, "foo"), b"1")
-        equal(client.call("READWRITE"), b"OK")
-        equal(client.call("GET", "foo"), moved)
-        equal(client.call("SSUBSCRIBE", "foo"), [b"ssubscribe", b"foo", 1])
+        assert client.call("SET", "foo", "2") == moved
+        assert client.transaction([("GET", "foo"), ("STRLEN", "foo")]) == [b"1", 1]
+        assert client.pipeline([("MULTI",), ("GET", "foo"), ("SET", "foo", "2")])[2] == moved
+        assert client.call("EXEC").startswith(b"EXECABORT"), "the transaction is over"
+        assert client.call("EVAL_RO", "return redis.call('get', KEYS[1])", 1, "foo") == b"1"
+        assert client.call("READWRITE") == b"OK"
+        assert client.call("GET", "foo") == moved
+        assert client.call("SSUBSCRIBE", "foo") == [b"ssubscribe", b"foo", 1]
 
         def arrives():
             """What is published while the primary's link to its replica is not there yet is lost, as in Redis."""
-            equal(ask(primary, "SPUBLISH", "foo", "hello"), 0)
+            assert ask(primary, "SPUBLISH", "foo", "hello") == 0
             return readable(client, 0.2)
         wait_until(arrives, 10, "a message")
-        equal(client.read()[0].value(), [b"smessage", b"foo", b"hello"])
+        assert client.read()[0].value() == [b"smessage", b"foo", b"hello"]
 
 
-@test
-def a_cluster_that_is_down_serves_what_it_is_told_to(house):
+def test_a_cluster_that_is_down_serves_what_it_is_told_to(house):
     nodes = house.cluster("sss")
     node = owner_of(nodes, "foo")
-    equal(ask(node, "SET", "foo", "1"), b"OK")
+    assert ask(node, "SET", "foo", "1") == b"OK"
     lost = next(slot for slot in range(16384) if ask(node, "CLUSTER", "COUNTKEYSINSLOT", slot) == 0 and slot != 12182)
-    equal(ask(node, "CLUSTER", "DELSLOTS", lost), b"OK")
+    assert ask(node, "CLUSTER", "DELSLOTS", lost) == b"OK"
     down = ErrorReply(b"CLUSTERDOWN The cluster is down")
     with node.client(timeout=10) as client:
         wait_until(lambda: client.call("GET", "foo") == down, 5, "the cluster to be down")
-        equal(client.call("SPUBLISH", "foo", "x"), 0)
-        equal(client.call("CONFIG", "SET", "cluster-allow-pubsubshard-when-down", "no"), b"OK")
-        equal(client.call("SPUBLISH", "foo", "x"), down)
-        equal(client.call("CONFIG", "SET", "cluster-allow-reads-when-down", "yes"), b"OK")
-        equal(client.call("GET", "foo"), b"1")
-        equal(client.call("SET", "foo", "2"), ErrorReply(b"CLUSTERDOWN The cluster is down and only accepts read commands"))
-        equal(client.call("CONFIG", "SET", "cluster-require-full-coverage", "no"), b"OK")
+        assert client.call("SPUBLISH", "foo", "x") == 0
+        assert client.call("CONFIG", "SET", "cluster-allow-pubsubshard-when-down", "no") == b"OK"
+        assert client.call("SPUBLISH", "foo", "x") == down
+        assert client.call("CONFIG", "SET", "cluster-allow-reads-when-down", "yes") == b"OK"
+        assert client.call("GET", "foo") == b"1"
+        assert client.call("SET", "foo", "2") == ErrorReply(b"CLUSTERDOWN The cluster is down and only accepts read commands")
+        assert client.call("CONFIG", "SET", "cluster-require-full-coverage", "no") == b"OK"
         wait_until(lambda: client.call("SET", "foo", "2") == b"OK", 10, "the cluster to be up")
 
 
-@test
-def a_node_that_moves_to_another_port_is_found_there(house):
+def test_a_node_that_moves_to_another_port_is_found_there(house):
     nodes = house.cluster("srs")
     node, new = nodes[0], support.free_port()
-    equal(ask(node, "CONFIG", "SET", "port", new), b"OK")
+    assert ask(node, "CONFIG", "SET", "port", new) == b"OK"
     node.port = new
     where = f"127.0.0.1:{new}@{new + 10000}"
     for other in nodes:
@@ -502,12 +260,11 @@ def a_node_that_moves_to_another_port_is_found_there(house):
     wait_until(lambda: all(is_ok(one) for one in nodes), 20, "a cluster that works")
 
 
-@test
-def a_name_that_would_break_the_file_of_nodes_is_refused(house):
+def test_a_name_that_would_break_the_file_of_nodes_is_refused(house):
     node = house.node()
     for name in ("two words", "a,b", "a=b", '"'):
-        true(b"invalid character" in ask(node, "CONFIG", "SET", "cluster-announce-human-nodename", name), name)
-    equal(ask(node, "CONFIG", "SET", "cluster-announce-human-nodename", "east-1"), b"OK")
+        assert b"invalid character" in ask(node, "CONFIG", "SET", "cluster-announce-human-nodename", name), name
+    assert ask(node, "CONFIG", "SET", "cluster-announce-human-nodename", "east-1") == b"OK"
 
 
 def run(tests, description, alone=(), **numbers):

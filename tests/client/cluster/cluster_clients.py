@@ -71,7 +71,7 @@ def with_script(library):
             finally:
                 guard.cancel()
                 process.kill()
-        true(process.returncode == 0, f"exit status {process.returncode}\n{err[-1500:]}")
+        assert process.returncode == 0, f"exit status {process.returncode}\n{err[-1500:]}"
         return out.strip()
     return run
 
@@ -88,17 +88,17 @@ def with_redis_py(nodes, replica, keys):
     pipe = client.pipeline()
     for key in keys:
         pipe.set(key, f"v:{key}")
-    true(all(pipe.execute()), "every key is set")
+    assert all(pipe.execute()), "every key is set"
     for key in keys:
         pipe.get(key)
-    equal(pipe.execute(), [f"v:{key}" for key in keys])
-    equal(client.mget_nonatomic(keys[:200]), [f"v:{key}" for key in keys[:200]])
+    assert pipe.execute() == [f"v:{key}" for key in keys]
+    assert client.mget_nonatomic(keys[:200]) == [f"v:{key}" for key in keys[:200]]
     pubsub = client.pubsub()
     pubsub.ssubscribe("{tag}news")
     wait_until(lambda: pubsub.get_sharded_message(timeout=0.1), 5, "the confirmation")
-    equal(client.execute_command("SPUBLISH", "{tag}news", "hello"), 1)
+    assert client.execute_command("SPUBLISH", "{tag}news", "hello") == 1
     message = wait_until(lambda: pubsub.get_sharded_message(timeout=0.1), 5, "the message")
-    equal((message["type"], message["data"]), ("smessage", "hello"))
+    assert (message["type"], message["data"]) == ("smessage", "hello")
     pubsub.close()
 
     written, over, problems, counts = {}, threading.Event(), [], [0, 0]
@@ -111,7 +111,7 @@ def with_redis_py(nodes, replica, keys):
                 try:
                     client.set(key, value)
                     written[key] = value
-                    equal(client.get(key), value)
+                    assert client.get(key) == value
                 except (redis.exceptions.ClusterDownError, redis.exceptions.ConnectionError,
                         redis.exceptions.TimeoutError, redis.exceptions.TryAgainError):
                     counts[1] += 1
@@ -126,9 +126,9 @@ def with_redis_py(nodes, replica, keys):
     finally:
         over.set()
         writer.join()
-    true(not problems, f"{problems}")
+    assert not problems, f"{problems}"
     lost = [key for key, value in written.items() if client.get(key) != value]
-    true(not lost, f"{len(lost)} of {len(written)} keys are lost or old: {lost[:5]}")
+    assert not lost, f"{len(lost)} of {len(written)} keys are lost or old: {lost[:5]}"
     client.close()
     return f"redis-py: {counts[0]} writes, {counts[1]} errors that pass"
 
@@ -153,17 +153,17 @@ async def glide(nodes, replica, keys, asyncio):
     client = await GlideClusterClient.create(configuration())
     for first in range(0, SLOTS, 1024):
         some = keys[first:first + 1024]
-        equal(await client.mset({key: f"v:{key}" for key in some}), "OK")
-        equal(await client.mget(some), [f"v:{key}".encode() for key in some])
+        assert await client.mset({key: f"v:{key}" for key in some}) == "OK"
+        assert await client.mget(some) == [f"v:{key}".encode() for key in some]
     batch = ClusterBatch(is_atomic=True)
     batch.set("{tag}one", "1")
     batch.incr("{tag}one")
     batch.get("{tag}one")
-    equal(await client.exec(batch, raise_on_error=True), ["OK", 2, b"2"])
+    assert await client.exec(batch, raise_on_error=True) == ["OK", 2, b"2"]
     batch = ClusterBatch(is_atomic=False)
     for key in keys[:500]:
         batch.get(key)
-    equal(await client.exec(batch, raise_on_error=True), [f"v:{key}".encode() for key in keys[:500]])
+    assert await client.exec(batch, raise_on_error=True) == [f"v:{key}".encode() for key in keys[:500]]
 
     kinds = GlideClusterClientConfiguration.PubSubChannelModes
     wanted = GlideClusterClientConfiguration.PubSubSubscriptions(
@@ -174,7 +174,7 @@ async def glide(nodes, replica, keys, asyncio):
         await client.publish("hello", "{tag}news", sharded=True)
         await asyncio.sleep(0.05)
         message = listener.try_get_pubsub_message()
-    equal(message and message.message, b"hello")
+    assert (message and message.message) == b"hello"
     await listener.close()
 
     written, over, counts = {}, asyncio.Event(), [0, 0]
@@ -186,9 +186,9 @@ async def glide(nodes, replica, keys, asyncio):
             try:
                 await client.set(key, value)
                 written[key] = value
-                equal(await client.get(key), value.encode())
+                assert await client.get(key) == value.encode()
             except (ClosingError, ConnectionError, RequestError, TimeoutError) as problem:
-                true(any(word in str(problem) for word in PASSING), f"{problem!r}")
+                assert any(word in str(problem) for word in PASSING), f"{problem!r}"
                 counts[1] += 1
                 written.pop(key, None)  # whether it was written is not known
 
@@ -197,7 +197,7 @@ async def glide(nodes, replica, keys, asyncio):
     over.set()
     await writer
     lost = [key for key, value in written.items() if await client.get(key) != value.encode()]
-    true(not lost, f"{len(lost)} of {len(written)} keys are lost or old: {lost[:5]}")
+    assert not lost, f"{len(lost)} of {len(written)} keys are lost or old: {lost[:5]}"
     await client.close()
     return f"valkey-glide: {counts[0]} writes, {counts[1]} errors that pass"
 

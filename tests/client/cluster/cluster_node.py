@@ -51,8 +51,7 @@ def flags(node, about):
     return next((line[2] for line in lines(node) if line[0].encode() == about), "")
 
 
-@test
-def a_node_with_a_shard_that_hangs_is_replaced_and_comes_back(house):
+def test_a_node_with_a_shard_that_hangs_is_replaced_and_comes_back(house):
     nodes = primaries(house, 3, DEBUG)
     victim, rest = nodes[0], nodes[1:]
     replica = add_replica(house, nodes, victim, DEBUG)
@@ -63,16 +62,15 @@ def a_node_with_a_shard_that_hangs_is_replaced_and_comes_back(house):
         start = time.monotonic()
         client.send("DEBUG", "STALL-SHARD", shards - 1, 4 * timeout + 2)
         wait_until(lambda: is_primary(replica), 3 * timeout + 3, "the replica in its place")
-        true(time.monotonic() - start > timeout, "no sooner than the time-out")
+        assert time.monotonic() - start > timeout, "no sooner than the time-out"
         wait_until(lambda: all(is_ok(node) for node in rest), 5, "a cluster that works")
     log = wait_until(lambda: "is back" in text_of(victim) and text_of(victim), 20, "the shard to be back")
-    true(f"Shard {shards - 1} hangs" in log and "cluster bus is silent" in log, log[-600:])
+    assert f"Shard {shards - 1} hangs" in log and "cluster bus is silent" in log, log[-600:]
     wait_until(lambda: not is_primary(victim), 10, "the old primary to follow the new one")
     wait_until(lambda: all("fail" not in flags(node, me) for node in rest), 10, "everybody to see it again")
 
 
-@test
-def a_shard_that_hangs_for_less_than_the_time_out_is_not_noticed(house):
+def test_a_shard_that_hangs_for_less_than_the_time_out_is_not_noticed(house):
     nodes = primaries(house, 3, DEBUG)
     me = ask(nodes[0], "CLUSTER", "MYID")
     seen = []
@@ -82,22 +80,20 @@ def a_shard_that_hangs_for_less_than_the_time_out_is_not_noticed(house):
         while time.monotonic() < end:
             seen += [flags(node, me) for node in nodes[1:]]
             time.sleep(0.1)
-    true(not any("fail" in one for one in seen), f"{set(seen)}")
+    assert not any("fail" in one for one in seen), f"{set(seen)}"
 
 
-@test
-def a_node_that_sleeps_is_a_node_that_has_failed(house):
+def test_a_node_that_sleeps_is_a_node_that_has_failed(house):
     nodes = primaries(house, 3, DEBUG)
     replica = add_replica(house, nodes, nodes[0], DEBUG)
     with nodes[0].client(timeout=20) as client:
         client.send("DEBUG", "SLEEP", 2 * NODE_TIMEOUT_MS / 1000 + 3)
         wait_until(lambda: is_primary(replica), 2 * NODE_TIMEOUT_MS / 1000 + 3, "the replica in its place")
-        equal(client.read()[0].value(), b"OK")
+        assert client.read()[0].value() == b"OK"
     wait_until(lambda: not is_primary(nodes[0]), 10, "the old primary to follow the new one")
 
 
-@test
-def a_server_without_a_cluster_says_that_a_shard_hangs_too(house):
+def test_a_server_without_a_cluster_says_that_a_shard_hangs_too(house):
     server = support.slotwise(house.options.slotwise, shards=house.options.shards,
                               extra=(*DEBUG, "--cluster-node-timeout", "1000"))
     house.nodes.append(server)
@@ -106,11 +102,10 @@ def a_server_without_a_cluster_says_that_a_shard_hangs_too(house):
         client.call("DEBUG", "STALL-SHARD", 0, 1.0)
         wait_until(lambda: "is back" in text_of(server), 5, "the line")
     text = text_of(server)
-    equal((text.count("Shard 0 hangs"), text.count("is back")), (1, 1))
+    assert (text.count("Shard 0 hangs"), text.count("is back")) == (1, 1)
 
 
-@test
-def the_control_core_stays_alive_under_load(house):
+def test_the_control_core_stays_alive_under_load(house):
     nodes = primaries(house, 3)
     busy, rest = nodes[0], nodes[1:]
     me = ask(busy, "CLUSTER", "MYID")
@@ -130,7 +125,7 @@ def the_control_core_stays_alive_under_load(house):
                           ("CONFIG", "SET", "maxmemory-samples", "5")):
                 start = time.monotonic()
                 answer = admin.call(*words)
-                true(not isinstance(answer, ErrorReply), f"{words}: {answer!r}")
+                assert not isinstance(answer, ErrorReply), f"{words}: {answer!r}"
                 name = " ".join(words[:2])
                 slowest[name] = max(slowest.get(name, 0), time.monotonic() - start)
             for node in rest:
@@ -142,68 +137,66 @@ def the_control_core_stays_alive_under_load(house):
         for load in loads:
             load.kill()
             load.wait()
-    true(not any("fail" in one for one in seen), f"{seen}")
-    true(all(one.poll() is not None for one in loads) and ran > 1000 * seconds, f"{ran} commands are no load")
+    assert not any("fail" in one for one in seen), f"{seen}"
+    assert all(one.poll() is not None for one in loads) and ran > 1000 * seconds, f"{ran} commands are no load"
     # A turn of a shard takes all that its connections have sent; thousands of them on a busy machine take their time.
     bound = 1.0 if house.options.connections <= 1000 else 5.0
-    true(max(slowest.values()) < bound, f"answers took up to {slowest}")
+    assert max(slowest.values()) < bound, f"answers took up to {slowest}"
     print(f"      {ran / seconds:.0f} commands a second; slowest answers in ms: "
           + ", ".join(f"{name} {bound * 1000:.0f}" for name, bound in slowest.items()))
-    true(all("fail" not in flags(node, me) for node in rest), "nobody has been lost")
-    true("possibly failing" not in "".join(text_of(node) for node in nodes), "and nobody thought so")
+    assert all("fail" not in flags(node, me) for node in rest), "nobody has been lost"
+    assert "possibly failing" not in "".join(text_of(node) for node in nodes), "and nobody thought so"
 
 
-@test
-def slot_stats_tell_keys_time_and_bytes_of_each_slot(house):
+def test_slot_stats_tell_keys_time_and_bytes_of_each_slot(house):
     first, second, third = primaries(house, 3)
     stats = lambda node, *words: ask(node, "CLUSTER", "SLOT-STATS", *words)
     of = lambda node, slot: stats(node, "SLOTSRANGE", slot, slot)
     slot, request = 5061, support.encode("SET", "bar", "xyz")
-    equal(of(first, slot), [[slot, [b"key-count", 0]]])
-    equal(stats(first, "ORDERBY", "cpu-usec"), ErrorReply(b"ERR Unrecognized sort metric for ORDERBY."))
-    true(len(stats(first, "SLOTSRANGE", 0, 16383)) == 5461, "only slots of this node are told")
-    equal(ask(first, "CONFIG", "SET", "cluster-slot-stats-enabled", "yes"), b"OK")
+    assert of(first, slot) == [[slot, [b"key-count", 0]]]
+    assert stats(first, "ORDERBY", "cpu-usec") == ErrorReply(b"ERR Unrecognized sort metric for ORDERBY.")
+    assert len(stats(first, "SLOTSRANGE", 0, 16383)) == 5461, "only slots of this node are told"
+    assert ask(first, "CONFIG", "SET", "cluster-slot-stats-enabled", "yes") == b"OK"
     with first.client() as client:
         for _ in range(100):
             client.call("SET", "bar", "xyz")
-        equal(client.call("GET", "bar"), b"xyz")
+        assert client.call("GET", "bar") == b"xyz"
         client.call("MULTI")
         client.call("LPUSH", "{bar}list", "1", "2", "3")
-        equal(client.call("EXEC"), [3])
-        equal(client.call("EVAL", "return redis.call('get', KEYS[1])", "1", "bar"), b"xyz")
+        assert client.call("EXEC") == [3]
+        assert client.call("EVAL", "return redis.call('get', KEYS[1])", "1", "bar") == b"xyz"
     [[found, facts]] = of(first, slot)
     facts = dict(zip(facts[::2], facts[1::2]))
-    equal((found, facts[b"key-count"]), (slot, 2))
+    assert (found, facts[b"key-count"]) == (slot, 2)
     written = len(request) * 100 + len(support.encode("GET", "bar")) + len(support.encode("LPUSH", "{bar}list", "1", "2", "3"))
     written += len(support.encode("EVAL", "return redis.call('get', KEYS[1])", "1", "bar"))
-    equal(facts[b"network-bytes-in"], written)
-    equal(facts[b"network-bytes-out"], 100 * len("+OK\r\n") + 2 * len("$3\r\nxyz\r\n") + len(":3\r\n"))
-    true(0 < facts[b"cpu-usec"] < 1_000_000, f"{facts}")
+    assert facts[b"network-bytes-in"] == written
+    assert facts[b"network-bytes-out"] == 100 * len("+OK\r\n") + 2 * len("$3\r\nxyz\r\n") + len(":3\r\n")
+    assert 0 < facts[b"cpu-usec"] < 1_000_000, f"{facts}"
     for metric in ("key-count", "cpu-usec", "network-bytes-in", "network-bytes-out"):
         [[best, _]] = stats(first, "ORDERBY", metric, "LIMIT", 1)
-        equal(best, slot)
-    equal([one[0] for one in stats(first, "ORDERBY", "key-count", "LIMIT", 3, "ASC")], [0, 1, 2])
+        assert best == slot
+    assert [one[0] for one in stats(first, "ORDERBY", "key-count", "LIMIT", 3, "ASC")] == [0, 1, 2]
     with first.client(resp=3) as client:
-        equal(client.call("CLUSTER", "SLOT-STATS", "SLOTSRANGE", slot, slot)[0][1][b"key-count"], 2)
-    equal(ask(first, "CONFIG", "RESETSTAT"), b"OK")
-    equal(of(first, slot)[0][1][2:], [b"cpu-usec", 0, b"network-bytes-in", 0, b"network-bytes-out", 0])
+        assert client.call("CLUSTER", "SLOT-STATS", "SLOTSRANGE", slot, slot)[0][1][b"key-count"] == 2
+    assert ask(first, "CONFIG", "RESETSTAT") == b"OK"
+    assert of(first, slot)[0][1][2:] == [b"cpu-usec", 0, b"network-bytes-in", 0, b"network-bytes-out", 0]
     # A slot that goes and comes back begins at zero.
     ask(first, "GET", "{bar}none")
-    true(of(first, slot)[0][1][3 + 2] > 0, "counted again")
+    assert of(first, slot)[0][1][3 + 2] > 0, "counted again"
     ask(first, "DEL", "bar", "{bar}list")
     for source, target in ((first, second), (second, first)):
         ask(target, "CLUSTER", "SETSLOT", slot, "IMPORTING", ask(source, "CLUSTER", "MYID"))  # so that it takes a new epoch
         for node in (target, source, third):
-            equal(ask(node, "CLUSTER", "SETSLOT", slot, "NODE", ask(target, "CLUSTER", "MYID")), b"OK")
-    equal(of(first, slot)[0][1][2:], [b"cpu-usec", 0, b"network-bytes-in", 0, b"network-bytes-out", 0])
+            assert ask(node, "CLUSTER", "SETSLOT", slot, "NODE", ask(target, "CLUSTER", "MYID")) == b"OK"
+    assert of(first, slot)[0][1][2:] == [b"cpu-usec", 0, b"network-bytes-in", 0, b"network-bytes-out", 0]
     plain = support.slotwise(house.options.slotwise, shards=1)
     house.nodes.append(plain)
     plain.start()
-    equal(of(plain, 0), ErrorReply(b"ERR This instance has cluster support disabled"))
+    assert of(plain, 0) == ErrorReply(b"ERR This instance has cluster support disabled")
 
 
-@test
-def what_cluster_shards_and_slots_say_is_never_old(house):
+def test_what_cluster_shards_and_slots_say_is_never_old(house):
     nodes = primaries(house, 3)
     replica = add_replica(house, nodes, nodes[0])
     with nodes[0].client() as client:
@@ -213,7 +206,7 @@ def what_cluster_shards_and_slots_say_is_never_old(house):
             told = offsets(client.call("CLUSTER", "SHARDS"))[nodes[0].port]
             held = int(info_field(client, "master_repl_offset"))
             pinged = 14 * 2  # a PING to replicas may come between
-            true(held - pinged <= told <= held, f"SHARDS says {told}, INFO {held}")
+            assert held - pinged <= told <= held, f"SHARDS says {told}, INFO {held}"
     ports = lambda node: {entry[1] for run in ask(node, "CLUSTER", "SLOTS") for entry in run[2:]}
     wait_until(lambda: all(replica.port in ports(node) for node in nodes), 10, "the replica in SLOTS")
     replica.process.kill()
@@ -221,9 +214,9 @@ def what_cluster_shards_and_slots_say_is_never_old(house):
     # As soon as a node says that the replica has failed, SLOTS and SHARDS of that node say so too.
     me = next(line[0] for line in lines(nodes[1]) if "slave" in line[2]).encode()
     wait_until(lambda: "fail" in flags(nodes[1], me).replace("fail?", ""), 10, "the failure")
-    true(replica.port not in ports(nodes[1]), "SLOTS does not name it")
+    assert replica.port not in ports(nodes[1]), "SLOTS does not name it"
     health = {port: what for port, what in healths(ask(nodes[1], "CLUSTER", "SHARDS")).items()}
-    equal(health[replica.port], b"fail")
+    assert health[replica.port] == b"fail"
 
 
 def each_node(shards):
@@ -248,7 +241,7 @@ def info_field(client, name):
 def fail_over(node):
     """Makes a replica a primary by hand. Beside other tests one attempt may run into its bound of five seconds."""
     for _ in range(3):
-        equal(ask(node, "CLUSTER", "FAILOVER"), b"OK")
+        assert ask(node, "CLUSTER", "FAILOVER") == b"OK"
         try:
             return wait_until(lambda: is_primary(node), 6, "the replica to be a primary")
         except TimeoutError as error:
@@ -256,8 +249,7 @@ def fail_over(node):
     raise late
 
 
-@test
-def a_manual_failover_under_load_sends_writers_away_and_loses_nothing(house):
+def test_a_manual_failover_under_load_sends_writers_away_and_loses_nothing(house):
     nodes = primaries(house, 3)
     old, new = nodes[0], add_replica(house, nodes, nodes[0])
     tags = [tag for tag in map(str, range(400)) if not isinstance(ask(old, "GET", "{%s}" % tag), ErrorReply)]
@@ -294,9 +286,9 @@ def a_manual_failover_under_load_sends_writers_away_and_loses_nothing(house):
             over.set()
             for one in writers:
                 one.join()
-        equal(others, set())
+        assert others == set()
         lost = [key for key, value in wrote.items() if ask(new, "GET", key) != value]
-        true(not lost, f"{len(lost)} of {len(wrote)} writes are lost: {lost[:5]}")
+        assert not lost, f"{len(lost)} of {len(wrote)} writes are lost: {lost[:5]}"
         old, new = new, old
         wait_until(lambda: b"master_link_status:up" in ask(new, "INFO", "replication"), 15, "the link")
         me = ask(new, "CLUSTER", "MYID")
@@ -347,8 +339,7 @@ def fill_large(server, elements):
     return [*forms, "stream", "string"]
 
 
-@test
-def large_keys_move_and_nobody_waits_for_them(house):
+def test_large_keys_move_and_nobody_waits_for_them(house):
     source, target = house.single(False, DEBUG), house.single(False, DEBUG)
     names = fill_large(source, 100_000)
     digests = {name: ask(source, "DEBUG", "DIGEST-VALUE", name) for name in names}
@@ -357,7 +348,7 @@ def large_keys_move_and_nobody_waits_for_them(house):
         """Moves a key; whether nobody has waited for most of it."""
         begun = time.monotonic()
         with Waits(here) as at_source, Waits(there) as at_target:
-            equal(ask(here, "MIGRATE", "127.0.0.1", there.port, name, 0, 30000), b"OK")
+            assert ask(here, "MIGRATE", "127.0.0.1", there.port, name, 0, 30000) == b"OK"
             took = time.monotonic() - begun
         longest = max(at_source.longest, at_target.longest)
         waits.append(f"{name} took {took:.3f} s, and a client waited {longest:.3f} s")
@@ -369,19 +360,18 @@ def large_keys_move_and_nobody_waits_for_them(house):
         for _ in range(10):
             if moves_beside_others(source, target, name):
                 break
-            equal(ask(target, "MIGRATE", "127.0.0.1", source.port, name, 0, 30000), b"OK")
-        true(ask(target, "EXISTS", name) == 1, waits)
-    equal({name: ask(target, "DEBUG", "DIGEST-VALUE", name) for name in names}, digests)
-    equal((ask(source, "DBSIZE"), ask(target, "DBSIZE")), (0, len(names)))
+            assert ask(target, "MIGRATE", "127.0.0.1", source.port, name, 0, 30000) == b"OK"
+        assert ask(target, "EXISTS", name) == 1, waits
+    assert {name: ask(target, "DEBUG", "DIGEST-VALUE", name) for name in names} == digests
+    assert (ask(source, "DBSIZE"), ask(target, "DBSIZE")) == (0, len(names))
     # All at once, and back from a real node.
     redis = house.single(True, DEBUG)
     for here, there in ((target, redis), (redis, target)):
-        equal(ask(here, "MIGRATE", "127.0.0.1", there.port, "", 0, 30000, "KEYS", *names), b"OK")
-    equal({name: ask(target, "DEBUG", "DIGEST-VALUE", name) for name in names}, digests)
+        assert ask(here, "MIGRATE", "127.0.0.1", there.port, "", 0, 30000, "KEYS", *names) == b"OK"
+    assert {name: ask(target, "DEBUG", "DIGEST-VALUE", name) for name in names} == digests
 
 
-@test
-def a_large_key_that_changes_while_it_moves_arrives_as_it_is_in_the_end(house):
+def test_a_large_key_that_changes_while_it_moves_arrives_as_it_is_in_the_end(house):
     source, target = house.single(False, DEBUG), house.single(False, DEBUG)
     fill_large(source, 100_000)
     with source.client(timeout=60) as mover, source.client(timeout=60) as writer:
@@ -392,25 +382,25 @@ def a_large_key_that_changes_while_it_moves_arrives_as_it_is_in_the_end(house):
             if writer.transaction([("EXISTS", "hash"), ("HSET", "hash", "changed", count)])[0] == 0:
                 break
             count += 1
-        equal(mover.read()[0].value(), b"OK")
+        assert mover.read()[0].value() == b"OK"
     if count > 0:
-        equal(ask(target, "HGET", "hash", "changed"), str(count - 1).encode())
-    equal(ask(target, "HLEN", "hash"), 100_000 + (count > 0))
+        assert ask(target, "HGET", "hash", "changed") == str(count - 1).encode()
+    assert ask(target, "HLEN", "hash") == 100_000 + (count > 0)
     # Gone, or bound to go, before it has moved.
     with source.client(timeout=60) as mover, source.client(timeout=60) as writer:
         mover.send("MIGRATE", "127.0.0.1", target.port, "set", 0, 30000)
         writer.call("DEL", "set")
-        true(mover.read()[0].value() in (b"OK", b"NOKEY"), "moved or gone")
+        assert mover.read()[0].value() in (b"OK", b"NOKEY"), "moved or gone"
     with source.client(timeout=60) as client:
         client.must("PEXPIRE", "zset", 60_000)
-        equal(client.transaction([("MIGRATE", "127.0.0.1", target.port, "zset", 0, 30000)]), [b"OK"])
-    true(50_000 < ask(target, "PTTL", "zset") <= 60_000, "the time that it had left")
-    equal(ask(target, "ZCARD", "zset"), 100_000)
+        assert client.transaction([("MIGRATE", "127.0.0.1", target.port, "zset", 0, 30000)]) == [b"OK"]
+    assert 50_000 < ask(target, "PTTL", "zset") <= 60_000, "the time that it had left"
+    assert ask(target, "ZCARD", "zset") == 100_000
     # Nobody waits for the answer any more, and it goes on to its end.
     with source.client(timeout=60) as mover:
         mover.send("MIGRATE", "127.0.0.1", target.port, "list", 0, 30000)
     wait_until(lambda: ask(source, "EXISTS", "list") == 0, 30, "the list to be gone")
-    equal(ask(target, "LLEN", "list"), 100_000)
+    assert ask(target, "LLEN", "list") == 100_000
 
 
 if __name__ == "__main__":

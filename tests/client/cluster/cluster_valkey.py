@@ -71,12 +71,11 @@ def with_both_tools(house, mixture, what):
         house.close()
 
 
-@test
-def each_tool_makes_checks_and_extends_a_mixed_cluster(house):
+def test_each_tool_makes_checks_and_extends_a_mixed_cluster(house):
     def steps(nodes):
         ready(nodes, 3)
         first = address(nodes[0])
-        true("[OK] All 16384 slots covered." in cli("--cluster", "check", first), "check")
+        assert "[OK] All 16384 slots covered." in cli("--cluster", "check", first), "check"
         follower = filled(nodes)
         for kind in kinds("sv"):
             more = house.node(kind=kind)
@@ -92,8 +91,7 @@ def each_tool_makes_checks_and_extends_a_mixed_cluster(house):
     with_both_tools(house, "svsvsv", steps)
 
 
-@test
-def slots_move_both_ways_under_load(house):
+def test_slots_move_both_ways_under_load(house):
     def steps(nodes):
         ready(nodes, 3)
         primaries = [node for node in nodes if is_primary(node)]
@@ -111,8 +109,7 @@ def slots_move_both_ways_under_load(house):
     with_both_tools(house, "svssvv", steps)
 
 
-@test
-def values_of_all_types_move_both_ways(house):
+def test_values_of_all_types_move_both_ways(house):
     nodes = house.cluster(kinds("svs"))
     ours, theirs = nodes[0], nodes[1]
     tag = next(f"{{t{number}}}" for number in range(10000)
@@ -136,24 +133,23 @@ def values_of_all_types_move_both_ways(house):
         at = 2 if word == "XGROUP" else 6 if word == "XREADGROUP" else 0
         rest[at if word != "XGROUP" else 1] = tag + rest[at if word != "XGROUP" else 1]
         answer = ask(ours, word, *rest)
-        true(not isinstance(answer, ErrorReply), f"{word}: {answer!r}")
+        assert not isinstance(answer, ErrorReply), f"{word}: {answer!r}"
     keys = sorted(ask(ours, "CLUSTER", "GETKEYSINSLOT", slot, 100))
     before = {key: ask(ours, "DEBUG", "DIGEST-VALUE", key) for key in keys}
     for source, target in ((ours, theirs), (theirs, ours)):
-        equal(ask(target, "CLUSTER", "SETSLOT", slot, "IMPORTING", node_id(source)), b"OK")
-        equal(ask(source, "CLUSTER", "SETSLOT", slot, "MIGRATING", node_id(target)), b"OK")
-        equal(ask(source, "MIGRATE", "127.0.0.1", target.port, "", 0, 10000, "KEYS", *keys), b"OK")
+        assert ask(target, "CLUSTER", "SETSLOT", slot, "IMPORTING", node_id(source)) == b"OK"
+        assert ask(source, "CLUSTER", "SETSLOT", slot, "MIGRATING", node_id(target)) == b"OK"
+        assert ask(source, "MIGRATE", "127.0.0.1", target.port, "", 0, 10000, "KEYS", *keys) == b"OK"
         for node in (target, source, nodes[2]):
-            equal(ask(node, "CLUSTER", "SETSLOT", slot, "NODE", node_id(target)), b"OK")
-        equal(sorted(ask(target, "CLUSTER", "GETKEYSINSLOT", slot, 100)), keys)
-        equal(ask(source, "CLUSTER", "COUNTKEYSINSLOT", slot), 0)
-        equal({key: ask(target, "DEBUG", "DIGEST-VALUE", key) for key in keys}, before)
-        true(4000 < ask(target, "TTL", tag + "fades") <= 5000, "a time to live")
-        equal(ask(target, "XPENDING", tag + "stream", "group"), [1, b"1-1", b"1-1", [[b"one", b"1"]]])
+            assert ask(node, "CLUSTER", "SETSLOT", slot, "NODE", node_id(target)) == b"OK"
+        assert sorted(ask(target, "CLUSTER", "GETKEYSINSLOT", slot, 100)) == keys
+        assert ask(source, "CLUSTER", "COUNTKEYSINSLOT", slot) == 0
+        assert {key: ask(target, "DEBUG", "DIGEST-VALUE", key) for key in keys} == before
+        assert 4000 < ask(target, "TTL", tag + "fades") <= 5000, "a time to live"
+        assert ask(target, "XPENDING", tag + "stream", "group") == [1, b"1-1", b"1-1", [[b"one", b"1"]]]
 
 
-@test
-def messages_reach_subscribers_of_the_other_kind(house):
+def test_messages_reach_subscribers_of_the_other_kind(house):
     nodes = house.cluster(kinds("svsvsv"), replicas=1)
     ready(nodes, 3)
     for here in nodes:
@@ -161,11 +157,11 @@ def messages_reach_subscribers_of_the_other_kind(house):
         clients = [node.client(timeout=10) for node in there]
         try:
             for client in clients:
-                equal(client.call("SUBSCRIBE", "news"), [b"subscribe", b"news", 1])
+                assert client.call("SUBSCRIBE", "news") == [b"subscribe", b"news", 1]
             for text in ("short", "x" * 100_000):
                 ask(here, "PUBLISH", "news", text)
                 for client in clients:
-                    equal(client.read()[0].value(), [b"message", b"news", text.encode()])
+                    assert client.read()[0].value() == [b"message", b"news", text.encode()]
         finally:
             for client in clients:
                 client.close()
@@ -174,18 +170,17 @@ def messages_reach_subscribers_of_the_other_kind(house):
             channel = next(f"c{number}" for number in range(10000)
                            if not isinstance(ask(primary, "EXISTS", f"c{number}"), ErrorReply))
             with replica.client(timeout=10) as client:
-                equal(client.call("SSUBSCRIBE", channel), [b"ssubscribe", channel.encode(), 1])
+                assert client.call("SSUBSCRIBE", channel) == [b"ssubscribe", channel.encode(), 1]
                 ask(primary, "SPUBLISH", channel, "hello")
-                equal(client.read()[0].value(), [b"smessage", channel.encode(), b"hello"])
+                assert client.read()[0].value() == [b"smessage", channel.encode(), b"hello"]
 
 
-@test
-def names_and_replica_groups_are_told_to_all(house):
+def test_names_and_replica_groups_are_told_to_all(house):
     nodes = house.cluster(kinds("svsvsv"), replicas=1)
     ready(nodes, 3)
     for number, node in enumerate(nodes):
-        equal(ask(node, "CONFIG", "SET", "cluster-announce-hostname", f"host{number}.example"), b"OK")
-        equal(ask(node, "CONFIG", "SET", "cluster-announce-human-nodename", f"node{number}"), b"OK")
+        assert ask(node, "CONFIG", "SET", "cluster-announce-hostname", f"host{number}.example") == b"OK"
+        assert ask(node, "CONFIG", "SET", "cluster-announce-human-nodename", f"node{number}") == b"OK"
     for node in nodes:
         for number, other in enumerate(nodes):
             told = lambda: any(line[0] == node_id(other) and f",host{number}.example" in line[1] for line in lines(node))
@@ -197,17 +192,16 @@ def names_and_replica_groups_are_told_to_all(house):
         return sorted(sorted(one[one.index(b"id") + 1] for one in shard[shard.index(b"nodes") + 1]) for shard in shards)
 
     wait_until(lambda: all(groups(node) == groups(nodes[0]) for node in nodes), 15, "all to see the same groups")
-    equal([len(group) for group in groups(nodes[0])], [2, 2, 2])
-    equal(len({ask(node, "CLUSTER", "MYSHARDID") for node in nodes}), 3)
+    assert [len(group) for group in groups(nodes[0])] == [2, 2, 2]
+    assert len({ask(node, "CLUSTER", "MYSHARDID") for node in nodes}) == 3
 
 
-@test
-def failovers_by_hand_go_both_ways_and_lose_nothing(house):
+def test_failovers_by_hand_go_both_ways_and_lose_nothing(house):
     nodes = house.cluster(kinds("sssvvv"), replicas=1)
     ready(nodes, 3)
     replica = next(node for node in nodes if node.kind != "s" and not is_primary(node))
     primary = named(nodes, primary_of(replica))
-    true(primary.kind == "s", "a replica of the other kind")
+    assert primary.kind == "s", "a replica of the other kind"
     with Load(nodes, keys=300) as follower:
         for successor, old in ((replica, primary), (primary, replica)):
             wait_until(lambda: has_data(successor), 20, "a replica with its data")
@@ -225,18 +219,15 @@ def failovers_by_hand_go_both_ways_and_lose_nothing(house):
         follower.check()
 
 
-@test
-def a_killed_primary_of_ours_is_replaced_by_theirs_and_comes_back(house):
+def test_a_killed_primary_of_ours_is_replaced_by_theirs_and_comes_back(house):
     killed_and_back(house.cluster(kinds("sssvvv"), replicas=1), lambda node: node.kind == kinds("s"))
 
 
-@test
-def a_killed_primary_of_theirs_is_replaced_by_ours_and_comes_back(house):
+def test_a_killed_primary_of_theirs_is_replaced_by_ours_and_comes_back(house):
     killed_and_back(house.cluster(kinds("vvvsss"), replicas=1), lambda node: node.kind == kinds("v"))
 
 
-@test
-def a_slot_under_way_survives_a_failover_of_either_side(house):
+def test_a_slot_under_way_survives_a_failover_of_either_side(house):
     """Valkey's primaries tell their replicas of open slots; ours learn it from the tool, which opens the slot anew."""
     nodes = house.cluster(kinds("vsvsvs"), replicas=1)
     ready(nodes, 3)
@@ -247,12 +238,12 @@ def a_slot_under_way_survives_a_failover_of_either_side(house):
                    if not isinstance(ask(first, "EXISTS", f"{{t{number}}}"), ErrorReply))
         slot = ask(first, "CLUSTER", "KEYSLOT", tag)
         for number in range(50):
-            equal(ask(first, "SET", f"{tag}{number}", number), b"OK")
+            assert ask(first, "SET", f"{tag}{number}", number) == b"OK"
         up_to_date(first)
-        equal(ask(second, "CLUSTER", "SETSLOT", slot, "IMPORTING", node_id(first)), b"OK")
-        equal(ask(first, "CLUSTER", "SETSLOT", slot, "MIGRATING", node_id(second)), b"OK")
+        assert ask(second, "CLUSTER", "SETSLOT", slot, "IMPORTING", node_id(first)) == b"OK"
+        assert ask(first, "CLUSTER", "SETSLOT", slot, "MIGRATING", node_id(second)) == b"OK"
         keys = ask(first, "CLUSTER", "GETKEYSINSLOT", slot, 20)
-        equal(ask(first, "MIGRATE", "127.0.0.1", second.port, "", 0, 10000, "KEYS", *keys), b"OK")
+        assert ask(first, "MIGRATE", "127.0.0.1", second.port, "", 0, 10000, "KEYS", *keys) == b"OK"
         up_to_date(first)
         up_to_date(second)
         for old in (first, second):
@@ -274,8 +265,7 @@ def a_slot_under_way_survives_a_failover_of_either_side(house):
         follower.check()
 
 
-@test
-def a_forgotten_node_is_forgotten_by_all(house):
+def test_a_forgotten_node_is_forgotten_by_all(house):
     nodes = house.cluster(kinds("svs"))
     for teller in nodes[:2]:
         more = house.node(kind=kinds("v"))
@@ -284,7 +274,7 @@ def a_forgotten_node_is_forgotten_by_all(house):
         name = node_id(more)
         more.process.kill()
         more.process.wait()
-        equal(ask(teller, "CLUSTER", "FORGET", name), b"OK")
+        assert ask(teller, "CLUSTER", "FORGET", name) == b"OK"
         wait_until(lambda: all(name not in str(lines(node)) for node in nodes), 20, "all to forget it")
 
 
@@ -306,13 +296,11 @@ def moved_to_orphan(house, home_kind):
     wait_until(lambda: all(has_data(node) for node in followers), 30, "replicas with their data")
 
 
-@test
-def a_replica_moves_from_ours_to_theirs_that_has_none(house):
+def test_a_replica_moves_from_ours_to_theirs_that_has_none(house):
     moved_to_orphan(house, "s")
 
 
-@test
-def a_replica_moves_from_theirs_to_ours_that_has_none(house):
+def test_a_replica_moves_from_theirs_to_ours_that_has_none(house):
     moved_to_orphan(house, "v")
 
 

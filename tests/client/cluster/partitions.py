@@ -145,10 +145,10 @@ def form(hosts):
     share = 16384 // 3
     for at, host in enumerate(hosts[:3]):
         last = 16383 if at == 2 else (at + 1) * share - 1
-        true(host.ask("CLUSTER", "ADDSLOTSRANGE", at * share, last) == b"OK", "the slots")
+        assert host.ask("CLUSTER", "ADDSLOTSRANGE", at * share, last) == b"OK", "the slots"
         host.ask("CLUSTER", "SET-CONFIG-EPOCH", at + 1)
     for host in hosts[1:]:
-        true(hosts[0].ask("CLUSTER", "MEET", host.address, PORT) == b"OK", "the meeting")
+        assert hosts[0].ask("CLUSTER", "MEET", host.address, PORT) == b"OK", "the meeting"
     for host in hosts:
         wait_until(lambda: host.ask("CLUSTER", "NODES").count(b" connected") == len(hosts), 20, "everybody to know everybody")
     first = hosts[0].ask("CLUSTER", "MYID")
@@ -224,20 +224,20 @@ def one_round(network, hosts, old, new, by_cable, first):
         time.sleep(0.2)
     finally:
         writer.stop()
-    true(writer.refused[1].startswith(b"CLUSTERDOWN"), f"{writer.refused[1]!r} is no reason")
-    true(writer.last_ok < cut + timeout + SLACK, f"writes were taken {writer.last_ok - cut:.1f} s after the cut")
-    true(writer.last_ok < taken_over, "two primaries took writes at the same time")
-    true(not old.is_ok() and old.is_primary(), "the minority knows that it is one")
+    assert writer.refused[1].startswith(b"CLUSTERDOWN"), f"{writer.refused[1]!r} is no reason"
+    assert writer.last_ok < cut + timeout + SLACK, f"writes were taken {writer.last_ok - cut:.1f} s after the cut"
+    assert writer.last_ok < taken_over, "two primaries took writes at the same time"
+    assert not old.is_ok() and old.is_primary(), "the minority knows that it is one"
     wait_until(lambda: all(host.is_ok() for host in rest), 10, "the majority to work")
     # On the majority's side a history goes on that the old primary knows nothing of.
     acknowledged = dict(writer.sure)
     read = lambda host, key: int(host.ask("GET", key) or -1)
     lost = [key for key, value in acknowledged.items() if read(new, key) < value]
-    true(not lost, f"{len(lost)} of {len(acknowledged)} acknowledged writes are lost: {lost[:5]}")
+    assert not lost, f"{len(lost)} of {len(acknowledged)} acknowledged writes are lost: {lost[:5]}"
     number = writer.next + 1_000_000
     for at in range(50):
         key = f"{{{tag}}}{at}"
-        true(new.ask("SET", key, number + at) == b"OK", "the majority takes writes")
+        assert new.ask("SET", key, number + at) == b"OK", "the majority takes writes"
         acknowledged[key] = number + at
     network.cable(old.number, "up") if by_cable else network.side(old.number, 0)
     wait_until(lambda: not old.is_primary(), 30, "the old primary to follow")
@@ -247,9 +247,9 @@ def one_round(network, hosts, old, new, by_cable, first):
     with old.client() as client:
         client.call("READONLY")
         for key, value in acknowledged.items():
-            true(int(client.call("GET", key)) >= value, f"{key} is lost on the old primary")
+            assert int(client.call("GET", key)) >= value, f"{key} is lost on the old primary"
         everything = [client.call("GET", f"{{{tag}}}{at}") for at in range(500)]
-    true(everything == [new.ask("GET", f"{{{tag}}}{at}") for at in range(500)], "two histories")
+    assert everything == [new.ask("GET", f"{{{tag}}}{at}") for at in range(500)], "two histories"
     print(f"      cut {'by cable' if by_cable else 'into two sides'}: refused after {writer.refused[0] - cut:.1f} s, replaced after "
           f"{taken_over - cut:.1f} s, {len(writer.sure)} of {writer.next - first} writes acknowledged", flush=True)
     return number + 100

@@ -27,8 +27,8 @@ def pair(house, redis=False):
     """Two primaries; the first has all slots, and what the second says of slots counts more."""
     nodes = [house.node(redis=redis) for _ in range(2)]
     for epoch, node in enumerate(nodes, 1):
-        equal(ask(node, "CLUSTER", "SET-CONFIG-EPOCH", epoch), b"OK")
-    equal(ask(nodes[0], "CLUSTER", "ADDSLOTSRANGE", 0, 16383), b"OK")
+        assert ask(node, "CLUSTER", "SET-CONFIG-EPOCH", epoch) == b"OK"
+    assert ask(nodes[0], "CLUSTER", "ADDSLOTSRANGE", 0, 16383) == b"OK"
     ask(nodes[0], "CLUSTER", "MEET", "127.0.0.1", nodes[1].port)
     wait_until(lambda: all(is_ok(node) for node in nodes), 20, "a cluster that works")
     return nodes
@@ -47,8 +47,7 @@ class Saves(Beside):
             time.sleep(0.0005)
 
 
-@test
-def slots_that_a_pipeline_moves_are_saved_together_and_survive_a_kill(house):
+def test_slots_that_a_pipeline_moves_are_saved_together_and_survive_a_kill(house):
     source, target = pair(house)
     new, count = node_id(target), 8192
     for node, left in ((target, "0-8191"), (source, "8192-16383")):
@@ -56,17 +55,16 @@ def slots_that_a_pipeline_moves_are_saved_together_and_survive_a_kill(house):
             found = client.pipeline([("CLUSTER", "SETSLOT", slot, "NODE", new) for slot in range(count)])
             node.process.kill()
         node.process.wait()
-        equal(set(found), {b"OK"})
-        true(len(saves.seen) < count / 8, f"{len(saves.seen)} saves")
+        assert set(found) == {b"OK"}
+        assert len(saves.seen) < count / 8, f"{len(saves.seen)} saves"
         conf = (Path(node.dir) / "nodes.conf").read_text().splitlines()
-        equal(next(line for line in conf if "myself" in line).split()[8:], [left])
+        assert next(line for line in conf if "myself" in line).split()[8:] == [left]
         node.start()
     wait_until(lambda: owners(source) == owners(target) and is_ok(source) and is_ok(target), 20, "both to agree")
-    equal([slots for _, slots in owners(source)], [slots for _, slots in sorted([(new, ["0-8191"]), (node_id(source), ["8192-16383"])])])
+    assert [slots for _, slots in owners(source)] == [slots for _, slots in sorted([(new, ["0-8191"]), (node_id(source), ["8192-16383"])])]
 
 
-@test
-def a_pipeline_of_slot_changes_is_answered_as_by_redis(house):
+def test_a_pipeline_of_slot_changes_is_answered_as_by_redis(house):
     def change(*words):
         return ("CLUSTER", "SETSLOT", *words)
 
@@ -107,12 +105,11 @@ def a_pipeline_of_slot_changes_is_answered_as_by_redis(house):
         return [re.sub("|".join(letters), lambda found: letters[found[0]], str(one)) for one in seen] + sorted(counted)
 
     ours, theirs = told(False), told(True)
-    equal([pair for pair in zip(ours, theirs) if pair[0] != pair[1]], [])
-    equal(len(ours), len(theirs))
+    assert [pair for pair in zip(ours, theirs) if pair[0] != pair[1]] == []
+    assert len(ours) == len(theirs)
 
 
-@test
-def no_write_is_acknowledged_and_left_behind_when_its_slot_goes(house):
+def test_no_write_is_acknowledged_and_left_behind_when_its_slot_goes(house):
     source, target = pair(house)
     to = node_id(target)
 
@@ -127,15 +124,15 @@ def no_write_is_acknowledged_and_left_behind_when_its_slot_goes(house):
     for name, way in ways.items():
         if name == "all":  # from here on the node is alone
             for node, other in ((source, target), (target, source)):
-                equal(ask(node, "CLUSTER", "FORGET", node_id(other)), b"OK")
-            equal(ask(source, "CLUSTER", "FLUSHSLOTS"), b"OK")
+                assert ask(node, "CLUSTER", "FORGET", node_id(other)) == b"OK"
+            assert ask(source, "CLUSTER", "FLUSHSLOTS") == b"OK"
             ask(source, "CONFIG", "SET", "cluster-node-timeout", 100)  # a node that had no slots waits for that long
         with source.client() as changer, source.client() as writer:
             for turn in range(8 if name in {"all", "reset"} else 60):
                 if name in {"all", "reset"}:
-                    equal(changer.call("CLUSTER", "ADDSLOTSRANGE", 0, 16383), b"OK")
+                    assert changer.call("CLUSTER", "ADDSLOTSRANGE", 0, 16383) == b"OK"
                     wait_until(lambda: is_ok(source), 10, "the node to serve again")
-                    equal(set(writer.pipeline([("SET", number, "") for number in range(50)])), {b"OK"})  # on all cores
+                    assert set(writer.pipeline([("SET", number, "") for number in range(50)])) == {b"OK"}  # on all cores
                     changer.must("FLUSHALL")
                 key, answers = f"{name}:{turn}", []
                 late = threading.Timer(turn % 8 / 5_000, lambda: answers.append(writer.call("SET", key, "value")))
@@ -143,11 +140,11 @@ def no_write_is_acknowledged_and_left_behind_when_its_slot_goes(house):
                 is_given = way(changer, changer.call("CLUSTER", "KEYSLOT", key))
                 late.join()
                 given[name] += is_given
-                true(not (is_given and answers == [b"OK"]), f"{name}: {key} is left behind")
+                assert not (is_given and answers == [b"OK"]), f"{name}: {key} is left behind"
                 if not is_given:
                     changer.must("DEL", key)
                     changer.call("CLUSTER", "FLUSHSLOTS")
-    true(min(given.values()) > 0, given)
+    assert min(given.values()) > 0, given
 
 
 if __name__ == "__main__":

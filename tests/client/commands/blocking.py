@@ -89,8 +89,7 @@ def keys(prefix, count):
 
 # --- one after the other ------------------------------------------------------------------------------------------------
 
-@test
-def a_timeout_answers_null_in_time_in_both_protocols(house):
+def test_a_timeout_answers_null_in_time_in_both_protocols(house):
     two, three = house.client(), house.client(resp=3)
     for command in (("BLPOP", "a", "b", "c"), ("BRPOP", "a"), ("BLMOVE", "a", "b", "LEFT", "RIGHT"),
                     ("BRPOPLPUSH", "a", "b"), ("BZPOPMIN", "a", "b"), ("BZPOPMAX", "c")):
@@ -99,16 +98,15 @@ def a_timeout_answers_null_in_time_in_both_protocols(house):
             client.send(*command, "0.05")
             _, raw = client.read()
             took = time.monotonic() - start
-            equal(raw, null, command[0])
-            true(0.045 <= took < 5, f"{command[0]} took {took} s")
+            assert raw == null, command[0]
+            assert 0.045 <= took < 5, f"{command[0]} took {took} s"
     for name, word in (("BLMPOP", "LEFT"), ("BZMPOP", "MAX")):
         two.send(name, "0.01", "2", "a", "b", word, "COUNT", "5")
-        equal(two.read()[1], b"*-1\r\n", name)
-    equal(info(two, "clients_in_timeout_table"), 0)
+        assert two.read()[1] == b"*-1\r\n", name
+    assert info(two, "clients_in_timeout_table") == 0
 
 
-@test
-def timeouts_that_make_no_sense_are_refused(house):
+def test_timeouts_that_make_no_sense_are_refused(house):
     client = house.client()
     for timeout, error in (("-1", "timeout is negative"), ("x", "timeout is not a float or out of range"),
                            ("nan", "timeout is not a float or out of range"), ("1e400", "timeout is out of range"),
@@ -116,30 +114,28 @@ def timeouts_that_make_no_sense_are_refused(house):
                            ("9223372036854775", "timeout is out of range")):
         for command in (("BLPOP", "a", timeout), ("BLMPOP", timeout, "1", "a", "LEFT"),
                         ("BLMOVE", "a", "b", "LEFT", "LEFT", timeout), ("BZPOPMAX", "a", timeout)):
-            equal(client.call(*command), ErrorReply(f"ERR {error}".encode()), str(command))
+            assert client.call(*command) == ErrorReply(f"ERR {error}".encode()), str(command)
 
 
-@test
-def data_that_is_there_is_taken_at_once_in_the_order_of_the_keys(house):
+def test_data_that_is_there_is_taken_at_once_in_the_order_of_the_keys(house):
     client = house.client()
     for number in range(20):
         first, second = f"first:{number}", f"second:{number}"
         client.must("RPUSH", second, "x", "y")
-        equal(client.call("BLPOP", first, second, "0"), [second.encode(), b"x"])
+        assert client.call("BLPOP", first, second, "0") == [second.encode(), b"x"]
         client.must("RPUSH", first, "a", "b", "c")
-        equal(client.call("BRPOP", first, second, "0"), [first.encode(), b"c"])
-        equal(client.call("BLMPOP", "0", "2", second, first, "RIGHT", "COUNT", "9"), [second.encode(), [b"y"]])
-        equal(client.call("BLMOVE", first, second, "LEFT", "RIGHT", "0"), b"a")
-        equal(client.call("BRPOPLPUSH", first, second, "0"), b"b")
-        equal(client.call("LRANGE", second, "0", "-1"), [b"b", b"a"])
+        assert client.call("BRPOP", first, second, "0") == [first.encode(), b"c"]
+        assert client.call("BLMPOP", "0", "2", second, first, "RIGHT", "COUNT", "9") == [second.encode(), [b"y"]]
+        assert client.call("BLMOVE", first, second, "LEFT", "RIGHT", "0") == b"a"
+        assert client.call("BRPOPLPUSH", first, second, "0") == b"b"
+        assert client.call("LRANGE", second, "0", "-1") == [b"b", b"a"]
         client.must("ZADD", "z" + first, "1", "a", "2.5", "b", "3", "c")
-        equal(client.call("BZPOPMIN", "z" + second, "z" + first, "0"), [b"z" + first.encode(), b"a", b"1"])
-        equal(client.call("BZPOPMAX", "z" + first, "0"), [b"z" + first.encode(), b"c", b"3"])
-        equal(client.call("BZMPOP", "0", "1", "z" + first, "MIN"), [b"z" + first.encode(), [[b"b", b"2.5"]]])
+        assert client.call("BZPOPMIN", "z" + second, "z" + first, "0") == [b"z" + first.encode(), b"a", b"1"]
+        assert client.call("BZPOPMAX", "z" + first, "0") == [b"z" + first.encode(), b"c", b"3"]
+        assert client.call("BZMPOP", "0", "1", "z" + first, "MIN") == [b"z" + first.encode(), [[b"b", b"2.5"]]]
 
 
-@test
-def clients_are_served_in_the_order_of_blocking(house):
+def test_clients_are_served_in_the_order_of_blocking(house):
     pusher = house.client()
     for number, many in ((0, False), (1, True), (2, False), (3, True)):
         key, other = f"fifo:{number}", f"elsewhere:{number}"
@@ -149,15 +145,14 @@ def clients_are_served_in_the_order_of_blocking(house):
             pusher.must("RPUSH", key, *elements)
         else:
             for element in elements:
-                equal(pusher.must("RPUSH", key, element), 1)
+                assert pusher.must("RPUSH", key, element) == 1
         for client, element in zip(waiting, elements):
-            equal(answer(client), [key.encode(), element.encode()], "first come, first served")
-        equal(pusher.call("EXISTS", key), 0)
-    equal(info(pusher, "total_blocking_keys"), 0)
+            assert answer(client) == [key.encode(), element.encode()], "first come, first served"
+        assert pusher.call("EXISTS", key) == 0
+    assert info(pusher, "total_blocking_keys") == 0
 
 
-@test
-def whatever_makes_a_key_serves_those_who_wait_for_it(house):
+def test_whatever_makes_a_key_serves_those_who_wait_for_it(house):
     pusher = house.client()
     ways = [
         lambda key: pusher.must("LPUSH", key, "v"),
@@ -176,46 +171,42 @@ def whatever_makes_a_key_serves_those_who_wait_for_it(house):
             key = f"made:{number}:{repeat}"
             client = house.block("BRPOP", "never:" + key, key, "0")
             way(key)
-            equal(answer(client), [key.encode(), b"v"], f"way {number}")
-            equal(pusher.call("EXISTS", key), 0)
+            assert answer(client) == [key.encode(), b"v"], f"way {number}"
+            assert pusher.call("EXISTS", key) == 0
     for key in keys("zmade", 4):
         client = house.block("BZPOPMIN", key, "0")
         pusher.must("ZADD", key + "x", "1", "v")
         pusher.must("ZUNIONSTORE", key, "2", key + "x", key + "y")
-        equal(answer(client), [key.encode(), b"v", b"1"])
+        assert answer(client) == [key.encode(), b"v", b"1"]
     pusher.must("FLUSHALL")
 
 
-@test
-def a_transaction_is_over_before_anybody_is_served(house):
+def test_a_transaction_is_over_before_anybody_is_served(house):
     pusher = house.client()
     for key in keys("unit", 6):
         client = house.block("BLPOP", key, "0")
-        equal(pusher.transaction([("RPUSH", key, "a"), ("LPUSH", key, "b"), ("SET", key + "s", "1"),
-                                  ("LLEN", key)]), [1, 2, b"OK", 2])
-        equal(answer(client), [key.encode(), b"b"])
+        assert pusher.transaction([("RPUSH", key, "a"), ("LPUSH", key, "b"), ("SET", key + "s", "1"),
+                                  ("LLEN", key)]) == [1, 2, b"OK", 2]
+        assert answer(client) == [key.encode(), b"b"]
         client = house.block("BRPOP", key + "n", "0")
-        equal(pusher.transaction([("RPUSH", key + "n", "a"), ("DEL", key + "n")]), [1, 1])
-        equal(pusher.transaction([("RPUSH", key + "n", "a"), ("LPOP", key + "n")]), [1, b"a"])
+        assert pusher.transaction([("RPUSH", key + "n", "a"), ("DEL", key + "n")]) == [1, 1]
+        assert pusher.transaction([("RPUSH", key + "n", "a"), ("LPOP", key + "n")]) == [1, b"a"]
         house.blocked(1)
         pusher.must("RPUSH", key + "n", "z")
-        equal(answer(client), [key.encode() + b"n", b"z"])
+        assert answer(client) == [key.encode() + b"n", b"z"]
 
 
-@test
-def nobody_blocks_in_a_transaction(house):
+def test_nobody_blocks_in_a_transaction(house):
     client = house.client()
     client.must("SET", "string", "x")
     for key in keys("multi", 4):
-        equal(client.transaction([("BLPOP", key, "0"), ("BLMOVE", key, key + "d", "LEFT", "LEFT", "0"),
+        assert client.transaction([("BLPOP", key, "0"), ("BLMOVE", key, key + "d", "LEFT", "LEFT", "0"),
                                   ("BLMPOP", "0", "2", key, key + "b", "LEFT"), ("BZPOPMIN", key, key + "z", "0"),
-                                  ("WAIT", "1", "0"), ("BLPOP", key, "x", "0")]),
-              [None, None, None, None, 0, None])
-        equal(client.transaction([("BLPOP", key, "0")]), [None])
+                                  ("WAIT", "1", "0"), ("BLPOP", key, "x", "0")]) == [None, None, None, None, 0, None]
+        assert client.transaction([("BLPOP", key, "0")]) == [None]
 
 
-@test
-def a_blocked_client_comes_before_the_next_command_even_when_its_element_goes_elsewhere(house):
+def test_a_blocked_client_comes_before_the_next_command_even_when_its_element_goes_elsewhere(house):
     """The commands behind the push never see the element, wherever it was moved and whatever else goes on."""
     stop = threading.Event()
 
@@ -238,48 +229,45 @@ def a_blocked_client_comes_before_the_next_command_even_when_its_element_goes_el
             house.blocked(1)
             if number % 3 == 0:
                 replies = pusher.pipeline([("RPUSH", source, "v"), ("LLEN", source), ("LPOP", source)])
-                equal(replies, [1, 0, None], "the pipeline behind the push")
+                assert replies == [1, 0, None], "the pipeline behind the push"
             elif number % 3 == 1:
-                equal(pusher.transaction([("RPUSH", source, "v"), ("LLEN", source), ("SET", target + "s", "1")]),
-                      [1, 1, b"OK"])
-                equal(reader.call("LPOP", source), None, "another client after EXEC")
+                assert pusher.transaction([("RPUSH", source, "v"), ("LLEN", source), ("SET", target + "s", "1")]) == [1, 1, b"OK"]
+                assert reader.call("LPOP", source) is None, "another client after EXEC"
             else:
-                equal(pusher.must("RPUSH", source, "v"), 1)
-                equal(reader.call("LRANGE", source, "0", "-1"), [], "another client")
-            equal(answer(mover), b"v")
-            equal(reader.call("LRANGE", target, "0", "-1"), [b"v"])
+                assert pusher.must("RPUSH", source, "v") == 1
+                assert reader.call("LRANGE", source, "0", "-1") == [], "another client"
+            assert answer(mover) == b"v"
+            assert reader.call("LRANGE", target, "0", "-1") == [b"v"]
     finally:
         stop.set()
         [thread.join() for thread in threads]
 
 
-@test
-def elements_go_along_chains_and_round_in_circles(house):
+def test_elements_go_along_chains_and_round_in_circles(house):
     pusher = house.client()
     for number in range(10):
         stops = [f"stop:{number}:{n}" for n in range(7)]
         movers = [house.block("BLMOVE", stops[n], stops[n + 1], "RIGHT", "LEFT", "0") for n in reversed(range(6))]
         last = house.block("BLPOP", stops[6], "0")
-        equal(pusher.must("RPUSH", stops[0], "v"), 1)
-        equal(answer(last), [stops[6].encode(), b"v"])
+        assert pusher.must("RPUSH", stops[0], "v") == 1
+        assert answer(last) == [stops[6].encode(), b"v"]
         for mover in movers:
-            equal(answer(mover), b"v")
-        equal(pusher.call("EXISTS", *stops), 0)
+            assert answer(mover) == b"v"
+        assert pusher.call("EXISTS", *stops) == 0
         one, other = f"one:{number}", f"other:{number}"
         there, back = house.block("BRPOPLPUSH", one, other, "0"), house.block("BRPOPLPUSH", other, one, "0")
         itself = house.block("BLMOVE", other, other, "LEFT", "RIGHT", "0")
-        equal(pusher.must("RPUSH", one, "v"), 1)
-        equal((answer(there), answer(back)), (b"v", b"v"))
-        equal(pusher.call("LRANGE", one, "0", "-1"), [b"v"])
+        assert pusher.must("RPUSH", one, "v") == 1
+        assert (answer(there), answer(back)) == (b"v", b"v")
+        assert pusher.call("LRANGE", one, "0", "-1") == [b"v"]
         pusher.must("RPUSH", other, "w")
-        equal(answer(itself), b"w")
-        equal(pusher.call("LRANGE", other, "0", "-1"), [b"w"])
+        assert answer(itself) == b"w"
+        assert pusher.call("LRANGE", other, "0", "-1") == [b"w"]
         house.end_test()
         pusher = house.client()
 
 
-@test
-def a_target_of_the_wrong_type_loses_nothing(house):
+def test_a_target_of_the_wrong_type_loses_nothing(house):
     pusher = house.client()
     for number in range(12):
         source, target = f"from:{number}", f"to:{number}"
@@ -287,27 +275,25 @@ def a_target_of_the_wrong_type_loses_nothing(house):
         mover = house.block("BLMOVE", source, target, "LEFT", "LEFT", "0")
         popper = house.block("BLPOP", source, "0")
         pusher.must("RPUSH", source, "v")
-        true(str(answer(mover)).startswith("b'WRONGTYPE"), "an error")
-        equal(answer(popper), [source.encode(), b"v"])
+        assert str(answer(mover)).startswith("b'WRONGTYPE"), "an error"
+        assert answer(popper) == [source.encode(), b"v"]
         house.end_test()
         pusher = house.client()
 
 
-@test
-def a_key_of_another_type_serves_nobody(house):
+def test_a_key_of_another_type_serves_nobody(house):
     pusher = house.client()
     for key in keys("type", 4):
         lists, sets = house.block("BLPOP", key, "0"), house.block("BZPOPMIN", key, "0")
         pusher.must("SET", key, "x")
         pusher.must("DEL", key)
         pusher.must("ZADD", key, "1", "m")
-        equal(answer(sets), [key.encode(), b"m", b"1"])
+        assert answer(sets) == [key.encode(), b"m", b"1"]
         pusher.must("RPUSH", key, "e")
-        equal(answer(lists), [key.encode(), b"e"])
+        assert answer(lists) == [key.encode(), b"e"]
 
 
-@test
-def a_key_of_another_type_stops_who_looks_at_it_before_the_one_that_has_come(house):
+def test_a_key_of_another_type_stops_who_looks_at_it_before_the_one_that_has_come(house):
     pusher = house.client()
     push = {"BLPOP": ("RPUSH", "{}", "e"), "BZPOPMAX": ("ZADD", "{}", "1", "e"), "XREAD": ("XADD", "{}", "*", "f", "e")}
     for command, words in push.items():
@@ -320,43 +306,41 @@ def a_key_of_another_type_stops_who_looks_at_it_before_the_one_that_has_come(hou
             pusher.must(*[word.format(names[good]) for word in words])
             found = answer(client)
             if wrong < good or command == "XREAD":
-                true(str(found).startswith("b'WRONGTYPE"), f"{command} {wrong} {good}: {found}")
+                assert str(found).startswith("b'WRONGTYPE"), f"{command} {wrong} {good}: {found}"
             else:
-                true(names[good].encode() in str(found).encode(), f"{command} {wrong} {good}: {found}")
+                assert names[good].encode() in str(found).encode(), f"{command} {wrong} {good}: {found}"
         # What was of another type and is no longer stops nobody.
         pusher.must("DEL", *names)
         client = house.block(command, *(streams if command == "XREAD" else (*names, "0")))
         pusher.must("SET", names[0], "x")
         pusher.must("DEL", names[0])
         pusher.must(*[word.format(names[1]) for word in words])
-        true("WRONGTYPE" not in str(answer(client)), f"{command} after DEL")
+        assert "WRONGTYPE" not in str(answer(client)), f"{command} after DEL"
 
 
-@test
-def unblocking_answers_as_told_and_once(house):
+def test_unblocking_answers_as_told_and_once(house):
     watcher = house.client()
     for key in keys("unblock", 4):
         for command in (("BLPOP", key, key + "2", "0"), ("BLMOVE", key, key + "2", "LEFT", "LEFT", "0"),
                         ("BZPOPMIN", key, "0"), ("WAIT", "3", "0")):
             client = house.client()
             number = client.must("CLIENT", "ID")
-            equal(watcher.call("CLIENT", "UNBLOCK", number), 0)
+            assert watcher.call("CLIENT", "UNBLOCK", number) == 0
             for reason in ((), ("TIMEOUT",), ("ERROR",)):
                 client.send(*command)
                 house.blocked(1)
-                equal(watcher.call("CLIENT", "UNBLOCK", number, *reason), 1)
-                equal(watcher.call("CLIENT", "UNBLOCK", number, *reason), 0)
+                assert watcher.call("CLIENT", "UNBLOCK", number, *reason) == 1
+                assert watcher.call("CLIENT", "UNBLOCK", number, *reason) == 0
                 if reason == ("ERROR",):
                     expected = ErrorReply(b"UNBLOCKED client unblocked via CLIENT UNBLOCK")
                 else:
                     expected = 0 if command[0] == "WAIT" else None
-                equal(answer(client), expected, f"{command} {reason}")
-            equal(client.call("PING"), b"PONG")
-    equal((info(watcher, "blocked_clients"), info(watcher, "total_blocking_keys")), (0, 0))
+                assert answer(client) == expected, f"{command} {reason}"
+            assert client.call("PING") == b"PONG"
+    assert (info(watcher, "blocked_clients"), info(watcher, "total_blocking_keys")) == (0, 0)
 
 
-@test
-def unblocking_and_pushing_at_once_have_one_winner(house):
+def test_unblocking_and_pushing_at_once_have_one_winner(house):
     killer, pusher, client = house.client(), house.client(), house.client()
     name = client.must("CLIENT", "ID")
     for number in range(150):
@@ -366,15 +350,14 @@ def unblocking_and_pushing_at_once_have_one_winner(house):
         killer.send("CLIENT", "UNBLOCK", name)
         pusher.send("RPUSH", key, "v")
         unblocked, length = answer(killer), answer(pusher)
-        equal(length, 1)
+        assert length == 1
         left = pusher.must("LLEN", key)
-        equal(answer(client), None if unblocked else [key.encode(), b"v"])
-        equal(left, unblocked, "the element is where the winner says")
+        assert answer(client) == (None if unblocked else [key.encode(), b"v"])
+        assert left == unblocked, "the element is where the winner says"
         pusher.must("DEL", key)
 
 
-@test
-def what_follows_a_blocking_command_waits_for_it(house):
+def test_what_follows_a_blocking_command_waits_for_it(house):
     client, pusher = house.client(), house.client()
     for number in range(10):
         key = f"pipe:{number}"
@@ -382,16 +365,15 @@ def what_follows_a_blocking_command_waits_for_it(house):
             ("SET", "before" + key, "1"), ("BLPOP", key, "0"), ("SET", "after" + key, "1"),
             ("BLPOP", key, "0.01"), ("INCR", "count" + key), ("BLMOVE", key + "m", key, "LEFT", "LEFT", "0"), ("PING",))))
         house.blocked(1)
-        equal(pusher.call("EXISTS", "before" + key, "after" + key), 1)
+        assert pusher.call("EXISTS", "before" + key, "after" + key) == 1
         pusher.must("RPUSH", key, "v")
-        equal([answer(client) for _ in range(5)], [b"OK", [key.encode(), b"v"], b"OK", None, 1])
+        assert [answer(client) for _ in range(5)] == [b"OK", [key.encode(), b"v"], b"OK", None, 1]
         house.blocked(1)
         pusher.must("RPUSH", key + "m", "w")
-        equal([answer(client) for _ in range(2)], [b"w", b"PONG"])
+        assert [answer(client) for _ in range(2)] == [b"w", b"PONG"]
 
 
-@test
-def a_long_pipeline_behind_a_blocked_client_is_kept_and_its_end_is_noticed(house):
+def test_a_long_pipeline_behind_a_blocked_client_is_kept_and_its_end_is_noticed(house):
     pusher = house.client()
     client = house.client()
     flood = encode("SET", "flood", "x" * 1000) * 2000
@@ -399,10 +381,10 @@ def a_long_pipeline_behind_a_blocked_client_is_kept_and_its_end_is_noticed(house
     house.blocked(1)
     client.send_raw(flood)
     time.sleep(0.1)
-    equal(pusher.call("EXISTS", "flood"), 0)
+    assert pusher.call("EXISTS", "flood") == 0
     pusher.must("RPUSH", "dam", "v")
-    equal(answer(client), [b"dam", b"v"])
-    equal({answer(client) for _ in range(2000)}, {b"OK"})
+    assert answer(client) == [b"dam", b"v"]
+    assert {answer(client) for _ in range(2000)} == {b"OK"}
     client.send("BLPOP", "dam", "0")
     client.send_raw(flood)
     house.blocked(1)
@@ -410,8 +392,7 @@ def a_long_pipeline_behind_a_blocked_client_is_kept_and_its_end_is_noticed(house
     house.blocked(0)
 
 
-@test
-def clients_that_vanish_take_nothing_with_them(house):
+def test_clients_that_vanish_take_nothing_with_them(house):
     pusher = house.client()
     for number in range(40):
         key = f"gone:{number}"
@@ -425,16 +406,15 @@ def clients_that_vanish_take_nothing_with_them(house):
             client.socket.shutdown(socket.SHUT_WR)
         else:
             listed = [line for line in pusher.must("CLIENT", "LIST").decode().split("\n") if " cmd=blpop " in line]
-            true(len(listed) == 1 and " flags=b " in listed[0], str(listed))
-            equal(pusher.must("CLIENT", "KILL", "ID", listed[0].split()[0].split("=")[1]), 1)
+            assert len(listed) == 1 and " flags=b " in listed[0], str(listed)
+            assert pusher.must("CLIENT", "KILL", "ID", listed[0].split()[0].split("=")[1]) == 1
         house.blocked(0)
         pusher.must("RPUSH", key, "v")
-        equal(pusher.call("LRANGE", key, "0", "-1"), [b"v"])
-    equal(info(pusher, "total_blocking_keys"), 0)
+        assert pusher.call("LRANGE", key, "0", "-1") == [b"v"]
+    assert info(pusher, "total_blocking_keys") == 0
 
 
-@test
-def nobody_waits_for_a_client_that_vanished_while_its_command_was_on_its_way(house):
+def test_nobody_waits_for_a_client_that_vanished_while_its_command_was_on_its_way(house):
     # Its keys are on several shards, which other transactions keep busy: it is gone before they are together.
     pusher, busy = house.client(), house.client()
     with busy.socket:
@@ -446,28 +426,26 @@ def nobody_waits_for_a_client_that_vanished_while_its_command_was_on_its_way(hou
             client.close()
             pusher.must("RPUSH", f"{key}:0", "v")
         house.blocked(0)
-    equal(info(pusher, "total_blocking_keys"), 0)
+    assert info(pusher, "total_blocking_keys") == 0
 
 
-@test
-def a_script_is_over_before_anybody_is_served_and_blocks_nobody(house):
+def test_a_script_is_over_before_anybody_is_served_and_blocks_nobody(house):
     pusher = house.client()
     if isinstance(pusher.call("EVAL", "return 1", "0"), ErrorReply):
         return "no scripts in this build"
     push = "redis.call('RPUSH', KEYS[1], 'a', 'b'); return redis.call('LLEN', KEYS[1])"
     for key in keys("script", 6):
         client = house.block("BRPOP", key, "0")
-        equal(pusher.pipeline([("EVAL", push, "1", key), ("LRANGE", key, "0", "-1")]), [2, [b"a"]])
-        equal(answer(client), [key.encode(), b"b"])
+        assert pusher.pipeline([("EVAL", push, "1", key), ("LRANGE", key, "0", "-1")]) == [2, [b"a"]]
+        assert answer(client) == [key.encode(), b"b"]
         mover = house.block("BLMOVE", key + "m", key + "t", "LEFT", "LEFT", "0")
-        equal(pusher.pipeline([("EVAL", push, "1", key + "m"), ("LLEN", key + "m")]), [2, 1])
-        equal(answer(mover), b"a")
+        assert pusher.pipeline([("EVAL", push, "1", key + "m"), ("LLEN", key + "m")]) == [2, 1]
+        assert answer(mover) == b"a"
         block = "return {redis.call('BLPOP', KEYS[1], 0), redis.call('BLMOVE', KEYS[1], 'd', 'LEFT', 'LEFT', 0), 'end'}"
-        equal(pusher.call("EVAL", block, "1", key + "none"), [None, None, b"end"])
+        assert pusher.call("EVAL", block, "1", key + "none") == [None, None, b"end"]
 
 
-@test
-def the_time_blocked_is_no_time_of_the_command_and_it_counts_once(house):
+def test_the_time_blocked_is_no_time_of_the_command_and_it_counts_once(house):
     watcher = house.client()
     watcher.must("CONFIG", "RESETSTAT")
     watcher.must("SLOWLOG", "RESET")
@@ -477,59 +455,55 @@ def the_time_blocked_is_no_time_of_the_command_and_it_counts_once(house):
         client = house.block("BLPOP", key, "0")
         time.sleep(0.15)
         watcher.must("RPUSH", key, "v")
-        equal(answer(client), [key.encode(), b"v"])
+        assert answer(client) == [key.encode(), b"v"]
         client.call("BLPOP", key, "0.001")
         number = client.must("CLIENT", "ID")
         client.send("BLPOP", key, "0")
         house.blocked(1)
-        equal(watcher.must("CLIENT", "UNBLOCK", number, "ERROR"), 1)
+        assert watcher.must("CLIENT", "UNBLOCK", number, "ERROR") == 1
         answer(client)
     line = [line for line in watcher.must("INFO", "commandstats").decode().split("\r\n") if line.startswith("cmdstat_blpop:")]
     facts = dict(part.split("=") for part in line[0].split(":")[1].split(","))
-    equal((facts["calls"], facts["rejected_calls"], facts["failed_calls"]), ("18", "0", "6"))
-    true(int(facts["usec"]) < 100_000, str(facts))
+    assert (facts["calls"], facts["rejected_calls"], facts["failed_calls"]) == ("18", "0", "6")
+    assert int(facts["usec"]) < 100_000, str(facts)
     logged = [entry[3][0] for entry in watcher.must("SLOWLOG", "GET", "50")]
-    true(b"BLPOP" not in logged, str(logged))
+    assert b"BLPOP" not in logged, str(logged)
     watcher.must("CONFIG", "SET", "slowlog-log-slower-than", before)
 
 
-@test
-def a_pause_holds_back_who_would_push_and_time_goes_on_for_who_waits(house):
+def test_a_pause_holds_back_who_would_push_and_time_goes_on_for_who_waits(house):
     pusher, admin = house.client(), house.client()
     waiting = house.block("BLPOP", "paused", "0")
     giving_up = house.block("BLPOP", "paused", "0.2")
     admin.must("CLIENT", "PAUSE", "600", "WRITE")
     pusher.send("RPUSH", "paused", "v", "w")
-    equal(answer(giving_up), None)
+    assert answer(giving_up) is None
     admin.must("CLIENT", "UNPAUSE")
-    equal(answer(pusher), 2)
-    equal(answer(waiting), [b"paused", b"v"])
+    assert answer(pusher) == 2
+    assert answer(waiting) == [b"paused", b"v"]
 
 
-@test
-def waiting_for_replicas_ends_with_its_time(house):
+def test_waiting_for_replicas_ends_with_its_time(house):
     client = house.client()
     start = time.monotonic()
-    equal(client.call("WAIT", "1", "60"), 0)
-    true(time.monotonic() - start >= 0.055, "it waited")
-    equal(client.call("WAIT", "0", "0"), 0)
-    equal(client.call("WAITAOF", "0", "1", "20"), [0, 0])
-    equal(client.call("WAITAOF", "1", "0", "0"),
-          ErrorReply(b"ERR WAITAOF cannot be used when numlocal is set but appendonly is disabled."))
+    assert client.call("WAIT", "1", "60") == 0
+    assert time.monotonic() - start >= 0.055, "it waited"
+    assert client.call("WAIT", "0", "0") == 0
+    assert client.call("WAITAOF", "0", "1", "20") == [0, 0]
+    assert client.call("WAITAOF", "1", "0", "0") == ErrorReply(b"ERR WAITAOF cannot be used when numlocal is set but appendonly is disabled.")
 
 
-@test
-def many_clients_on_one_key_are_all_served(house):
+def test_many_clients_on_one_key_are_all_served(house):
     count = 500
     pusher = house.client()
     clients = [house.client() for _ in range(count)]
     for client in clients:
         client.send("BLPOP", "crowd", "crowd:2", "crowd", "0")
     house.blocked(count)
-    equal(info(pusher, "total_blocking_keys"), 2)
+    assert info(pusher, "total_blocking_keys") == 2
     for start in range(0, count, 50):
         pusher.must("RPUSH", "crowd" if start % 100 else "crowd:2", *(str(n) for n in range(start, start + 50)))
-    equal(sorted(int(answer(client)[1]) for client in clients), list(range(count)))
+    assert sorted(int(answer(client)[1]) for client in clients) == list(range(count))
     house.blocked(0)
 
 
@@ -577,7 +551,7 @@ def pushing(house, account, lists, seed, until):
                 client.must("RPUSH", temporary, *names)
                 client.must("RENAMENX", temporary, key)
                 while (moved := client.call("LMOVE", temporary, key, "LEFT", "LEFT")) is not None:
-                    true(not isinstance(moved, ErrorReply), str(moved))
+                    assert not isinstance(moved, ErrorReply), str(moved)
             else:
                 client.pipeline([("RPUSH", rand.choice(lists), name) for name in names])
             if rand.random() < 0.3:
@@ -650,8 +624,7 @@ def unblocking(house, account, lists, seed, until):
             time.sleep(0.003)
 
 
-@test
-def every_element_is_given_out_once_whatever_clients_do(house):
+def test_every_element_is_given_out_once_whatever_clients_do(house):
     account, lists = Account(), keys("list", 9)
     until = time.monotonic() + house.options.seconds
     rand = random.Random(house.options.seed)
@@ -666,7 +639,7 @@ def every_element_is_given_out_once_whatever_clients_do(house):
     threads = [threading.Thread(target=role, args=(work, rand.randrange(1 << 30))) for work in roles]
     [thread.start() for thread in threads]
     [thread.join() for thread in threads]
-    equal(account.problems, [])
+    assert account.problems == []
     client = house.client()
     house.blocked(0)
     left = []
@@ -674,9 +647,9 @@ def every_element_is_given_out_once_whatever_clients_do(house):
         left.extend(name.decode() for name in client.must("LRANGE", key, "0", "-1"))
     account.get(left)
     twice = [name for name, count in account.got.items() if count > 1]
-    equal(twice, [], "given out twice")
-    equal(sorted(account.pushed - set(account.got)), [], "lost")
-    equal(sorted(set(account.got) - account.pushed), [], "out of nowhere")
+    assert twice == [], "given out twice"
+    assert sorted(account.pushed - set(account.got)) == [], "lost"
+    assert sorted(set(account.got) - account.pushed) == [], "out of nowhere"
     support.wait_until(lambda: info(client, "total_blocking_keys") == 0, 5, "no blocking keys")
     return f"{len(account.pushed)} elements, {len(left)} left"
 

@@ -19,8 +19,8 @@ import sys
 import time
 
 import grammar
-import grammar_newer
-import grammar_streams
+from grammar import newer as grammar_newer
+from grammar import streams as grammar_streams
 import support
 from support import encode
 

@@ -89,7 +89,7 @@ def look(client, key):
 
 def compare(one, other, keys):
     for key in keys:
-        expect(look(other, key), look(one, key), f"{key.decode()} on the other side")
+        assert look(other, key) == look(one, key), f"{key.decode()} on the other side"
 
 
 def reads_ours(name):
@@ -102,7 +102,7 @@ def payloads(options):
         ours, theirs = here.client(), there.client()
         keys = fill(theirs)
         for key in keys:
-            expect(ours.call("RESTORE", key, 0, theirs.call("DUMP", key)), b"OK", f"RESTORE of {key}")
+            assert ours.call("RESTORE", key, 0, theirs.call("DUMP", key)) == b"OK", f"RESTORE of {key}"
             time_there = theirs.call("PEXPIRETIME", key)
             if time_there > 0:
                 ours.call("PEXPIREAT", key, time_there)
@@ -112,9 +112,9 @@ def payloads(options):
             reply = theirs.call("RESTORE", key, 0, ours.call("DUMP", key))
             if isinstance(reply, ErrorReply):
                 is_timed = b"hash" in key and b"plain" not in key
-                expect((is_timed, reads_ours(options.peer)), (True, False), f"RESTORE of {key}: {reply}")
+                assert (is_timed, reads_ours(options.peer)) == (True, False), f"RESTORE of {key}: {reply}"
             elif ours.call("PEXPIRETIME", key) < 0:
-                expect(look(theirs, key), look(ours, key), key)
+                assert look(theirs, key) == look(ours, key), key
 
 
 def moves(options):
@@ -124,14 +124,14 @@ def moves(options):
         before = [look(ours, key) for key in keys]
         for source, target, client in ((ours, there, theirs), (theirs, here, ours)):
             for key in keys:
-                expect(source.call("MIGRATE", "127.0.0.1", target.port, key, 0, 5000), b"OK", f"MIGRATE of {key}")
-            expect(source.call("DBSIZE"), 0, "keys that stayed")
+                assert source.call("MIGRATE", "127.0.0.1", target.port, key, 0, 5000) == b"OK", f"MIGRATE of {key}"
+            assert source.call("DBSIZE") == 0, "keys that stayed"
             for key, known in zip(keys, before):
                 found = look(client, key)
                 # A key's own expiry travels as the time that is left.
                 if known[1] != found[1] and isinstance(found[1], int) and abs(found[1] - known[1]) < 5000:
                     found = (found[0], known[1], *found[2:])
-                expect(found, known, key)
+                assert found == known, key
 
 
 def files(options):
@@ -146,7 +146,7 @@ def files(options):
             compare(theirs, ours, keys)
             ours.call("SAVE")
             with open(os.path.join(here.dir, "dump.rdb"), "rb") as file:
-                expect(file.read(9), b"REDIS0012", "the version of a file with fields that expire")
+                assert file.read(9) == b"REDIS0012", "the version of a file with fields that expire"
             if reads_ours(options.peer):
                 back = peer(options.peer)
                 shutil.copy(os.path.join(here.dir, "dump.rdb"), back.dir)
@@ -208,7 +208,7 @@ def follow(options):
         with peer(options.peer) as there, slotwise(options.slotwise, options.shards, how) as here:
             lead(here, there, "a primary of the other server")
             calls = here.client().call("INFO", "commandstats").split(b"cmdstat_replconf:")[1].split()[0]
-            expect(calls.rsplit(b",", 2)[1:], [b"rejected_calls=0", b"failed_calls=0"], "what the replica said of itself")
+            assert calls.rsplit(b",", 2)[1:] == [b"rejected_calls=0", b"failed_calls=0"], "what the replica said of itself"
 
 
 def restart(options):
@@ -231,9 +231,9 @@ def restart(options):
             time.sleep(0.6)
             here.start()
             ours = here.client()
-            expect([look(ours, key) for key in keys], before, f"after a restart {extra}")
-            expect(ours.call("HPEXPIRETIME", "later", "FIELDS", 1, "a"), [FAR], "a time in the log")
-            expect(ours.call("HGETALL", "short"), [b"b", b"2"], "a field whose time came")
+            assert [look(ours, key) for key in keys] == before, f"after a restart {extra}"
+            assert ours.call("HPEXPIRETIME", "later", "FIELDS", 1, "a") == [FAR], "a time in the log"
+            assert ours.call("HGETALL", "short") == [b"b", b"2"], "a field whose time came"
             wait_until(lambda: ours.call("HLEN", "short") == 1, 5, "its removal")
 
 
@@ -241,12 +241,12 @@ def back(options):
     here = slotwise(options.slotwise, options.shards, (*DEBUG, "--rdb-version", "10", "--compat-version", "7.2"))
     with here:
         ours = here.client()
-        expect(ours.call("HELLO")[3], b"7.2.4", "the version in HELLO")
+        assert ours.call("HELLO")[3] == b"7.2.4", "the version in HELLO"
         ours.call("XGROUP", "CREATE", "stream", "group", 0, "MKSTREAM")
         full = ours.call("XINFO", "STREAM", "stream", "FULL")
-        expect([len(ours.call("XINFO", "STREAM", "stream")), len(full), len(full[-1][0])], [20, 18, 14], "the XINFO fields of 7.2")
+        assert [len(ours.call("XINFO", "STREAM", "stream")), len(full), len(full[-1][0])] == [20, 18, 14], "the XINFO fields of 7.2"
         sent(ours, "producer", "1")
-        expect(len(ours.call("XINFO", "STREAM", "stream")), 32, "the XINFO fields of a stream with an idempotent producer")
+        assert len(ours.call("XINFO", "STREAM", "stream")) == 32, "the XINFO fields of a stream with an idempotent producer"
         ours.call("HSET", "hash", "a", 1, "b", "two")
         ours.call("HPEXPIREAT", "hash", FAR, "FIELDS", 1, "a")
         file = os.path.join(os.fsdecode(ours.call("CONFIG", "GET", "dir")[1]), "dump.rdb")
@@ -256,12 +256,12 @@ def back(options):
             ours.call(save)
             wait_until(lambda: os.path.exists(file), 10, save)
             with open(file, "rb") as opened:
-                expect(opened.read(9), b"REDIS0010", f"the version of a file by {save}")
+                assert opened.read(9) == b"REDIS0010", f"the version of a file by {save}"
         here.process.kill()
         here.process.wait()
         here.start()
         ours = here.client()
-        expect(ours.call("HPEXPIRETIME", "hash", "FIELDS", 2, "a", "b"), [-1, -1], "times that were left out")
+        assert ours.call("HPEXPIRETIME", "hash", "FIELDS", 2, "a", "b") == [-1, -1], "times that were left out"
 
 
 def streams(options):
@@ -274,9 +274,9 @@ def streams(options):
         ours.call("XGROUP", "CREATE", "stream", "group", 0)
         ours.call("XREADGROUP", "GROUP", "group", "consumer", "COUNT", 5, "STREAMS", "stream", ">")
         ours.call("XACK", "stream", "group", "2-1", "4-1")
-        expect(ours.call("XTRIM", "stream", "MAXLEN", 1, "ACKED"), 2, "entries that went")
-        expect(ours.call("XNACK", "stream", "group", "FAIL", "IDS", 2, "1-1", "3-1"), 2, "entries given back")
-        expect(ours.call("XACKDEL", "stream", "group", "DELREF", "IDS", 1, "5-1"), [1], "XACKDEL")
+        assert ours.call("XTRIM", "stream", "MAXLEN", 1, "ACKED") == 2, "entries that went"
+        assert ours.call("XNACK", "stream", "group", "FAIL", "IDS", 2, "1-1", "3-1") == 2, "entries given back"
+        assert ours.call("XACKDEL", "stream", "group", "DELREF", "IDS", 1, "5-1") == [1], "XACKDEL"
         ours.call("XREADGROUP", "GROUP", "group", "", "STREAMS", "stream", ">")
 
         def shown(client):
@@ -290,22 +290,22 @@ def streams(options):
             client.call("REPLICAOF", "127.0.0.1", here.port)
             wait_until(lambda: b"master_link_status:up" in client.call("INFO", "replication"), 30, what)
             wait_until(lambda: shown(client) == shown(ours), 10, what)
-            expect(ours.call("XNACK", "stream", "group", "FAIL", "IDS", 1, "6-1"), 1, "an entry more that is given back")
+            assert ours.call("XNACK", "stream", "group", "FAIL", "IDS", 1, "6-1") == 1, "an entry more that is given back"
             wait_until(lambda: shown(client) == shown(ours), 10, what)
             ours.call("XCLAIM", "stream", "group", "", 9000000, "6-1", "RETRYCOUNT", 1)
             wait_until(lambda: shown(client) == shown(ours), 10, what)
             client.call("REPLICAOF", "NO", "ONE")
             ours.call("DEL", "copy")
-            expect(ours.call("RESTORE", "copy", 0, client.call("DUMP", "stream")), b"OK", f"a payload of {what}")
-            expect(ours.call("XPENDING", "copy", "group"), ours.call("XPENDING", "stream", "group"), f"a payload of {what}")
+            assert ours.call("RESTORE", "copy", 0, client.call("DUMP", "stream")) == b"OK", f"a payload of {what}"
+            assert ours.call("XPENDING", "copy", "group") == ours.call("XPENDING", "stream", "group"), f"a payload of {what}"
 
         before = shown(ours)
-        expect(before[3], [(b"1-1", b"", -1, 1), (b"3-1", b"", -1, 1), (b"6-1", b"", 0, 1)], "what is pending")
-        expect(before[4], [(b"6-1", b"", 0, 1)], "what the consumer with the empty name has")
+        assert before[3] == [(b"1-1", b"", -1, 1), (b"3-1", b"", -1, 1), (b"6-1", b"", 0, 1)], "what is pending"
+        assert before[4] == [(b"6-1", b"", 0, 1)], "what the consumer with the empty name has"
         wait_until(lambda: shown(theirs) == before, 10, "the replica")
         for command in (("DEBUG", "RELOAD"), ("DEBUG", "LOADAOF")):
             ours.call(*command)
-            expect(shown(ours), before, " ".join(command))
+            assert shown(ours) == before, " ".join(command)
         with peer(options.peer) as newest:
             if newest.client().call("COMMAND", "INFO", "XNACK") != [None]:
                 follows(newest, "a replica of Redis 8.8")
@@ -330,9 +330,9 @@ def producers(options):
         known |= {own: sent(ours, "after", own) for own in ("c", "d")}
         gone = ours.call("XADD", "stream", "IDMP", "after", "gone", "MAXLEN", "0", "*", "field", "value")
         known["e"] = ours.call("XADD", "stream", "MAXLEN", "~", "5", "IDMP", "after", "e", "KEEPREF", "*", "field", "value")
-        expect(sent(ours, "after", "gone"), gone, "an entry that was trimmed at once")
+        assert sent(ours, "after", "gone") == gone, "an entry that was trimmed at once"
         alone = ours.call("XADD", "alone", "IDMPAUTO", "p", "*", "a", "1", "b", "2")
-        expect(ours.call("XADD", "alone", "IDMPAUTO", "p", "*", "b", "2", "a", "1"), alone, "the same content")
+        assert ours.call("XADD", "alone", "IDMPAUTO", "p", "*", "b", "2", "a", "1") == alone, "the same content"
 
         def shown(client):
             found = [client.call("XINFO", "STREAM", key, "FULL") for key in ("stream", "alone")]
@@ -340,25 +340,25 @@ def producers(options):
 
         def remembers(client, what):
             for own, ident in known.items():
-                expect(sent(client, "before" if own in ("1", "b", "x" * 40) else "after", own), ident, f"{own} at {what}")
-            expect(client.call("XADD", "alone", "IDMP", "p", "new", "*", "a", "1") > alone, True, what)
+                assert sent(client, "before" if own in ("1", "b", "x" * 40) else "after", own) == ident, f"{own} at {what}"
+            assert (client.call("XADD", "alone", "IDMP", "p", "new", "*", "a", "1") > alone) == True, what
 
         before = shown(ours)
-        expect(before[0][b"idmp-duration"], 5000, "from the configuration")
+        assert before[0][b"idmp-duration"] == 5000, "from the configuration"
         for client in followers:
             wait_until(lambda: shown(client)[1] == before[1], 10, "a replica")
             found = shown(client)[0]
             # Redis counts what is told to it of an entry that has gone as well.
-            expect({**found, b"iids-added": 0}, {**before[0], b"iids-added": 0}, "a replica")
+            assert {**found, b"iids-added": 0} == {**before[0], b"iids-added": 0}, "a replica"
         for command in (("DEBUG", "RELOAD"), ("DEBUG", "LOADAOF"), ("BGREWRITEAOF",), ("DEBUG", "LOADAOF")):
             ours.call(*command)
             wait_until(lambda: b"aof_rewrite_in_progress:0" in ours.call("INFO", "persistence"), 30, "the rewrite")
-            expect(shown(ours), before, " ".join(command))
-        expect(saved_version(ours, here), b"REDIS0013", "the version of a file with producers")
+            assert shown(ours) == before, " ".join(command)
+        assert saved_version(ours, here) == b"REDIS0013", "the version of a file with producers"
         for client in followers:
             client.call("REPLICAOF", "NO", "ONE")
-            expect(ours.call("RESTORE", "copy", 0, client.call("DUMP", "stream")), b"OK", "a payload")
-            expect(sent(ours, "after", "d", key="copy"), known["d"], "an entry that is known from a payload")
+            assert ours.call("RESTORE", "copy", 0, client.call("DUMP", "stream")) == b"OK", "a payload"
+            assert sent(ours, "after", "d", key="copy") == known["d"], "an entry that is known from a payload"
             ours.call("DEL", "copy")
             remembers(client, "a replica that was promoted")
         if len(followers) > 1:
@@ -369,7 +369,7 @@ def producers(options):
                 followers[1].call("XADD", "alone", "IDMPAUTO", "p", "*", "a", "9")
             wait_until(lambda: shown(ours) == shown(followers[1]), 10, "a replica of Redis")
             ours.call("REPLICAOF", "NO", "ONE")
-            expect(sent(ours, "last", "2"), last[1], "what Redis was sent before")
+            assert sent(ours, "last", "2") == last[1], "what Redis was sent before"
         ours.call("DEL", "stream", "alone")
         wait_until(lambda: saved_version(ours, here) == b"REDIS0010", 10, "a file that older servers read")
 
@@ -379,20 +379,20 @@ def details(options):
         ours = here.client()
         for command, flags in (("SET k v IFNE w", b"RW update"), ("SET k v IFEQ w GET", b"RW access update"),
                                ("SET k IFEQ", b"OW update"), ("DELEX k", b"RM delete"), ("DELEX k IFDEQ 0", b"RW delete")):
-            expect(ours.call("COMMAND", "GETKEYSANDFLAGS", *command.split()), [[b"k", flags.split()]], command)
+            assert ours.call("COMMAND", "GETKEYSANDFLAGS", *command.split()) == [[b"k", flags.split()]], command
         for subcommand in (b"GETUSER", b"DELUSER"):
             ours.call("ACL", subcommand, "alice")
-            expect(ours.call("SLOWLOG", "GET", 1)[0][3], [b"ACL", subcommand, b"(redacted)"], "a user name in the slow log")
+            assert ours.call("SLOWLOG", "GET", 1)[0][3] == [b"ACL", subcommand, b"(redacted)"], "a user name in the slow log"
 
         def lua(marks, code):
             return ours.call("EVAL", f"cjson.decode_array_with_array_mt({marks}) {code}", 0)
 
         round_trip = "return cjson.encode(cjson.decode('[[],{},[7]]'))"
-        expect(lua("true", round_trip), b"[[],{},[7]]", "marked arrays")
-        expect(lua("false", round_trip), b"[{},{},[7]]", "unmarked arrays")
-        expect(lua("false", "return cjson.encode(setmetatable({}, {__is_cjson_array = 1}))"), b"[]", "a script's own mark")
+        assert lua("true", round_trip) == b"[[],{},[7]]", "marked arrays"
+        assert lua("false", round_trip) == b"[{},{},[7]]", "unmarked arrays"
+        assert lua("false", "return cjson.encode(setmetatable({}, {__is_cjson_array = 1}))") == b"[]", "a script's own mark"
         refused = lua("true", "rawset(getmetatable(cjson.decode('[1]')), 'leak', 1)")
-        expect("readonly table" in str(refused), True, f"writing to the array metatable ({refused})")
+        assert ("readonly table" in str(refused)) == True, f"writing to the array metatable ({refused})"
 
         for number in range(50):
             ours.call("SET", number, "value")

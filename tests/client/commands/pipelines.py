@@ -67,26 +67,23 @@ def interrupted(server, row, clients=12, rounds=40):
 
 # --- nobody in between ------------------------------------------------------------------------------------------------
 
-@test
-def what_one_write_brings_for_a_shard_is_not_interrupted_by_others(house):
+def test_what_one_write_brings_for_a_shard_is_not_interrupted_by_others(house):
     for options in ((), ("--pipeline-order", "strict"), ("--borrow", "no")):
         with house.server(*options) as server:
             for row in ROWS:
                 wrong = interrupted(server, row)
-                equal(len(wrong), 0, f"{options} {row[0]}, interrupted, as in {wrong[:1]}")
+                assert len(wrong) == 0, f"{options} {row[0]}, interrupted, as in {wrong[:1]}"
 
 
-@test
-def nor_is_it_while_the_server_looks_at_every_command(house):
+def test_nor_is_it_while_the_server_looks_at_every_command(house):
     with house.server() as server, server.client() as monitor:
         monitor.must("MONITOR")  # which makes all commands go the long way
         for row in ROWS[:3]:
             wrong = interrupted(server, row, clients=6, rounds=20)
-            equal(len(wrong), 0, f"{row[0]}, interrupted, as in {wrong[:1]}")
+            assert len(wrong) == 0, f"{row[0]}, interrupted, as in {wrong[:1]}"
 
 
-@test
-def a_blocked_client_is_served_by_a_pipeline_over_several_shards(house):
+def test_a_blocked_client_is_served_by_a_pipeline_over_several_shards(house):
     server = house.common()
     with server.client() as first, server.client() as second, server.client() as pusher:
         first.send("BLMOVE", "A", "B", "LEFT", "LEFT", "0")
@@ -94,15 +91,14 @@ def a_blocked_client_is_served_by_a_pipeline_over_several_shards(house):
         runtime.wait_until(lambda: b"blocked_clients:2" in pusher.must("INFO", "clients"), 10, "two blocked clients")
         found = pusher.pipeline([("SET", "x", "1"), ("RPUSH", "A", "a"), ("RPUSH", "K", "k"), ("LPOP", "A"),
                                  ("LPOP", "K"), ("LPOP", "B")])
-        equal(found, [b"OK", 1, 1, None, None, b"a"])
-        equal(first.read()[0].value(), b"a")
-        equal(second.read()[0].value(), [b"K", b"k"])
+        assert found == [b"OK", 1, 1, None, None, b"a"]
+        assert first.read()[0].value() == b"a"
+        assert second.read()[0].value() == [b"K", b"k"]
 
 
 # --- whose turn it is -------------------------------------------------------------------------------------------------
 
-@test
-def a_request_is_judged_by_what_the_client_is_when_its_turn_comes(house):
+def test_a_request_is_judged_by_what_the_client_is_when_its_turn_comes(house):
     many = encode("MSET", *[word for number in range(8) for word in (f"k{number}", "v")])
     long = encode("SET", "long", "x" * 20_000)
     with house.server() as server, server.client() as admin:
@@ -110,49 +106,46 @@ def a_request_is_judged_by_what_the_client_is_when_its_turn_comes(house):
         for door in (encode("AUTH", "secret"), encode("HELLO", "2", "AUTH", "default", "secret"), b'AUTH "secret"\r\n'):
             for request in (many, long):
                 found = exchange(server, door + request + encode("QUIT"))
-                true(found.endswith(b"+OK\r\n+OK\r\n") and b"unauth" not in found, f"{door} {found[-80:]}")
+                assert found.endswith(b"+OK\r\n+OK\r\n") and b"unauth" not in found, f"{door} {found[-80:]}"
         refused = exchange(server, encode("AUTH", "wrong") + many)
-        true(refused.endswith(b"-ERR Protocol error: unauthenticated multibulk length\r\n"), refused)
+        assert refused.endswith(b"-ERR Protocol error: unauthenticated multibulk length\r\n"), refused
 
 
-@test
-def a_refused_command_uses_up_client_reply_skip(house):
+def test_a_refused_command_uses_up_client_reply_skip(house):
     server = house.common()
     with connect(server) as sock:
         for refused in (b"nosuch", b"get", b"config nosuch", b"incr a b", b"client", b"set k", b"multi x", b"exec x"):
             found = answers(sock, b"client reply skip\r\n" + refused + b"\r\nping one\r\nping two\r\n", 18)
-            equal(found, b"$3\r\none\r\n$3\r\ntwo\r\n", refused)
+            assert found == b"$3\r\none\r\n$3\r\ntwo\r\n", refused
         with server.client() as admin:
             admin.must("ACL", "SETUSER", "reader", "on", "nopass", "+@all", "-get")
         found = answers(sock, b"auth reader x\r\nclient reply skip\r\nget k\r\nping one\r\nping two\r\n", 23)
-        equal(found, b"+OK\r\n$3\r\none\r\n$3\r\ntwo\r\n", "a command that its user may not run")
+        assert found == b"+OK\r\n$3\r\none\r\n$3\r\ntwo\r\n", "a command that its user may not run"
 
 
-@test
-def a_refused_command_uses_up_client_caching(house):
+def test_a_refused_command_uses_up_client_caching(house):
     server = house.common()
     for mode, word, tracked in (("OPTOUT", "NO", True), ("OPTIN", "YES", False)):
         for refused in (("NOSUCH",), ("GET",), ("CONFIG", "NOSUCH"), ("EXEC", "x")):
             with server.client(resp=3) as client, server.client() as other:
                 client.must("CLIENT", "TRACKING", "ON", mode)
                 client.must("CLIENT", "CACHING", word)
-                true(isinstance(client.call(*refused), ErrorReply), refused)
+                assert isinstance(client.call(*refused), ErrorReply), refused
                 client.call("GET", "cached")
                 other.must("SET", "cached", "new")
                 client.send_raw(encode("ECHO", "over"))
                 found = b""
                 while not found.endswith(b"over\r\n"):
                     found += client.socket.recv(4096)
-                equal(b"invalidate" in found, tracked, f"{mode} {word} {refused}")
+                assert (b"invalidate" in found) == tracked, f"{mode} {word} {refused}"
 
 
-@test
-def reset_is_the_last_thing_that_a_monitor_reads(house):
+def test_reset_is_the_last_thing_that_a_monitor_reads(house):
     server = house.common()
     with server.client() as busy:
         for _ in range(30):
             with connect(server) as sock:
-                equal(answers(sock, encode("MONITOR"), 5), b"+OK\r\n")
+                assert answers(sock, encode("MONITOR"), 5) == b"+OK\r\n"
                 busy.send_raw(b"".join(encode("SET", f"k{number}", "v") for number in range(50)))
                 sock.sendall(encode("RESET"))
                 found = b""
@@ -160,28 +153,26 @@ def reset_is_the_last_thing_that_a_monitor_reads(house):
                     found += sock.recv(65536)
                 runtime.support.drain(busy, 50)
                 after = found.split(b"+RESET\r\n")[1] + answers(sock, encode("PING"), 7)
-                equal(after, b"+PONG\r\n")
-                equal(select.select([sock], [], [], 0)[0], [], "nothing more")
+                assert after == b"+PONG\r\n"
+                assert select.select([sock], [], [], 0)[0] == [], "nothing more"
 
 
-@test
-def a_question_about_slow_commands_knows_those_before_it_in_its_pipeline(house):
+def test_a_question_about_slow_commands_knows_those_before_it_in_its_pipeline(house):
     with house.server("--enable-debug-command", "yes") as server, server.client() as client:
         client.must("CONFIG", "SET", "slowlog-log-slower-than", "50000")
         client.must("CLIENT", "SETNAME", "asker")
         client.must("CONFIG", "SET", "latency-monitor-threshold", "50")
         sleep = ("DEBUG", "SLEEP", "0.06")
         entries = client.pipeline([("SLOWLOG", "RESET"), sleep, ("SLOWLOG", "GET", "1")])[2]
-        equal([(entry[3], entry[5]) for entry in entries], [([word.encode() for word in sleep], b"asker")])
+        assert [(entry[3], entry[5]) for entry in entries] == [([word.encode() for word in sleep], b"asker")]
         found = client.pipeline([("LATENCY", "RESET"), sleep, ("LATENCY", "LATEST"), ("LATENCY", "HISTORY", "command")])
-        equal([event[0] for event in found[2]], [b"command"])
-        true(found[3], "a time and a duration")
+        assert [event[0] for event in found[2]] == [b"command"]
+        assert found[3], "a time and a duration"
 
 
 # --- watched keys -----------------------------------------------------------------------------------------------------
 
-@test
-def a_watched_key_that_expires_during_a_pause_breaks_the_watch(house):
+def test_a_watched_key_that_expires_during_a_pause_breaks_the_watch(house):
     server = house.common()
     with server.client() as admin, server.client() as client:
         for key in ("A", "B"):  # of two shards, so that one of them is not the client's own
@@ -189,13 +180,13 @@ def a_watched_key_that_expires_during_a_pause_breaks_the_watch(house):
             admin.must("CLIENT", "PAUSE", "30000", "WRITE")
             client.must("WATCH", key)
             runtime.wait_until(lambda key=key: client.call("GET", key) is None, 10, "the key's end")
-            equal(client.pipeline([("MULTI",), ("PING",), ("EXEC",)])[2], None, "its time came after WATCH")
+            assert client.pipeline([("MULTI",), ("PING",), ("EXEC",)])[2] is None, "its time came after WATCH"
             client.must("WATCH", key)
-            equal(client.pipeline([("MULTI",), ("PING",), ("EXEC",)])[2], [b"PONG"], "it was over before WATCH")
+            assert client.pipeline([("MULTI",), ("PING",), ("EXEC",)])[2] == [b"PONG"], "it was over before WATCH"
             client.must("WATCH", key)
             admin.must("CLIENT", "UNPAUSE")
-            equal(client.call("EXISTS", key), 0)
-            equal(client.pipeline([("MULTI",), ("PING",), ("EXEC",)])[2], [b"PONG"], "that it is deleted is no change")
+            assert client.call("EXISTS", key) == 0
+            assert client.pipeline([("MULTI",), ("PING",), ("EXEC",)])[2] == [b"PONG"], "that it is deleted is no change"
 
 
 if __name__ == "__main__":

@@ -41,7 +41,7 @@ def silent(client, seconds=0.1):
     """Nothing comes for this client."""
     client.socket.settimeout(seconds)
     try:
-        true(False, f"{read(client)} came")
+        assert False, f"{read(client)} came"
     except TimeoutError:
         client.socket.settimeout(30)
 
@@ -52,55 +52,52 @@ def cores(house):
 
 # --- messages ---------------------------------------------------------------------------------------------------------
 
-@test
-def a_message_reaches_every_subscriber_once_and_all_are_counted(house):
+def test_a_message_reaches_every_subscriber_once_and_all_are_counted(house):
     server = house.common()
     subscribers = [server.client(resp=2 + n % 2) for n in range(40)]
     for n, client in enumerate(subscribers):
-        equal(subscribe(client, "SUBSCRIBE", "c", f"c{n}"), [[b"subscribe", b"c", 1], [b"subscribe", b"c%d" % n, 2]])
+        assert subscribe(client, "SUBSCRIBE", "c", f"c{n}") == [[b"subscribe", b"c", 1], [b"subscribe", b"c%d" % n, 2]]
         if n % 4 == 0:
-            equal(subscribe(client, "PSUBSCRIBE", "c*"), [[b"psubscribe", b"c*", 3]])
+            assert subscribe(client, "PSUBSCRIBE", "c*") == [[b"psubscribe", b"c*", 3]]
     with server.client() as publisher:
-        equal(publisher.call("PUBLISH", "c", "hello"), 50)
-        equal(publisher.call("PUBLISH", "c7", "you"), 11)
-        equal(publisher.call("PUBLISH", "nobody", "m"), 0)
-        equal(publisher.call("PUBSUB", "NUMSUB", "c", "c3", "x"), [b"c", 40, b"c3", 1, b"x", 0])
-        equal(publisher.call("PUBSUB", "NUMPAT"), 1)
-        equal(len(publisher.call("PUBSUB", "CHANNELS")), 41)
+        assert publisher.call("PUBLISH", "c", "hello") == 50
+        assert publisher.call("PUBLISH", "c7", "you") == 11
+        assert publisher.call("PUBLISH", "nobody", "m") == 0
+        assert publisher.call("PUBSUB", "NUMSUB", "c", "c3", "x") == [b"c", 40, b"c3", 1, b"x", 0]
+        assert publisher.call("PUBSUB", "NUMPAT") == 1
+        assert len(publisher.call("PUBSUB", "CHANNELS")) == 41
         for n, client in enumerate(subscribers):
             got = [read(client) for _ in range(2 + (n % 4 == 0) + (n == 7) - 1)]
-            equal(got[0], [b"message", b"c", b"hello"])
+            assert got[0] == [b"message", b"c", b"hello"]
             if n % 4 == 0:
-                equal(got[1], [b"pmessage", b"c*", b"c", b"hello"])
+                assert got[1] == [b"pmessage", b"c*", b"c", b"hello"]
             if n == 7:
-                equal(got[1], [b"message", b"c7", b"you"])
+                assert got[1] == [b"message", b"c7", b"you"]
         for client in subscribers:
             client.close()
         wait_until(lambda: publisher.call("PUBSUB", "CHANNELS") == [], 5, "the subscriptions to end")
-        equal(publisher.call("PUBLISH", "c", "hello"), 0)
+        assert publisher.call("PUBLISH", "c", "hello") == 0
 
 
-@test
-def shard_channels_are_a_world_of_their_own(house):
+def test_shard_channels_are_a_world_of_their_own(house):
     server = house.common()
     with server.client() as one, server.client(resp=3) as two, server.client() as publisher:
-        equal(subscribe(one, "SSUBSCRIBE", "s"), [[b"ssubscribe", b"s", 1]])
-        equal(subscribe(one, "SUBSCRIBE", "s"), [[b"subscribe", b"s", 1]])
-        equal(subscribe(two, "SSUBSCRIBE", "s", "t"), [[b"ssubscribe", b"s", 1], [b"ssubscribe", b"t", 2]])
-        equal(publisher.call("SPUBLISH", "s", "m"), 2)
-        equal(publisher.call("PUBLISH", "s", "n"), 1)
-        equal([read(one), read(one)], [[b"smessage", b"s", b"m"], [b"message", b"s", b"n"]])
-        equal(read(two), [b"smessage", b"s", b"m"])
-        equal(publisher.call("PUBSUB", "SHARDNUMSUB", "s", "t"), [b"s", 2, b"t", 1])
-        equal(sorted(publisher.call("PUBSUB", "SHARDCHANNELS")), [b"s", b"t"])
-        equal(publisher.call("PUBSUB", "SHARDCHANNELS", "t*"), [b"t"])
+        assert subscribe(one, "SSUBSCRIBE", "s") == [[b"ssubscribe", b"s", 1]]
+        assert subscribe(one, "SUBSCRIBE", "s") == [[b"subscribe", b"s", 1]]
+        assert subscribe(two, "SSUBSCRIBE", "s", "t") == [[b"ssubscribe", b"s", 1], [b"ssubscribe", b"t", 2]]
+        assert publisher.call("SPUBLISH", "s", "m") == 2
+        assert publisher.call("PUBLISH", "s", "n") == 1
+        assert [read(one), read(one)] == [[b"smessage", b"s", b"m"], [b"message", b"s", b"n"]]
+        assert read(two) == [b"smessage", b"s", b"m"]
+        assert publisher.call("PUBSUB", "SHARDNUMSUB", "s", "t") == [b"s", 2, b"t", 1]
+        assert sorted(publisher.call("PUBSUB", "SHARDCHANNELS")) == [b"s", b"t"]
+        assert publisher.call("PUBSUB", "SHARDCHANNELS", "t*") == [b"t"]
         two.send("SUNSUBSCRIBE")
-        equal(sorted([read(two)[1], read(two)[1]]), [b"s", b"t"])
-        equal(publisher.call("SPUBLISH", "t", "m"), 0)
+        assert sorted([read(two)[1], read(two)[1]]) == [b"s", b"t"]
+        assert publisher.call("SPUBLISH", "t", "m") == 0
 
 
-@test
-def every_subscriber_sees_the_same_order_and_each_publishers_own(house):
+def test_every_subscriber_sees_the_same_order_and_each_publishers_own(house):
     server = house.common()
     publishers, each = 6, 400 if not house.full else 5000
     subscribers = [server.client(resp=2 + n % 2) for n in range(9)]
@@ -123,20 +120,19 @@ def every_subscriber_sees_the_same_order_and_each_publishers_own(house):
     [thread.start() for thread in threads]
     seen = [[read(client)[-2:] for _ in range(publishers * each)] for client in subscribers]
     [thread.join() for thread in threads]
-    equal(sum(counts), publishers * each * len(subscribers), "receivers")
+    assert sum(counts) == publishers * each * len(subscribers), "receivers"
     for other in seen[1:]:
-        true(other == seen[0], "two subscribers saw different orders")
+        assert other == seen[0], "two subscribers saw different orders"
     last = {}
     for _, payload in seen[0]:
         number, n = payload.split(b":")
-        equal(int(n), last.get(number, -1) + 1, "the next message of a publisher")
+        assert int(n) == last.get(number, -1) + 1, "the next message of a publisher"
         last[number] = int(n)
     for client in subscribers:
         client.close()
 
 
-@test
-def receivers_are_counted_exactly_while_subscribers_come_and_go(house):
+def test_receivers_are_counted_exactly_while_subscribers_come_and_go(house):
     server = house.common()
     stop, received, published = threading.Event(), [], []
 
@@ -178,36 +174,34 @@ def receivers_are_counted_exactly_while_subscribers_come_and_go(house):
     time.sleep(8 if house.full else 2)
     stop.set()
     [thread.join() for thread in threads]
-    true(sum(published) > 100, f"only {sum(published)} messages were received")
-    equal(sum(received), sum(published), "messages read against receivers counted")
+    assert sum(published) > 100, f"only {sum(published)} messages were received"
+    assert sum(received) == sum(published), "messages read against receivers counted"
 
 
-@test
-def a_subscription_hears_what_is_published_after_it_though_nobody_awaits_its_confirmation(house):
+def test_a_subscription_hears_what_is_published_after_it_though_nobody_awaits_its_confirmation(house):
     server = house.common()
     publishers = [server.client() for _ in range(cores(house))]
     for turn in range(200):
         with server.client() as subscriber:
-            equal(subscriber.call("PING"), b"PONG")  # a connection that is not accepted has said nothing
+            assert subscriber.call("PING") == b"PONG"  # a connection that is not accepted has said nothing
             # One by one, as applications do that join channels.
             for number in range(turn % 7):
                 subscriber.send("SUBSCRIBE", f"before:{number}")
             subscriber.send(*[("SUBSCRIBE", "last"), ("PSUBSCRIBE", "la*")][turn % 2])
             publisher = publishers[turn % len(publishers)]
             if turn % 3 == 0:
-                equal(publisher.call("PUBLISH", "last", "m"), 1, f"turn {turn}")
+                assert publisher.call("PUBLISH", "last", "m") == 1, f"turn {turn}"
             elif turn % 3 == 1:
                 publisher.send_raw(b'PUBLISH "last" "m"\r\n')  # which is rewritten before it runs
-                equal(read(publisher), 1, f"turn {turn}")
+                assert read(publisher) == 1, f"turn {turn}"
             else:
-                equal(publisher.pipeline([("MULTI",), ("PUBLISH", "last", "m"), ("EXEC",)])[2], [1], f"turn {turn}")
+                assert publisher.pipeline([("MULTI",), ("PUBLISH", "last", "m"), ("EXEC",)])[2] == [1], f"turn {turn}"
             seen = [read(subscriber) for _ in range(turn % 7 + 2)]
-            equal((seen[-1][0].endswith(b"message"), seen[-1][-1]), (True, b"m"))
-            equal([entry[2] for entry in seen[:-1]], list(range(1, turn % 7 + 2)), "confirmations in order")
+            assert (seen[-1][0].endswith(b"message"), seen[-1][-1]) == (True, b"m")
+            assert [entry[2] for entry in seen[:-1]] == list(range(1, turn % 7 + 2)), "confirmations in order"
 
 
-@test
-def subscriptions_of_clients_that_move_hear_what_is_published_after_them_too(house):
+def test_subscriptions_of_clients_that_move_hear_what_is_published_after_them_too(house):
     if house.shards == 1:
         return "it takes two shards"
     with house.server("--enable-debug-command", "yes") as server, ExitStack() as stack:
@@ -218,31 +212,29 @@ def subscriptions_of_clients_that_move_hear_what_is_published_after_them_too(hou
             for subscriber in subscribers:
                 subscriber.send("SUBSCRIBE", "all")
             publisher = publishers[turn % len(publishers)]
-            equal(publisher.call("PUBLISH", "all", "m"), len(subscribers), f"turn {turn}")
+            assert publisher.call("PUBLISH", "all", "m") == len(subscribers), f"turn {turn}"
             for subscriber in subscribers:
-                equal([read(subscriber), read(subscriber)], [[b"subscribe", b"all", 1], [b"message", b"all", b"m"]])
+                assert [read(subscriber), read(subscriber)] == [[b"subscribe", b"all", 1], [b"message", b"all", b"m"]]
                 subscriber.send("UNSUBSCRIBE")  # clients with subscriptions don't move
             for subscriber in subscribers:
-                equal(read(subscriber), [b"unsubscribe", b"all", 0])
+                assert read(subscriber) == [b"unsubscribe", b"all", 0]
     return None
 
 
-@test
-def subscriptions_in_a_row_are_confirmed_in_order_and_what_follows_comes_after(house):
+def test_subscriptions_in_a_row_are_confirmed_in_order_and_what_follows_comes_after(house):
     server = house.common()
     with server.client(resp=3) as client:
         for _ in range(20):
             client.send_raw(b"".join(encode("SUBSCRIBE", f"c{number}") for number in range(50)) + encode("PUBLISH", "c7", "m")
                             + encode("UNSUBSCRIBE") + encode("ECHO", "over"))
             seen = [read(client) for _ in range(50)]
-            equal([entry[1:] for entry in seen], [[b"c%d" % number, number + 1] for number in range(50)])
-            equal([read(client), read(client)], [1, [b"message", b"c7", b"m"]])
-            equal({read(client)[0] for _ in range(50)}, {b"unsubscribe"})
-            equal(read(client), b"over")
+            assert [entry[1:] for entry in seen] == [[b"c%d" % number, number + 1] for number in range(50)]
+            assert [read(client), read(client)] == [1, [b"message", b"c7", b"m"]]
+            assert {read(client)[0] for _ in range(50)} == {b"unsubscribe"}
+            assert read(client) == b"over"
 
 
-@test
-def thousands_of_subscribers_get_a_message_and_leave(house):
+def test_thousands_of_subscribers_get_a_message_and_leave(house):
     server = house.common()
     support.raise_file_limit()
     count = 10_000 if house.full else 2_000
@@ -250,92 +242,87 @@ def thousands_of_subscribers_get_a_message_and_leave(house):
     for client in subscribers:
         client.send("SUBSCRIBE", "crowd")
     for client in subscribers:
-        equal(read(client), [b"subscribe", b"crowd", 1])
+        assert read(client) == [b"subscribe", b"crowd", 1]
     with server.client() as publisher:
         for n in range(3):
-            equal(publisher.call("PUBLISH", "crowd", f"m{n}"), count)
+            assert publisher.call("PUBLISH", "crowd", f"m{n}") == count
         for client in subscribers:
-            equal([read(client)[2] for _ in range(3)], [b"m0", b"m1", b"m2"])
+            assert [read(client)[2] for _ in range(3)] == [b"m0", b"m1", b"m2"]
         for client in subscribers:
             client.close()
         wait_until(lambda: publisher.call("PUBSUB", "NUMSUB", "crowd") == [b"crowd", 0], 10, "them to leave")
 
 
-@test
-def a_client_subscribes_to_thousands_of_channels_at_once(house):
+def test_a_client_subscribes_to_thousands_of_channels_at_once(house):
     server = house.common()
     names = [f"many:{n}" for n in range(5000)]
     with server.client() as client, server.client() as publisher:
         client.send("SUBSCRIBE", *names)
-        equal([read(client)[2] for _ in names], list(range(1, 5001)))
+        assert [read(client)[2] for _ in names] == list(range(1, 5001))
         for n in range(0, 5000, 500):
-            equal(publisher.call("PUBLISH", names[n], n), 1)
-            equal(read(client), [b"message", names[n].encode(), b"%d" % n])
+            assert publisher.call("PUBLISH", names[n], n) == 1
+            assert read(client) == [b"message", names[n].encode(), b"%d" % n]
         client.send("UNSUBSCRIBE")
-        equal([read(client)[2] for _ in names], list(range(4999, -1, -1)))
-        equal(client.call("PING"), b"PONG")
+        assert [read(client)[2] for _ in names] == list(range(4999, -1, -1))
+        assert client.call("PING") == b"PONG"
 
 
 # --- the subscribed client --------------------------------------------------------------------------------------------
 
-@test
-def a_resp2_client_with_subscriptions_may_send_few_commands(house):
+def test_a_resp2_client_with_subscriptions_may_send_few_commands(house):
     server = house.common()
     with server.client() as client:
         subscribe(client, "SUBSCRIBE", "c")
         for words in (["GET", "k"], ["PUBLISH", "c", "m"], ["MULTI"], ["CLIENT", "LIST"], ["HELLO", "3"], ["PUBSUB", "NUMPAT"]):
             name = "client|list" if words[0] == "CLIENT" else "pubsub|numpat" if words[0] == "PUBSUB" else words[0].lower()
-            equal(client.call(*words), ErrorReply(
+            assert client.call(*words) == ErrorReply(
                 b"ERR Can't execute '%s': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in "
-                b"this context" % name.encode()))
-        equal(client.call("PING"), [b"pong", b""])
-        equal(client.call("PING", "x"), [b"pong", b"x"])
-        equal(client.call("UNSUBSCRIBE", "none"), [b"unsubscribe", b"none", 1])
-        equal(client.call("PUNSUBSCRIBE"), [b"punsubscribe", None, 1])
-        equal(client.call("UNSUBSCRIBE"), [b"unsubscribe", b"c", 0])
-        equal(client.call("GET", "k"), None)
+                b"this context" % name.encode())
+        assert client.call("PING") == [b"pong", b""]
+        assert client.call("PING", "x") == [b"pong", b"x"]
+        assert client.call("UNSUBSCRIBE", "none") == [b"unsubscribe", b"none", 1]
+        assert client.call("PUNSUBSCRIBE") == [b"punsubscribe", None, 1]
+        assert client.call("UNSUBSCRIBE") == [b"unsubscribe", b"c", 0]
+        assert client.call("GET", "k") is None
         subscribe(client, "PSUBSCRIBE", "c*")
-        equal(client.call("RESET"), b"RESET")
-        equal(client.call("PUBLISH", "c", "m"), 0)
+        assert client.call("RESET") == b"RESET"
+        assert client.call("PUBLISH", "c", "m") == 0
     with server.client() as client:
         subscribe(client, "SUBSCRIBE", "c")
-        equal(client.call("QUIT"), b"OK")
+        assert client.call("QUIT") == b"OK"
 
 
-@test
-def a_resp3_client_with_subscriptions_does_everything_and_hears_itself_after_the_reply(house):
+def test_a_resp3_client_with_subscriptions_does_everything_and_hears_itself_after_the_reply(house):
     server = house.common()
     with server.client(resp=3) as client:
-        equal(subscribe(client, "SUBSCRIBE", "c"), [[b"subscribe", b"c", 1]])
-        equal(client.call("SET", "k", "v"), b"OK")
+        assert subscribe(client, "SUBSCRIBE", "c") == [[b"subscribe", b"c", 1]]
+        assert client.call("SET", "k", "v") == b"OK"
         client.send("PUBLISH", "c", "m")
-        equal([read(client), read(client)], [1, [b"message", b"c", b"m"]])
+        assert [read(client), read(client)] == [1, [b"message", b"c", b"m"]]
         client.send_raw(encode("PUBLISH", "c", "a") + encode("GET", "k") + encode("PUBLISH", "c", "b"))
         got = [client.read()[0] for _ in range(5)]
-        equal([one.value() for one in got if one.kind != b">"], [1, b"v", 1])
-        equal([one.value()[2] for one in got if one.kind == b">"], [b"a", b"b"])
+        assert [one.value() for one in got if one.kind != b">"] == [1, b"v", 1]
+        assert [one.value()[2] for one in got if one.kind == b">"] == [b"a", b"b"]
         client.send_raw(encode("MULTI") + encode("PUBLISH", "c", "x") + encode("SUBSCRIBE", "d")
                         + encode("PUBLISH", "d", "y") + encode("UNSUBSCRIBE", "c") + encode("EXEC"))
-        equal([read(client) for _ in range(5)], [b"OK"] + [b"QUEUED"] * 4)
-        equal(read(client), [1, [b"subscribe", b"d", 2], 1, [b"unsubscribe", b"c", 1]])
-        equal([read(client), read(client)], [[b"message", b"c", b"x"], [b"message", b"d", b"y"]])
-        equal(client.call("PING"), b"PONG")
+        assert [read(client) for _ in range(5)] == [b"OK"] + [b"QUEUED"] * 4
+        assert read(client) == [1, [b"subscribe", b"d", 2], 1, [b"unsubscribe", b"c", 1]]
+        assert [read(client), read(client)] == [[b"message", b"c", b"x"], [b"message", b"d", b"y"]]
+        assert client.call("PING") == b"PONG"
 
 
-@test
-def client_reply_off_does_not_hold_messages_back(house):
+def test_client_reply_off_does_not_hold_messages_back(house):
     server = house.common()
     with server.client(resp=3) as client, server.client() as publisher:
         client.send_raw(encode("CLIENT", "REPLY", "OFF") + encode("SUBSCRIBE", "c") + encode("GET", "k"))
-        equal(read(client), [b"subscribe", b"c", 1])
-        equal(publisher.call("PUBLISH", "c", "m"), 1)
-        equal(read(client), [b"message", b"c", b"m"])
+        assert read(client) == [b"subscribe", b"c", 1]
+        assert publisher.call("PUBLISH", "c", "m") == 1
+        assert read(client) == [b"message", b"c", b"m"]
         client.send("CLIENT", "REPLY", "ON")
-        equal(read(client), b"OK")
+        assert read(client) == b"OK"
 
 
-@test
-def lists_filters_and_counts_know_subscribers(house):
+def test_lists_filters_and_counts_know_subscribers(house):
     server = house.common()
     with server.client() as client, server.client(resp=3) as other, server.client() as admin:
         number = client.call("CLIENT", "ID")
@@ -343,20 +330,18 @@ def lists_filters_and_counts_know_subscribers(house):
         subscribe(client, "PSUBSCRIBE", "p*")
         subscribe(other, "SSUBSCRIBE", "s")
         lines = admin.call("CLIENT", "LIST", "TYPE", "PUBSUB").decode().splitlines()
-        equal(len(lines), 2)
+        assert len(lines) == 2
         line = next(line for line in lines if f"id={number} " in line)
-        true(" sub=2 psub=1 ssub=0 " in line and " flags=P " in line, line)
-        true(any(" sub=0 psub=0 ssub=1 " in line for line in lines), lines)
-        equal(len(admin.call("CLIENT", "LIST", "TYPE", "NORMAL").splitlines()), 1)
+        assert " sub=2 psub=1 ssub=0 " in line and " flags=P " in line, line
+        assert any(" sub=0 psub=0 ssub=1 " in line for line in lines), lines
+        assert len(admin.call("CLIENT", "LIST", "TYPE", "NORMAL").splitlines()) == 1
         info = dict(line.split(":") for line in admin.call("INFO").decode().splitlines() if ":" in line)
-        equal([info[name] for name in ("pubsub_channels", "pubsub_patterns", "pubsubshard_channels", "pubsub_clients")],
-              ["2", "1", "1", "2"])
-        equal(admin.call("CLIENT", "KILL", "TYPE", "PUBSUB"), 2)
+        assert [info[name] for name in ("pubsub_channels", "pubsub_patterns", "pubsubshard_channels", "pubsub_clients")] == ["2", "1", "1", "2"]
+        assert admin.call("CLIENT", "KILL", "TYPE", "PUBSUB") == 2
         wait_until(lambda: admin.call("PUBLISH", "a", "m") == 0, 5, "the subscription to end")
 
 
-@test
-def a_subscriber_that_does_not_read_is_closed_at_its_limit(house):
+def test_a_subscriber_that_does_not_read_is_closed_at_its_limit(house):
     with house.server("--client-output-buffer-limit", "pubsub 4mb 0 0") as server, server.client() as publisher:
         slow, quick = server.client(), server.client()
         subscribe(slow, "SUBSCRIBE", "flood")
@@ -374,21 +359,20 @@ def a_subscriber_that_does_not_read_is_closed_at_its_limit(house):
         thread.start()
         ready.wait()
         sent = next((n + 1 for n in range(400) if publisher.call("PUBLISH", "flood", b"x" * 100_000) == 1), 0)
-        true(sent > 0, "the slow subscriber was not closed")
-        equal(publisher.call("PUBLISH", "flood", "end"), 1)
+        assert sent > 0, "the slow subscriber was not closed"
+        assert publisher.call("PUBLISH", "flood", "end") == 1
         thread.join()
-        equal(got, [100_000] * sent)
+        assert got == [100_000] * sent
         slow.close()
 
 
-@test
-def a_soft_limit_closes_a_subscriber_after_its_time(house):
+def test_a_soft_limit_closes_a_subscriber_after_its_time(house):
     with house.server("--client-output-buffer-limit", "pubsub 0 1mb 1") as server, server.client() as publisher:
         with server.client() as slow:
             subscribe(slow, "SUBSCRIBE", "flood")
             for _ in range(80):
                 publisher.call("PUBLISH", "flood", b"x" * 100_000)
-            equal(publisher.call("PUBLISH", "flood", "m"), 1)
+            assert publisher.call("PUBLISH", "flood", "m") == 1
             wait_until(lambda: publisher.call("PUBLISH", "flood", "m") == 0, 5, "the subscriber to be closed")
 
 
@@ -442,8 +426,7 @@ def events_of(server, classes, commands):
         return heard
 
 
-@test
-def events_of_the_keyspace_are_those_of_redis(house):
+def test_events_of_the_keyspace_are_those_of_redis(house):
     commands = [line.split() for line in EVENTS.replace("\n", " | ").split(" | ") if line.split()]
     arguments = ["--enable-debug-command", "yes"]
     with support.redis(house.options.redis, extra=arguments) as redis, house.server(*arguments) as server:
@@ -456,23 +439,22 @@ def events_of_the_keyspace_are_those_of_redis(house):
             for n, (one, other) in enumerate(zip(expected, found)):
                 if one != other:
                     before = next(what for what in reversed(expected[:n + 1]) if what[0] == b"__key")
-                    equal(found[n - 2:n + 8], expected[n - 2:n + 8], f"{classes}: events of {before[1]}")
-            equal(len(found), len(expected), f"events of {classes}")
+                    assert found[n - 2:n + 8] == expected[n - 2:n + 8], f"{classes}: events of {before[1]}"
+            assert len(found) == len(expected), f"events of {classes}"
 
 
-@test
-def keys_expired_and_evicted_between_requests_are_told_of(house):
+def test_keys_expired_and_evicted_between_requests_are_told_of(house):
     with house.server("--notify-keyspace-events", "Exe") as server, server.client() as client, server.client() as listener:
         subscribe(listener, "PSUBSCRIBE", "__keyevent@0__:*")
         client.pipeline([("SET", f"k:{n}", "v", "PX", 30) for n in range(200)])
         got = [read(listener) for _ in range(200)]
-        equal({what[2] for what in got}, {b"__keyevent@0__:expired"})
-        equal({what[3] for what in got}, {b"k:%d" % n for n in range(200)})
+        assert {what[2] for what in got} == {b"__keyevent@0__:expired"}
+        assert {what[3] for what in got} == {b"k:%d" % n for n in range(200)}
         client.call("CONFIG", "SET", "maxmemory-policy", "allkeys-lru")
         for n in range(200):
             client.call("SET", f"e:{n}", "v" * 1000)
         client.call("CONFIG", "SET", "maxmemory", "100kb")  # half of what the keys take
-        equal(read(listener)[2], b"__keyevent@0__:evicted")
+        assert read(listener)[2] == b"__keyevent@0__:evicted"
 
 
 # --- caches of clients ------------------------------------------------------------------------------------------------
@@ -482,45 +464,43 @@ def pushes(client, count):
     got = []
     for _ in range(count):
         node = client.read()[0]
-        true(node.kind == b">", f"{node} is no push")
+        assert node.kind == b">", f"{node} is no push"
         got.append(node.value())
     return got
 
 
-@test
-def a_client_hears_once_of_each_key_that_it_has_read_and_others_change(house):
+def test_a_client_hears_once_of_each_key_that_it_has_read_and_others_change(house):
     server = house.common()
     keys = [f"t:{n}" for n in range(30)]
     with server.client(resp=3) as client, server.client() as writer:
         client.call("CLIENT", "TRACKING", "ON")
         for key in keys:
             client.call("GET", key)
-        equal(client.call("MGET", *keys[:5]), [None] * 5)
+        assert client.call("MGET", *keys[:5]) == [None] * 5
         for key in keys:
             writer.call("SET", key, 1)
             writer.call("SET", key, 2)
-        equal(pushes(client, 30), [[b"invalidate", [key.encode()]] for key in keys])
-        equal(client.call("PING"), b"PONG")
+        assert pushes(client, 30) == [[b"invalidate", [key.encode()]] for key in keys]
+        assert client.call("PING") == b"PONG"
         client.call("GET", keys[0])
         client.send("SET", keys[0], 3)
-        equal([read(client), read(client)], [b"OK", [b"invalidate", [keys[0].encode()]]])
+        assert [read(client), read(client)] == [b"OK", [b"invalidate", [keys[0].encode()]]]
         client.call("MGET", *keys)
         writer.call("MSET", *(word for key in keys for word in (key, 3)))
-        equal(sorted(push[1][0] for push in pushes(client, 30)), sorted(key.encode() for key in keys))
+        assert sorted(push[1][0] for push in pushes(client, 30)) == sorted(key.encode() for key in keys)
         client.call("GET", keys[3])
         writer.call("FLUSHALL")
-        equal(pushes(client, 1), [[b"invalidate", None]])
+        assert pushes(client, 1) == [[b"invalidate", None]]
         client.call("SET", "gone", 1, "PX", 30)
         client.call("GET", "gone")
-        equal(pushes(client, 1), [[b"invalidate", [b"gone"]]])
+        assert pushes(client, 1) == [[b"invalidate", [b"gone"]]]
         client.call("CLIENT", "TRACKING", "OFF")
         client.call("GET", keys[0])
         writer.call("SET", keys[0], 4)
-        equal(client.call("PING"), b"PONG")
+        assert client.call("PING") == b"PONG"
 
 
-@test
-def whoever_has_the_reply_to_a_write_finds_other_connections_told_that_the_key_has_changed(house):
+def test_whoever_has_the_reply_to_a_write_finds_other_connections_told_that_the_key_has_changed(house):
     server = house.common()
     for words in ((), ("BCAST", "PREFIX", "cached:")):
         late, count = 0, 200
@@ -534,58 +514,55 @@ def whoever_has_the_reply_to_a_write_finds_other_connections_told_that_the_key_h
                               ("EVAL", "return redis.call('set', KEYS[1], ARGV[1])", 1, key, number)]
                     writer.call(*writes[number % 3])
                     late += not readable(client)
-                    equal(pushes(client, 1), [[b"invalidate", [key.encode()]]])
+                    assert pushes(client, 1) == [[b"invalidate", [key.encode()]]]
         # Two sockets are written one after the other, and the system may stop the server in between.
-        true(late < count, f"{late} of {4 * count} come later than the reply")
+        assert late < count, f"{late} of {4 * count} come later than the reply"
 
 
-@test
-def a_client_that_listens_to_prefixes_hears_of_all_their_keys_but_its_own(house):
+def test_a_client_that_listens_to_prefixes_hears_of_all_their_keys_but_its_own(house):
     server = house.common()
     with server.client(resp=3) as client, server.client(resp=3) as own, server.client() as writer:
-        equal(client.call("CLIENT", "TRACKING", "ON", "BCAST", "PREFIX", "a", "PREFIX", "b"), b"OK")
-        equal(own.call("CLIENT", "TRACKING", "ON", "BCAST", "NOLOOP"), b"OK")
+        assert client.call("CLIENT", "TRACKING", "ON", "BCAST", "PREFIX", "a", "PREFIX", "b") == b"OK"
+        assert own.call("CLIENT", "TRACKING", "ON", "BCAST", "NOLOOP") == b"OK"
         writer.call("SET", "a1", 1)
-        equal((pushes(client, 1), pushes(own, 1)), ([[b"invalidate", [b"a1"]]],) * 2)
+        assert (pushes(client, 1), pushes(own, 1)) == ([[b"invalidate", [b"a1"]]],) * 2
         writer.call("SET", "c1", 1)
-        equal(pushes(own, 1), [[b"invalidate", [b"c1"]]])
+        assert pushes(own, 1) == [[b"invalidate", [b"c1"]]]
         own.call("SET", "b1", 1)
-        equal(pushes(client, 1), [[b"invalidate", [b"b1"]]])
+        assert pushes(client, 1) == [[b"invalidate", [b"b1"]]]
         writer.call("FLUSHALL")
-        equal((pushes(client, 1), pushes(own, 1)), ([[b"invalidate", None]],) * 2)
+        assert (pushes(client, 1), pushes(own, 1)) == ([[b"invalidate", None]],) * 2
         info = writer.call("INFO").decode()
-        true("tracking_clients:2\r" in info and "tracking_total_prefixes:3\r" in info, info)
-        equal(own.call("PING"), b"PONG")
+        assert "tracking_clients:2\r" in info and "tracking_total_prefixes:3\r" in info, info
+        assert own.call("PING") == b"PONG"
 
 
-@test
-def a_resp2_client_has_another_one_told_and_learns_when_it_has_gone(house):
+def test_a_resp2_client_has_another_one_told_and_learns_when_it_has_gone(house):
     server = house.common()
     with server.client() as client, server.client(resp=3) as third, server.client() as writer:
         told = server.client()
         number = told.call("CLIENT", "ID")
         subscribe(told, "SUBSCRIBE", "__redis__:invalidate")
-        equal(client.call("CLIENT", "TRACKING", "ON", "REDIRECT", number), b"OK")
-        equal(third.call("CLIENT", "TRACKING", "ON", "REDIRECT", number), b"OK")
-        equal(client.call("CLIENT", "GETREDIR"), number)
+        assert client.call("CLIENT", "TRACKING", "ON", "REDIRECT", number) == b"OK"
+        assert third.call("CLIENT", "TRACKING", "ON", "REDIRECT", number) == b"OK"
+        assert client.call("CLIENT", "GETREDIR") == number
         client.call("GET", "k")
         writer.call("SET", "k", 1)
-        equal(read(told), [b"message", b"__redis__:invalidate", [b"k"]])
+        assert read(told) == [b"message", b"__redis__:invalidate", [b"k"]]
         writer.call("FLUSHALL")
-        equal([read(told), read(told)], [[b"message", b"__redis__:invalidate", None]] * 2)
+        assert [read(told), read(told)] == [[b"message", b"__redis__:invalidate", None]] * 2
         third.call("GET", "k")
         told.close()
         wait_until(lambda: b"id=%d " % number not in writer.call("CLIENT", "LIST"), 5, "the other one to go")
         writer.call("SET", "k", 2)
-        equal(pushes(third, 1), [[b"tracking-redir-broken", number]])
-        true(b" flags=tR " in third.call("CLIENT", "INFO"), "the flags say so")
-        true(b" redir=%d " % number in third.call("CLIENT", "INFO"), "and the number")
-        equal(client.call("CLIENT", "TRACKING", "ON", "REDIRECT", number),
-              ErrorReply(b"ERR The client ID you want redirect to does not exist"))
+        assert pushes(third, 1) == [[b"tracking-redir-broken", number]]
+        assert b" flags=tR " in third.call("CLIENT", "INFO"), "the flags say so"
+        assert b" redir=%d " % number in third.call("CLIENT", "INFO"), "and the number"
+        assert client.call("CLIENT", "TRACKING", "ON", "REDIRECT", number) == \
+            ErrorReply(b"ERR The client ID you want redirect to does not exist")
 
 
-@test
-def opt_in_and_opt_out_concern_the_next_command_or_transaction(house):
+def test_opt_in_and_opt_out_concern_the_next_command_or_transaction(house):
     server = house.common()
     with server.client(resp=3) as client, server.client() as writer:
         client.call("CLIENT", "TRACKING", "ON", "OPTIN")
@@ -598,7 +575,7 @@ def opt_in_and_opt_out_concern_the_next_command_or_transaction(house):
             client.call(*words)
         for key in "abcde":
             writer.call("SET", key, 1)
-        equal([push[1] for push in pushes(client, 3)], [[b"b"], [b"d"], [b"e"]])
+        assert [push[1] for push in pushes(client, 3)] == [[b"b"], [b"d"], [b"e"]]
         client.call("CLIENT", "TRACKING", "OFF")
         client.call("CLIENT", "TRACKING", "ON", "OPTOUT")
         client.call("CLIENT", "CACHING", "NO")
@@ -606,12 +583,11 @@ def opt_in_and_opt_out_concern_the_next_command_or_transaction(house):
         client.call("GET", "b")
         for key in "ab":
             writer.call("SET", key, 2)
-        equal(pushes(client, 1), [[b"invalidate", [b"b"]]])
-        equal(client.call("PING"), b"PONG")
+        assert pushes(client, 1) == [[b"invalidate", [b"b"]]]
+        assert client.call("PING") == b"PONG"
 
 
-@test
-def keys_beyond_the_limit_are_forgotten_and_told_of(house):
+def test_keys_beyond_the_limit_are_forgotten_and_told_of(house):
     server = house.common()
     with server.client(resp=3) as client, server.client() as writer:
         client.call("CLIENT", "TRACKING", "ON")
@@ -619,13 +595,12 @@ def keys_beyond_the_limit_are_forgotten_and_told_of(house):
             client.call("GET", f"many:{n}")
         writer.call("CONFIG", "SET", "tracking-table-max-keys", "100")
         got = pushes(client, 300)
-        equal(len({push[1][0] for push in got}), 300)
+        assert len({push[1][0] for push in got}) == 300
         wait_until(lambda: b"tracking_total_keys:100\r" in writer.call("INFO"), 5, "a hundred keys to be left")
         writer.call("CONFIG", "SET", "tracking-table-max-keys", "1000000")
 
 
-@test
-def the_tracking_limit_applies_to_the_sum_over_all_shards(house):
+def test_the_tracking_limit_applies_to_the_sum_over_all_shards(house):
     server = house.common()
     with server.client(resp=3) as client, server.client() as writer:
         def expect_tracked(count):
@@ -634,7 +609,7 @@ def the_tracking_limit_applies_to_the_sum_over_all_shards(house):
         def invalidated_by_reading(keys, count):
             client.send("MGET", *keys)
             replies = [read(client) for _ in range(count + 1)]
-            equal(client.call("PING"), b"PONG")
+            assert client.call("PING") == b"PONG"
             replies.remove([None] * len(keys))
             return [reply[1][0] for reply in replies]
 
@@ -642,13 +617,13 @@ def the_tracking_limit_applies_to_the_sum_over_all_shards(house):
             expect_tracked(0)
             writer.call("CONFIG", "SET", "tracking-table-max-keys", limit)
             client.call("CLIENT", "TRACKING", "ON")
-            equal(invalidated_by_reading([f"{{one-shard}}{n}" for n in range(limit)], 0), [])
+            assert invalidated_by_reading([f"{{one-shard}}{n}" for n in range(limit)], 0) == []
             expect_tracked(limit)
             evicted = invalidated_by_reading([f"spread:{n}" for n in range(20)], 20)
-            equal(len(set(evicted)), 20)
+            assert len(set(evicted)) == 20
             expect_tracked(limit)
             client.call("CLIENT", "TRACKING", "OFF")
-        true(sum(key.startswith(b"{one-shard}") for key in evicted) > 10, "the fullest shard makes room for the others")
+        assert sum(key.startswith(b"{one-shard}") for key in evicted) > 10, "the fullest shard makes room for the others"
         writer.call("CONFIG", "SET", "tracking-table-max-keys", "1000000")
 
 

@@ -60,17 +60,15 @@ def entry(ident, *fields):
     return [ident, list(fields)]
 
 
-@test
-def all_readers_of_a_stream_get_what_comes(server, admin):
+def test_all_readers_of_a_stream_get_what_comes(server, admin):
     readers = waiting(server, admin, *[("XREAD", "BLOCK", "0", "STREAMS", "s", "$")] * 5)
     admin.must("XADD", "s", "5-1", "f", "v")
     for reader in readers:
-        equal(reply_of(reader), [[b"s", [entry(b"5-1", b"f", b"v")]]], "a reader from now on")
-    equal(blocked(admin), 0, "blocked clients")
+        assert reply_of(reader) == [[b"s", [entry(b"5-1", b"f", b"v")]]], "a reader from now on"
+    assert blocked(admin) == 0, "blocked clients"
 
 
-@test
-def a_dollar_means_the_last_id_when_the_reader_came(server, admin):
+def test_a_dollar_means_the_last_id_when_the_reader_came(server, admin):
     admin.must("XADD", "s", "5-1", "f", "v")
     [reader] = waiting(server, admin, ("XREAD", "BLOCK", "0", "STREAMS", "s", "$"))
     # Both come at once: neither is the last one when the reader is looked at.
@@ -78,56 +76,51 @@ def a_dollar_means_the_last_id_when_the_reader_came(server, admin):
     admin.must("XADD", "s", "6-1", "f", "1")
     admin.must("XADD", "s", "7-1", "f", "2")
     admin.must("EXEC")
-    equal(reply_of(reader), [[b"s", [entry(b"6-1", b"f", b"1"), entry(b"7-1", b"f", b"2")]]], "both entries")
+    assert reply_of(reader) == [[b"s", [entry(b"6-1", b"f", b"1"), entry(b"7-1", b"f", b"2")]]], "both entries"
 
 
-@test
-def a_reader_of_many_streams_is_served_by_the_one_that_changes(server, admin):
+def test_a_reader_of_many_streams_is_served_by_the_one_that_changes(server, admin):
     keys = [f"k{n}" for n in range(16)]
     for n in range(16):
         [reader] = waiting(server, admin, ("XREAD", "COUNT", "2", "BLOCK", "20000", "STREAMS", *keys, *["$"] * 16))
         admin.must("XADD", f"k{n}", "1-1", "n", n)
-        equal(reply_of(reader), [[b"k%d" % n, [entry(b"1-1", b"n", b"%d" % n)]]], f"stream {n}")
+        assert reply_of(reader) == [[b"k%d" % n, [entry(b"1-1", b"n", b"%d" % n)]]], f"stream {n}"
 
 
-@test
-def an_entry_that_goes_within_the_same_transaction_serves_nobody(server, admin):
+def test_an_entry_that_goes_within_the_same_transaction_serves_nobody(server, admin):
     [reader] = waiting(server, admin, ("XREAD", "BLOCK", "20000", "STREAMS", "s", "$"))
     admin.must("MULTI")
     admin.must("XADD", "s", "5-1", "f", "v")
     admin.must("XDEL", "s", "5-1")
     admin.must("EXEC")
-    equal(blocked(admin), 1, "the reader still waits")
+    assert blocked(admin) == 1, "the reader still waits"
     admin.must("XADD", "s", "5-2", "f", "v")
-    equal(reply_of(reader), [[b"s", [entry(b"5-2", b"f", b"v")]]], "the entry that stayed")
+    assert reply_of(reader) == [[b"s", [entry(b"5-2", b"f", b"v")]]], "the entry that stayed"
 
 
-@test
-def a_reader_gives_up_when_its_time_is_over(server, admin):
+def test_a_reader_gives_up_when_its_time_is_over(server, admin):
     with server.client() as reader:
         began = time.monotonic()
-        equal(reader.call("XREAD", "BLOCK", "150", "STREAMS", "s", "t", "$", "$"), None, "nothing")
-        true(time.monotonic() - began >= 0.14, "it waited")
+        assert reader.call("XREAD", "BLOCK", "150", "STREAMS", "s", "t", "$", "$") is None, "nothing"
+        assert time.monotonic() - began >= 0.14, "it waited"
     with server.client(resp=3) as reader:
-        equal(reader.call("XREAD", "BLOCK", "10", "STREAMS", "s", "$"), None, "nothing in RESP3")
+        assert reader.call("XREAD", "BLOCK", "10", "STREAMS", "s", "$") is None, "nothing in RESP3"
     with server.client() as reader:
         reader.must("MULTI")
         reader.must("XREAD", "BLOCK", "0", "STREAMS", "s", "$")
-        equal(reader.must("EXEC"), [None], "EXEC never waits")
+        assert reader.must("EXEC") == [None], "EXEC never waits"
 
 
-@test
-def consumers_of_a_group_share_what_comes_in_the_order_of_waiting(server, admin):
+def test_consumers_of_a_group_share_what_comes_in_the_order_of_waiting(server, admin):
     admin.must("XGROUP", "CREATE", "s", "g", "$", "MKSTREAM")
     readers = waiting(server, admin, *[("XREADGROUP", "GROUP", "g", f"c{n}", "COUNT", "1", "BLOCK", "0", "STREAMS", "s", ">") for n in range(4)])
     for n in range(4):
         admin.must("XADD", "s", f"{n + 1}-0", "n", n)
-        equal(reply_of(readers[n]), [[b"s", [entry(b"%d-0" % (n + 1), b"n", b"%d" % n)]]], f"consumer {n}")
-    equal([row[1] for row in admin.must("XPENDING", "s", "g", "-", "+", "10")], [b"c0", b"c1", b"c2", b"c3"], "owners")
+        assert reply_of(readers[n]) == [[b"s", [entry(b"%d-0" % (n + 1), b"n", b"%d" % n)]]], f"consumer {n}"
+    assert [row[1] for row in admin.must("XPENDING", "s", "g", "-", "+", "10")] == [b"c0", b"c1", b"c2", b"c3"], "owners"
 
 
-@test
-def a_transaction_of_several_entries_serves_several_consumers(server, admin):
+def test_a_transaction_of_several_entries_serves_several_consumers(server, admin):
     admin.must("XGROUP", "CREATE", "s", "g", "$", "MKSTREAM")
     readers = waiting(server, admin, *[("XREADGROUP", "GROUP", "g", f"c{n}", "COUNT", "1", "BLOCK", "0", "STREAMS", "s", ">") for n in range(3)])
     admin.must("MULTI")
@@ -135,14 +128,13 @@ def a_transaction_of_several_entries_serves_several_consumers(server, admin):
         admin.must("XADD", "s", f"{n}-0", "n", n)
     admin.must("EXEC")
     for n in range(2):
-        equal(reply_of(readers[n]), [[b"s", [entry(b"%d-0" % (n + 1), b"n", b"%d" % (n + 1))]]], f"consumer {n}")
-    equal(blocked(admin), 1, "the third waits")
+        assert reply_of(readers[n]) == [[b"s", [entry(b"%d-0" % (n + 1), b"n", b"%d" % (n + 1))]]], f"consumer {n}"
+    assert blocked(admin) == 1, "the third waits"
     admin.must("DEL", "s")
-    equal(reply_of(readers[2])[:7], b"NOGROUP", "the third hears that there is no group")
+    assert reply_of(readers[2])[:7] == b"NOGROUP", "the third hears that there is no group"
 
 
-@test
-def a_waiting_consumer_hears_that_key_group_or_type_are_gone(server, admin):
+def test_a_waiting_consumer_hears_that_key_group_or_type_are_gone(server, admin):
     gone = b"NOGROUP No such key 's' or consumer group 'g' in XREADGROUP with GROUP option"
     wrong = b"WRONGTYPE Operation against a key holding the wrong kind of value"
     for what, error in [(("DEL", "s"), gone), (("UNLINK", "s"), gone), (("XGROUP", "DESTROY", "s", "g"), gone),
@@ -154,36 +146,33 @@ def a_waiting_consumer_hears_that_key_group_or_type_are_gone(server, admin):
         admin.must(*what)
         for reader in readers:
             reply = reply_of(reader)
-            true(isinstance(reply, ErrorReply), f"{what}: {reply!r}")
-            equal(bytes(reply), error, str(what))
+            assert isinstance(reply, ErrorReply), f"{what}: {reply!r}"
+            assert bytes(reply) == error, str(what)
     admin.must("FLUSHALL")
 
 
-@test
-def a_waiting_reader_outlives_the_key(server, admin):
+def test_a_waiting_reader_outlives_the_key(server, admin):
     admin.must("XADD", "s", "5-1", "f", "v")
     [reader] = waiting(server, admin, ("XREAD", "BLOCK", "20000", "STREAMS", "s", "$"))
     admin.must("DEL", "s")
     admin.must("SET", "s", "v")
     admin.must("DEL", "s")
     admin.must("XADD", "s", "4-1", "f", "below")
-    equal(blocked(admin), 1, "an id below the one it waits for")
+    assert blocked(admin) == 1, "an id below the one it waits for"
     admin.must("XADD", "s", "6-1", "f", "above")
-    equal(reply_of(reader), [[b"s", [entry(b"6-1", b"f", b"above")]]], "what is above")
+    assert reply_of(reader) == [[b"s", [entry(b"6-1", b"f", b"above")]]], "what is above"
 
 
-@test
-def a_stream_that_is_renamed_or_copied_to_the_key_serves_too(server, admin):
+def test_a_stream_that_is_renamed_or_copied_to_the_key_serves_too(server, admin):
     for word in ("RENAME", "COPY"):
         admin.must("FLUSHALL")
         [reader] = waiting(server, admin, ("XREAD", "BLOCK", "20000", "STREAMS", "to", "0"))
         admin.must("XADD", "from", "1-1", "f", "v")
         admin.must(word, "from", "to")
-        equal(reply_of(reader), [[b"to", [entry(b"1-1", b"f", b"v")]]], word)
+        assert reply_of(reader) == [[b"to", [entry(b"1-1", b"f", b"v")]]], word
 
 
-@test
-def a_consumer_is_seen_when_it_asks_and_active_when_it_gets_something(server, admin):
+def test_a_consumer_is_seen_when_it_asks_and_active_when_it_gets_something(server, admin):
     admin.must("XGROUP", "CREATE", "s", "g", "$", "MKSTREAM")
     [reader] = waiting(server, admin, ("XREADGROUP", "GROUP", "g", "c", "BLOCK", "20000", "STREAMS", "s", ">"))
 
@@ -191,16 +180,15 @@ def a_consumer_is_seen_when_it_asks_and_active_when_it_gets_something(server, ad
         words = admin.must("XINFO", "CONSUMERS", "s", "g")[0]
         return dict(zip(words[::2], words[1::2]))
 
-    equal((consumer()[b"name"], consumer()[b"inactive"]), (b"c", -1), "a consumer that waits")
+    assert (consumer()[b"name"], consumer()[b"inactive"]) == (b"c", -1), "a consumer that waits"
     wait_until(lambda: consumer()[b"idle"] >= 20, 5.0, "time to pass")
     admin.must("XADD", "s", "*", "f", "v")
     reply_of(reader)
     seen = consumer()
-    true(seen[b"idle"] < 20 and 0 <= seen[b"inactive"] < 20, f"seen and active at once: {seen}")
+    assert seen[b"idle"] < 20 and 0 <= seen[b"inactive"] < 20, f"seen and active at once: {seen}"
 
 
-@test
-def each_entry_reaches_one_consumer_under_load(server, admin):
+def test_each_entry_reaches_one_consumer_under_load(server, admin):
     keys = [f"q{n}" for n in range(4)]
     for key in keys:
         admin.must("XGROUP", "CREATE", key, "g", "$", "MKSTREAM")
@@ -235,49 +223,47 @@ def each_entry_reaches_one_consumer_under_load(server, admin):
         time.sleep(0.01)
     for thread in threads:
         thread.join(20.0)
-    true(not failures, f"consumers failed: {failures[:1]}")
-    equal(sorted(int(value) for value in got), list(range(total)), "each entry once")
+    assert not failures, f"consumers failed: {failures[:1]}"
+    assert sorted(int(value) for value in got) == list(range(total)), "each entry once"
     for key in keys:
         group = admin.must("XINFO", "GROUPS", key)[0]
-        equal(dict(zip(group[::2], group[1::2]))[b"pending"], 0, "nothing is pending")
+        assert dict(zip(group[::2], group[1::2]))[b"pending"] == 0, "nothing is pending"
 
 
-@test
-def a_waiting_consumer_takes_over_what_others_have_left(server, admin):
+def test_a_waiting_consumer_takes_over_what_others_have_left(server, admin):
     for key in ("s", "t"):
         admin.must("XGROUP", "CREATE", key, "g", "$", "MKSTREAM")
     admin.must("XADD", "s", "1-1", "f", "v")
     admin.must("XREADGROUP", "GROUP", "g", "lost", "STREAMS", "s", ">")
     [first] = waiting(server, admin, ("XREADGROUP", "GROUP", "g", "first", "BLOCK", "20000", "CLAIM", "300", "STREAMS", "t", "s", ">", ">"))
     [[key, [[ident, fields, idle, deliveries]]]] = reply_of(first)
-    equal((key, ident, fields, deliveries), (b"s", b"1-1", [b"f", b"v"], 1), "what was left")
-    true(300 <= idle < 3000, f"it was pending for {idle} ms")
+    assert (key, ident, fields, deliveries) == (b"s", b"1-1", [b"f", b"v"], 1), "what was left"
+    assert 300 <= idle < 3000, f"it was pending for {idle} ms"
     [second] = waiting(server, admin, ("XREADGROUP", "GROUP", "g", "second", "BLOCK", "20000", "CLAIM", "60000", "STREAMS", "s", ">"))
     admin.must("XNACK", "s", "g", "FAIL", "IDS", "1", "1-1")
     [[_, [[ident, fields, idle, deliveries]]]] = reply_of(second)
-    equal((ident, fields, deliveries), (b"1-1", [b"f", b"v"], 2), "what was given back")
-    true(idle > 1_000_000_000_000, "as if it had been delivered in 1970")
+    assert (ident, fields, deliveries) == (b"1-1", [b"f", b"v"], 2), "what was given back"
+    assert idle > 1_000_000_000_000, "as if it had been delivered in 1970"
 
 
-@test
-def what_was_given_back_belongs_to_nobody_and_not_to_a_consumer_with_the_empty_name(server, admin):
+def test_what_was_given_back_belongs_to_nobody_and_not_to_a_consumer_with_the_empty_name(server, admin):
     for number in range(1, 5):
         admin.must("XADD", "s", f"{number}-1", "f", "v")
     admin.must("XGROUP", "CREATE", "s", "g", "0")
     admin.must("XREADGROUP", "GROUP", "g", "a", "COUNT", "3", "STREAMS", "s", ">")
     admin.must("XREADGROUP", "GROUP", "g", "", "STREAMS", "s", ">")
-    equal(admin.must("XNACK", "s", "g", "FAIL", "IDS", "1", "2-1"), 1, "one of two")
-    equal(admin.must("XNACK", "s", "g", "FAIL", "IDS", "1", "1-1"), 1, "the other")
+    assert admin.must("XNACK", "s", "g", "FAIL", "IDS", "1", "2-1") == 1, "one of two"
+    assert admin.must("XNACK", "s", "g", "FAIL", "IDS", "1", "1-1") == 1, "the other"
     for _ in range(2):
-        equal(admin.must("XREADGROUP", "GROUP", "g", "", "STREAMS", "s", "0"), [[b"s", [entry(b"4-1", b"f", b"v")]]], "its own entries")
-        equal(admin.must("XPENDING", "s", "g"), [4, b"1-1", b"4-1", [[b"", b"1"], [b"a", b"1"]]], "who has how many")
-        equal([line[:2] for line in admin.must("XPENDING", "s", "g", "-", "+", "9", "")], [[b"4-1", b""]], "what it has")
+        assert admin.must("XREADGROUP", "GROUP", "g", "", "STREAMS", "s", "0") == [[b"s", [entry(b"4-1", b"f", b"v")]]], "its own entries"
+        assert admin.must("XPENDING", "s", "g") == [4, b"1-1", b"4-1", [[b"", b"1"], [b"a", b"1"]]], "who has how many"
+        assert [line[:2] for line in admin.must("XPENDING", "s", "g", "-", "+", "9", "")] == [[b"4-1", b""]], "what it has"
         found = admin.must("XPENDING", "s", "g", "IDLE", "9000000", "-", "+", "9")
-        equal(found, [[b"1-1", b"", -1, 1], [b"2-1", b"", -1, 1]], "what nobody has")
+        assert found == [[b"1-1", b"", -1, 1], [b"2-1", b"", -1, 1]], "what nobody has"
         admin.must("DEBUG", "RELOAD")
-    equal(admin.must("XGROUP", "DELCONSUMER", "s", "g", ""), 1, "its entries go with a consumer")
+    assert admin.must("XGROUP", "DELCONSUMER", "s", "g", "") == 1, "its entries go with a consumer"
     [[_, taken]] = admin.must("XREADGROUP", "GROUP", "g", "b", "CLAIM", "9000000", "STREAMS", "s", ">")
-    equal([line[0] for line in taken], [b"2-1", b"1-1"], "the first one given back comes first")
+    assert [line[0] for line in taken] == [b"2-1", b"1-1"], "the first one given back comes first"
 
 
 def described(client, key):
@@ -286,47 +272,44 @@ def described(client, key):
     return dict(zip(found[::2], found[1::2]))
 
 
-@test
-def an_order_that_is_sent_again_after_a_broken_connection_is_added_once(server, admin):
+def test_an_order_that_is_sent_again_after_a_broken_connection_is_added_once(server, admin):
     first = admin.must("XADD", "s", "IDMP", "shop", "order:1", "*", "sum", "5")
     with server.client() as again:
-        equal(again.must("XADD", "s", "IDMP", "shop", "order:1", "*", "sum", "5"), first, "the same order")
-    true(admin.must("XADD", "s", "IDMP", "other", "order:1", "*", "sum", "5") != first, "another producer's")
+        assert again.must("XADD", "s", "IDMP", "shop", "order:1", "*", "sum", "5") == first, "the same order"
+    assert admin.must("XADD", "s", "IDMP", "other", "order:1", "*", "sum", "5") != first, "another producer's"
     auto = admin.must("XADD", "s", "IDMPAUTO", "shop", "*", "sum", "7", "for", "me")
-    equal(admin.must("XADD", "s", "IDMPAUTO", "shop", "*", "for", "me", "sum", "7"), auto, "the same content")
-    equal(admin.must("XLEN", "s"), 3, "entries")
+    assert admin.must("XADD", "s", "IDMPAUTO", "shop", "*", "for", "me", "sum", "7") == auto, "the same content"
+    assert admin.must("XLEN", "s") == 3, "entries"
     admin.must("MULTI")
     admin.must("XADD", "s", "IDMP", "shop", "order:2", "*", "sum", "6")
     admin.must("XADD", "s", "IDMP", "shop", "order:2", "*", "sum", "6")
     second, repeated = admin.must("EXEC")
-    equal(second, repeated, "within a transaction")
+    assert second == repeated, "within a transaction"
     script = "return redis.call('XADD', KEYS[1], 'IDMP', 'shop', 'order:2', '*', 'sum', '6')"
-    equal(admin.must("EVAL", script, 1, "s"), second, "within a script")
+    assert admin.must("EVAL", script, 1, "s") == second, "within a script"
     admin.must("DEBUG", "RELOAD")
-    equal(admin.must("XADD", "s", "IDMP", "shop", "order:1", "*", "sum", "5"), first, "after a restart")
+    assert admin.must("XADD", "s", "IDMP", "shop", "order:1", "*", "sum", "5") == first, "after a restart"
     found = described(admin, "s")
-    equal([found[name] for name in (b"pids-tracked", b"iids-tracked", b"iids-added", b"iids-duplicates")], [2, 4, 4, 5], "what XINFO says")
+    assert [found[name] for name in (b"pids-tracked", b"iids-tracked", b"iids-added", b"iids-duplicates")] == [2, 4, 4, 5], "what XINFO says"
 
 
-@test
-def what_a_producer_has_added_is_forgotten_when_its_time_is_over(server, admin):
+def test_what_a_producer_has_added_is_forgotten_when_its_time_is_over(server, admin):
     admin.must("XADD", "s", "1-1", "f", "v")
-    equal(admin.must("XCFGSET", "s", "IDMP-DURATION", "1"), b"OK", "one second")
+    assert admin.must("XCFGSET", "s", "IDMP-DURATION", "1") == b"OK", "one second"
     first = admin.must("XADD", "s", "IDMP", "p", "1", "*", "f", "v")
     wait_until(lambda: described(admin, "s")[b"iids-tracked"] == 0, 20.0, "it to be forgotten")
-    true(admin.must("XADD", "s", "IDMP", "p", "1", "*", "f", "v") != first, "a new entry")
-    equal(described(admin, "s")[b"length"], 3, "entries")
+    assert admin.must("XADD", "s", "IDMP", "p", "1", "*", "f", "v") != first, "a new entry"
+    assert described(admin, "s")[b"length"] == 3, "entries"
 
 
-@test
-def a_reader_that_goes_away_takes_nothing_with_it(server, admin):
+def test_a_reader_that_goes_away_takes_nothing_with_it(server, admin):
     admin.must("XGROUP", "CREATE", "s", "g", "$", "MKSTREAM")
     gone, stays = waiting(server, admin, *[("XREADGROUP", "GROUP", "g", f"c{n}", "BLOCK", "20000", "STREAMS", "s", ">") for n in range(2)])
     gone.close()
     wait_until(lambda: blocked(admin) == 1, 10.0, "the connection's end to be noticed")
     admin.must("XADD", "s", "1-1", "f", "v")
-    equal(reply_of(stays), [[b"s", [entry(b"1-1", b"f", b"v")]]], "the one who stayed")
-    equal(admin.must("XPENDING", "s", "g")[3], [[b"c1", b"1"]], "the owner")
+    assert reply_of(stays) == [[b"s", [entry(b"1-1", b"f", b"v")]]], "the one who stayed"
+    assert admin.must("XPENDING", "s", "g")[3] == [[b"c1", b"1"]], "the owner"
 
 
 def main():

@@ -75,7 +75,7 @@ def write(client, commands, refusals=False):
     for start in range(0, len(commands), PIPELINE):
         for reply in client.pipeline(commands[start:start + PIPELINE]):
             if isinstance(reply, ErrorReply):
-                expect(refusals and reply == OOM, f"unexpected error {reply!r}")
+                assert refusals and reply == OOM, f"unexpected error {reply!r}"
                 refused += 1
     return refused
 
@@ -114,8 +114,8 @@ def check_bounds(options):
                             worst = max(worst, used(client) - server.limit)
                 keys = one.must("DBSIZE")
                 evicted = int(info(one, "evicted_keys"))
-                expect(keys > 0 and evicted > 1000, f"{policy}: {keys} keys stay, {evicted} were evicted")
-                expect(worst < server.slack, f"{policy}: memory went {worst} bytes beyond the limit")
+                assert keys > 0 and evicted > 1000, f"{policy}: {keys} keys stay, {evicted} were evicted"
+                assert worst < server.slack, f"{policy}: memory went {worst} bytes beyond the limit"
                 print(f"  {policy}: at most {worst / 1024:.0f} KiB over, {evicted} evicted, {keys} stay")
         finally:
             server.stop()
@@ -135,9 +135,9 @@ def check_hot(options):
                     if policy.endswith("lru"):
                         time.sleep(1.05)  # the clock of LRU counts seconds
                     write(client, [("SET", f"cold:{turn}:{n}", value, *tail) for n in range(8000)])
-                expect(int(info(client, "evicted_keys")) > 10000, f"{policy}: too few keys were evicted to tell")
+                assert int(info(client, "evicted_keys")) > 10000, f"{policy}: too few keys were evicted to tell"
                 share = alive(client, hot) / len(hot)
-                expect(share > 0.9, f"{policy}: only {share:.2f} of the hot keys survive")
+                assert share > 0.9, f"{policy}: only {share:.2f} of the hot keys survive"
                 print(f"  {policy}: {share:.3f} of the hot keys survive")
         finally:
             server.stop()
@@ -154,7 +154,7 @@ def check_ttl(options):
             early = alive(client, [f"k:{n}" for n in range(10000)]) / 10000
             late = alive(client, [f"k:{n}" for n in range(130000, 140000)]) / 10000
             evicted = int(info(client, "evicted_keys")) / len(order)
-            expect(early < 0.3 and late > 0.8, f"{early:.2f} of the first to expire and {late:.2f} of the last stay")
+            assert early < 0.3 and late > 0.8, f"{early:.2f} of the first to expire and {late:.2f} of the last stay"
             print(f"  {early:.3f} of the first to expire and {late:.3f} of the last stay; {evicted:.2f} went")
     finally:
         server.stop()
@@ -168,12 +168,12 @@ def check_volatile(options):
             with server.client() as client:
                 write(client, [("SET", f"stays:{n}", value) for n in range(6000)])
                 write(client, [("SET", f"goes:{n}", value, "EX", 10000) for n in range(30000)])
-                expect(alive(client, [f"stays:{n}" for n in range(6000)]) == 6000, f"{policy}: a lasting key has gone")
+                assert alive(client, [f"stays:{n}" for n in range(6000)]) == 6000, f"{policy}: a lasting key has gone"
                 refused = write(client, [("SET", f"more:{n}", value) for n in range(30000)], refusals=True)
-                expect(refused > 1000, f"{policy}: only {refused} writes were refused")
-                expect(alive(client, [f"stays:{n}" for n in range(6000)]) == 6000, f"{policy}: a lasting key has gone")
+                assert refused > 1000, f"{policy}: only {refused} writes were refused"
+                assert alive(client, [f"stays:{n}" for n in range(6000)]) == 6000, f"{policy}: a lasting key has gone"
                 left = alive(client, [f"goes:{n}" for n in range(30000)])
-                expect(left == 0, f"{policy}: refused with {left} keys left to evict")
+                assert left == 0, f"{policy}: refused with {left} keys left to evict"
         finally:
             server.stop()
 
@@ -200,30 +200,30 @@ def check_refuse(options):
                 ("SUNIONSTORE", "to", "a", "b", "c"), ("COPY", "k:0:0", "k:new"),
             ):
                 reply = client.call(*command)
-                expect(reply == OOM, f"{command[0]} answered {reply!r}")
+                assert reply == OOM, f"{command[0]} answered {reply!r}"
             for n in range(50):  # each on some shard
-                expect(client.call("GET", f"k:0:{n}") == value, "GET is refused")
-            expect(client.call("EXPIRE", "k:0:0", 1000) == 1, "EXPIRE is refused")
-            expect(client.call("PING") == b"PONG", "PING is refused")
+                assert client.call("GET", f"k:0:{n}") == value, "GET is refused"
+            assert client.call("EXPIRE", "k:0:0", 1000) == 1, "EXPIRE is refused"
+            assert client.call("PING") == b"PONG", "PING is refused"
 
             # A transaction: refused when queued, and then as a whole.
-            expect(client.must("MULTI") == b"OK", "MULTI")
-            expect(client.call("SET", "a", "b") == OOM, "SET is queued")
-            expect(client.call("EXEC").startswith(b"EXECABORT"), "EXEC runs what was refused")
-            expect(client.must("MULTI") == b"OK", "MULTI")
-            expect(client.call("GET", "a") == OOM, "the queue grows though memory is used up")
-            expect(client.must("DISCARD") == b"OK", "DISCARD")
+            assert client.must("MULTI") == b"OK", "MULTI"
+            assert client.call("SET", "a", "b") == OOM, "SET is queued"
+            assert client.call("EXEC").startswith(b"EXECABORT"), "EXEC runs what was refused"
+            assert client.must("MULTI") == b"OK", "MULTI"
+            assert client.call("GET", "a") == OOM, "the queue grows though memory is used up"
+            assert client.must("DISCARD") == b"OK", "DISCARD"
 
             # Queued while there was room, run when there is none.
             other.must("CONFIG", "SET", "maxmemory", server.limit * 4)
             client.must("MULTI")
-            expect(client.must("SET", "k:0:1", "b") == b"QUEUED", "SET is not queued")
+            assert client.must("SET", "k:0:1", "b") == b"QUEUED", "SET is not queued"
             other.must("CONFIG", "SET", "maxmemory", server.limit // 2)
             time.sleep(0.05)
             reply = client.call("EXEC")
-            expect(reply == b"EXECABORT Transaction discarded because of: " + OOM, f"EXEC answered {reply!r}")
+            assert reply == b"EXECABORT Transaction discarded because of: " + OOM, f"EXEC answered {reply!r}"
             client.must("MULTI")
-            expect(client.call("EXEC") == [], "an empty EXEC is refused")
+            assert client.call("EXEC") == [], "an empty EXEC is refused"
             other.must("CONFIG", "SET", "maxmemory", server.limit)
 
             # Room again after keys were deleted.
@@ -231,7 +231,7 @@ def check_refuse(options):
                 write(client, [("DEL", f"k:{turn}:{n}") for n in range(1000)])
             write(client, [("DEL", f"fill:{n}") for n in range(20000)])
             support.wait_until(lambda: client.call("SET", "a", "b") == b"OK", 2, "a write after memory was freed")
-            expect(int(info(client, "evicted_keys")) == 0, "noeviction has evicted")
+            assert int(info(client, "evicted_keys")) == 0, "noeviction has evicted"
     finally:
         server.stop()
 
@@ -251,9 +251,9 @@ def check_tagged(options):
                         write(client, [("SET", f"else:{turn}:{number}:{n}", value, "EX", 10000) for n in range(5)])
                     worst = max(worst, used(client) - server.limit)
             evicted = int(info(clients[0], "evicted_keys"))
-            expect(evicted > 1000, f"{policy}: {evicted} were evicted")
-            expect(worst < server.slack, f"{policy}: memory went {worst} bytes beyond the limit")
-            expect(clients[0].must("DBSIZE") > 2000, f"{policy}: {clients[0].must('DBSIZE')} keys stay")
+            assert evicted > 1000, f"{policy}: {evicted} were evicted"
+            assert worst < server.slack, f"{policy}: memory went {worst} bytes beyond the limit"
+            assert clients[0].must("DBSIZE") > 2000, f"{policy}: {clients[0].must('DBSIZE')} keys stay"
             print(f"  {policy}: at most {worst / 1024:.0f} KiB over, {evicted} evicted")
         finally:
             for client in clients:
@@ -272,10 +272,10 @@ def check_change(options):
             slowest = 0
             while used(client) > goal:
                 began = time.monotonic()
-                expect(writer.must("SET", "other", value) == b"OK", "a writer is refused")
+                assert writer.must("SET", "other", value) == b"OK", "a writer is refused"
                 slowest = max(slowest, time.monotonic() - began)
-                expect(slowest < 2, "a writer waits for long")
-            expect(0 < client.must("DBSIZE") < 150000, "no key went")
+                assert slowest < 2, "a writer waits for long"
+            assert 0 < client.must("DBSIZE") < 150000, "no key went"
             print(f"  30 MiB evicted; the slowest write meanwhile took {slowest * 1000:.1f} ms")
             # With nobody writing it goes on by itself.
             goal -= 10 * MIB
@@ -304,7 +304,7 @@ def check_expiry(options):
             # A tenth may linger: that is what the effort of active expiry means.
             support.wait_until(lambda: client.must("DBSIZE") < 8000, 10, "the end of expired keys")
             print(f"  gone {time.monotonic() - began:.2f} s after their time")
-            expect(alive(client, [f"stays:{n}" for n in range(1000)]) == 1000, "a lasting key has gone")
+            assert alive(client, [f"stays:{n}" for n in range(1000)]) == 1000, "a lasting key has gone"
 
 
 def check_readers(options):
@@ -326,7 +326,7 @@ def check_readers(options):
                     write(client, [("SET", f"more:{turn}:{n}", b"v" * 1000) for n in range(50)])
                 evicted = int(info(client, "evicted_keys"))
                 # What is just being freed may count for a moment: less than half of one of the 160 replies.
-                expect(evicted < 300, f"{evicted} keys went for replies that nobody reads ({long})")
+                assert evicted < 300, f"{evicted} keys went for replies that nobody reads ({long})"
         finally:
             for reader in slow:
                 reader.close()
@@ -355,8 +355,8 @@ def check_idle(options):
             time.sleep(3)
             share = (spent() - before) / 3
             wakes = (sleeps() - woken) / 3 / options.shards
-            expect(share < 0.005 * (options.shards + 1), f"{share * 100:.2f} % of a CPU while idle")
-            expect(wakes < 4, f"each shard wakes {wakes:.1f} times a second")
+            assert share < 0.005 * (options.shards + 1), f"{share * 100:.2f} % of a CPU while idle"
+            assert wakes < 4, f"each shard wakes {wakes:.1f} times a second"
             print(f"  {share * 100:.2f} % of a CPU, each shard wakes {wakes:.1f} times a second")
 
 

@@ -91,10 +91,10 @@ def check_switch(options, directory):
         with server.client() as client:
             for number in range(200):
                 client.call("SET", f"before:{number}", str(number))
-            expect(info(client, "aof_enabled") == "0", "it is off")
+            assert info(client, "aof_enabled") == "0", "it is off"
             client.call("CONFIG", "SET", "appendonly", "yes")
-            expect(rewritten(client), "the first files are written")
-            expect(info(client, "aof_last_bgrewrite_status") == "ok", "and well")
+            assert rewritten(client), "the first files are written"
+            assert info(client, "aof_last_bgrewrite_status") == "ok", "and well"
             client.call("MSET", *[word for number in range(50) for word in (f"after:{number}", "x")])
             for policy in ("always", "no", "always", "everysec"):
                 client.call("CONFIG", "SET", "appendfsync", policy)
@@ -102,15 +102,15 @@ def check_switch(options, directory):
         kill(server)
     with Run(options, directory, "--appendonly", "yes") as server:
         with server.client() as client:
-            expect(client.call("DBSIZE") == 253, f"{client.call('DBSIZE')} keys of 253 are back")
+            assert client.call("DBSIZE") == 253, f"{client.call('DBSIZE')} keys of 253 are back"
             client.call("CONFIG", "SET", "appendonly", "no")
             client.call("SET", "unwritten", "1")
-            expect(wait_until(lambda: info(client, "aof_current_size") is None, 5, "the end of the logs"), "the files are closed")
+            assert wait_until(lambda: info(client, "aof_current_size") is None, 5, "the end of the logs"), "the files are closed"
         kill(server)
     with Run(options, directory, "--appendonly", "yes") as server:
         with server.client() as client:
-            expect(client.call("EXISTS", "unwritten") == 0, "what came after appendonly no is nowhere")
-            expect(client.call("DBSIZE") == 253, "the rest is")
+            assert client.call("EXISTS", "unwritten") == 0, "what came after appendonly no is nowhere"
+            assert client.call("DBSIZE") == 253, "the rest is"
 
 
 def check_begun(options, directory):
@@ -123,33 +123,33 @@ def check_begun(options, directory):
     for round_number in range(2):
         with Run(options, directory, "--rdb-key-save-delay", "100000") as server:
             with server.client() as client:
-                expect(client.call("DBSIZE") == saved, f"{client.call('DBSIZE')} keys in round {round_number}")
+                assert client.call("DBSIZE") == saved, f"{client.call('DBSIZE')} keys in round {round_number}"
                 client.call("CONFIG", "SET", "appendonly", "yes")
-                expect(wait_until(lambda: info(client, "aof_current_size") is not None, 5, "logs"), "they are begun")
+                assert wait_until(lambda: info(client, "aof_current_size") is not None, 5, "logs"), "they are begun"
                 client.call("SET", f"lost:{round_number}", "x")
             kill(server)
     with Run(options, directory, "--save", "") as server:
         with server.client() as client:
-            expect(client.call("DBSIZE") == saved, "what was lost is lost")
+            assert client.call("DBSIZE") == saved, "what was lost is lost"
             client.call("CONFIG", "SET", "appendonly", "yes")
-            expect(rewritten(client), "the first files are written")
+            assert rewritten(client), "the first files are written"
             client.call("SET", "last", "x")
         kill(server)
     with Run(options, directory, "--appendonly", "yes") as server:
         with server.client() as client:
             found = client.call("DBSIZE"), client.call("EXISTS", "last", "lost:0", "lost:1")
-            expect(found == (saved + 1, 1), f"{found}")
+            assert found == (saved + 1, 1), f"{found}"
         kill(server)
     shutil.rmtree(os.path.join(directory, "appendonlydir"))
     with Run(options, directory, "--rdb-key-save-delay", "100000") as server:
         with server.client() as client:
             client.call("CONFIG", "SET", "appendonly", "yes")
-            expect(wait_until(lambda: info(client, "aof_current_size") is not None, 5, "logs"), "they are begun")
+            assert wait_until(lambda: info(client, "aof_current_size") is not None, 5, "logs"), "they are begun"
             client.call("SET", "lost", "x")
         kill(server)
     with Run(options, directory, "--appendonly", "yes") as server:
         with server.client() as client:
-            expect(client.call("DBSIZE") == saved, "a start from what was begun serves the snapshot")
+            assert client.call("DBSIZE") == saved, "a start from what was begun serves the snapshot"
 
 
 def check_rewrite(options, directory):
@@ -161,11 +161,11 @@ def check_rewrite(options, directory):
                 client.send_raw(encode("INCR", "n") + encode("RPUSH", "l", "x"))
             for _ in range(12000):
                 client.read()
-            expect(wait_until(lambda: int(info(client, "aof_rewrites")) > 0, 20, "a rewrite"), "it is rewritten by itself")
-            expect(rewritten(client), "that ends")
-            expect(client.call("BGREWRITEAOF") == b"Background append only file rewriting started", "and when asked for")
+            assert wait_until(lambda: int(info(client, "aof_rewrites")) > 0, 20, "a rewrite"), "it is rewritten by itself"
+            assert rewritten(client), "that ends"
+            assert client.call("BGREWRITEAOF") == b"Background append only file rewriting started", "and when asked for"
             client.call("SET", "during", "1")
-            expect(rewritten(client), "that ends too")
+            assert rewritten(client), "that ends too"
 
             def grown():
                 """What comes while the files are written anew belongs to the size that growth is measured against."""
@@ -173,46 +173,46 @@ def check_rewrite(options, directory):
                 while info(client, "aof_rewrite_in_progress") == "1":
                     client.call("SET", "meanwhile", "x" * 1000)
                 return base_size(client) > sum(os.path.getsize(path) for path in files(directory, "*.base.rdb"))
-            expect(wait_until(grown, 20, "a write during a rewrite"), "only the bases count")
-            expect(base_size(client) <= int(info(client, "aof_current_size")), "more than there is")
+            assert wait_until(grown, 20, "a write during a rewrite"), "only the bases count"
+            assert base_size(client) <= int(info(client, "aof_current_size")), "more than there is"
             client.call("DEL", "meanwhile")
             client.call("BGREWRITEAOF")
-            expect(rewritten(client), "the last one ends")
+            assert rewritten(client), "the last one ends"
             bases, logs = files(directory, "*.base.rdb"), files(directory, "*.incr.aof")
-            expect(len(bases) == options.shards and len(logs) == options.shards, f"one generation: {bases} {logs}")
+            assert len(bases) == options.shards and len(logs) == options.shards, f"one generation: {bases} {logs}"
             size = sum(os.path.getsize(path) for path in bases + logs)
-            expect(size < 100_000, f"{size} bytes hold a counter and a list")
+            assert size < 100_000, f"{size} bytes hold a counter and a list"
             if shutil.which("redis-check-rdb"):
                 for path in bases:
                     done = subprocess.run(["redis-check-rdb", path], capture_output=True, check=False)
-                    expect(done.returncode == 0, f"redis-check-rdb on {path}: {done.stdout[-300:]}")
+                    assert done.returncode == 0, f"redis-check-rdb on {path}: {done.stdout[-300:]}"
                 for path in logs:
                     done = subprocess.run(["redis-check-aof", path], capture_output=True, check=False)
                     # An empty file is nothing to it.
-                    expect(done.returncode == 0 or not os.path.getsize(path), f"redis-check-aof {path}: {done.stdout[-300:]}")
+                    assert done.returncode == 0 or not os.path.getsize(path), f"redis-check-aof {path}: {done.stdout[-300:]}"
         kill(server)
     with Run(options, directory, "--appendonly", "yes") as server:
         with server.client() as client:
-            expect(client.call("GET", "n") == b"6000" and client.call("LLEN", "l") == 6000, "all of it is back")
-            expect(client.call("GET", "during") == b"1", "what came during the rewrite, too")
-            expect(client.call("FCALL", "five", "0") == 5, "and the functions")
+            assert client.call("GET", "n") == b"6000" and client.call("LLEN", "l") == 6000, "all of it is back"
+            assert client.call("GET", "during") == b"1", "what came during the rewrite, too"
+            assert client.call("FCALL", "five", "0") == 5, "and the functions"
             size = sum(os.path.getsize(path) for path in files(directory, "*.base.rdb"))
-            expect(base_size(client) == size, "after a start growth is measured against the bases")
+            assert base_size(client) == size, "after a start growth is measured against the bases"
 
 
 def check_waitaof(options, directory):
     with Run(options, directory, "--appendonly", "yes", "--appendfsync", "no") as server:
         with server.client() as client:
             client.call("MSET", "a", "1", "b", "2", "c", "3")
-            expect(client.call("WAITAOF", "1", "0", "10000") == [1, 0], "the log is on disk")
-            expect(client.call("WAITAOF", "0", "0", "0") == [1, 0], "nothing is asked for, and the log is told of all the same")
+            assert client.call("WAITAOF", "1", "0", "10000") == [1, 0], "the log is on disk"
+            assert client.call("WAITAOF", "0", "0", "0") == [1, 0], "nothing is asked for, and the log is told of all the same"
             began = time.monotonic()
-            expect(client.call("WAITAOF", "1", "1", "100") == [1, 0], "there are no replicas")
-            expect(time.monotonic() - began >= 0.09, "it waited for them")
+            assert client.call("WAITAOF", "1", "1", "100") == [1, 0], "there are no replicas"
+            assert time.monotonic() - began >= 0.09, "it waited for them"
             client.call("CONFIG", "SET", "appendonly", "no")
             wait_until(lambda: info(client, "aof_current_size") is None, 5, "the end of the logs")
             answer = client.call("WAITAOF", "1", "0", "0")
-            expect(isinstance(answer, ErrorReply) and b"appendonly is disabled" in answer, f"no log: {answer}")
+            assert isinstance(answer, ErrorReply) and b"appendonly is disabled" in answer, f"no log: {answer}"
 
 
 def check_full(options, directory):
@@ -234,20 +234,20 @@ def check_full(options, directory):
                         refused = bytes(answer)
                         break
                     acknowledged[f"k{number}"] = True
-                expect(refused and refused.startswith(b"MISCONF Errors writing to the AOF file: No space left"), f"{refused}")
-                expect(client.call("GET", "k0") == b"v" * 1000, "reading goes on")
-                expect(isinstance(client.call("PING"), ErrorReply), "PING tells")
-                expect(info(client, "aof_last_write_status") == "err", "and so does INFO")
+                assert refused and refused.startswith(b"MISCONF Errors writing to the AOF file: No space left"), f"{refused}"
+                assert client.call("GET", "k0") == b"v" * 1000, "reading goes on"
+                assert isinstance(client.call("PING"), ErrorReply), "PING tells"
+                assert info(client, "aof_last_write_status") == "err", "and so does INFO"
                 os.remove(ballast)
                 went_on = wait_until(lambda: client.call("SET", "later", "1") == b"OK", 10, "room")
-                expect(went_on, "writes go on once there is room")
+                assert went_on, "writes go on once there is room"
                 acknowledged["later"] = True
-                expect(info(client, "aof_last_write_status") == "ok", "all is well again")
+                assert info(client, "aof_last_write_status") == "ok", "all is well again"
             kill(server)
         with Run(options, directory, "--appendonly", "yes", "--save", "") as server:
             with server.client() as client:
                 missing = [key for key in acknowledged if client.call("EXISTS", key) != 1]
-                expect(not missing, f"{len(missing)} acknowledged keys are missing: {missing[:5]}")
+                assert not missing, f"{len(missing)} acknowledged keys are missing: {missing[:5]}"
     finally:
         subprocess.run(["umount", directory], check=False)
     return None
@@ -284,7 +284,7 @@ def check_slow(options, directory):
             crowd = [stack.enter_context(server.client()) for _ in range(8)]
 
             def put(connection, key, value):
-                expect(connection.call("SET", key, value) == b"OK", f"SET {key}")
+                assert connection.call("SET", key, value) == b"OK", f"SET {key}"
                 kept[key] = value.encode()
 
             put(client, cold, "cold")
@@ -313,7 +313,7 @@ def check_slow(options, directory):
                 began, asked = time.monotonic(), False
                 while not readable(writer):
                     said = reader.call(*light[turn % len(light)] if asked else light[-1])
-                    expect(not isinstance(said, ErrorReply), f"{said}")
+                    assert not isinstance(said, ErrorReply), f"{said}"
                     if asked and not readable(writer):
                         passed.add(turn % len(light))
                     turn += asked
@@ -323,25 +323,25 @@ def check_slow(options, directory):
                 if not asked:
                     other.send("GET", hot)
                 said = answer(writer), answer(other)
-                expect(said == (b"OK", str(number).encode()), f"{said} to SET and GET {number}")
-            expect(len(passed) == len(light), f"of {light} only {sorted(passed)} were answered meanwhile")
+                assert said == (b"OK", str(number).encode()), f"{said} to SET and GET {number}"
+            assert len(passed) == len(light), f"of {light} only {sorted(passed)} were answered meanwhile"
             kept[hot] = str(number).encode()
             latest = number
             for number in range(latest + 1, latest + 5):
                 writer.send("SET", hot, str(number))
                 other.send("GET", hot)
                 if answer(other) == str(number).encode():
-                    expect(readable(writer, 0.1), "a write was seen before it was written")
-                expect(answer(writer) == b"OK", "SET")
+                    assert readable(writer, 0.1), "a write was seen before it was written"
+                assert answer(writer) == b"OK", "SET"
                 kept[hot] = str(number).encode()
             # Steps over all shards, and a rewrite meanwhile.
             writer.send("MSET", *[word for key in every for word in (key, "step")])
-            expect(answer(writer) == b"OK", "MSET")
+            assert answer(writer) == b"OK", "MSET"
             kept.update((key, b"step") for key in every)
             client.call("BGREWRITEAOF")
             put(writer, hot, "during")
             rewritten(client)
-            expect(info(client, "aof_last_bgrewrite_status") == "ok", "the rewrite")
+            assert info(client, "aof_last_bgrewrite_status") == "ok", "the rewrite"
             put(writer, hot, "after")
             # Too much waits: refused, and reading goes on. Once more where the disk was quicker than this program.
             refused = None
@@ -355,18 +355,18 @@ def check_slow(options, directory):
                 if refused == b"OK":
                     kept[cold] = b"refused"
                 else:
-                    expect(refused.startswith(b"MISCONF The disk is slow"), f"{refused}")
-                    expect(reader.call("GET", cold) == kept[cold], "a refused command has done something")
+                    assert refused.startswith(b"MISCONF The disk is slow"), f"{refused}"
+                    assert reader.call("GET", cold) == kept[cold], "a refused command has done something"
                 for number, one in enumerate(crowd):
                     said = answer(one)
                     if said == b"OK":
                         kept[key_of(0, shards, 10 + number)] = b"x" * 40_000
                     else:
-                        expect(said.startswith(b"MISCONF The disk is slow"), f"{said}")
+                        assert said.startswith(b"MISCONF The disk is slow"), f"{said}"
                 if refused != b"OK":
                     break
-            expect(isinstance(refused, ErrorReply), "nothing is refused")
-            expect(wait_until(lambda: other.call("SET", hot, "room") == b"OK", 5, "room"), "it goes on")
+            assert isinstance(refused, ErrorReply), "nothing is refused"
+            assert wait_until(lambda: other.call("SET", hot, "room") == b"OK", 5, "room"), "it goes on"
             kept[hot] = b"room"
             client.call("DEBUG", "AOF-FLUSH-SLEEP", "200000")
             # Under always an answer waits for write and sync.
@@ -374,10 +374,10 @@ def check_slow(options, directory):
             put(writer, hot, "always")
             client.call("CONFIG", "SET", "appendfsync", "everysec")
             events = [event[0] for event in client.call("LATENCY", "LATEST")]
-            expect(b"aof-write" in events, f"not told: {events}")
+            assert b"aof-write" in events, f"not told: {events}"
             debug = client.call("INFO", "debug").decode()
             spent = int(debug.split("eventloop_duration_aof_sum:")[1].split()[0])
-            expect(spent < 200_000 * (shards + 1) + 400_000, f"cores have waited for {spent} us")
+            assert spent < 200_000 * (shards + 1) + 400_000, f"cores have waited for {spent} us"
             # Well again: written without threads.
             client.call("DEBUG", "AOF-FLUSH-SLEEP", "0")
 
@@ -385,23 +385,23 @@ def check_slow(options, directory):
                 for key in every:
                     put(client, key, "well")
                 return not threads(server)
-            expect(wait_until(is_well, 10, "the threads to end"), "threads still write")
-            expect(info(client, "aof_buffer_length") == "0", "something has piled up")
+            assert wait_until(is_well, 10, "the threads to end"), "threads still write"
+            assert info(client, "aof_buffer_length") == "0", "something has piled up"
             # An epoch that is due while the one before it is not on disk, and an end in the middle of it all.
             slow_down(40_000)
             put(client, hot, "slow again")
             client.call("DEBUG", "AOF-FLUSH-SLEEP", "2200000")
             before = int(info(client, "aof_delayed_fsync"))
             writer.send("SET", hot, "never acknowledged")
-            expect(wait_until(lambda: int(info(client, "aof_delayed_fsync")) > before, 5, "an epoch"), "no delay is counted")
+            assert wait_until(lambda: int(info(client, "aof_delayed_fsync")) > before, 5, "an epoch"), "no delay is counted"
             del kept[hot]
         kill(server)
     with Run(options, directory, "--appendonly", "yes") as server:
         with server.client() as client:
             for key, value in kept.items():
                 found = client.call("GET", key)
-                expect(found == value, f"{key}: {found[:20] if found else found} after a kill, acknowledged was {value[:20]}")
-            expect(client.call("GET", hot) in (b"slow again", b"never acknowledged"), "what was acknowledged last")
+                assert found == value, f"{key}: {found[:20] if found else found} after a kill, acknowledged was {value[:20]}"
+            assert client.call("GET", hot) in (b"slow again", b"never acknowledged"), "what was acknowledged last"
 
 
 def check_names(options, directory):
@@ -409,12 +409,12 @@ def check_names(options, directory):
     for round_number in range(3):
         with Run(options, directory, *extra) as server:
             with server.client() as client:
-                expect(client.call("DBSIZE") == round_number, f"keys at start {round_number}")
+                assert client.call("DBSIZE") == round_number, f"keys at start {round_number}"
                 client.call("SET", f"key:{round_number}", "x")
                 if round_number == 1:
                     client.call("BGREWRITEAOF")
-                    expect(rewritten(client), "rewritten")
-    expect(files(directory, "*\n a name .*"), f"no file is called so: {files(directory, '*')}")
+                    assert rewritten(client), "rewritten"
+    assert files(directory, "*\n a name .*"), f"no file is called so: {files(directory, '*')}"
 
 
 def check_alone(options, directory):
@@ -427,7 +427,7 @@ def check_alone(options, directory):
             other.server.start()
             raise Failure("two servers write in one directory")
         except RuntimeError as refusal:
-            expect("another server" in str(refusal), f"{refusal}")
+            assert "another server" in str(refusal), f"{refusal}"
         finally:
             other.server.stop()
         with Run(options, directory) as third, third.client() as client:
@@ -438,7 +438,7 @@ def check_alone(options, directory):
         kill(server)
     with Run(options, directory, *extra) as server:
         with server.client() as client:
-            expect(client.call("GET", "a") == b"1", "the data are there")
+            assert client.call("GET", "a") == b"1", "the data are there"
 
 
 def check_moved(options, directory):
@@ -458,7 +458,7 @@ def check_moved(options, directory):
         def keys(count, *extra, run=run):
             with run(*extra) as server:
                 with server.client() as client:
-                    expect(client.call("DBSIZE") == count, f"{client.call('DBSIZE')} keys of {count} with {extra}")
+                    assert client.call("DBSIZE") == count, f"{client.call('DBSIZE')} keys of {count} with {extra}"
                 kill(server)
 
         with run() as server:
@@ -474,9 +474,9 @@ def check_moved(options, directory):
             with server.client() as client:
                 client.must("CONFIG", "SET", "dir", new)
                 client.must("BGREWRITEAOF")
-                expect(rewritten(client) and info(client, "aof_last_bgrewrite_status") == "ok", "it is written anew")
-                expect(not files(old, "*.aof"), f"nothing of it is left there: {files(old, '*')}")
-                expect(len(files(new, "*.base.rdb")) == options.shards, f"all of it is here: {files(new, '*')}")
+                assert rewritten(client) and info(client, "aof_last_bgrewrite_status") == "ok", "it is written anew"
+                assert not files(old, "*.aof"), f"nothing of it is left there: {files(old, '*')}"
+                assert len(files(new, "*.base.rdb")) == options.shards, f"all of it is here: {files(new, '*')}"
                 client.call("SET", "after", "1")
             kill(server)
         keys(52)
@@ -488,9 +488,9 @@ def check_moved(options, directory):
             kill(server)
         keys(53)
         with run() as server, server.client() as client:
-            expect(client.call("CONFIG", "GET", "dir") == [b"dir", new.encode()], "the new one is configured")
+            assert client.call("CONFIG", "GET", "dir") == [b"dir", new.encode()], "the new one is configured"
             client.must("BGREWRITEAOF")
-            expect(rewritten(client), "it is written anew")
+            assert rewritten(client), "it is written anew"
         shutil.rmtree(old)
         keys(53)
         other = os.path.join(directory, f"{appendfsync}-other")
@@ -500,7 +500,7 @@ def check_moved(options, directory):
                 client.call("SET", "newest", "1")
                 client.must("CONFIG", "SET", "dir", other)
                 reply = client.call("CONFIG", "REWRITE")
-                expect("describes another data set" in str(reply), f"a start there would find other data: {reply}")
+                assert "describes another data set" in str(reply), f"a start there would find other data: {reply}"
             kill(server)
         keys(54)
 
@@ -516,12 +516,12 @@ def check_removed(options, directory):
                 else:
                     os.remove(files(directory, "*.incr.aof")[-1])
                 client.must("BGREWRITEAOF")
-                expect(rewritten(client) and info(client, "aof_last_bgrewrite_status") == "ok", "they are written anew")
+                assert rewritten(client) and info(client, "aof_last_bgrewrite_status") == "ok", "they are written anew"
             client.call("SET", "after", "1")
         kill(server)
     with Run(options, directory, "--appendonly", "yes", "--save", "") as server:
         with server.client() as client:
-            expect(client.call("DBSIZE") == 101, f"{client.call('DBSIZE')} keys of 101")
+            assert client.call("DBSIZE") == 101, f"{client.call('DBSIZE')} keys of 101"
         kill(server)
 
 
@@ -547,10 +547,10 @@ def check_refused(options, directory):
             with Run(options, directory, *extra, "--save", "") as server:
                 with server.client() as client:
                     if extra:
-                        expect(client.call("DBSIZE") == written, f"{client.call('DBSIZE')} keys of {written}")
+                        assert client.call("DBSIZE") == written, f"{client.call('DBSIZE')} keys of {written}"
                         answer = client.call("SET", "refused", "1")
-                        expect(isinstance(answer, ErrorReply) and answer.startswith(b"MISCONF"), f"no room: {answer}")
-                        expect(client.call("PING") == b"PONG", "a probe is content")
+                        assert isinstance(answer, ErrorReply) and answer.startswith(b"MISCONF"), f"no room: {answer}"
+                        assert client.call("PING") == b"PONG", "a probe is content"
                         os.remove(ballast)
                         wait_until(lambda client=client: client.call("SET", f"room:{written}", "1") == b"OK", 20, "writes once there is room")
                         written += 1
@@ -565,7 +565,7 @@ def check_refused(options, directory):
                 kill(server)
         with Run(options, directory, "--appendonly", "yes", "--save", "") as server:
             with server.client() as client:
-                expect(client.call("DBSIZE") == written, f"{client.call('DBSIZE')} keys of {written} in the end")
+                assert client.call("DBSIZE") == written, f"{client.call('DBSIZE')} keys of {written} in the end"
             kill(server)
     finally:
         subprocess.run(["umount", directory], check=False)
@@ -617,19 +617,19 @@ def check_half(options, directory):
                     runner.send(*request)
                 wait_until(lambda: bytes(other.call("PING")).startswith(b"BUSY"), 10, "a script over its time")
                 refused = other.call("SHUTDOWN")
-                expect(bytes(refused).startswith(b"BUSY"), f"SHUTDOWN alone is refused: {refused}")
+                assert bytes(refused).startswith(b"BUSY"), f"SHUTDOWN alone is refused: {refused}"
                 ways[way](server, other)
                 wait_until(lambda: not server.alive(), 20, f"the end by {way}")
                 for client in (runner, waiter):
                     rest = left(client)
-                    expect(b"\nx\r" not in rest and b"*4" not in rest, f"{name}, {way}: nobody hears of the half: {rest}")
+                    assert b"\nx\r" not in rest and b"*4" not in rest, f"{name}, {way}: nobody hears of the half: {rest}"
                 found = copy.call("MGET", "from", "to", "first", "last")
-                expect(found == [b"100", b"0", None, None], f"{name}, {way}: the replica has {found}")
-        expect(not os.path.exists(os.path.join(place, "dump.rdb")), f"{name}, {way}: no snapshot of the half")
+                assert found == [b"100", b"0", None, None], f"{name}, {way}: the replica has {found}"
+        assert not os.path.exists(os.path.join(place, "dump.rdb")), f"{name}, {way}: no snapshot of the half"
         with Run(options, place, "--appendonly", "yes", "--save", "") as server:
             with server.client() as client:
                 found = client.call("MGET", "from", "to", "first", "last"), client.call("EXISTS", "queue")
-                expect(found == ([b"100", b"0", None, None], 0), f"{name}, {way}: {found}")
+                assert found == ([b"100", b"0", None, None], 0), f"{name}, {way}: {found}"
             kill(server)
 
     with ThreadPoolExecutor(4) as pool:
@@ -664,12 +664,12 @@ def check_torn(options, directory):
         refusing.start()
         raise Failure("aof-load-truncated no: it started all the same")
     except RuntimeError as problem:
-        expect("truncated" in str(problem).lower() or "end" in str(problem).lower(), f"it says why: {problem}")
+        assert "truncated" in str(problem).lower() or "end" in str(problem).lower(), f"it says why: {problem}"
     finally:
         refusing.stop()
     with Run(options, directory, "--appendonly", "yes") as server:
         with server.client() as client:
-            expect(client.call("DBSIZE") == 100, "everything but the torn end is there")
+            assert client.call("DBSIZE") == 100, "everything but the torn end is there"
 
 
 def check_gates(options, directory):
@@ -682,8 +682,8 @@ def check_gates(options, directory):
         with server.client() as client, server.client() as writer:
             client.call("DEBUG", "AOF-FLUSH-SLEEP", "120000")
             for key in every:
-                expect(client.call("SET", key, "slow") == b"OK", "SET")
-            expect(wait_until(lambda: len(threads(server)) == shards, 5, "threads that write"), "no threads write")
+                assert client.call("SET", key, "slow") == b"OK", "SET"
+            assert wait_until(lambda: len(threads(server)) == shards, 5, "threads that write"), "no threads write"
             delay = 1.5
             client.call("DEBUG", "AOF-FLUSH-SLEEP", str(int(delay * 1e6)))
             # The connection is at home on one shard: one of the pairs leaves that out.
@@ -696,9 +696,9 @@ def check_gates(options, directory):
                     writer.send("PING")  # it has to do with the connection, and nothing is to come of it
                     early = readable(writer, 0.02)
                     # If this test was kept from running until then, it says nothing.
-                    expect(not early or time.monotonic() > began + delay, "an answer left before what it rests on was written")
-                expect(answer(writer) == b"OK", "MSET")
-                expect([answer(writer) for _ in range(6)] == [b"PONG"] * 6, "PING")
+                    assert not early or time.monotonic() > began + delay, "an answer left before what it rests on was written"
+                assert answer(writer) == b"OK", "MSET"
+                assert [answer(writer) for _ in range(6)] == [b"PONG"] * 6, "PING"
             client.call("DEBUG", "AOF-FLUSH-SLEEP", "0")
     return None
 
@@ -722,12 +722,11 @@ def check_later(options, directory):
     pushed = [f"pushed:{next(n for n in itertools.count() if slot(f'pushed:{n}') % shards == shard)}" for shard in range(shards)]
     with Run(options, directory, "--appendonly", "yes", "--enable-debug-command", "yes") as server, ExitStack() as stack:
         client, stepping, telling, *busy = (stack.enter_context(server.client()) for _ in range(5))
-        expect(stepping.call("HELLO", "3") and stepping.call("CLIENT", "TRACKING", "ON", "BCAST", "PREFIX", "pushed:") == b"OK",
-               "TRACKING")
+        assert stepping.call("HELLO", "3") and stepping.call("CLIENT", "TRACKING", "ON", "BCAST", "PREFIX", "pushed:") == b"OK", "TRACKING"
         client.call("DEBUG", "AOF-FLUSH-SLEEP", "120000")
         for key in own:
-            expect(client.call("SET", key, "slow") == b"OK", "SET")
-        expect(wait_until(lambda: len(threads(server)) == shards, 5, "threads that write"), "no threads write")
+            assert client.call("SET", key, "slow") == b"OK", "SET"
+        assert wait_until(lambda: len(threads(server)) == shards, 5, "threads that write"), "no threads write"
 
         def attempt(step, message, delay, message_first):
             """Whether the log of the message is written before those of the step (or after), as is wanted here."""
@@ -746,20 +745,20 @@ def check_later(options, directory):
                 waiting = [stepping.socket, telling.socket]
                 ready = select.select(waiting, [], [], 0 if stepping.buffer else 30)[0]
                 ready += [stepping.socket] if stepping.buffer and stepping.socket not in ready else []
-                expect(ready, "nothing comes any more")
+                assert ready, "nothing comes any more"
                 if telling.socket in ready:
-                    expect(answer(telling) == b"OK", "SET")
+                    assert answer(telling) == b"OK", "SET"
                     is_told = True
                 if stepping.socket in ready:
                     left.append(answer(stepping))
                     if left[-1] == b"OK":
-                        expect(logged(directory, stepped) == 2, "an answer left before all it rests on was written")
+                        assert logged(directory, stepped) == 2, "an answer left before all it rests on was written"
                         at_step = is_told
                     else:
-                        expect(left[-1] == [b"invalidate", [pushed[message].encode()]], f"{left[-1]}")
+                        assert left[-1] == [b"invalidate", [pushed[message].encode()]], f"{left[-1]}"
                         early = logged(directory, told) == 0
             for connection, _ in zip(busy, late):
-                expect(answer(connection) == b"OK", "SET")
+                assert answer(connection) == b"OK", "SET"
             early_ones[message] |= early
             # A busy machine may have had it in another order.
             return left[0] == b"OK" and at_step == message_first
@@ -772,8 +771,8 @@ def check_later(options, directory):
             step = [shard for shard in range(shards) if shard != message][-2:]
             for message_first in (True, False):
                 delays = (0.25, 0.25, 0.5, 1, 2, 4)
-                expect(any(attempt(step, message, delay, message_first) for delay in delays), "the logs are never in this order")
-        expect(not all(early_ones), "messages of the own core leave before what they tell of is written")
+                assert any(attempt(step, message, delay, message_first) for delay in delays), "the logs are never in this order"
+        assert not all(early_ones), "messages of the own core leave before what they tell of is written"
         client.call("DEBUG", "AOF-FLUSH-SLEEP", "0")
     return None
 

@@ -36,7 +36,7 @@ def starts(options, place):
     try:
         killed(start(options, place, *AOF))
     except RuntimeError as error:
-        expect("exit status 1" in str(error), f"no orderly refusal: {error}")
+        assert "exit status 1" in str(error), f"no orderly refusal: {error}"
         return False
     return True
 
@@ -109,16 +109,16 @@ def check_verdicts(options):
             before = contents(place)
             done = tool(options, "check", place.path)
             what = f"{path.name}, {name}"
-            expect(contents(place) == before, f"{what}: check changed a file")
+            assert contents(place) == before, f"{what}: check changed a file"
             verdicts.append(starts(options, place))
-            expect(done.returncode == (0 if verdicts[-1] else 1), f"{what}: startup disagrees with {done}")
+            assert done.returncode == (0 if verdicts[-1] else 1), f"{what}: startup disagrees with {done}"
             if not verdicts[-1] and (is_repairable or "--fix would" in done.stdout):
                 done = tool(options, "check", place.path, "--fix", "--yes")
-                expect(done.returncode == 0 or not is_repairable, f"{what}: {done}")
-                expect((done.returncode == 0) == starts(options, place), f"{what}: startup disagrees with {done}")
+                assert done.returncode == 0 or not is_repairable, f"{what}: {done}"
+                assert (done.returncode == 0) == starts(options, place), f"{what}: startup disagrees with {done}"
                 left = contents(place).values()
                 lost = [file.name for file, data in before.items() if file.suffix == ".aof" and data not in left]
-                expect(not lost, f"{what}: no copy of {lost} is left")
+                assert not lost, f"{what}: no copy of {lost} is left"
 
     with Place() as source:
         # A base and a log, then a second generation with two logs.
@@ -133,7 +133,7 @@ def check_verdicts(options):
         stall_rewrite(server)
         write(server.client(), "d")
         killed(server)
-        expect(len(listed(source)) == 4, f"files: {listed(source)}")
+        assert len(listed(source)) == 4, f"files: {listed(source)}"
         for path, name in itertools.product(listed(source), damages):
             compare(source, path, name, path.suffix == ".aof" and name not in {"missing", "bad function"})
         for name in ("missing", "empty", "flipped bit"):
@@ -147,7 +147,7 @@ def check_verdicts(options):
         shutil.rmtree(manifest(source).parent)
         for name in ("empty", "truncated", "zeros"):
             compare(source, Path(source.file), name)
-    expect(set(verdicts) == {True, False}, "only one verdict occurred")
+    assert set(verdicts) == {True, False}, "only one verdict occurred"
     print(f"  {len(verdicts)} directories, of which {sum(verdicts)} start")
 
 
@@ -178,9 +178,9 @@ def check_kills(options):
                 last = listed(place)[-1]
                 append(current if current in listed(place) and not last.stat().st_size else last, TORN)
                 done = tool(options, "check", place.path)
-                expect(done.returncode == 0 and "A server starts" in done.stdout, f"{name}: {done}")
+                assert done.returncode == 0 and "A server starts" in done.stdout, f"{name}: {done}"
                 server = begun(slotwise(options.slotwise, shards, arguments))
-                expect(server.client().must("DEBUG", "DIGEST") == digest, f"{name}, {shards} shards, {fsync}: the data differ")
+                assert server.client().must("DEBUG", "DIGEST") == digest, f"{name}, {shards} shards, {fsync}: the data differ"
             killed(server)
 
 
@@ -188,11 +188,11 @@ def check_live(options):
     def refuses(place, reason, *words):
         before = {path: (path.stat().st_ino, data) for path, data in contents(place).items()}
         done = tool(options, *words)
-        expect(done.returncode == 1 and reason in done.stderr, str(done))
+        assert done.returncode == 1 and reason in done.stderr, str(done)
         after = contents(place)
-        expect(after.keys() == before.keys(), f"{words} added or removed a file")
+        assert after.keys() == before.keys(), f"{words} added or removed a file"
         for path, (inode, data) in before.items():
-            expect(path.stat().st_ino == inode and after[path].startswith(data), f"{words} changed {path}")
+            assert path.stat().st_ino == inode and after[path].startswith(data), f"{words} changed {path}"
 
     with Place() as place, Place() as other:
         server = start(options, place, *AOF)
@@ -200,8 +200,8 @@ def check_live(options):
         server.client().must("SAVE")
         for _ in range(2):
             done = tool(options, "merge", place.path, f"{place.path}/backup.rdb", "--force")
-            expect("20 keys" in done.stdout and "a server is writing" in done.stderr, str(done))
-        expect("20 keys" in tool(options, "export", place.path, other.path).stdout, "a live directory cannot be read")
+            assert "20 keys" in done.stdout and "a server is writing" in done.stderr, str(done)
+        assert "20 keys" in tool(options, "export", place.path, other.path).stdout, "a live directory cannot be read"
         append(listed(place)[-1], TORN)
         for path in (place.path, manifest(place).parent, manifest(place)):
             refuses(place, "running server", "check", path, "--fix", "--yes")
@@ -224,7 +224,7 @@ def exported(options, path):
     """The output of an export."""
     with Place() as out:
         done = tool(options, "export", path, out.path)
-        expect((done.returncode == 0) == bool(contents(out)), f"the exit status is wrong: {done}")
+        assert (done.returncode == 0) == bool(contents(out)), f"the exit status is wrong: {done}"
         return done.stdout + done.stderr
 
 
@@ -232,14 +232,14 @@ def check_stale(options):
     def expect_export(place, text):
         """Also for a copy whose file times suggest either order."""
         said = exported(options, place.path)
-        expect(text in said, said)
+        assert text in said, said
         for old in ("*", "appendonlydir/*"):
             with Place() as copy:
                 shutil.copytree(place.path, copy.path, dirs_exist_ok=True, copy_function=shutil.copyfile)
                 for path in contents(copy, old):
                     os.utime(path, (1, 1))
                 said = exported(options, copy.path)
-                expect(text in said, f"with old {old}: {said}")
+                assert text in said, f"with old {old}: {said}"
 
     for more in (*FORMS, ("--dbfilename", "data", "--appendfilename", "log")):
         with Place() as place, Place() as out:
@@ -254,11 +254,11 @@ def check_stale(options):
             client.must("SAVE")
             killed(server)
             expect_export(place, "two data sets")
-            expect("two data sets" in tool(options, "merge", place.path, out.file).stderr, "merge reads the stale AOF")
-            expect(": 60 keys" in exported(options, min(contents(place, "*"))), "the named snapshot is not read whole")
-            expect("may be newer" in exported(options, manifest(place).parent), "no warning about the named AOF")
+            assert "two data sets" in tool(options, "merge", place.path, out.file).stderr, "merge reads the stale AOF"
+            assert ": 60 keys" in exported(options, min(contents(place, "*"))), "the named snapshot is not read whole"
+            assert "may be newer" in exported(options, manifest(place).parent), "no warning about the named AOF"
             server = start(options, place, *more)
-            expect("manifest' is not loaded" in server.log_tail(100), server.log_tail(100))
+            assert "manifest' is not loaded" in server.log_tail(100), server.log_tail(100)
             server.client().must("CONFIG", "SET", "appendonly", "yes")
             wait_until(lambda server=server: "rewrite finished" in server.log_tail(), 20, "the rewrite")
             write(server.client(), "d")
@@ -270,12 +270,12 @@ def check_stale(options):
             theirs.client().must("SAVE")
             os.utime(place.file, (1, 1))
             write(theirs.client(), "b")
-            expect(": 40 keys" in exported(options, place.path), "Redis's stale snapshot is read")
+            assert ": 40 keys" in exported(options, place.path), "Redis's stale snapshot is read"
             theirs.client().must("CONFIG", "SET", "appendonly", "no")
             write(theirs.client(), "c")
             theirs.client().must("SAVE")
         date_aof(place, -1)
-        expect(": 60 keys" in exported(options, place.path), "Redis's stale AOF is read")
+        assert ": 60 keys" in exported(options, place.path), "Redis's stale AOF is read"
     # The last append and the save began in the same second, so only equal contents settle it.
     for later_writes, text in ((0, ": 20 keys"), (20, "two data sets")):
         with Place() as place:
@@ -285,7 +285,7 @@ def check_stale(options):
                 write(theirs.client(), "b", later_writes)
             date_aof(place, 0)
             said = exported(options, place.path)
-            expect(text in said, said)
+            assert text in said, said
 
 
 def date_aof(place, seconds):
@@ -303,12 +303,12 @@ def check_replay(options):
         expected = server.client().pipeline(commands + lengths)[-3:]
         killed(server)
         server = start(options, place, *AOF, "--proto-max-bulk-len", "1mb")
-        expect(server.client().pipeline(lengths) == expected, "a lower proto-max-bulk-len loses writes")
+        assert server.client().pipeline(lengths) == expected, "a lower proto-max-bulk-len loses writes"
     for tail, text in ((encode("INCR", "k"), "1 commands fail"), (encode("MULTI") + encode("DEL", "k"), "ends within")):
         with Place() as place:
             Path(place.path, "appendonly.aof").write_bytes(encode("SET", "k", "text") + tail)
             done = tool(options, "check", place.path)
-            expect(done.returncode == 0 and text in done.stdout and "A server starts" in done.stdout, str(done))
+            assert done.returncode == 0 and text in done.stdout and "A server starts" in done.stdout, str(done)
 
 
 def check_versions(options):
@@ -325,12 +325,12 @@ def check_versions(options):
             for command in commands:
                 client.must(*command.split())
             said = exported(options, place.path)
-            expect(text in said, said)
+            assert text in said, said
     with Place() as place:
         # Valkey 9 begins an AOF base with its own magic.
         Path(place.path, "appendonly.aof").write_bytes(b"VALKEY080\xfe\0\0\1k\1v\xff" + bytes(8) + encode("SET", "later", 1))
-        expect(": 2 keys" in exported(options, place.path), "Valkey's AOF is not exported")
-        expect(start(options, place, *AOF).client().must("DBSIZE") == 2, "Valkey's AOF is not loaded")
+        assert ": 2 keys" in exported(options, place.path), "Valkey's AOF is not exported"
+        assert start(options, place, *AOF).client().must("DBSIZE") == 2, "Valkey's AOF is not loaded"
 
 
 def check_restored(options):
@@ -353,23 +353,23 @@ def check_restored(options):
             server = start(options, place, *aof, *form)
             server.client().must("FLUSHALL")
             finish(server.client(), "BGSAVE")
-            expect(not preserved(place), f"{what}: the server's own snapshot is preserved")
+            assert not preserved(place), f"{what}: the server's own snapshot is preserved"
             restore(backup)
             if not is_running:
                 killed(server)
                 server = start(options, place, *aof, *form)
             is_loaded = server.client().must("DBSIZE") == 20
             if not is_loaded and not is_running:
-                expect(f"{min(backup).name}' is not loaded" in server.log_tail(100), f"{what}: {server.log_tail(100)}")
+                assert f"{min(backup).name}' is not loaded" in server.log_tail(100), f"{what}: {server.log_tail(100)}"
             server.client().must("SAVE")
-            expect(is_loaded or preserved(place) == sorted(backup.values()), f"{what}: the backup is lost")
+            assert is_loaded or preserved(place) == sorted(backup.values()), f"{what}: the backup is lost"
             killed(server)
     with Place() as place:
         client = start(options, place).client()
         for size in range(1, 6):
             Path(place.file).write_bytes(b"x" * size)
             client.must("SAVE")
-        expect(preserved(place) == [b"xxx", b"xxxx", b"xxxxx"], f"preserved: {preserved(place)}")
+        assert preserved(place) == [b"xxx", b"xxxx", b"xxxxx"], f"preserved: {preserved(place)}"
 
 
 CHECKS = {

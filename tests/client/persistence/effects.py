@@ -13,18 +13,6 @@ import time
 import grammar
 from support import Server, default_slotwise, encode
 
-SKIPPED = {
-    # These end the connection, wait, or concern the server rather than keys.
-    "QUIT", "RESET", "HELLO", "AUTH", "CLIENT", "CONFIG", "DEBUG", "SUBSCRIBE", "PSUBSCRIBE", "SSUBSCRIBE", "MONITOR",
-    "SHUTDOWN", "COMMAND", "WAIT", "WAITAOF", "PUBSUB", "SLOWLOG", "LATENCY", "MEMORY", "ACL",
-}
-MORE = [
-    ("SPOP", lambda d: [d.key("t")]), ("SPOP", lambda d: [d.key("t"), str(d.random.randint(0, 9)).encode()]),
-    ("SWAPDB", lambda d: [b"0", b"1"]), ("FLUSHDB", lambda d: []), ("SELECT", lambda d: [str(d.random.randint(0, 2)).encode()]),
-    ("PEXPIRE", lambda d: [d.key(), str(d.random.choice((1, 30, 100000))).encode()]),
-    ("XAUTOCLAIM", lambda d: [d.key("r"), b"g1", b"c1", b"0", b"0"]),
-]
-MORE_WEIGHTS = [3, 3, 0.2, 0.1, 4, 3, 1]
 
 
 class Failure(Exception):
@@ -48,17 +36,6 @@ def facts_of(client):
             facts[db, bytes(key)] = (kind, bytes(digest), expiry, info)
     client.call("SELECT", "0")
     return facts
-
-
-def drop_what_expires(client):
-    """Keys with little time left would make the two looks differ."""
-    for db in range(16):
-        client.call("SELECT", str(db))
-        for key in client.call("KEYS", "*"):
-            left = client.call("PTTL", key)
-            if isinstance(left, int) and 0 <= left < 60_000:
-                client.call("DEL", key)
-    client.call("SELECT", "0")
 
 
 def same(a, b):

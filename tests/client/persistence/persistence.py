@@ -45,166 +45,6 @@ def expect(condition, text):
         raise Failure(text)
 
 
-class Values:
-    """Random commands that make keys of every type."""
-
-    def __init__(self, seed):
-        self.random = random.Random(seed)
-
-    def word(self):
-        r = self.random
-        kind = r.randrange(7)
-        if kind == 0:
-            return str(r.randrange(-200, 70000)).encode()
-        if kind == 1:
-            return str(r.randrange(-2**63, 2**63)).encode()
-        if kind == 2:
-            return bytes([97 + r.randrange(3)]) * r.randrange(1, 300)
-        if kind == 3:
-            return bytes(r.randrange(256) for _ in range(r.randrange(20)))
-        if kind == 4:
-            return b"member:%d" % r.randrange(5000)
-        if kind == 5:
-            return b"0" + str(r.randrange(1000)).encode()
-        return bytes(r.choices(range(97, 123), k=r.randrange(1, 60)))
-
-    def score(self):
-        r = self.random
-        return r.choice([
-            str(r.randrange(-5, 5)), repr(r.uniform(-1e6, 1e6)), "inf", "-inf", "1e300", "0.1", "3.0", "-0.0", "1e17",
-        ])
-
-    def commands(self, key, streams):
-        """Commands that make `key`."""
-        r = self.random
-        count = r.choice([1, 3, 30, 200, 700])
-        kind = r.randrange(8 if streams else 7)
-        made = []
-        if kind == 0:
-            made.append(["SET", key, r.choice([self.word(), self.word() * 50, b"x" * 20000])])
-        elif kind == 1:
-            made += [["RPUSH", key] + [self.word() for _ in range(r.randrange(1, 20))] for _ in range(count // 10 + 1)]
-            if r.random() < 0.2:
-                made.append(["LPUSH", key, b"big" * 9000])
-        elif kind == 2:
-            bits = r.choice([7, 15, 31, 62])
-            made.append(["SADD", key] + [r.randrange(-2**bits, 2**bits) for _ in range(count)])
-        elif kind == 3:
-            made.append(["SADD", key] + [self.word() for _ in range(count)])
-        elif kind == 4:
-            for _ in range(count // 10 + 1):
-                made.append(["HSET", key] + [self.word() for _ in range(20)])
-        elif kind == 5:
-            made.append(["ZADD", key] + [x for _ in range(count) for x in (self.score(), self.word())])
-        elif kind == 6:
-            made.append(["APPEND", key, str(r.randrange(10**6))])
-            made.append(["APPEND", key, self.word()])
-        else:
-            made += self.stream(key, count)
-        if r.random() < 0.3:
-            made.append(["PEXPIREAT", key, 4000000000000 + r.randrange(10**9)])
-        return made
-
-    def stream(self, key, count):
-        r = self.random
-        made = []
-        for n in range(1, count + 1):
-            fields = [b"a", self.word(), b"b", self.word()] if r.random() < 0.8 else [self.word(), self.word()]
-            made.append(["XADD", key, f"{n}-{r.randrange(1, 5)}"] + fields)
-        made += [["XDEL", key, f"{r.randrange(1, count + 1)}-{r.randrange(1, 5)}"] for _ in range(count // 5)]
-        made.append(["XGROUP", "CREATE", key, "g", "0"])
-        made.append(["XGROUP", "CREATE", key, "empty", "$"])
-        for name in ("c1", "c2"):
-            made.append(["XREADGROUP", "GROUP", "g", name, "COUNT", r.randrange(1, 20), "STREAMS", key, ">"])
-        made.append(["XGROUP", "CREATECONSUMER", key, "g", "idle"])
-        made.append(["XTRIM", key, "MAXLEN", "~", max(1, count // 2)])
-        return made
-
-
-def content(client, key):
-    """What a key holds, in a form that is equal for equal values."""
-    kind = client.must("TYPE", key)
-    expiry = client.must("PEXPIRETIME", key)
-    if kind == b"string":
-        value = client.must("GET", key)
-    elif kind == b"list":
-        value = client.must("LRANGE", key, 0, -1)
-    elif kind == b"set":
-        value = sorted(client.must("SMEMBERS", key))
-    elif kind == b"hash":
-        flat = client.must("HGETALL", key)
-        value = sorted(zip(flat[::2], flat[1::2]))
-    elif kind == b"zset":
-        flat = client.must("ZRANGE", key, 0, -1, "WITHSCORES")
-        value = list(zip(flat[::2], map(float, flat[1::2])))
-    elif kind == b"stream":
-        value = [client.must("XRANGE", key, "-", "+"), steady(client.must("XINFO", "STREAM", key, "FULL", "COUNT", 0))]
-    else:
-        value = None
-    return kind, expiry, value
-
-
-#: What XINFO says of producers that may repeat themselves, which Redis 7 does not know.
-PRODUCERS = (b"idmp-duration", b"idmp-maxsize", b"pids-tracked", b"iids-tracked", b"iids-added", b"iids-duplicates")
-
-
-def steady(info):
-    """XINFO STREAM FULL without what belongs to the structure or the clock, or what Redis 7 does not say."""
-    named = dict(zip(info[::2], info[1::2]))
-    for name in (b"radix-tree-keys", b"radix-tree-nodes", b"entries", *PRODUCERS):
-        named.pop(name, None)
-    groups = []
-    for group in named.pop(b"groups", []):
-        group = dict(zip(group[::2], group[1::2]))
-        group.pop(b"nacked-count", None)
-        consumers = []
-        for consumer in group.pop(b"consumers"):
-            consumer = dict(zip(consumer[::2], consumer[1::2]))
-            consumer.pop(b"active-time", None)  # version 10 has none
-            consumers.append(sorted(consumer.items()))
-        groups.append((sorted(group.items()), consumers))
-    return sorted(named.items()), groups
-
-
-def commands_of(client):
-    return {name.lower() for name in client.must("COMMAND", "LIST")}
-
-
-def fill(client, values, keys, streams, dbs=(0,)):
-    names = []
-    for db in dbs:
-        client.must("SELECT", db)
-        for n in range(keys):
-            key = f"key:{db}:{n}"
-            for command in values.commands(key, streams):
-                client.call(*command)
-            if client.must("EXISTS", key):
-                names.append((db, key))
-    return names
-
-
-def in_both(left, right, names):
-    """The keys of `names`, each with both servers at its database."""
-    db = None
-    for wanted, key in names:
-        if wanted != db:
-            db = wanted
-            left.must("SELECT", db)
-            right.must("SELECT", db)
-        yield key
-
-
-def same(left, right, names, what, view=lambda value: value):
-    """Two servers hold the same keys, as `view` sees them, and no others."""
-    for key in in_both(left, right, names):
-        a, b = view(content(left, key)), view(content(right, key))
-        at = next((n for n, pair in enumerate(zip(str(a), str(b))) if pair[0] != pair[1]), 0)
-        around = slice(max(0, at - 100), at + 500)
-        expect(a == b, f"{what}: {key} differs:\n  {str(a)[around]}\n  {str(b)[around]}")
-    for other in range(16):
-        left.must("SELECT", other)
-        right.must("SELECT", other)
-        expect(left.must("DBSIZE") == right.must("DBSIZE"), f"{what}: other sizes of database {other}")
 
 
 def check_payloads(options):
@@ -217,22 +57,22 @@ def check_payloads(options):
                 made = fill(b, values, 150, True)
                 for _, key in made:
                     payload = b.must("DUMP", key)
-                    expect(a.call("RESTORE", key, 0, payload) == b"OK", f"{key} of {path} is refused here")
+                    assert a.call("RESTORE", key, 0, payload) == b"OK", f"{key} of {path} is refused here"
                     back = a.must("DUMP", key)
                     answer = b.call("RESTORE", "copy", 0, back, "REPLACE")
-                    expect(answer == b"OK", f"{key} is refused by {path}: {answer}")
+                    assert answer == b"OK", f"{key} is refused by {path}: {answer}"
                     b.must("PERSIST", key)
                     left, right = content(b, key), content(b, "copy")
-                    expect(left == right, f"{key} came back another:\n  {str(left)[:600]}\n  {str(right)[:600]}")
+                    assert left == right, f"{key} came back another:\n  {str(left)[:600]}\n  {str(right)[:600]}"
                     if left[0] != b"stream" or streams:
-                        expect(content(a, key) == left, f"{key} is another here")
+                        assert content(a, key) == left, f"{key} is another here"
                 # What commands have made here.
                 a.must("FLUSHALL")
                 b.must("FLUSHALL")
                 for _, key in fill(a, values, 150, streams):
                     b.must("RESTORE", key, 0, a.must("DUMP", key))
                     a.must("PERSIST", key)
-                    expect(content(a, key) == content(b, key), f"{key} is another in {path}")
+                    assert content(a, key) == content(b, key), f"{key} is another in {path}"
                 print(f"  {path}{' loose' if extra else ''}: {len(made)} keys there and back")
 
 
@@ -256,7 +96,7 @@ def check_rdb(path, file):
     sibling = os.path.join(os.path.dirname(shutil.which(path) or path), "redis-check-rdb")
     if os.path.exists(sibling):
         done = subprocess.run([sibling, file], capture_output=True, text=True, timeout=60)
-        expect(done.returncode == 0 and "RDB looks OK" in done.stdout, f"{sibling}: {done.stdout[-600:]}")
+        assert done.returncode == 0 and "RDB looks OK" in done.stdout, f"{sibling}: {done.stdout[-600:]}"
 
 
 def check_files(options):
@@ -268,8 +108,8 @@ def check_files(options):
                     a = ours.client()
                     streams = b"xrange" in commands_of(a)
                     made = fill(a, values, 60, streams, (0, 3, 15))
-                    expect(a.call("SAVE") == b"OK", "SAVE failed")
-                    expect(not [n for n in os.listdir(place.path) if n.startswith("temp")], "a temporary file remains")
+                    assert a.call("SAVE") == b"OK", "SAVE failed"
+                    assert not [n for n in os.listdir(place.path) if n.startswith("temp")], "a temporary file remains"
                     check_rdb(path, place.file)
                     with redis(path, place.args()) as theirs:
                         same(a, theirs.client(), made, f"saved here ({policy}), loaded by {path}")
@@ -281,14 +121,14 @@ def check_files(options):
                 with redis(path, place.args(*extra, *version)) as theirs:
                     b = theirs.client()
                     made = fill(b, values, 60, True, (0, 2))
-                    expect(b.call("SAVE") == b"OK", "Redis's SAVE failed")
+                    assert b.call("SAVE") == b"OK", "Redis's SAVE failed"
                     with slotwise(options.slotwise, options.shards, place.args()) as ours:
                         a = ours.client()
                         streams = b"xrange" in commands_of(a)
                         known = [name for name in made if streams or kind_of(b, name) != b"stream"]
                         same(b, a, known, f"saved by {path}, loaded here")
                         # And back again, streams included.
-                        expect(a.call("SAVE") == b"OK", "SAVE failed")
+                        assert a.call("SAVE") == b"OK", "SAVE failed"
                         with redis(path, place.args()) as back:
                             same(b, back.client(), made, f"saved by {path}, loaded and saved here, loaded by {path}")
         print(f"  {path}: files both ways")
@@ -303,18 +143,18 @@ def check_reload(options):
     with Place() as place, slotwise(options.slotwise, options.shards, place.args()) as ours:
         a = ours.client()
         values = Values(options.seed + 2)
-        expect(a.must("DEBUG", "DIGEST") == b"0" * 40, "the digest of nothing is not zero")
+        assert a.must("DEBUG", "DIGEST") == b"0" * 40, "the digest of nothing is not zero"
         fill(a, values, 150, b"xrange" in commands_of(a), (0, 5))
         before = a.must("DEBUG", "DIGEST")
         for words in ((), ("NOSAVE",), ("NOFLUSH", "MERGE"), ("NOSAVE", "NOFLUSH", "MERGE")):
-            expect(a.call("DEBUG", "RELOAD", *words) == b"OK", f"DEBUG RELOAD {words} failed")
-            expect(a.must("DEBUG", "DIGEST") == before, f"DEBUG RELOAD {words} changes the data")
+            assert a.call("DEBUG", "RELOAD", *words) == b"OK", f"DEBUG RELOAD {words} failed"
+            assert a.must("DEBUG", "DIGEST") == before, f"DEBUG RELOAD {words} changes the data"
         a.must("SELECT", 0)
         refused = a.call("DEBUG", "RELOAD", "NOSAVE", "NOFLUSH")
-        expect(isinstance(refused, ErrorReply) and b"Error trying to load" in refused, f"duplicates pass: {refused}")
+        assert isinstance(refused, ErrorReply) and b"Error trying to load" in refused, f"duplicates pass: {refused}"
         refused = a.call("DEBUG", "RELOAD", "FOO")
-        expect(refused == b"ERR DEBUG RELOAD only supports the MERGE, NOFLUSH and NOSAVE options.", f"{refused}")
-        expect(a.must("DEBUG", "DIGEST") == before, "a refused RELOAD changes the data")
+        assert refused == b"ERR DEBUG RELOAD only supports the MERGE, NOFLUSH and NOSAVE options.", f"{refused}"
+        assert a.must("DEBUG", "DIGEST") == before, "a refused RELOAD changes the data"
         for path in options.redis:
             with redis(path, DEBUG) as theirs:
                 b = theirs.client()
@@ -324,11 +164,11 @@ def check_reload(options):
                 for key, payload, expiry in dumped:
                     b.must("RESTORE", key, max(expiry, 0), payload, "ABSTTL")
                     mine, others = a.must("DEBUG", "DIGEST-VALUE", key), b.must("DEBUG", "DIGEST-VALUE", key)
-                    expect(mine == others, f"digests of {key} differ: {content(b, key)}")
+                    assert mine == others, f"digests of {key} differ: {content(b, key)}"
                 a.must("SELECT", 5)
                 a.must("FLUSHDB")
                 a.must("SELECT", 0)
-                expect(a.must("DEBUG", "DIGEST") == b.must("DEBUG", "DIGEST"), "digests of all data differ")
+                assert a.must("DEBUG", "DIGEST") == b.must("DEBUG", "DIGEST"), "digests of all data differ"
                 print(f"  {len(dumped)} digests are those of {path}")
 
 
@@ -344,38 +184,38 @@ def check_start(options):
         with slotwise(options.slotwise, options.shards, place.args()) as ours:
             a = ours.client()
             began = a.must("LASTSAVE")
-            expect(abs(began - time.time()) < 60, "LASTSAVE begins with the start")
+            assert abs(began - time.time()) < 60, "LASTSAVE begins with the start"
             a.must("MSET", "a", "1", "b", "2")
             a.must("SET", "soon", "x", "PX", 300)
             a.must("SET", "later", "x", "EX", 1000)
-            expect(int(info(a, "rdb_changes_since_last_save")) == 4, "changes are not counted")
+            assert int(info(a, "rdb_changes_since_last_save")) == 4, "changes are not counted"
             time.sleep(1.0 - time.time() % 1.0)
             a.must("SET", "soon", "x", "PX", 300)
             a.must("FUNCTION", "LOAD", "#!lua name=l\nredis.register_function('f', function() return 7 end)")
             a.must("SAVE")
-            expect(a.must("LASTSAVE") > began, "LASTSAVE does not move")
-            expect(info(a, "rdb_changes_since_last_save") == "0", "changes are still counted after SAVE")
-            expect(info(a, "rdb_saves") == "1", "the save is not counted")
+            assert a.must("LASTSAVE") > began, "LASTSAVE does not move"
+            assert info(a, "rdb_changes_since_last_save") == "0", "changes are still counted after SAVE"
+            assert info(a, "rdb_saves") == "1", "the save is not counted"
             a.must("MULTI")
-            expect(a.call("SAVE") == b"ERR Command not allowed inside a transaction", "SAVE inside MULTI")
+            assert a.call("SAVE") == b"ERR Command not allowed inside a transaction", "SAVE inside MULTI"
             a.call("DISCARD")
         time.sleep(0.4)
         with slotwise(options.slotwise, options.shards, place.args()) as ours:
             a = ours.client()
-            expect(sorted(a.must("KEYS", "*")) == [b"a", b"b", b"later"], "other keys than were saved")
-            expect(a.must("FCALL", "f", 0) == 7, "a function is lost")
-            expect(900 < a.must("TTL", "later") <= 1000, "an expiry is lost")
-            expect(info(a, "rdb_last_load_keys_loaded") == "3", "loaded keys are not counted")
-            expect(info(a, "rdb_last_load_keys_expired") == "1", "expired keys are not counted")
+            assert sorted(a.must("KEYS", "*")) == [b"a", b"b", b"later"], "other keys than were saved"
+            assert a.must("FCALL", "f", 0) == 7, "a function is lost"
+            assert 900 < a.must("TTL", "later") <= 1000, "an expiry is lost"
+            assert info(a, "rdb_last_load_keys_loaded") == "3", "loaded keys are not counted"
+            assert info(a, "rdb_last_load_keys_expired") == "1", "expired keys are not counted"
             # What cannot be written leaves the old file and an error.
             os.chmod(place.path, 0o500)
             answer = a.call("SAVE")
             os.chmod(place.path, 0o700)
             if os.geteuid() != 0:
-                expect(answer == b"ERR", f"a SAVE that cannot write answers {answer}")
+                assert answer == b"ERR", f"a SAVE that cannot write answers {answer}"
         for path in options.redis:
             with redis(path, place.args()) as theirs:
-                expect(theirs.client().must("FCALL", "f", 0) == 7, f"{path} does not find the function")
+                assert theirs.client().must("FCALL", "f", 0) == 7, f"{path} does not find the function"
         whole = open(place.file, "rb").read()
         for name, damaged in (
             ("cut short", whole[:-20]), ("without checksum", whole[:-8]), ("with a flipped bit", flip(whole, 40)),
@@ -388,12 +228,12 @@ def check_start(options):
                 server.start()
                 raise Failure(f"a file {name} is loaded")
             except RuntimeError as error:
-                expect("exit status 1" in str(error), f"a file {name}: {error}")
-                expect("Terminating server after rdb file reading failure" in str(error), f"a file {name}: {error}")
-            expect(open(place.file, "rb").read() == damaged, "a damaged file was touched")
+                assert "exit status 1" in str(error), f"a file {name}: {error}"
+                assert "Terminating server after rdb file reading failure" in str(error), f"a file {name}: {error}"
+            assert open(place.file, "rb").read() == damaged, "a damaged file was touched"
         os.remove(place.file)
         with slotwise(options.slotwise, options.shards, place.args()) as ours:
-            expect(ours.client().must("DBSIZE") == 0, "keys out of nowhere")
+            assert ours.client().must("DBSIZE") == 0, "keys out of nowhere"
         few = tempfile.mkdtemp(dir=place.path)
         open(os.path.join(few, "dump.rdb"), "wb").write(whole[:9] + b"\xfe\x14\x00\x01a\x01b\xff" + bytes(8))
         server = slotwise(options.slotwise, options.shards, ("--dir", few))
@@ -401,7 +241,7 @@ def check_start(options):
             server.start()
             raise Failure("a database too many is loaded")
         except RuntimeError as error:
-            expect("more than 16 databases" in str(error), str(error))
+            assert "more than 16 databases" in str(error), str(error)
     print("  damaged, absent and foreign files")
 
 
@@ -436,12 +276,12 @@ def check_loading(options):
                     seen["refused"] += 1
                     if info(client, "loading") == "1":
                         seen["info"] += 1
-                        expect(float(info(client, "loading_loaded_perc") or 0) <= 100, "more than all is loaded")
+                        assert float(info(client, "loading_loaded_perc") or 0) <= 100, "more than all is loaded"
                     continue
-                expect(answer == b"value:1" * 8, f"another value: {answer}")
+                assert answer == b"value:1" * 8, f"another value: {answer}"
                 break
-            expect(client.must("DBSIZE") == count + 2, "keys are missing when commands are served")
-            expect(client.must("DEBUG", "DIGEST") == digest, "the data is another")
+            assert client.must("DBSIZE") == count + 2, "keys are missing when commands are served"
+            assert client.must("DEBUG", "DIGEST") == digest, "the data is another"
             print(f"  refused {seen['refused']} times before {count} keys were there, INFO said so {seen['info']} times")
         finally:
             server.stop()
@@ -480,10 +320,10 @@ def told(server):
         answers.append(("EXEC", queueing.call("EXEC")))
         if b.call("CLIENT", "INFO")[:3] != b"id=":
             raise Failure("CLIENT INFO is not answered")
-        expect(info(b, "loading") == "1", "everything was loaded before all had been asked")
-        expect(int(info(b, "loading_loaded_bytes")) <= int(info(b, "loading_total_bytes")), "more is loaded than there is")
-        expect(a.read()[0].value() == b"OK", "DEBUG RELOAD")
-        expect(info(b, "loading") == "0" and b.must("DBSIZE") == 4000, "keys are missing")
+        assert info(b, "loading") == "1", "everything was loaded before all had been asked"
+        assert int(info(b, "loading_loaded_bytes")) <= int(info(b, "loading_total_bytes")), "more is loaded than there is"
+        assert a.read()[0].value() == b"OK", "DEBUG RELOAD"
+        assert info(b, "loading") == "0" and b.must("DBSIZE") == 4000, "keys are missing"
     return answers
 
 
@@ -493,31 +333,31 @@ def check_reloading(options):
     for path in options.redis:
         with Place() as place, redis(path, place.args("--loading-process-events-interval-bytes", "1024")) as theirs:
             for own, other in zip(mine, told(theirs), strict=True):
-                expect(own == other, f"while data are read again: {own} here, {other} there")
+                assert own == other, f"while data are read again: {own} here, {other} there"
     with Place() as place:
         extra = place.args("--appendonly", "yes", "--databases", "16")
         with slotwise(options.slotwise, options.shards, extra) as ours, ours.client() as a:
             for first in range(0, options.keys // 3, 500):
                 a.must("MSET", *[word for n in range(first, first + 500) for word in (f"k:{n}", "x")])
             for what in ("RELOAD", "LOADAOF"):
-                expect(a.must("MULTI") == b"OK" and a.must("DEBUG", what) and a.must("GET", "k:1"), "MULTI")
-                expect(a.must("EXEC") == [b"OK", b"x"], f"DEBUG {what} in MULTI")
+                assert a.must("MULTI") == b"OK" and a.must("DEBUG", what) and a.must("GET", "k:1"), "MULTI"
+                assert a.must("EXEC") == [b"OK", b"x"], f"DEBUG {what} in MULTI"
             ended, problems, refused = threading.Event(), [], []
             writers = [threading.Thread(target=count, args=(ours, n, ended, problems, refused)) for n in range(6)]
             for writer in writers:
                 writer.start()
             for what in ("RELOAD", "LOADAOF", "RELOAD", "LOADAOF"):
                 time.sleep(0.2)
-                expect(a.must("DEBUG", what) == b"OK", f"DEBUG {what}")
+                assert a.must("DEBUG", what) == b"OK", f"DEBUG {what}"
                 # Whoever has read that knows that all keys are there, wherever it is connected.
                 for _ in range(4):
                     with ours.client() as b:
-                        expect(b.call("GET", "k:1") == b"x", "a key is refused after the end of the reading")
+                        assert b.call("GET", "k:1") == b"x", "a key is refused after the end of the reading"
             ended.set()
             for writer in writers:
                 writer.join()
-            expect(not problems, f"{problems}")
-            expect(refused, "nobody was ever told that data are loaded")
+            assert not problems, f"{problems}"
+            assert refused, "nobody was ever told that data are loaded"
     # A server that is told to stop meanwhile does so, and nothing is missing afterwards.
     with Place() as place:
         extra = place.args("--appendonly", "yes")
@@ -527,9 +367,9 @@ def check_reloading(options):
             a.send("DEBUG", "RELOAD")
             wait_until(lambda: info(b, "loading") == "1", 20, "INFO telling of a file that is loaded")
             ours.process.terminate()
-            expect(ours.process.wait(30) == 0, "a server that reads its data again does not stop in order")
+            assert ours.process.wait(30) == 0, "a server that reads its data again does not stop in order"
         with slotwise(options.slotwise, options.shards, extra) as ours, ours.client() as a:
-            expect(a.must("DBSIZE") == 4000, f"{a.must('DBSIZE')} keys of 4000 are there after a stop")
+            assert a.must("DBSIZE") == 4000, f"{a.must('DBSIZE')} keys of 4000 are there after a stop"
 
 
 def check_copy(options):
@@ -559,7 +399,7 @@ def check_copy(options):
                 ended.set()
                 for saver in savers:
                     saver.join()
-            expect(b.must("KEYS", "*") == [b"theirs"], f"{b.must('DBSIZE')} keys after a copy of one (number {attempt})")
+            assert b.must("KEYS", "*") == [b"theirs"], f"{b.must('DBSIZE')} keys after a copy of one (number {attempt})"
 
 
 def count(server, number, ended, problems, refused):
@@ -579,7 +419,7 @@ def count(server, number, ended, problems, refused):
                 else:
                     raise Failure(f"{counted} times, then {reply}")
             found = [int(value or 0) for value in client.must("MGET", *names)]
-            expect(found == [counted] * 2, f"{counted} times, in the end {found}")
+            assert found == [counted] * 2, f"{counted} times, in the end {found}"
     except (Failure, OSError, TypeError) as problem:
         problems.append(problem)
 

@@ -35,15 +35,6 @@ DBS = (0, 3, 15)
 AOF = ("--appendonly", "yes")
 
 
-def timeless(value):
-    """Without when a stream's consumer was last seen: replaying sees it. A consumer that has claimed nothing is there
-    since 7.2 only."""
-    if isinstance(value, (list, tuple)):
-        value = [one for one in value if not (isinstance(one, list) and one[1:2] == [(b"pel-count", 0)])]
-        return [timeless(one) for one in value if not (isinstance(one, tuple) and one and one[0] == b"seen-time")]
-    return value
-
-
 def same(left, right, names, what):
     """Two servers hold the same keys, and no others."""
     persistence.same(left, right, names, what, timeless)
@@ -65,7 +56,7 @@ def encodings(left, right, names, what):
     for key in persistence.in_both(left, right, names):
         a, b = left.must("OBJECT", "ENCODING", key), right.must("OBJECT", "ENCODING", key)
         newer = {a, b} in ({b"listpack", b"hashtable"}, {b"listpack", b"quicklist"}, {b"intset", b"hashtable"})
-        expect(a == b or newer, f"{what}: {key} is {a} there and {b} here")
+        assert a == b or newer, f"{what}: {key} is {a} there and {b} here"
 
 
 def make(client, values, keys=60):
@@ -130,7 +121,7 @@ def refused(options, place, *more, shards=None):
     try:
         server.start()
     except RuntimeError as error:
-        expect("exit status 1" in str(error), f"no orderly refusal: {error}")
+        assert "exit status 1" in str(error), f"no orderly refusal: {error}"
         return str(error)
     server.stop()
     raise Failure("a start succeeds that must not")
@@ -167,15 +158,15 @@ def check_directory(options):
                                 encodings(b, a, names, what)  # later starts read our own base
                                 open(os.path.join(place.path, "seen"), "w").close()
                             a.must("SELECT", 0)
-                            expect(a.must("FCALL", "f", 0) == 7, f"{what}: the function is lost")
-                            expect(info(a, "loading") == "0", "it still loads")
+                            assert a.must("FCALL", "f", 0) == 7, f"{what}: the function is lost"
+                            assert info(a, "loading") == "0", "it still loads"
                     # Redis goes on in its files: these are no longer what our set was made from.
                     incremental = [n for n in os.listdir(f"{place.path}/appendonlydir") if n.endswith("incr.aof") and
                                    n.count(".") == 4]
                     with open(f"{place.path}/appendonlydir/{sorted(incremental)[-1]}", "ab") as file:
                         file.write(b"*2\r\n$6\r\nSELECT\r\n$1\r\n0\r\n")
                     text = refused(options, place)
-                    expect("two data sets" in text and "appendonly.aof.manifest" in text, text)
+                    assert "two data sets" in text and "appendonly.aof.manifest" in text, text
                 finally:
                     theirs.stop()
     print("  directories of Redis, both kinds of base")
@@ -190,7 +181,7 @@ def check_single(options):
                 files = sorted(os.listdir(directory), key=lambda name: "incr" in name)
                 files = [name for name in files if not name.endswith("manifest")]
                 whole = b"".join(open(os.path.join(directory, name), "rb").read() for name in files)
-                expect(whole.startswith(b"REDIS") == (preamble == "yes"), "the base is of the other kind")
+                assert whole.startswith(b"REDIS") == (preamble == "yes"), "the base is of the other kind"
                 open(os.path.join(place.path, "appendonly.aof"), "wb").write(b"#TS:1628217470\r\n" * (preamble == "no") + whole)
                 with slotwise(options.slotwise, options.shards, place.args(*AOF)) as ours:
                     same(b, ours.client(), names, f"a single log, preamble {preamble}")
@@ -201,7 +192,7 @@ def check_single(options):
                 with slotwise(options.slotwise, options.shards, place.args(*AOF)) as ours:
                     same(b, ours.client(), names, "with another date on the log")
                 open(log, "ab").write(b"#\r\n")
-                expect("two data sets" in refused(options, place), "a log that has changed is passed over")
+                assert "two data sets" in refused(options, place), "a log that has changed is passed over"
                 # A script instead of what it did, and a function, which no Redis writes down.
                 select = b"*2\r\n$6\r\nSELECT\r\n$1\r\n0\r\n"
                 text = b"redis.call('SET', 'by:log', 'script')"
@@ -209,11 +200,11 @@ def check_single(options):
                 log = os.path.join(cut.path, "appendonly.aof")
                 open(log, "wb").write(whole + select + script)
                 with slotwise(options.slotwise, options.shards, cut.args(*AOF)) as ours:
-                    expect(ours.client().must("GET", "by:log") == b"script", "a script in a log has not been run")
+                    assert ours.client().must("GET", "by:log") == b"script", "a script in a log has not been run"
                 shutil.rmtree(os.path.join(cut.path, "appendonlydir"))
                 open(log, "wb").write(whole + script.replace(b"$4\r\nEVAL", b"$5\r\nFCALL"))
                 text = refused(options, cut)
-                expect("has a script at offset" in text and str(len(whole)) in text, text)
+                assert "has a script at offset" in text and str(len(whole)) in text, text
             finally:
                 theirs.stop()
     print("  single logs")
@@ -241,7 +232,7 @@ def check_truncated(options):
                     os.truncate(os.path.join(place.path, "appendonlydir", last), length)
                 if length == cuts[0]:
                     text = refused(options, left, "--aof-load-truncated", "no")
-                    expect("Unexpected end of file reading the append only file" in text, text)
+                    assert "Unexpected end of file reading the append only file" in text, text
                 with redis(options.redis, left.args(*AOF)) as theirs:
                     with slotwise(options.slotwise, options.shards, right.args(*AOF)) as ours:
                         a, b = ours.client(), theirs.client()
@@ -272,7 +263,7 @@ def check_damaged(options):
                 copied(source, place)
                 open(os.path.join(place.path, "appendonlydir", last), "wb").write(damaged)
                 said = refused(options, place)
-                expect(text in said, f"{name}: {said}")
+                assert text in said, f"{name}: {said}"
         for name, damage, text in (
             ("an empty manifest", lambda text: b"", "Found an empty AOF manifest"),
             ("a manifest cut short", lambda text: text[:-1], "too long line"),
@@ -284,12 +275,12 @@ def check_damaged(options):
                 text_before = open(path, "rb").read()
                 open(path, "wb").write(damage(text_before))
                 said = refused(options, place)
-                expect(text in said, f"{name}: {said}")
+                assert text in said, f"{name}: {said}"
         with Place() as place:
             copied(source, place)
             os.remove(os.path.join(place.path, "appendonlydir", "appendonly.aof.manifest"))
             said = refused(options, place)
-            expect("no manifest that says which of them" in said, said)
+            assert "no manifest that says which of them" in said, said
     # Our own: the middle of a log, and the manifest.
     with Place() as place:
         ours = begun(slotwise(options.slotwise, options.shards, place.args(*AOF)))
@@ -305,16 +296,16 @@ def check_damaged(options):
         middle = content.index(b"\r\n*", len(content) // 2) + 2
         open(path, "wb").write(content[:middle] + b"?" + content[middle + 1:])
         said = refused(options, place)
-        expect(log in said and f"offset {middle}" in said and "slotwise-dump check" in said, said)
+        assert log in said and f"offset {middle}" in said and "slotwise-dump check" in said, said
         open(path, "wb").write(content)
         manifest = os.path.join(directory, "slotwise.manifest")
         text = open(manifest, "rb").read()
         open(manifest, "wb").write(text.replace(b"relaxed", b"always"))
         said = refused(options, place)
-        expect("cannot be relied on: line" in said and "checksum" in said, said)
+        assert "cannot be relied on: line" in said and "checksum" in said, said
         open(manifest, "wb").write(text)
         with slotwise(options.slotwise, options.shards, place.args(*AOF)) as ours:
-            expect(ours.client().must("DBSIZE") == 200, "the files were changed by refusals")
+            assert ours.client().must("DBSIZE") == 200, "the files were changed by refusals"
     print("  damaged files stop the start")
 
 
@@ -327,13 +318,13 @@ def check_questions(options):
         for _ in range(2):
             with slotwise(options.slotwise, options.shards, place.args(*AOF)) as ours:
                 a = ours.client()
-                expect(a.must("GET", "a") == b"1" and a.must("DBSIZE") == 2, "the snapshot is not taken in")
+                assert a.must("GET", "a") == b"1" and a.must("DBSIZE") == 2, "the snapshot is not taken in"
         with slotwise(options.slotwise, options.shards, place.args(*AOF)) as ours:
             a = ours.client()
             a.must("SET", "c", "3")
             a.must("SAVE")  # ours, and newer than the log: no question
         with slotwise(options.slotwise, options.shards, place.args(*AOF)) as ours:
-            expect(ours.client().must("DBSIZE") == 3, "a write is lost")
+            assert ours.client().must("DBSIZE") == 3, "a write is lost"
         time.sleep(0.05)
         with Place() as other:
             with redis(options.redis, other.args()) as theirs:
@@ -341,17 +332,17 @@ def check_questions(options):
                 theirs.client().must("SAVE")
             shutil.copy2(other.file, place.file)
         said = refused(options, place)
-        expect("two data sets" in said and "dump.rdb" in said and "slotwise.manifest" in said, said)
+        assert "two data sets" in said and "dump.rdb" in said and "slotwise.manifest" in said, said
         os.rename(place.file, place.file + ".away")
         with slotwise(options.slotwise, options.shards, place.args(*AOF)) as ours:
-            expect(ours.client().must("DBSIZE") == 3, "the own files are not gone on with")
+            assert ours.client().must("DBSIZE") == 3, "the own files are not gone on with"
         os.rename(place.file + ".away", place.file)
         os.rename(os.path.join(place.path, "appendonlydir"), os.path.join(place.path, "away"))
         with slotwise(options.slotwise, options.shards, place.args(*AOF)) as ours:
-            expect(ours.client().must("KEYS", "*") == [b"stranger"], "the other file is not taken in")
+            assert ours.client().must("KEYS", "*") == [b"stranger"], "the other file is not taken in"
         # Without append-only files the snapshot is what counts.
         with slotwise(options.slotwise, options.shards, place.args()) as ours:
-            expect(ours.client().must("KEYS", "*") == [b"stranger"], "appendonly no loads something else")
+            assert ours.client().must("KEYS", "*") == [b"stranger"], "appendonly no loads something else"
     print("  questions")
 
 
@@ -379,12 +370,12 @@ def check_copies(options):
         for change in (hard_link, new_owner, plain_copy, plain_copy):
             change(place.path)
             ours = begun(slotwise(options.slotwise, options.shards, place.args(*AOF)))
-            expect(ours.client().must("DBSIZE") == 3, f"{change.__name__}: a write is lost")
+            assert ours.client().must("DBSIZE") == 3, f"{change.__name__}: a write is lost"
             killed(ours)
         # Redis goes on in its files: that is another data set.
         with redis(options.redis, place.args(*AOF)) as theirs:
             theirs.client().must("SET", "only", "there")
-        expect("two data sets" in refused(options, place), "what Redis has written since is passed over")
+        assert "two data sets" in refused(options, place), "what Redis has written since is passed over"
     print("  copies, owners, links")
 
 
@@ -398,26 +389,26 @@ def check_together(options):
         first.client().must("SET", "a", "1")
         second.client().must("MSET", "b", "1", "c", "1")
         said = refused(options, place, *named("b")[2:])
-        expect("another server (process" in said and "'b.aof.*'" in said and "of its own" in said, said)
+        assert "another server (process" in said and "'b.aof.*'" in said and "of its own" in said, said
         second.client().must("BGREWRITEAOF")
         wait_until(lambda: info(second.client(), "aof_rewrite_in_progress") == "0", 20, "the rewrite")
         killed(first)
         killed(second)
         for name, keys in (("b", 2), ("a", 1)):
             with slotwise(options.slotwise, options.shards, place.args(*named(name))) as ours:
-                expect(ours.client().must("DBSIZE") == keys, f"'{name}' has not its own keys")
+                assert ours.client().must("DBSIZE") == keys, f"'{name}' has not its own keys"
         directory = os.path.join(place.path, "appendonlydir")
         # As an earlier version has left it: one name for all manifests.
         os.rename(f"{directory}/a.aof.slotwise.manifest", f"{directory}/slotwise.manifest")
         with slotwise(options.slotwise, options.shards, place.args(*AOF, "--dbfilename", "c.rdb")) as ours:
-            expect(ours.client().must("DBSIZE") == 0, "a set of another name is taken for this one")
+            assert ours.client().must("DBSIZE") == 0, "a set of another name is taken for this one"
         with slotwise(options.slotwise, options.shards, place.args(*named("a"))) as ours:
-            expect(ours.client().must("DBSIZE") == 1, "the set of an earlier version is lost")
+            assert ours.client().must("DBSIZE") == 1, "the set of an earlier version is lost"
         # And as it holds the directory while it runs.
         held = os.open(directory, os.O_RDONLY)
         fcntl.flock(held, fcntl.LOCK_EX)
         said = refused(options, place, *named("a")[2:])
-        expect("earlier version" in said, said)
+        assert "earlier version" in said, said
         os.close(held)
     print("  servers in one directory")
 
@@ -432,27 +423,27 @@ def check_back(options):
             a.must("FUNCTION", "LOAD", LIBRARY)
             a.must("SAVE")
             log = ours.log_tail(100)
-            expect("SAVE before you go back to Redis" in log and "slotwise-dump export" in log, log)
+            assert "SAVE before you go back to Redis" in log and "slotwise-dump export" in log, log
         # Whoever goes back without an export has the last snapshot, and can come again.
         with redis(options.redis, place.args(*AOF)) as theirs:
-            expect(theirs.client().must("MGET", "before", "paid-order") == [b"1", b"1"], "Redis has lost a write")
+            assert theirs.client().must("MGET", "before", "paid-order") == [b"1", b"1"], "Redis has lost a write"
         with slotwise(options.slotwise, options.shards, place.args(*AOF)) as ours:
-            expect(ours.client().must("MGET", "before", "paid-order") == [b"1", b"1"], "a write is lost")
+            assert ours.client().must("MGET", "before", "paid-order") == [b"1", b"1"], "a write is lost"
         done = tool(options, "merge", place.path, f"{place.path}/all.rdb")
-        expect("export" in done.stdout, str(done))
+        assert "export" in done.stdout, str(done)
         os.remove(f"{place.path}/all.rdb")
         done = tool(options, "export", place.path, other.path)
-        expect(done.returncode == 0 and "2 keys" in done.stdout, str(done))
-        expect(tool(options, "export", place.path, other.path).returncode == 1, "existing files are replaced")
+        assert done.returncode == 0 and "2 keys" in done.stdout, str(done)
+        assert tool(options, "export", place.path, other.path).returncode == 1, "existing files are replaced"
         # In the same directory as well, over what Redis has left there.
         done = tool(options, "export", place.path, place.path, "--force")
-        expect(done.returncode == 0, str(done))
+        assert done.returncode == 0, str(done)
         for where in (other, place):
             for how in ("yes", "no", "yes"):
                 with redis(options.redis, where.args("--appendonly", how)) as theirs:
                     b = theirs.client()
-                    expect(b.must("MGET", "before", "paid-order") == [b"1", b"1"], f"appendonly {how} starts without")
-                    expect(b.must("FCALL", "f", 0) == 7, "the function is lost")
+                    assert b.must("MGET", "before", "paid-order") == [b"1", b"1"], f"appendonly {how} starts without"
+                    assert b.must("FCALL", "f", 0) == 7, "the function is lost"
     print("  back to Redis")
 
 
@@ -481,11 +472,11 @@ def check_earlier(options):
                     path += ".copy"
                 for words_of_tool in (("check", path), ("merge", path, place.file)):
                     done = tool(options, *words_of_tool)
-                    expect(done.returncode == 0, f"{name}: {done}")
+                    assert done.returncode == 0, f"{name}: {done}"
                 for shards in (options.shards, options.shards + 1):
                     ours = begun(slotwise(options.slotwise, shards, ("--dir", path, *DEBUG, *words)))
                     found = ours.client().must("DEBUG", "DIGEST").decode()
-                    expect(found == digest, f"{name}, {shards} shards, copy {is_copy}: the data are others")
+                    assert found == digest, f"{name}, {shards} shards, copy {is_copy}: the data are others"
                     killed(ours)
     print("  what the first version has written")
 
@@ -510,7 +501,7 @@ def check_own(options):
                         other = [name for name in {*now, *before} if now.get(name) != before.get(name)]
                         told = [(name, str(before.get(name))[:300], str(now.get(name))[:300]) for name in other[:3]]
                         raise Failure(f"{fsync}: other data after turn {turn} under {shards} shards: {told}")
-                    expect(a.must("FCALL", "f", 0) == 7, "the function is lost")
+                    assert a.must("FCALL", "f", 0) == 7, "the function is lost"
                     a.must("FUNCTION", "FLUSH")
                 values = Values(options.seed + turn)
                 if round_ == 2:
@@ -539,8 +530,8 @@ def check_own(options):
         time.sleep(0.2)
         with slotwise(options.slotwise, options.shards + 1, place.args(*AOF)) as ours:
             a = ours.client()
-            expect(a.must("GET", "short:7") is None and a.must("GET", "kept") is None, "a key outlives its time")
-            expect(990 <= a.must("TTL", "long:7") <= 1000, "an expiry is lost")
+            assert a.must("GET", "short:7") is None and a.must("GET", "kept") is None, "a key outlives its time"
+            assert 990 <= a.must("TTL", "long:7") <= 1000, "an expiry is lost"
             wait_until(lambda: a.must("DBSIZE") == 50, 5, "the others to go")
     print("  our own files under other numbers of shards")
 
@@ -576,11 +567,11 @@ def check_mending(options):
                 if done.returncode != 0:
                     refused(options, other)
                     done = tool(options, "check", directory, "--fix", "--yes")
-                    expect(done.returncode == 0, f"{what}: {done}")
+                    assert done.returncode == 0, f"{what}: {done}"
                 with slotwise(options.slotwise, options.shards, other.args(*AOF)) as ours:
                     left = ours.client().must("DBSIZE")
-                    expect(left > keys - 500, f"{what}: {left} of {keys} keys are left")
-                    expect("zeros behind" not in what or left == keys, f"{what}: {left} of {keys} keys are left")
+                    assert left > keys - 500, f"{what}: {left} of {keys} keys are left"
+                    assert "zeros behind" not in what or left == keys, f"{what}: {left} of {keys} keys are left"
     print("  damage at the end of a log")
 
 
@@ -593,31 +584,31 @@ def check_tool(options):
         directory = os.path.join(place.path, "appendonlydir")
         before = {n: open(os.path.join(directory, n), "rb").read() for n in os.listdir(directory)}
         done = tool(options, "check", place.path)
-        expect(done.returncode == 0 and "as it should be" in done.stdout, str(done))
+        assert done.returncode == 0 and "as it should be" in done.stdout, str(done)
         done = tool(options, "info", directory)
-        expect("written under" in done.stdout and "commands" in done.stdout, str(done))
+        assert "written under" in done.stdout and "commands" in done.stdout, str(done)
         for source in (place.path, directory, os.path.join(directory, "slotwise.manifest")):
             done = tool(options, "merge", source, other.file, "--force")
-            expect(done.returncode == 0, str(done))
-        expect(tool(options, "merge", directory, other.file).returncode == 1, "an existing file is replaced")
+            assert done.returncode == 0, str(done)
+        assert tool(options, "merge", directory, other.file).returncode == 1, "an existing file is replaced"
         with redis(options.redis, other.args()) as theirs:
             with slotwise(options.slotwise, options.shards, place.args(*AOF)) as ours:
                 same(theirs.client(), ours.client(), names, "merged, and loaded by Redis")
-                expect(theirs.client().must("FCALL", "f", 0) == 7, "the function is lost on the way")
+                assert theirs.client().must("FCALL", "f", 0) == 7, "the function is lost on the way"
         done = tool(options, "info", other.file)
-        expect("snapshot, version 10" in done.stdout and "db 15" in done.stdout, str(done))
+        assert "snapshot, version 10" in done.stdout and "db 15" in done.stdout, str(done)
         for name, old in before.items():
             now = open(os.path.join(directory, name), "rb").read()
-            expect(name.endswith((".manifest", ".lock")) or now == old, f"{name} was changed by looking at it")
+            assert name.endswith((".manifest", ".lock")) or now == old, f"{name} was changed by looking at it"
     # Redis's files.
     with Place() as source, Place() as other:
         theirs, b, names = written_by_redis(options, source, "no", True)
         try:
             done = tool(options, "merge", os.path.join(source.path, "appendonlydir"), other.file)
-            expect(done.returncode == 0, str(done))
+            assert done.returncode == 0, str(done)
             with redis(options.redis, other.args()) as again:
                 same(b, again.client(), names, "Redis's directory merged")
-            expect(tool(options, "check", os.path.join(source.path, "appendonlydir")).returncode == 0, "it is well")
+            assert tool(options, "check", os.path.join(source.path, "appendonlydir")).returncode == 0, "it is well"
         finally:
             theirs.stop()
     # Damage.
@@ -634,21 +625,21 @@ def check_tool(options):
         whole = open(path, "rb").read()
         open(path, "wb").write(whole[:-5])
         done = tool(options, "check", directory)
-        expect(done.returncode == 0 and "breaks off" in done.stdout and "A server starts" in done.stdout, str(done))
+        assert done.returncode == 0 and "breaks off" in done.stdout and "A server starts" in done.stdout, str(done)
         middle = whole.index(b"\r\n*", len(whole) * 2 // 3) + 2
         open(path, "wb").write(whole[:middle] + b"?" + whole[middle + 1:])
         done = tool(options, "check", directory)
-        expect(done.returncode == 1 and f"offset {middle}" in done.stdout and "does not start" in done.stdout, str(done))
+        assert done.returncode == 1 and f"offset {middle}" in done.stdout and "does not start" in done.stdout, str(done)
         done = tool(options, "check", directory, "--fix", answer="n\n")
-        expect("Nothing was changed" in done.stdout and done.returncode == 1, str(done))
+        assert "Nothing was changed" in done.stdout and done.returncode == 1, str(done)
         done = tool(options, "check", directory, "--fix", "--yes")
-        expect(done.returncode == 0 and "Kept as it was" in done.stdout, str(done))
+        assert done.returncode == 0 and "Kept as it was" in done.stdout, str(done)
         copies = [n for n in os.listdir(directory) if ".before-fix-" in n]
         kept = next(n for n in copies if n.startswith(log))
-        expect(open(os.path.join(directory, kept), "rb").read()[middle:middle + 1] == b"?", "the copy is another")
+        assert open(os.path.join(directory, kept), "rb").read()[middle:middle + 1] == b"?", "the copy is another"
         with slotwise(options.slotwise, options.shards, place.args(*AOF)) as ours:
             size = ours.client().must("DBSIZE")
-            expect(size < 300 and (options.shards > 1 or size > 150), f"{size} keys after mending")
+            assert size < 300 and (options.shards > 1 or size > 150), f"{size} keys after mending"
     print("  merge, info, check")
 
 

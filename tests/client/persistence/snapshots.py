@@ -138,31 +138,31 @@ def check_cut(options, wild=False):
             ]
             for writer in writers:
                 writer.start()
-            expect(client.call("BGSAVE") == b"ERR Background save already in progress", "a second BGSAVE")
-            expect(client.call("SAVE") == b"ERR Background save already in progress", "SAVE beside a BGSAVE")
-            expect(info(client, "rdb_bgsave_in_progress") == "1", "INFO knows nothing of a save")
-            expect(int(info(client, "current_save_keys_total")) > keys, "INFO does not know how many keys there are")
+            assert client.call("BGSAVE") == b"ERR Background save already in progress", "a second BGSAVE"
+            assert client.call("SAVE") == b"ERR Background save already in progress", "SAVE beside a BGSAVE"
+            assert info(client, "rdb_bgsave_in_progress") == "1", "INFO knows nothing of a save"
+            assert int(info(client, "current_save_keys_total")) > keys, "INFO does not know how many keys there are"
             good = saved(client)
             stop.set()
             for writer in writers:
                 writer.join()
-            expect(good, "the save failed")
-            expect(int(info(client, "rdb_last_cow_size")) > 0, "writes made the save copy nothing")
-            expect(client.must("PING") == b"PONG", "the server is gone")
-        expect(place.names() == ["dump.rdb"], f"files: {place.names()}")
+            assert good, "the save failed"
+            assert int(info(client, "rdb_last_cow_size")) > 0, "writes made the save copy nothing"
+            assert client.must("PING") == b"PONG", "the server is gone"
+        assert place.names() == ["dump.rdb"], f"files: {place.names()}"
         if shutil.which("redis-check-rdb"):
             checked = subprocess.run(["redis-check-rdb", place.file], capture_output=True, text=True)
-            expect(checked.returncode == 0, checked.stdout[-500:])
+            assert checked.returncode == 0, checked.stdout[-500:]
         with slotwise(options.slotwise, options.shards, place.args()) as ours:
             client = ours.client()
-            expect(client.must("DBSIZE") == keys, "another number of keys")
-            expect(client.must("DEBUG", "DIGEST") == digest, "the file is not the data set at the cut")
+            assert client.must("DBSIZE") == keys, "another number of keys"
+            assert client.must("DEBUG", "DIGEST") == digest, "the file is not the data set at the cut"
         if options.redis:
             with redis(options.redis, place.args()) as theirs:
                 client = theirs.client()
-                expect(client.must("DBSIZE") == keys, "Redis finds another number of keys")
-                expect(client.must("SCARD", "set") == 20000, "Redis finds another set")
-                expect(client.must("STRLEN", "long") == 3000000, "Redis finds another string")
+                assert client.must("DBSIZE") == keys, "Redis finds another number of keys"
+                assert client.must("SCARD", "set") == 20000, "Redis finds another set"
+                assert client.must("STRLEN", "long") == 3000000, "Redis finds another string"
 
 
 def check_wild(options):
@@ -175,21 +175,21 @@ def check_flush(options):
             client = ours.client()
             client.pipeline([("SET", f"key:{n}", "x") for n in range(2000)])
             client.must("BGSAVE")
-            expect(info(client, "rdb_bgsave_in_progress") == "1", "a save that takes its time is over")
+            assert info(client, "rdb_bgsave_in_progress") == "1", "a save that takes its time is over"
             client.must("FLUSHALL")
             wait_until(lambda: info(client, "rdb_bgsave_in_progress") == "0", 5, "the end of a save")
-            expect(info(client, "rdb_last_bgsave_status") == "ok", "a save that was given up is no failure")
+            assert info(client, "rdb_last_bgsave_status") == "ok", "a save that was given up is no failure"
             wait_until(lambda: place.names() == [], 5, "nothing to be left behind")
             client.must("CONFIG", "SET", "rdb-key-save-delay", 0)
             client.must("SET", "a", "b")
             client.must("BGSAVE")
-            expect(saved(client), "a save after one that was given up")
+            assert saved(client), "a save after one that was given up"
             client.must("CONFIG", "SET", "save", "3600 1")
             client.must("FLUSHALL")
-            expect(info(client, "rdb_changes_since_last_save") == "0", "FLUSHALL with save points saves")
+            assert info(client, "rdb_changes_since_last_save") == "0", "FLUSHALL with save points saves"
         os.remove(place.file) if not os.path.getsize(place.file) else None
         with slotwise(options.slotwise, options.shards, place.args()) as ours:
-            expect(ours.client().must("DBSIZE") == 0, "FLUSHALL with save points leaves keys in the file")
+            assert ours.client().must("DBSIZE") == 0, "FLUSHALL with save points leaves keys in the file"
 
 
 MISCONF = b"MISCONF Redis is configured to save RDB snapshots, but it's currently unable to persist to disk."
@@ -205,24 +205,24 @@ def check_errors(options):
             os.rename(place.path, moved)
             try:
                 client.must("BGSAVE")
-                expect(not saved(client), "a save without a directory succeeds")
+                assert not saved(client), "a save without a directory succeeds"
                 for command in (("SET", "a", "c"), ("PING",), ("EVAL", "return redis.call('set', 'x', 1)", 0)):
                     answer = client.call(*command)
-                    expect(MISCONF in bytes(answer), f"{command}: {answer}")
+                    assert MISCONF in bytes(answer), f"{command}: {answer}"
                 client.must("MULTI")
-                expect(MISCONF in bytes(client.call("SET", "a", "c")), "a write is queued")
-                expect(bytes(client.call("EXEC")).startswith(b"EXECABORT"), "EXEC after a refusal")
-                expect(client.must("GET", "a") == b"b", "reads are refused")
-                expect(client.call("SAVE") == b"ERR", "a SAVE without a directory succeeds")
+                assert MISCONF in bytes(client.call("SET", "a", "c")), "a write is queued"
+                assert bytes(client.call("EXEC")).startswith(b"EXECABORT"), "EXEC after a refusal"
+                assert client.must("GET", "a") == b"b", "reads are refused"
+                assert client.call("SAVE") == b"ERR", "a SAVE without a directory succeeds"
                 client.must("CONFIG", "SET", "stop-writes-on-bgsave-error", "no")
                 client.must("SET", "a", "d")
                 client.must("CONFIG", "SET", "stop-writes-on-bgsave-error", "yes")
-                expect(MISCONF in bytes(client.call("SET", "a", "e")), "a write is let in")
+                assert MISCONF in bytes(client.call("SET", "a", "e")), "a write is let in"
             finally:
                 os.rename(moved, place.path)
             client.must("CONFIG", "SET", "save", "1 1")
             wait_until(lambda: client.call("SET", "a", "f") == b"OK", 15, "writes to be let in again")
-            expect(info(client, "rdb_last_bgsave_status") == "ok", "INFO still tells of the failure")
+            assert info(client, "rdb_last_bgsave_status") == "ok", "INFO still tells of the failure"
         if os.geteuid() == 0:
             full_disk(options)
 
@@ -240,14 +240,14 @@ def full_disk(options):
             client = ours.client()
             client.must("SET", "small", "x")
             client.must("BGSAVE")
-            expect(saved(client), "there is room for a small file")
+            assert saved(client), "there is room for a small file"
             client.pipeline([("SET", f"key:{n}", os.urandom(100)) for n in range(20000)])
             client.must("BGSAVE")
-            expect(not saved(client), "a save into a full disk succeeds")
-            expect(os.listdir(directory) == ["dump.rdb"], f"files: {os.listdir(directory)}")
+            assert not saved(client), "a save into a full disk succeeds"
+            assert os.listdir(directory) == ["dump.rdb"], f"files: {os.listdir(directory)}"
             client.must("FLUSHALL")
             client.must("BGSAVE")
-            expect(saved(client), "a save fails with room on the disk")
+            assert saved(client), "a save fails with room on the disk"
     finally:
         if mounted:
             subprocess.run(["umount", directory], check=False)
@@ -285,18 +285,18 @@ def check_crowd(options):
             # Somebody waits for the disk. What is kept is the bound, a value, and what was on its way.
             wait_until(lambda: b"blocked_clients:1" in client.must("INFO", "clients"), 20, "a writer that waits")
             more = used(client) - before
-            expect(more < options.shards * (1 << 20) + (5 << 20), f"{more} bytes are kept")
-            expect(not done.is_set(), "the writer has not waited")
-            expect(client.must("GET", "read") == b"me", "nobody reads")
-            expect(len(client.must("GET", f"key:{count - 1}")) == size, "nobody reads what the save has not seen")
+            assert more < options.shards * (1 << 20) + (5 << 20), f"{more} bytes are kept"
+            assert not done.is_set(), "the writer has not waited"
+            assert client.must("GET", "read") == b"me", "nobody reads"
+            assert len(client.must("GET", f"key:{count - 1}")) == size, "nobody reads what the save has not seen"
             client.must("SET", "fresh", "what was not there is nothing to keep") if options.shards == 1 else None
             client.must("CONFIG", "SET", "rdb-key-save-delay", 0)
             writer.join(30)
-            expect(done.is_set(), "the writer waits for ever")
-            expect(saved(client), "the save failed")
-            expect(b"blocked_clients:0" in client.must("INFO", "clients"), "somebody waits still")
+            assert done.is_set(), "the writer waits for ever"
+            assert saved(client), "the save failed"
+            assert b"blocked_clients:0" in client.must("INFO", "clients"), "somebody waits still"
         with slotwise(options.slotwise, options.shards, place.args()) as ours:
-            expect(ours.client().must("DEBUG", "DIGEST") == digest, "the file is not the data set at the cut")
+            assert ours.client().must("DEBUG", "DIGEST") == digest, "the file is not the data set at the cut"
 
 
 def check_points(options):
@@ -306,25 +306,25 @@ def check_points(options):
             began = client.must("LASTSAVE")
             client.pipeline([("SET", f"key:{n}", "x") for n in range(2)])
             time.sleep(2.5)
-            expect(client.must("LASTSAVE") == began, "a save point before its time")
+            assert client.must("LASTSAVE") == began, "a save point before its time"
             client.must("SET", "third", "x")
             wait_until(lambda: client.must("LASTSAVE") > began, 6, "a save point to save")
-            expect(saved(client), "a save point fails")
-            expect(info(client, "rdb_changes_since_last_save") == "0", "changes are still counted")
-            expect(info(client, "rdb_saves") == "1", "saves are miscounted")
-            expect(int(info(client, "rdb_last_bgsave_time_sec")) >= 0, "INFO does not say how long it took")
+            assert saved(client), "a save point fails"
+            assert info(client, "rdb_changes_since_last_save") == "0", "changes are still counted"
+            assert info(client, "rdb_saves") == "1", "saves are miscounted"
+            assert int(info(client, "rdb_last_bgsave_time_sec")) >= 0, "INFO does not say how long it took"
             client.must("CONFIG", "SET", "save", "")
             client.must("MULTI")
             client.must("SET", "a", "1")
             client.must("BGSAVE")
             client.must("SET", "b", "2")
             reply = client.must("EXEC")
-            expect(reply[1] == b"Background saving scheduled", f"BGSAVE in EXEC: {reply}")
+            assert reply[1] == b"Background saving scheduled", f"BGSAVE in EXEC: {reply}"
             wait_until(lambda: info(client, "rdb_saves") == "2", 5, "a scheduled save")
-            expect(saved(client), "a scheduled save fails")
-            expect(client.call("BGSAVE", "later") == b"ERR syntax error", "BGSAVE with another word")
+            assert saved(client), "a scheduled save fails"
+            assert client.call("BGSAVE", "later") == b"ERR syntax error", "BGSAVE with another word"
         with slotwise(options.slotwise, options.shards, place.args()) as ours:
-            expect(ours.client().must("DBSIZE") == 5, "a scheduled save went through the middle of a transaction")
+            assert ours.client().must("DBSIZE") == 5, "a scheduled save went through the middle of a transaction"
 
 
 def ended(server, seconds=10):
@@ -349,15 +349,15 @@ def check_shutdown(options):
                         time.sleep(0.3)
                         os.rename(moved, place.path)
                 if alive:
-                    expect(ours.alive(), "the server has stopped")
-                    expect(client.must("GET", "key:1") == b"x", "the server does not serve")
+                    assert ours.alive(), "the server has stopped"
+                    assert client.must("GET", "key:1") == b"x", "the server does not serve"
                     return answer
                 ended(ours)
-                expect(ours.process.returncode == 0, f"exit status {ours.process.returncode}")
+                assert ours.process.returncode == 0, f"exit status {ours.process.returncode}"
             if not os.path.exists(place.file):
                 return False
             with slotwise(options.slotwise, options.shards, place.args()) as again:
-                expect(again.client().must("DBSIZE") == 1000, "the last snapshot is not whole")
+                assert again.client().must("DBSIZE") == 1000, "the last snapshot is not whole"
             return True
 
     def command(*words):
@@ -371,14 +371,14 @@ def check_shutdown(options):
     def term(server, _):
         os.kill(server.pid, signal.SIGTERM)
 
-    expect(run("", command("SAVE")), "SHUTDOWN SAVE saves nothing")
-    expect(run("3600 1", command()), "SHUTDOWN with save points saves nothing")
-    expect(not run("3600 1", command("NOSAVE")), "SHUTDOWN NOSAVE saves")
-    expect(not run("", command("NOW")), "SHUTDOWN without save points saves")
-    expect(run("3600 1", term), "SIGTERM with save points saves nothing")
+    assert run("", command("SAVE")), "SHUTDOWN SAVE saves nothing"
+    assert run("3600 1", command()), "SHUTDOWN with save points saves nothing"
+    assert not run("3600 1", command("NOSAVE")), "SHUTDOWN NOSAVE saves"
+    assert not run("", command("NOW")), "SHUTDOWN without save points saves"
+    assert run("3600 1", term), "SIGTERM with save points saves nothing"
     failed = run("3600 1", command(), alive=True, broken=True)
-    expect(failed == b"ERR Errors trying to SHUTDOWN. Check logs.", f"a save that fails: {failed}")
-    expect(not run("3600 1", command("FORCE"), broken=True), "a file out of nowhere")
+    assert failed == b"ERR Errors trying to SHUTDOWN. Check logs.", f"a save that fails: {failed}"
+    assert not run("3600 1", command("FORCE"), broken=True), "a file out of nowhere"
 
 
 def check_parts(options):
@@ -390,23 +390,23 @@ def check_parts(options):
             client.must("SAVE")
             client.must("CONFIG", "SET", "snapshot-files", "per-shard")
             client.must("BGSAVE")
-            expect(saved(client), "a save into several files fails")
-            expect(len(place.names()) == options.shards, f"files: {place.names()}")
+            assert saved(client), "a save into several files fails"
+            assert len(place.names()) == options.shards, f"files: {place.names()}"
             first = place.names()
             client.must("SET", "more", "x")
             client.must("SAVE")
-            expect(len(place.names()) == options.shards and place.names() != first, f"files: {place.names()}")
+            assert len(place.names()) == options.shards and place.names() != first, f"files: {place.names()}"
             digest = client.must("DEBUG", "DIGEST")
             client.must("DEBUG", "RELOAD")
-            expect(client.must("DEBUG", "DIGEST") == digest, "DEBUG RELOAD changes the data")
+            assert client.must("DEBUG", "DIGEST") == digest, "DEBUG RELOAD changes the data"
         for name in place.names():
             if shutil.which("redis-check-rdb"):
                 path = os.path.join(place.path, name)
                 checked = subprocess.run(["redis-check-rdb", path], capture_output=True, text=True)
-                expect(checked.returncode == 0, checked.stdout[-500:])
+                assert checked.returncode == 0, checked.stdout[-500:]
         for shards in {1, options.shards, 3}:
             with slotwise(options.slotwise, shards, place.args(*apart)) as ours:
-                expect(ours.client().must("DEBUG", "DIGEST") == digest, f"other data with {shards} shards")
+                assert ours.client().must("DEBUG", "DIGEST") == digest, f"other data with {shards} shards"
         # One that this server has not written: an empty snapshot without its facts. Of its own it takes the newer.
         with open(place.file, "wb") as file:
             file.write(b"REDIS0010\xff" + bytes(8))
@@ -430,18 +430,18 @@ def check_memory(options):
             client.must("DEBUG", "POPULATE", "20000", "key", "1000")
             for _ in range(2):
                 client.must("BGSAVE")  # what comes with the first stays
-                expect(saved(client), "a save fails")
+                assert saved(client), "a save fails"
             before = used(client)
             for _ in range(3):
                 client.must("BGSAVE")
-                expect(saved(client), "a save fails")
+                assert saved(client), "a save fails"
             client.pipeline([("INFO",)] * 3000)
             after = used(client)
-            expect(abs(after - before) < 2_000_000, f"used_memory was {before} and is {after}")
+            assert abs(after - before) < 2_000_000, f"used_memory was {before} and is {after}"
             client.must("SAVE")
         with slotwise(options.slotwise, options.shards, place.args()) as ours:
             loaded = used(ours.client())
-            expect(abs(loaded - before) < 4_000_000, f"used_memory was {before} and is {loaded} after a start")
+            assert abs(loaded - before) < 4_000_000, f"used_memory was {before} and is {loaded} after a start"
 
 
 def refused(options, place, text):
@@ -451,7 +451,7 @@ def refused(options, place, text):
         server.stop()
         raise Failure("a server starts with files that are unclear")
     except RuntimeError as error:
-        expect(text in str(error), str(error))
+        assert text in str(error), str(error)
 
 
 CHECKS = {

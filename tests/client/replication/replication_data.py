@@ -21,8 +21,8 @@ def full_sync(bench, diskless, load):
     replica.follow(primary)
     replica.wait_up()
     count = wait_same(primary, replica, encodings=True)
-    true(count > 100, f"only {count} keys")
-    equal(primary.syncs()[0], 1, "full syncs")
+    assert count > 100, f"only {count} keys"
+    assert primary.syncs()[0] == 1, "full syncs"
     # The stream goes on where the snapshot ends, in a database that is not the first.
     with primary.client() as client:
         client.must("SELECT", 9)
@@ -30,33 +30,27 @@ def full_sync(bench, diskless, load):
     wait_same(primary, replica)
 
 
-@test()
-def a_full_sync_by_file_carries_everything(bench):
+def test_a_full_sync_by_file_carries_everything(bench):
     full_sync(bench, "no", "disabled")
 
 
-@test()
-def a_full_sync_without_files_carries_everything(bench):
+def test_a_full_sync_without_files_carries_everything(bench):
     full_sync(bench, "yes", "disabled")
 
 
-@test()
-def a_full_sync_parsed_from_the_socket_carries_everything(bench):
+def test_a_full_sync_parsed_from_the_socket_carries_everything(bench):
     full_sync(bench, "yes", "on-empty-db")
 
 
-@test()
-def a_full_sync_into_a_second_data_set_carries_everything(bench):
+def test_a_full_sync_into_a_second_data_set_carries_everything(bench):
     full_sync(bench, "yes", "swapdb")
 
 
-@test()
-def a_full_sync_by_file_is_parsed_from_the_socket(bench):
+def test_a_full_sync_by_file_is_parsed_from_the_socket(bench):
     full_sync(bench, "no", "swapdb")
 
 
-@test()
-def files_of_a_full_sync_stay_or_go_as_configured(bench):
+def test_files_of_a_full_sync_stay_or_go_as_configured(bench):
     def files(*nodes):
         return [sorted(name for name in os.listdir(node.server.dir) if name.endswith(".rdb")) for node in nodes]
     for remove, left in (("no", ["dump.rdb"]), ("yes", [])):
@@ -65,7 +59,7 @@ def files_of_a_full_sync_stay_or_go_as_configured(bench):
         primary.must("SET", "a", remove)
         replica.follow(primary)
         replica.wait_up()
-        equal(replica.must("GET", "a"), remove.encode())
+        assert replica.must("GET", "a") == remove.encode()
         wait_until(lambda: files(primary, replica) == [left, left], 10, f"{left} in both directories")
         # What is saved on purpose is nobody's to remove: with a save point it stays.
         primary.must("CONFIG", "SET", "save", "3600 1")
@@ -73,20 +67,18 @@ def files_of_a_full_sync_stay_or_go_as_configured(bench):
         wait_until(lambda: files(primary, another) == [["dump.rdb"], left], 10, "the file of a server with a save point")
 
 
-@test()
-def an_empty_primary_empties_its_replica(bench):
+def test_an_empty_primary_empties_its_replica(bench):
     primary, replica = bench.primary(), bench.replica()
     fill_all(replica, keys=5)
     replica.follow(primary)
     replica.wait_up()
     wait_same(primary, replica)
-    equal(replica.must("DBSIZE"), 0)
+    assert replica.must("DBSIZE") == 0
     primary.must("SET", "first", "1")
     wait_same(primary, replica)
 
 
-@test()
-def thresholds_of_both_ends_may_differ(bench):
+def test_thresholds_of_both_ends_may_differ(bench):
     loose = ("--hash-max-listpack-entries", "0", "--zset-max-listpack-entries", "0", "--set-max-intset-entries", "0",
              "--list-max-listpack-size", "2", "--list-compress-depth", "1")
     primary = bench.primary(*loose)
@@ -100,8 +92,7 @@ def thresholds_of_both_ends_may_differ(bench):
     wait_same(other, replica)
 
 
-@test()
-def several_replicas_are_synced_together(bench):
+def test_several_replicas_are_synced_together(bench):
     primary = bench.primary("--repl-diskless-sync-delay", "1")
     fill_all(primary, keys=10)
     replicas = [bench.replica() for _ in range(3)]
@@ -112,7 +103,7 @@ def several_replicas_are_synced_together(bench):
     wait_same(primary, *replicas)
     for replica in replicas:
         same_data(primary, replica)
-    equal(primary.info()["connected_slaves"], "3")
+    assert primary.info()["connected_slaves"] == "3"
 
 
 def writes_meanwhile(bench, diskless):
@@ -128,22 +119,19 @@ def writes_meanwhile(bench, diskless):
         time.sleep(0.5)
         load.stop()
     wait_same_offset(primary, replica)
-    equal(digest(replica), digest(primary), "DEBUG DIGEST")
-    equal(primary.syncs()[0], 1, "full syncs")
+    assert digest(replica) == digest(primary), "DEBUG DIGEST"
+    assert primary.syncs()[0] == 1, "full syncs"
 
 
-@test()
-def writes_during_a_sync_by_file_arrive(bench):
+def test_writes_during_a_sync_by_file_arrive(bench):
     writes_meanwhile(bench, "no")
 
 
-@test()
-def writes_during_a_sync_without_files_arrive(bench):
+def test_writes_during_a_sync_without_files_arrive(bench):
     writes_meanwhile(bench, "yes")
 
 
-@test()
-def the_first_write_after_a_sync_goes_to_its_database(bench):
+def test_the_first_write_after_a_sync_goes_to_its_database(bench):
     primary = bench.primary()
     with primary.client() as client:
         client.must("SELECT", 7)
@@ -157,7 +145,7 @@ def the_first_write_after_a_sync_goes_to_its_database(bench):
 
 
 @test("both", full=True)
-def values_of_more_than_64_mb_are_carried(bench):
+def test_values_of_more_than_64_mb_are_carried(bench):
     primary = bench.primary()
     big = b"0123456789abcdef" * (70 << 16)
     primary.must("SET", "big:1", big)
@@ -165,11 +153,11 @@ def values_of_more_than_64_mb_are_carried(bench):
     primary.must("SET", "big:2", big)
     primary.must("APPEND", "big:1", "end")
     wait_same_offset(primary, replica, seconds=60)
-    equal(digest(replica), digest(primary))
+    assert digest(replica) == digest(primary)
 
 
 @test("both", full=True)
-def a_data_set_of_a_gigabyte_is_carried_in_both_forms(bench):
+def test_a_data_set_of_a_gigabyte_is_carried_in_both_forms(bench):
     primary = bench.primary()
     with primary.client(timeout=120) as client:
         client.must("DEBUG", "POPULATE", 950_000, "many", 1000)
@@ -180,12 +168,11 @@ def a_data_set_of_a_gigabyte_is_carried_in_both_forms(bench):
         replica.follow(primary)
         replica.wait_up(120)
         wait_same_offset(primary, replica)
-        equal(digest(replica), found, f"DEBUG DIGEST, diskless {diskless}")
+        assert digest(replica) == found, f"DEBUG DIGEST, diskless {diskless}"
         replica.end(9)
 
 
-@test()
-def big_values_and_binary_keys_are_carried(bench):
+def test_big_values_and_binary_keys_are_carried(bench):
     primary, replica = bench.pair()
     big = bytes(range(256)) * (6 << 12)  # 6 MB
     with primary.client(timeout=60) as client:
@@ -200,8 +187,7 @@ def big_values_and_binary_keys_are_carried(bench):
 
 # --- the stream ------------------------------------------------------------------------------------------------------------
 
-@test()
-def changes_that_copy_long_strings_keep_their_order(bench):
+def test_changes_that_copy_long_strings_keep_their_order(bench):
     primary, replica = bench.pair()
     with primary.client(timeout=60) as client:
         for n in range(6):  # on every shard
@@ -212,8 +198,7 @@ def changes_that_copy_long_strings_keep_their_order(bench):
     wait_same(primary, replica)
 
 
-@test()
-def transactions_scripts_and_functions_arrive_by_their_effects(bench):
+def test_transactions_scripts_and_functions_arrive_by_their_effects(bench):
     primary, replica = bench.pair()
     with primary.client() as client:
         client.must("FUNCTION", "LOAD", LIBRARY.format(name="mylib"))
@@ -230,7 +215,7 @@ def transactions_scripts_and_functions_arrive_by_their_effects(bench):
         client.must("FUNCTION", "LOAD", LIBRARY.format(name="second"))
         client.must("FUNCTION", "DELETE", "second")
     wait_same(primary, replica)
-    equal(replica.must("GET", "half"), b"kept")
+    assert replica.must("GET", "half") == b"kept"
     payload = primary.must("FUNCTION", "DUMP")
     primary.must("FUNCTION", "FLUSH")
     wait_same(primary, replica)
@@ -238,8 +223,7 @@ def transactions_scripts_and_functions_arrive_by_their_effects(bench):
     wait_same(primary, replica)
 
 
-@test()
-def random_outcomes_arrive_as_what_came_out(bench):
+def test_random_outcomes_arrive_as_what_came_out(bench):
     primary, replica = bench.pair()
     with primary.client() as client:
         for n in range(20):
@@ -270,8 +254,7 @@ def random_outcomes_arrive_as_what_came_out(bench):
     wait_same(primary, replica)
 
 
-@test()
-def groups_of_streams_arrive(bench):
+def test_groups_of_streams_arrive(bench):
     primary, replica = bench.pair()
     with primary.client() as client:
         for n in range(50):
@@ -294,8 +277,7 @@ def groups_of_streams_arrive(bench):
     wait_same(primary, replica)
 
 
-@test()
-def what_serves_a_blocked_client_is_taken_on_the_replica_too(bench):
+def test_what_serves_a_blocked_client_is_taken_on_the_replica_too(bench):
     primary, replica = bench.pair()
     waiting = [
         ("BLPOP", "l1", "l2", 0), ("BRPOP", "l3", 0), ("BLMOVE", "l4", "l5", "LEFT", "RIGHT", 0), ("BRPOPLPUSH", "l6", "l7", 0),
@@ -316,14 +298,13 @@ def what_serves_a_blocked_client_is_taken_on_the_replica_too(bench):
         client.must("EVAL", "redis.call('ZADD', KEYS[1], 1, 'a', 2, 'b')", 1, "z3")
         client.must("XADD", "x1", "1-1", "f", "v")
     for client, command in zip(clients, waiting):
-        true(not isinstance(client.read()[0].value(), ErrorReply), f"{command[0]} was answered with an error")
+        assert not isinstance(client.read()[0].value(), ErrorReply), f"{command[0]} was answered with an error"
         client.close()
     wait_same(primary, replica)
-    equal(replica.must("LRANGE", "l2", 0, -1), [b"b", b"c"])
+    assert replica.must("LRANGE", "l2", 0, -1) == [b"b", b"c"]
 
 
-@test()
-def whole_databases_move_alike(bench):
+def test_whole_databases_move_alike(bench):
     primary, replica = bench.pair()
     with primary.client() as client:
         client.must("MSET", "a", 1, "b", 2, "c", 3, "d", 4)
@@ -348,11 +329,10 @@ def whole_databases_move_alike(bench):
         client.must("SELECT", 0)
         client.must("SET", "last", "1")
     wait_same(primary, replica)
-    equal(replica.must("DBSIZE"), 1)
+    assert replica.must("DBSIZE") == 1
 
 
-@test()
-def expired_keys_leave_the_replica_by_the_primarys_word(bench):
+def test_expired_keys_leave_the_replica_by_the_primarys_word(bench):
     primary, replica = bench.pair()
     with primary.client() as client:
         for n in range(100):
@@ -361,15 +341,14 @@ def expired_keys_leave_the_replica_by_the_primarys_word(bench):
             client.must("PEXPIRE", f"hash:{n}", 300 + n)
         client.must("SET", "kept", 1, "EX", 1000)
         wait_same_offset(primary, replica)
-        equal(replica.must("PEXPIRETIME", "kept"), primary.must("PEXPIRETIME", "kept"), "PEXPIRETIME")
+        assert replica.must("PEXPIRETIME", "kept") == primary.must("PEXPIRETIME", "kept"), "PEXPIRETIME"
         wait_until(lambda: client.must("DBSIZE") == 1, 10, "the keys to expire")
     wait_same(primary, replica)
     wait_until(lambda: replica.must("DBSIZE") == 1, 5, "the DELs on the replica")
-    equal(replica.info("stats")["expired_keys"], "0", "expired_keys of the replica")
+    assert replica.info("stats")["expired_keys"] == "0", "expired_keys of the replica"
 
 
-@test()
-def evicted_keys_leave_the_replica_too(bench):
+def test_evicted_keys_leave_the_replica_too(bench):
     primary = bench.primary()
     fill_many(primary, 20_000, size=200)
     replica = bench.replica(primary)
@@ -379,72 +358,67 @@ def evicted_keys_leave_the_replica_too(bench):
     with primary.client() as client:
         for n in range(2000):
             client.call("SET", f"more:{n}", "y" * 500)
-    true(int(primary.info("stats")["evicted_keys"]) > 1000, "nothing was evicted")
+    assert int(primary.info("stats")["evicted_keys"]) > 1000, "nothing was evicted"
     primary.config(maxmemory=0)
     wait_same_offset(primary, replica)
-    equal(replica.must("DBSIZE"), primary.must("DBSIZE"), "DBSIZE")
-    equal(digest(replica), digest(primary), "DEBUG DIGEST")
+    assert replica.must("DBSIZE") == primary.must("DBSIZE"), "DBSIZE"
+    assert digest(replica) == digest(primary), "DEBUG DIGEST"
 
 
-@test()
-def a_replica_with_less_memory_keeps_all_the_same(bench):
+def test_a_replica_with_less_memory_keeps_all_the_same(bench):
     primary = bench.primary()
     replica = bench.replica(primary, "--maxmemory", "3mb", "--maxmemory-policy", "allkeys-lru")
     fill_many(primary, 20_000, size=400)
     wait_same_offset(primary, replica)
-    equal(replica.must("DBSIZE"), 20_000, "keys of the replica")
-    equal(digest(replica), digest(primary))
+    assert replica.must("DBSIZE") == 20_000, "keys of the replica"
+    assert digest(replica) == digest(primary)
 
 
-@test()
-def messages_reach_the_subscribers_of_the_replica(bench):
+def test_messages_reach_the_subscribers_of_the_replica(bench):
     primary, replica = bench.pair()
     with replica.client() as listener:
         listener.must("SUBSCRIBE", "news")
         listener.call("PSUBSCRIBE", "n*")
         primary.must("PUBLISH", "news", "hello")
-        equal(listener.read()[0].value(), [b"message", b"news", b"hello"])
-        equal(listener.read()[0].value(), [b"pmessage", b"n*", b"news", b"hello"])
+        assert listener.read()[0].value() == [b"message", b"news", b"hello"]
+        assert listener.read()[0].value() == [b"pmessage", b"n*", b"news", b"hello"]
         with primary.client() as client:
             client.transaction([("PUBLISH", "news", "in multi"), ("SET", "a", "1")])
-        equal(listener.read()[0].value(), [b"message", b"news", b"in multi"])
+        assert listener.read()[0].value() == [b"message", b"news", b"in multi"]
     with replica.client() as listener:
         listener.must("SSUBSCRIBE", "shard")
         primary.must("SPUBLISH", "shard", "x")
-        equal(listener.read()[0].value(), [b"smessage", b"shard", b"x"])
+        assert listener.read()[0].value() == [b"smessage", b"shard", b"x"]
 
 
-@test()
-def clients_of_the_replica_that_watch_or_track_hear_of_the_stream(bench):
+def test_clients_of_the_replica_that_watch_or_track_hear_of_the_stream(bench):
     primary, replica = bench.pair()
     primary.must("SET", "k", 1)
     wait_same_offset(primary, replica)
     with replica.client() as client, replica.client(resp=3) as tracking:
         client.must("WATCH", "k")
         tracking.must("CLIENT", "TRACKING", "ON")
-        equal(tracking.must("GET", "k"), b"1")
+        assert tracking.must("GET", "k") == b"1"
         primary.must("SET", "k", 2)
-        equal(tracking.read()[0].value(), [b"invalidate", [b"k"]])
+        assert tracking.read()[0].value() == [b"invalidate", [b"k"]]
         wait_same_offset(primary, replica)
         client.must("MULTI")
         client.must("GET", "k")
-        equal(client.must("EXEC"), None, "EXEC after the stream changed a watched key")
+        assert client.must("EXEC") is None, "EXEC after the stream changed a watched key"
 
 
-@test()
-def an_operator_sees_the_writes_in_monitor_and_keyspace_events_of_the_replica(bench):
+def test_an_operator_sees_the_writes_in_monitor_and_keyspace_events_of_the_replica(bench):
     primary, replica = bench.pair()
     replica.config(notify_keyspace_events="KEA")
     with replica.client() as listener:
         listener.must("PSUBSCRIBE", "__keyevent@*")
         primary.must("SET", "k", 1)
-        equal(listener.read()[0].value(), [b"pmessage", b"__keyevent@*", b"__keyevent@0__:set", b"k"])
+        assert listener.read()[0].value() == [b"pmessage", b"__keyevent@*", b"__keyevent@0__:set", b"k"]
         primary.must("LPUSH", "l", 1)
-        equal(listener.read()[0].value()[2:], [b"__keyevent@0__:lpush", b"l"])
+        assert listener.read()[0].value()[2:] == [b"__keyevent@0__:lpush", b"l"]
 
 
-@test()
-def random_commands_of_every_kind_leave_the_same_data(bench):
+def test_random_commands_of_every_kind_leave_the_same_data(bench):
     primary, replica = bench.pair()
     for seed in range(7200, 7200 + (10 if bench.options.full else 2)):
         random_load(primary, seed, 3000)
@@ -453,18 +427,16 @@ def random_commands_of_every_kind_leave_the_same_data(bench):
         wait_same(primary, replica)
 
 
-@test()
-def a_stock_benchmark_run_leaves_the_same_data(bench):
+def test_a_stock_benchmark_run_leaves_the_same_data(bench):
     primary, replica = bench.pair()
     subprocess.run(["redis-benchmark", "-p", str(primary.port), "-n", "20000", "-r", "5000", "-P", "16", "-q",
                     "-t", "set,incr,lpush,rpush,lpop,rpop,sadd,hset,spop,zadd,zpopmin,mset"],
                    capture_output=True, timeout=120, check=True)
     wait_same_offset(primary, replica)
-    equal(digest(replica), digest(primary), "DEBUG DIGEST")
+    assert digest(replica) == digest(primary), "DEBUG DIGEST"
 
 
-@test()
-def a_data_set_is_moved_by_presharding(bench):
+def test_a_data_set_is_moved_by_presharding(bench):
     """A new node as replica, writes stopped, the new one promoted: nothing is lost."""
     primary = bench.primary()
     fill_all(primary, keys=10)
@@ -475,7 +447,7 @@ def a_data_set_is_moved_by_presharding(bench):
         wait_same_offset(primary, replica)
         replica.must("REPLICAOF", "NO", "ONE")
         before = picture(primary)
-        equal(len(picture(replica)), len(before))
+        assert len(picture(replica)) == len(before)
         same_data(primary, replica)
         load.stopped.set()
         primary.must("CLIENT", "UNPAUSE")

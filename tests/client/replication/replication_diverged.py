@@ -29,10 +29,10 @@ def state(replica):
 def diverge(primary, replica):
     primary.must("SET", "key", 1)
     wait_same_offset(primary, replica)
-    equal(state(replica), HEALTHY)
+    assert state(replica) == HEALTHY
     primary.must("LPUSH", "{key}list", 1)
     wait_same_offset(primary, replica)
-    equal(state(replica), DIVERGED)
+    assert state(replica) == DIVERGED
 
 
 def a_failed_write_is_never_acknowledged(bench):
@@ -41,15 +41,15 @@ def a_failed_write_is_never_acknowledged(bench):
     failures += [encode("MULTI") + encode("SET", "c", 1) + failure + encode("EXEC") for failure in failures]
     primary, replica, link = fed(bench, None, "--appendonly", "yes", "--appendfsync", "always", offset=0)
     for number, failure in enumerate(failures, 1):
-        equal(state(replica), HEALTHY)
+        assert state(replica) == HEALTHY
         link.raw(failure + GETACK)
         while (request := link.request()) != [b"REPLCONF", b"ACK", b"-1"]:
-            true(all(int(offset) < len(failure) for offset in request[2::2]), f"{request} after {failure}")
-        equal(state(replica), DIVERGED, failure)
+            assert all(int(offset) < len(failure) for offset in request[2::2]), f"{request} after {failure}"
+        assert state(replica) == DIVERGED, failure
         link.close()
         link = primary.wait_link(number)
-        true(link.done.wait(60), "the next sync")
-        equal(link.psync[1:], [b"?", b"-1"], "a full sync is requested")
+        assert link.done.wait(60), "the next sync"
+        assert link.psync[1:] == [b"?", b"-1"], "a full sync is requested"
         replica.wait_up()
 
 
@@ -58,12 +58,12 @@ def wait_counts_the_replica_again_after_a_full_sync(bench):
         primary, port = bench.node(kind), free_port()
         replica = bench.replica(primary, *NO_LPUSH, "--http-port", str(port))
         diverge(primary, replica)
-        equal(primary.must("WAIT", 1, 100), 0)
+        assert primary.must("WAIT", 1, 100) == 0
         with urllib.request.urlopen(f"http://127.0.0.1:{port}/metrics", timeout=30) as response:
-            true(b"\nslotwise_replica_diverged 1\n" in response.read(), "the metric")
+            assert b"\nslotwise_replica_diverged 1\n" in response.read(), "the metric"
         replica.must("CLIENT", "KILL", "TYPE", "master")
-        equal(primary.must("WAIT", 1, 0), 1)
-        equal((state(replica), replica.must("LLEN", "{key}list")), (HEALTHY, 1))
+        assert primary.must("WAIT", 1, 0) == 1
+        assert (state(replica), replica.must("LLEN", "{key}list")) == (HEALTHY, 1)
 
 
 def min_replicas_to_write_does_not_count_it(bench):
@@ -79,13 +79,13 @@ def the_state_survives_a_restart(bench):
     replica = bench.replica(primary, *NO_LPUSH, "--replicaof", "127.0.0.1", str(primary.port))
     diverge(primary, replica)
     replica.must("SAVE")
-    true(b"repl-id" not in Path(replica.server.dir, "dump.rdb").read_bytes(), "the snapshot allows a partial resync")
+    assert b"repl-id" not in Path(replica.server.dir, "dump.rdb").read_bytes(), "the snapshot allows a partial resync"
     replica.end(signal.SIGKILL)
     primary.stop_running()
-    equal((state(replica.start()), replica.must("DBSIZE")), (DIVERGED, 1))
+    assert (state(replica.start()), replica.must("DBSIZE")) == (DIVERGED, 1)
     primary.go_on()
     kit.wait_same(primary, replica)
-    equal((state(replica), list(Path(replica.server.dir).glob("*.diverged"))), (HEALTHY, []))
+    assert (state(replica), list(Path(replica.server.dir).glob("*.diverged"))) == (HEALTHY, [])
 
 
 def an_unreadable_snapshot_causes_no_sync_loop(bench):
@@ -101,7 +101,7 @@ def an_unreadable_snapshot_causes_no_sync_loop(bench):
     wait_until(lambda: state(replica) == DIVERGED, 10, "the failure")
     link.close()
     wait_until(lambda: replica.must("EXISTS", "after"), 15, "a partial resync")
-    equal((state(replica), len(primary.links)), (DIVERGED, 3))
+    assert (state(replica), len(primary.links)) == (DIVERGED, 3)
 
 
 def other_replicas_sync_from_it_only_after_a_promotion_and_in_full(bench):
@@ -132,7 +132,7 @@ def it_stands_for_election_only_when_forced(bench):
     diverge(primary, replica)
     primary.end(signal.SIGKILL)
     replica.logged("Currently unable to failover: This replica failed to apply a write")
-    equal(replica.info()["role"], "slave")
+    assert replica.info()["role"] == "slave"
     replica.must("CLUSTER", "FAILOVER", "FORCE")
     wait_until(lambda: replica.info()["role"] == "master", 15, "the forced failover")
 

@@ -101,7 +101,7 @@ def said_to(kind):
 
 
 @test("both")
-def flows_carry_the_stream_and_leave_the_same_data_and_the_same_bytes(bench):
+def test_flows_carry_the_stream_and_leave_the_same_data_and_the_same_bytes(bench):
     primary, replica = pair(bench)
     expected = flows_between(primary, replica)
     if expected:
@@ -112,21 +112,21 @@ def flows_carry_the_stream_and_leave_the_same_data_and_the_same_bytes(bench):
             wait_until(lambda: carried(replica) > 100_000, 30, "the flows to carry the stream")
         else:
             time.sleep(0.05)
-        true(primary.must("WAIT", 1, 5000) == 1, "WAIT under load")
+        assert primary.must("WAIT", 1, 5000) == 1, "WAIT under load"
         bank.stop()
     wait_same_offset(primary, replica)
-    equal(total(replica), IN_ALL, "the sum of the accounts")
+    assert total(replica) == IN_ALL, "the sum of the accounts"
     equal_digest(primary, replica)
-    true((carried(replica) > 0) == (expected > 0), f"{carried(replica)} bytes over flows")
+    assert (carried(replica) > 0) == (expected > 0), f"{carried(replica)} bytes over flows"
     replid, end = replica.info()["master_replid"], int(replica.info()["master_repl_offset"])
     if not (primary.is_redis or replica.is_redis):
         count = min(end - start + 1, 8 << 20)
         same = stream_bytes(primary, replid, start, count) == stream_bytes(replica, replid, start, count)
-        true(same, "the replica's backlog is not its primary's")
+        assert same, "the replica's backlog is not its primary's"
 
 
 @test("both")
-def flows_that_are_cut_go_on_where_they_stopped_and_lose_nothing(bench):
+def test_flows_that_are_cut_go_on_where_they_stopped_and_lose_nothing(bench):
     if not are_possible(bench):
         return NONE
     primary = bench.primary(*said_to(bench.primary_kind))
@@ -148,39 +148,39 @@ def flows_that_are_cut_go_on_where_they_stopped_and_lose_nothing(bench):
         bank.stop()
     wait_same_offset(primary, replica)
     full, partial, _ = primary.syncs()
-    true(full == 1 and partial >= 4, f"{full} full and {partial} partial syncs")
-    equal(total(replica), IN_ALL, "the sum of the accounts")
+    assert full == 1 and partial >= 4, f"{full} full and {partial} partial syncs"
+    assert total(replica) == IN_ALL, "the sum of the accounts"
     equal_digest(primary, replica)
     return None
 
 
 @test("both")
-def a_replica_with_flows_promoted_under_load_has_whole_transactions_and_feeds_its_old_primary(bench):
+def test_a_replica_with_flows_promoted_under_load_has_whole_transactions_and_feeds_its_old_primary(bench):
     if not are_possible(bench):
         return NONE
     primary, replica = pair(bench)
     with Bank(primary) as bank:
         time.sleep(0.7)
         replica.must("REPLICAOF", "NO", "ONE")
-        equal(total(replica), IN_ALL, "the sum of the accounts on the promoted replica")
+        assert total(replica) == IN_ALL, "the sum of the accounts on the promoted replica"
         offset = int(replica.info()["second_repl_offset"]) - 1
         # What its primary had written up to there is what it has, byte for byte: another replica goes on from there.
         bank.stop()
-    true(int(primary.info()["master_repl_offset"]) >= offset, "the promoted replica is ahead of its primary")
+    assert int(primary.info()["master_repl_offset"]) >= offset, "the promoted replica is ahead of its primary"
     other = bench.replica(replica, *said_to(bench.replica_kind))
     with Bank(replica, seed=2, transfers=False):
         time.sleep(0.4)
     primary.follow(replica)
     primary.wait_up()
     wait_same_offset(replica, other, primary)
-    equal(total(primary), IN_ALL, "the sum of the accounts on the old primary")
+    assert total(primary) == IN_ALL, "the sum of the accounts on the old primary"
     equal_digest(replica, other)
     equal_digest(replica, primary)
     return None
 
 
 @test("replica")
-def sub_replicas_snapshots_and_restarts_of_a_replica_with_flows_stand_at_one_offset(bench):
+def test_sub_replicas_snapshots_and_restarts_of_a_replica_with_flows_stand_at_one_offset(bench):
     if shards_of_kind(bench.replica_kind) < 2:
         return NONE
     primary = bench.node("s4", *FLOWS)
@@ -191,7 +191,7 @@ def sub_replicas_snapshots_and_restarts_of_a_replica_with_flows_stand_at_one_off
         below = bench.node(bench.replica_kind, *said_to(bench.replica_kind))
         below.follow(replica)
         below.wait_up()
-        equal(flows_of(below), 0, "flows to a replica's replica")
+        assert flows_of(below) == 0, "flows to a replica's replica"
         replica.must("SAVE")
         time.sleep(0.3)
         for number in (9, 15):
@@ -203,15 +203,15 @@ def sub_replicas_snapshots_and_restarts_of_a_replica_with_flows_stand_at_one_off
             time.sleep(0.2)
         bank.stop()
     wait_same_offset(primary, replica, below)
-    equal(primary.syncs()[0], 1, "full syncs of the primary")
+    assert primary.syncs()[0] == 1, "full syncs of the primary"
     for one in (replica, below):
-        equal(total(one), IN_ALL, "the sum of the accounts")
+        assert total(one) == IN_ALL, "the sum of the accounts"
         equal_digest(primary, one)
     return None
 
 
 @test("both")
-def where_one_side_wants_no_flows_there_is_one_stream(bench):
+def test_where_one_side_wants_no_flows_there_is_one_stream(bench):
     if not are_possible(bench):
         return NONE
     for ours, theirs in (("no", "yes"), ("yes", "no")):
@@ -220,13 +220,13 @@ def where_one_side_wants_no_flows_there_is_one_stream(bench):
         with Bank(primary):
             time.sleep(0.3)
         wait_same_offset(primary, replica)
-        equal((flows_of(replica), carried(replica)), (0, 0), "flows")
+        assert (flows_of(replica), carried(replica)) == (0, 0), "flows"
         equal_digest(primary, replica)
     return None
 
 
 @test("both")
-def flows_that_cannot_be_made_or_break_leave_the_main_connection(bench):
+def test_flows_that_cannot_be_made_or_break_leave_the_main_connection(bench):
     if not are_possible(bench):
         return NONE
     primary = bench.primary(*said_to(bench.primary_kind))
@@ -259,29 +259,29 @@ def flows_that_cannot_be_made_or_break_leave_the_main_connection(bench):
         bank.stop()
     wait_same_offset(primary, replica)
     equal_digest(primary, replica)
-    equal(primary.syncs()[0], 1, "full syncs")
+    assert primary.syncs()[0] == 1, "full syncs"
     return None
 
 
 @test("replica")
-def what_is_no_flow_of_anybody_is_closed(bench):
+def test_what_is_no_flow_of_anybody_is_closed(bench):
     node = bench.node("s4", *FLOWS)
     for asked in (("PSYNC", "flow-of:" + "a" * 40, 0), ("PSYNC", "flow-of:", -5), ("PSYNC", "flow-of:x", 1 << 40)):
         wire = FakeReplica(node)
         wire.raw(encode(*asked))
-        true(wire.closed(5), str(asked))
+        assert wire.closed(5), str(asked)
     wire = FakeReplica(node, capa=("psync2", "eof", "flows:3"))
     words = wire.psync().split()
-    equal((words[0], words[3:5]), (b"+FULLRESYNC", [b"FLOWS", b"3"]), str(words))
+    assert (words[0], words[3:5]) == (b"+FULLRESYNC", [b"FLOWS", b"3"]), str(words)
     wire.take_snapshot()
     flow = FakeReplica(node)
     flow.send("PSYNC", b"flow-of:" + words[5], 2)
-    equal(flow.line(), b"+OK", "a flow")
+    assert flow.line() == b"+OK", "a flow"
     again = FakeReplica(node)
     again.send("PSYNC", b"flow-of:" + words[5], 2)
-    true(again.closed(5), "the same flow twice")
+    assert again.closed(5), "the same flow twice"
     node.must("SET", "key", "value")
     head = wire.exactly(9)
-    true(head[0] == 0 and head[5:9] != b"\0\0\0\0", f"a frame on the main connection, not {head}")
+    assert head[0] == 0 and head[5:9] != b"\0\0\0\0", f"a frame on the main connection, not {head}"
     flow.close()
-    true(wire.closed(5), "the main connection goes on without its flow")
+    assert wire.closed(5), "the main connection goes on without its flow"

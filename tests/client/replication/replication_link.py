@@ -32,25 +32,22 @@ def links_killed_under_load(bench, kill):
     with Load(primary) as load:
         for n in range(3):
             time.sleep(0.3)
-            true(kill(primary, replica) in (1, not replica.is_redis and int(replica.kind[1:])), "links killed")
+            assert kill(primary, replica) in (1, not replica.is_redis and int(replica.kind[1:])), "links killed"
             wait_until(lambda: primary.syncs()[1] > n, RECONNECT_SECONDS_MAX, "the partial resync")
         load.stop()
     equal_digests(primary, replica)
-    equal(primary.syncs()[:2], (1, 3), "full and partial syncs")
+    assert primary.syncs()[:2] == (1, 3), "full and partial syncs"
 
 
-@test()
-def a_link_killed_by_the_primary_resumes_under_load(bench):
+def test_a_link_killed_by_the_primary_resumes_under_load(bench):
     links_killed_under_load(bench, lambda primary, _: primary.must("CLIENT", "KILL", "TYPE", "replica"))
 
 
-@test()
-def a_link_killed_by_the_replica_resumes_under_load(bench):
+def test_a_link_killed_by_the_replica_resumes_under_load(bench):
     links_killed_under_load(bench, lambda _, replica: replica.must("CLIENT", "KILL", "TYPE", "master"))
 
 
-@test()
-def a_link_cut_in_the_middle_of_a_big_value_resumes(bench):
+def test_a_link_cut_in_the_middle_of_a_big_value_resumes(bench):
     primary = bench.primary("--repl-backlog-size", "64mb")
     proxy = bench.keep(Proxy(primary.port))
     replica = bench.replica()
@@ -63,11 +60,10 @@ def a_link_cut_in_the_middle_of_a_big_value_resumes(bench):
         proxy.cut()
         wait_until(lambda: primary.syncs()[1] > n, RECONNECT_SECONDS_MAX, "the partial resync")
     equal_digests(primary, replica)
-    equal(primary.syncs()[0], 1, "full syncs")
+    assert primary.syncs()[0] == 1, "full syncs"
 
 
-@test()
-def a_backlog_that_overflowed_makes_the_sync_full(bench):
+def test_a_backlog_that_overflowed_makes_the_sync_full(bench):
     primary = bench.primary("--repl-backlog-size", "20kb")
     proxy = bench.keep(Proxy(primary.port))
     replica = bench.replica()
@@ -81,14 +77,13 @@ def a_backlog_that_overflowed_makes_the_sync_full(bench):
     wait_until(lambda: primary.syncs()[0] == 2, RECONNECT_SECONDS_MAX, "the full sync")
     replica.wait_up()
     equal_digests(primary, replica)
-    true(primary.syncs()[2] >= 1, "sync_partial_err counts the refusal")
+    assert primary.syncs()[2] >= 1, "sync_partial_err counts the refusal"
 
 
-@test()
-def a_backlog_grown_at_run_time_is_enough(bench):
+def test_a_backlog_grown_at_run_time_is_enough(bench):
     primary, replica = bench.pair("--repl-backlog-size", "20kb")
     primary.config(repl_backlog_size="10mb")
-    equal(primary.info()["repl_backlog_size"], str(10 << 20))
+    assert primary.info()["repl_backlog_size"] == str(10 << 20)
     fill_many(primary, 10_000)
     wait_same_offset(primary, replica)
     replica.stop_running()
@@ -99,15 +94,14 @@ def a_backlog_grown_at_run_time_is_enough(bench):
     equal_digests(primary, replica)
 
 
-@test()
-def a_replica_that_wrote_on_its_own_or_never_knew_is_synced_fully(bench):
+def test_a_replica_that_wrote_on_its_own_or_never_knew_is_synced_fully(bench):
     primary, replica = bench.pair()
     replica.must("REPLICAOF", "NO", "ONE")
     replica.must("SET", "own", "1")
     replica.must("SELECT", 2)
     replica.follow(primary)
     replica.wait_up()
-    equal(primary.syncs()[0], 2, "full syncs")
+    assert primary.syncs()[0] == 2, "full syncs"
     wait_same(primary, replica)
 
 
@@ -127,7 +121,7 @@ def attach(node, to):
 
 
 @test("chain")
-def a_chain_carries_the_same_bytes_to_the_last(bench):
+def test_a_chain_carries_the_same_bytes_to_the_last(bench):
     top, middle, bottom = chain(bench)
     fill_all(top, keys=10)
     with top.client() as client:
@@ -139,7 +133,7 @@ def a_chain_carries_the_same_bytes_to_the_last(bench):
         wait_same_offset(top, middle)
         wait_same(middle, bottom)
         same_data(top, bottom)
-    equal(len({node.info()["master_replid"] for node in (top, middle, bottom)}), 1, "histories")
+    assert len({node.info()["master_replid"] for node in (top, middle, bottom)}) == 1, "histories"
     with Load(top, dbs=(0, 4)) as load:
         time.sleep(0.5)
         load.stop()
@@ -150,11 +144,11 @@ def a_chain_carries_the_same_bytes_to_the_last(bench):
     for node in (middle, bottom):
         equals(top, node)
     # The middle passes on bytes: what its sub-replica is at is what the top counts.
-    true(int(bottom.info()["slave_repl_offset"]) > 10_000, "the offset of the last")
+    assert int(bottom.info()["slave_repl_offset"]) > 10_000, "the offset of the last"
 
 
 @test("chain")
-def a_sub_replica_resumes_partially_below_a_middle_that_lost_its_primary_for_a_moment(bench):
+def test_a_sub_replica_resumes_partially_below_a_middle_that_lost_its_primary_for_a_moment(bench):
     top, middle, bottom = chain(bench)
     attach(bottom, middle)
     top.must("SET", "a", 1)
@@ -165,12 +159,12 @@ def a_sub_replica_resumes_partially_below_a_middle_that_lost_its_primary_for_a_m
     wait_until(middle.link_up, 10, "the middle")
     wait_same_offset(top, middle)
     wait_same_offset(middle, bottom)
-    equal(middle.syncs()[0], full, "full syncs of the middle")
-    equal(bottom.must("GET", "b"), b"1")
+    assert middle.syncs()[0] == full, "full syncs of the middle"
+    assert bottom.must("GET", "b") == b"1"
 
 
 @test("chain")
-def a_full_sync_of_the_middle_reaches_the_last(bench):
+def test_a_full_sync_of_the_middle_reaches_the_last(bench):
     top, middle, bottom = chain(bench)
     attach(bottom, middle)
     other = bench.primary()
@@ -185,7 +179,7 @@ def a_full_sync_of_the_middle_reaches_the_last(bench):
 
 
 @test("chain")
-def a_middle_promoted_keeps_its_sub_replica_and_takes_the_old_top_partially(bench):
+def test_a_middle_promoted_keeps_its_sub_replica_and_takes_the_old_top_partially(bench):
     top, middle, bottom = chain(bench)
     attach(bottom, middle)
     fill_all(top, keys=5)
@@ -195,24 +189,24 @@ def a_middle_promoted_keeps_its_sub_replica_and_takes_the_old_top_partially(benc
     offset = int(middle.info()["master_repl_offset"])
     middle.must("REPLICAOF", "NO", "ONE")
     found = middle.info()
-    equal((found["role"], found["master_replid2"], int(found["second_repl_offset"])), ("master", old, offset + 1))
-    true(found["master_replid"] != old, "the history has a new name")
+    assert (found["role"], found["master_replid2"], int(found["second_repl_offset"])) == ("master", old, offset + 1)
+    assert found["master_replid"] != old, "the history has a new name"
     with middle.client() as client:
         client.must("SELECT", 5)
         client.must("SET", "by the new one", "1")
     wait_until(lambda: bottom.link_up() and bottom.info()["master_replid"] == found["master_replid"], 15, "the last to follow")
-    equal(middle.syncs()[0], full, "full syncs")
+    assert middle.syncs()[0] == full, "full syncs"
     wait_same(middle, bottom)
 
 
 @test("chain")
-def a_sub_replica_below_a_middle_without_primary_hears_that_it_has_none(bench):
+def test_a_sub_replica_below_a_middle_without_primary_hears_that_it_has_none(bench):
     top, middle, _ = chain(bench)
     top.end(signal.SIGKILL)
     wait_until(lambda: middle.info().get("master_link_status") == "down", 10, "the middle to notice")
     wire = Wire.to(middle.port)
-    equal(wire.ask("PSYNC", "?", -1), b"-NOMASTERLINK Can't SYNC while not connected with my master")
-    equal(wire.ask("SYNC"), b"-NOMASTERLINK Can't SYNC while not connected with my master")
+    assert wire.ask("PSYNC", "?", -1) == b"-NOMASTERLINK Can't SYNC while not connected with my master"
+    assert wire.ask("SYNC") == b"-NOMASTERLINK Can't SYNC while not connected with my master"
     wire.close()
 
 
@@ -230,7 +224,7 @@ def family(bench):
 
 
 @test("chain")
-def siblings_follow_the_promoted_one_partially(bench):
+def test_siblings_follow_the_promoted_one_partially(bench):
     a, b, c = family(bench)
     old = a.info()["master_replid"]
     b.must("REPLICAOF", "NO", "ONE")
@@ -239,14 +233,14 @@ def siblings_follow_the_promoted_one_partially(bench):
         client.must("SET", "new", "1")
     c.follow(b)
     c.wait_up()
-    equal(b.syncs()[:2], (0, 1), "full and partial syncs of the promoted one")
+    assert b.syncs()[:2] == (0, 1), "full and partial syncs of the promoted one"
     wait_same(b, c)
     found = c.info()
-    equal((found["master_replid"], found["master_replid2"]), (b.info()["master_replid"], old))
+    assert (found["master_replid"], found["master_replid2"]) == (b.info()["master_replid"], old)
 
 
 @test("chain")
-def an_old_primary_returns_first_and_the_sibling_after_it(bench):
+def test_an_old_primary_returns_first_and_the_sibling_after_it(bench):
     a, b, c = family(bench)
     b.must("REPLICAOF", "NO", "ONE")
     b.must("SET", "new", "1")
@@ -256,12 +250,11 @@ def an_old_primary_returns_first_and_the_sibling_after_it(bench):
     c.wait_up()
     wait_same(b, a, c)
     same_data(b, c)
-    equal(b.syncs()[:2], (0, 2), "full and partial syncs of the promoted one")
-    equal((a.syncs()[0], a.info()["role"], a.info()["connected_slaves"]), (2, "slave", "0"))
+    assert b.syncs()[:2] == (0, 2), "full and partial syncs of the promoted one"
+    assert (a.syncs()[0], a.info()["role"], a.info()["connected_slaves"]) == (2, "slave", "0")
 
 
-@test()
-def an_old_primary_that_wrote_more_is_synced_fully(bench):
+def test_an_old_primary_that_wrote_more_is_synced_fully(bench):
     primary, replica = bench.pair()
     fill_all(primary, keys=3)
     wait_same_offset(primary, replica)
@@ -270,13 +263,13 @@ def an_old_primary_that_wrote_more_is_synced_fully(bench):
     replica.must("SET", "won", "1")
     primary.follow(replica)
     primary.wait_up()
-    equal(replica.syncs()[0], 1, "full syncs")
+    assert replica.syncs()[0] == 1, "full syncs"
     wait_same(replica, primary)
-    equal(primary.must("EXISTS", "lost"), 0)
+    assert primary.must("EXISTS", "lost") == 0
 
 
 @test("replica")
-def the_second_history_ends_at_its_offset(bench):
+def test_the_second_history_ends_at_its_offset(bench):
     primary, replica = bench.pair()
     fill_all(primary, keys=3)
     wait_same_offset(primary, replica)
@@ -289,7 +282,7 @@ def the_second_history_ends_at_its_offset(bench):
         fake = bench.keep(FakeReplica(replica))
         starts(fake.psync(old, asked), answer, f"PSYNC of the old history, {asked - second} from its end")
         if asked == second:
-            equal(fake.next()[0], b"SELECT", "what follows the end of the old history")
+            assert fake.next()[0] == b"SELECT", "what follows the end of the old history"
         fake.close()
     replica.logged("Setting secondary replication ID to " + old)
 
@@ -297,29 +290,28 @@ def the_second_history_ends_at_its_offset(bench):
 # --- restarts -----------------------------------------------------------------------------------------------------------------
 
 @test("chain")
-def a_primary_that_saved_at_its_end_goes_on_partially(bench):
+def test_a_primary_that_saved_at_its_end_goes_on_partially(bench):
     primary = bench.primary("--save", "3600 1000000")
     replica = bench.replica(primary)
     fill_all(primary, keys=8)
     wait_same_offset(primary, replica)
     old = primary.info()["master_replid"]
-    equal(primary.end(), 0, "exit status")
+    assert primary.end() == 0, "exit status"
     wait_until(lambda: replica.info()["master_link_status"] == "down", 10, "the replica to notice")
     offset = int(replica.info()["slave_repl_offset"])
     primary.start()
     found = primary.info()
-    equal((found["master_replid2"], int(found["second_repl_offset"]), int(found["master_repl_offset"]) >= offset),
-          (old, offset + 1, True), "history of the restarted primary")
+    assert (found["master_replid2"], int(found["second_repl_offset"]), int(found["master_repl_offset"]) >= offset) == (old, offset + 1, True), \
+        "history of the restarted primary"
     replica.wait_up()
-    equal(primary.syncs()[:2], (0, 1), "full and partial syncs")
+    assert primary.syncs()[:2] == (0, 1), "full and partial syncs"
     with primary.client() as client:
         client.must("SELECT", 3)
         client.must("SET", "after", "1")
     wait_same(primary, replica)
 
 
-@test()
-def a_replica_that_saved_at_its_end_goes_on_partially(bench):
+def test_a_replica_that_saved_at_its_end_goes_on_partially(bench):
     primary = bench.primary()
     replica = bench.replica(None, "--save", "3600 1000000", "--replicaof", f"127.0.0.1 {primary.port}")
     replica.wait_up()
@@ -327,17 +319,17 @@ def a_replica_that_saved_at_its_end_goes_on_partially(bench):
         client.must("SELECT", 6)
         client.must("SET", "before", "1")
         wait_same_offset(primary, replica)
-        equal(replica.end(), 0, "exit status")
+        assert replica.end() == 0, "exit status"
         client.must("SET", "meanwhile", "1")
         replica.start()
         replica.wait_up()
         client.must("SET", "after", "1")
-    equal(primary.syncs()[:2], (1, 1), "full and partial syncs")
+    assert primary.syncs()[:2] == (1, 1), "full and partial syncs"
     wait_same(primary, replica)
 
 
 @test("chain")
-def a_replica_that_saved_when_told_goes_on_partially_after_a_crash(bench):
+def test_a_replica_that_saved_when_told_goes_on_partially_after_a_crash(bench):
     primary = bench.primary("--repl-backlog-size", "50mb")
     replica = bench.replica(None, "--replicaof", f"127.0.0.1 {primary.port}")
     replica.wait_up()
@@ -352,11 +344,11 @@ def a_replica_that_saved_when_told_goes_on_partially_after_a_crash(bench):
             replica.wait_up()
             load.stop()
         equal_digests(primary, replica)
-    equal(primary.syncs()[:2], (1, 2), "full and partial syncs")
+    assert primary.syncs()[:2] == (1, 2), "full and partial syncs"
 
 
 @test("chain")
-def keys_that_expired_while_the_primary_was_down_leave_its_replica(bench):
+def test_keys_that_expired_while_the_primary_was_down_leave_its_replica(bench):
     primary = bench.primary("--save", "3600 1000000")
     replica = bench.replica(primary)
     with primary.client() as client:
@@ -367,22 +359,22 @@ def keys_that_expired_while_the_primary_was_down_leave_its_replica(bench):
             client.must("SET", f"long:{n}", n)
     wait_same_offset(primary, replica)
     time.sleep(0.05)
-    equal(primary.end(), 0, "exit status")
+    assert primary.end() == 0, "exit status"
     primary.start()
-    equal(primary.info("persistence")["rdb_last_load_keys_expired"], "40")
+    assert primary.info("persistence")["rdb_last_load_keys_expired"] == "40"
     replica.wait_up()
-    equal(primary.syncs()[:2], (0, 1), "full and partial syncs")
+    assert primary.syncs()[:2] == (0, 1), "full and partial syncs"
     wait_same_offset(primary, replica)
     with replica.client() as client:
         counts = []
         for db in range(3):
             client.must("SELECT", db)
             counts.append(client.must("DBSIZE"))
-    equal(sum(counts), 40, "keys of the replica")
+    assert sum(counts) == 40, "keys of the replica"
 
 
 @test("both")
-def what_cores_and_threads_pass_to_each_other_is_counted_once(bench):
+def test_what_cores_and_threads_pass_to_each_other_is_counted_once(bench):
     """used_memory follows the allocator, however much has gone through the stream and into snapshots."""
     primary, replica = bench.pair("--repl-backlog-size", "2mb")
     nodes = [node for node in (primary, replica) if not node.is_redis]
@@ -401,16 +393,15 @@ def what_cores_and_threads_pass_to_each_other_is_counted_once(bench):
                 wait_until(lambda: node.info("persistence")["rdb_bgsave_in_progress"] == "0", 20, "the save")
         wait_same_offset(primary, replica)
         for node, old in zip(nodes, before):
-            true(abs(gap(node) - old) < 4 << 20, f"{node.kind}: off by {gap(node)} bytes, by {old} before 30 MB of changes")
+            assert abs(gap(node) - old) < 4 << 20, f"{node.kind}: off by {gap(node)} bytes, by {old} before 30 MB of changes"
     if not primary.is_redis:
         backlog = int(primary.info("memory")["mem_replication_backlog"])
-        true(2 << 20 <= backlog < 3 << 20, f"{backlog} bytes of backlog")
+        assert 2 << 20 <= backlog < 3 << 20, f"{backlog} bytes of backlog"
         stats = primary.must("MEMORY", "STATS")
-        equal(stats[stats.index(b"replication.backlog") + 1], backlog, "MEMORY STATS")
+        assert stats[stats.index(b"replication.backlog") + 1] == backlog, "MEMORY STATS"
 
 
-@test()
-def a_replica_killed_and_started_again_is_synced(bench):
+def test_a_replica_killed_and_started_again_is_synced(bench):
     primary = bench.primary()
     replica = bench.replica(None, "--replicaof", f"127.0.0.1 {primary.port}")
     replica.wait_up()
@@ -425,8 +416,7 @@ def a_replica_killed_and_started_again_is_synced(bench):
         equal_digests(primary, replica)
 
 
-@test()
-def a_restart_with_append_only_files_makes_the_sync_full(bench):
+def test_a_restart_with_append_only_files_makes_the_sync_full(bench):
     primary = bench.primary()
     replica = bench.replica(None, "--appendonly", "yes", "--replicaof", f"127.0.0.1 {primary.port}")
     replica.wait_up()
@@ -436,12 +426,11 @@ def a_restart_with_append_only_files_makes_the_sync_full(bench):
     replica.end()
     replica.start()
     replica.wait_up()
-    equal(primary.syncs()[0], 2, "full syncs")
+    assert primary.syncs()[0] == 2, "full syncs"
     wait_same(primary, replica)
 
 
-@test()
-def the_log_of_a_replica_holds_what_it_was_sent(bench):
+def test_the_log_of_a_replica_holds_what_it_was_sent(bench):
     primary = bench.primary()
     fill_all(primary, keys=5)
     replica = bench.replica(None, "--appendonly", "yes", "--appendfsync", "always")
@@ -455,14 +444,13 @@ def the_log_of_a_replica_holds_what_it_was_sent(bench):
     before = digest(replica)
     replica.end(signal.SIGKILL)
     replica.start()
-    equal(digest(replica), before, "DEBUG DIGEST after a kill and a start")
-    equal(replica.must("EXISTS", "own"), 0)
+    assert digest(replica) == before, "DEBUG DIGEST after a kill and a start"
+    assert replica.must("EXISTS", "own") == 0
 
 
 # --- silence -----------------------------------------------------------------------------------------------------------------
 
-@test()
-def a_frozen_primary_is_dropped_and_found_again(bench):
+def test_a_frozen_primary_is_dropped_and_found_again(bench):
     primary = bench.primary()
     replica = bench.replica(None, "--repl-timeout", "2")
     replica.follow(primary)
@@ -477,11 +465,10 @@ def a_frozen_primary_is_dropped_and_found_again(bench):
     replica.wait_up()
     primary.must("SET", "b", 1)
     wait_same(primary, replica)
-    equal(primary.syncs()[0], 1, "full syncs")
+    assert primary.syncs()[0] == 1, "full syncs"
 
 
-@test()
-def a_frozen_replica_is_closed_and_returns(bench):
+def test_a_frozen_replica_is_closed_and_returns(bench):
     primary, replica = bench.pair("--repl-timeout", "2")
     replica.stop_running()
     try:
@@ -491,12 +478,11 @@ def a_frozen_replica_is_closed_and_returns(bench):
         replica.go_on()
     wait_until(lambda: primary.info()["connected_slaves"] == "1", 10, "the replica's return")
     wait_same(primary, replica)
-    equal(primary.syncs()[0], 1, "full syncs")
+    assert primary.syncs()[0] == 1, "full syncs"
     primary.logged("Disconnecting timedout replica")
 
 
-@test()
-def a_slow_replica_beyond_its_buffer_limit_is_closed_and_synced_again(bench):
+def test_a_slow_replica_beyond_its_buffer_limit_is_closed_and_synced_again(bench):
     primary = bench.primary("--client-output-buffer-limit", "replica 4mb 0 0", "--repl-backlog-size", "1mb")
     replica = bench.replica(primary)
     replica.stop_running()
@@ -504,7 +490,7 @@ def a_slow_replica_beyond_its_buffer_limit_is_closed_and_synced_again(bench):
         for n in range(60):
             primary.must("SET", f"k:{n}", b"x" * 1_000_000)
         wait_until(lambda: primary.info()["connected_slaves"] == "0", 10, "the primary to close the link")
-        true(int(primary.info("memory")["mem_total_replication_buffers"]) < 20 << 20, "buffers are given back")
+        assert int(primary.info("memory")["mem_total_replication_buffers"]) < 20 << 20, "buffers are given back"
     finally:
         replica.go_on()
     wait_until(lambda: primary.syncs()[0] == 2 and replica.link_up(), 30, "the full sync")
@@ -512,7 +498,7 @@ def a_slow_replica_beyond_its_buffer_limit_is_closed_and_synced_again(bench):
 
 
 @test("primary")
-def a_replica_may_lag_for_a_while_and_no_longer(bench):
+def test_a_replica_may_lag_for_a_while_and_no_longer(bench):
     primary = bench.primary("--client-output-buffer-limit", "replica 0 4mb 3600", "--repl-backlog-size", "1mb",
                             "--repl-ping-replica-period", "3600")
     replica = bench.replica(primary)
@@ -524,7 +510,7 @@ def a_replica_may_lag_for_a_while_and_no_longer(bench):
         for _ in range(3):
             time.sleep(0.5)
             primary.must("SET", "later", 1)
-        equal(primary.info()["connected_slaves"], "1", "above the limit, for less than an hour")
+        assert primary.info()["connected_slaves"] == "1", "above the limit, for less than an hour"
         primary.must("CONFIG", "SET", "client-output-buffer-limit", "replica 0 4mb 1")
         wait_until(lambda: primary.info()["connected_slaves"] == "0", 15, "the primary to close the link without another write")
     finally:
@@ -533,22 +519,20 @@ def a_replica_may_lag_for_a_while_and_no_longer(bench):
     equal_digests(primary, replica)
 
 
-@test()
-def a_primary_that_is_not_there_is_tried_until_it_is(bench):
+def test_a_primary_that_is_not_there_is_tried_until_it_is(bench):
     primary = bench.primary()
     primary.end()
     replica = bench.replica(None, "--replicaof", f"127.0.0.1 {primary.port}")
     time.sleep(0.5)
     found = replica.info()
-    equal((found["master_link_status"], found["master_last_io_seconds_ago"], found["master_link_down_since_seconds"]), ("down", "-1", "-1"))
+    assert (found["master_link_status"], found["master_last_io_seconds_ago"], found["master_link_down_since_seconds"]) == ("down", "-1", "-1")
     primary.start()
     replica.wait_up(10)
     primary.must("SET", "a", 1)
     wait_same(primary, replica)
 
 
-@test()
-def a_replica_whose_directory_is_gone_leaves_the_primary_well(bench):
+def test_a_replica_whose_directory_is_gone_leaves_the_primary_well(bench):
     """Redis cannot store the snapshot and tries again; one that needs no file may go on."""
     primary = bench.primary()
     primary.must("SET", "a", 1)
@@ -558,28 +542,26 @@ def a_replica_whose_directory_is_gone_leaves_the_primary_well(bench):
     try:
         replica.follow(primary)
         time.sleep(1.5)
-        equal(primary.must("PING"), b"PONG")
-        equal(replica.must("PING"), b"PONG")
+        assert primary.must("PING") == b"PONG"
+        assert replica.must("PING") == b"PONG"
     finally:
         os.rename(away, replica.server.dir)
     replica.wait_up()
     wait_same(primary, replica)
 
 
-@test()
-def a_backlog_without_replicas_is_given_back_in_time(bench):
+def test_a_backlog_without_replicas_is_given_back_in_time(bench):
     primary, replica = bench.pair("--repl-backlog-ttl", "1")
     before = primary.info()
-    equal(before["repl_backlog_active"], "1")
+    assert before["repl_backlog_active"] == "1"
     replica.must("REPLICAOF", "NO", "ONE")
     wait_until(lambda: primary.info()["repl_backlog_active"] == "0", 10, "the backlog to go")
     after = primary.info()
-    true(after["master_replid"] != before["master_replid"], "the history has a new name")
-    equal((after["master_replid2"], after["repl_backlog_first_byte_offset"], after["repl_backlog_histlen"]), ("0" * 40, "0", "0"))
+    assert after["master_replid"] != before["master_replid"], "the history has a new name"
+    assert (after["master_replid2"], after["repl_backlog_first_byte_offset"], after["repl_backlog_histlen"]) == ("0" * 40, "0", "0")
 
 
-@test()
-def a_slow_link_catches_up(bench):
+def test_a_slow_link_catches_up(bench):
     primary = bench.primary("--repl-backlog-size", "40mb")
     proxy = bench.keep(Proxy(primary.port))
     replica = bench.replica()
@@ -590,14 +572,14 @@ def a_slow_link_catches_up(bench):
         time.sleep(1.0)
         load.stop()
     fill_many(primary, 20_000)
-    true(primary.must("PING") == b"PONG", "the primary waits for nobody")
+    assert primary.must("PING") == b"PONG", "the primary waits for nobody"
     proxy.release()
     equal_digests(primary, replica)
-    equal(primary.syncs()[:2], (1, 0), "full and partial syncs")
+    assert primary.syncs()[:2] == (1, 0), "full and partial syncs"
 
 
 @test("both", full=True)
-def a_copy_and_a_load_that_outlast_the_timeout_are_kept_alive(bench):
+def test_a_copy_and_a_load_that_outlast_the_timeout_are_kept_alive(bench):
     """By files, since a copy straight to the sockets is in motion all the time; both ends take longer than repl-timeout."""
     keys, each_us = 1500, 2500
     primary = bench.primary("--repl-timeout", "2", "--repl-diskless-sync", "no")
@@ -609,8 +591,8 @@ def a_copy_and_a_load_that_outlast_the_timeout_are_kept_alive(bench):
     replica.follow(primary)
     replica.wait_up(60)
     spent = time.monotonic() - began
-    true(spent > 6, f"the copy took {spent:.1f} s only")
-    equal(primary.syncs()[0], 1, "full syncs")
+    assert spent > 6, f"the copy took {spent:.1f} s only"
+    assert primary.syncs()[0] == 1, "full syncs"
     replica.config(key_load_delay=0)
     primary.must("SET", "after", 1)
     wait_same(primary, replica)

@@ -23,8 +23,8 @@ NOREPLICAS = b"NOREPLICAS Not enough good replicas to write."
 
 def error(node, text, *command):
     found = node.call(*command)
-    true(isinstance(found, ErrorReply), f"{command}: {found} is no error")
-    equal(bytes(found), text.encode() if isinstance(text, str) else text, " ".join(map(str, command)))
+    assert isinstance(found, ErrorReply), f"{command}: {found} is no error"
+    assert bytes(found) == (text.encode() if isinstance(text, str) else text), " ".join(map(str, command))
 
 
 class Mounted:
@@ -70,52 +70,49 @@ def sent_at_once(node, fake):
 
 # --- WAIT ----------------------------------------------------------------------------------------------------------------------
 
-@test()
-def wait_counts_the_replicas_that_have_the_write(bench):
+def test_wait_counts_the_replicas_that_have_the_write(bench):
     primary, replica = bench.pair()
     with primary.client() as client:
         client.must("SET", "a", 1)
-        equal(client.must("WAIT", 0, 0) in (0, 1), True, "WAIT 0 0")
-        equal(client.must("WAIT", 1, 5000), 1, "WAIT 1")
-        equal(client.must("WAIT", 0, 0), 1, "WAIT 0 0 after it")
+        assert (client.must("WAIT", 0, 0) in (0, 1)) == True, "WAIT 0 0"
+        assert client.must("WAIT", 1, 5000) == 1, "WAIT 1"
+        assert client.must("WAIT", 0, 0) == 1, "WAIT 0 0 after it"
         began = time.monotonic()
-        equal(client.must("WAIT", 2, 300), 1, "WAIT 2 with one replica")
-        true(0.25 < time.monotonic() - began < 5, "the time-out of 300 ms")
+        assert client.must("WAIT", 2, 300) == 1, "WAIT 2 with one replica"
+        assert 0.25 < time.monotonic() - began < 5, "the time-out of 300 ms"
         second = bench.replica(primary)
         client.must("SET", "a", 2)
-        equal(client.must("WAIT", 2, 5000), 2, "WAIT 2")
-        equal(second.must("GET", "a"), b"2", "what WAIT promised")
-        equal(replica.must("GET", "a"), b"2", "what WAIT promised")
-        equal(client.transaction([("SET", "a", 3), ("WAIT", 2, 0)])[1] in (0, 1, 2), True, "WAIT in MULTI does not wait")
-        equal(client.must("WAIT", 2, 0), 2, "without time-out")
-        equal(client.must("WAIT", -1, 0), 2, "a negative count")
+        assert client.must("WAIT", 2, 5000) == 2, "WAIT 2"
+        assert second.must("GET", "a") == b"2", "what WAIT promised"
+        assert replica.must("GET", "a") == b"2", "what WAIT promised"
+        assert (client.transaction([("SET", "a", 3), ("WAIT", 2, 0)])[1] in (0, 1, 2)) == True, "WAIT in MULTI does not wait"
+        assert client.must("WAIT", 2, 0) == 2, "without time-out"
+        assert client.must("WAIT", -1, 0) == 2, "a negative count"
 
 
-@test()
-def wait_does_not_return_for_a_replica_that_stands_still(bench):
+def test_wait_does_not_return_for_a_replica_that_stands_still(bench):
     primary, replica = bench.pair()
     with primary.client() as client, primary.client() as other, primary.client() as third:
         client.must("SET", "a", 1)
         third.must("SET", "b", 1)
-        equal([client.must("WAIT", 1, 5000) for client in (client, third)], [1, 1])
+        assert [client.must("WAIT", 1, 5000) for client in (client, third)] == [1, 1]
         replica.stop_running()
         try:
             client.must("SET", "a", 2)
-            equal(client.must("WAIT", 1, 300), 0)
-            equal(other.must("WAIT", 1, 300), 1, "a client that has written nothing")
+            assert client.must("WAIT", 1, 300) == 0
+            assert other.must("WAIT", 1, 300) == 1, "a client that has written nothing"
             if bench.primary_kind != "r":  # 7.0 remembers the offset behind every command, 7.2 behind the last change
-                equal(third.must("WAIT", 1, 300), 1, "a client that has written nothing since its last WAIT")
+                assert third.must("WAIT", 1, 300) == 1, "a client that has written nothing since its last WAIT"
             third.must("SET", "b", 2)
-            equal([third.must("WAIT", 1, 100) for _ in range(2)], [0, 0], "a client that has written since")
+            assert [third.must("WAIT", 1, 100) for _ in range(2)] == [0, 0], "a client that has written since"
             client.send("WAIT", 1, 0)
             wait_until(lambda: primary.info("clients")["blocked_clients"] == "1", 5, "the client to wait")
         finally:
             replica.go_on()
-        equal(client.read()[0].value(), 1, "the WAIT that was blocked")
+        assert client.read()[0].value() == 1, "the WAIT that was blocked"
 
 
-@test()
-def wait_does_not_wait_for_what_others_have_written_since(bench):
+def test_wait_does_not_wait_for_what_others_have_written_since(bench):
     primary, replica = bench.pair()
     with primary.client() as client, primary.client() as other:
         client.must("SET", "a", 1)
@@ -124,33 +121,31 @@ def wait_does_not_wait_for_what_others_have_written_since(bench):
         replica.stop_running()
         try:
             other.must("SET", "b", 1)
-            equal(other.must("WAIT", 1, 100), 0, "the replica stands still")
-            equal(client.must("WAIT", 1, 100), 1, "a client whose write has been acknowledged before")
+            assert other.must("WAIT", 1, 100) == 0, "the replica stands still"
+            assert client.must("WAIT", 1, 100) == 1, "a client whose write has been acknowledged before"
             if bench.primary_kind != "r":  # see above
-                equal(client.must("WAIT", 1, 100), 1, "and once more")
+                assert client.must("WAIT", 1, 100) == 1, "and once more"
             client.must("SET", "a", 2)
-            equal(client.must("WAIT", 1, 100), 0, "the same client after another write")
+            assert client.must("WAIT", 1, 100) == 0, "the same client after another write"
         finally:
             replica.go_on()
 
 
-@test()
-def waits_may_be_pipelined_and_many(bench):
+def test_waits_may_be_pipelined_and_many(bench):
     primary, replica = bench.pair()
     with primary.client() as client:
         commands = [word for n in range(30) for word in (("SET", f"k:{n}", n), ("WAIT", 1, 5000))]
-        equal(client.pipeline(commands), [b"OK", 1] * 30, "SET and WAIT, thirty times")
+        assert client.pipeline(commands) == [b"OK", 1] * 30, "SET and WAIT, thirty times"
     clients = [primary.client() for _ in range(20)]
     for client in clients:
         client.send_raw(b"".join([b"*3\r\n$3\r\nSET\r\n$1\r\nw\r\n$1\r\n1\r\n", b"*3\r\n$4\r\nWAIT\r\n$1\r\n1\r\n$4\r\n5000\r\n"]))
     for client in clients:
-        equal([client.read()[0].value(), client.read()[0].value()], [b"OK", 1])
+        assert [client.read()[0].value(), client.read()[0].value()] == [b"OK", 1]
         client.close()
     wait_same(primary, replica)
 
 
-@test()
-def wait_refuses_what_it_does_not_understand(bench):
+def test_wait_refuses_what_it_does_not_understand(bench):
     primary, replica = bench.pair()
     error(primary, "ERR timeout is negative", "WAIT", 1, -1)
     error(primary, "ERR timeout is not an integer or out of range", "WAIT", 1, "x")
@@ -160,8 +155,7 @@ def wait_refuses_what_it_does_not_understand(bench):
            b"if a replica is configured to be writable", "WAIT on a replica")
 
 
-@test()
-def a_promotion_unblocks_nobody_and_a_demotion_those_who_wait(bench):
+def test_a_promotion_unblocks_nobody_and_a_demotion_those_who_wait(bench):
     primary, replica = bench.pair()
     with primary.client() as client, primary.client() as popper:
         replica.stop_running()
@@ -170,15 +164,14 @@ def a_promotion_unblocks_nobody_and_a_demotion_those_who_wait(bench):
         popper.send("BLPOP", "list", 0)
         wait_until(lambda: primary.info("clients")["blocked_clients"] == "2", 5, "both to wait")
         replica.go_on()
-        equal(client.read()[0].value(), 1)
+        assert client.read()[0].value() == 1
         other = bench.primary()
         primary.follow(other)
         starts(bytes(popper.read()[0].value()), b"UNBLOCKED force unblock from blocking operation, instance state changed (master -> replica?)",
                "the blocked client")
 
 
-@test()
-def waitaof_counts_what_is_on_disk(bench):
+def test_waitaof_counts_what_is_on_disk(bench):
     primary, replica = bench.primary(), bench.replica()
     if isinstance(found := primary.call("WAITAOF", 0, 0, 0), ErrorReply) and b"unknown command" in found:
         return "this server has no WAITAOF"
@@ -194,13 +187,13 @@ def waitaof_counts_what_is_on_disk(bench):
     with primary.client() as client:
         client.must("SET", "a", 1)
         wait_until(lambda: client.must("WAITAOF", 1, 0, 2000) == [1, 0], 10, "the local fsync")
-        equal(client.must("WAITAOF", 0, 1, 200), [1, 0], "a replica without append-only files")
+        assert client.must("WAITAOF", 0, 1, 200) == [1, 0], "a replica without append-only files"
         if b"unknown command" not in of_replica:
             replica.config(appendonly="yes")
             wait_until(lambda: replica.info("persistence")["aof_rewrite_in_progress"] == "0", 10, "the rewrite")
             client.must("SET", "a", 2)
             wait_until(lambda: client.must("WAITAOF", 1, 1, 3000) == [1, 1], 10, "both fsyncs")
-            equal(client.transaction([("SET", "a", 3), ("WAITAOF", 1, 1, 0)])[0], b"OK", "in MULTI")
+            assert client.transaction([("SET", "a", 3), ("WAITAOF", 1, 1, 0)])[0] == b"OK", "in MULTI"
 
 
 # --- FAILOVER --------------------------------------------------------------------------------------------------------------------
@@ -210,7 +203,7 @@ def swapped(primary, replica):
 
 
 @test("chain")
-def a_failover_swaps_the_roles_and_loses_nothing(bench):
+def test_a_failover_swaps_the_roles_and_loses_nothing(bench):
     primary, replica = bench.pair()
     fill_all(primary, keys=8)
     old = primary.info()["master_replid"]
@@ -230,43 +223,43 @@ def a_failover_swaps_the_roles_and_loses_nothing(bench):
     for thread in threads:
         thread.start()
     time.sleep(0.3)
-    equal(primary.must("FAILOVER"), b"OK")
+    assert primary.must("FAILOVER") == b"OK"
     wait_until(lambda: swapped(primary, replica), 15, "the roles to be swapped")
     for thread in threads:
         thread.join(10)
     stop.set()
-    equal(problems, [], "errors of writers")
+    assert problems == [], "errors of writers"
     for number, count in counts.items():
-        equal(int(replica.must("GET", f"count:{number}")), count, "an acknowledged write")
-    equal(replica.syncs()[:2], (0, 1), "full and partial syncs of the new primary")
-    equal(primary.info()["master_failover_state"], "no-failover")
-    equal(replica.info()["master_replid2"], old)
+        assert int(replica.must("GET", f"count:{number}")) == count, "an acknowledged write"
+    assert replica.syncs()[:2] == (0, 1), "full and partial syncs of the new primary"
+    assert primary.info()["master_failover_state"] == "no-failover"
+    assert replica.info()["master_replid2"] == old
     wait_same(replica, primary)
     # And back.
-    equal(replica.must("FAILOVER", "TO", "127.0.0.1", primary.port, "TIMEOUT", 10_000), b"OK")
+    assert replica.must("FAILOVER", "TO", "127.0.0.1", primary.port, "TIMEOUT", 10_000) == b"OK"
     wait_until(lambda: swapped(replica, primary), 15, "the roles to be swapped back")
     primary.must("SET", "back", "1")
     wait_same(primary, replica)
-    equal(primary.syncs()[:2], (1, 1), "full and partial syncs of the first primary")
+    assert primary.syncs()[:2] == (1, 1), "full and partial syncs of the first primary"
 
 
 @test("chain")
-def a_failover_names_its_target(bench):
+def test_a_failover_names_its_target(bench):
     primary, replica = bench.pair()
     other = bench.primary()
     other.follow(primary)
     wait_until(lambda: other.online_at(primary), 15, "the other replica to be online")
     wait_same_offset(primary, replica, other)
-    equal(primary.must("FAILOVER", "TO", "127.0.0.1", other.port), b"OK")
+    assert primary.must("FAILOVER", "TO", "127.0.0.1", other.port) == b"OK"
     wait_until(lambda: swapped(primary, other), 15, "the roles to be swapped")
-    equal(replica.info()["role"], "slave")
+    assert replica.info()["role"] == "slave"
     other.must("SET", "new", "1")
     wait_same(other, primary)
     wait_until(lambda: replica.must("GET", "new") == b"1", 10, "the other replica, now below the old primary")
 
 
 @test("primary")
-def a_failover_refuses_what_cannot_be(bench):
+def test_a_failover_refuses_what_cannot_be(bench):
     primary = bench.primary()
     error(primary, "ERR No failover in progress.", "FAILOVER", "ABORT")
     error(primary, "ERR FAILOVER timeout must be greater than 0", "FAILOVER", "TIMEOUT", 0)
@@ -281,50 +274,48 @@ def a_failover_refuses_what_cannot_be(bench):
 
 
 @test("replica")
-def a_replica_refuses_to_fail_over(bench):
+def test_a_replica_refuses_to_fail_over(bench):
     _, replica = bench.pair()
     error(replica, "ERR FAILOVER is not valid when server is a replica.", "FAILOVER")
 
 
-@test()
-def a_failover_to_one_that_stands_still_ends_with_its_time(bench):
+def test_a_failover_to_one_that_stands_still_ends_with_its_time(bench):
     primary, replica = bench.pair()
     replica.stop_running()
     try:
         with primary.client() as writer:
             primary.must("SET", "before", 1)
-            equal(primary.must("FAILOVER", "TO", "127.0.0.1", replica.port, "TIMEOUT", 1000), b"OK")
-            equal(primary.info()["master_failover_state"], "waiting-for-sync")
+            assert primary.must("FAILOVER", "TO", "127.0.0.1", replica.port, "TIMEOUT", 1000) == b"OK"
+            assert primary.info()["master_failover_state"] == "waiting-for-sync"
             began = time.monotonic()
             writer.send("SET", "paused", 1)
             error(primary, "ERR FAILOVER already in progress.", "FAILOVER")
             error(primary, "ERR REPLICAOF not allowed while failing over.", "REPLICAOF", "127.0.0.1", 1)
-            equal(writer.read()[0].value(), b"OK", "the write that was held back")
-            true(0.5 < time.monotonic() - began < 4, "it was held back for the second")
-        equal(primary.info()["master_failover_state"], "no-failover")
-        equal(primary.must("FAILOVER"), b"OK")
-        equal(primary.info()["master_failover_state"], "waiting-for-sync")
-        equal(primary.must("FAILOVER", "ABORT"), b"OK")
-        equal(primary.info()["master_failover_state"], "no-failover")
-        equal(primary.must("SET", "after", 1), b"OK")
+            assert writer.read()[0].value() == b"OK", "the write that was held back"
+            assert 0.5 < time.monotonic() - began < 4, "it was held back for the second"
+        assert primary.info()["master_failover_state"] == "no-failover"
+        assert primary.must("FAILOVER") == b"OK"
+        assert primary.info()["master_failover_state"] == "waiting-for-sync"
+        assert primary.must("FAILOVER", "ABORT") == b"OK"
+        assert primary.info()["master_failover_state"] == "no-failover"
+        assert primary.must("SET", "after", 1) == b"OK"
     finally:
         replica.go_on()
     wait_same(primary, replica)
-    equal(primary.syncs()[0], 1, "full syncs")
+    assert primary.syncs()[0] == 1, "full syncs"
 
 
-@test()
-def a_forced_failover_does_not_wait_and_can_be_aborted(bench):
+def test_a_forced_failover_does_not_wait_and_can_be_aborted(bench):
     primary, replica = bench.pair()
     replica.stop_running()
     try:
         primary.must("SET", "before", 1)
-        equal(primary.must("FAILOVER", "TO", "127.0.0.1", replica.port, "TIMEOUT", 300, "FORCE"), b"OK")
+        assert primary.must("FAILOVER", "TO", "127.0.0.1", replica.port, "TIMEOUT", 300, "FORCE") == b"OK"
         wait_until(lambda: primary.info()["master_failover_state"] == "failover-in-progress", 5, "the forced step")
-        equal(primary.info()["role"], "slave", "role meanwhile")
-        equal(primary.must("FAILOVER", "ABORT"), b"OK")
-        equal((primary.info()["master_failover_state"], primary.info()["role"]), ("no-failover", "master"))
-        equal(primary.must("SET", "after", 1), b"OK")
+        assert primary.info()["role"] == "slave", "role meanwhile"
+        assert primary.must("FAILOVER", "ABORT") == b"OK"
+        assert (primary.info()["master_failover_state"], primary.info()["role"]) == ("no-failover", "master")
+        assert primary.must("SET", "after", 1) == b"OK"
     finally:
         replica.go_on()
     wait_until(lambda: replica.link_up() and replica.must("GET", "after") == b"1", 20, "the replica to follow again")
@@ -333,8 +324,7 @@ def a_forced_failover_does_not_wait_and_can_be_aborted(bench):
 
 # --- passwords -------------------------------------------------------------------------------------------------------------------
 
-@test()
-def a_replica_gives_the_password(bench):
+def test_a_replica_gives_the_password(bench):
     primary = bench.primary()
     primary.must("SET", "a", 1)
     primary.config(requirepass="secret word")
@@ -343,19 +333,18 @@ def a_replica_gives_the_password(bench):
         client.must("AUTH", "secret word")
         replica.must("REPLICAOF", "127.0.0.1", primary.port)
         time.sleep(1.2)
-        equal(replica.info()["master_link_status"], "down", "without a password")
+        assert replica.info()["master_link_status"] == "down", "without a password"
         replica.config(masterauth="wrong")
         time.sleep(1.2)
-        equal(replica.info()["master_link_status"], "down", "with the wrong one")
-        equal(client.must("PING"), b"PONG")
+        assert replica.info()["master_link_status"] == "down", "with the wrong one"
+        assert client.must("PING") == b"PONG"
         replica.config(masterauth="secret word")
         replica.wait_up(10)
-        equal(replica.must("GET", "a"), b"1")
+        assert replica.must("GET", "a") == b"1"
     replica.logged("Unable to AUTH to MASTER")
 
 
-@test()
-def a_replica_logs_in_as_a_user_that_may_nothing_else(bench):
+def test_a_replica_logs_in_as_a_user_that_may_nothing_else(bench):
     primary = bench.primary()
     primary.must("SET", "a", 1)
     primary.must("ACL", "SETUSER", "feed", "on", ">pw", "+psync", "+replconf", "+ping")
@@ -364,15 +353,14 @@ def a_replica_logs_in_as_a_user_that_may_nothing_else(bench):
     replica = bench.replica(None, "--masteruser", "blind", "--masterauth", "pw")
     replica.must("REPLICAOF", "127.0.0.1", primary.port)
     time.sleep(1.2)
-    equal(replica.info()["master_link_status"], "down", "as a user without the right")
+    assert replica.info()["master_link_status"] == "down", "as a user without the right"
     replica.config(masteruser="feed")
     replica.wait_up(10)
     primary.must("SET", "b", 2)
     wait_until(lambda: replica.must("GET", "b") == b"2", 10, "the stream")
 
 
-@test()
-def the_acl_of_the_replica_does_not_concern_its_stream(bench):
+def test_the_acl_of_the_replica_does_not_concern_its_stream(bench):
     primary = bench.primary()
     replica = bench.replica()
     with replica.client() as admin:
@@ -385,7 +373,7 @@ def the_acl_of_the_replica_does_not_concern_its_stream(bench):
 
 
 @test("replica")
-def the_newer_names_of_the_password_are_known_too(bench):
+def test_the_newer_names_of_the_password_are_known_too(bench):
     replica = bench.replica()
     if replica.kind == "r":
         return "Redis has no primaryauth"
@@ -395,8 +383,8 @@ def the_newer_names_of_the_password_are_known_too(bench):
         client.must("AUTH", "secret")
         client.must("ACL", "SETUSER", "feed", "on", ">pw", "+psync", "+replconf", "+ping")
     replica.config(primaryuser="feed", primaryauth="pw")
-    equal([replica.must("CONFIG", "GET", name) for name in ("masteruser", "primaryauth")],
-          [[b"masteruser", b"feed"], [b"primaryauth", b"pw"]], "either name")
+    assert [replica.must("CONFIG", "GET", name) for name in ("masteruser", "primaryauth")] == \
+        [[b"masteruser", b"feed"], [b"primaryauth", b"pw"]], "either name"
     replica.follow(primary)
     replica.wait_up(10)
     again = bench.replica(None, "--primaryuser", "feed", "--primaryauth", "pw", "--replicaof", f"127.0.0.1 {primary.port}")
@@ -406,7 +394,7 @@ def the_newer_names_of_the_password_are_known_too(bench):
 # --- guards ----------------------------------------------------------------------------------------------------------------------
 
 @test("replica")
-def a_replica_is_read_only_unless_told_otherwise(bench):
+def test_a_replica_is_read_only_unless_told_otherwise(bench):
     primary, replica = bench.pair()
     primary.must("SET", "a", 1)
     wait_same_offset(primary, replica)
@@ -414,19 +402,18 @@ def a_replica_is_read_only_unless_told_otherwise(bench):
         error(replica, READONLY, *command)
     error(replica, READONLY, "EVAL", "#!lua\nreturn 1", 0)
     starts(replica.call("EVAL", "return redis.call('SET', KEYS[1], 1)", 1, "a"), READONLY, "a write of a script")
-    equal(replica.must("EVAL", "#!lua flags=no-writes\nreturn redis.call('GET', KEYS[1])", 1, "a"), b"1")
+    assert replica.must("EVAL", "#!lua flags=no-writes\nreturn redis.call('GET', KEYS[1])", 1, "a") == b"1"
     with replica.client() as client:
         client.must("MULTI")
-        equal(bytes(client.call("SET", "a", 2)), READONLY, "queued")
+        assert bytes(client.call("SET", "a", 2)) == READONLY, "queued"
         starts(bytes(client.call("EXEC")), b"EXECABORT", "EXEC")
-        equal(client.must("PUBLISH", "c", "m"), 0, "PUBLISH is no write")
+        assert client.must("PUBLISH", "c", "m") == 0, "PUBLISH is no write"
     replica.config(replica_read_only="no")
-    equal(replica.must("SET", "own", 1), b"OK")
-    equal(replica.info()["slave_read_only"], "0")
+    assert replica.must("SET", "own", 1) == b"OK"
+    assert replica.info()["slave_read_only"] == "0"
 
 
-@test()
-def a_writable_replica_keeps_its_writes_to_itself(bench):
+def test_a_writable_replica_keeps_its_writes_to_itself(bench):
     primary = bench.primary()
     replica = bench.replica(primary, "--replica-read-only", "no")
     bottom = bench.replica(replica)
@@ -441,14 +428,14 @@ def a_writable_replica_keeps_its_writes_to_itself(bench):
         client.must("SET", "short", 1, "PX", 200)
         wait_until(lambda: client.must("DBSIZE") == 0, 5, "the key's end in database 4")
         client.must("SELECT", 0)
-        equal(client.must("GET", "short"), None)
+        assert client.must("GET", "short") is None
         client.must("APPEND", "expired", "new")
-        equal(client.must("GET", "expired"), b"new", "a write to a key whose time has come")
+        assert client.must("GET", "expired") == b"new", "a write to a key whose time has come"
     after = int(replica.info()["master_repl_offset"])
-    true(after - int(before) < 200, f"{after - int(before)} bytes more in the stream")  # pings, and the primary's DEL
+    assert after - int(before) < 200, f"{after - int(before)} bytes more in the stream"  # pings, and the primary's DEL
     primary.must("SET", "from above", 1)
     wait_until(lambda: bottom.must("GET", "from above") == b"1", 10, "the stream at the last")
-    equal((bottom.must("EXISTS", "own"), bottom.must("EXISTS", "list"), replica.must("EXISTS", "own")), (0, 0, 1))
+    assert (bottom.must("EXISTS", "own"), bottom.must("EXISTS", "list"), replica.must("EXISTS", "own")) == (0, 0, 1)
     # A full sync takes what was written here.
     other = bench.primary()
     replica.follow(other)
@@ -457,32 +444,32 @@ def a_writable_replica_keeps_its_writes_to_itself(bench):
 
 
 @test("replica")
-def stale_data_is_served_or_not(bench):
+def test_stale_data_is_served_or_not(bench):
     primary = bench.primary()
     replica = bench.replica(primary)
     primary.must("SET", "a", 1)
     wait_same_offset(primary, replica)
     primary.end(signal.SIGKILL)
     wait_until(lambda: replica.info()["master_link_status"] == "down", 10, "the replica to notice")
-    equal(replica.must("GET", "a"), b"1", "stale data")
+    assert replica.must("GET", "a") == b"1", "stale data"
     with replica.client() as client:
         client.must("CONFIG", "SET", "replica-serve-stale-data", "no")
         for command in (("GET", "a"), ("PING",), ("EVAL", "return 1", 0), ("KEYS", "*")):
-            equal(bytes(client.call(*command)), MASTERDOWN, " ".join(map(str, command)))
-        equal(bytes(client.call("SET", "a", 1)), READONLY, "a write is refused for what it is")
+            assert bytes(client.call(*command)) == MASTERDOWN, " ".join(map(str, command))
+        assert bytes(client.call("SET", "a", 1)) == READONLY, "a write is refused for what it is"
         for command in (("INFO",), ("SELECT", 0), ("CONFIG", "GET", "port"), ("COMMAND", "COUNT"), ("ROLE",), ("LASTSAVE",), ("REPLCONF",)):
-            true(not isinstance(client.call(*command), ErrorReply), f"{command} is answered")
+            assert not isinstance(client.call(*command), ErrorReply), f"{command} is answered"
         client.must("MULTI")
-        equal(bytes(client.call("GET", "a")), MASTERDOWN, "queued")
+        assert bytes(client.call("GET", "a")) == MASTERDOWN, "queued"
         starts(bytes(client.call("EXEC")), b"EXECABORT", "EXEC")
         client.must("SUBSCRIBE", "c")
     with replica.client() as client:
         client.must("REPLICAOF", "NO", "ONE")
-        equal(client.must("GET", "a"), b"1")
+        assert client.must("GET", "a") == b"1"
 
 
 @test("replica")
-def expired_keys_are_hidden_on_a_replica_but_not_deleted(bench):
+def test_expired_keys_are_hidden_on_a_replica_but_not_deleted(bench):
     primary, replica = bench.pair()
     with primary.client() as client:
         client.must("SET", "s", "v", "PX", 1200)
@@ -498,36 +485,35 @@ def expired_keys_are_hidden_on_a_replica_but_not_deleted(bench):
                      ("RANDOMKEY",), ("LLEN", "l"), ("STRLEN", "s"), ("OBJECT", "ENCODING", "s"), ("PEXPIRETIME", "s"), ("TOUCH", "s")]
             expected = [None, 0, -2, -2, b"none", [b"kept"], None, b"kept", 0, 0, None, -2, 0]
             for command, answer in zip(asked, expected):
-                equal(client.call(*command), answer, " ".join(command))
+                assert client.call(*command) == answer, " ".join(command)
             cursor, found = b"0", []
             while True:
                 cursor, keys = client.must("SCAN", cursor)
                 found += keys
                 if cursor == b"0":
                     break
-            equal(found, [b"kept"], "SCAN")
-            equal(client.must("EVAL", "return redis.call('GET', KEYS[1])", 1, "s"), None, "GET in a script")
-            equal(client.must("DBSIZE"), 3, "DBSIZE counts them")
+            assert found == [b"kept"], "SCAN"
+            assert client.must("EVAL", "return redis.call('GET', KEYS[1])", 1, "s") is None, "GET in a script"
+            assert client.must("DBSIZE") == 3, "DBSIZE counts them"
             replica.must("REPLICAOF", "NO", "ONE")
             wait_until(lambda: client.must("DBSIZE") == 1, 5, "expiry after the promotion")
     finally:
         primary.go_on()
 
 
-@test()
-def a_primary_without_enough_good_replicas_takes_no_writes(bench):
+def test_a_primary_without_enough_good_replicas_takes_no_writes(bench):
     primary = bench.primary("--min-replicas-to-write", "1", "--min-replicas-max-lag", "2")
     error(primary, NOREPLICAS, "SET", "a", 1)
     starts(primary.call("EVAL", "return redis.call('SET', KEYS[1], 1)", 1, "a"), NOREPLICAS, "a write of a script")
-    equal(primary.must("GET", "a"), None)
+    assert primary.must("GET", "a") is None
     with primary.client() as client:
         client.must("MULTI")
-        equal(bytes(client.call("SET", "a", 1)), NOREPLICAS, "queued")
+        assert bytes(client.call("SET", "a", 1)) == NOREPLICAS, "queued"
         starts(bytes(client.call("EXEC")), b"EXECABORT", "EXEC")
-    equal(primary.info()["min_slaves_good_slaves"], "0")
+    assert primary.info()["min_slaves_good_slaves"] == "0"
     replica = bench.replica(primary)
     wait_until(lambda: primary.call("SET", "a", 1) == b"OK", 10, "the replica to be good")
-    equal(primary.info()["min_slaves_good_slaves"], "1")
+    assert primary.info()["min_slaves_good_slaves"] == "1"
     replica.stop_running()
     try:
         wait_until(lambda: primary.call("SET", "a", 2) == NOREPLICAS, 10, "the lag")
@@ -535,31 +521,31 @@ def a_primary_without_enough_good_replicas_takes_no_writes(bench):
         replica.go_on()
     wait_until(lambda: primary.call("SET", "a", 3) == b"OK", 10, "the end of the lag")
     wait_same(primary, replica)
-    equal(replica.call("GET", "a"), b"3")
+    assert replica.call("GET", "a") == b"3"
     replica.config(min_replicas_to_write=3, replica_read_only="no")
-    equal(replica.must("SET", "on a replica", 1), b"OK", "the guard is for primaries")
+    assert replica.must("SET", "on a replica", 1) == b"OK", "the guard is for primaries"
 
 
 @test("replica")
-def a_replica_evicts_nothing_unless_it_is_to_mind_its_own_limit(bench):
+def test_a_replica_evicts_nothing_unless_it_is_to_mind_its_own_limit(bench):
     primary, replica = bench.pair()
     replica.config(maxmemory="512kb", maxmemory_policy="allkeys-random")
     with primary.client() as client:
         client.pipeline([("SET", f"key:{n}", b"v" * 10_000) for n in range(300)])
         wait_same(primary, replica)
-        equal(replica.info("stats")["evicted_keys"], "0", "evicted while it leaves that to its primary")
+        assert replica.info("stats")["evicted_keys"] == "0", "evicted while it leaves that to its primary"
         replica.config(replica_ignore_maxmemory="no", maxmemory_policy="allkeys-lru")
         client.pipeline([("SET", f"more:{n}", b"v" * 10_000) for n in range(100)])
         wait_until(lambda: replica.must("DBSIZE") < 300, 20, "its own eviction")
-        true(int(replica.info("stats")["evicted_keys"]) > 0, "evicted keys are counted")
-        equal([client.must("DBSIZE"), primary.info("stats")["evicted_keys"]], [400, "0"], "the primary's keys")
+        assert int(replica.info("stats")["evicted_keys"]) > 0, "evicted keys are counted"
+        assert [client.must("DBSIZE"), primary.info("stats")["evicted_keys"]] == [400, "0"], "the primary's keys"
         # What it did by itself stands in no stream: it still agrees with its primary about where that is.
         wait_same_offset(primary, replica)
-        equal(primary.info()["connected_slaves"], "1")
+        assert primary.info()["connected_slaves"] == "1"
 
 
 @test("replica")
-def a_replica_that_cannot_write_its_log_ends_or_is_told_to_go_on(bench):
+def test_a_replica_that_cannot_write_its_log_ends_or_is_told_to_go_on(bench):
     directory = tempfile.mkdtemp(dir=scratch_root())
     if subprocess.run(["mount", "-t", "tmpfs", "-o", "size=3m", "tmpfs", directory], capture_output=True, check=False).returncode:
         os.rmdir(directory)
@@ -579,46 +565,46 @@ def a_replica_that_cannot_write_its_log_ends_or_is_told_to_go_on(bench):
         replica.config(replica_ignore_disk_write_errors="no")
         fill("third")
         wait_until(lambda: not replica.alive(), 20, "the replica to end")
-        true("Replica was unable to write command to disk." in replica.log(), "it says why")
+        assert "Replica was unable to write command to disk." in replica.log(), "it says why"
 
 
 @test("replica")
-def replicaof_answers_as_it_should(bench):
+def test_replicaof_answers_as_it_should(bench):
     primary, replica = bench.pair()
-    equal(replica.must("REPLICAOF", "127.0.0.1", primary.port), b"OK Already connected to specified master")
+    assert replica.must("REPLICAOF", "127.0.0.1", primary.port) == b"OK Already connected to specified master"
     error(replica, "ERR Invalid master port", "REPLICAOF", "127.0.0.1", "x")
     error(replica, "ERR Invalid master port", "REPLICAOF", "127.0.0.1", 70000)
     error(replica, "ERR wrong number of arguments for 'replicaof' command", "REPLICAOF", "x")
-    equal(replica.must("SLAVEOF", "no", "one"), b"OK")
-    equal(replica.must("REPLICAOF", "NO", "ONE"), b"OK", "twice")
+    assert replica.must("SLAVEOF", "no", "one") == b"OK"
+    assert replica.must("REPLICAOF", "NO", "ONE") == b"OK", "twice"
     with replica.client() as client:
         for _ in range(5):
             # Whoever has read EXEC's reply finds the new role, whichever core has the key.
-            equal(client.transaction([("SET", "a", 1), ("REPLICAOF", "127.0.0.1", primary.port)]), [b"OK", b"OK"], "in MULTI")
+            assert client.transaction([("SET", "a", 1), ("REPLICAOF", "127.0.0.1", primary.port)]) == [b"OK", b"OK"], "in MULTI"
             for number in range(8):
                 error(replica, "READONLY You can't write against a read only replica.", "SET", f"k{number}", 1)
             # Refused, as in Redis, for the moment in which the copy is loaded.
             wait_until(lambda: client.transaction([("REPLICAOF", "NO", "ONE")]) == [b"OK"], 5, "the promotion")
             for number in range(8):
-                equal(replica.call("SET", f"k{number}", 1), b"OK")
-        equal(client.transaction([("REPLICAOF", "127.0.0.1", primary.port)]), [b"OK"])
+                assert replica.call("SET", f"k{number}", 1) == b"OK"
+        assert client.transaction([("REPLICAOF", "127.0.0.1", primary.port)]) == [b"OK"]
     replica.wait_up()
     wait_same(primary, replica)
 
 
 @test("replica")
-def the_configuration_names_the_primary_and_is_rewritten(bench):
+def test_the_configuration_names_the_primary_and_is_rewritten(bench):
     primary = bench.primary()
     with primary.client() as client:
         client.must("CONFIG", "SET", "requirepass", "pw")
     replica = bench.replica(None, "--slaveof", f"127.0.0.1 {primary.port}", "--masterauth", "pw")
     replica.wait_up()
-    equal(replica.must("CONFIG", "GET", "replicaof"), [b"replicaof", b"127.0.0.1 %d" % primary.port])
-    equal(replica.must("CONFIG", "GET", "slaveof"), [b"slaveof", b"127.0.0.1 %d" % primary.port])
-    equal(replica.must("CONFIG", "GET", "masterauth"), [b"masterauth", b"pw"])
+    assert replica.must("CONFIG", "GET", "replicaof") == [b"replicaof", b"127.0.0.1 %d" % primary.port]
+    assert replica.must("CONFIG", "GET", "slaveof") == [b"slaveof", b"127.0.0.1 %d" % primary.port]
+    assert replica.must("CONFIG", "GET", "masterauth") == [b"masterauth", b"pw"]
     starts(bytes(replica.call("CONFIG", "SET", "replicaof", "127.0.0.1 1")), b"ERR", "CONFIG SET replicaof")
     replica.must("REPLICAOF", "NO", "ONE")
-    equal(replica.must("CONFIG", "GET", "replicaof"), [b"replicaof", b""])
+    assert replica.must("CONFIG", "GET", "replicaof") == [b"replicaof", b""]
 
 
 # --- what operators see -------------------------------------------------------------------------------------------------------------
@@ -634,51 +620,49 @@ REDIS8_FIELDS = ("replica_full_sync_buffer_size", "replica_full_sync_buffer_peak
                  "master_total_sync_attempts", "master_link_up_since_seconds", "total_disconnect_time_sec")
 
 
-@test()
-def info_tells_both_sides_of_a_link(bench):
+def test_info_tells_both_sides_of_a_link(bench):
     primary, replica = bench.pair()
     primary.must("SET", "a", 1)
     wait_same_offset(primary, replica)
     found = primary.info()
-    equal([name for name in found if name not in VALKEY_FIELDS], PRIMARY_FIELDS, "fields of the primary")
-    true(re.fullmatch(rf"ip=127\.0\.0\.1,port={replica.port},state=online,offset=\d+,lag=[01](,flows=\d+|,type=replica)?", found["slave0"]),
-         found["slave0"])
-    equal((found["role"], found["master_replid2"], found["second_repl_offset"], found["repl_backlog_active"]), ("master", "0" * 40, "-1", "1"))
-    true(re.fullmatch("[0-9a-f]{40}", found["master_replid"]), found["master_replid"])
-    equal(int(found["repl_backlog_first_byte_offset"]) + int(found["repl_backlog_histlen"]), int(found["master_repl_offset"]) + 1,
-          "the end of the backlog")
+    assert [name for name in found if name not in VALKEY_FIELDS] == PRIMARY_FIELDS, "fields of the primary"
+    assert re.fullmatch(rf"ip=127\.0\.0\.1,port={replica.port},state=online,offset=\d+,lag=[01](,flows=\d+|,type=replica)?", found["slave0"]), \
+        found["slave0"]
+    assert (found["role"], found["master_replid2"], found["second_repl_offset"], found["repl_backlog_active"]) == ("master", "0" * 40, "-1", "1")
+    assert re.fullmatch("[0-9a-f]{40}", found["master_replid"]), found["master_replid"]
+    assert int(found["repl_backlog_first_byte_offset"]) + int(found["repl_backlog_histlen"]) == int(found["master_repl_offset"]) + 1, \
+        "the end of the backlog"
     found = replica.info()
     own = [name for name in found if "_flow" in name or name == "replica_diverged" or name in VALKEY_FIELDS + REDIS8_FIELDS]
-    equal([name for name in found if name not in own], REPLICA_FIELDS, "fields of the replica")
-    equal((found["role"], found["master_host"], found["master_port"], found["master_link_status"], found["master_sync_in_progress"],
-           found["slave_priority"], found["slave_read_only"], found["replica_announced"]),
-          ("slave", "127.0.0.1", str(primary.port), "up", "0", "100", "1", "1"))
-    equal(found["slave_repl_offset"], found["master_repl_offset"])
-    equal(found["repl_backlog_active"], "1")
-    true(0 <= int(found["master_last_io_seconds_ago"]) <= 2, found["master_last_io_seconds_ago"])
+    assert [name for name in found if name not in own] == REPLICA_FIELDS, "fields of the replica"
+    assert (found["role"], found["master_host"], found["master_port"], found["master_link_status"], found["master_sync_in_progress"],
+           found["slave_priority"], found["slave_read_only"], found["replica_announced"]) == \
+        ("slave", "127.0.0.1", str(primary.port), "up", "0", "100", "1", "1")
+    assert found["slave_repl_offset"] == found["master_repl_offset"]
+    assert found["repl_backlog_active"] == "1"
+    assert 0 <= int(found["master_last_io_seconds_ago"]) <= 2, found["master_last_io_seconds_ago"]
     stats = primary.info("stats")
-    true(int(stats["total_net_repl_output_bytes"]) > 100, "bytes to replicas")
-    true(int(replica.info("stats")["total_net_repl_input_bytes"]) > 100, "bytes from the primary")
+    assert int(stats["total_net_repl_output_bytes"]) > 100, "bytes to replicas"
+    assert int(replica.info("stats")["total_net_repl_input_bytes"]) > 100, "bytes from the primary"
     memory = primary.info("memory")
-    true(int(memory["mem_replication_backlog"]) > 0 and int(memory["mem_total_replication_buffers"]) > 0, str(memory))
+    assert int(memory["mem_replication_backlog"]) > 0 and int(memory["mem_total_replication_buffers"]) > 0, str(memory)
     primary.end(signal.SIGKILL)
     wait_until(lambda: replica.info()["master_link_status"] == "down", 10, "the replica to notice")
     found = replica.info()
-    true("master_link_down_since_seconds" in found and int(found["master_link_down_since_seconds"]) >= 0, str(found))
-    true(found["master_last_io_seconds_ago"] == "-1", found["master_last_io_seconds_ago"])
+    assert "master_link_down_since_seconds" in found and int(found["master_link_down_since_seconds"]) >= 0, str(found)
+    assert found["master_last_io_seconds_ago"] == "-1", found["master_last_io_seconds_ago"]
 
 
 @test("primary")
-def info_of_a_lone_primary_tells_that_nothing_is_kept(bench):
+def test_info_of_a_lone_primary_tells_that_nothing_is_kept(bench):
     primary = bench.primary()
     found = primary.info()
-    equal((found["connected_slaves"], found["repl_backlog_active"], found["repl_backlog_size"], found["repl_backlog_first_byte_offset"],
-           found["repl_backlog_histlen"], found["second_repl_offset"]), ("0", "0", str(1 << 20), "0", "0", "-1"))
-    equal(primary.must("ROLE"), [b"master", 0, []])
+    assert (found["connected_slaves"], found["repl_backlog_active"], found["repl_backlog_size"], found["repl_backlog_first_byte_offset"],
+           found["repl_backlog_histlen"], found["second_repl_offset"]) == ("0", "0", str(1 << 20), "0", "0", "-1")
+    assert primary.must("ROLE") == [b"master", 0, []]
 
 
-@test()
-def role_tells_both_sides_of_a_link(bench):
+def test_role_tells_both_sides_of_a_link(bench):
     primary, replica = bench.pair()
     primary.must("SET", "a", 1)
     wait_until(lambda: primary.must("ROLE")[2] == [[b"127.0.0.1", b"%d" % replica.port, b"%d" % primary.must("ROLE")[1]]], 10,
@@ -687,38 +671,35 @@ def role_tells_both_sides_of_a_link(bench):
                "ROLE of the replica")
     primary.end(signal.SIGKILL)
     wait_until(lambda: replica.must("ROLE")[3] in (b"connect", b"connecting"), 10, "the link's end")
-    equal(replica.must("ROLE")[4], -1)
+    assert replica.must("ROLE")[4] == -1
 
 
-@test()
-def clients_of_the_link_are_listed_by_their_type(bench):
+def test_clients_of_the_link_are_listed_by_their_type(bench):
     primary, replica = bench.pair()
     line = primary.must("CLIENT", "LIST", "TYPE", "replica").decode()
-    equal(line.count("\n"), 1, line)
-    true(" flags=S " in line and " cmd=" in line, line)
-    equal(primary.must("CLIENT", "LIST", "TYPE", "slave").decode().count("\n"), 1)
-    equal(primary.must("CLIENT", "LIST", "TYPE", "master"), b"")
+    assert line.count("\n") == 1, line
+    assert " flags=S " in line and " cmd=" in line, line
+    assert primary.must("CLIENT", "LIST", "TYPE", "slave").decode().count("\n") == 1
+    assert primary.must("CLIENT", "LIST", "TYPE", "master") == b""
     line = replica.must("CLIENT", "LIST", "TYPE", "master").decode()
-    equal(line.count("\n"), max(1, int(replica.info().get("master_link_flows", 0))), line)
-    true(" flags=M " in line and f"addr=127.0.0.1:{primary.port}" in line, line)
-    equal(replica.must("CLIENT", "KILL", "TYPE", "replica"), 0)
-    equal(primary.must("CLIENT", "KILL", "TYPE", "normal", "SKIPME", "yes") >= 0, True)
-    equal(primary.info()["connected_slaves"], "1", "CLIENT KILL TYPE normal leaves replicas")
+    assert line.count("\n") == max(1, int(replica.info().get("master_link_flows", 0))), line
+    assert " flags=M " in line and f"addr=127.0.0.1:{primary.port}" in line, line
+    assert replica.must("CLIENT", "KILL", "TYPE", "replica") == 0
+    assert (primary.must("CLIENT", "KILL", "TYPE", "normal", "SKIPME", "yes") >= 0) == True
+    assert primary.info()["connected_slaves"] == "1", "CLIENT KILL TYPE normal leaves replicas"
 
 
-@test()
-def announced_addresses_are_told_and_hidden(bench):
+def test_announced_addresses_are_told_and_hidden(bench):
     primary = bench.primary()
     replica = bench.replica(primary, "--replica-announce-ip", "10.1.2.3", "--replica-announce-port", "4321", "--replica-priority", "7",
                             "--replica-announced", "no")
     starts(primary.info()["slave0"].encode(), b"ip=10.1.2.3,port=4321,state=online", "INFO")
-    equal(primary.must("ROLE")[2][0][:2], [b"10.1.2.3", b"4321"])
+    assert primary.must("ROLE")[2][0][:2] == [b"10.1.2.3", b"4321"]
     found = replica.info()
-    equal((found["slave_priority"], found["replica_announced"]), ("7", "0"))
+    assert (found["slave_priority"], found["replica_announced"]) == ("7", "0")
 
 
-@test()
-def the_log_tells_what_operators_look_for(bench):
+def test_the_log_tells_what_operators_look_for(bench):
     primary, replica = bench.pair()
     primary.must("SET", "a", 1)
     wait_same_offset(primary, replica)
@@ -742,17 +723,17 @@ def the_log_tells_what_operators_look_for(bench):
 
 
 @test("primary")
-def a_copy_begins_early_when_enough_replicas_wait_for_it(bench):
+def test_a_copy_begins_early_when_enough_replicas_wait_for_it(bench):
     primary = bench.primary("--repl-diskless-sync-delay", "3600", "--repl-diskless-sync-max-replicas", "2")
     first, second, third = (bench.replica() for _ in range(3))
     primary.must("SET", "a", 1)
     first.follow(primary)
     wait_until(lambda: "state=wait_bgsave" in primary.info().get("slave0", ""), 10, "the first to wait")
-    equal(primary.info("persistence")["rdb_bgsave_in_progress"], "0", "a copy for the first alone")
+    assert primary.info("persistence")["rdb_bgsave_in_progress"] == "0", "a copy for the first alone"
     second.follow(primary)
     for replica in (first, second):
         replica.wait_up()
-        equal(replica.must("GET", "a"), b"1")
+        assert replica.must("GET", "a") == b"1"
     primary.logged("done reading from pipe, 2 replicas still up")
     third.follow(primary)
     wait_until(lambda: any("state=wait_bgsave" in line for line in primary.info().values()), 10, "the third to wait")
@@ -761,32 +742,31 @@ def a_copy_begins_early_when_enough_replicas_wait_for_it(bench):
 
 
 @test("primary")
-def segments_are_sent_at_once_or_gathered(bench):
+def test_segments_are_sent_at_once_or_gathered(bench):
     primary = bench.primary()
     eager = bench.keep(FakeReplica(primary)).sync()
     try:
-        equal(sent_at_once(primary, eager), True, "repl-disable-tcp-nodelay no")
+        assert sent_at_once(primary, eager) == True, "repl-disable-tcp-nodelay no"
     except PermissionError:
         return "no right to look at another process's sockets"
     primary.config(repl_disable_tcp_nodelay="yes")
-    equal(sent_at_once(primary, eager), True, "one that came before")
+    assert sent_at_once(primary, eager) == True, "one that came before"
     thrifty = bench.keep(FakeReplica(primary)).sync()
-    equal(sent_at_once(primary, thrifty), False, "repl-disable-tcp-nodelay yes")
+    assert sent_at_once(primary, thrifty) == False, "repl-disable-tcp-nodelay yes"
 
 
 @test("replica")
-def a_sync_shows_its_progress(bench):
+def test_a_sync_shows_its_progress(bench):
     primary, replica = bench.primary("--repl-diskless-sync-delay", "2"), bench.replica()
     primary.must("SET", "a", 1)
     replica.follow(primary)
     wait_until(lambda: primary.info().get("slave0", "").find("state=wait_bgsave") > 0, 5, "the replica to wait for the snapshot")
-    equal(replica.info()["master_link_status"], "down")
+    assert replica.info()["master_link_status"] == "down"
     replica.wait_up()
-    equal(replica.info()["master_sync_in_progress"], "0")
+    assert replica.info()["master_sync_in_progress"] == "0"
 
 
-@test()
-def a_shutdown_waits_for_a_lagging_replica(bench):
+def test_a_shutdown_waits_for_a_lagging_replica(bench):
     primary, replica = bench.pair()
     with Load(primary) as load:
         time.sleep(0.2)
@@ -797,16 +777,15 @@ def a_shutdown_waits_for_a_lagging_replica(bench):
     primary.server.process.send_signal(signal.SIGTERM)
     try:
         time.sleep(1.0)
-        true(primary.alive(), "it ended before the replica had everything")
+        assert primary.alive(), "it ended before the replica had everything"
     finally:
         replica.go_on()
-    equal(primary.server.process.wait(15), 0, "exit status")
+    assert primary.server.process.wait(15) == 0, "exit status"
     primary.forget()
-    equal(replica.must("GET", "last"), b"1", "the last write")
+    assert replica.must("GET", "last") == b"1", "the last write"
 
 
-@test()
-def a_shutdown_can_be_aborted_or_hurried(bench):
+def test_a_shutdown_can_be_aborted_or_hurried(bench):
     primary, replica = bench.pair()
     replica.stop_running()
     try:
@@ -815,27 +794,26 @@ def a_shutdown_can_be_aborted_or_hurried(bench):
             client.send("SHUTDOWN")
             time.sleep(0.3)
             with primary.client() as other:
-                equal(other.must("SHUTDOWN", "ABORT"), b"OK")
+                assert other.must("SHUTDOWN", "ABORT") == b"OK"
                 starts(bytes(other.call("SHUTDOWN", "ABORT")), b"ERR No shutdown in progress", "a second ABORT")
             starts(bytes(client.read()[0].value()), b"ERR Errors trying to SHUTDOWN. Check logs.", "the SHUTDOWN that was aborted")
-        equal(primary.must("SET", "a", "2"), b"OK")
+        assert primary.must("SET", "a", "2") == b"OK"
         primary.config(shutdown_timeout=1)
         began = time.monotonic()
         primary.end()
-        true(0.5 < time.monotonic() - began < 5, "shutdown-timeout of a second")
+        assert 0.5 < time.monotonic() - began < 5, "shutdown-timeout of a second"
     finally:
         replica.go_on()
 
 
-@test()
-def a_shutdown_now_does_not_wait(bench):
+def test_a_shutdown_now_does_not_wait(bench):
     primary, replica = bench.pair()
     replica.stop_running()
     try:
         primary.must("SET", "a", "1")
         with primary.client() as client:
             client.send("SHUTDOWN", "NOW")
-            equal(primary.server.process.wait(5), 0, "exit status")
+            assert primary.server.process.wait(5) == 0, "exit status"
         primary.forget()
     finally:
         replica.go_on()
@@ -848,16 +826,16 @@ def tool(*words, seconds=30):
 
 
 @test("primary")
-def redis_cli_takes_a_snapshot_that_redis_loads(bench):
+def test_redis_cli_takes_a_snapshot_that_redis_loads(bench):
     primary = bench.primary()
     fill_all(primary, keys=10)
     for diskless in ("yes", "no"):
         primary.config(repl_diskless_sync=diskless)
         file = f"{primary.server.dir}/taken-{diskless}.rdb"
         done = tool("redis-cli", "-p", str(primary.port), "--rdb", file)
-        equal(done.returncode, 0, done.stderr + done.stdout)
+        assert done.returncode == 0, done.stderr + done.stdout
         done = tool("redis-check-rdb", file)
-        true(done.returncode == 0 and b"RDB looks OK" in done.stdout, done.stdout[-400:])
+        assert done.returncode == 0 and b"RDB looks OK" in done.stdout, done.stdout[-400:]
         other = bench.node("r", "--dir", primary.server.dir, "--dbfilename", f"taken-{diskless}.rdb")
         same_data(primary, other)
         other.end(signal.SIGKILL)
@@ -865,19 +843,19 @@ def redis_cli_takes_a_snapshot_that_redis_loads(bench):
 
 
 @test("primary")
-def redis_cli_takes_the_functions_alone(bench):
+def test_redis_cli_takes_the_functions_alone(bench):
     primary = bench.primary()
     fill_all(primary, keys=3)
     file = f"{primary.server.dir}/functions.rdb"
     done = tool("redis-cli", "-p", str(primary.port), "--functions-rdb", file)
-    equal(done.returncode, 0, done.stderr + done.stdout)
+    assert done.returncode == 0, done.stderr + done.stdout
     other = bench.node("r", "--dir", primary.server.dir, "--dbfilename", "functions.rdb")
-    equal(other.must("DBSIZE"), 0)
-    equal([library[1] for library in other.must("FUNCTION", "LIST")], [library[1] for library in primary.must("FUNCTION", "LIST")])
+    assert other.must("DBSIZE") == 0
+    assert [library[1] for library in other.must("FUNCTION", "LIST")] == [library[1] for library in primary.must("FUNCTION", "LIST")]
 
 
 @test("primary")
-def redis_cli_listens_as_a_replica(bench):
+def test_redis_cli_listens_as_a_replica(bench):
     primary = bench.primary()
     process = subprocess.Popen(["redis-cli", "-p", str(primary.port), "--replica"], stdout=subprocess.PIPE, stderr=subprocess.DEVNULL)
     try:
@@ -890,7 +868,7 @@ def redis_cli_listens_as_a_replica(bench):
         limit = time.monotonic() + 10
         while b"listened" not in text and time.monotonic() < limit:
             text += process.stdout.readline()
-        true(b"listened" in text, text[-300:])
+        assert b"listened" in text, text[-300:]
     finally:
         process.kill()
         process.wait()

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import effects
 import grammar
-import grammar_newer
+from grammar import newer as grammar_newer
 import replication
 import replication_kit as kit
 from replication_kit import equal, true
@@ -113,7 +113,7 @@ def compare(primary, others, history=()):
     expected = dataset(primary)
     for other in others:
         failed = [line for line in other.log().splitlines() if "CRITICAL" in line]
-        equal(failed, [], f"commands that failed on {other.kind}")
+        assert failed == [], f"commands that failed on {other.kind}"
         found = dataset(other)
         for name in sorted(expected.keys() | found.keys()):
             if expected.get(name) != found.get(name):
@@ -153,14 +153,14 @@ def replicate_random_writes(bench, primary, kinds):
     for _ in range(bench.options.rounds):
         writes.round()
         keys += converge(primary, replicas, writes.history)
-    true(keys > 0, "no keys were compared")
-    equal(primary.syncs()[0], len(kinds), "full syncs")
+    assert keys > 0, "no keys were compared"
+    assert primary.syncs()[0] == len(kinds), "full syncs"
     converge(primary, replicas_of(bench, primary, kinds[-1:]), writes.history)
 
 
 def every_write_command_for_our_types_is_known(bench):
     theirs = {name for name, categories in write_commands(bench.node("v")).items() if b"@array" not in categories}
-    equal(theirs - write_commands(bench.node("s1")).keys(), set(), "unknown commands")
+    assert theirs - write_commands(bench.node("s1")).keys() == set(), "unknown commands"
 
 
 def random_writes_of_the_peer_are_applied_from_its_stream_and_aof(bench):
@@ -194,8 +194,8 @@ def newer_values_reach_the_peer_through_copy_restore_and_partial_resync(bench):
             primary.must("RESTORE", f"restored {key}", 10**9, primary.must("DUMP", key)[:-10] + b"\x0f" + bytes(9))
         primary.must("FUNCTION", "LOAD", kit.LIBRARY.format(name="library"))
         primary.must("FUNCTION", "RESTORE", primary.must("FUNCTION", "DUMP")[:-10] + b"\x0f" + bytes(9), "FLUSH")
-        equal(converge(primary, replicas), 18, "keys")
-        equal(primary.syncs()[:2], (1, 1), "full and partial syncs")
+        assert converge(primary, replicas) == 18, "keys"
+        assert primary.syncs()[:2] == (1, 1), "full and partial syncs"
 
 
 def unusual_syntax_is_replicated_in_both_directions(bench):
@@ -211,7 +211,7 @@ def unusual_syntax_is_replicated_in_both_directions(bench):
         primary = start_primary(bench, kind)
         replicas = replicas_of(bench, primary, replica_kinds)
         history = [(line.encode().split(b" "), primary.call(*line.split(" "))) for line in lines]
-        true(converge(primary, replicas, history) >= 4, history)
+        assert converge(primary, replicas, history) >= 4, history
 
 
 def a_stream_node_without_live_entries_reaches_the_peer(bench):
@@ -224,9 +224,9 @@ def a_stream_node_without_live_entries_reaches_the_peer(bench):
         primary.must("XTRIM", key, "MINID", last)
     replicas = replicas_of(bench, primary, ["v"])
     for key in ("small", "large"):
-        equal(replicas[0].must("XLEN", key), primary.must("XLEN", key))
+        assert replicas[0].must("XLEN", key) == primary.must("XLEN", key)
         primary.must("RESTORE", f"restored {key}", 0, primary.must("DUMP", key))
-    equal(converge(primary, replicas), 4, "keys")
+    assert converge(primary, replicas) == 4, "keys"
 
 
 def function_libraries_of_the_peer_are_applied(bench):
@@ -237,7 +237,7 @@ def function_libraries_of_the_peer_are_applied(bench):
                                      f"callback=function() return {api}.call('ping') end}}")
     replicas += replicas_of(bench, primary, ["s4"])
     converge(primary, replicas)
-    equal([replica.must("FCALL_RO", "f", 0) for replica in replicas], [b"PONG"] * 2)
+    assert [replica.must("FCALL_RO", "f", 0) for replica in replicas] == [b"PONG"] * 2
 
 
 def atomic_slot_migration_is_applied_from_the_stream_and_aof(bench):

@@ -136,14 +136,14 @@ def forms(expected):
 
 
 @test("primary")
-def the_stream_says_what_redis_says(bench):
+def test_the_stream_says_what_redis_says(bench):
     primary = bench.primary()
     fake = bench.keep(FakeReplica(primary).sync())
     wrong = []
     with primary.client() as client:
         client.must("SET", "first", "1")
-        equal(fake.next(), [b"SELECT", b"0"], "the first command after a sync")
-        equal(fake.until("SET", "first", "1"), [])
+        assert fake.next() == [b"SELECT", b"0"], "the first command after a sync"
+        assert fake.until("SET", "first", "1") == []
         for number, (requests, expected) in enumerate(STREAM):
             for request in requests:
                 client.call(*words_of(request))
@@ -151,12 +151,12 @@ def the_stream_says_what_redis_says(bench):
             found = fake.until("SET", "{t}marker", number)
             if not any(fits(found, form) for form in forms(expected)):
                 wrong.append(f"{requests}:\n    {[b' '.join(one) for one in found]}\n    instead of {expected}")
-    true(not wrong, f"{len(wrong)} of {len(STREAM)}\n  " + "\n  ".join(wrong))
+    assert not wrong, f"{len(wrong)} of {len(STREAM)}\n  " + "\n  ".join(wrong)
     wait_until(lambda: str(fake.offset) <= primary.info()["master_repl_offset"], 5, "the offset")
 
 
 @test("primary")
-def what_serves_the_blocked_follows_what_woke_them(bench):
+def test_what_serves_the_blocked_follows_what_woke_them(bench):
     primary = bench.primary()
     fake = bench.keep(FakeReplica(primary).sync())
     table = [
@@ -182,11 +182,11 @@ def what_serves_the_blocked_follows_what_woke_them(bench):
                 waiter.close()
             client.must("SET", "{t}marker", number)
             found = [one for one in fake.until("SET", "{t}marker", number) if one[0] != b"SELECT"]
-            true(any(fits(found, form) for form in forms(expected)), f"{found} instead of {expected}")
+            assert any(fits(found, form) for form in forms(expected)), f"{found} instead of {expected}"
 
 
 @test("primary")
-def expired_and_evicted_keys_leave_by_bare_dels(bench):
+def test_expired_and_evicted_keys_leave_by_bare_dels(bench):
     primary = bench.primary()
     fake = bench.keep(FakeReplica(primary).sync())
     with primary.client() as client:
@@ -197,14 +197,14 @@ def expired_and_evicted_keys_leave_by_bare_dels(bench):
         wait_until(lambda: client.must("DBSIZE") == 0, 5, "the keys' end")
         client.must("SET", "end", 1)
         found = [b" ".join(one) for one in fake.until("SET", "end", 1) if one[0] not in (b"SET", b"SELECT")]
-        equal(sorted(found), [b"DEL {t}a", b"DEL {t}b"])
+        assert sorted(found) == [b"DEL {t}a", b"DEL {t}b"]
         client.must("DEBUG", "SET-ACTIVE-EXPIRE", 0)
         client.must("SET", "{t}a", 1, "PX", 20)
         time.sleep(0.05)
         client.must("LPUSH", "{t}a", 1)  # of another type, were it still there
         client.must("SET", "end", 2)
         found = [one for one in fake.until("SET", "end", 2) if one[0] not in (b"SET",)]
-        equal(found, [[b"MULTI"], [b"DEL", b"{t}a"], [b"LPUSH", b"{t}a", b"1"], [b"EXEC"]], "an expiry met by a write")
+        assert found == [[b"MULTI"], [b"DEL", b"{t}a"], [b"LPUSH", b"{t}a", b"1"], [b"EXEC"]], "an expiry met by a write"
         client.must("CONFIG", "SET", "maxmemory-policy", "allkeys-random", "lazyfree-lazy-eviction", "yes")
         for n in range(50):
             client.must("SET", f"fill:{n}", "x" * 100)
@@ -213,11 +213,11 @@ def expired_and_evicted_keys_leave_by_bare_dels(bench):
         client.must("CONFIG", "SET", "maxmemory", 0)
         client.must("SET", "end", 3)
         found = [one for one in fake.until("SET", "end", 3) if one[0] not in (b"SET",)]
-        true(len(found) >= 50 and {one[0] for one in found} == {b"UNLINK"} and {len(one) for one in found} == {2}, str(found[:5]))
+        assert len(found) >= 50 and {one[0] for one in found} == {b"UNLINK"} and {len(one) for one in found} == {2}, str(found[:5])
 
 
 @test("primary")
-def what_a_command_removes_is_unlinked_where_that_is_configured(bench):
+def test_what_a_command_removes_is_unlinked_where_that_is_configured(bench):
     primary = bench.primary()
     fake = bench.keep(FakeReplica(primary).sync())
     with primary.client() as client:
@@ -236,11 +236,11 @@ def what_a_command_removes_is_unlinked_where_that_is_configured(bench):
             client.must("GETDEL", "{t}d")
             client.must("SET", "end", number)
             found = [one for one in fake.until("SET", "end", number) if one[0] in (b"DEL", b"UNLINK")]
-            equal(found, [[word, b"{t}s"], [word, b"{t}r"], [word, b"{t}e"], [word, b"{t}g"], [b"DEL", b"{t}d"]])
+            assert found == [[word, b"{t}s"], [word, b"{t}r"], [word, b"{t}e"], [word, b"{t}g"], [b"DEL", b"{t}d"]]
 
 
 @test("primary")
-def keys_that_scan_meets_expired_leave_one_by_one(bench):
+def test_keys_that_scan_meets_expired_leave_one_by_one(bench):
     primary = bench.primary()
     fake = bench.keep(FakeReplica(primary).sync())
     with primary.client() as client:
@@ -251,11 +251,11 @@ def keys_that_scan_meets_expired_leave_one_by_one(bench):
         client.must("SCAN", 0, "COUNT", 1000)
         client.must("SET", "end", 1)
         found = [b" ".join(one) for one in fake.until("SET", "end", 1) if one[0] not in (b"SET", b"SELECT")]
-        equal(sorted(found), sorted(b"DEL k:%d" % n for n in range(20)))
+        assert sorted(found) == sorted(b"DEL k:%d" % n for n in range(20))
 
 
 @test("primary")
-def a_pause_of_clients_holds_back_the_question_for_acknowledgements(bench):
+def test_a_pause_of_clients_holds_back_the_question_for_acknowledgements(bench):
     primary = bench.primary("--repl-ping-replica-period", "3600")
     fake = bench.keep(FakeReplica(primary).sync())
     with primary.client() as client, primary.client() as other:
@@ -263,15 +263,15 @@ def a_pause_of_clients_holds_back_the_question_for_acknowledgements(bench):
         fake.until("SET", "a", 1, acks=False)
         other.must("CLIENT", "PAUSE", 60000, "WRITE")
         client.send("WAIT", 1, 20000)
-        true(fake.silent(0.5), "something came during the pause")
+        assert fake.silent(0.5), "something came during the pause"
         other.must("CLIENT", "UNPAUSE")
-        equal(fake.next(acks=False)[:2], [b"REPLCONF", b"GETACK"])
+        assert fake.next(acks=False)[:2] == [b"REPLCONF", b"GETACK"]
         fake.ack(fake.offset)
-        equal(client.read()[0].value(), 1)
+        assert client.read()[0].value() == 1
 
 
 @test("primary")
-def a_transaction_over_all_shards_is_one_block(bench):
+def test_a_transaction_over_all_shards_is_one_block(bench):
     primary = bench.primary()
     fake = bench.keep(FakeReplica(primary).sync())
     with primary.client() as client:
@@ -285,7 +285,7 @@ def a_transaction_over_all_shards_is_one_block(bench):
     for one in fake.until("SET", "end", 1):
         name = one[0].upper()
         if name == b"MULTI":
-            true(block is None, "MULTI within MULTI")
+            assert block is None, "MULTI within MULTI"
             block = []
         elif name == b"EXEC":
             blocks.append(block)
@@ -294,18 +294,18 @@ def a_transaction_over_all_shards_is_one_block(bench):
             block.append(one)
         else:
             alone.append(one)
-    true(block is None, "a MULTI without EXEC")
+    assert block is None, "a MULTI without EXEC"
     keys = [sorted({word for one in found for word in one[1::2] if b":" in word}) for found in blocks]
     names = {prefix: sorted(b"%c:%d" % (prefix, m) for m in range(10)) for prefix in b"kms"}
     for prefix in b"ks":
-        equal(sum(found == names[prefix] for found in keys), 20, f"whole blocks of {chr(prefix)}")
+        assert sum(found == names[prefix] for found in keys) == 20, f"whole blocks of {chr(prefix)}"
     msets = sum(found == names[ord("m")] for found in keys) + sum(one[0] == b"MSET" and len(one) == 21 for one in alone)
-    equal(msets, 20, "whole MSETs")
-    equal([one for one in alone if one[0] not in (b"SELECT", b"MSET") and one[1] != b"single"], [], "commands outside of blocks")
+    assert msets == 20, "whole MSETs"
+    assert [one for one in alone if one[0] not in (b"SELECT", b"MSET") and one[1] != b"single"] == [], "commands outside of blocks"
 
 
 @test("primary")
-def offsets_count_every_byte(bench):
+def test_offsets_count_every_byte(bench):
     primary = bench.primary()
     fake = bench.keep(FakeReplica(primary, port=6000).sync())
     with primary.client() as client:
@@ -331,16 +331,16 @@ def offsets_count_every_byte(bench):
     while True:
         before = fake.offset
         if fake.next(acks=True) == [b"ping"]:
-            equal(fake.offset - before, len(PING), "bytes of a ping")
+            assert fake.offset - before == len(PING), "bytes of a ping"
             break
     # What was missed is had again from the middle of it.
     again = bench.keep(FakeReplica(primary))
     starts(again.psync(fake.replid, fake.offset + 1 - len(PING)), b"+CONTINUE " + fake.replid.encode(), "PSYNC before the last ping")
-    equal(again.exactly(len(PING)), PING)
+    assert again.exactly(len(PING)) == PING
 
 
 @test("primary")
-def wait_asks_for_an_acknowledgement_in_the_stream(bench):
+def test_wait_asks_for_an_acknowledgement_in_the_stream(bench):
     primary = bench.primary("--repl-ping-replica-period", "3600")
     fake = bench.keep(FakeReplica(primary).sync())
     with primary.client() as client:
@@ -348,27 +348,27 @@ def wait_asks_for_an_acknowledgement_in_the_stream(bench):
         fake.until("SET", "a", 1, acks=False)
         had = fake.offset
         client.send("WAIT", 1, 5000)
-        equal(fake.next(acks=False), [b"REPLCONF", b"GETACK", b"*"])
-        equal(fake.offset - had, len(GETACK), "bytes of GETACK")
-        equal(len(GETACK), 37)
-        equal(int(primary.info()["master_repl_offset"]), fake.offset)
+        assert fake.next(acks=False) == [b"REPLCONF", b"GETACK", b"*"]
+        assert fake.offset - had == len(GETACK), "bytes of GETACK"
+        assert len(GETACK) == 37
+        assert int(primary.info()["master_repl_offset"]) == fake.offset
         fake.ack(had - 1)
         time.sleep(0.1)
         fake.ack(had)  # without GETACK's own bytes, as replicas answer
-        equal(client.read()[0].value(), 1)
-        equal(client.must("WAIT", 1, 0), 1, "no GETACK is needed")
+        assert client.read()[0].value() == 1
+        assert client.must("WAIT", 1, 0) == 1, "no GETACK is needed"
         client.must("SET", "b", 1)
         fake.until("SET", "b", 1, acks=False)
         client.send("WAIT", 1, 300)
-        equal(fake.next(acks=False)[:2], [b"REPLCONF", b"GETACK"])
+        assert fake.next(acks=False)[:2] == [b"REPLCONF", b"GETACK"]
         fake.ack(fake.offset - len(GETACK) - 1)
-        equal(client.read()[0].value(), 0, "an acknowledgement one byte short")
+        assert client.read()[0].value() == 0, "an acknowledgement one byte short"
 
 
 # --- PSYNC and SYNC ------------------------------------------------------------------------------------------------------------------
 
 @test("primary")
-def psync_knows_what_it_can_continue(bench):
+def test_psync_knows_what_it_can_continue(bench):
     primary = bench.primary("--repl-ping-replica-period", "3600")
     fake = bench.keep(FakeReplica(primary).sync())
     primary.must("SET", "a", 1)
@@ -376,7 +376,7 @@ def psync_knows_what_it_can_continue(bench):
     replid, end = fake.replid, fake.offset
     first = int(primary.info()["repl_backlog_first_byte_offset"])
     wanted = encode("SELECT", 0) + encode("SET", "a", 1)
-    equal(end - first + 1, len(wanted), "the backlog")
+    assert end - first + 1 == len(wanted), "the backlog"
     cases = [
         (replid, end + 1, b"+CONTINUE " + replid.encode(), b""), (replid.upper(), end + 1, b"+CONTINUE " + replid.encode(), b""),
         (replid, first, b"+CONTINUE " + replid.encode(), wanted), (replid, end, b"+CONTINUE " + replid.encode(), b"\n"),
@@ -390,35 +390,35 @@ def psync_knows_what_it_can_continue(bench):
         line = one.psync(asked, offset)
         starts(line, answer, f"PSYNC {asked} {offset} (backlog {first} to {end})")
         if follows is not None:
-            equal(line, answer)
-            equal(one.exactly(len(follows)), follows, f"what follows PSYNC at {offset}")
+            assert line == answer
+            assert one.exactly(len(follows)) == follows, f"what follows PSYNC at {offset}"
         one.close()
     full, partial, refused = (now - then for now, then in zip(primary.syncs(), before))
-    equal((full, partial, refused), (7, 4, 6), "sync_full, sync_partial_ok, sync_partial_err")
+    assert (full, partial, refused) == (7, 4, 6), "sync_full, sync_partial_ok, sync_partial_err"
     plain = bench.keep(FakeReplica(primary, capa=()))
-    equal(plain.psync(replid, end + 1), b"+CONTINUE", "without capa psync2")
+    assert plain.psync(replid, end + 1) == b"+CONTINUE", "without capa psync2"
 
 
 @test("primary")
-def psync_refuses_what_is_no_request_for_it(bench):
+def test_psync_refuses_what_is_no_request_for_it(bench):
     primary = bench.primary()
     wire = bench.keep(Wire.to(primary.port))
-    equal(wire.ask("PSYNC", "?", "x"), b"-ERR value is not an integer or out of range")
-    equal(wire.ask("PSYNC", "?"), b"-ERR wrong number of arguments for 'psync' command")
-    equal(wire.ask("PSYNC", "?", -1, "FAILOVER"), b"-ERR PSYNC FAILOVER can't be sent to a master.")
-    equal(wire.ask("MULTI"), b"+OK")
+    assert wire.ask("PSYNC", "?", "x") == b"-ERR value is not an integer or out of range"
+    assert wire.ask("PSYNC", "?") == b"-ERR wrong number of arguments for 'psync' command"
+    assert wire.ask("PSYNC", "?", -1, "FAILOVER") == b"-ERR PSYNC FAILOVER can't be sent to a master."
+    assert wire.ask("MULTI") == b"+OK"
     starts(wire.ask("PSYNC", "?", -1), b"-ERR Command not allowed inside a transaction", "in MULTI")
-    equal(wire.ask("DISCARD"), b"+OK")
+    assert wire.ask("DISCARD") == b"+OK"
     wire.raw(b"PING\r\n" * 3 + encode("PSYNC", "?", -1))
     # Replies that wait to be sent and a sync cannot share the connection.
-    equal([wire.line() for _ in range(3)], [b"+PONG"] * 3)
+    assert [wire.line() for _ in range(3)] == [b"+PONG"] * 3
     line = wire.line()
-    true(line.startswith((b"-ERR SYNC and PSYNC are invalid with pending output", b"+FULLRESYNC")), line)
-    equal(primary.must("PING"), b"PONG")
+    assert line.startswith((b"-ERR SYNC and PSYNC are invalid with pending output", b"+FULLRESYNC")), line
+    assert primary.must("PING") == b"PONG"
 
 
 @test("primary")
-def a_client_that_is_a_replica_may_do_nothing_else(bench):
+def test_a_client_that_is_a_replica_may_do_nothing_else(bench):
     primary = bench.primary()
     fake = bench.keep(FakeReplica(primary).sync())
     fake.send("PSYNC", "?", -1)  # ignored
@@ -428,24 +428,24 @@ def a_client_that_is_a_replica_may_do_nothing_else(bench):
     other = bench.keep(FakeReplica(primary).sync())
     other.send("GET", "a")
     wait_until(lambda: other.closed(5), 6, "the link to be closed")
-    equal(primary.must("GET", "a"), b"1")
+    assert primary.must("GET", "a") == b"1"
 
 
 @test("primary")
-def a_replica_hears_newlines_while_it_waits(bench):
+def test_a_replica_hears_newlines_while_it_waits(bench):
     primary = bench.primary("--repl-diskless-sync-delay", "3")
     primary.must("SET", "a", 1)
     fake = bench.keep(FakeReplica(primary, capa=("eof", "psync2"), port=6001))
     starts(fake.psync(), b"+FULLRESYNC", "PSYNC")
-    true(fake.newlines >= 2, f"{fake.newlines} newlines in three seconds")
+    assert fake.newlines >= 2, f"{fake.newlines} newlines in three seconds"
     line = next(iter(fake.info_line()))
-    true(line["state"] in ("wait_bgsave", "send_bulk", "online"), line)
+    assert line["state"] in ("wait_bgsave", "send_bulk", "online"), line
     fake.take_snapshot()
     wait_until(lambda: next(iter(fake.info_line()))["state"] == "online" or fake.ack(), 5, "the state online")
 
 
 @test("primary")
-def a_transfer_by_mark_waits_for_an_acknowledgement(bench):
+def test_a_transfer_by_mark_waits_for_an_acknowledgement(bench):
     primary = bench.primary("--repl-diskless-sync", "yes", "--repl-ping-replica-period", "3600")
     fill_all(primary, keys=5)
     fake = bench.keep(FakeReplica(primary, capa=("eof", "psync2"), port=6002))
@@ -457,25 +457,25 @@ def a_transfer_by_mark_waits_for_an_acknowledgement(bench):
         fake.more()
     fake.exactly(fake.buffer.index(mark) + 40)
     primary.must("SET", "after", 1)
-    true(fake.silent(0.5), "nothing before the acknowledgement")
+    assert fake.silent(0.5), "nothing before the acknowledgement"
     fake.ack(0)
     wait_until(lambda: next(iter(fake.info_line()))["state"] == "online" or fake.ack(0) or time.sleep(0.1), 5, "the state online")
     fake.until("SET", "after", 1)
 
 
 @test("primary")
-def a_transfer_by_length_is_followed_by_the_stream(bench):
+def test_a_transfer_by_length_is_followed_by_the_stream(bench):
     primary = bench.primary("--repl-diskless-sync", "yes")
     fill_all(primary, keys=5)
     fake = bench.keep(FakeReplica(primary, capa=("psync2",)).sync())  # without capa eof
     primary.must("SET", "after", 1)
     fake.until("SET", "after", 1, acks=False)
     for name in (b"repl-stream-db", b"repl-id", b"repl-offset", fake.replid.encode()):
-        true(name in fake.rdb, f"{name} in the snapshot")
+        assert name in fake.rdb, f"{name} in the snapshot"
 
 
 @test("primary")
-def the_snapshot_tells_the_database_of_the_stream(bench):
+def test_the_snapshot_tells_the_database_of_the_stream(bench):
     primary = bench.primary()
     first = bench.keep(FakeReplica(primary).sync())
     with primary.client() as client:
@@ -485,55 +485,55 @@ def the_snapshot_tells_the_database_of_the_stream(bench):
         second = bench.keep(FakeReplica(primary).sync())
         client.must("SET", "b", 1)
     # The second one's arrival makes the stream name the database again, and both see the same bytes.
-    equal(first.next(), [b"SELECT", b"5"])
-    equal(second.next(), [b"SELECT", b"5"])
-    equal(first.next(), second.next())
-    equal((first.offset, first.replid), (second.offset, second.replid))
+    assert first.next() == [b"SELECT", b"5"]
+    assert second.next() == [b"SELECT", b"5"]
+    assert first.next() == second.next()
+    assert (first.offset, first.replid) == (second.offset, second.replid)
 
 
 @test("primary")
-def an_old_client_syncs_by_sync_and_acknowledges_nothing(bench):
+def test_an_old_client_syncs_by_sync_and_acknowledges_nothing(bench):
     primary = bench.primary("--repl-timeout", "2")
     fill_many(primary, 100)
     wire = bench.keep(Wire.to(primary.port))
     wire.raw(b"SYNC\r\n")
     while not (head := wire.line()):
         pass
-    true(re.fullmatch(rb"\$\d+", head), f"{head} instead of the length")
+    assert re.fullmatch(rb"\$\d+", head), f"{head} instead of the length"
     starts(wire.exactly(int(head[1:])), b"REDIS00")
     primary.must("SET", "a", 1)
-    equal(wire.exactly(len(encode("SELECT", 0))), encode("SELECT", 0))
+    assert wire.exactly(len(encode("SELECT", 0))) == encode("SELECT", 0)
     time.sleep(3.5)  # beyond repl-timeout: it was never asked to acknowledge
     primary.must("SET", "b", 1)
     limit = time.monotonic() + 5
     while encode("SET", "b", 1) not in wire.buffer and time.monotonic() < limit:
         wire.more()
-    true(encode("SET", "b", 1) in wire.buffer, "the stream goes on")
-    equal(primary.info()["connected_slaves"], "1")
+    assert encode("SET", "b", 1) in wire.buffer, "the stream goes on"
+    assert primary.info()["connected_slaves"] == "1"
 
 
 @test("primary")
-def a_snapshot_alone_and_a_filtered_one(bench):
+def test_a_snapshot_alone_and_a_filtered_one(bench):
     primary = bench.primary("--rdbcompression", "no")
     fill_all(primary, keys=3)
     primary.must("SET", "some key", "x" * 30)
     alone = bench.keep(FakeReplica(primary, capa=("eof", "psync2")))
-    equal(alone.ask("REPLCONF", "rdb-only", 1), b"+OK")
+    assert alone.ask("REPLCONF", "rdb-only", 1) == b"+OK"
     alone.sync()
-    true(b"some key" in alone.rdb and alone.closed(10), "the link ends with the snapshot")
+    assert b"some key" in alone.rdb and alone.closed(10), "the link ends with the snapshot"
     for words, keys, functions in (("functions", False, True), ("", False, False)):
         one = bench.keep(FakeReplica(primary, capa=("eof", "psync2")))
-        equal(one.ask("REPLCONF", "rdb-filter-only", words), b"+OK")
+        assert one.ask("REPLCONF", "rdb-filter-only", words) == b"+OK"
         one.sync()
-        equal((b"some key" in one.rdb, b"register_function" in one.rdb), (keys, functions), f"filter {words!r}")
+        assert (b"some key" in one.rdb, b"register_function" in one.rdb) == (keys, functions), f"filter {words!r}"
         one.close()
     one = bench.keep(FakeReplica(primary, capa=("psync2",)))
-    equal(one.ask("REPLCONF", "rdb-filter-only", "functions"), b"+OK")
+    assert one.ask("REPLCONF", "rdb-filter-only", "functions") == b"+OK"
     starts(one.psync(), b"-ERR Filtered replica requires EOF capability", "without eof")
 
 
 @test("primary")
-def replconf_takes_and_refuses_options(bench):
+def test_replconf_takes_and_refuses_options(bench):
     primary = bench.primary()
     wire = bench.keep(Wire.to(primary.port))
     for words, answer in (
@@ -545,14 +545,14 @@ def replconf_takes_and_refuses_options(bench):
         (("rdb-filter-only", '"x'), b"-ERR Missing rdb-filter-only values"),
         (("rdb-only", 0), b"+OK"), (("LISTENING-PORT", 7), b"+OK"),
     ):
-        equal(wire.ask("REPLCONF", *words), answer, f"REPLCONF {words}")
+        assert wire.ask("REPLCONF", *words) == answer, f"REPLCONF {words}"
     wire.send("REPLCONF", "ACK", 5)
     wire.send("REPLCONF", "GETACK", "*")
-    equal(wire.ask("PING"), b"+PONG", "an acknowledgement of one who is no replica is not answered")
+    assert wire.ask("PING") == b"+PONG", "an acknowledgement of one who is no replica is not answered"
 
 
 @test("primary")
-def a_loading_server_syncs_nobody(bench):
+def test_a_loading_server_syncs_nobody(bench):
     primary = bench.primary()
     fill_many(primary, 40_000)
     primary.must("CONFIG", "SET", "save", "3600 1000000")
@@ -573,13 +573,13 @@ def a_loading_server_syncs_nobody(bench):
             except (OSError, ConnectionError):
                 pass
         others = [a for a in answers if not a.startswith((b"-LOADING ", b"+FULLRESYNC ")) and a]
-        equal(others, [], "answers other than -LOADING and a sync")
+        assert others == [], "answers other than -LOADING and a sync"
     finally:
         starter.join(30)
 
 
 @test("primary")
-def a_replica_that_vanishes_in_the_middle_of_its_snapshot_disturbs_nobody(bench):
+def test_a_replica_that_vanishes_in_the_middle_of_its_snapshot_disturbs_nobody(bench):
     primary = bench.primary("--repl-diskless-sync-delay", "1")
     fill_many(primary, 100_000)
     fakes = [FakeReplica(primary, capa=("eof", "psync2")) for _ in range(4)]
@@ -600,7 +600,7 @@ def a_replica_that_vanishes_in_the_middle_of_its_snapshot_disturbs_nobody(bench)
 
 
 @test("primary")
-def a_replica_that_reads_nothing_of_its_snapshot_is_given_up(bench):
+def test_a_replica_that_reads_nothing_of_its_snapshot_is_given_up(bench):
     primary = bench.primary("--repl-timeout", "3", "--repl-diskless-sync", "yes")
     fill_many(primary, 200_000, size=200)
     fake = FakeReplica(primary, capa=("eof", "psync2"))
@@ -610,19 +610,19 @@ def a_replica_that_reads_nothing_of_its_snapshot_is_given_up(bench):
         wait_until(lambda: primary.info()["connected_slaves"] == "0", 20, "the primary to give it up")
     finally:
         fake.close()
-    equal(primary.must("PING"), b"PONG")
+    assert primary.must("PING") == b"PONG"
     replica = bench.replica(primary)
     wait_same_offset(primary, replica)
 
 
 @test("primary")
-def a_link_to_a_replica_says_nothing_when_there_is_nothing(bench):
+def test_a_link_to_a_replica_says_nothing_when_there_is_nothing(bench):
     primary = bench.primary("--repl-ping-replica-period", "3600")
     fake = bench.keep(FakeReplica(primary).sync())
-    true(fake.silent(1.5), f"{bytes(fake.buffer)} in the stream of a quiet primary")
+    assert fake.silent(1.5), f"{bytes(fake.buffer)} in the stream of a quiet primary"
     with primary.client() as client:
         client.must("SET", "k", 1)
         fake.until("SET", "k", 1)
         client.must("GET", "k")
         client.must("INFO")
-        true(fake.silent(0.5), f"{bytes(fake.buffer)} after reads")
+        assert fake.silent(0.5), f"{bytes(fake.buffer)} after reads"

@@ -133,7 +133,7 @@ def write_for_sure(node, key, count):
     with node.client() as client:
         for n in range(count):
             client.must("SET", f"{key}:{n}", n)
-        equal(client.must("WAIT", 2, 10_000), 2, "both replicas")
+        assert client.must("WAIT", 2, 10_000) == 2, "both replicas"
 
 
 def failed_over(watched, promoted, *gone):
@@ -149,41 +149,38 @@ def failed_over(watched, promoted, *gone):
         wait_until(lambda node=node: follows(node), FAILOVER_SECONDS_MAX, f"{node.kind} {node.port} to follow the promoted one")
     with promoted.client() as client:
         client.must("SET", "by the new primary", 1)
-        equal(client.must("WAIT", len(others), 10_000), len(others))
+        assert client.must("WAIT", len(others), 10_000) == len(others)
     wait_same_offset(promoted, *others)
     for node in others:
         same_data(promoted, node)
 
 
-@test()
-def a_killed_primary_is_replaced_and_returns_as_a_replica(options):
+def test_a_killed_primary_is_replaced_and_returns_as_a_replica(options):
     with Watched(options) as watched:
         write_for_sure(watched.primary, "sure", 500)
         old = watched.primary
         old.end(9)
         promoted = watched.wait_failover()
-        true(promoted is not old, "another one is promoted")
-        equal(promoted.must("GET", "sure:499"), b"499", "an acknowledged write")
+        assert promoted is not old, "another one is promoted"
+        assert promoted.must("GET", "sure:499") == b"499", "an acknowledged write"
         old.start()
         failed_over(watched, promoted)
-        equal(old.info()["role"], "slave")
+        assert old.info()["role"] == "slave"
 
 
-@test()
-def a_primary_that_sleeps_is_replaced_and_put_in_its_place(options):
+def test_a_primary_that_sleeps_is_replaced_and_put_in_its_place(options):
     with Watched(options) as watched:
         write_for_sure(watched.primary, "sure", 200)
         sleeper = watched.primary.client(timeout=60)
         sleeper.send("DEBUG", "SLEEP", 12)
         promoted = watched.wait_failover()
-        equal(promoted.must("GET", "sure:199"), b"199")
+        assert promoted.must("GET", "sure:199") == b"199"
         sleeper.read()
         sleeper.close()
         failed_over(watched, promoted)
 
 
-@test()
-def three_files_of_four_lines_are_enough(options):
+def test_three_files_of_four_lines_are_enough(options):
     """The exercise that everybody begins with: a primary, a replica, three Sentinels, all of them asked by redis-cli."""
     if not shutil.which("redis-cli"):
         return "redis-cli is missing"
@@ -226,8 +223,7 @@ def three_files_of_four_lines_are_enough(options):
     return None
 
 
-@test()
-def a_file_that_windows_has_saved_is_read(options):
+def test_a_file_that_windows_has_saved_is_read(options):
     primary = support.free_port()
     for encoding in ("utf-8-sig", "utf-16"):
         server = support.Server(encoding, [options.slotwise, "{conf}", "--sentinel", "--bind", "127.0.0.1"])
@@ -239,24 +235,22 @@ def a_file_that_windows_has_saved_is_read(options):
             server.start()
             with server.client() as client:
                 address = client.must("SENTINEL", "GET-MASTER-ADDR-BY-NAME", "mymaster")
-            equal(address, [b"127.0.0.1", b"%d" % primary], encoding)
+            assert address == [b"127.0.0.1", b"%d" % primary], encoding
         finally:
             server.stop()
 
 
-@test()
-def an_operator_asks_the_sentinels_for_a_failover(options):
+def test_an_operator_asks_the_sentinels_for_a_failover(options):
     with Watched(options) as watched:
         write_for_sure(watched.primary, "sure", 100)
-        equal(watched.ask(0, "FAILOVER", "mine"), b"OK")
+        assert watched.ask(0, "FAILOVER", "mine") == b"OK"
         promoted = watched.wait_failover()
-        equal(promoted.must("GET", "sure:99"), b"99")
+        assert promoted.must("GET", "sure:99") == b"99"
         failed_over(watched, promoted)
-        equal(watched.primary.info()["role"], "slave")
+        assert watched.primary.info()["role"] == "slave"
 
 
-@test()
-def the_replica_of_the_better_priority_is_chosen(options):
+def test_the_replica_of_the_better_priority_is_chosen(options):
     with Watched(options) as watched:
         first, second = watched.replicas
         first.config(replica_priority=0)
@@ -266,12 +260,11 @@ def the_replica_of_the_better_priority_is_chosen(options):
         time.sleep(1.5)
         watched.primary.end(9)
         promoted = watched.wait_failover()
-        equal(promoted.port, second.port, "the one that may be promoted")
+        assert promoted.port == second.port, "the one that may be promoted"
         del first
 
 
-@test()
-def a_replica_without_its_primarys_data_is_not_chosen(options):
+def test_a_replica_without_its_primarys_data_is_not_chosen(options):
     with Watched(options) as watched:
         empty = next(node for node in watched.replicas if node.kind.startswith("s"))
         other = next(node for node in watched.replicas if node is not empty)
@@ -282,16 +275,15 @@ def a_replica_without_its_primarys_data_is_not_chosen(options):
         path.write_text(re.sub(r"(?m)^replicaof .*", "", path.read_text()))  # it restarts as an empty primary
         empty.start()
         empty.config(replica_priority=1)  # it would be the first
-        equal(empty.must("DBSIZE"), 0)
+        assert empty.must("DBSIZE") == 0
         wait_until(lambda: empty.info()["role"] == "slave", 40, "the sentinels to make it a replica again")
         time.sleep(2)
         watched.primary.end(9)
-        equal(watched.wait_failover().port, other.port, "the one that has the data")
-        equal(other.must("GET", "sure:49"), b"49")
+        assert watched.wait_failover().port == other.port, "the one that has the data"
+        assert other.must("GET", "sure:49") == b"49"
 
 
-@test()
-def two_failovers_in_a_row_end_at_one_primary(options):
+def test_two_failovers_in_a_row_end_at_one_primary(options):
     with Watched(options) as watched:
         write_for_sure(watched.primary, "sure", 100)
         first = watched.primary
@@ -305,12 +297,11 @@ def two_failovers_in_a_row_end_at_one_primary(options):
         third = watched.wait_failover()
         second.start()
         failed_over(watched, third)
-        equal(third.must("GET", "sure:99"), b"99")
-        equal(third.must("GET", "more:99"), b"99")
+        assert third.must("GET", "sure:99") == b"99"
+        assert third.must("GET", "more:99") == b"99"
 
 
-@test()
-def a_sentinel_takes_over_the_file_of_the_other_kind(options):
+def test_a_sentinel_takes_over_the_file_of_the_other_kind(options):
     """Both kinds read what either has written: the settings, whom it knows, and in which epoch it voted."""
     with Watched(options) as watched:
         watched.primary.end(9)
@@ -327,34 +318,32 @@ def a_sentinel_takes_over_the_file_of_the_other_kind(options):
             server.command = [word.replace("{conf}", path) for word in sentinel_command(options, kind)]
             server.start()
             wait_until(watched.all_known, 30, "all to be known again")
-            equal(watched.ask(number, "MYID"), identity)
+            assert watched.ask(number, "MYID") == identity
             after = watched.facts(number)
             for name in (b"ip", b"port", b"quorum", b"config-epoch", b"down-after-milliseconds", b"failover-timeout"):
-                equal(after[name], before[name], name)
-        equal(watched.address(), promoted.port)
+                assert after[name] == before[name], name
+        assert watched.address() == promoted.port
 
 
 def replaced_behind_a_login(watched):
     for server in (*watched.nodes, *watched.sentinels):
         with support.Client(("127.0.0.1", server.port)) as stranger:
-            true(stranger.call("INFO").startswith(b"NOAUTH"), "a password is wanted")
+            assert stranger.call("INFO").startswith(b"NOAUTH"), "a password is wanted"
     write_for_sure(watched.primary, "sure", 50)
     watched.primary.end(9)
     promoted = watched.wait_failover()
-    equal(promoted.must("GET", "sure:49"), b"49", "an acknowledged write")
+    assert promoted.must("GET", "sure:49") == b"49", "an acknowledged write"
     failed_over(watched, promoted, watched.primary)
 
 
-@test()
-def passwords_of_servers_and_of_sentinels(options):
+def test_passwords_of_servers_and_of_sentinels(options):
     """`requirepass` alone: a Sentinel shows its own password to the others."""
     with Watched(options, "--requirepass", "open", "--masterauth", "open", login=("open",),
                  lines="requirepass open\nsentinel auth-pass mine open\n") as watched:
         replaced_behind_a_login(watched)
 
 
-@test()
-def users_with_no_more_rights_than_the_page_gives_them(options):
+def test_users_with_no_more_rights_than_the_page_gives_them(options):
     """Sentinels log in at servers as one user and at each other as another, and replicas at their primary as a third."""
     page = (support.ROOT / "docs" / "sentinel.md").read_text()
     rights = re.search(r"ACL SETUSER sentinel (.+)", page)[1].split()
@@ -366,26 +355,24 @@ def users_with_no_more_rights_than_the_page_gives_them(options):
         replaced_behind_a_login(watched)
 
 
-@test()
-def host_names_in_the_place_of_addresses(options):
+def test_host_names_in_the_place_of_addresses(options):
     both = ("127.0.0.1", "-::1")  # whichever of them localhost is
     with Watched(options, "--bind", *both, "--replica-announce-ip", "localhost", host="localhost",
                  lines=f"bind {' '.join(both)}\nsentinel resolve-hostnames yes\nsentinel announce-hostnames yes\n"
                        "sentinel announce-ip localhost\n") as watched:
         for number in range(3):
-            equal(watched.ask(number, "GET-MASTER-ADDR-BY-NAME", "mine"), [b"localhost", str(watched.primary.port).encode()])
+            assert watched.ask(number, "GET-MASTER-ADDR-BY-NAME", "mine") == [b"localhost", str(watched.primary.port).encode()]
             for others in ("REPLICAS", "SENTINELS"):
-                equal([dict(zip(one[::2], one[1::2]))[b"ip"] for one in watched.ask(number, others, "mine")], [b"localhost"] * 2)
+                assert [dict(zip(one[::2], one[1::2]))[b"ip"] for one in watched.ask(number, others, "mine")] == [b"localhost"] * 2
         watched.primary.end(9)
         promoted = watched.wait_failover()
         failed_over(watched, promoted, watched.primary)
-        equal([watched.ask(number, "GET-MASTER-ADDR-BY-NAME", "mine")[0] for number in range(3)], [b"localhost"] * 3)
+        assert [watched.ask(number, "GET-MASTER-ADDR-BY-NAME", "mine")[0] for number in range(3)] == [b"localhost"] * 3
         other = next(node for node in watched.replicas if node is not promoted)
-        equal(other.info()["master_host"], "localhost")
+        assert other.info()["master_host"] == "localhost"
 
 
-@test()
-def subscribers_learn_each_step(options):
+def test_subscribers_learn_each_step(options):
     with Watched(options) as watched, watched.sentinels[0].client(timeout=FAILOVER_SECONDS_MAX) as listener:
         listener.send("PSUBSCRIBE", "*")
         listener.read()
@@ -393,20 +380,19 @@ def subscribers_learn_each_step(options):
         heard = []
         while not heard or heard[-1][0] != b"+switch-master":
             kind, _, channel, text = listener.read()[0].value()
-            equal(kind, b"pmessage")
+            assert kind == b"pmessage"
             heard.append((channel, text))
         names = [name for name, _ in heard]
-        true(b"+sdown" in names, names)
+        assert b"+sdown" in names, names
         where = f"mine 127.0.0.1 {watched.primary.port}".encode()
-        equal(dict(heard)[b"+sdown"].split(b" @ ")[0].removeprefix(b"master ")[:len(where)], where)
+        assert dict(heard)[b"+sdown"].split(b" @ ")[0].removeprefix(b"master ")[:len(where)] == where
         old, new = heard[-1][1].split(b" ")[1:3], heard[-1][1].split(b" ")[3:5]
-        equal(old, [b"127.0.0.1", str(watched.primary.port).encode()])
-        true(new != old, heard[-1])
+        assert old == [b"127.0.0.1", str(watched.primary.port).encode()]
+        assert new != old, heard[-1]
         watched.wait_failover()
 
 
-@test()
-def a_client_that_asks_the_sentinels_follows(options):
+def test_a_client_that_asks_the_sentinels_follows(options):
     try:
         import redis
         from redis.sentinel import Sentinel
@@ -417,10 +403,10 @@ def a_client_that_asks_the_sentinels_follows(options):
         primary = sentinel.master_for("mine", socket_timeout=2)
         replica = sentinel.slave_for("mine", socket_timeout=2)
         primary.set("a", 1)
-        equal(primary.execute_command("WAIT", 2, 5000), 2)
-        equal(replica.get("a"), b"1")
-        equal(sentinel.discover_master("mine"), ("127.0.0.1", watched.primary.port))
-        equal(len(sentinel.discover_slaves("mine")), 2)
+        assert primary.execute_command("WAIT", 2, 5000) == 2
+        assert replica.get("a") == b"1"
+        assert sentinel.discover_master("mine") == ("127.0.0.1", watched.primary.port)
+        assert len(sentinel.discover_slaves("mine")) == 2
         watched.primary.end(9)
 
         def written():
@@ -429,14 +415,13 @@ def a_client_that_asks_the_sentinels_follows(options):
             except (redis.exceptions.RedisError, OSError):
                 return False
         wait_until(written, FAILOVER_SECONDS_MAX, "a write by the name of the service")
-        equal(primary.get("a"), b"1")
-        true(sentinel.discover_master("mine")[1] != watched.primary.port, "another address")
+        assert primary.get("a") == b"1"
+        assert sentinel.discover_master("mine")[1] != watched.primary.port, "another address"
         watched.wait_failover()
     return None
 
 
-@test()
-def a_primary_on_the_minoritys_side_is_replaced_and_steps_down(options):
+def test_a_primary_on_the_minoritys_side_is_replaced_and_steps_down(options):
     try:
         split = Split(options, sentinel_command, CONFIGURATION)
     except NoNamespaces as problem:
@@ -445,16 +430,16 @@ def a_primary_on_the_minoritys_side_is_replaced_and_steps_down(options):
         lonely, *rest = split.hosts
         old = (lonely.address, lonely.node.port)
         for host in split.hosts:
-            equal(host.write(f"before:{host.number}"), old)
+            assert host.write(f"before:{host.number}") == old
         with lonely.node.client() as client:
             client.must("SET", "sure", 1)
-            equal(client.must("WAIT", 2, 10_000), 2)
+            assert client.must("WAIT", 2, 10_000) == 2
         split.network.side(lonely.number, 1)
         wait_until(lambda: rest[0].told() == rest[1].told() != old, FAILOVER_SECONDS_MAX, "the majority to name another primary")
         new = rest[0].told()
         for host in rest:
             wait_until(lambda host=host: host.write(f"split:{host.number}") == new, 20, "a write on the majority's side")
-        equal(lonely.told(), old, "one Sentinel alone replaces nobody")
+        assert lonely.told() == old, "one Sentinel alone replaces nobody"
         wait_until(lambda: "NOREPLICAS" in lonely.write("lost"), 10, "the minority to refuse writes")
         split.network.side(lonely.number, 0)
         wait_until(lambda: lonely.told() == new and lonely.node.info()["role"] == "slave", FAILOVER_SECONDS_MAX, "the old primary to step down")
@@ -465,7 +450,7 @@ def a_primary_on_the_minoritys_side_is_replaced_and_steps_down(options):
         wait_same_offset(promoted, *others)
         for node in others:
             same_data(promoted, node)
-        equal(promoted.must("GET", "sure"), b"1")
+        assert promoted.must("GET", "sure") == b"1"
         survives_restart(promoted, others, [host.sentinel for host in split.hosts])
     return None
 
@@ -483,24 +468,22 @@ def with_script(options, library):
             guard = threading.Timer(FAILOVER_SECONDS_MAX + 30, process.kill)
             guard.start()
             try:
-                equal(process.stdout.readline().split(), ["writes", "to", str(watched.primary.port)])
+                assert process.stdout.readline().split() == ["writes", "to", str(watched.primary.port)]
                 watched.primary.end(9)
                 promoted = watched.wait_failover()
-                equal(process.stdout.readline().split(), ["writes", "to", str(promoted.port)])
-                equal(process.wait(20), 0, "the script's exit status")
+                assert process.stdout.readline().split() == ["writes", "to", str(promoted.port)]
+                assert process.wait(20) == 0, "the script's exit status"
             finally:
                 guard.cancel()
                 process.kill()
     return None
 
 
-@test()
-def ioredis_follows(options):
+def test_ioredis_follows(options):
     return with_script(options, "ioredis")
 
 
-@test()
-def node_redis_follows(options):
+def test_node_redis_follows(options):
     return with_script(options, "redis-5")
 
 

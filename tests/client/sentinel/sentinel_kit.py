@@ -98,11 +98,11 @@ def survives_restart(promoted, nodes, sentinels):
         node.end(9)
     for node in (promoted, *replicas):
         node.start()
-    equal(promoted.info()["role"], "master", "the role of the promoted node after a restart")
+    assert promoted.info()["role"] == "master", "the role of the promoted node after a restart"
     for node in replicas:
-        equal(node.info().get("master_port"), str(promoted.port), "the primary of a restarted replica")
+        assert node.info().get("master_port") == str(promoted.port), "the primary of a restarted replica"
         node.wait_up()
     for node in (promoted, *replicas):
-        equal((node.must("DBSIZE"), node.must("GET", "before the restart")), (keys, b"1"), "the data after a restart")
+        assert (node.must("DBSIZE"), node.must("GET", "before the restart")) == (keys, b"1"), "the data after a restart"
     for server in sentinels:
-        equal(named_port(server.start()), promoted.port, "the primary of a restarted Sentinel")
+        assert named_port(server.start()) == promoted.port, "the primary of a restarted Sentinel"

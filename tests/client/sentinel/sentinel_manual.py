@@ -23,7 +23,7 @@ class Pair:
         self.new = bench.node(kinds[-1], *passwords, "--replicaof", "127.0.0.1", str(self.old.port))
         with self.old.client() as client:
             client.must("SET", "count", 0)
-            equal(client.must("WAIT", 1, 25_000), 1)
+            assert client.must("WAIT", 1, 25_000) == 1
         self.sentinel = bench.sentinel(f"sentinel monitor mine 127.0.0.1 {self.old.port} 1\nsentinel auth-pass mine pw\n"
                                        "sentinel down-after-milliseconds mine 600000\n").start()
         self.sentinel.must("SENTINEL", "DEBUG", "info-period", 1000, "publish-period", 200, "tilt-trigger", 60_000)
@@ -36,13 +36,13 @@ class Pair:
     def wait_switch(self):
         wait_until(lambda: int(fields(self.sentinel.must("SENTINEL", "MASTER", "mine"))[b"port"]) == self.new.port, FAILOVER_SECONDS_MAX,
                    "the failover to end")
-        equal(saved_primary(self.new), None, "replicaof in the file of the new primary")
+        assert saved_primary(self.new) is None, "replicaof in the file of the new primary"
 
     def finish(self):
         """The old primary ends as an ordinary replica, and a restart changes nothing."""
         self.wait_switch()
         wait_until(lambda: saved_primary(self.old) == self.new.port, FAILOVER_SECONDS_MAX, "the old primary to save its role")
-        equal(self.old.info()["master_failover_state"], "no-failover")
+        assert self.old.info()["master_failover_state"] == "no-failover"
         self.old.must("PUBLISH", "probe", "blocks while writes are paused")
         self.old.config(masterauth="pw")
         self.old.must("CONFIG", "REWRITE")
@@ -69,25 +69,22 @@ def loses_no_write(options, masterauth):
         wait_until(lambda: pair.new.must("GET", "count") != b"0", 30, "the first write")
         pair.request("COORDINATED")
         pair.wait_switch()
-        equal(int(pair.new.must("GET", "count")), writer.result(FAILOVER_SECONDS_MAX), "the last acknowledged write")
+        assert int(pair.new.must("GET", "count")) == writer.result(FAILOVER_SECONDS_MAX), "the last acknowledged write"
         for client in clients:
-            equal(client.socket.recv(1), b"", "a client is disconnected")
+            assert client.socket.recv(1) == b"", "a client is disconnected"
         pair.finish()
 
 
-@test()
-def manual_failover_loses_no_write_and_disconnects_clients(options):
+def test_manual_failover_loses_no_write_and_disconnects_clients(options):
     loses_no_write(options, "pw")
 
 
-@test()
-def manual_failover_of_a_primary_with_a_wrong_masterauth(options):
+def test_manual_failover_of_a_primary_with_a_wrong_masterauth(options):
     """Its FAILOVER never ends by itself."""
     loses_no_write(options, "wrong")
 
 
-@test()
-def manual_failover_of_a_primary_without_masterauth(options):
+def test_manual_failover_of_a_primary_without_masterauth(options):
     with Bench(options) as bench:
         pair = Pair(bench)
         pair.old.config(masterauth="")
@@ -95,8 +92,7 @@ def manual_failover_of_a_primary_without_masterauth(options):
         pair.finish()
 
 
-@test()
-def manual_failover_of_a_paused_primary(options):
+def test_manual_failover_of_a_paused_primary(options):
     with Bench(options) as bench:
         pair = Pair(bench)
         pair.old.must("CLIENT", "PAUSE", 600_000, "WRITE")
@@ -108,8 +104,7 @@ def manual_failover_of_a_paused_primary(options):
         pair.finish()
 
 
-@test()
-def manual_failover_of_a_frozen_primary_is_not_undone_when_it_wakes(options):
+def test_manual_failover_of_a_frozen_primary_is_not_undone_when_it_wakes(options):
     with Bench(options) as bench:
         pair = Pair(bench)
         pair.old.stop_running()
@@ -118,12 +113,11 @@ def manual_failover_of_a_frozen_primary_is_not_undone_when_it_wakes(options):
         pair.new.must("SET", "meanwhile", 1)
         pair.old.go_on()
         pair.finish()
-        equal(pair.old.must("GET", "meanwhile"), b"1")
-        true("FAILOVER requested" not in pair.old.log(), "no FAILOVER was queued for the frozen primary")
+        assert pair.old.must("GET", "meanwhile") == b"1"
+        assert "FAILOVER requested" not in pair.old.log(), "no FAILOVER was queued for the frozen primary"
 
 
-@test()
-def manual_failover_of_a_primary_that_stops_during_the_handover(options):
+def test_manual_failover_of_a_primary_that_stops_during_the_handover(options):
     with Bench(options) as bench:
         pair = Pair(bench)
         pair.old.config(masterauth="wrong")  # keeps the handover from completing
@@ -135,8 +129,7 @@ def manual_failover_of_a_primary_that_stops_during_the_handover(options):
         pair.finish()
 
 
-@test()
-def manual_failover_of_a_primary_that_freezes_during_the_handover(options):
+def test_manual_failover_of_a_primary_that_freezes_during_the_handover(options):
     with Bench(options) as bench:
         pair = Pair(bench)
         pair.request()
@@ -146,11 +139,10 @@ def manual_failover_of_a_primary_that_freezes_during_the_handover(options):
         pair.new.must("SET", "meanwhile", 1)
         pair.old.go_on()
         pair.finish()
-        equal(pair.old.must("GET", "meanwhile"), b"1")
+        assert pair.old.must("GET", "meanwhile") == b"1"
 
 
-@test()
-def manual_failover_to_a_frozen_replica_unpauses_the_primary(options):
+def test_manual_failover_to_a_frozen_replica_unpauses_the_primary(options):
     with Bench(options) as bench:
         pair = Pair(bench)
         pair.new.stop_running()
@@ -161,20 +153,18 @@ def manual_failover_to_a_frozen_replica_unpauses_the_primary(options):
         pair.finish()
 
 
-@test()
-def manual_failover_is_completed_after_the_sentinel_crashes(options):
+def test_manual_failover_is_completed_after_the_sentinel_crashes(options):
     with Bench(options) as bench:
         pair = Pair(bench)
         pair.old.config(masterauth="wrong")
         pair.sentinel.must("SENTINEL", "SIMULATE-FAILURE", "crash-after-promotion")
         pair.request()
-        equal(pair.sentinel.server.process.wait(FAILOVER_SECONDS_MAX), 99)
+        assert pair.sentinel.server.process.wait(FAILOVER_SECONDS_MAX) == 99
         pair.sentinel.start().must("SENTINEL", "DEBUG", "info-period", 1000, "publish-period", 200)
         pair.finish()
 
 
-@test()
-def manual_failover_is_saved_after_the_sentinel_crashes_during_the_handover(options):
+def test_manual_failover_is_saved_after_the_sentinel_crashes_during_the_handover(options):
     with Bench(options) as bench:
         pair = Pair(bench)
         pair.sentinel.must("SENTINEL", "SET", "mine", "down-after-milliseconds", 3000)

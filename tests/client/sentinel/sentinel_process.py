@@ -16,24 +16,22 @@ def monitor(node):
     return f"sentinel monitor mine 127.0.0.1 {node.port} 1\n"
 
 
-@test()
-def process_survives_sighup_and_cleans_up_at_shutdown(options):
+def test_process_survives_sighup_and_cleans_up_at_shutdown(options):
     with Bench(options) as bench:
         sentinel = bench.sentinel("pidfile sentinel.pid\nunixsocket sentinel.sock\n").start()
         files = [Path(sentinel.server.dir, name) for name in ("sentinel.pid", "sentinel.sock")]
         os.kill(sentinel.pid, signal.SIGHUP)
-        equal(sentinel.must("PING"), b"PONG")
-        equal([path.exists() for path in files], [True, True])
+        assert sentinel.must("PING") == b"PONG"
+        assert [path.exists() for path in files] == [True, True]
         with sentinel.client() as client:
             client.send_raw(b"SHUTDOWN\r\nSENTINEL CONFIG SET sentinel-user late\r\n")
-            equal(client.socket.recv(9), b"", "SHUTDOWN has no reply")
-        equal(sentinel.server.process.wait(20), 0)
-        equal([path.exists() for path in files], [False, False])
-        true("sentinel-user" not in config_file(sentinel.server).read_text(), "nothing runs after SHUTDOWN")
+            assert client.socket.recv(9) == b"", "SHUTDOWN has no reply"
+        assert sentinel.server.process.wait(20) == 0
+        assert [path.exists() for path in files] == [False, False]
+        assert "sentinel-user" not in config_file(sentinel.server).read_text(), "nothing runs after SHUTDOWN"
 
 
-@test()
-def process_answers_half_closed_clients_and_long_pipelines(options):
+def test_process_answers_half_closed_clients_and_long_pipelines(options):
     def send(connection, requests):
         connection.sendall(requests)
         connection.shutdown(socket.SHUT_WR)
@@ -43,26 +41,24 @@ def process_answers_half_closed_clients_and_long_pipelines(options):
         for count in (*[1] * 10, 4000):
             with sentinel.client() as client, client.socket.makefile("rb") as replies:
                 threading.Thread(target=send, args=(client.socket, b"PING %s\r\n" % (b"x" * 1000) * count)).start()
-                equal(replies.read(), b"$1000\r\n%s\r\n" % (b"x" * 1000) * count)
+                assert replies.read() == b"$1000\r\n%s\r\n" % (b"x" * 1000) * count
 
 
-@test()
-def process_counts_clients_and_closes_idle_ones(options):
+def test_process_counts_clients_and_closes_idle_ones(options):
     with Bench(options) as bench:
         sentinel = bench.sentinel("timeout 2\n").start()
         subscriber = bench.keep(sentinel.client())
         subscriber.must("SUBSCRIBE", "+sdown")
-        equal(bench.keep(sentinel.client()).socket.recv(1), b"", "an idle client is closed")
+        assert bench.keep(sentinel.client()).socket.recv(1) == b"", "an idle client is closed"
         info = sentinel.info("clients")
-        equal((info["connected_clients"], info["pubsub_clients"]), ("2", "1"))
-        true(sentinel.stat("total_connections_received") >= 4 and sentinel.stat("total_commands_processed") >= 3, "INFO stats counts")
+        assert (info["connected_clients"], info["pubsub_clients"]) == ("2", "1")
+        assert sentinel.stat("total_connections_received") >= 4 and sentinel.stat("total_commands_processed") >= 3, "INFO stats counts"
         ends = f"0100007F:{sentinel.port:04X} 0100007F:{subscriber.socket.getsockname()[1]:04X}"
         wait_until(lambda: any(ends in row and row.split()[5].startswith("02:") for row in Path("/proc/net/tcp").read_text().splitlines()),
                    10, "a keepalive timer")
 
 
-@test()
-def process_restarts_with_settings_from_includes_and_options(options):
+def test_process_restarts_with_settings_from_includes_and_options(options):
     with Bench(options) as bench:
         old = bench.node("s1")
         new = bench.node("s1", "--replicaof", "127.0.0.1", str(old.port))
@@ -76,11 +72,10 @@ def process_restarts_with_settings_from_includes_and_options(options):
         wait_until(lambda: named_port(sentinel) == new.port, 30, "the promotion")
         survives_restart(new, [old], [sentinel.server])
         found = fields(sentinel.must("SENTINEL", "MASTER", "mine"))
-        equal((found[b"parallel-syncs"], found[b"num-slaves"]), (b"7", b"1"))
+        assert (found[b"parallel-syncs"], found[b"num-slaves"]) == (b"7", b"1")
 
 
-@test()
-def process_reconnects_at_once_with_a_new_password(options):
+def test_process_reconnects_at_once_with_a_new_password(options):
     with Bench(options) as bench:
         bench.login = ("pw",)
         sentinel = bench.sentinel(monitor(bench.node("s1", "--requirepass", "pw"))).start()
@@ -89,15 +84,14 @@ def process_reconnects_at_once_with_a_new_password(options):
         wait_until(lambda: fields(sentinel.must("SENTINEL", "MASTER", "mine"))[b"runid"], 20, "INFO from the primary")
 
 
-@test()
-def process_keeps_a_password_that_is_not_utf8(options):
+def test_process_keeps_a_password_that_is_not_utf8(options):
     with Bench(options) as bench:
         node = bench.node("s1")
         node.must("ACL", "SETUSER", "watcher", "on", b">p\xe4ss", "+@all", "&*")
         sentinel = bench.sentinel(monitor(node) + 'sentinel auth-user mine watcher\nsentinel auth-pass mine "p\\xe4ss"\n').start()
         wait_until(lambda: b"user=watcher" in node.must("CLIENT", "LIST"), 20, "the Sentinel to log in")
         sentinel.must("SENTINEL", "FLUSHCONFIG")
-        true('"p\\xe4ss"' in config_file(sentinel.server).read_text(), "the saved password")
+        assert '"p\\xe4ss"' in config_file(sentinel.server).read_text(), "the saved password"
 
 
 def saves_in_place(bench, sentinel):
@@ -108,12 +102,11 @@ def saves_in_place(bench, sentinel):
     for user in (b"u" * 9000, b"short"):
         sentinel.must("SENTINEL", "CONFIG", "SET", "sentinel-user", user)
         sentinel.end(9)
-        equal(sentinel.start().must("SENTINEL", "CONFIG", "GET", "sentinel-user")[1], user)
-        equal(path.stat().st_ino, inode)
+        assert sentinel.start().must("SENTINEL", "CONFIG", "GET", "sentinel-user")[1] == user
+        assert path.stat().st_ino == inode
 
 
-@test()
-def process_saves_in_a_directory_that_it_cannot_write(options):
+def test_process_saves_in_a_directory_that_it_cannot_write(options):
     with Bench(options) as bench:
         sentinel = bench.sentinel("")
         if os.getuid() == 0:
@@ -126,8 +119,7 @@ def process_saves_in_a_directory_that_it_cannot_write(options):
             os.chmod(sentinel.server.dir, 0o755)
 
 
-@test()
-def process_saves_a_bind_mounted_file(options):
+def test_process_saves_a_bind_mounted_file(options):
     with Bench(options) as bench:
         sentinel = bench.sentinel("")
         mounted = ["unshare", "-rm", "sh", "-c", 'mount --bind "$0" "$0" && exec "$@"', str(config_file(sentinel.server))]
@@ -138,8 +130,7 @@ def process_saves_a_bind_mounted_file(options):
     return None
 
 
-@test()
-def process_never_reveals_a_vote_that_it_could_not_save(options):
+def test_process_never_reveals_a_vote_that_it_could_not_save(options):
     with Bench(options) as bench:
         node = bench.node("s1")
         sentinel = bench.sentinel(monitor(node)).start()
@@ -150,24 +141,23 @@ def process_never_reveals_a_vote_that_it_could_not_save(options):
         for _ in range(2):
             starts(sentinel.call(*request), b"ERR Failed to save")
         path.rmdir()
-        equal(sentinel.must(*request), [0, b"a" * 40, 5])
+        assert sentinel.must(*request) == [0, b"a" * 40, 5]
 
 
-@test()
-def process_accepts_valkey_names_and_rejects_control_characters(options):
+def test_process_accepts_valkey_names_and_rejects_control_characters(options):
     with Bench(options) as bench:
         node = bench.node("s1")
         sentinel = bench.sentinel(monitor(node) + "SENTINEL primary-reboot-down-after-period mine 5000\n").start()
         path, port = config_file(sentinel.server), b"%d" % node.port
-        true("sentinel master-reboot-down-after-period mine 5000\n" in path.read_text(), "the setting is read")
+        assert "sentinel master-reboot-down-after-period mine 5000\n" in path.read_text(), "the setting is read"
         sentinel.must("SENTINEL", "SET", "mine", "PRIMARY-reboot-down-after-period", 7)
-        equal([line for line in path.read_text().splitlines() if "-reboot-" in line], ["sentinel master-reboot-down-after-period mine 7"])
-        equal(sentinel.must("SENTINEL", "GET-PRIMARY-ADDR-BY-NAME", "mine"), [b"127.0.0.1", port])
-        equal(fields(sentinel.must("SENTINEL", "PRIMARY", "mine"))[b"port"], port)
-        equal([fields(one)[b"name"] for one in sentinel.must("SENTINEL", "PRIMARIES")], [b"mine"])
-        equal(sentinel.must("SENTINEL", "IS-PRIMARY-DOWN-BY-ADDR", "127.0.0.1", port, 0, "*"), [0, b"*", 0])
+        assert [line for line in path.read_text().splitlines() if "-reboot-" in line] == ["sentinel master-reboot-down-after-period mine 7"]
+        assert sentinel.must("SENTINEL", "GET-PRIMARY-ADDR-BY-NAME", "mine") == [b"127.0.0.1", port]
+        assert fields(sentinel.must("SENTINEL", "PRIMARY", "mine"))[b"port"] == port
+        assert [fields(one)[b"name"] for one in sentinel.must("SENTINEL", "PRIMARIES")] == [b"mine"]
+        assert sentinel.must("SENTINEL", "IS-PRIMARY-DOWN-BY-ADDR", "127.0.0.1", port, 0, "*") == [0, b"*", 0]
         starts(sentinel.call("SENTINEL", "FAILOVER", "mine", "other"), b"ERR wrong number of arguments")
         for what, request in ((b"Master name", ("MONITOR", "a\nb", "127.0.0.1", port, 1)),
                               (b"'announce-ip'", ("CONFIG", "SET", "announce-ip", "a\nb")),
                               (b"rename-command arguments", ("SET", "mine", "rename-command", "INFO", "a\nb"))):
-            equal(sentinel.call("SENTINEL", *request), b"ERR %s must not contain control characters" % what)
+            assert sentinel.call("SENTINEL", *request) == b"ERR %s must not contain control characters" % what

@@ -112,11 +112,10 @@ def watched(machine, sentinels, primary):
             facts = dict(zip(found[::2], found[1::2]))
             return facts[b"num-slaves"] == b"2" and facts[b"num-other-sentinels"] == b"2" and facts[b"flags"] == b"master"
         wait_until(knows, 40, f"{name} to know all others")
-        equal(machine.ask(name, "SENTINEL", "GET-MASTER-ADDR-BY-NAME", "mymaster"), [b"127.0.0.1", b"%d" % machine.ports[primary]])
+        assert machine.ask(name, "SENTINEL", "GET-MASTER-ADDR-BY-NAME", "mymaster") == [b"127.0.0.1", b"%d" % machine.ports[primary]]
 
 
-@test
-def one_server_keeps_its_data(house):
+def test_one_server_keeps_its_data(house):
     compose = documents("compose.yaml")[0]["services"]["slotwise"]["command"]
     manifest = pod(documents("kubernetes", "single", "slotwise.yaml"), "slotwise")["containers"][0]["args"]
     for name, arguments in (("compose", compose), ("kubernetes", manifest)):
@@ -124,12 +123,11 @@ def one_server_keeps_its_data(house):
             machine = Machine(stack, house)
             machine.name(name)
             machine.start(name, arguments)
-            equal(machine.ask(name, "SET", "key", "value"), b"OK")
-            true((machine.dir / name / "appendonlydir").is_dir(), "the data is in the volume")
+            assert machine.ask(name, "SET", "key", "value") == b"OK"
+            assert (machine.dir / name / "appendonlydir").is_dir(), "the data is in the volume"
 
 
-@test
-def compose_starts_replicas_and_sentinels_that_find_each_other(house):
+def test_compose_starts_replicas_and_sentinels_that_find_each_other(house):
     services = documents("compose-replicas.yaml")[0]["services"]
     with ExitStack() as stack:
         machine = Machine(stack, house)
@@ -152,8 +150,7 @@ def compose_starts_replicas_and_sentinels_that_find_each_other(house):
         watched(machine, sentinels, "server-1")
 
 
-@test
-def kubernetes_starts_replicas_and_sentinels_that_find_each_other(house):
+def test_kubernetes_starts_replicas_and_sentinels_that_find_each_other(house):
     server = pod(documents("kubernetes", "replicas", "servers.yaml"), "slotwise")
     sentinel = pod(documents("kubernetes", "replicas", "sentinels.yaml"), "sentinel")
     with ExitStack() as stack:
@@ -169,8 +166,7 @@ def kubernetes_starts_replicas_and_sentinels_that_find_each_other(house):
         watched(machine, [f"sentinel-{n}" for n in range(3)], "slotwise-0")
 
 
-@test
-def the_nodes_of_a_cluster_form_one(house):
+def test_the_nodes_of_a_cluster_form_one(house):
     if shutil.which("redis-cli") is None:
         return "redis-cli is missing"
     nodes = documents("compose-cluster.yaml")[0]["services"]
@@ -185,19 +181,18 @@ def the_nodes_of_a_cluster_form_one(house):
             places = [f"127.0.0.1:{port}" for port in machine.ports.values()]
             made = subprocess.run(["redis-cli", "--cluster", "create", *places, "--cluster-replicas", "1", "--cluster-yes"],
                                   capture_output=True, text=True, timeout=100)
-            equal(made.returncode, 0, made.stdout[-500:] + made.stderr)
+            assert made.returncode == 0, made.stdout[-500:] + made.stderr
             wait_until(lambda: b"cluster_state:ok" in machine.ask("node-0", "CLUSTER", "INFO"), 30, "the cluster to be up")
     return None
 
 
-@test
-def the_manifests_fit_the_schemas_of_kubernetes(house):
+def test_the_manifests_fit_the_schemas_of_kubernetes(house):
     validate = shutil.which("kubernetes-validate") or Path(sys.executable).with_name("kubernetes-validate")
     if not Path(validate).exists():
         return "kubernetes-validate is missing"
     files = [file for file in DEPLOY.rglob("kubernetes/*/*.yaml") if file.name not in ("kustomization.yaml", "monitoring.yaml")]
     checked = subprocess.run([str(validate), "--strict", *map(str, files)], capture_output=True, text=True, timeout=100)
-    equal(checked.returncode, 0, checked.stdout + checked.stderr)
+    assert checked.returncode == 0, checked.stdout + checked.stderr
     return None
 
 

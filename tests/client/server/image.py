@@ -44,7 +44,7 @@ class Image:
         program = house.options.slotwise or support.default_slotwise()
         made = subprocess.run([str(ROOT / "tools" / "image.sh"), "--program", os.path.abspath(program)],
                               capture_output=True, text=True, timeout=300)
-        equal(made.returncode, 0, made.stderr[-500:])
+        assert made.returncode == 0, made.stderr[-500:]
         self.layout = self.dir / "layout"
         self.root = self.dir / "root"
         for directory in (self.layout, self.root):
@@ -58,7 +58,7 @@ class Image:
 
     def path(self, described):
         path = self.layout / "blobs" / described["digest"].replace(":", "/")
-        equal(path.stat().st_size, described["size"], "a blob's size")
+        assert path.stat().st_size == described["size"], "a blob's size"
         return path
 
     def blob(self, described):
@@ -147,8 +147,7 @@ class Container:
             self.process.wait(30)
 
 
-@test
-def the_image_serves_under_the_usual_restrictions_and_keeps_its_data(house):
+def test_the_image_serves_under_the_usual_restrictions_and_keeps_its_data(house):
     if shutil.which("crun") is None or os.geteuid() != 0:
         return "it takes crun and root"
     image = Image(house)
@@ -168,24 +167,24 @@ def the_image_serves_under_the_usual_restrictions_and_keeps_its_data(house):
             with container.client() as client:
                 client.must("SET", "key", "value")
                 info = client.must("INFO", "server")
-                true(b"io_backend:epoll" in info, "io_uring is refused, so epoll serves")
+                assert b"io_backend:epoll" in info, "io_uring is refused, so epoll serves"
             if shutil.which("redis-benchmark"):
                 done = subprocess.run(["redis-benchmark", "-p", str(port), "-q", "-n", "20000", "-t", "set,get"],
                                       capture_output=True, text=True, timeout=120)
-                equal(done.returncode, 0, done.stderr)
-            equal(container.end(), 0, "the status after SIGTERM")
+                assert done.returncode == 0, done.stderr
+            assert container.end() == 0, "the status after SIGTERM"
         data, tls_port = image.dir / "data", support.free_port()
         for file in tls_kit.Authority(data).sign("server"):
             os.chown(file, 999, 0)
         with Container(image, port, *arguments, *tls_kit.arguments("/data", port=tls_port)) as container:
             wait_until(container.answers, 30, "the second start")
             with tls_kit.TlsClient(tls_port, tls_kit.context(data, "server")) as client:
-                equal(client.call("PING"), b"PONG", "over TLS")
+                assert client.call("PING") == b"PONG", "over TLS"
             with container.client() as client:
-                equal(client.call("GET", "key"), b"value")
+                assert client.call("GET", "key") == b"value"
             asked = subprocess.run([*container.crun, "exec", container.name, "redis-cli", "-p", str(port), "ping"],
                                    capture_output=True, text=True, timeout=30)
-            equal(asked.stdout.strip(), "PONG", asked.stderr)
+            assert asked.stdout.strip() == "PONG", asked.stderr
     finally:
         image.remove()
     return None
@@ -201,7 +200,7 @@ def serves_under_the_filter(house):
                                    stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
         try:
             def answers():
-                equal(process.poll(), None, "the server's status")
+                assert process.poll() is None, "the server's status"
                 try:
                     with support.Client(("127.0.0.1", port), timeout=20) as client:
                         return b"io_backend:epoll" in client.must("INFO", "server")
@@ -213,15 +212,14 @@ def serves_under_the_filter(house):
             process.wait(60)
 
 
-@test
-def the_entry_point_names_what_the_image_lacks(house):
+def test_the_entry_point_names_what_the_image_lacks(house):
     program = os.path.abspath(house.options.slotwise or support.default_slotwise())
     with tempfile.TemporaryDirectory(dir=support.scratch_root()) as directory:
         entry = Path(directory) / "slotwise-run"
         entry.symlink_to(program)
         asked = subprocess.run([str(entry), "sh", "-c", "true"], capture_output=True, text=True, timeout=30)
-        equal(asked.returncode, 1)
-        true("no program 'sh'" in asked.stderr, asked.stderr)
+        assert asked.returncode == 1
+        assert "no program 'sh'" in asked.stderr, asked.stderr
 
 
 if __name__ == "__main__":

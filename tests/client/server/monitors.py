@@ -63,7 +63,7 @@ def fetch(port, path):
         connection.request("GET", path)
         reply = connection.getresponse()
         text = reply.read().decode()
-        equal(reply.status, 200, text[:200])
+        assert reply.status == 200, text[:200]
         return text
     finally:
         connection.close()
@@ -140,15 +140,14 @@ def compare(one, other, what):
     one = {shape(name): value for name, value in one.items()}
     other = {shape(name): value for name, value in other.items() if not OF_EXPORTER.match(name) and not MISREAD.match(name)}
     missing = {name for name in set(other) - set(one) if not name.startswith("redis_instance_info")}
-    equal(sorted(missing), [], f"{what}: missing")
-    true(len(other) > 150, f"{what}: {len(other)} metrics")
+    assert sorted(missing) == [], f"{what}: missing"
+    assert len(other) > 150, f"{what}: {len(other)} metrics"
     differ = {name: (one[name], value) for name, value in other.items()
               if name in one and one[name] != value and not MEASURED.search(name)}
-    equal(differ, {}, f"{what}: other values")
+    assert differ == {}, f"{what}: other values"
 
 
-@test
-def the_usual_exporter_reads_the_same_from_here_and_from_redis_and_so_does_prometheus_itself(house):
+def test_the_usual_exporter_reads_the_same_from_here_and_from_redis_and_so_does_prometheus_itself(house):
     if program("prometheus-redis-exporter") is None:
         return "prometheus-redis-exporter is missing"
     with exporter() as scrape:
@@ -162,8 +161,7 @@ def the_usual_exporter_reads_the_same_from_here_and_from_redis_and_so_does_prome
     return None
 
 
-@test
-def primaries_and_replicas_look_the_same_to_the_usual_exporter(house):
+def test_primaries_and_replicas_look_the_same_to_the_usual_exporter(house):
     if program("prometheus-redis-exporter") is None:
         return "prometheus-redis-exporter is missing"
     with exporter() as scrape, beside_redis(house) as (ours, theirs, port):
@@ -183,8 +181,7 @@ def primaries_and_replicas_look_the_same_to_the_usual_exporter(house):
     return None
 
 
-@test
-def promtool_finds_nothing_but_names_that_are_the_exporters(house):
+def test_promtool_finds_nothing_but_names_that_are_the_exporters(house):
     promtool = program("promtool")
     if promtool is None:
         return "promtool is missing"
@@ -192,18 +189,17 @@ def promtool_finds_nothing_but_names_that_are_the_exporters(house):
         text = fetch(port, "/metrics")
         found = subprocess.run([promtool, "check", "metrics"], input=text, capture_output=True, text=True, timeout=60, check=False)
         lines = (found.stdout + found.stderr).splitlines()
-        equal([line for line in lines if line and not OF_NAMES.search(line)], [])
+        assert [line for line in lines if line and not OF_NAMES.search(line)] == []
     return None
 
 
-@test
-def what_the_documents_say_to_alert_on_works_for_several_servers(house):
+def test_what_the_documents_say_to_alert_on_works_for_several_servers(house):
     promtool = program("promtool")
     if promtool is None:
         return "promtool is missing"
     text = (support.ROOT / "docs" / "monitoring.md").read_text(encoding="utf-8").split("## What to alert on")[1].split("\n\n")[1]
     asked = [expression for line in text.splitlines()[2:] for expression in re.findall("`([^`]+)`", line.split("|")[1])]
-    true(len(asked) >= 10, asked)
+    assert len(asked) >= 10, asked
     series = [f'{name}{{instance="{server}"}}' for name in sorted(set(re.findall(r"(?:redis|slotwise)_\w+", " ".join(asked)))) for server in ("a", "b")]
     with tempfile.TemporaryDirectory(dir=support.scratch_root()) as folder:
         # JSON is YAML.
@@ -214,12 +210,11 @@ def what_the_documents_say_to_alert_on_works_for_several_servers(house):
         case = {"interval": "1m", "input_series": [{"series": one, "values": "1+1x10"} for one in series], "promql_expr_test": samples}
         Path(folder, "test.yml").write_text(json.dumps({"rule_files": ["rules.yml"], "tests": [case]}))
         ran = subprocess.run([promtool, "test", "rules", f"{folder}/test.yml"], capture_output=True, text=True, timeout=60, check=False)
-        equal(ran.returncode, 0, ran.stdout + ran.stderr)
+        assert ran.returncode == 0, ran.stdout + ran.stderr
     return None
 
 
-@test
-def prometheus_scrapes_all_of_it(house):
+def test_prometheus_scrapes_all_of_it(house):
     prometheus = program("prometheus")
     if prometheus is None:
         return "prometheus is missing"
@@ -238,17 +233,16 @@ def prometheus_scrapes_all_of_it(house):
                 return None  # it is starting
         try:
             wait_until(lambda: ask("up") == 1, 60, "Prometheus to accept what it gets")
-            equal(ask("sum(redis_db_keys)"), 52.0)
-            equal(ask("redis_commands_total%7Bcmd=%22set%22%7D"), 51.0)
-            equal(ask("scrape_samples_scraped"), float(len(metrics(port))))
+            assert ask("sum(redis_db_keys)") == 52.0
+            assert ask("redis_commands_total%7Bcmd=%22set%22%7D") == 51.0
+            assert ask("scrape_samples_scraped") == float(len(metrics(port)))
         finally:
             process.terminate()
             process.wait(30)
     return None
 
 
-@test
-def the_redis_plugin_of_collectd_reads_the_same_from_here_and_from_redis(house):
+def test_the_redis_plugin_of_collectd_reads_the_same_from_here_and_from_redis(house):
     collectd = program("collectd")
     plugins = [place for place in (UNPACKED / "usr/lib/collectd", Path("/usr/lib/collectd")) if (place / "redis.so").exists()]
     if collectd is None or not plugins:
@@ -278,16 +272,15 @@ def the_redis_plugin_of_collectd_reads_the_same_from_here_and_from_redis(house):
             files = Path(folder, "csv", "host", f"redis-{name}").glob("*")
             return {re.sub(r"-\d{4}-\d\d-\d\d$", "", file.name): file.read_text().splitlines()[1].split(",", 1)[1] for file in files}
         here, there = read("ours"), read("theirs")
-        equal(sorted(set(there) - set(here)), [], "values that are missing")
+        assert sorted(set(there) - set(here)) == [], "values that are missing"
         for name in ("current_connections-clients", "records-db0", "queue_length-list", "blocked_clients"):
             if name in there:
-                equal(float(here[name]), float(there[name]), name)
-        equal(float(here["queue_length-list"]), 3)
+                assert float(here[name]) == float(there[name]), name
+        assert float(here["queue_length-list"]) == 3
     return None
 
 
-@test
-def the_nagios_check_judges_here_as_it_judges_redis(house):
+def test_the_nagios_check_judges_here_as_it_judges_redis(house):
     check = program("check_redis", "usr/lib/nagios/plugins")
     if check is None:
         return "check_redis is missing"
@@ -296,7 +289,7 @@ def the_nagios_check_judges_here_as_it_judges_redis(house):
         """Status, and what the check says without its numbers."""
         ran = subprocess.run(["perl", check, "-H", "127.0.0.1", "-p", str(server.port), *options], env=environment(), capture_output=True,
                              text=True, timeout=60, check=False)
-        true("Can't locate" not in ran.stderr, ran.stderr[:300])
+        assert "Can't locate" not in ran.stderr, ran.stderr[:300]
         # The uptime is left out: each server's has its own units.
         text = re.sub(r"\bup\b.*?(-|$)", r"up \1", ran.stdout.partition("|")[0].strip())
         return ran.returncode, re.sub(r"\d+(\.\d+)?[a-zA-Z%]*", "N", text), ran.stdout
@@ -312,13 +305,12 @@ def the_nagios_check_judges_here_as_it_judges_redis(house):
             (0, ("-q", "GET,brief,WARN:5,CRIT:9")),
         ]:
             here, there = judge(ours, *options), judge(theirs, *options)
-            equal(here[:2], there[:2], f"{options}: {here[2]} and {there[2]}")
-            equal(here[0], expected, f"{options}: {here[2]}")
+            assert here[:2] == there[:2], f"{options}: {here[2]} and {there[2]}"
+            assert here[0] == expected, f"{options}: {here[2]}"
     return None
 
 
-@test
-def redis_py_parses_info_into_the_same_types(house):
+def test_redis_py_parses_info_into_the_same_types(house):
     try:
         from redis._parsers.helpers import parse_info
     except ImportError:
@@ -328,10 +320,10 @@ def redis_py_parses_info_into_the_same_types(house):
             here, there = (parse_info(client.must("INFO", "everything")) for client in (one, other))
         kinds = {name: (type(here[name]), type(value)) for name, value in there.items() if name in here and type(here[name]) is not type(value)}
         numbers = {name for name, (a, b) in kinds.items() if {a, b} == {int, float}}  # 1 or 1.5
-        equal({name: kind for name, kind in kinds.items() if name not in numbers}, {}, "types that differ")
-        equal(set(there) - set(here) - {"redis_build_id", "monotonic_clock", "gcc_version"}, set(), "fields that are missing")
-        equal(here["db0"]["keys"], there["db0"]["keys"])
-        equal(here["cmdstat_set"]["calls"], there["cmdstat_set"]["calls"])
+        assert {name: kind for name, kind in kinds.items() if name not in numbers} == {}, "types that differ"
+        assert set(there) - set(here) - {"redis_build_id", "monotonic_clock", "gcc_version"} == set(), "fields that are missing"
+        assert here["db0"]["keys"] == there["db0"]["keys"]
+        assert here["cmdstat_set"]["calls"] == there["cmdstat_set"]["calls"]
     return None
 
 

@@ -42,36 +42,34 @@ def spread_keys(count):
 
 # --- listening --------------------------------------------------------------------------------------------------------
 
-@test
-def config_set_port_moves_the_listener_and_keeps_the_clients(house):
+def test_config_set_port_moves_the_listener_and_keeps_the_clients(house):
     with house.server() as server, server.client() as client:
         old, new = server.port, support.free_port()
-        equal(client.call("CONFIG", "SET", "port", new), b"OK")
-        equal(client.call("CONFIG", "GET", "port"), [b"port", str(new).encode()])
-        true(answers(new), "the new port answers")
-        true(not answers(old), "the old port is closed")
-        equal(client.call("PING"), b"PONG", "the client of the old port")
-        true(f"tcp_port:{new}".encode() in client.must("INFO", "server"), "INFO tells the new port")
-        equal(client.call("CONFIG", "SET", "port", 0), b"OK")
-        true(not answers(new), "port 0 closes the listener")
-        equal(client.call("CONFIG", "SET", "port", old), b"OK")
-        true(answers(old), "the old port answers again")
+        assert client.call("CONFIG", "SET", "port", new) == b"OK"
+        assert client.call("CONFIG", "GET", "port") == [b"port", str(new).encode()]
+        assert answers(new), "the new port answers"
+        assert not answers(old), "the old port is closed"
+        assert client.call("PING") == b"PONG", "the client of the old port"
+        assert f"tcp_port:{new}".encode() in client.must("INFO", "server"), "INFO tells the new port"
+        assert client.call("CONFIG", "SET", "port", 0) == b"OK"
+        assert not answers(new), "port 0 closes the listener"
+        assert client.call("CONFIG", "SET", "port", old) == b"OK"
+        assert answers(old), "the old port answers again"
 
 
-@test
-def config_set_bind_listens_on_the_new_addresses_of_the_same_port(house):
+def test_config_set_bind_listens_on_the_new_addresses_of_the_same_port(house):
     with house.server() as server, server.client() as client:
         port = server.port
-        equal(client.call("CONFIG", "SET", "bind", "127.0.0.2 127.0.0.3"), b"OK")
-        true(answers(port, "127.0.0.2") and answers(port, "127.0.0.3"), "the new addresses answer")
-        true(not answers(port), "the old address is closed")
+        assert client.call("CONFIG", "SET", "bind", "127.0.0.2 127.0.0.3") == b"OK"
+        assert answers(port, "127.0.0.2") and answers(port, "127.0.0.3"), "the new addresses answer"
+        assert not answers(port), "the old address is closed"
         # Each of these stands in the other's way, so the old one has to go first.
-        equal(client.call("CONFIG", "SET", "bind", "* -::*"), b"OK")
-        true(answers(port) and answers(port, "127.0.0.2"), "every address answers")
-        equal(client.call("CONFIG", "SET", "bind", "127.0.0.1"), b"OK")
-        true(answers(port) and not answers(port, "127.0.0.2"), "only the one address answers")
-        equal(client.call("CONFIG", "SET", "bind", "127.0.0.1 -192.0.2.1"), b"OK", "an address that may be missing")
-        true(answers(port), "the address that is there answers")
+        assert client.call("CONFIG", "SET", "bind", "* -::*") == b"OK"
+        assert answers(port) and answers(port, "127.0.0.2"), "every address answers"
+        assert client.call("CONFIG", "SET", "bind", "127.0.0.1") == b"OK"
+        assert answers(port) and not answers(port, "127.0.0.2"), "only the one address answers"
+        assert client.call("CONFIG", "SET", "bind", "127.0.0.1 -192.0.2.1") == b"OK", "an address that may be missing"
+        assert answers(port), "the address that is there answers"
 
 
 def title_of(server):
@@ -79,23 +77,21 @@ def title_of(server):
         return file.read().rstrip(b"\0").decode()
 
 
-@test
-def ps_shows_where_the_server_listens(house):
+def test_ps_shows_where_the_server_listens(house):
     with house.server() as server, server.client() as client:
         program = title_of(server).split(" ")[0]
-        true(program.endswith("slotwise"), f"the program of {title_of(server)!r}")
-        equal(title_of(server), f"{program} 127.0.0.1:{server.port}", "the title")
+        assert program.endswith("slotwise"), f"the program of {title_of(server)!r}"
+        assert title_of(server) == f"{program} 127.0.0.1:{server.port}", "the title"
         long = "x" * 60
-        equal(client.call("CONFIG", "SET", "proc-title-template", f"{long} {{port}} {{server-mode}} "), b"OK")
-        equal(title_of(server), f"{long} {server.port}", "the title by a template, longer than the arguments")
+        assert client.call("CONFIG", "SET", "proc-title-template", f"{long} {{port}} {{server-mode}} ") == b"OK"
+        assert title_of(server) == f"{long} {server.port}", "the title by a template, longer than the arguments"
         refused = client.call("CONFIG", "SET", "proc-title-template", "{who}")
-        true(isinstance(refused, ErrorReply) and b"unknown variables" in refused, f"an unknown variable: {refused}")
+        assert isinstance(refused, ErrorReply) and b"unknown variables" in refused, f"an unknown variable: {refused}"
     with house.server("--set-proc-title", "no") as server:
-        true(f"--port\0{server.port}" in title_of(server), "the arguments, when no title is wanted")
+        assert f"--port\0{server.port}" in title_of(server), "the arguments, when no title is wanted"
 
 
-@test
-def an_address_that_cannot_be_had_changes_nothing(house):
+def test_an_address_that_cannot_be_had_changes_nothing(house):
     with house.server() as server, server.client() as client, socket.socket() as taken:
         taken.bind(("127.0.0.1", support.free_port()))
         taken.listen()
@@ -103,30 +99,29 @@ def an_address_that_cannot_be_had_changes_nothing(house):
         before = client.must("CONFIG", "GET", "port", "bind", "maxmemory", "dir")
         refused = b"ERR CONFIG SET failed (possibly related to argument 'port') - Unable to listen on this port. " \
                   b"Check server logs."
-        equal(client.call("CONFIG", "SET", "maxmemory", "100mb", "port", used), refused)
-        equal(client.call("CONFIG", "SET", "port", used), refused)
-        equal(client.call("CONFIG", "SET", "bind", "127.0.0.1 192.0.2.1"),
-              b"ERR CONFIG SET failed (possibly related to argument 'bind') - Failed to bind to specified addresses.")
-        equal(client.call("CONFIG", "SET", "bind", "* 192.0.2.1"),
-              b"ERR CONFIG SET failed (possibly related to argument 'bind') - Failed to bind to specified addresses.")
-        equal(client.must("CONFIG", "GET", "port", "bind", "maxmemory", "dir"), before)
-        true(answers(server.port), "the old address answers")
+        assert client.call("CONFIG", "SET", "maxmemory", "100mb", "port", used) == refused
+        assert client.call("CONFIG", "SET", "port", used) == refused
+        assert client.call("CONFIG", "SET", "bind", "127.0.0.1 192.0.2.1") == \
+            b"ERR CONFIG SET failed (possibly related to argument 'bind') - Failed to bind to specified addresses."
+        assert client.call("CONFIG", "SET", "bind", "* 192.0.2.1") == \
+            b"ERR CONFIG SET failed (possibly related to argument 'bind') - Failed to bind to specified addresses."
+        assert client.must("CONFIG", "GET", "port", "bind", "maxmemory", "dir") == before
+        assert answers(server.port), "the old address answers"
 
 
-@test
-def a_restart_right_after_a_kill_gets_the_same_port(house):
+def test_a_restart_right_after_a_kill_gets_the_same_port(house):
     server = house.server().start()
     try:
         for _ in range(3):
             clients = [server.client() for _ in range(8)]
             for client in clients:
-                equal(client.call("PING"), b"PONG")
+                assert client.call("PING") == b"PONG"
             os.kill(server.pid, signal.SIGKILL)
             server.process.wait(10)
             server.start()  # raises if the port cannot be had
             for client in clients:
                 client.close()
-            true(answers(server.port), "the new server answers")
+            assert answers(server.port), "the new server answers"
     finally:
         server.stop()
 
@@ -136,7 +131,7 @@ def a_restart_right_after_a_kill_gets_the_same_port(house):
 def monitor(server):
     """A connection that monitors."""
     client = server.client()
-    equal(client.call("MONITOR"), b"OK")
+    assert client.call("MONITOR") == b"OK"
     return client
 
 
@@ -146,13 +141,12 @@ def shown(client, count):
     while len(lines) < count:
         line = client.read()[0].value().decode()
         found = re.fullmatch(r"\d+\.\d{6} \[(\d+ [^\]]+)\] (.*)", line)
-        true(found, f"a line of MONITOR: {line}")
+        assert found, f"a line of MONITOR: {line}"
         lines.append((found[1], found[2]))
     return lines
 
 
-@test
-def monitor_shows_the_commands_of_exec_between_multi_and_exec(house):
+def test_monitor_shows_the_commands_of_exec_between_multi_and_exec(house):
     server = house.common()
     with monitor(server) as watcher, server.client() as client:
         peer = "%s:%d" % client.socket.getsockname()
@@ -164,11 +158,10 @@ def monitor_shows_the_commands_of_exec_between_multi_and_exec(house):
         expected = ["MULTI"] + [f'SET" "{key}" "v' for key in keys] + ["SELECT", "DBSIZE", "EXEC"]
         expected += ["MULTI", f'GET" "{keys[0]}', "EXEC", "MULTI", f'GET" "{keys[1]}', "EXEC"]
         lines = [words for source, words in shown(watcher, len(expected)) if source.endswith(peer)]
-        equal([line.strip('"').split('" "2')[0] for line in lines], expected)
+        assert [line.strip('"').split('" "2')[0] for line in lines] == expected
 
 
-@test
-def monitor_keeps_the_order_of_each_connection_and_of_each_key(house):
+def test_monitor_keeps_the_order_of_each_connection_and_of_each_key(house):
     server = house.common()
     rounds, writers = 200, 3
     with monitor(server) as watcher:
@@ -185,16 +178,15 @@ def monitor_keeps_the_order_of_each_connection_and_of_each_key(house):
     last = {}
     for name in range(writers):
         own = [int(words[2].split(":")[1]) for words in lines if words[2].startswith(f"{name}:")]
-        equal(own, list(range(rounds)), f"order of connection {name}")
+        assert own == list(range(rounds)), f"order of connection {name}"
     for words in lines:
         last[words[1]] = words[2]
     with server.client() as client:
         for key, value in last.items():
-            equal(client.call("GET", key), value.encode(), f"the last line of {key} is what it holds")
+            assert client.call("GET", key) == value.encode(), f"the last line of {key} is what it holds"
 
 
-@test
-def monitor_does_not_show_what_a_broken_watch_kept_from_running(house):
+def test_monitor_does_not_show_what_a_broken_watch_kept_from_running(house):
     server = house.common()
     with monitor(server) as watcher, server.client() as client, server.client() as other:
         for key in spread_keys(6):
@@ -202,13 +194,12 @@ def monitor_does_not_show_what_a_broken_watch_kept_from_running(house):
             other.call("SET", key, "other")
             client.call("MULTI")
             client.call("SET", key, "mine")
-            equal(client.call("EXEC"), None)
+            assert client.call("EXEC") is None
             lines = [words.split('"')[1] for _, words in shown(watcher, 4)]
-            equal(lines, ["WATCH", "SET", "MULTI", "EXEC"])
+            assert lines == ["WATCH", "SET", "MULTI", "EXEC"]
 
 
-@test
-def asking_does_not_use_up_memory(house):
+def test_asking_does_not_use_up_memory(house):
     server = house.common()
     with server.client() as client:
         def used():
@@ -220,11 +211,10 @@ def asking_does_not_use_up_memory(house):
         before = used()
         for _ in range(300):
             client.must("INFO")
-        true(used() - before < 200_000, f"used_memory after many INFO: {before} -> {used()}")
+        assert used() - before < 200_000, f"used_memory after many INFO: {before} -> {used()}"
 
 
-@test
-def the_slow_log_bears_the_clients_address_and_name_whichever_core_ran_the_command(house):
+def test_the_slow_log_bears_the_clients_address_and_name_whichever_core_ran_the_command(house):
     server = house.common()
     with server.client() as client:
         peer = b"%s:%d" % (client.socket.getsockname()[0].encode(), client.socket.getsockname()[1])
@@ -239,10 +229,10 @@ def the_slow_log_bears_the_clients_address_and_name_whichever_core_ran_the_comma
         client.must("CONFIG", "SET", "slowlog-log-slower-than", "10000")
         entries = client.must("SLOWLOG", "GET", "1000")
         for entry in entries:
-            equal(entry[4:6], [peer, b"slowpoke"], f"entry {entry[3]}")
+            assert entry[4:6] == [peer, b"slowpoke"], f"entry {entry[3]}"
         names = [entry[3][0] for entry in entries]
-        equal((names.count(b"SET"), names.count(b"GET"), names.count(b"KEYS"), names.count(b"MGET")), (20, 20, 1, 1))
-        true(b"EXEC" not in names, "EXEC is not in the slow log, its commands are")
+        assert (names.count(b"SET"), names.count(b"GET"), names.count(b"KEYS"), names.count(b"MGET")) == (20, 20, 1, 1)
+        assert b"EXEC" not in names, "EXEC is not in the slow log, its commands are"
 
 
 def session(client):
@@ -255,8 +245,7 @@ def session(client):
     return found
 
 
-@test
-def hotkeys_names_the_keys_that_cost_most_while_it_runs(house):
+def test_hotkeys_names_the_keys_that_cost_most_while_it_runs(house):
     with house.server() as server, server.client() as client, server.client() as other:
         client.must("SET", "before", "x" * 10_000)
         client.must("HOTKEYS", "START", "METRICS", 2, "CPU", "NET", "COUNT", 5)
@@ -272,35 +261,33 @@ def hotkeys_names_the_keys_that_cost_most_while_it_runs(house):
         client.must("EXEC")
         client.must("EVAL", "return redis.call('SET', KEYS[1], ARGV[1])", 1, "in:script", value * 500)
         found = session(client)
-        equal((found[b"tracking-active"], found[b"sample-ratio"], found[b"selected-slots"]), (1, 1, [[0, 16383]]))
-        equal(next(iter(found[b"by-cpu-time-us"])), b"list", "the most work")
+        assert (found[b"tracking-active"], found[b"sample-ratio"], found[b"selected-slots"]) == (1, 1, [[0, 16383]])
+        assert next(iter(found[b"by-cpu-time-us"])) == b"list", "the most work"
         by_bytes = found[b"by-net-bytes"]
-        equal(list(by_bytes)[:2], [b"in:script", b"in:exec"])
-        equal(set(list(by_bytes)[2:]), {b"{x}a", b"{y}b", b"list"}, "the rest of five")
-        true(by_bytes[b"in:exec"] - 400_000 in range(100), by_bytes)
-        true(sum(by_bytes.values()) <= found[b"total-net-bytes"] == found[b"net-bytes-all-commands-all-slots"], found)
+        assert list(by_bytes)[:2] == [b"in:script", b"in:exec"]
+        assert set(list(by_bytes)[2:]) == {b"{x}a", b"{y}b", b"list"}, "the rest of five"
+        assert by_bytes[b"in:exec"] - 400_000 in range(100), by_bytes
+        assert sum(by_bytes.values()) <= found[b"total-net-bytes"] == found[b"net-bytes-all-commands-all-slots"], found
         client.must("HOTKEYS", "STOP")
         client.must("SET", "after", value * 1000)
         again = session(client)
-        equal((again[b"tracking-active"], again[b"by-net-bytes"]), (0, by_bytes))
+        assert (again[b"tracking-active"], again[b"by-net-bytes"]) == (0, by_bytes)
         client.must("HOTKEYS", "RESET")
-        equal(client.call("HOTKEYS", "GET"), None)
+        assert client.call("HOTKEYS", "GET") is None
 
 
-@test
-def a_session_of_hotkeys_ends_by_itself(house):
+def test_a_session_of_hotkeys_ends_by_itself(house):
     with house.server() as server, server.client() as client:
         client.must("HOTKEYS", "START", "METRICS", 1, "NET", "DURATION", 1, "SAMPLE", 10)
         wait_until(lambda: session(client)[b"tracking-active"] == 0, 10, "its end")
         client.must("SET", "key", "value")
         found = session(client)
-        equal((found[b"collection-duration-ms"], found[b"by-net-bytes"]), (1000, {}))
-        true(b"by-cpu-time-us" not in found and found[b"sample-ratio"] == 10, found)
+        assert (found[b"collection-duration-ms"], found[b"by-net-bytes"]) == (1000, {})
+        assert b"by-cpu-time-us" not in found and found[b"sample-ratio"] == 10, found
         client.must("HOTKEYS", "START", "METRICS", 1, "CPU")
 
 
-@test
-def a_command_that_every_shard_answers_for_itself_counts_once(house):
+def test_a_command_that_every_shard_answers_for_itself_counts_once(house):
     server = house.common()
     with server.client() as client:
         client.must("CONFIG", "RESETSTAT")
@@ -310,59 +297,56 @@ def a_command_that_every_shard_answers_for_itself_counts_once(house):
         stats = client.must("INFO", "commandstats").decode()
         for name in ("keys", "dbsize", "config|resetstat"):
             calls = int(re.search(rf"cmdstat_{re.escape(name)}:calls=(\d+)", stats)[1])
-            equal(calls, 1 if name.startswith("config") else 5, name)
+            assert calls == (1 if name.startswith("config") else 5), name
 
 
 # --- what is held back ------------------------------------------------------------------------------------------------
 
-@test
-def debug_sleep_makes_the_whole_server_unresponsive(house):
+def test_debug_sleep_makes_the_whole_server_unresponsive(house):
     with house.server("--enable-debug-command", "yes") as server:
         others = [server.client() for _ in range(2 * house.shards)]  # clients of every core
         with server.client() as sleeper:
             for key, other in zip(spread_keys(len(others)), others):
-                equal(other.call("SET", key, "v"), b"OK")
+                assert other.call("SET", key, "v") == b"OK"
             began = time.monotonic()
             sleeper.send("DEBUG", "SLEEP", "0.6")
             time.sleep(0.15)
             for other in others:
                 other.send("PING")
             for other in others:
-                equal(other.read()[0].value(), b"PONG")
-                true(time.monotonic() - began > 0.5, "nobody is served meanwhile")
-            equal(sleeper.read()[0].value(), b"OK")
+                assert other.read()[0].value() == b"PONG"
+                assert time.monotonic() - began > 0.5, "nobody is served meanwhile"
+            assert sleeper.read()[0].value() == b"OK"
             took = time.monotonic() - began
-            true(0.6 <= took < 5, f"it took {took} s")
+            assert 0.6 <= took < 5, f"it took {took} s"
             stats = sleeper.must("INFO", "commandstats").decode()
             counted = int(re.search(r"cmdstat_debug:calls=1,usec=(\d+)", stats)[1])
-            true(counted >= 590_000, f"its time is counted, but as {counted} us")  # by the cycle counter, scaled
+            assert counted >= 590_000, f"its time is counted, but as {counted} us"  # by the cycle counter, scaled
         for other in others:
             other.close()
 
 
-@test
-def an_exec_that_is_refused_says_so_and_ends_the_transaction(house):
+def test_an_exec_that_is_refused_says_so_and_ends_the_transaction(house):
     aborted = b"EXECABORT Transaction discarded because of: "
     with house.server() as server, server.client() as client, server.client() as boss:
         client.must("SUBSCRIBE", "channel")
-        equal(client.call("EXEC"), aborted + b"Can't execute 'exec': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT"
+        assert client.call("EXEC") == (aborted + b"Can't execute 'exec': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT"
                                              b" / RESET are allowed in this context")
         client.must("RESET")
         boss.must("ACL", "SETUSER", "u", "on", "nopass", "+@all", "-exec", "~*")
         client.must("AUTH", "u", "x")
         denied = b"NOPERM User u has no permissions to run the 'exec' command"
-        equal(client.call("EXEC"), aborted + denied)
+        assert client.call("EXEC") == aborted + denied
         client.must("MULTI")
-        equal(client.call("INCR", "k"), b"QUEUED")
-        equal(client.call("EXEC"), aborted + denied)
-        equal(client.call("PING"), b"PONG", "nothing is queued any more")
+        assert client.call("INCR", "k") == b"QUEUED"
+        assert client.call("EXEC") == aborted + denied
+        assert client.call("PING") == b"PONG", "nothing is queued any more"
         boss.must("CONFIG", "SET", "requirepass", "x")
         with server.client() as stranger:
-            equal(stranger.call("EXEC"), aborted + b"NOAUTH Authentication required.")
+            assert stranger.call("EXEC") == aborted + b"NOAUTH Authentication required."
 
 
-@test
-def client_reply_within_exec_silences_what_follows_it(house):
+def test_client_reply_within_exec_silences_what_follows_it(house):
     server = house.common()
     keys = spread_keys(3)
 
@@ -371,10 +355,10 @@ def client_reply_within_exec_silences_what_follows_it(house):
         with server.client() as client:
             client.must("MSET", keys[0], "0", keys[1], "1", keys[2], "2")
             client.send("MULTI")
-            equal(client.read()[0].value(), b"OK")
+            assert client.read()[0].value() == b"OK"
             for command in commands:
                 client.send(*command)
-                equal(client.read()[0].value(), b"QUEUED")
+                assert client.read()[0].value() == b"QUEUED"
             client.send_raw(support.encode("EXEC") + support.encode("GET", keys[2]) + support.encode("ECHO", "end"))
             time.sleep(0.2)
             return client.socket.recv(1 << 16)
@@ -383,36 +367,34 @@ def client_reply_within_exec_silences_what_follows_it(house):
     off, on, skip = [("CLIENT", "REPLY", word) for word in ("OFF", "ON", "SKIP")]
     value = [b"$1\r\n%d\r\n" % number for number in range(3)]
     end = value[2] + b"$3\r\nend\r\n"
-    equal(raw(get[0], on, get[1]), b"*3\r\n" + value[0] + b"+OK\r\n" + value[1] + end)
-    equal(raw(get[0], off, get[1], on, get[2]), b"*5\r\n" + value[0] + b"+OK\r\n" + value[2] + end)
-    equal(raw(get[0], skip, get[1]), b"*3\r\n" + value[0] + value[1] + b"$3\r\nend\r\n", "SKIP is for the next command")
+    assert raw(get[0], on, get[1]) == b"*3\r\n" + value[0] + b"+OK\r\n" + value[1] + end
+    assert raw(get[0], off, get[1], on, get[2]) == b"*5\r\n" + value[0] + b"+OK\r\n" + value[2] + end
+    assert raw(get[0], skip, get[1]) == b"*3\r\n" + value[0] + value[1] + b"$3\r\nend\r\n", "SKIP is for the next command"
     with server.client() as client:
         client.send_raw(b"".join(support.encode(*words) for words in
                                  [("CLIENT", "REPLY", "OFF"), ("MULTI",), get[0], on, get[1], ("EXEC",)]))
         time.sleep(0.2)
-        equal(client.socket.recv(1 << 16), b"+OK\r\n" + value[1], "the array's header fell into the silence")
+        assert client.socket.recv(1 << 16) == b"+OK\r\n" + value[1], "the array's header fell into the silence"
 
 
 # --- whether it tells the truth ---------------------------------------------------------------------------------------
 
-@test
-def tools_that_put_back_what_config_get_gave_are_not_refused_for_our_directives(house):
+def test_tools_that_put_back_what_config_get_gave_are_not_refused_for_our_directives(house):
     server = house.common()
     with server.client() as client:
         for name in ("shards", "pin", "io-backend", "borrow", "pipeline-order"):
             value = client.must("CONFIG", "GET", name)[1]
-            equal(client.call("CONFIG", "SET", name, value), b"OK", name)
+            assert client.call("CONFIG", "SET", name, value) == b"OK", name
         wrong = client.call("CONFIG", "SET", "shards", str(house.shards + 1))
-        true(isinstance(wrong, ErrorReply) and b"immutable" in wrong, wrong)
+        assert isinstance(wrong, ErrorReply) and b"immutable" in wrong, wrong
 
 
-@test
-def client_list_counts_the_request_that_asks(house):
+def test_client_list_counts_the_request_that_asks(house):
     server = house.common()
     with server.client() as client:
         line = client.must("CLIENT", "LIST", "ID", client.must("CLIENT", "ID")).decode()
         length = len(support.encode("CLIENT", "LIST", "ID", re.search(r"id=(\d+)", line)[1]))
-        true(f" qbuf={length} " in line, line)
+        assert f" qbuf={length} " in line, line
         wait_until(lambda: f" qbuf={len(support.encode('CLIENT', 'INFO'))} " in client.must("CLIENT", "INFO").decode(),
                    2, "qbuf of CLIENT INFO")
 

@@ -32,7 +32,7 @@ def test(function):
 def run(*command, **options):
     """Runs a program to its end; what it said is the reason where it failed."""
     done = subprocess.run(command, capture_output=True, text=True, timeout=300, **options)
-    equal(done.returncode, 0, f"{' '.join(map(str, command))}: {(done.stdout + done.stderr)[-800:]}")
+    assert done.returncode == 0, f"{' '.join(map(str, command))}: {(done.stdout + done.stderr)[-800:]}"
     return done.stdout
 
 
@@ -111,14 +111,13 @@ def newer(package, directory):
     return made
 
 
-@test
-def the_package_keeps_data_and_configuration_until_it_is_purged(house):
+def test_the_package_keeps_data_and_configuration_until_it_is_purged(house):
     if os.geteuid() != 0 or shutil.which("dpkg-deb") is None:
         return "it takes root and dpkg"
     program = Path(house.options.slotwise or support.default_slotwise()).resolve()
     made = run(str(ROOT / "tools" / "package.sh"), "--program", str(program.parent)).split()
     package = next(ROOT / name for name in made if name.endswith(".deb"))
-    true("libssl" in run("dpkg-deb", "--field", str(package), "Depends"), "the package depends on OpenSSL")
+    assert "libssl" in run("dpkg-deb", "--field", str(package), "Depends"), "the package depends on OpenSSL"
     with ExitStack() as stack:
         try:
             root = Root(stack)
@@ -131,20 +130,19 @@ def the_package_keeps_data_and_configuration_until_it_is_purged(house):
             client.must("SET", "key", "value")
             client.must("CONFIG", "SET", "maxmemory", "100mb")
             client.must("CONFIG", "REWRITE")
-        true((data / "dump.rdb").exists(), "the data is where a service keeps it")
+        assert (data / "dump.rdb").exists(), "the data is where a service keeps it"
         root.install(newer(package, root.dir))
-        true("maxmemory 100mb" in settings.read_text(), "an upgrade keeps the configuration")
+        assert "maxmemory 100mb" in settings.read_text(), "an upgrade keeps the configuration"
         with Service(root, support.free_port(), house.shards) as service, service.client() as client:
-            equal(client.call("GET", "key"), b"value", "after the upgrade")
-            equal(client.must("CONFIG", "GET", "maxmemory")[1], b"104857600")
+            assert client.call("GET", "key") == b"value", "after the upgrade"
+            assert client.must("CONFIG", "GET", "maxmemory")[1] == b"104857600"
         root.run("dpkg", "--purge", "slotwise")
         for left in (settings.parent, data, root.path / "usr" / "bin" / "slotwise"):
-            true(not left.exists(), f"{left} is gone")
+            assert not left.exists(), f"{left} is gone"
     return None
 
 
-@test
-def the_tarball_runs_with_its_own_libraries(house):
+def test_the_tarball_runs_with_its_own_libraries(house):
     program = Path(house.options.slotwise or support.default_slotwise()).resolve()
     made = run(str(ROOT / "tools" / "package.sh"), "--program", str(program.parent)).split()
     tarball = next(ROOT / name for name in made if name.endswith(".tar.gz"))
@@ -158,7 +156,7 @@ def the_tarball_runs_with_its_own_libraries(house):
                                    stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
         try:
             def answers():
-                equal(process.poll(), None, "the server's status")
+                assert process.poll() is None, "the server's status"
                 try:
                     with support.Client(("127.0.0.1", port), timeout=20) as client:
                         return client.call("PING") == b"PONG"
@@ -166,10 +164,10 @@ def the_tarball_runs_with_its_own_libraries(house):
                     return False
             wait_until(answers, 30, "the first answer")
             with tls_kit.TlsClient(tls_port, tls_kit.context(directory, "server")) as client:
-                equal(client.call("PING"), b"PONG", "over TLS")
+                assert client.call("PING") == b"PONG", "over TLS"
             loaded = {line.split()[-1] for line in Path(f"/proc/{process.pid}/maps").read_text().splitlines() if ".so" in line}
-            true(loaded, "the server loads libraries")
-            equal([library for library in loaded if not library.startswith(str(place))], [], "libraries of the system")
+            assert loaded, "the server loads libraries"
+            assert [library for library in loaded if not library.startswith(str(place))] == [], "libraries of the system"
         finally:
             process.terminate()
             process.wait(60)

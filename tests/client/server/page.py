@@ -89,12 +89,12 @@ class Browser:
         while True:
             while b"\0" not in self.buffer:
                 piece = os.read(self.replies, 1 << 20)
-                true(piece, "chromium has ended")
+                assert piece, "chromium has ended"
                 self.buffer += piece
             one, self.buffer = self.buffer.split(b"\0", 1)
             reply = json.loads(one)
             if reply.get("id") == self.number:
-                true("error" not in reply, f"{method}: {reply.get('error')}")
+                assert "error" not in reply, f"{method}: {reply.get('error')}"
                 return reply["result"]
 
     def show(self, port, size=WIDE, dark=False):
@@ -108,7 +108,7 @@ class Browser:
     def value(self, expression):
         """What an expression gives in the page."""
         result = self.ask("Runtime.evaluate", expression=expression, awaitPromise=True, returnByValue=True)
-        true("exceptionDetails" not in result, f"{expression}: {result.get('exceptionDetails')}")
+        assert "exceptionDetails" not in result, f"{expression}: {result.get('exceptionDetails')}"
         return result["result"].get("value")
 
     def text(self):
@@ -120,7 +120,7 @@ class Browser:
 
     def picture(self, name):
         """Leaves a picture of the whole page, and sees that nothing is wider than the screen."""
-        true(self.value("document.documentElement.scrollWidth <= innerWidth"), "the page is wider than the screen")
+        assert self.value("document.documentElement.scrollWidth <= innerWidth"), "the page is wider than the screen"
         if "SHOTS" in os.environ:
             shot = self.ask("Page.captureScreenshot", format="png", captureBeyondViewport=True)
             Path(os.environ["SHOTS"], f"{name}.png").write_bytes(base64.b64decode(shot["data"]))
@@ -202,8 +202,7 @@ def load(server, hot="user:1000"):
             thread.join(20)
 
 
-@test
-def an_empty_server_has_a_readable_page(house):
+def test_an_empty_server_has_a_readable_page(house):
     with site(house) as (_, port), opened() as browser:
         browser.show(port)
         time.sleep(2)
@@ -212,8 +211,7 @@ def an_empty_server_has_a_readable_page(house):
         browser.picture("empty-phone-dark")
 
 
-@test
-def a_page_under_load_names_what_is_busy(house):
+def test_a_page_under_load_names_what_is_busy(house):
     with site(house, "--slowlog-log-slower-than", "500", "--maxmemory", "64mb") as (server, port), load(server), opened() as browser:
         browser.show(port)
         browser.wait_for("user:1000")
@@ -222,15 +220,14 @@ def a_page_under_load_names_what_is_busy(house):
         browser.value("document.getElementById('slow').click(); document.getElementById('who').click()")
         browser.wait_for("worker-1")
         browser.picture("load")
-        equal(browser.value("document.querySelectorAll('#cores > div').length"), house.shards)
+        assert browser.value("document.querySelectorAll('#cores > div').length") == house.shards
         for name, size, dark in (("load-dark", WIDE, True), ("load-phone", PHONE, False)):
             browser.show(port, size, dark)
             browser.wait_for("zadd")
             browser.picture(name)
 
 
-@test
-def hostile_names_stay_text(house):
+def test_hostile_names_stay_text(house):
     with site(house, "--slowlog-log-slower-than", "0") as (server, port), server.client() as client, opened() as browser:
         client.must("CLIENT", "SETNAME", HOSTILE.replace(" ", "/"))
 
@@ -240,16 +237,15 @@ def hostile_names_stay_text(house):
         browser.wait_for(HOSTILE, ask)
         browser.value("document.getElementById('slow').click(); document.getElementById('who').click()")
         browser.wait_for(HOSTILE.replace(" ", "/"))
-        equal(browser.value("document.querySelectorAll('img').length"), 0)
-        equal(browser.value("document.title"), "Slotwise")
+        assert browser.value("document.querySelectorAll('img').length") == 0
+        assert browser.value("document.title") == "Slotwise"
         browser.picture("hostile")
         browser.show(port, PHONE)
         browser.wait_for(HOSTILE, ask)
         browser.picture("hostile-phone")
 
 
-@test
-def a_primary_and_its_replica_show_each_other(house):
+def test_a_primary_and_its_replica_show_each_other(house):
     with site(house) as (primary, port), site(house, "--replicaof", f"127.0.0.1 {primary.port}") as (replica, other), load(primary), \
             opened() as browser:
         browser.show(port)
@@ -261,18 +257,16 @@ def a_primary_and_its_replica_show_each_other(house):
         browser.picture("replica")
 
 
-@test
-def many_cores_are_all_in_sight(house):
+def test_many_cores_are_all_in_sight(house):
     with site(house, "--shards", "48") as (_, port), opened() as browser:
         browser.show(port, PHONE)
         browser.wait_for("the busiest is core")
-        equal(browser.value("document.querySelectorAll('#cores > div').length"), 48)
-        true(browser.value("(cores => cores.scrollWidth <= cores.clientWidth)(document.getElementById('cores'))"), "some are out of sight")
+        assert browser.value("document.querySelectorAll('#cores > div').length") == 48
+        assert browser.value("(cores => cores.scrollWidth <= cores.clientWidth)(document.getElementById('cores'))"), "some are out of sight"
         browser.picture("many-cores")
 
 
-@test
-def a_cluster_shows_its_nodes_and_slots(house):
+def test_a_cluster_shows_its_nodes_and_slots(house):
     cluster = ("--cluster-enabled", "yes", "--cluster-node-timeout", "5000")
     with site(house, *cluster) as (one, port), site(house, *cluster) as (two, _), site(house, *cluster) as (three, _), opened() as browser:
         slots = [(0, 5460), (5461, 10922), (10923, 16383)]
@@ -290,8 +284,7 @@ def a_cluster_shows_its_nodes_and_slots(house):
         browser.picture("cluster-phone")
 
 
-@test
-def loading_shows_how_far_it_is(house):
+def test_loading_shows_how_far_it_is(house):
     with tempfile.TemporaryDirectory(dir=support.scratch_root()) as folder:
         files = ("--dir", folder, "--appendonly", "yes")
         with site(house, *files) as (server, _), server.client() as client:

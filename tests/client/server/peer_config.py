@@ -53,7 +53,7 @@ def every_directive_and_enum_value_is_accepted(options):
     for path in (options.redis, options.valkey):
         with with_files(redis(path), ADMIN) as peer, ours(options, full_config(peer)) as server, peer.client() as theirs, server.client() as client:
             directives = all_directives(peer, theirs)
-            same([name for name in directives if not client.must("CONFIG", "GET", name)], [], "unknown directives")
+            assert [name for name in directives if not client.must("CONFIG", "GET", name)] == [], "unknown directives"
             tried, refused = 0, set()
             for name, current in directives.items():
                 if not current[:1].isalpha():
@@ -68,7 +68,7 @@ def every_directive_and_enum_value_is_accepted(options):
                         refused.add((name, value))
                     client.must("CONFIG", "SET", name, current)
             assert tried > 50, tried
-            same(refused - {(b"tls-auth-clients-user", b"URI")}, set(), "refused values")
+            assert refused - {(b"tls-auth-clients-user", b"URI")} == set(), "refused values"
 
 
 def newer_values_survive_a_rewrite(options):
@@ -77,9 +77,9 @@ def newer_values_survive_a_rewrite(options):
         "slot-migration-max-failover-repl-bytes 1mb", "shutdown-on-sigterm safe failover", 'rename-command ARSET ""', "cluster-databases 4",
     ]
     with ours(options, ADMIN + "\n".join(lines)) as server:
-        same(set(lines) - set(full_config(server).splitlines()), set(), "lost lines")
+        assert set(lines) - set(full_config(server).splitlines()) == set(), "lost lines"
         first = Path(server.log_path).read_text().splitlines()[0]
-        same(list(json.loads(first)), ["pid", "role", "timestamp", "level", "message"], "fields of a log line")
+        assert list(json.loads(first)) == ["pid", "role", "timestamp", "level", "message"], "fields of a log line"
 
 
 def typos_and_missing_features_stop_the_startup(options):
@@ -100,7 +100,7 @@ def slot_stats_report_the_selected_metrics(options):
         client.must("CLUSTER", "ADDSLOTS", 0)
         for value, metrics in [("no", []), ("cpu", [b"cpu-usec"]), ("net", [b"network-bytes-in", b"network-bytes-out"])]:
             client.must("CONFIG", "SET", "cluster-slot-stats-enabled", value)
-            same(client.must("CLUSTER", "SLOT-STATS", "SLOTSRANGE", 0, 0)[0][1][::2], [b"key-count", *metrics], value)
+            assert client.must("CLUSTER", "SLOT-STATS", "SLOTSRANGE", 0, 0)[0][1][::2] == [b"key-count", *metrics], value
 
 
 def config_get_can_be_written_back(options):
@@ -112,9 +112,9 @@ def config_get_can_be_written_back(options):
             before = all_directives(server, client)
             settable = [pair for pair in before.items() if pair[0] not in immutable]
             assert len(settable) > 200, len(settable)
-            same([reply for pair in settable if (reply := client.call("CONFIG", "SET", *pair)) != b"OK"], [], "one by one")
+            assert [reply for pair in settable if (reply := client.call("CONFIG", "SET", *pair)) != b"OK"] == [], "one by one"
             client.must("CONFIG", "SET", *(word for pair in settable for word in pair))
-            same(all_directives(server, client), before, "values")
+            assert all_directives(server, client) == before, "values"
             assert b"immutable" in client.call("CONFIG", "SET", "compat-version", "7.2")
 
 
@@ -131,20 +131,20 @@ def every_acl_name_is_accepted_and_kept(options):
             for server, save, file in [(ours(options, acl=text), "ACL SAVE", "users.acl"), (ours(options, text), "CONFIG REWRITE", "server.conf")]:
                 with server, server.client() as client:
                     for command in ("ACL LIST", "ACL GETUSER allowed", "ACL GETUSER denied"):
-                        same(client.must(*command.split()), theirs.must(*command.split()), command)
+                        assert client.must(*command.split()) == theirs.must(*command.split()), command
                     Path(server.dir, file).write_text("")
                     client.must(*save.split())
                     lost = set(text.splitlines()) - set(Path(server.dir, file).read_text().splitlines())
-                    same([line for line in lost if not line.startswith("user default")], [], save)
+                    assert [line for line in lost if not line.startswith("user default")] == [], save
 
 
 def rules_about_missing_commands_grant_nothing(options):
     rules = "+@array +@json +@search +@bloom +@cuckoo +@cms +@topk +@tdigest +@timeseries +json.get +ft.config -ft.config|set +script|show"
     with ours(options, acl=f"# A comment.\nuser app on ~* {rules}") as server, server.client() as client:
-        same(pairs(client.must("ACL", "GETUSER", "app"))[b"commands"].decode(), "-@all " + rules, "rules")
+        assert pairs(client.must("ACL", "GETUSER", "app"))[b"commands"].decode() == "-@all " + rules, "rules"
         for command in ("GET k", "PING", "SCRIPT FLUSH"):
             assert b"no permissions" in client.must("ACL", "DRYRUN", "app", *command.split()), command
-        same(client.must("ACL", "CAT", "array"), [], "commands of a missing category")
+        assert client.must("ACL", "CAT", "array") == [], "commands of a missing category"
         for typo in ("-vad", "-@jsno", "+ft.serach", "+cluster|migratio", "+ft.config|sett", "alldb"):
             assert isinstance(client.call("ACL", "SETUSER", "app", typo), ErrorReply), typo
 
@@ -168,24 +168,24 @@ def database_rules_work_as_in_valkey(options):
                 replies += [(line, client.call(*line.split())) for line in script]
                 assert client.call("SET", "a", 1).startswith(b"NOPERM")
                 transcripts.append(replies)
-        same([pair for pair in zip(*transcripts, strict=True) if pair[0] != pair[1]], [], "replies")
+        assert [pair for pair in zip(*transcripts, strict=True) if pair[0] != pair[1]] == [], "replies"
 
 
 def database_rules_cover_indirect_access(options):
     with ours(options, "user u on nopass ~* &* +@all db=1,99") as server, server.client() as admin, server.client() as client:
         admin.must("SET", "secret", "x")
         client.must("AUTH", "u", "x")
-        same(client.pipeline([("GET", f"key:{n}") for n in range(40)]), [NO_DATABASE] * 40, "a pipeline")
+        assert client.pipeline([("GET", f"key:{n}") for n in range(40)]) == [NO_DATABASE] * 40, "a pipeline"
         for line in ("MOVE secret 1", "COPY secret copy DB 1", "SCAN 0", "RANDOMKEY", "MEMORY USAGE secret"):
-            same(client.call(*line.split()), NO_DATABASE, line)
-        same(client.transaction([("SELECT", 99), ("GET", "secret")])[1], NO_DATABASE, "after a SELECT that fails")
+            assert client.call(*line.split()) == NO_DATABASE, line
+        assert client.transaction([("SELECT", 99), ("GET", "secret")])[1] == NO_DATABASE, "after a SELECT that fails"
         client.must("SELECT", 1)
         for line in ("COPY a b REPLACE DB 0", "COPY a b DB 1 DB 0"):
-            same(client.call(*line.split()), NO_DATABASE, line)
+            assert client.call(*line.split()) == NO_DATABASE, line
         client.pipeline([("MULTI",), ("SET", "a", 1)])
         admin.must("ACL", "SETUSER", "u", "resetdbs")
-        same(client.call("EXEC"), [NO_DATABASE], "after the rule has changed")
-        same(pairs(admin.must("ACL", "LOG", 1)[0])[b"reason"], b"database", "ACL LOG")
+        assert client.call("EXEC") == [NO_DATABASE], "after the rule has changed"
+        assert pairs(admin.must("ACL", "LOG", 1)[0])[b"reason"] == b"database", "ACL LOG"
         assert b"acl_access_denied_db:49\r\n" in admin.must("INFO", "stats")
 
 

@@ -54,9 +54,9 @@ def overwritten_and_type_changed_match_redis(options):
             found[shards] = events_of(server, payload)
     with redis(options.redis) as peer:
         wanted = events_of(peer, payload)
-    same(wanted["SET k 1", "list"], [b"overwritten", b"type_changed", b"set"], "events of Redis")
+    assert wanted["SET k 1", "list"] == [b"overwritten", b"type_changed", b"set"], "events of Redis"
     for shards, events in found.items():
-        same({case: (events[case], wanted[case]) for case in wanted if events[case] != wanted[case]}, {}, f"{shards} shards")
+        assert {case: (events[case], wanted[case]) for case in wanted if events[case] != wanted[case]} == {}, f"{shards} shards"
 
 
 def random_write(rng):
@@ -120,7 +120,7 @@ def client_fields_match_redis(options):
         return seen
 
     with redis(options.redis) as peer, slotwise(options.slotwise, options.shards) as server:
-        same(transcript(server), transcript(peer), "fields")
+        assert transcript(server) == transcript(peer), "fields"
 
 
 def a_replica_counts_its_sync_attempts(options):

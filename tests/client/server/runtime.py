@@ -29,7 +29,6 @@ import support
 from support import ErrorReply, encode, wait_until
 
 TESTS = []
-MEGABYTE = 1 << 20
 
 
 def test(function):
@@ -82,102 +81,9 @@ def true(condition, what):
         raise AssertionError(what)
 
 
-def read_exactly(sock, count):
-    """`count` bytes; fewer when the other side closes."""
-    parts, left = [], count
-    while left > 0:
-        data = sock.recv(min(left, 1 << 20))
-        if not data:
-            break
-        parts.append(data)
-        left -= len(data)
-    return b"".join(parts)
-
-
-def read_to_end(sock, seconds=10.0):
-    """Everything until the server closes; a reset counts as the end."""
-    sock.settimeout(seconds)
-    parts = []
-    try:
-        while data := sock.recv(1 << 20):
-            parts.append(data)
-    except ConnectionError:
-        pass
-    return b"".join(parts)
-
-
-def connect(server, **options):
-    sock = socket.create_connection(("127.0.0.1", server.port), timeout=options.pop("timeout", 30))
-    sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-    return sock
-
-
-def exchange(server, data, seconds=10.0):
-    """Writes, then reads until the server closes."""
-    with connect(server) as sock:
-        sock.sendall(data)
-        return read_to_end(sock, seconds)
-
-
-def resident_bytes(pid):
-    return int(Path(f"/proc/{pid}/statm").read_text().split()[1]) * resource.getpagesize()
-
-
-def open_files(pid):
-    return len(os.listdir(f"/proc/{pid}/fd"))
-
-
-def cpu_seconds(pid):
-    """CPU time of all threads so far, by the scheduler's own exact count."""
-    return sum(int(text.split()[0]) for text in support.of_threads(pid, "schedstat")) / 1e9
-
-
-def idle_share(pid, seconds):
-    """Share of one core that the server uses over some seconds."""
-    before, start = cpu_seconds(pid), time.monotonic()
-    time.sleep(seconds)
-    return (cpu_seconds(pid) - before) / (time.monotonic() - start)
-
-
-def usual_idle_share(pid, enough):
-    """The least share of several windows, or the first that is enough: beside other work a core pays more for each wake-up."""
-    shares = []
-    while len(shares) < 5 and min(shares, default=1.0) >= enough:
-        shares.append(idle_share(pid, 3))
-    return min(shares)
-
-
-def quiet_again(server, cores_share=0.01, what="the server"):
-    """The server answers on new connections, does nothing by itself, and ends within a second of SIGTERM."""
-    for _ in range(8):
-        with server.client() as client:
-            equal(client.call("PING"), b"PONG", f"{what} answers")
-            for n in range(20):
-                equal(client.call("SET", f"after:{n}", n), b"OK", f"{what} writes")
-            equal(client.call("MGET", *(f"after:{n}" for n in range(20))),
-                  [b"%d" % n for n in range(20)], f"{what} reads several")
-    cores = len(threads_of(server.pid))
-    wait_until(lambda: idle_share(server.pid, 0.5) < cores_share * cores, 10, f"{what} to become idle")
-
-
-def threads_of(pid):
-    return sorted({name for name in support.of_threads(pid, "comm") if re.fullmatch(r"shard-\d+|control", name)})
-
-
-def terminate(server, number=signal.SIGTERM, seconds=10.0):
-    """Ends the server by a signal; gives its exit status and how long it took."""
-    start = time.monotonic()
-    server.process.send_signal(number)
-    status = server.process.wait(seconds + 10)
-    took = time.monotonic() - start
-    true(took < seconds, f"the end took {took:.2f} s")
-    return status
-
-
 # --- many requests, few reads ------------------------------------------------------------------------------------------
 
-@test
-def replies_to_requests_written_before_the_first_read_all_come_in_order(house):
+def test_replies_to_requests_written_before_the_first_read_all_come_in_order(house):
     server = house.common()
     keys, total = 1000, 1_000_000 if house.full else 200_000
     values = [(b"%d." % n) * 400 for n in range(keys)]
@@ -191,13 +97,12 @@ def replies_to_requests_written_before_the_first_read_all_come_in_order(house):
             sock.sendall(requests)
         for round_number in range(total // keys):
             got = read_exactly(sock, len(expected))
-            true(got == expected, f"replies of round {round_number} are not those of the requests")
+            assert got == expected, f"replies of round {round_number} are not those of the requests"
     with server.client() as client:
-        equal(client.call("PING"), b"PONG")
+        assert client.call("PING") == b"PONG"
 
 
-@test
-def a_client_that_reads_slowly_gets_everything(house):
+def test_a_client_that_reads_slowly_gets_everything(house):
     server = house.common()
     with server.client() as client:
         client.call("SET", "v", b"y" * 10_000)
@@ -207,16 +112,15 @@ def a_client_that_reads_slowly_gets_everything(house):
         got, reads = 0, 0
         while got < total:
             data = sock.recv(65536)
-            true(data, "the server closed")
+            assert data, "the server closed"
             got += len(data)
             reads += 1
             if reads % 8 == 0:
                 time.sleep(0.005)
-        equal((sock.recv(100) if got == total else b"") or b"+PONG\r\n", b"+PONG\r\n")
+        assert ((sock.recv(100) if got == total else b"") or b"+PONG\r\n") == b"+PONG\r\n"
 
 
-@test
-def a_reply_larger_than_the_socket_takes_does_not_wait_for_the_clock(house):
+def test_a_reply_larger_than_the_socket_takes_does_not_wait_for_the_clock(house):
     server = house.common()
 
     def busy():
@@ -235,7 +139,7 @@ def a_reply_larger_than_the_socket_takes_does_not_wait_for_the_clock(house):
 
     def fetch():
         client.send("GET", "v")
-        equal(len(read_exactly(client.socket, size + len(f"${size}\r\n\r\n"))), size + len(f"${size}\r\n\r\n"))
+        assert len(read_exactly(client.socket, size + len(f"${size}\r\n\r\n"))) == size + len(f"${size}\r\n\r\n")
 
     def fetch_many():
         client.send_raw(encode("GET", "v") * 1000)
@@ -246,14 +150,13 @@ def a_reply_larger_than_the_socket_takes_does_not_wait_for_the_clock(house):
         for size, most in ((40_000, 0.05), (1_000_000, 0.05), (10_000_000, 0.2)):
             client.call("SET", "v", b"y" * size)
             took = middle(15, fetch)
-            true(took < most, f"a reply of {size} bytes waited for {took:.3f} s")
+            assert took < most, f"a reply of {size} bytes waited for {took:.3f} s"
         client.call("SET", "v", b"y" * 1000)
         took = middle(15, fetch_many)
-        true(took < 0.05, f"1000 replies of 1000 bytes waited for {took:.3f} s")
+        assert took < 0.05, f"1000 replies of 1000 bytes waited for {took:.3f} s"
 
 
-@test
-def an_output_limit_closes_the_client_that_does_not_read(house):
+def test_an_output_limit_closes_the_client_that_does_not_read(house):
     with house.server("--client-output-buffer-limit", "normal 4mb 0 0") as server:
         with server.client() as client:
             client.call("SET", "v", b"y" * 100_000)
@@ -264,26 +167,24 @@ def an_output_limit_closes_the_client_that_does_not_read(house):
                 except ConnectionError:
                     pass
                 got = read_to_end(sock)
-            true(len(got) < 100 * MEGABYTE, f"the client got {len(got)} bytes")
+            assert len(got) < 100 * MEGABYTE, f"the client got {len(got)} bytes"
             wait_until(lambda: b"closed for overcoming of output buffer limits" in Path(server.log_path).read_bytes(),
                        5, "the log line")
-            equal(client.call("PING"), b"PONG")
-            true(resident_bytes(server.pid) < 150 * MEGABYTE, "the memory of unread replies is bounded")
+            assert client.call("PING") == b"PONG"
+            assert resident_bytes(server.pid) < 150 * MEGABYTE, "the memory of unread replies is bounded"
 
 
-@test
-def a_soft_output_limit_closes_after_its_time(house):
+def test_a_soft_output_limit_closes_after_its_time(house):
     with house.server("--client-output-buffer-limit", "normal 0 1mb 1") as server, server.client() as client:
         client.call("SET", "v", b"y" * 100_000)
         with connect(server) as sock:
             sock.sendall(encode("GET", "v") * 200)
             time.sleep(3)
             got = read_to_end(sock)
-            true(len(got) < 200 * 100_000, "the client was closed before it had everything")
+            assert len(got) < 200 * 100_000, "the client was closed before it had everything"
 
 
-@test
-def an_input_limit_closes_the_client_that_sends_too_much(house):
+def test_an_input_limit_closes_the_client_that_sends_too_much(house):
     with house.server("--client-query-buffer-limit", "1mb") as server, server.client() as client:
         with connect(server) as sock:
             try:
@@ -294,23 +195,21 @@ def an_input_limit_closes_the_client_that_sends_too_much(house):
                 raise AssertionError("the server read 10 MB of a request")
             except ConnectionError:
                 pass
-        equal(client.call("PING"), b"PONG")
+        assert client.call("PING") == b"PONG"
 
 
-@test
-def a_long_pipeline_is_not_an_oversized_request(house):
+def test_a_long_pipeline_is_not_an_oversized_request(house):
     with house.server("--client-query-buffer-limit", "1mb") as server:
         with server.client(timeout=60) as client:
             commands = [("SET", f"k:{n}", "v" * 50) for n in range(100_000)]
             sender = threading.Thread(target=client.send_raw, args=(b"".join(encode(*c) for c in commands),))
             sender.start()
             for _ in commands:
-                equal(client.read()[1], b"+OK\r\n")
+                assert client.read()[1] == b"+OK\r\n"
             sender.join()
 
 
-@test
-def announced_sizes_cost_nothing_until_bytes_come(house):
+def test_announced_sizes_cost_nothing_until_bytes_come(house):
     server = house.common()
     before = resident_bytes(server.pid)
     socks = []
@@ -321,30 +220,28 @@ def announced_sizes_cost_nothing_until_bytes_come(house):
         socks.append(sock)
     time.sleep(0.3)
     grown = resident_bytes(server.pid) - before
-    true(grown < 8 * MEGABYTE, f"200 announced requests took {grown} bytes")
+    assert grown < 8 * MEGABYTE, f"200 announced requests took {grown} bytes"
     for sock in socks:
         sock.close()
-    equal(exchange(server, b"*2147483648\r\n"), b"-ERR Protocol error: invalid multibulk length\r\n")
+    assert exchange(server, b"*2147483648\r\n") == b"-ERR Protocol error: invalid multibulk length\r\n"
 
 
-@test
-def a_bulk_above_proto_max_bulk_len_is_a_protocol_error(house):
+def test_a_bulk_above_proto_max_bulk_len_is_a_protocol_error(house):
     with house.server("--proto-max-bulk-len", "1mb") as server:
-        equal(exchange(server, b"*2\r\n$3\r\nGET\r\n$1048577\r\n"), b"-ERR Protocol error: invalid bulk length\r\n")
+        assert exchange(server, b"*2\r\n$3\r\nGET\r\n$1048577\r\n") == b"-ERR Protocol error: invalid bulk length\r\n"
         with server.client() as client:
-            equal(client.call("SET", "k", b"x" * MEGABYTE), b"OK")
+            assert client.call("SET", "k", b"x" * MEGABYTE) == b"OK"
 
 
-@test
-def huge_values_pass_between_shards_and_back(house):
+def test_huge_values_pass_between_shards_and_back(house):
     server = house.common()
     size = (100 if house.full else 30) * MEGABYTE
     with server.client(timeout=60) as client:
         for n in range(3):
             value = (b"%d" % n) * size
-            equal(client.call("SET", f"huge:{n}", value), b"OK")
-            equal(client.call("STRLEN", f"huge:{n}"), size)
-            true(client.call("GET", f"huge:{n}") == value, "the value came back changed")
+            assert client.call("SET", f"huge:{n}", value) == b"OK"
+            assert client.call("STRLEN", f"huge:{n}") == size
+            assert client.call("GET", f"huge:{n}") == value, "the value came back changed"
         for n in range(3):
             client.call("DEL", f"huge:{n}")
 
@@ -354,8 +251,7 @@ def long_text(size, seed):
     return random.Random(seed).randbytes(min(size, MEGABYTE)) * (size // MEGABYTE + 1)
 
 
-@test
-def long_values_arrive_whole_whichever_way_they_come_and_go(house):
+def test_long_values_arrive_whole_whichever_way_they_come_and_go(house):
     server = house.common()
     with server.client(timeout=60) as client:
         for size in (32 * 1024 - 1, 32 * 1024, 64 * 1024, 300_000, 3 * MEGABYTE + 1):
@@ -380,12 +276,11 @@ def long_values_arrive_whole_whichever_way_they_come_and_go(house):
             for command, expected in dialogue:
                 if expected != ():
                     found = client.read()[0].value()
-                    true(found == expected, f"{command[0]} with {size} bytes: {found!r:.100}")
+                    assert found == expected, f"{command[0]} with {size} bytes: {found!r:.100}"
             sender.join()
 
 
-@test
-def a_long_value_that_changes_while_it_is_sent_arrives_as_it_was(house):
+def test_a_long_value_that_changes_while_it_is_sent_arrives_as_it_was(house):
     server = house.common()
     size = 20 * MEGABYTE
     value = long_text(size, 3)[:size]
@@ -397,30 +292,28 @@ def a_long_value_that_changes_while_it_is_sent_arrives_as_it_was(house):
             first = reader.socket.recv(1000)  # the reply is under way, and more than the sockets hold
             client.must(*change)
             reader.buffer += first
-            true(reader.read()[0].value() == value, f"{change[0]} changed a reply under way")
+            assert reader.read()[0].value() == value, f"{change[0]} changed a reply under way"
             if change[0] == "SETRANGE":
-                true(client.must("GET", "long") == b"new" + value[3:], "the change was lost")
+                assert client.must("GET", "long") == b"new" + value[3:], "the change was lost"
 
 
-@test
-def a_long_request_waits_for_its_turn_as_any_other(house):
+def test_a_long_request_waits_for_its_turn_as_any_other(house):
     server = house.common()
     value = long_text(MEGABYTE, 4)[:MEGABYTE]
     with server.client(timeout=60) as client, server.client(timeout=60) as other:
         client.send_raw(encode("BLPOP", "long:none", 0) + encode("SET", "long", value) + encode("GET", "long"))
         time.sleep(0.05)
-        equal(other.call("EXISTS", "long"), 0)
-        equal(other.call("RPUSH", "long:none", "go"), 1)
-        equal(client.read()[0].value(), [b"long:none", b"go"])
-        equal(client.read()[0].value(), b"OK")
-        true(client.read()[0].value() == value, "the value came back changed")
+        assert other.call("EXISTS", "long") == 0
+        assert other.call("RPUSH", "long:none", "go") == 1
+        assert client.read()[0].value() == [b"long:none", b"go"]
+        assert client.read()[0].value() == b"OK"
+        assert client.read()[0].value() == value, "the value came back changed"
         other.must("CLIENT", "PAUSE", 200, "WRITE")
-        equal(client.call("SET", "long", value[1:]), b"OK")
-        true(other.call("GET", "long") == value[1:], "the value came back changed")
+        assert client.call("SET", "long", value[1:]) == b"OK"
+        assert other.call("GET", "long") == value[1:], "the value came back changed"
 
 
-@test
-def long_replies_show_a_value_as_it_was_at_one_moment(house):
+def test_long_replies_show_a_value_as_it_was_at_one_moment(house):
     server = house.common()
     count = 6000
     names = [b"element:%0150d" % n for n in range(count)]
@@ -441,7 +334,7 @@ def long_replies_show_a_value_as_it_was_at_one_moment(house):
         asked = b"".join(encode(*read) for read in reads)
         client.send_raw(asked + encode("DEL", "long:set", "long:zset") + encode("EXISTS", "long:set"))
         together = [client.read()[0].value() for _ in reads]
-        equal([client.read()[0].value() for _ in range(2)], [2, 0])
+        assert [client.read()[0].value() for _ in range(2)] == [2, 0]
         client.must("SADD", "long:set", *names)
         client.must("ZADD", "long:zset", *(word for n, name in enumerate(names) for word in (n, name)))
         for (read, expected), found in zip([*reads.items()] * 2, [*together, *(client.must(*read) for read in reads)]):
@@ -449,7 +342,7 @@ def long_replies_show_a_value_as_it_was_at_one_moment(house):
                 found.sort()
             if read[0] == "HGETALL":
                 found = [word for pair in sorted(zip(found[::2], found[1::2])) for word in pair]
-            true(found == expected, f"{read}: {len(found)} elements, {found[:3]}")
+            assert found == expected, f"{read}: {len(found)} elements, {found[:3]}"
         stop = threading.Event()
 
         def write():
@@ -465,15 +358,14 @@ def long_replies_show_a_value_as_it_was_at_one_moment(house):
             for _ in range(8):
                 found = client.must("HGETALL", "long:hash")
                 found = dict(zip(found[::2], found[1::2]))
-                equal(found.get(b"first"), found.get(b"second"), "two fields that change together")
-                true(len(found) in (count, count + 2), f"{len(found)} fields")
+                assert found.get(b"first") == found.get(b"second"), "two fields that change together"
+                assert len(found) in (count, count + 2), f"{len(found)} fields"
         finally:
             stop.set()
             thread.join()
 
 
-@test
-def a_long_reply_is_one_of_the_values_that_its_key_had(house):
+def test_a_long_reply_is_one_of_the_values_that_its_key_had(house):
     server = house.common()
     old, new = ([b"%s:%0150d" % (word, n) for n in range(5000)] for word in (b"old", b"new"))
     text = {b"old": long_text(3 * MEGABYTE, 7), b"new": long_text(2 * MEGABYTE, 8)}
@@ -525,23 +417,22 @@ def a_long_reply_is_one_of_the_values_that_its_key_had(house):
                 for kind, read in reads.items():
                     found = reader.call(*read)
                     if isinstance(found, ErrorReply):
-                        equal(found[:9], b"WRONGTYPE")
+                        assert found[:9] == b"WRONGTYPE"
                         continue
                     if kind == "string":
-                        true(found in (b"", b"\x00", text[b"old"][1:], text[b"new"][1:]), f"{len(found)} bytes of no value")
+                        assert found in (b"", b"\x00", text[b"old"][1:], text[b"new"][1:]), f"{len(found)} bytes of no value"
                         continue
                     if kind != "list":
                         found.sort()
-                    true(found in ([], old, new), f"{kind}: {len(found)} elements of no value")
+                    assert found in ([], old, new), f"{kind}: {len(found)} elements of no value"
                     seen.add(bytes(found[0][:3]) if found else b"")
         finally:
             stop.set()
             thread.join()
-        true({b"old", b"new"} <= seen, f"only {seen} were read")
+        assert {b"old", b"new"} <= seen, f"only {seen} were read"
 
 
-@test
-def a_long_string_that_has_to_be_copied_changes_at_one_moment(house):
+def test_a_long_string_that_has_to_be_copied_changes_at_one_moment(house):
     server = house.common()
     size = 6 * MEGABYTE
     value = long_text(size, 9)[:size]
@@ -559,10 +450,10 @@ def a_long_string_that_has_to_be_copied_changes_at_one_moment(house):
                 other.must("CLIENT", "PAUSE", 30_000, "WRITE")
                 before = other.must("STRLEN", key)
                 time.sleep(0.1)
-                equal(other.must("STRLEN", key), before, "it changed during a pause")
+                assert other.must("STRLEN", key) == before, "it changed during a pause"
                 other.must("CLIENT", "UNPAUSE")
             if turn % 4 == 3:
-                true(other.must("GET", key)[:size] == value, "part of a change is seen")
+                assert other.must("GET", key)[:size] == value, "part of a change is seen"
             lengths = [writer.read()[0].value() for writer in writers]
             order = [mark for _, mark in sorted(zip(lengths, marks))]
             found = client.must("GET", key)
@@ -570,22 +461,21 @@ def a_long_string_that_has_to_be_copied_changes_at_one_moment(house):
             if turn % 4 == 1:  # some came after the deletion
                 left = [mark for length, mark in sorted(zip(lengths, marks)) if length < size]
                 expected = b"".join(left) if left else None
-            true(found == expected, f"turn {turn}: {lengths}")
+            assert found == expected, f"turn {turn}: {lengths}"
         client.must("SET", "long:0", value)
         client.send_raw(encode("SETRANGE", "long:0", size + 5, "end") + encode("SETRANGE", "long:0", 1, value) + encode("GET", "long:0"))
-        equal([client.read()[0].value() for _ in range(2)], [size + 8] * 2)
-        true(client.read()[0].value() == value[:1] + value + b"\0" * 4 + b"end", "SETRANGE")
+        assert [client.read()[0].value() for _ in range(2)] == [size + 8] * 2
+        assert client.read()[0].value() == value[:1] + value + b"\0" * 4 + b"end", "SETRANGE"
         # A client that goes away has sent its command all the same.
         client.must("SET", "long:1", value)
         writers[0].send("APPEND", "long:1", "end")
         for writer in writers:
             writer.close()
         wait_until(lambda: client.must("STRLEN", "long:1") == size + 3, 20, "the change of a client that has gone")
-        equal(client.must("SETRANGE", "long:new", 100 * MEGABYTE, "end"), 100 * MEGABYTE + 3)
+        assert client.must("SETRANGE", "long:new", 100 * MEGABYTE, "end") == 100 * MEGABYTE + 3
 
 
-@test
-def large_values_come_back_from_their_dumps(house):
+def test_large_values_come_back_from_their_dumps(house):
     names = [b"element:%0150d" % n for n in range(6000)]
     with house.server("--enable-debug-command", "yes") as server, server.client(timeout=60) as client:
         client.must("SET", "long:string", long_text(3 * MEGABYTE, 5))
@@ -596,24 +486,22 @@ def large_values_come_back_from_their_dumps(house):
         for key in ("long:string", "long:list", "long:zset", "long:hash", "long:set"):
             client.must("RESTORE", "long:copy", 0, client.must("DUMP", key), "REPLACE")
             one, other = client.must("DEBUG", "DIGEST-VALUE", key, "long:copy")
-            equal(other, one, key)
+            assert other == one, key
 
 
-@test
-def an_announced_value_is_no_used_memory_until_it_comes(house):
+def test_an_announced_value_is_no_used_memory_until_it_comes(house):
     server = house.common()
     used = lambda client: int(re.search(rb"used_memory:(\d+)", client.must("INFO", "memory"))[1])
     with server.client() as client, connect(server) as sock:
         before = used(client)
         sock.sendall(b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$400000000\r\n" + bytes(10 * MEGABYTE))
         wait_until(lambda: used(client) > before + 9 * MEGABYTE, 10, "what came is counted")
-        true(used(client) < before + 40 * MEGABYTE, "what has not come is counted")
+        assert used(client) < before + 40 * MEGABYTE, "what has not come is counted"
         sock.close()
         wait_until(lambda: used(client) < before + 4 * MEGABYTE, 10, "the memory of a request that ended is free")
 
 
-@test
-def a_request_of_very_many_arguments_is_read_in_linear_time(house):
+def test_a_request_of_very_many_arguments_is_read_in_linear_time(house):
     server = house.common()
     with server.client(timeout=60) as client:
         count = 1_000_000
@@ -621,8 +509,8 @@ def a_request_of_very_many_arguments_is_read_in_linear_time(house):
         data = encode(*words)
         start = time.monotonic()
         client.send_raw(data)
-        equal(client.read()[0].value(), 0)
-        true(time.monotonic() - start < 20, f"a million arguments took {time.monotonic() - start:.1f} s")
+        assert client.read()[0].value() == 0
+        assert time.monotonic() - start < 20, f"a million arguments took {time.monotonic() - start:.1f} s"
 
 
 # --- how requests are cut ---------------------------------------------------------------------------------------------
@@ -670,19 +558,16 @@ def mixed_commands(generator, count):
     return commands
 
 
-@test
-def a_pipeline_of_every_kind_of_command_keeps_the_order_of_its_replies(house):
+def test_a_pipeline_of_every_kind_of_command_keeps_the_order_of_its_replies(house):
     with house.server("--pipeline-order", "strict") as server:
         mixed_pipelines(server, random.Random(7), 5 if not house.full else 40)
 
 
-@test
-def a_relaxed_pipeline_on_own_keys_keeps_the_order_of_its_replies(house):
+def test_a_relaxed_pipeline_on_own_keys_keeps_the_order_of_its_replies(house):
     mixed_pipelines(house.common(), random.Random(8), 5 if not house.full else 40)
 
 
-@test
-def clients_that_move_from_core_to_core_notice_nothing(house):
+def test_clients_that_move_from_core_to_core_notice_nothing(house):
     if house.shards == 1:
         return "it takes two shards"
     ends, failures = 0, []
@@ -697,17 +582,17 @@ def clients_that_move_from_core_to_core_notice_nothing(house):
                 while time.monotonic() < ends:
                     many = number % 5 * 10 + 1
                     got = client.pipeline([("INCR", key)] * many)
-                    equal(got, list(range(count + 1, count + many + 1)), f"client {number}")
+                    assert got == list(range(count + 1, count + many + 1)), f"client {number}"
                     count += many
                     rounds += 1
                     if number % 4 == 0:  # a step over all shards, for which clients wait
                         scripts = [("EVAL", "return redis.call('incr', KEYS[1])", "1", f"{key}:{n}") for n in range(16)]
-                        equal(client.pipeline(scripts), [rounds] * 16, f"scripts of client {number}")
+                        assert client.pipeline(scripts) == [rounds] * 16, f"scripts of client {number}"
                     if number % 3 == 0:
-                        equal(client.pipeline([("WATCH", key), ("MULTI",), ("GET", key), ("EXEC",)])[-1], [b"%d" % count])
+                        assert client.pipeline([("WATCH", key), ("MULTI",), ("GET", key), ("EXEC",)])[-1] == [b"%d" % count]
                     if number % 7 == 0:
-                        equal(client.call("BLPOP", "nothing", "0.01"), None)
-                equal(client.call("CLIENT", "GETNAME"), b"worker-%d" % number)
+                        assert client.call("BLPOP", "nothing", "0.01") is None
+                assert client.call("CLIENT", "GETNAME") == b"worker-%d" % number
         except Exception as error:  # pylint: disable=broad-except
             failures.append(f"client {number}: {error!r}")
 
@@ -722,29 +607,28 @@ def clients_that_move_from_core_to_core_notice_nothing(house):
             worker.start()
         for worker in workers:
             worker.join()
-        equal(failures, [])
+        assert failures == []
         moved = sum(int(count) for count in re.findall(rb"taken_over=(\d+)", boss.must("INFO", "shards")))
-        true(moved > 100, f"{moved} moves")
-        equal(len(boss.must("CLIENT", "LIST").splitlines()), 2)
+        assert moved > 100, f"{moved} moves"
+        assert len(boss.must("CLIENT", "LIST").splitlines()) == 2
         # What concerns all clients finds those that are on their way, too.
-        equal(idle.call("ACL", "WHOAMI"), b"guest")
+        assert idle.call("ACL", "WHOAMI") == b"guest"
         boss.must("ACL", "DELUSER", "guest")
         ended(idle)
         boss.must("CLIENT", "KILL", "TYPE", "normal")
         with server.client() as later:  # which that was not for
             ends = time.monotonic() + 0.5
             while time.monotonic() < ends:
-                equal(later.call("PING"), b"PONG")
+                assert later.call("PING") == b"PONG"
         for _ in range(20):
             with server.client() as other:
                 name = other.must("CLIENT", "ID")
-                equal(boss.call("CLIENT", "KILL", "ID", str(name)) in (0, 1), True)
+                assert (boss.call("CLIENT", "KILL", "ID", str(name)) in (0, 1)) == True
                 ended(other)
     return None
 
 
-@test
-def clients_that_move_right_after_a_write_without_a_reply_are_answered_again(house):
+def test_clients_that_move_right_after_a_write_without_a_reply_are_answered_again(house):
     if house.shards == 1:
         return "it takes two shards"
     failures, ends = [], 0
@@ -760,7 +644,7 @@ def clients_that_move_right_after_a_write_without_a_reply_are_answered_again(hou
                         sock.sendall(request[number])
                         time.sleep(0.002)
                     sock.sendall(encode("CLIENT", "REPLY", "ON"))
-                    equal(read_exactly(sock, 5), b"+OK\r\n")
+                    assert read_exactly(sock, 5) == b"+OK\r\n"
         except Exception as error:  # pylint: disable=broad-except
             failures.append(f"client {number}: {error!r}")
 
@@ -776,12 +660,11 @@ def clients_that_move_right_after_a_write_without_a_reply_are_answered_again(hou
             worker.start()
         for worker in workers:
             worker.join()
-        equal(failures, [])
+        assert failures == []
     return None
 
 
-@test
-def keys_that_go_to_many_servers_at_once_arrive_as_they_were_sent(house):
+def test_keys_that_go_to_many_servers_at_once_arrive_as_they_were_sent(house):
     """Each server is a listener of this test, which looks at what it gets."""
     count, failures = 60, []
     server = house.common()
@@ -802,9 +685,9 @@ def keys_that_go_to_many_servers_at_once_arrive_as_they_were_sent(house):
                     link, _ = listener.accept()
                     with link:
                         link.settimeout(20)
-                        equal(read_exactly(link, len(expected)), expected)
+                        assert read_exactly(link, len(expected)) == expected
                         link.sendall(b"+OK\r\n+OK\r\n")
-                        equal(client.read()[0].value(), b"OK")
+                        assert client.read()[0].value() == b"OK"
             except Exception as error:  # pylint: disable=broad-except
                 failures.append(f"{number}: {error!r}")
 
@@ -813,11 +696,10 @@ def keys_that_go_to_many_servers_at_once_arrive_as_they_were_sent(house):
             worker.start()
         for worker in workers:
             worker.join()
-    equal(failures, [])
+    assert failures == []
 
 
-@test
-def a_client_that_goes_on_writing_is_answered_while_others_cache_its_keys(house):
+def test_a_client_that_goes_on_writing_is_answered_while_others_cache_its_keys(house):
     """It sends on until it has read some replies: the server must not wait for a pause."""
     burst = b"".join(encode("SET", f"t:{n}", "v") for n in range(100))
     with house.server() as server, ExitStack() as stack:
@@ -829,20 +711,20 @@ def a_client_that_goes_on_writing_is_answered_while_others_cache_its_keys(house)
             sent = got = 0
             until = time.monotonic() + 60
             while got < 5 * 10_000:
-                true(time.monotonic() < until, f"{got // 5} replies while {100 * sent} commands were sent")
+                assert time.monotonic() < until, f"{got // 5} replies while {100 * sent} commands were sent"
                 if select.select([], [sock], [], 0.01)[1]:
                     sock.sendall(burst)
                     sent += 1
                 while select.select([sock], [], [], 0)[0]:
                     got += len(sock.recv(1 << 16))
-            equal(len(read_exactly(sock, 5 * 100 * sent - got)), 5 * 100 * sent - got)
+            assert len(read_exactly(sock, 5 * 100 * sent - got)) == 5 * 100 * sent - got
 
 
 def ended(client):
     """The server has closed this connection."""
     client.socket.settimeout(5)
     try:
-        equal(client.socket.recv(100), b"")
+        assert client.socket.recv(100) == b""
     except ConnectionError:
         pass
 
@@ -875,8 +757,7 @@ def send_in_pieces(sock, data, seed):
             time.sleep(0.001)
 
 
-@test
-def a_request_half_read_behind_one_that_waits_is_read_again(house):
+def test_a_request_half_read_behind_one_that_waits_is_read_again(house):
     server = house.common()
     for cut in range(1, 40, 3):
         with connect(server) as sock:
@@ -887,30 +768,28 @@ def a_request_half_read_behind_one_that_waits_is_read_again(house):
             time.sleep(0.03)
             sock.sendall(last[cut:] + encode("GET", "half:read") + b"QUIT\r\n")
             got = read_to_end(sock)
-            true(got.endswith(b"+OK\r\n$5\r\nvalue\r\n+OK\r\n"), f"cut at {cut}: {got[-80:]!r}")
+            assert got.endswith(b"+OK\r\n$5\r\nvalue\r\n+OK\r\n"), f"cut at {cut}: {got[-80:]!r}"
 
 
-@test
-def a_client_that_sends_byte_by_byte_is_answered(house):
+def test_a_client_that_sends_byte_by_byte_is_answered(house):
     server = house.common()
     with server.client() as client:
         for byte in encode("SET", "slow", "typist") + b"GET slow\r\n" + b"SET q \"a b\"\r\n" + encode("GET", "q"):
             client.send_raw(bytes([byte]))
-        equal([client.read()[0].value() for _ in range(4)], [b"OK", b"typist", b"OK", b"a b"])
+        assert [client.read()[0].value() for _ in range(4)] == [b"OK", b"typist", b"OK", b"a b"]
 
 
-@test
-def inline_requests_may_be_quoted(house):
+def test_inline_requests_may_be_quoted(house):
     server = house.common()
     with server.client() as client:
         cases = [(b'ECHO "a b"\r\n', b"a b"), (b"ECHO 'it\\'s'\r\n", b"it's"), (b'ECHO "\\x41\\n"\n', b"A\n"),
                  (b"  ECHO   plain  \r\n", b"plain"), (b'SET "in line" \'v w\'\r\nGET "in line"\r\n', b"OK")]
         for line, expected in cases:
             client.send_raw(line)
-            equal(client.read()[0].value(), expected, str(line))
-        equal(client.read()[0].value(), b"v w")
+            assert client.read()[0].value() == expected, str(line)
+        assert client.read()[0].value() == b"v w"
         client.send_raw(b"\r\n\r\n*0\r\n*-1\r\nPING\r\n")
-        equal(client.read()[0].value(), b"PONG")
+        assert client.read()[0].value() == b"PONG"
 
 
 PROTOCOL_ERRORS = [
@@ -922,33 +801,29 @@ PROTOCOL_ERRORS = [
 ]
 
 
-@test
-def a_protocol_error_has_its_text_comes_after_earlier_replies_and_closes(house):
+def test_a_protocol_error_has_its_text_comes_after_earlier_replies_and_closes(house):
     server = house.common()
     before = b"".join(encode("SET", f"p:{n}", n) for n in range(20)) + encode("MGET", *(f"p:{n}" for n in range(20)))
     replies = b"+OK\r\n" * 20 + b"*20\r\n" + b"".join(b"$%d\r\n%d\r\n" % (len(str(n)), n) for n in range(20))
     for request, text in PROTOCOL_ERRORS:
         for prefix, expected in ((b"", b""), (before, replies)):
             got = exchange(server, prefix + request)
-            equal(got, expected + b"-ERR Protocol error: " + text + b"\r\n", str(request[:20]))
+            assert got == expected + b"-ERR Protocol error: " + text + b"\r\n", str(request[:20])
 
 
-@test
-def quit_answers_and_closes_and_what_follows_it_does_not_run(house):
+def test_quit_answers_and_closes_and_what_follows_it_does_not_run(house):
     server = house.common()
     for request in (encode("QUIT"), b"QUIT\r\n", encode("quit", "now")):
         data = encode("SET", "q:a", 1) + encode("SET", "q:b", 2) + request + encode("SET", "q:c", 3)
         got = exchange(server, data)
-        true(got in (b"+OK\r\n" * 3, b"+OK\r\n" * 2 + b"-ERR wrong number of arguments for 'quit' command\r\n+OK\r\n"),
-             f"{got!r}")
+        assert got in (b"+OK\r\n" * 3, b"+OK\r\n" * 2 + b"-ERR wrong number of arguments for 'quit' command\r\n+OK\r\n"), f"{got!r}"
     with server.client() as client:
-        equal(client.call("EXISTS", "q:a", "q:b"), 2)
+        assert client.call("EXISTS", "q:a", "q:b") == 2
 
 
 # --- how clients leave ------------------------------------------------------------------------------------------------
 
-@test
-def a_client_that_ends_its_side_gets_the_replies_to_what_it_sent(house):
+def test_a_client_that_ends_its_side_gets_the_replies_to_what_it_sent(house):
     server = house.common()
     keys = [f"e:{n}" for n in range(50)]
     with server.client() as client:
@@ -959,14 +834,13 @@ def a_client_that_ends_its_side_gets_the_replies_to_what_it_sent(house):
                 sock.sendall(b"".join(encode("GET", keys[n % 50]) for n in range(count)) + encode("DBSIZE") + tail)
                 sock.shutdown(socket.SHUT_WR)
                 got = read_to_end(sock)
-                equal(got, (b"$100\r\n" + b"x" * 100 + b"\r\n") * count + b":%d\r\n" % len(keys), f"{count} requests")
+                assert got == (b"$100\r\n" + b"x" * 100 + b"\r\n") * count + b":%d\r\n" % len(keys), f"{count} requests"
     with connect(server) as sock:
         sock.shutdown(socket.SHUT_WR)
-        equal(read_to_end(sock), b"")
+        assert read_to_end(sock) == b""
 
 
-@test
-def clients_that_vanish_in_the_middle_of_anything_leave_nothing_behind(house):
+def test_clients_that_vanish_in_the_middle_of_anything_leave_nothing_behind(house):
     with house.server() as server:
         keys = [f"van:{n}" for n in range(64)]
         with server.client() as client:
@@ -990,11 +864,11 @@ def clients_that_vanish_in_the_middle_of_anything_leave_nothing_behind(house):
                 client.call("SET", key, "z")
             info = client.call("INFO", "clients")
             if not isinstance(info, ErrorReply):
-                equal(re.search(rb"connected_clients:(\d+)", info)[1], b"1", "clients counted")
+                assert re.search(rb"connected_clients:(\d+)", info)[1] == b"1", "clients counted"
                 watched = re.search(rb"watching_clients:(\d+)", info)
-                equal(watched and watched[1] or b"0", b"0", "watching clients")
+                assert (watched and watched[1] or b"0") == b"0", "watching clients"
         quiet_again(server)
-        equal(terminate(server), 0, "exit status")
+        assert terminate(server) == 0, "exit status"
 
 
 def leave(sock, how):
@@ -1009,15 +883,14 @@ def leave(sock, how):
     sock.close()
 
 
-@test
-def a_storm_of_short_connections_leaks_nothing(house):
+def test_a_storm_of_short_connections_leaks_nothing(house):
     with house.server() as server:
         def storm(count):
             for n in range(count):
                 sock = connect(server)
                 if n % 2:
                     sock.sendall(b"PING\r\n")
-                    equal(sock.recv(100), b"+PONG\r\n")
+                    assert sock.recv(100) == b"+PONG\r\n"
                 leave(sock, n % 3)
 
         def storms(total):
@@ -1033,14 +906,13 @@ def a_storm_of_short_connections_leaks_nothing(house):
         storms(20_000 if house.full else 4000)
         wait_until(lambda: open_files(server.pid) <= files, 10, "the descriptors")
         grown = resident_bytes(server.pid) - memory
-        true(grown < 3 * MEGABYTE, f"memory grew by {grown} bytes")
+        assert grown < 3 * MEGABYTE, f"memory grew by {grown} bytes"
         quiet_again(server)
 
 
 # --- many at once -----------------------------------------------------------------------------------------------------
 
-@test
-def work_over_several_shards_by_many_clients_ends_in_peace(house):
+def test_work_over_several_shards_by_many_clients_ends_in_peace(house):
     with house.server() as server:
         keys = [f"w:{n}" for n in range(30)]
         deadline = time.monotonic() + (20 if house.full else 5)
@@ -1077,13 +949,12 @@ def work_over_several_shards_by_many_clients_ends_in_peace(house):
             one.start()
         for one in workers:
             one.join()
-        true(not problems, "\n".join(problems[:2]))
+        assert not problems, "\n".join(problems[:2])
         quiet_again(server)
-        equal(terminate(server), 0, "exit status")
+        assert terminate(server) == 0, "exit status"
 
 
-@test
-def transactions_that_queue_up_do_not_wait_for_the_clock(house):
+def test_transactions_that_queue_up_do_not_wait_for_the_clock(house):
     server = house.common()
     keys = [f"t:{n}" for n in range(40)]
     request = encode("MSET", *(word for key in keys for word in (key, "v")))
@@ -1095,7 +966,7 @@ def transactions_that_queue_up_do_not_wait_for_the_clock(house):
             for sock in socks:
                 sock.sendall(request)
         for sock in socks:
-            equal(read_exactly(sock, 50), b"+OK\r\n" * 10)
+            assert read_exactly(sock, 50) == b"+OK\r\n" * 10
             sock.close()
         return time.monotonic() - start
 
@@ -1104,7 +975,7 @@ def transactions_that_queue_up_do_not_wait_for_the_clock(house):
         with connect(server) as sock:
             for _ in range(1000):
                 sock.sendall(request)
-                equal(read_exactly(sock, 5), b"+OK\r\n")
+                assert read_exactly(sock, 5) == b"+OK\r\n"
         return time.monotonic() - start
 
     # A command that waits for the next tick waits for up to a tenth of a second, one by one or not.
@@ -1112,11 +983,10 @@ def transactions_that_queue_up_do_not_wait_for_the_clock(house):
     took = queue_up()
     for _ in range(4):  # something else may have had the processors
         took = took if took < most else queue_up()
-    true(took < most, f"1000 commands over all shards took {took:.1f} s, five times, and at most {most:.1f} s is expected")
+    assert took < most, f"1000 commands over all shards took {took:.1f} s, five times, and at most {most:.1f} s is expected"
 
 
-@test
-def nothing_is_written_once_a_pause_has_been_answered(house):
+def test_nothing_is_written_once_a_pause_has_been_answered(house):
     """Writes on their way between cores have run by then: a hand-over relies on it."""
     with house.server() as server, server.client() as client:
         over = threading.Event()
@@ -1144,18 +1014,17 @@ def nothing_is_written_once_a_pause_has_been_answered(house):
                 client.must("CLIENT", "PAUSE", 5000, "WRITE")
                 before = seen()
                 time.sleep(0.03)
-                equal(seen(), before, "counters and keys during a pause")
+                assert seen() == before, "counters and keys during a pause"
                 client.must("CLIENT", "UNPAUSE")
         finally:
             over.set()
             client.must("CLIENT", "UNPAUSE")
             for thread in threads:
                 thread.join(10)
-        true(seen()[0] > 0, "somebody has written")
+        assert seen()[0] > 0, "somebody has written"
 
 
-@test
-def cores_that_wait_for_a_lent_shard_sleep(house):
+def test_cores_that_wait_for_a_lent_shard_sleep(house):
     for borrow in ("no", "yes"):
         with house.server("--borrow", borrow) as server:
             request = encode("MSET", *(word for n in range(12) for word in (f"l:{n}", "v")))
@@ -1164,7 +1033,7 @@ def cores_that_wait_for_a_lent_shard_sleep(house):
                 with connect(server) as sock:
                     for _ in range(300):
                         sock.sendall(request)
-                        equal(sock.recv(100), b"+OK\r\n")
+                        assert sock.recv(100) == b"+OK\r\n"
 
             before, start = cpu_seconds(server.pid), time.monotonic()
             workers = [threading.Thread(target=work) for _ in range(6)]
@@ -1174,12 +1043,11 @@ def cores_that_wait_for_a_lent_shard_sleep(house):
                 one.join()
             each = (cpu_seconds(server.pid) - before) / 1800
             took = time.monotonic() - start
-            true(each < 0.001, f"--borrow {borrow}: {1e6 * each:.0f} us of CPU for an MSET")
-            true(took < 20, f"--borrow {borrow}: 1800 MSETs of six clients took {took:.1f} s")
+            assert each < 0.001, f"--borrow {borrow}: {1e6 * each:.0f} us of CPU for an MSET"
+            assert took < 20, f"--borrow {borrow}: 1800 MSETs of six clients took {took:.1f} s"
 
 
-@test
-def a_quiet_client_is_served_beside_a_flood(house):
+def test_a_quiet_client_is_served_beside_a_flood(house):
     with house.server() as server:
         with server.client() as client:
             client.pipeline([("SET", f"f:{n}", "x" * 64) for n in range(1000)])
@@ -1200,7 +1068,7 @@ def a_quiet_client_is_served_beside_a_flood(house):
             while len(times) < 1500 and time.monotonic() < end:
                 n = len(times)
                 start = time.perf_counter()
-                equal(client.call("GET", f"f:{n % 1000}"), b"x" * 64)
+                assert client.call("GET", f"f:{n % 1000}") == b"x" * 64
                 times.append(time.perf_counter() - start)
                 time.sleep(0.001)
         flood.kill()
@@ -1208,7 +1076,7 @@ def a_quiet_client_is_served_beside_a_flood(house):
         times.sort()
         p50, p99 = times[len(times) // 2] * 1000, times[len(times) * 99 // 100] * 1000
         print(f"    beside a pipeline of 100,000: p50 {p50:.2f} ms, p99 {p99:.2f} ms, max {times[-1] * 1000:.2f} ms")
-        true(p99 < whole / 2, f"p99 of the quiet client is {p99:.1f} ms, and a whole pipeline takes {whole:.1f} ms")
+        assert p99 < whole / 2, f"p99 of the quiet client is {p99:.1f} ms, and a whole pipeline takes {whole:.1f} ms"
 
 
 FLOOD = """
@@ -1224,8 +1092,7 @@ while True:
 """
 
 
-@test
-def a_million_commands_pass_through_redis_cli_pipe(house):
+def test_a_million_commands_pass_through_redis_cli_pipe(house):
     server = house.common()
     total = 1_000_000 if house.full else 100_000
     with tempfile.TemporaryFile(dir=support.scratch_root()) as data:
@@ -1233,35 +1100,33 @@ def a_million_commands_pass_through_redis_cli_pipe(house):
             data.write(b"".join(encode("SET", f"pipe:{n}", n) for n in range(start, start + 10_000)))
         data.seek(0)
         done = subprocess.run(["redis-cli", "-p", str(server.port), "--pipe"], stdin=data, capture_output=True, timeout=120)
-    true(f"errors: 0, replies: {total}" in done.stdout.decode(), f"{done.stdout!r} {done.stderr!r}")
+    assert f"errors: 0, replies: {total}" in done.stdout.decode(), f"{done.stdout!r} {done.stderr!r}"
     with server.client() as client:
-        equal(client.call("DBSIZE"), total)
+        assert client.call("DBSIZE") == total
 
 
 # --- connections ------------------------------------------------------------------------------------------------------
 
-@test
-def one_client_too_many_reads_why(house):
+def test_one_client_too_many_reads_why(house):
     with house.server("--maxclients", "10") as server:
         clients = [server.client()]
         # Whoever asked whether the server is up may not have left yet.
         wait_until(lambda: b"connected_clients:1\r" in clients[0].call("INFO", "clients"), 5, "one client alone")
         clients += [server.client() for _ in range(9)]
         for client in clients:
-            equal(client.call("PING"), b"PONG")
+            assert client.call("PING") == b"PONG"
         for _ in range(3):
-            equal(exchange(server, b""), b"-ERR max number of clients reached\r\n")
+            assert exchange(server, b"") == b"-ERR max number of clients reached\r\n"
         clients.pop().close()
         wait_until(lambda: exchange(server, b"QUIT\r\n") == b"+OK\r\n", 5, "room for a client")
-        equal(clients[0].call("CONFIG", "SET", "maxclients", "12"), b"OK")
+        assert clients[0].call("CONFIG", "SET", "maxclients", "12") == b"OK"
         clients += [server.client() for _ in range(3)]
         for client in clients:
-            equal(client.call("PING"), b"PONG")
+            assert client.call("PING") == b"PONG"
             client.close()
 
 
-@test
-def a_client_from_elsewhere_is_refused_in_protected_mode(house):
+def test_a_client_from_elsewhere_is_refused_in_protected_mode(house):
     address = other_address()
     if address is None:
         return "this machine has loopback only"
@@ -1271,7 +1136,7 @@ def a_client_from_elsewhere_is_refused_in_protected_mode(house):
             with socket.create_connection((address, server.port), timeout=10) as sock:
                 sock.sendall(b"AUTH x\r\nQUIT\r\n" if "--requirepass" in extra else b"QUIT\r\n")
                 got = read_to_end(sock)
-            true(got.startswith(b"-DENIED Redis is running in protected mode") == refused, f"{extra}: {got[:60]!r}")
+            assert got.startswith(b"-DENIED Redis is running in protected mode") == refused, f"{extra}: {got[:60]!r}"
 
 
 class started:
@@ -1286,7 +1151,7 @@ class started:
             server.process = subprocess.Popen(server.command, stdin=subprocess.DEVNULL, stdout=log, stderr=log,
                                               cwd=server.dir, start_new_session=True)
         wait_until(lambda: b"Ready to accept" in Path(server.log_path).read_bytes() or not server.alive(), 20, "start")
-        true(server.alive(), server.log_tail())
+        assert server.alive(), server.log_tail()
         return server
 
     def __exit__(self, *_):
@@ -1304,23 +1169,21 @@ def other_address():
     return None if address.startswith("127.") else address
 
 
-@test
-def a_unix_socket_has_its_permissions_and_goes_with_the_server(house):
+def test_a_unix_socket_has_its_permissions_and_goes_with_the_server(house):
     with house.server("--unixsocketperm", "770") as server:
-        equal(os.stat(server.socket_path).st_mode & 0o777, 0o770, "mode")
+        assert os.stat(server.socket_path).st_mode & 0o777 == 0o770, "mode"
         with server.client(unix=True) as client:
-            equal(client.call("PING"), b"PONG")
+            assert client.call("PING") == b"PONG"
             many = [server.client(unix=True) for _ in range(50)]
             for one in many:
-                equal(one.pipeline([("SET", f"u:{n}", n) for n in range(50)]), [b"OK"] * 50)
+                assert one.pipeline([("SET", f"u:{n}", n) for n in range(50)]) == [b"OK"] * 50
             for one in many:
                 one.close()
         terminate(server)
-        true(not os.path.exists(server.socket_path), "the socket's file is gone")
+        assert not os.path.exists(server.socket_path), "the socket's file is gone"
 
 
-@test
-def several_addresses_and_optional_ones_are_bound(house):
+def test_several_addresses_and_optional_ones_are_bound(house):
     with started(house, "--bind", "127.0.0.1", "127.0.0.2", "-::*", "-192.0.2.77") as server:
         for family, address in ((socket.AF_INET, "127.0.0.1"), (socket.AF_INET, "127.0.0.2"), (socket.AF_INET6, "::1")):
             with socket.socket(family) as sock:
@@ -1331,24 +1194,16 @@ def several_addresses_and_optional_ones_are_bound(house):
                         continue
                     raise
                 sock.sendall(b"PING\r\n")
-                equal(sock.recv(100), b"+PONG\r\n", address)
+                assert sock.recv(100) == b"+PONG\r\n", address
 
 
-@test
-def port_zero_leaves_the_unix_socket(house):
+def test_port_zero_leaves_the_unix_socket(house):
     with started(house, "--port", "0") as server:
         with server.client(unix=True) as client:
-            equal(client.call("PING"), b"PONG")
+            assert client.call("PING") == b"PONG"
 
 
-def run_to_end(house, *arguments, data=None, seconds=10, **more):
-    """Runs the server's program with these arguments alone until it ends."""
-    binary = os.path.abspath(house.options.slotwise or support.default_slotwise())
-    return subprocess.run([binary, *arguments], input=data, capture_output=True, timeout=seconds, **more)
-
-
-@test
-def what_keeps_the_server_from_starting_is_one_clear_line(house):
+def test_what_keeps_the_server_from_starting_is_one_clear_line(house):
     server = house.common()
     scratch = tempfile.mkdtemp(dir=support.scratch_root())
     bad = os.path.join(scratch, "bad.conf")
@@ -1369,54 +1224,50 @@ def what_keeps_the_server_from_starting_is_one_clear_line(house):
     for arguments, pattern in cases:
         done = run_to_end(house, *arguments)
         text = (done.stdout + done.stderr).decode()
-        equal(done.returncode, 1, f"exit status of {arguments}: {text[-300:]}")
-        true(re.search(pattern, text), f"{arguments}: {text[-300:]}")
-        true("panicked" not in text and "BUG REPORT" not in text, text[-500:])
-    equal(server.alive(), True, "the server that has the port")
+        assert done.returncode == 1, f"exit status of {arguments}: {text[-300:]}"
+        assert re.search(pattern, text), f"{arguments}: {text[-300:]}"
+        assert "panicked" not in text and "BUG REPORT" not in text, text[-500:]
+    assert server.alive() == True, "the server that has the port"
 
 
-@test
-def a_node_whose_directory_has_moved_is_the_same_node_after_a_restart(house):
+def test_a_node_whose_directory_has_moved_is_the_same_node_after_a_restart(house):
     with house.server("--cluster-enabled", "yes", "--save", "", "--enable-protected-configs", "yes") as server:
         moved = os.path.join(server.dir, "moved")
         os.mkdir(moved)
         with server.client() as client:
             name = client.call("CLUSTER", "MYID")
             refused = client.call("CONFIG", "SET", "dir", "/proc")
-            true(isinstance(refused, ErrorReply), f"nothing can be written there: {refused}")
-            equal(client.call("CONFIG", "SET", "dir", moved), b"OK")
+            assert isinstance(refused, ErrorReply), f"nothing can be written there: {refused}"
+            assert client.call("CONFIG", "SET", "dir", moved) == b"OK"
         server.process.kill()
         server.process.wait()
         server.command += ["--dir", moved]
         server.start()
         with server.client() as client:
-            equal(client.call("CLUSTER", "MYID"), name)
+            assert client.call("CLUSTER", "MYID") == name
 
 
-@test
-def requests_of_browsers_leave_one_line_in_the_log_however_many_come(house):
+def test_requests_of_browsers_leave_one_line_in_the_log_however_many_come(house):
     with house.server() as server:
         for number in range(40):
             request = (b"POST / HTTP/1.1\r\n", b"Host: x\r\n")[number % 2]
-            equal(exchange(server, request), b"", "the connection ends without a word")
-        equal(server.log_tail(1000).count("SECURITY ATTACK"), 1, "lines")
+            assert exchange(server, request) == b"", "the connection ends without a word"
+        assert server.log_tail(1000).count("SECURITY ATTACK") == 1, "lines"
 
 
-@test
-def a_crash_by_signal_leaves_a_report_with_the_stack(house):
+def test_a_crash_by_signal_leaves_a_report_with_the_stack(house):
     for enabled in ("yes", "no"):
         with house.server("--enable-debug-command", "yes", "--crash-log-enabled", enabled) as server:
             with server.client() as client:
                 client.send("DEBUG", "SEGFAULT")
                 wait_until(lambda server=server: not server.alive(), 30, "the end")
-            equal(server.process.returncode, -signal.SIGSEGV, "the status tells the signal")
+            assert server.process.returncode == -signal.SIGSEGV, "the status tells the signal"
             log = server.log_tail(1000)
             found = re.search(r"BUG REPORT START.*by signal 11 \(SIGSEGV\).*Stack:.*fault.*BUG REPORT END", log, re.DOTALL)
-            equal(bool(found), enabled == "yes", log[-2000:])
+            assert bool(found) == (enabled == "yes"), log[-2000:]
 
 
-@test
-def data_are_saved_when_clients_have_all_descriptors(house):
+def test_data_are_saved_when_clients_have_all_descriptors(house):
     with house.server("--save", "", "--appendonly", "yes") as server:
         with server.client() as client:
             client.call("SET", "a", "1")
@@ -1434,21 +1285,20 @@ def data_are_saved_when_clients_have_all_descriptors(house):
                 ]:
                     client.call(command)
                     wait_until(lambda begun=begun: begun not in client.call("INFO", "persistence"), 10, command)
-                    true(ended in client.call("INFO", "persistence"), server.log_tail(5))
+                    assert ended in client.call("INFO", "persistence"), server.log_tail(5)
                     time.sleep(0.3)  # what the save has used is kept again
-            true(server.log_tail(1000).count("Accepting client connection") < 3, "the log does not fill up")
+            assert server.log_tail(1000).count("Accepting client connection") < 3, "the log does not fill up"
             resource.prlimit(server.pid, resource.RLIMIT_NOFILE, (soft, hard))
             wait_until(lambda: answers(server), 10, "new clients are let in again")
 
 
-@test
-def the_program_tells_its_version_and_help_and_reads_standard_input(house):
+def test_the_program_tells_its_version_and_help_and_reads_standard_input(house):
     for word in ("--version", "-v"):
         done = run_to_end(house, word)
-        true(done.returncode == 0 and b"Slotwise" in done.stdout, f"{word}: {done}")
+        assert done.returncode == 0 and b"Slotwise" in done.stdout, f"{word}: {done}"
     for word in ("--help", "-h"):
         done = run_to_end(house, word)
-        true(done.returncode == 0 and b"Usage: slotwise" in done.stdout, f"{word}: {done}")
+        assert done.returncode == 0 and b"Usage: slotwise" in done.stdout, f"{word}: {done}"
     server = house.server()
     binary = server.command[0]
     server.process = subprocess.Popen([binary, "-", "--loglevel", "warning"], stdin=subprocess.PIPE, cwd=server.dir)
@@ -1458,8 +1308,8 @@ def the_program_tells_its_version_and_help_and_reads_standard_input(house):
         server.process.stdin.close()
         wait_until(lambda: answers(server), 10, "the server")
         with server.client() as client:
-            equal(client.call("CONFIG", "GET", "databases"), [b"databases", b"3"])
-            equal(client.call("CONFIG", "GET", "loglevel"), [b"loglevel", b"warning"])
+            assert client.call("CONFIG", "GET", "databases") == [b"databases", b"3"]
+            assert client.call("CONFIG", "GET", "loglevel") == [b"loglevel", b"warning"]
     finally:
         server.stop()
 
@@ -1472,8 +1322,7 @@ def answers(server):
         return False
 
 
-@test
-def idle_connections_cost_little(house):
+def test_idle_connections_cost_little(house):
     count = 10_000 if house.full else 2000
     support.raise_file_limit()
     with house.server("--maxclients", "12000") as server:
@@ -1486,56 +1335,52 @@ def idle_connections_cost_little(house):
         for _ in range(count):
             sock = connect(server)
             sock.sendall(encode("SET", "k", "v"))
-            equal(sock.recv(10), b"+OK\r\n")
+            assert sock.recv(10) == b"+OK\r\n"
             socks.append(sock)
         each = (resident_bytes(server.pid) - before) / count
         cores = len(threads_of(server.pid))
         share = usual_idle_share(server.pid, 0.005 * cores)
         print(f"    {count} idle connections: {each:.0f} bytes each; {100 * share:.2f} % CPU over {cores} threads")
-        true(each < 2048, f"an idle connection costs {each:.0f} bytes")
-        true(share < 0.005 * cores, f"idle CPU is {100 * share:.2f} % of a core")
+        assert each < 2048, f"an idle connection costs {each:.0f} bytes"
+        assert share < 0.005 * cores, f"idle CPU is {100 * share:.2f} % of a core"
         for sock in socks + warm:
             sock.close()
         wait_until(lambda: open_files(server.pid) < 200, 20, "the descriptors")
 
 
-@test
-def an_idle_server_sleeps(house):
+def test_an_idle_server_sleeps(house):
     with house.server() as server:
         time.sleep(0.5)
         cores = len(threads_of(server.pid))
         share = usual_idle_share(server.pid, 0.005 * cores)
         print(f"    idle: {100 * share:.2f} % CPU over {cores} threads")
-        true(share < 0.005 * cores, f"idle CPU is {100 * share:.2f} % of a core")
+        assert share < 0.005 * cores, f"idle CPU is {100 * share:.2f} % of a core"
 
 
-@test
-def an_idle_client_is_closed_after_timeout(house):
+def test_an_idle_client_is_closed_after_timeout(house):
     with house.server("--timeout", "1") as server:
         with connect(server) as idle, server.client() as busy:
             start = time.monotonic()
             while time.monotonic() - start < 15 and not select.select([idle], [], [], 0.2)[0]:
-                equal(busy.call("PING"), b"PONG")
-            equal(idle.recv(10), b"", "closed")
-            true(0.9 < time.monotonic() - start < 12, f"closed after {time.monotonic() - start:.1f} s")
-            equal(busy.call("PING"), b"PONG")
+                assert busy.call("PING") == b"PONG"
+            assert idle.recv(10) == b"", "closed"
+            assert 0.9 < time.monotonic() - start < 12, f"closed after {time.monotonic() - start:.1f} s"
+            assert busy.call("PING") == b"PONG"
 
 
-@test
-def tcp_keepalive_is_set_on_connections(house):
+def test_tcp_keepalive_is_set_on_connections(house):
     with house.server("--tcp-keepalive", "300") as server, server.client() as client:
-        equal(client.call("PING"), b"PONG")
+        assert client.call("PING") == b"PONG"
         try:
             shown = subprocess.run(["ss", "-tno", "sport", "=", f":{server.port}"], capture_output=True, text=True).stdout
         except FileNotFoundError:
             return "ss is missing"
-        true("timer:(keepalive" in shown, shown)
+        assert "timer:(keepalive" in shown, shown
 
 
 # --- life -------------------------------------------------------------------------------------------------------------
 
-@test
-def signals_end_it_cleanly_and_hangups_do_not(house):
+def test_signals_end_it_cleanly_and_hangups_do_not(house):
     for number in (signal.SIGTERM, signal.SIGINT):
         with house.server() as server:
             with server.client() as client:
@@ -1543,20 +1388,19 @@ def signals_end_it_cleanly_and_hangups_do_not(house):
                 server.process.send_signal(signal.SIGHUP)
                 server.process.send_signal(signal.SIGPIPE)
                 time.sleep(0.2)
-                equal(client.call("GET", "a"), b"b")
-                equal(terminate(server, number), 0, f"exit status after {number}")
-                equal(client.socket.recv(10), b"")
-            true(b"bye bye" in Path(server.log_path).read_bytes(), server.log_tail())
+                assert client.call("GET", "a") == b"b"
+                assert terminate(server, number) == 0, f"exit status after {number}"
+                assert client.socket.recv(10) == b""
+            assert b"bye bye" in Path(server.log_path).read_bytes(), server.log_tail()
 
 
-@test
-def a_daemon_writes_its_pid_and_a_moved_log_begins_anew(house):
+def test_a_daemon_writes_its_pid_and_a_moved_log_begins_anew(house):
     server = house.server()
     pid_file, log = os.path.join(server.dir, "pid"), os.path.join(server.dir, "daemon.log")
     done = subprocess.run([*server.command, "--daemonize", "yes", "--pidfile", pid_file, "--logfile", log,
                            "--loglevel", "verbose"], cwd=server.dir, timeout=10, stdin=subprocess.DEVNULL,
                           stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
-    equal(done.returncode, 0, "the parent's status")
+    assert done.returncode == 0, "the parent's status"
     pid = None
     try:
         wait_until(lambda: answers(server), 10, "the daemon")
@@ -1567,9 +1411,9 @@ def a_daemon_writes_its_pid_and_a_moved_log_begins_anew(house):
             client.call("CONFIG", "SET", "maxclients", "100")
         os.kill(pid, signal.SIGTERM)
         wait_until(lambda: not os.path.exists(f"/proc/{pid}") or zombie(pid), 5, "the daemon's end")
-        true(b"bye bye" in Path(log).read_bytes(), "the new log has the last lines")
-        true(b"Ready to accept" in Path(log + ".1").read_bytes(), "the old log has the first lines")
-        true(not os.path.exists(pid_file), "the pid file is gone")
+        assert b"bye bye" in Path(log).read_bytes(), "the new log has the last lines"
+        assert b"Ready to accept" in Path(log + ".1").read_bytes(), "the old log has the first lines"
+        assert not os.path.exists(pid_file), "the pid file is gone"
     finally:
         if pid and os.path.exists(f"/proc/{pid}") and not zombie(pid):
             os.kill(pid, signal.SIGKILL)
@@ -1583,8 +1427,7 @@ def zombie(pid):
         return True
 
 
-@test
-def a_user_without_privileges_and_with_small_limits_can_run_it(house):
+def test_a_user_without_privileges_and_with_small_limits_can_run_it(house):
     if os.geteuid() != 0:
         return "only root can become another user"
     server = house.server("--maxclients", "10000")
@@ -1613,19 +1456,19 @@ def a_user_without_privileges_and_with_small_limits_can_run_it(house):
                                               cwd="/", preexec_fn=lessen)
         try:
             wait_until(lambda: answers(server) or not server.alive(), 20, "the server")
-            true(server.alive(), Path(log_path).read_text()[-600:])
+            assert server.alive(), Path(log_path).read_text()[-600:]
             text = Path(log_path).read_text()
             lowered = re.search(r"maxclients has been reduced to (\d+)", text)
-            true(lowered, text[-600:])
+            assert lowered, text[-600:]
             with server.client() as client:
-                equal(client.call("CONFIG", "GET", "maxclients"), [b"maxclients", lowered[1].encode()])
+                assert client.call("CONFIG", "GET", "maxclients") == [b"maxclients", lowered[1].encode()]
                 support.raise_file_limit()
                 socks = [connect(server) for _ in range(int(lowered[1]) - 1)]
                 for sock in socks:
                     sock.sendall(b"PING\r\n")
                 for sock in socks:
-                    equal(sock.recv(100), b"+PONG\r\n")
-                equal(exchange(server, b""), b"-ERR max number of clients reached\r\n")
+                    assert sock.recv(100) == b"+PONG\r\n"
+                assert exchange(server, b"") == b"-ERR max number of clients reached\r\n"
                 for sock in socks:
                     sock.close()
         finally:
@@ -1637,10 +1480,9 @@ def a_user_without_privileges_and_with_small_limits_can_run_it(house):
         os.rmdir(os.path.dirname(binary))
 
 
-@test
-def threads_bear_names(house):
+def test_threads_bear_names(house):
     server = house.common()
-    equal(threads_of(server.pid), ["control", *(f"shard-{n}" for n in range(house.shards))])
+    assert threads_of(server.pid) == ["control", *(f"shard-{n}" for n in range(house.shards))]
 
 
 # --- all of them ------------------------------------------------------------------------------------------------------

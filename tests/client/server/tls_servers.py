@@ -96,15 +96,13 @@ def same(primary, replica):
     last = primary.must("GET", "last")
     wait_until(lambda: replica.call("GET", "last") == last, 30, "the last write")
     names = ["large", *[f"key:{n}" for n in range(0, 2000, 7)]]
-    equal(primary.pipeline([("GET", name) for name in names]) == replica.pipeline([("GET", name) for name in names]),
-          True, "the same data")
-    equal(primary.must("DBSIZE"), replica.must("DBSIZE"))
+    assert (primary.pipeline([("GET", name) for name in names]) == replica.pipeline([("GET", name) for name in names])) == True, "the same data"
+    assert primary.must("DBSIZE") == replica.must("DBSIZE")
 
 
 # --- replication ------------------------------------------------------------------------------------------------------
 
-@test
-def a_copy_and_the_stream_go_over_tls_in_every_way(house):
+def test_a_copy_and_the_stream_go_over_tls_in_every_way(house):
     for first, second in kinds():
         ways = [["--repl-diskless-sync", "no"], ["--repl-diskless-sync", "yes", "--repl-diskless-sync-delay", "0"]]
         for way in ways:
@@ -116,13 +114,12 @@ def a_copy_and_the_stream_go_over_tls_in_every_way(house):
                     same(primary, replica)
                     fill(primary, 500)
                     same(primary, replica)
-                    equal(primary.call("WAIT", 1, 20_000), 1)
+                    assert primary.call("WAIT", 1, 20_000) == 1
                     listed = primary.must("INFO", "replication").decode()
-                    true(f"port={two.tls_port}" in listed, listed)
+                    assert f"port={two.tls_port}" in listed, listed
 
 
-@test
-def a_link_that_was_cut_goes_on_where_it_stopped(house):
+def test_a_link_that_was_cut_goes_on_where_it_stopped(house):
     for first, second in kinds():
         with server(house, first, "--repl-backlog-size", "100mb") as one, one.client() as primary, \
                 server(house, second) as two, two.client() as replica:
@@ -135,11 +132,10 @@ def a_link_that_was_cut_goes_on_where_it_stopped(house):
                 wait_until(lambda: is_up(replica), 40, "the link again")
                 same(primary, replica)
             stats = primary.must("INFO", "stats")
-            true(b"sync_full:1\r\n" in stats, "no second full copy")
+            assert b"sync_full:1\r\n" in stats, "no second full copy"
 
 
-@test
-def parallel_flows_go_over_tls(house):
+def test_parallel_flows_go_over_tls(house):
     with server(house, "slotwise", "--repl-parallel-flows", "yes", shards=2) as one, one.client() as primary:
         with server(house, "slotwise", "--repl-parallel-flows", "yes", shards=2) as two, two.client() as replica:
             replica.must("REPLICAOF", "127.0.0.1", one.tls_port)
@@ -149,8 +145,7 @@ def parallel_flows_go_over_tls(house):
             same(primary, replica)
 
 
-@test
-def who_speaks_plain_text_or_is_of_another_authority_gets_no_stream(house):
+def test_who_speaks_plain_text_or_is_of_another_authority_gets_no_stream(house):
     with server(house, "slotwise") as one, one.client():
         for words, port, said in [
                 (["--tls-replication", "no"], one.tls_port, "this port speaks TLS only"),
@@ -159,17 +154,16 @@ def who_speaks_plain_text_or_is_of_another_authority_gets_no_stream(house):
             with server(house, "slotwise", *words) as two, two.client() as replica:
                 replica.must("REPLICAOF", "127.0.0.1", port)
                 log_says(two, said)
-                true(not is_up(replica), "no link")
+                assert not is_up(replica), "no link"
         with server(house, "slotwise", certificate="stranger") as two, two.client() as replica:
             replica.must("REPLICAOF", "127.0.0.1", one.tls_port)
             log_says(one, "unable to get local issuer certificate")
-            true(not is_up(replica), "no link")
+            assert not is_up(replica), "no link"
 
 
 # --- Sentinels --------------------------------------------------------------------------------------------------------
 
-@test
-def sentinels_watch_over_tls_and_fail_over(house):
+def test_sentinels_watch_over_tls_and_fail_over(house):
     def sentinel(kind, port):
         at = Path(tempfile.mkdtemp(prefix="sentinel-", dir=PLACE))
         words = arguments(certificates(), port=port)
@@ -234,8 +228,7 @@ def cluster(house, nodes):
     return made, clients
 
 
-@test
-def nodes_speak_tls_and_tell_each_client_its_own_port(house):
+def test_nodes_speak_tls_and_tell_each_client_its_own_port(house):
     nodes = ["slotwise", "slotwise", "redis" if redis7() else "slotwise"]
     made, clients = cluster(house, nodes)
     try:
@@ -243,12 +236,12 @@ def nodes_speak_tls_and_tell_each_client_its_own_port(house):
             for port, expected in [(one.port, made[0].port), (one.tls_port, made[0].tls_port)]:
                 with support.Client(("127.0.0.1", port)) if port == one.port else \
                         TlsClient(port, context(certificates())) as client:
-                    equal(client.must("CLUSTER", "SLOTS")[0][2][1], expected)
-                    true(f":{expected}@".encode() in client.must("CLUSTER", "NODES"), "the port in front")
+                    assert client.must("CLUSTER", "SLOTS")[0][2][1] == expected
+                    assert f":{expected}@".encode() in client.must("CLUSTER", "NODES"), "the port in front"
                     if one is not made[0]:
-                        equal(client.call("GET", "key"), f"MOVED 12539 127.0.0.1:{expected}".encode())
+                        assert client.call("GET", "key") == f"MOVED 12539 127.0.0.1:{expected}".encode()
         shards = clients[0].must("CLUSTER", "SHARDS")
-        true(str(made[1].tls_port) in str(shards), "both ports")
+        assert str(made[1].tls_port) in str(shards), "both ports"
         replica = clients[1]
         replica.must("CLUSTER", "REPLICATE", clients[0].must("CLUSTER", "MYID"))
         wait_until(lambda: is_up(replica), 40, "the replica")
@@ -259,8 +252,7 @@ def nodes_speak_tls_and_tell_each_client_its_own_port(house):
         [one.stop() for one in made]
 
 
-@test
-def a_replica_that_starts_again_finds_its_primary_over_tls(house):
+def test_a_replica_that_starts_again_finds_its_primary_over_tls(house):
     made, clients = cluster(house, ["slotwise", "slotwise"])
     try:
         clients[1].must("CLUSTER", "REPLICATE", clients[0].must("CLUSTER", "MYID"))
@@ -274,22 +266,20 @@ def a_replica_that_starts_again_finds_its_primary_over_tls(house):
         [one.stop() for one in made]
 
 
-@test
-def each_client_is_told_the_port_that_is_announced_for_it(house):
+def test_each_client_is_told_the_port_that_is_announced_for_it(house):
     announced = ["--cluster-announce-port", "7001", "--cluster-announce-tls-port", "7002", "--cluster-announce-bus-port", "7003"]
     with server(house, "slotwise", "--cluster-enabled", "yes", "--tls-cluster", "yes", *announced) as one, one.client() as plain, \
             TlsClient(one.tls_port, context(certificates())) as client:
         plain.must("CLUSTER", "ADDSLOTSRANGE", 0, 16383)
         for asks, expected in [(plain, 7001), (client, 7002)]:
             wait_until(lambda: asks.must("CLUSTER", "SLOTS"), 20, "the slots")
-            equal(asks.must("CLUSTER", "SLOTS")[0][2][1], expected)
-            true(f":{expected}@7003".encode() in asks.must("CLUSTER", "NODES"), asks.must("CLUSTER", "NODES"))
+            assert asks.must("CLUSTER", "SLOTS")[0][2][1] == expected
+            assert f":{expected}@7003".encode() in asks.must("CLUSTER", "NODES"), asks.must("CLUSTER", "NODES")
         client.must("CONFIG", "SET", "cluster-announce-tls-port", 0)
         wait_until(lambda: client.must("CLUSTER", "SLOTS")[0][2][1] == one.tls_port, 10, "the port that it listens on")
 
 
-@test
-def keys_migrate_over_tls(house):
+def test_keys_migrate_over_tls(house):
     for first, second in kinds():
         made, clients = cluster(house, [first, second])
         try:
@@ -299,10 +289,9 @@ def keys_migrate_over_tls(house):
             clients[1].must("CLUSTER", "SETSLOT", 12539, "IMPORTING", here)
             clients[0].must("CLUSTER", "SETSLOT", 12539, "MIGRATING", there)
             for name in ["{key}large", "key"]:
-                equal(clients[0].call("MIGRATE", "127.0.0.1", made[1].tls_port, name, 0, 20_000), b"OK",
-                      f"{first} to {second}")
+                assert clients[0].call("MIGRATE", "127.0.0.1", made[1].tls_port, name, 0, 20_000) == b"OK", f"{first} to {second}"
             clients[1].must("ASKING")
-            equal(clients[1].call("GET", "{key}large") == value, True)
+            assert (clients[1].call("GET", "{key}large") == value) == True
         finally:
             [one.stop() for one in made]
 

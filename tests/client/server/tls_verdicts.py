@@ -150,7 +150,7 @@ class Subject:
         """The cipher with which a client is served, or None if it is rejected."""
         try:
             with TlsClient(self.port, context) as client:
-                equal(client.call("PING"), b"PONG")
+                assert client.call("PING") == b"PONG"
                 return client.socket.cipher()[0]
         except (ssl.SSLError, ConnectionError):
             return None
@@ -181,9 +181,9 @@ def compare(house, inputs, verdict):
         ours, theirs = Subject(stack, house.server), Subject(stack, lambda *options: support.redis(reference, options))
         results = [(one, verdict(ours, one), verdict(theirs, one)) for one in inputs]
     different = [f"{one}: {found}, Redis {expected}" for one, found, expected in results if found != expected]
-    true(not different, "\n".join([f"{len(different)} of {len(results)} verdicts differ", *different]))
+    assert not different, "\n".join([f"{len(different)} of {len(results)} verdicts differ", *different])
     accepted = sum(bool(found) for _, found, _ in results)
-    true(len(results) / 5 < accepted < len(results), f"{accepted} of {len(results)} are accepted")
+    assert len(results) / 5 < accepted < len(results), f"{accepted} of {len(results)} are accepted"
     print(f"      {accepted} accepted, {len(results) - accepted} rejected", flush=True)
 
 
@@ -195,18 +195,15 @@ def compare_chains(house, accepts):
     compare(house, itertools.product(cases(house), [TLS12, TLS13]), verdict)
 
 
-@test
-def client_certificates_get_the_same_verdicts(house):
+def test_client_certificates_get_the_same_verdicts(house):
     compare_chains(house, Subject.accepts_client)
 
 
-@test
-def certificates_of_a_primary_get_the_same_verdicts(house):
+def test_certificates_of_a_primary_get_the_same_verdicts(house):
     compare_chains(house, Subject.accepts_primary)
 
 
-@test
-def ca_files_are_read_alike(house):
+def test_ca_files_are_read_alike(house):
     root = chain(Case(), "r")
     forms = {"BOM": "\ufeff" + root, "CRLF": root.replace("\n", "\r\n"), "twice": root * 2,
              "commented out": "".join(f"#{line}\n" for line in root.splitlines()),
@@ -221,8 +218,7 @@ def ca_files_are_read_alike(house):
     compare(house, forms, verdict)
 
 
-@test
-def ca_directories_are_read_alike(house):
+def test_ca_directories_are_read_alike(house):
     root, empty = chain(Case(), "r"), tempfile.mkdtemp(dir=DIRECTORY)
     hashed, misnamed = (Path(tempfile.mkdtemp(dir=DIRECTORY)) for _ in range(2))
     (hashed / f"{openssl('x509', '-noout', '-subject_hash', text=root).strip()}.0").write_text(root)
@@ -234,8 +230,7 @@ def ca_directories_are_read_alike(house):
     compare(house, [str(hashed), str(misnamed), f"{empty}:{hashed}", f"{empty}/missing"], verdict)
 
 
-@test
-def many_cas_with_long_names_are_served_alike(house):
+def test_many_cas_with_long_names_are_served_alike(house):
     others = "".join(issue(f"{number}" + f"/OU={'x' * 60}" * 40, Profile(CA)) for number in range(30))
 
     def verdict(subject, trusted):
@@ -244,19 +239,17 @@ def many_cas_with_long_names_are_served_alike(house):
     compare(house, ["r", ""], verdict)
 
 
-@test
-def a_weak_own_certificate_is_served_at_security_level_zero(house):
+def test_a_weak_own_certificate_is_served_at_security_level_zero(house):
     with contextlib.ExitStack() as stack:
         subject = Subject(stack, house.server)
         subject.trust(chain(Case(), "r"))
         weak = chain(Case(leaf=Profile(LEAF, options="-sha1")), "li")
         subject.admin.must("CONFIG", "SET", "tls-cert-file", str(file_with(weak)), "tls-key-file", str(key_file("leaf", "P-256")),
                            "tls-ciphers", "DEFAULT@SECLEVEL=0")
-        true(subject.accepts_client(Case()), "the client is served")
+        assert subject.accepts_client(Case()), "the client is served"
 
 
-@test
-def the_chain_is_completed_from_the_ca_file_alike(house):
+def test_the_chain_is_completed_from_the_ca_file_alike(house):
     def verdict(subject, files):
         own, trusted = (str(file_with(chain(Case(), letters))) for letters in files)
         subject.admin.must("CONFIG", "SET", "tls-cert-file", own, "tls-key-file", str(key_file("leaf", "P-256")),
@@ -268,8 +261,7 @@ def the_chain_is_completed_from_the_ca_file_alike(house):
     compare(house, [("l", "ri"), ("li", "r"), ("lir", "r"), ("l", "r")], verdict)
 
 
-@test
-def cipher_lists_select_the_same_ciphers(house):
+def test_cipher_lists_select_the_same_ciphers(house):
     ciphers = ["DEFAULT@SECLEVEL=2", "ECDH+AES128:!SHA256:!SHA1", "EECDH+AESGCM:EDH+AESGCM", "AES128-SHA256", "unknown:CHACHA20",
                "HIGH:MEDIUM:!aNULL:@STRENGTH", "kRSA,-AES256", "aECDSA", "unknown", "!ALL"]
     suites = ["TLS_AES_128_CCM_SHA256:TLS_AES_128_GCM_SHA256", "unknown:TLS_CHACHA20_POLY1305_SHA256", "unknown"]

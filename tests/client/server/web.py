@@ -64,64 +64,60 @@ class Site:
         login = {"Authorization": "Basic " + base64.b64encode(user.encode()).decode()} if user else {}
         connection.request("GET", "/events", headers={"Connection": "close", **login})
         reply = connection.getresponse()
-        equal(reply.status, 200)
+        assert reply.status == 200
         return reply
 
     def metrics(self, **options):
         status, _, text = self.get("/metrics", **options)
-        equal(status, 200, text[:200])
+        assert status == 200, text[:200]
         return dict(line.rsplit(" ", 1) for line in text.splitlines() if line and not line.startswith("#"))
 
 
-@test
-def metrics_count_what_clients_do(house):
+def test_metrics_count_what_clients_do(house):
     with Site(house) as site, site.server.client() as client:
         client.pipeline([("SET", f"key:{n}", n) for n in range(50)])
         client.call("NOSUCHCOMMAND")
         found = site.metrics()
-        equal(found['redis_db_keys{db="db0"}'], "50")
-        equal(found['redis_commands_total{cmd="set"}'], "50")
-        equal(found['redis_errors_total{err="ERR"}'], "1")
-        equal(found["redis_up"], "1")
+        assert found['redis_db_keys{db="db0"}'] == "50"
+        assert found['redis_commands_total{cmd="set"}'] == "50"
+        assert found['redis_errors_total{err="ERR"}'] == "1"
+        assert found["redis_up"] == "1"
         shards = [value for name, value in found.items() if name.startswith("slotwise_shard_keys")]
-        equal((len(shards), sum(map(int, shards))), (house.shards, 50))
+        assert (len(shards), sum(map(int, shards))) == (house.shards, 50)
 
 
-@test
-def only_a_user_who_may_run_info_sees_anything(house):
+def test_only_a_user_who_may_run_info_sees_anything(house):
     with Site(house) as site, site.server.client() as client:
         client.must("CONFIG", "SET", "requirepass", "secret")
         client.must("ACL", "SETUSER", "watcher", "on", ">w", "+info", "+ping")
         client.must("ACL", "SETUSER", "other", "on", ">o", "~*", "+get")
         for path in ("/", "/metrics", "/clients", "/slowlog"):
-            equal(site.get(path)[0], 401, path)
-            equal(site.get(path, user="default:wrong")[0], 401, path)
-            equal(site.get(path, user="other:o")[0], 403, path)
-            equal(site.get(path, user="default:secret")[0], 200, path)
-        equal(site.get("/metrics", user="watcher:w")[0], 200)
-        equal(site.get("/clients", user="watcher:w")[0], 403, "he may not list clients")
-        equal(site.get("/health")[0], 200, "a probe has no password")
+            assert site.get(path)[0] == 401, path
+            assert site.get(path, user="default:wrong")[0] == 401, path
+            assert site.get(path, user="other:o")[0] == 403, path
+            assert site.get(path, user="default:secret")[0] == 200, path
+        assert site.get("/metrics", user="watcher:w")[0] == 200
+        assert site.get("/clients", user="watcher:w")[0] == 403, "he may not list clients"
+        assert site.get("/health")[0] == 200, "a probe has no password"
 
 
-@test
-def each_route_needs_the_permission_of_its_command(house):
+def test_each_route_needs_the_permission_of_its_command(house):
     routes = {"/": "info", "/metrics": "info", "/slowlog": "slowlog|get", "/clients": "client|list", "/keys": "hotkeys|get",
               "/nodes": "cluster|nodes"}
     with Site(house, "--cluster-enabled", "yes", "--cluster-port", str(support.free_port())) as site, site.server.client() as client:
         for path, command in routes.items():
             client.must("ACL", "SETUSER", "viewer", "reset", "on", ">p", "+info", f"+{command}")
-            equal(site.get(path, user="viewer:p")[0], 200, path)
+            assert site.get(path, user="viewer:p")[0] == 200, path
             client.must("ACL", "SETUSER", "viewer", "+@all", f"-{command}")
-            equal(site.get(path, user="viewer:p")[0], 403, path)
-        equal(site.get("/", user="viewer:wrong")[0], 401)
+            assert site.get(path, user="viewer:p")[0] == 403, path
+        assert site.get("/", user="viewer:wrong")[0] == 401
 
         def logged():
             return {entry[entry.index(b"object") + 1].decode() for entry in client.must("ACL", "LOG")}
         wait_until(lambda: logged() == {"AUTH", *routes.values()}, 20, "the denials in ACL LOG")
 
 
-@test
-def logins_and_streams_end_when_access_is_revoked(house):
+def test_logins_and_streams_end_when_access_is_revoked(house):
     changes = [("loaded:p", "ACL LOAD", 401), ("deleted:p", "ACL DELUSER deleted", 401), ("off:p", "ACL SETUSER off off", 401),
                ("rotated:p", "ACL SETUSER rotated resetpass >q", 401), ("limited:p", "ACL SETUSER limited -info", 403),
                (None, "CONFIG SET requirepass secret", 401)]
@@ -134,67 +130,63 @@ def logins_and_streams_end_when_access_is_revoked(house):
             kept, streams = site.events("kept:p"), {}
             for user, change, status in changes:
                 streams[change] = site.events(user)
-                equal(site.get("/clients", user=user)[0], 200, change)
+                assert site.get("/clients", user=user)[0] == 200, change
                 client.must(*change.split())
                 for path in ("/clients", "/metrics"):
-                    equal(site.get(path, user=user)[0], status, f"{path} after {change}")
+                    assert site.get(path, user=user)[0] == status, f"{path} after {change}"
             client.must("CONFIG", "SET", "maxmemory", 987654321)  # marks later events
-            true(any(b"987654321" in kept.readline() for _ in range(200)), "an unaffected stream continues")
+            assert any(b"987654321" in kept.readline() for _ in range(200)), "an unaffected stream continues"
             for change, stream in streams.items():
                 for line in stream:
-                    true(b"987654321" not in line, f"an event after {change}")
+                    assert b"987654321" not in line, f"an event after {change}"
             kept.close()
 
 
-@test
-def trouble_does_not_hide_the_metrics(house):
+def test_trouble_does_not_hide_the_metrics(house):
     with Site(house, "--busy-reply-threshold", "100") as site, site.server.client() as client, site.server.client() as busy:
-        equal(site.get("/metrics")[0], 200)
+        assert site.get("/metrics")[0] == 200
         client.must("ACL", "SETUSER", "watcher", "on", ">w", "+info")
         client.must("ACL", "SETUSER", "other", "on", ">o", "+get")
         busy.send("EVAL", "while true do redis.call('GET', KEYS[1]) end", 1, "key")
         wait_until(lambda: client.call("GET", "key") is not None, 30, "the server to be BUSY")
-        equal(site.get("/metrics", user="watcher:w")[0], 200, "he may run INFO, though nobody can now")
-        equal(site.get("/metrics", user="other:o")[0], 403)
-        equal(site.get("/clients")[0], 503)
+        assert site.get("/metrics", user="watcher:w")[0] == 200, "he may run INFO, though nobody can now"
+        assert site.get("/metrics", user="other:o")[0] == 403
+        assert site.get("/clients")[0] == 503
         client.must("SCRIPT", "KILL")
         busy.read()
         client.must("ACL", "SETUSER", "newcomer", "on", ">n", "+info")
         client.must("CLIENT", "PAUSE", 600_000)
         for user in (None, "watcher:w", "newcomer:n"):
-            equal(site.get("/metrics", user=user)[0], 200, "paused")
+            assert site.get("/metrics", user=user)[0] == 200, "paused"
 
 
-@test
-def a_full_server_is_unavailable_rather_than_forbidden(house):
+def test_a_full_server_is_unavailable_rather_than_forbidden(house):
     with Site(house) as site, site.server.client() as client:
         client.must("ACL", "SETUSER", "watcher", "on", ">w", "+info", "+client|list")
         client.must("CONFIG", "SET", "maxclients", 1)
-        equal([site.get("/clients", user=user)[0] for user in (None, "watcher:w")], [503, 503])
+        assert [site.get("/clients", user=user)[0] for user in (None, "watcher:w")] == [503, 503]
 
 
-@test
-def what_users_store_stays_text(house):
+def test_what_users_store_stays_text(house):
     name = "<img/src=x/onerror=alert(1)>"
     with Site(house, "--slowlog-log-slower-than", "0") as site, site.server.client() as client:
         client.must("CLIENT", "SETNAME", name)
         client.must("SET", "<script>", "</script>")
         _, headers, text = site.get("/clients")
-        equal(headers["Content-Type"], "application/json")
-        true(name in [one["name"] for one in json.loads(text)["shown"]], text)
+        assert headers["Content-Type"] == "application/json"
+        assert name in [one["name"] for one in json.loads(text)["shown"]], text
         words = [one["words"] for one in json.loads(site.get("/slowlog")[2])]
-        true(["SET", "<script>", "</script>"] in words, words)
+        assert ["SET", "<script>", "</script>"] in words, words
         status, headers, page = site.get("/")
-        equal(status, 200)
-        true("connect-src 'self'" in headers["Content-Security-Policy"], headers)
-        equal(re.findall(r"""(?:src|href)=["']?(\w+:)?//""", page), [], "requests to anywhere else")
+        assert status == 200
+        assert "connect-src 'self'" in headers["Content-Security-Policy"], headers
+        assert re.findall(r"""(?:src|href)=["']?(\w+:)?//""", page) == [], "requests to anywhere else"
 
 
-@test
-def the_hottest_keys_are_known_at_any_time(house):
+def test_the_hottest_keys_are_known_at_any_time(house):
     with Site(house) as site, site.server.client() as client:
         client.must("ACL", "SETUSER", "watcher", "on", ">w", "+info", "+ping")
-        equal(site.get("/keys", user="watcher:w")[0], 403, "he may not see keys")
+        assert site.get("/keys", user="watcher:w")[0] == 403, "he may not see keys"
         hot = ["<b>hot</b>", b"\xff\x00hot", "{a}hot", "{b}hot"]
 
         def told():
@@ -202,21 +194,19 @@ def the_hottest_keys_are_known_at_any_time(house):
             return json.loads(site.get("/keys")[2])
         names = {"<b>hot</b>", "\\xff\\x00hot", "{a}hot", "{b}hot"}
         wait_until(lambda: {one["key"] for one in told()[:4]} == names, 20, "the hot keys on top")
-        equal(client.call("OBJECT", "FREQ", hot[0]), None, "there is no such key")
+        assert client.call("OBJECT", "FREQ", hot[0]) is None, "there is no such key"
         client.must("SET", hot[0], 1)
-        true(client.must("OBJECT", "FREQ", hot[0]) > 50, "what redis-cli --hotkeys asks")
+        assert client.must("OBJECT", "FREQ", hot[0]) > 50, "what redis-cli --hotkeys asks"
 
 
-@test
-def a_name_from_elsewhere_is_not_served_to_this_machine(house):
+def test_a_name_from_elsewhere_is_not_served_to_this_machine(house):
     with Site(house) as site:
-        equal(site.get("/metrics", headers={"Host": "page.example"})[0], 403)
-        equal(site.get("/metrics", headers={"Host": f"localhost:{site.port}"})[0], 200)
-        equal(site.get("/nowhere")[0], 404)
+        assert site.get("/metrics", headers={"Host": "page.example"})[0] == 403
+        assert site.get("/metrics", headers={"Host": f"localhost:{site.port}"})[0] == 200
+        assert site.get("/nowhere")[0] == 404
 
 
-@test
-def where_clients_speak_tls_so_do_browsers(house):
+def test_where_clients_speak_tls_so_do_browsers(house):
     with tempfile.TemporaryDirectory(dir=support.scratch_root()) as place:
         authority = tls_kit.Authority(place)
         authority.sign("server")
@@ -224,8 +214,8 @@ def where_clients_speak_tls_so_do_browsers(house):
         with Site(house, *tls_kit.arguments(place, port=support.free_port())) as site:
             known, stranger = tls_kit.context(place), tls_kit.context(place, certificate=None)
             for path in ("/", "/metrics", "/health"):
-                equal(site.get(path, context=known)[0], 200, path)
-                equal(site.get(path)[0], 200, f"{path} in plain text")
+                assert site.get(path, context=known)[0] == 200, path
+                assert site.get(path)[0] == 200, f"{path} in plain text"
             for wrong in (stranger, tls_kit.context(place, version=ssl.TLSVersion.TLSv1_2, certificate=None)):
                 try:
                     raise AssertionError(f"without a certificate: {site.get('/', context=wrong)[0]}")
@@ -233,37 +223,35 @@ def where_clients_speak_tls_so_do_browsers(house):
                     pass
             with site.server.client() as client:
                 client.must("CONFIG", "SET", "tls-auth-clients", "no")
-                equal(site.get("/metrics", context=stranger)[0], 200, "none is asked for")
+                assert site.get("/metrics", context=stranger)[0] == 200, "none is asked for"
                 client.must("CONFIG", "SET", "port", 0)
-                equal(site.get("/metrics")[0], 200, "this machine may use plain text")
+                assert site.get("/metrics")[0] == 200, "this machine may use plain text"
 
 
-@test
-def a_replica_is_ready_when_it_follows(house):
+def test_a_replica_is_ready_when_it_follows(house):
     with house.server() as primary, Site(house, "--replicaof", f"127.0.0.1 {primary.port}") as site:
         wait_until(lambda: site.get("/ready")[0] == 200, 30, "the link")
         primary.stop()
         wait_until(lambda: site.get("/ready")[0] == 503, 30, "the loss of it to show")
-        equal(site.get("/health")[0], 200)
+        assert site.get("/health")[0] == 200
 
 
-@test
-def an_open_page_is_told_each_second(house):
+def test_an_open_page_is_told_each_second(house):
     with Site(house) as site, site.server.client() as client:
         connection = http.client.HTTPConnection("127.0.0.1", site.port, timeout=20)
         connection.request("GET", "/events")
         reply = connection.getresponse()
-        equal(reply.headers["Content-Type"], "text/event-stream")
+        assert reply.headers["Content-Type"] == "text/event-stream"
 
         def event():
             while not (line := reply.readline()).startswith(b"data: "):
-                true(line, "the stream goes on")
+                assert line, "the stream goes on"
             return json.loads(line[6:])
-        true("history" in event(), "the past comes first")
+        assert "history" in event(), "the past comes first"
         client.pipeline([("SET", "key", n) for n in range(1000)])
         seen = [event() for _ in range(3)]
-        true(any("set" in [one["name"] for one in told["work"]["commands"]] for told in seen), seen)
-        equal(len(seen[0]["work"]["cores"]), house.shards)
+        assert any("set" in [one["name"] for one in told["work"]["commands"]] for told in seen), seen
+        assert len(seen[0]["work"]["cores"]) == house.shards
         connection.close()
 
 

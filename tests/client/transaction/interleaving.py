@@ -132,7 +132,7 @@ def checking_client(server, name, kinds, rounds):
                 except OSError as error:
                     raise AssertionError(f"{where}: {error!r}") from error
                 wanted = [command[0].lower().encode(), b"news", ANY] if expected is PUSH else expected
-                true(matches(node.value(), wanted), f"{where}: {str(node.value())[:200]}")
+                assert matches(node.value(), wanted), f"{where}: {str(node.value())[:200]}"
 
 
 def disconnecting_client(server, name, kinds, rounds):
@@ -171,36 +171,30 @@ def run(house, kinds, rounds, disconnecting=(), options=()):
             wait_until(lambda: b"connected_clients:1\r\n" in admin.must("INFO", "clients"), 10, "closed clients to be freed")
 
 
-@test
-def input_stays_in_order_around_scripts(house):
+def test_input_stays_in_order_around_scripts(house):
     run(house, ["script", "set", "set", "get"], 30)
 
 
-@test
-def clients_may_disconnect_with_large_values_pending(house):
+def test_clients_may_disconnect_with_large_values_pending(house):
     run(house, ["script", "get", "blocking"], 30, disconnecting=["large", "get"])
 
 
-@test
-def subscribers_may_run_ordinary_commands(house):
+def test_subscribers_may_run_ordinary_commands(house):
     run(house, ["subscription", "subscription", "get", "mset", "mget", "admin"], 100)
 
 
 EVERYTHING = ["set", "large", "get", "mset", "mget", "script", "subscription", "publish", "tracking", "blocking", "admin", "transaction"]
 
 
-@test
-def all_features_interleave(house):
+def test_all_features_interleave(house):
     run(house, EVERYTHING, 40, disconnecting=EVERYTHING)
 
 
-@test
-def all_features_interleave_while_replies_wait_for_fsync(house):
+def test_all_features_interleave_while_replies_wait_for_fsync(house):
     run(house, EVERYTHING, 15, disconnecting=EVERYTHING, options=["--appendonly", "yes", "--appendfsync", "always"])
 
 
-@test
-def replies_before_a_long_script_are_sent_while_others_disconnect(house):
+def test_replies_before_a_long_script_are_sent_while_others_disconnect(house):
     with default_server(house) as server, server.client() as client:
         for number in range(12):
             others = [server.client(resp=3) for _ in range(12)]
@@ -211,7 +205,7 @@ def replies_before_a_long_script_are_sent_while_others_disconnect(house):
                 time.sleep(0.002)  # spreads the disconnects over the script's run
                 other.send("PING")
                 other.close()
-            equal([client.read()[0].value() for _ in range(2)], [None, 7])
+            assert [client.read()[0].value() for _ in range(2)] == [None, 7]
 
 
 if __name__ == "__main__":

@@ -57,8 +57,7 @@ TRANSFERS = [
 ]
 
 
-@test
-def transfers_by_undeclared_keys_are_seen_whole_or_not_at_all(house):
+def test_transfers_by_undeclared_keys_are_seen_whole_or_not_at_all(house):
     with house.server() as server:
         with server.client() as client:
             client.call("MSET", *[word for n in range(ACCOUNTS) for word in (f"acc:{n}", 1000)])
@@ -100,12 +99,11 @@ def transfers_by_undeclared_keys_are_seen_whole_or_not_at_all(house):
         stop.set()
         for thread in threads:
             thread.join(30)
-        equal(failures, [])
-        true(all(moved), f"every client moved something: {moved}")
+        assert failures == []
+        assert all(moved), f"every client moved something: {moved}"
 
 
-@test
-def nothing_is_seen_of_what_a_script_did_before_it_left_the_shards_of_its_keys(house):
+def test_nothing_is_seen_of_what_a_script_did_before_it_left_the_shards_of_its_keys(house):
     """Each script is new, so that none is known to reach further than its keys; most do."""
     script = """redis.call('INCR', KEYS[1]) redis.call('RPUSH', KEYS[2], ARGV[1]) redis.call('DEL', KEYS[3])
         redis.call('PUBLISH', 'news', ARGV[1]) redis.pcall('SET', 'far:' .. ARGV[1], 'x') return redis.call('GET', KEYS[1]) -- %d"""
@@ -116,31 +114,31 @@ def nothing_is_seen_of_what_a_script_did_before_it_left_the_shards_of_its_keys(h
         client.call("RPUSH", "{t}list", *range(5000))
         for word in ("news", "__keyevent@0__:incrby", "__keyevent@0__:rpush", "__keyevent@0__:del"):
             listener.call("SUBSCRIBE", word)
-        equal(monitor.call("MONITOR"), b"OK")
+        assert monitor.call("MONITOR") == b"OK"
         rounds = 24
         for n in range(rounds):
             client.call("SET", "{t}gone", n)
             reader.call("CLIENT", "TRACKING", "ON")
-            equal(reader.call("GET", "{t}n"), str(n).encode())
-            equal(client.call("EVAL", script % n, 3, "{t}n", "{t}list", "{t}gone", n), str(n + 1).encode(), "the first attempt is gone")
+            assert reader.call("GET", "{t}n") == str(n).encode()
+            assert client.call("EVAL", script % n, 3, "{t}n", "{t}list", "{t}gone", n) == str(n + 1).encode(), "the first attempt is gone"
             invalid = reader.read()[0].value()
-            equal(invalid, [b"invalidate", [b"{t}n"]], "who has read the key is told")
-            equal([listener.read()[0].value()[1:] for _ in range(4)], [
+            assert invalid == [b"invalidate", [b"{t}n"]], "who has read the key is told"
+            assert [listener.read()[0].value()[1:] for _ in range(4)] == \
+                [
                 [b"__keyevent@0__:incrby", b"{t}n"], [b"__keyevent@0__:rpush", b"{t}list"],
-                [b"__keyevent@0__:del", b"{t}gone"], [b"news", str(n).encode()]])
+                [b"__keyevent@0__:del", b"{t}gone"], [b"news", str(n).encode()]]
             lines = []
             while not lines or b'"GET" "{t}n"' not in lines[-1] or b"lua" not in lines[-1]:
                 lines.append(monitor.read()[0].value())
-            equal(sum(b'"INCR"' in line and b" lua]" in line for line in lines), 1, "MONITOR shows what stays")
-        equal(client.call("LLEN", "{t}list"), 5000 + rounds)
-        equal(client.call("DBSIZE"), 2 + rounds)
+            assert sum(b'"INCR"' in line and b" lua]" in line for line in lines) == 1, "MONITOR shows what stays"
+        assert client.call("LLEN", "{t}list") == 5000 + rounds
+        assert client.call("DBSIZE") == 2 + rounds
         digest = client.call("DEBUG", "DIGEST")
-        equal(client.call("DEBUG", "LOADAOF"), b"OK")
-        equal(client.call("DEBUG", "DIGEST"), digest, "the append-only files say the same")
+        assert client.call("DEBUG", "LOADAOF") == b"OK"
+        assert client.call("DEBUG", "DIGEST") == digest, "the append-only files say the same"
 
 
-@test
-def replicas_and_files_agree_with_scripts_that_leave_the_shards_of_their_keys(house):
+def test_replicas_and_files_agree_with_scripts_that_leave_the_shards_of_their_keys(house):
     script = """for place = 1, #ARGV do
         local key = ARGV[place]
         redis.call('INCR', key) redis.call('RPUSH', 'list:' .. key, key) redis.call('PEXPIRE', key, 1000000)
@@ -158,19 +156,18 @@ def replicas_and_files_agree_with_scripts_that_leave_the_shards_of_their_keys(ho
                 for n in range(80):
                     keys = [f"key:{random_of.randrange(12)}" for _ in range(random_of.randrange(1, 5))]
                     declared = keys[:random_of.randrange(0, 3)]
-                    equal(own.call("EVAL", script % (1000 * seed + n // 2), len(declared), *declared, *keys), len(keys))
+                    assert own.call("EVAL", script % (1000 * seed + n // 2), len(declared), *declared, *keys) == len(keys)
 
             threads = [threading.Thread(target=run, args=(seed,)) for seed in range(4)]
             [thread.start() for thread in threads]
             [thread.join() for thread in threads]
             digest = client.call("DEBUG", "DIGEST")
             wait_until(lambda: follower.call("DEBUG", "DIGEST") == digest, 10, "the replica to have the same data")
-        equal(client.call("DEBUG", "LOADAOF"), b"OK")
-        equal(client.call("DEBUG", "DIGEST"), digest, "the append-only files say the same")
+        assert client.call("DEBUG", "LOADAOF") == b"OK"
+        assert client.call("DEBUG", "DIGEST") == digest, "the append-only files say the same"
 
 
-@test
-def a_script_that_runs_on_the_core_of_its_keys_knows_its_client(house):
+def test_a_script_that_runs_on_the_core_of_its_keys_knows_its_client(house):
     script = """local number = redis.call('INCR', KEYS[1])
         local other = redis.pcall('GETDEL', '{' .. KEYS[1] .. '}')
         return {number, other and other.err or 'read'}"""
@@ -179,9 +176,9 @@ def a_script_that_runs_on_the_core_of_its_keys_knows_its_client(house):
         admin.call("ACL", "SETUSER", "few", "on", ">few", "+@all", "~n:*")
         clients = [server.client() for _ in range(6)]
         for client in clients[3:]:
-            equal(client.call("AUTH", "few", "few"), b"OK")
-            equal(client.call("SELECT", 2), b"OK")
-        equal(monitor.call("MONITOR"), b"OK")
+            assert client.call("AUTH", "few", "few") == b"OK"
+            assert client.call("SELECT", 2) == b"OK"
+        assert monitor.call("MONITOR") == b"OK"
         for turn in range(10):
             keys = [f"n:{number * 40 + turn}" for number in range(6)]
             for key, client in zip(keys, clients):
@@ -189,140 +186,132 @@ def a_script_that_runs_on_the_core_of_its_keys_knows_its_client(house):
             replies = [client.read()[0].value() for client in clients]
             for number, reply in enumerate(replies):
                 last = b"read" if number < 3 else b"ERR ACL failure in script: No permissions to access a key"
-                equal(reply, [1, last])
+                assert reply == [1, last]
             for key in keys:
-                equal(admin.call("SELECT", 0 if int(key[2:]) < 120 else 2), b"OK")
-                equal(admin.call("GET", key), b"1")
+                assert admin.call("SELECT", 0 if int(key[2:]) < 120 else 2) == b"OK"
+                assert admin.call("GET", key) == b"1"
         lines = []
         while sum(b'"EVAL"' in line for line in lines) < 60 or sum(b"lua]" in line and b'"INCR"' in line for line in lines) < 60:
             lines.append(monitor.read()[0].value())
         evals = [at for at, line in enumerate(lines) if b'"EVAL"' in line]
-        true(all(b"lua]" in lines[at + 1] and b'"INCR"' in lines[at + 1] for at in evals), "a script's commands follow it")
+        assert all(b"lua]" in lines[at + 1] and b'"INCR"' in lines[at + 1] for at in evals), "a script's commands follow it"
 
 
-@test
-def a_script_in_a_transaction_is_part_of_it(house):
+def test_a_script_in_a_transaction_is_part_of_it(house):
     server = house.common()
     with server.client() as client, server.client() as other:
         client.call("MULTI")
         client.call("EVAL", "return redis.call('SET', KEYS[1], ARGV[1])", 1, "a", "1")
         client.call("EVAL", "redis.call('SET', 'b', '2') return redis.call('DBSIZE')", 0)
         client.call("GET", "b")
-        equal(client.call("EXEC"), [b"OK", 2, b"2"])
+        assert client.call("EXEC") == [b"OK", 2, b"2"]
         client.call("WATCH", "w")
         other.call("EVAL", "return redis.call('SET', 'w', '1')", 0)
         client.call("MULTI")
         client.call("GET", "w")
-        equal(client.call("EXEC"), None, "a script breaks a watch")
+        assert client.call("EXEC") is None, "a script breaks a watch"
 
 
-@test
-def commands_about_all_keys_see_all_of_them(house):
+def test_commands_about_all_keys_see_all_of_them(house):
     server = house.common()
     with server.client() as client:
         client.call("MSET", *[word for n in range(300) for word in (f"k{n}", n)])
-        equal(client.call("EVAL", "return redis.call('DBSIZE')", 0), 300)
-        equal(client.call("EVAL", "return #redis.call('KEYS', '*')", 0), 300)
+        assert client.call("EVAL", "return redis.call('DBSIZE')", 0) == 300
+        assert client.call("EVAL", "return #redis.call('KEYS', '*')", 0) == 300
         seen = client.call("EVAL", """local c, n = '0', 0
             repeat local r = redis.call('SCAN', c, 'COUNT', 50) c = r[1] n = n + #r[2] until c == '0'
             return n""", 0)
-        equal(seen, 300)
-        true(client.call("EVAL", "return redis.call('RANDOMKEY')", 0).startswith(b"k"), "RANDOMKEY gives a key")
-        equal(client.call("EVAL", "redis.call('FLUSHALL') return redis.call('DBSIZE')", 0), 0)
+        assert seen == 300
+        assert client.call("EVAL", "return redis.call('RANDOMKEY')", 0).startswith(b"k"), "RANDOMKEY gives a key"
+        assert client.call("EVAL", "redis.call('FLUSHALL') return redis.call('DBSIZE')", 0) == 0
 
 
-@test
-def time_stands_still_in_a_script(house):
+def test_time_stands_still_in_a_script(house):
     server = house.common()
     with server.client() as client:
         reply = client.call("EVAL", """redis.call('SET', 'k', 'v', 'PX', 1)
             for i = 1, 300000 do local x = i * 2 end
             return {redis.call('GET', 'k'), redis.call('EXISTS', 'k')}""", 0)
-        equal(reply, [b"v", 1])
+        assert reply == [b"v", 1]
 
 
-@test
-def time_stands_still_in_a_script_until_it_is_over_its_time(house):
+def test_time_stands_still_in_a_script_until_it_is_over_its_time(house):
     with house.server("--busy-reply-threshold", "100") as server, server.client() as client:
         client.socket.settimeout(60)
-        equal(client.call("EVAL", """local first = redis.call('TIME')
+        assert client.call("EVAL", """local first = redis.call('TIME')
             for i = 1, 100000 do local x = i * 2 end
             local last = redis.call('TIME')
-            return first[1] == last[1] and first[2] == last[2]""", 0), 1)
-        equal(client.call("EVAL", """local function now() local t = redis.call('TIME') return t[1] * 1000000 + t[2] end
+            return first[1] == last[1] and first[2] == last[2]""", 0) == 1
+        assert client.call("EVAL", """local function now() local t = redis.call('TIME') return t[1] * 1000000 + t[2] end
             redis.call('SET', 'k', 'v', 'PX', 1)
             local first = now()
             while now() - first < 300000 do end
-            return redis.call('GET', 'k')""", 0), b"v", "it ends, and a key that it has seen is still there")
+            return redis.call('GET', 'k')""", 0) == b"v", "it ends, and a key that it has seen is still there"
 
 
 # --- what all cores know ----------------------------------------------------------------------------------------------
 
-@test
-def a_cached_script_is_known_on_every_core_at_once_and_so_is_its_end(house):
+def test_a_cached_script_is_known_on_every_core_at_once_and_so_is_its_end(house):
     server = house.common()
     clients = [server.client() for _ in range(8)]
     for round_ in range(30):
         script = f"return {round_}"
         sha = random.choice(clients).call("SCRIPT", "LOAD", script)
         for client in clients:
-            equal(client.call("EVALSHA", sha, 0), round_)
-            equal(client.call("SCRIPT", "EXISTS", sha, "0" * 40), [1, 0])
-        equal(random.choice(clients).call("SCRIPT", "FLUSH"), b"OK")
+            assert client.call("EVALSHA", sha, 0) == round_
+            assert client.call("SCRIPT", "EXISTS", sha, "0" * 40) == [1, 0]
+        assert random.choice(clients).call("SCRIPT", "FLUSH") == b"OK"
         for client in clients:
-            true(text(client.call("EVALSHA", sha, 0)).startswith("NOSCRIPT"), "a flushed script is gone")
+            assert text(client.call("EVALSHA", sha, 0)).startswith("NOSCRIPT"), "a flushed script is gone"
 
 
-@test
-def a_library_is_known_on_every_core_at_once_and_so_is_its_end(house):
+def test_a_library_is_known_on_every_core_at_once_and_so_is_its_end(house):
     server = house.common()
     clients = [server.client() for _ in range(8)]
     clients[0].call("FUNCTION", "FLUSH")
     for round_ in range(15):
         code = f"#!lua name=lib\nredis.register_function('f', function(keys, args) return {round_} end)"
-        equal(random.choice(clients).call("FUNCTION", "LOAD", "REPLACE", code), b"lib")
+        assert random.choice(clients).call("FUNCTION", "LOAD", "REPLACE", code) == b"lib"
         for client in clients:
-            equal(client.call("FCALL", "f", 0), round_)
+            assert client.call("FCALL", "f", 0) == round_
     payload = clients[1].call("FUNCTION", "DUMP")
-    equal(clients[2].call("FUNCTION", "DELETE", "lib"), b"OK")
+    assert clients[2].call("FUNCTION", "DELETE", "lib") == b"OK"
     for client in clients:
-        equal(text(client.call("FCALL", "f", 0)), "ERR Function not found")
-    equal(clients[3].call("FUNCTION", "RESTORE", payload), b"OK")
+        assert text(client.call("FCALL", "f", 0)) == "ERR Function not found"
+    assert clients[3].call("FUNCTION", "RESTORE", payload) == b"OK"
     for client in clients:
-        true("write flag" in text(client.call("FCALL_RO", "f", 0)), "it has not said that it only reads")
-        equal(client.call("FCALL", "F", 0), 14)
-    true(text(clients[4].call("FUNCTION", "RESTORE", payload)).startswith("ERR Library lib already exists"), "APPEND refuses")
+        assert "write flag" in text(client.call("FCALL_RO", "f", 0)), "it has not said that it only reads"
+        assert client.call("FCALL", "F", 0) == 14
+    assert text(clients[4].call("FUNCTION", "RESTORE", payload)).startswith("ERR Library lib already exists"), "APPEND refuses"
     clients[0].call("FUNCTION", "FLUSH")
 
 
-@test
-def a_library_whose_name_is_taken_is_refused_before_its_code_runs(house):
+def test_a_library_whose_name_is_taken_is_refused_before_its_code_runs(house):
     server = house.common()
     with server.client() as client:
         code = "#!lua name=taken\nredis.register_function('f', function() return 1 end)"
         client.call("FUNCTION", "FLUSH")
-        equal(client.call("FUNCTION", "LOAD", code), b"taken")
+        assert client.call("FUNCTION", "LOAD", code) == b"taken"
         for other in ("x = 1", "", "this is no Lua"):
             reply = client.call("FUNCTION", "LOAD", f"#!lua name=taken\n{other}")
-            equal(text(reply), "ERR Library 'taken' already exists")
-        true("nonexistent" in text(client.call("FUNCTION", "LOAD", "REPLACE", "#!lua name=taken\nx = y")), "now it runs")
+            assert text(reply) == "ERR Library 'taken' already exists"
+        assert "nonexistent" in text(client.call("FUNCTION", "LOAD", "REPLACE", "#!lua name=taken\nx = y")), "now it runs"
         client.call("FUNCTION", "FLUSH")
 
 
-@test
-def who_has_asked_for_the_debugger_does_not_write_by_the_next_script(house):
+def test_who_has_asked_for_the_debugger_does_not_write_by_the_next_script(house):
     missing = "ERR the Lua debugger is not available in Slotwise, see docs/compatibility.md"
     server = house.common()
     with server.client() as client, server.client() as other:
         for mode in ("YES", "sync"):
-            equal(text(client.call("SCRIPT", "DEBUG", mode)), missing)
-            equal(other.call("EVAL", "return redis.call('DEL', 'debugged')", 0), 0, "other clients are not concerned")
-            equal(text(client.call("EVAL", "return redis.call('SET', KEYS[1], '1')", 1, "debugged")), missing)
-            equal(client.call("EXISTS", "debugged"), 0)
-            equal(client.call("EVAL", "return 1", 0), 1, "once is enough")
+            assert text(client.call("SCRIPT", "DEBUG", mode)) == missing
+            assert other.call("EVAL", "return redis.call('DEL', 'debugged')", 0) == 0, "other clients are not concerned"
+            assert text(client.call("EVAL", "return redis.call('SET', KEYS[1], '1')", 1, "debugged")) == missing
+            assert client.call("EXISTS", "debugged") == 0
+            assert client.call("EVAL", "return 1", 0) == 1, "once is enough"
         client.call("SCRIPT", "DEBUG", "YES")
-        equal(client.call("SCRIPT", "DEBUG", "NO"), b"OK")
-        equal(client.call("EVAL", "return 1", 0), 1)
+        assert client.call("SCRIPT", "DEBUG", "NO") == b"OK"
+        assert client.call("EVAL", "return 1", 0) == 1
 
 
 # --- scripts that run long --------------------------------------------------------------------------------------------
@@ -336,8 +325,7 @@ def keys_by_shard(shards, count=3):
     return [keys[:count] for keys in found]
 
 
-@test
-def a_script_that_never_ends_holds_up_only_requests_for_its_own_shard(house):
+def test_a_script_that_never_ends_holds_up_only_requests_for_its_own_shard(house):
     if house.shards == 1:
         return
     keys = keys_by_shard(house.shards)
@@ -353,23 +341,22 @@ def a_script_that_never_ends_holds_up_only_requests_for_its_own_shard(house):
             clients.append(server.client(timeout=60))
             for round_ in range(3):
                 for client in clients:
-                    equal(client.call("PING"), b"PONG")
+                    assert client.call("PING") == b"PONG"
                     value = f"{round_}.{id(client)}".encode()
                     for one, other, counter in others:
-                        equal(client.pipeline([("SET", one, value), ("GET", one)]), [b"OK", value])
-                        equal(client.transaction([("SET", other, value), ("GET", other)]), [b"OK", value])
+                        assert client.pipeline([("SET", one, value), ("GET", one)]) == [b"OK", value]
+                        assert client.transaction([("SET", other, value), ("GET", other)]) == [b"OK", value]
                         client.call("INCR", counter)
-                    equal(client.call("MGET", *[one for one, _, _ in others]), [value] * len(others))
+                    assert client.call("MGET", *[one for one, _, _ in others]) == [value] * len(others)
             for _, _, counter in others:
-                equal(clients[0].call("GET", counter), str(3 * len(clients)).encode())
-            true(not readable(runner), "the script runs on")
+                assert clients[0].call("GET", counter) == str(3 * len(clients)).encode()
+            assert not readable(runner), "the script runs on"
             if readable(waiting):
-                equal(waiting.read()[0].value(), None, "it came before the script")
+                assert waiting.read()[0].value() is None, "it came before the script"
             server.process.kill()
 
 
-@test
-def what_has_waited_for_a_long_script_runs_after_it(house):
+def test_what_has_waited_for_a_long_script_runs_after_it(house):
     keys = keys_by_shard(house.shards)
     with house.server("--busy-reply-threshold", "0") as server:
         clients = [server.client(timeout=60) for _ in range(3 * house.shards)]
@@ -391,29 +378,27 @@ def what_has_waited_for_a_long_script_runs_after_it(house):
                 client.send("EVAL", "return redis.call('INCR', KEYS[1])", 1, own[2])
                 client.send("MSET", *[word for key in everywhere for word in (key, number)])
                 client.send("GET", own[0])
-            equal(runner.read()[0].value(), str(round_).encode())
+            assert runner.read()[0].value() == str(round_).encode()
             for client in clients:
                 replies = [client.read()[0].value() for _ in range(6 + len(keys))]
-                true(replies[0] != b"half" and replies[-1] != b"half", "nobody sees half of the script")
-                equal(replies[2:2 + len(keys)], [b"OK"] * len(keys))
-                true(replies[-3] > replies[1], "the client's requests run in their order")
-            equal(clients[0].call("GET", own[0]), str(round_).encode())
-            equal(clients[0].call("GET", own[2]), str(2 * len(clients) * (1 + round_ // house.shards)).encode())
+                assert replies[0] != b"half" and replies[-1] != b"half", "nobody sees half of the script"
+                assert replies[2:2 + len(keys)] == [b"OK"] * len(keys)
+                assert replies[-3] > replies[1], "the client's requests run in their order"
+            assert clients[0].call("GET", own[0]) == str(round_).encode()
+            assert clients[0].call("GET", own[2]) == str(2 * len(clients) * (1 + round_ // house.shards)).encode()
 
 
-@test
-def a_command_that_a_script_calls_is_not_charged_with_what_the_script_computes(house):
+def test_a_command_that_a_script_calls_is_not_charged_with_what_the_script_computes(house):
     with house.server() as server, server.client(timeout=60) as client:
         client.call("EVAL", "local first = os.clock() while os.clock() - first < 0.3 do end return redis.call('GET', KEYS[1])", 1, "k")
         spent = {name: int(re.search(rf"cmdstat_{name}:calls=1,usec=(\d+)", text(client.call("INFO", "commandstats")))[1])
                  for name in ("eval", "get")}
-        true(spent["get"] * 2 < spent["eval"], f"microseconds: {spent}")
+        assert spent["get"] * 2 < spent["eval"], f"microseconds: {spent}"
 
 
 # --- scripts that run too long ----------------------------------------------------------------------------------------
 
-@test
-def a_script_over_its_time_leaves_every_client_an_answer_and_can_be_killed(house):
+def test_a_script_over_its_time_leaves_every_client_an_answer_and_can_be_killed(house):
     with house.server("--busy-reply-threshold", "150") as server:
         clients = [server.client() for _ in range(8)]
         runner = clients[0]
@@ -422,23 +407,22 @@ def a_script_over_its_time_leaves_every_client_an_answer_and_can_be_killed(house
             runner.send("PING")
             wait_until(lambda: text(clients[1].call("PING")).startswith("BUSY"), 10, "the script is over its time")
             for client in clients[1:]:
-                true(text(client.call("GET", f"key:{id(client)}")).startswith("BUSY"), "GET is refused")
-                equal(client.call("MULTI"), b"OK")
-                true(text(client.call("SET", "a", "b")).startswith("BUSY"), "a command is not queued")
-                true(text(client.call("EXEC")).startswith("EXECABORT"), "EXEC gives up")
+                assert text(client.call("GET", f"key:{id(client)}")).startswith("BUSY"), "GET is refused"
+                assert client.call("MULTI") == b"OK"
+                assert text(client.call("SET", "a", "b")).startswith("BUSY"), "a command is not queued"
+                assert text(client.call("EXEC")).startswith("EXECABORT"), "EXEC gives up"
             with server.client() as late:
-                true(text(late.call("GET", "x")).startswith("BUSY"), "one that comes later is refused too")
-            true(text(clients[2].call("FUNCTION", "KILL")).startswith("BUSY"), "FUNCTION KILL is not for scripts")
-            equal(clients[3].call("SCRIPT", "KILL"), b"OK")
-            true("killed by user" in text(runner.read()[0].value()), "the script ends by an error")
-            equal(runner.read()[0].value(), b"PONG")
+                assert text(late.call("GET", "x")).startswith("BUSY"), "one that comes later is refused too"
+            assert text(clients[2].call("FUNCTION", "KILL")).startswith("BUSY"), "FUNCTION KILL is not for scripts"
+            assert clients[3].call("SCRIPT", "KILL") == b"OK"
+            assert "killed by user" in text(runner.read()[0].value()), "the script ends by an error"
+            assert runner.read()[0].value() == b"PONG"
             for client in clients:
-                equal(client.call("PING"), b"PONG")
-            true(text(clients[4].call("SCRIPT", "KILL")).startswith("NOTBUSY"), "nothing is left to kill")
+                assert client.call("PING") == b"PONG"
+            assert text(clients[4].call("SCRIPT", "KILL")).startswith("NOTBUSY"), "nothing is left to kill"
 
 
-@test
-def a_watch_that_comes_while_a_script_is_over_its_time_is_kept(house):
+def test_a_watch_that_comes_while_a_script_is_over_its_time_is_kept(house):
     with house.server("--busy-reply-threshold", "20") as server:
         runner, other, watcher = server.client(), server.client(), server.client()
         for written, expected in (("other", [b"OK"]), ("k", None)):
@@ -449,38 +433,36 @@ def a_watch_that_comes_while_a_script_is_over_its_time_is_kept(house):
                 wait_until(lambda: text(other.call("PING")).startswith("BUSY"), 10, "the script is over its time")
                 watcher.send("WATCH", "k")
                 if house.shards == 1:
-                    equal(watcher.read()[0].value(), b"OK", "while the script runs")
+                    assert watcher.read()[0].value() == b"OK", "while the script runs"
                 is_over = other.call("PING") == b"PONG"
                 runner.read()
                 if house.shards > 1:  # the script may have the shard of k, and then WATCH may wait for its end
-                    equal(watcher.read()[0].value(), b"OK")
+                    assert watcher.read()[0].value() == b"OK"
                     found = watcher.transaction([("SET", "k", "1")])
-                    true(found in ([b"OK"], expected), f"the script has written {written}, and EXEC gives {found}")
+                    assert found in ([b"OK"], expected), f"the script has written {written}, and EXEC gives {found}"
                     break
                 found = watcher.transaction([("SET", "k", "1")])
                 if not is_over:
-                    equal(found, expected, f"the script has then written {written}")
+                    assert found == expected, f"the script has then written {written}"
                     break
                 length *= 2
-            equal(other.transaction([("ECHO", "on")]), [b"on"], "transactions go on")
+            assert other.transaction([("ECHO", "on")]) == [b"on"], "transactions go on"
 
 
-@test
-def a_watch_that_comes_while_files_are_read_again_is_kept(house):
+def test_a_watch_that_comes_while_files_are_read_again_is_kept(house):
     with house.server("--enable-debug-command", "yes", "--key-load-delay", "1000") as server:
         loader, watcher = server.client(), server.client()
         loader.pipeline([("SET", f"key:{number}", "v") for number in range(1000)])
         loader.send("DEBUG", "RELOAD")
         wait_until(lambda: text(watcher.call("GET", "k")).startswith("LOADING"), 10, "the files are being read")
         watcher.send("WATCH", "k")
-        equal(loader.read()[0].value(), b"OK")
-        equal(watcher.read()[0].value(), b"OK")
-        equal(watcher.transaction([("SET", "k", "1")]), [b"OK"])
-        equal(loader.transaction([("GET", "k")]), [b"1"])
+        assert loader.read()[0].value() == b"OK"
+        assert watcher.read()[0].value() == b"OK"
+        assert watcher.transaction([("SET", "k", "1")]) == [b"OK"]
+        assert loader.transaction([("GET", "k")]) == [b"1"]
 
 
-@test
-def what_is_on_its_way_when_a_script_begins_is_answered_before_it_ends(house):
+def test_what_is_on_its_way_when_a_script_begins_is_answered_before_it_ends(house):
     with house.server("--busy-reply-threshold", "50") as server:
         control, runner = server.client(), server.client()
         for _ in range(6):
@@ -513,60 +495,56 @@ def what_is_on_its_way_when_a_script_begins_is_answered_before_it_ends(house):
                 wait_until(lambda: len(last) == 12 and min(last.values()) > since, 5, "everybody to go on being answered")
             finally:
                 over.set()
-                equal(control.call("SCRIPT", "KILL"), b"OK")
+                assert control.call("SCRIPT", "KILL") == b"OK"
                 for thread in threads:
                     thread.join()
             runner.read()
 
 
-@test
-def a_function_over_its_time_is_told_of_and_killed(house):
+def test_a_function_over_its_time_is_told_of_and_killed(house):
     with house.server("--busy-reply-threshold", "150") as server:
         runner, other = server.client(), server.client()
         runner.call("FUNCTION", "LOAD", "#!lua name=l\nredis.register_function('spin', function() while true do end end)")
         runner.send("FCALL", "spin", 0)
         wait_until(lambda: text(other.call("PING")).startswith("BUSY"), 10, "the function is over its time")
         stats = other.call("FUNCTION", "STATS")
-        equal(stats[1][:4], [b"name", b"spin", b"command", [b"FCALL", b"spin", b"0"]])
-        true(text(other.call("SCRIPT", "KILL")).startswith("BUSY"), "SCRIPT KILL is not for functions")
-        equal(other.call("FUNCTION", "KILL"), b"OK")
-        true("killed by user" in text(runner.read()[0].value()), "the function ends by an error")
-        equal(other.call("PING"), b"PONG")
+        assert stats[1][:4] == [b"name", b"spin", b"command", [b"FCALL", b"spin", b"0"]]
+        assert text(other.call("SCRIPT", "KILL")).startswith("BUSY"), "SCRIPT KILL is not for functions"
+        assert other.call("FUNCTION", "KILL") == b"OK"
+        assert "killed by user" in text(runner.read()[0].value()), "the function ends by an error"
+        assert other.call("PING") == b"PONG"
 
 
-@test
-def a_script_that_has_written_cannot_be_killed_and_the_server_can_be_stopped(house):
+def test_a_script_that_has_written_cannot_be_killed_and_the_server_can_be_stopped(house):
     server = house.server("--busy-reply-threshold", "150").start()
     try:
         runner, other = server.client(), server.client()
         runner.send("EVAL", "redis.call('SET', 'a', '1') while true do end", 0)
         wait_until(lambda: text(other.call("PING")).startswith("BUSY"), 10, "the script is over its time")
-        true(text(other.call("SCRIPT", "KILL")).startswith("UNKILLABLE"), "it has written")
+        assert text(other.call("SCRIPT", "KILL")).startswith("UNKILLABLE"), "it has written"
         other.send("SHUTDOWN", "NOSAVE")
         wait_until(lambda: not server.alive(), 10, "the server stops")
     finally:
         server.stop()
 
 
-@test
-def the_client_of_a_long_script_may_vanish(house):
+def test_the_client_of_a_long_script_may_vanish(house):
     with house.server("--busy-reply-threshold", "100") as server:
         runner, other = server.client(), server.client()
         runner.send("EVAL", "while true do end", 0)
         wait_until(lambda: text(other.call("PING")).startswith("BUSY"), 10, "the script is over its time")
         runner.socket.close()
         time.sleep(0.1)
-        equal(other.call("SCRIPT", "KILL"), b"OK")
+        assert other.call("SCRIPT", "KILL") == b"OK"
         wait_until(lambda: other.call("PING") == b"PONG", 10, "the server serves on")
 
 
-@test
-def a_script_that_uses_up_memory_gets_an_error_and_the_next_one_runs(house):
+def test_a_script_that_uses_up_memory_gets_an_error_and_the_next_one_runs(house):
     with house.server() as server, server.client() as client:
         client.socket.settimeout(60)
         reply = client.call("EVAL", "local t, s = {}, string.rep('x', 1e6) while true do t[#t + 1] = s .. #t end", 0)
-        true("not enough memory" in text(reply), f"it is told so: {text(reply)}")
-        equal(client.call("EVAL", "return 1", 0), 1)
+        assert "not enough memory" in text(reply), f"it is told so: {text(reply)}"
+        assert client.call("EVAL", "return 1", 0) == 1
 
 
 if __name__ == "__main__":

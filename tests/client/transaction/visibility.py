@@ -38,38 +38,35 @@ def wait_for_link(client):
     wait_until(lambda: b"master_link_status:up" in client.must("INFO", "replication"), 10, "the link")
 
 
-@test
-def a_transaction_saves_and_reports_the_role_that_it_has_set(house):
+def test_a_transaction_saves_and_reports_the_role_that_it_has_set(house):
     with primary_and_node(house) as (primary, node, config), node.client() as client:
         checks = [("CONFIG", "REWRITE"), ("CONFIG", "GET", "replicaof"), ("ROLE",), ("INFO", "replication")]
         for holding in HOLDING:
             *_, setting, role, info = client.transaction([holding, ("REPLICAOF", "127.0.0.1", primary.port), *checks])
-            equal((setting[1], role[:3]), (b"127.0.0.1 %d" % primary.port, [b"slave", b"127.0.0.1", primary.port]), holding)
-            true(b"role:slave" in info and "replicaof" in config.read_text(), f"demoted beside {holding}")
+            assert (setting[1], role[:3]) == (b"127.0.0.1 %d" % primary.port, [b"slave", b"127.0.0.1", primary.port]), holding
+            assert b"role:slave" in info and "replicaof" in config.read_text(), f"demoted beside {holding}"
             wait_for_link(client)
             *_, setting, role, info = client.transaction([holding, ("SLAVEOF", "NO", "ONE"), *checks])
-            equal((setting[1], role[0]), (b"", b"master"), holding)
-            true(b"role:master" in info and "replicaof" not in config.read_text(), f"promoted beside {holding}")
-            equal(client.call("MSET", "a", 1, "b", 2), b"OK")
+            assert (setting[1], role[0]) == (b"", b"master"), holding
+            assert b"role:master" in info and "replicaof" not in config.read_text(), f"promoted beside {holding}"
+            assert client.call("MSET", "a", 1, "b", 2) == b"OK"
 
 
-@test
-def writes_after_a_promotion_survive_a_restart(house):
+def test_writes_after_a_promotion_survive_a_restart(house):
     with primary_and_node(house) as (primary, node, _):
         with node.client() as client:
             client.transaction([("REPLICAOF", "127.0.0.1", primary.port), ("CONFIG", "REWRITE")])
             wait_for_link(client)
-            equal(client.transaction([("SLAVEOF", "NO", "ONE"), ("CONFIG", "REWRITE")]), [b"OK", b"OK"])
+            assert client.transaction([("SLAVEOF", "NO", "ONE"), ("CONFIG", "REWRITE")]) == [b"OK", b"OK"]
             client.must("SET", "acknowledged", 1)
             wait_until(lambda: client.call("WAITAOF", 1, 0, 1000) == [1, 0], 10, "the AOF")
         node.process.kill()
         node.process.wait()
         with node.start().client() as client:
-            equal((client.call("ROLE")[0], client.call("GET", "acknowledged")), (b"master", b"1"))
+            assert (client.call("ROLE")[0], client.call("GET", "acknowledged")) == (b"master", b"1")
 
 
-@test
-def a_server_that_confirms_or_reports_its_promotion_accepts_writes(house):
+def test_a_server_that_confirms_or_reports_its_promotion_accepts_writes(house):
     with primary_and_node(house) as (primary, node, _), ExitStack() as stack:
         admin, *others = [stack.enter_context(node.client()) for _ in range(4)]
         for _ in range(5):
@@ -81,12 +78,11 @@ def a_server_that_confirms_or_reports_its_promotion_accepts_writes(house):
                 other.send("SET", "a", 1)
             replies = others[0].pipeline([("ROLE",), ("SET", "b", 1)] * 20)
             for role, written in zip(replies[::2], replies[1::2], strict=True):
-                true(role[0] == b"slave" or written == b"OK", f"a primary replied {written}")
-            equal([other.read()[0].value() for other in [admin, *others[1:] * 2]], [b"OK"] * 5)
+                assert role[0] == b"slave" or written == b"OK", f"a primary replied {written}"
+            assert [other.read()[0].value() for other in [admin, *others[1:] * 2]] == [b"OK"] * 5
 
 
-@test
-def no_write_is_accepted_between_failover_abort_and_replicaof(house):
+def test_no_write_is_accepted_between_failover_abort_and_replicaof(house):
     for holding in HOLDING:
         with primary_and_node(house) as (primary, node, _), node.client() as replica, primary.client() as admin, primary.client() as writer:
             replica.must("REPLICAOF", "127.0.0.1", primary.port)
@@ -96,15 +92,14 @@ def no_write_is_accepted_between_failover_abort_and_replicaof(house):
                 admin.must("FAILOVER", "TO", "127.0.0.1", node.port, "FORCE", "TIMEOUT", 1)
                 wait_until(lambda: b"failover-in-progress" in admin.must("INFO", "replication"), 10, "the handover")
                 writer.send("SET", "lost", 1)
-                equal(admin.transaction([holding, ("FAILOVER", "ABORT"), ("REPLICAOF", "127.0.0.1", node.port)])[1:], [b"OK", b"OK"])
-                equal(writer.read()[0].value()[:8], b"READONLY")
-                equal(admin.pipeline([("REPLICAOF", "NO", "ONE"), ("SET", "kept", 1)]), [b"OK", b"OK"])
+                assert admin.transaction([holding, ("FAILOVER", "ABORT"), ("REPLICAOF", "127.0.0.1", node.port)])[1:] == [b"OK", b"OK"]
+                assert writer.read()[0].value()[:8] == b"READONLY"
+                assert admin.pipeline([("REPLICAOF", "NO", "ONE"), ("SET", "kept", 1)]) == [b"OK", b"OK"]
             finally:
                 node.process.send_signal(signal.SIGCONT)
 
 
-@test
-def a_promotion_just_before_a_full_sync_is_loaded_completes_with_data(house):
+def test_a_promotion_just_before_a_full_sync_is_loaded_completes_with_data(house):
     with primary_and_node(house) as (primary, node, _), node.client() as client, primary.client() as source:
         source.must("MSET", *range(200))
         source.must("CONFIG", "SET", "rdb-key-save-delay", 5000)
@@ -115,25 +110,23 @@ def a_promotion_just_before_a_full_sync_is_loaded_completes_with_data(house):
         replies = client.transaction([("DBSIZE",), ("DEBUG", "SLEEP", 1), ("REPLICAOF", "NO", "ONE")])
         if isinstance(replies, ErrorReply):
             wait_until(lambda: client.call("REPLICAOF", "NO", "ONE") == b"OK", 10, "the load")
-        true(client.must("DBSIZE") in (1, 100), "the old data set or the new one")
-        equal(client.call("SET", "a", 1), b"OK")
+        assert client.must("DBSIZE") in (1, 100), "the old data set or the new one"
+        assert client.call("SET", "a", 1) == b"OK"
 
 
-@test
-def a_pause_of_all_clients_ends_while_a_failover_waits(house):
+def test_a_pause_of_all_clients_ends_while_a_failover_waits(house):
     with primary_and_node(house) as (primary, node, _), node.client() as replica, primary.client() as admin:
         replica.must("REPLICAOF", "127.0.0.1", primary.port)
         wait_until(lambda: b"state=online" in admin.must("INFO", "replication"), 10, "the replica")
         node.process.send_signal(signal.SIGSTOP)
         try:
             commands = [("SET", "a", 1), ("FAILOVER",), ("CLIENT", "PAUSE", 50), ("GET", "a"), ("FAILOVER", "ABORT")]
-            equal([admin.call(*command) for command in commands], [b"OK", b"OK", b"OK", b"1", b"OK"])
+            assert [admin.call(*command) for command in commands] == [b"OK", b"OK", b"OK", b"1", b"OK"]
         finally:
             node.process.send_signal(signal.SIGCONT)
 
 
-@test
-def only_one_of_several_concurrent_sentinel_transactions_runs(house):
+def test_only_one_of_several_concurrent_sentinel_transactions_runs(house):
     with primary_and_node(house) as (_, node, _):
         commands = [("MULTI",), ("SLAVEOF", "NO", "ONE"), ("CONFIG", "REWRITE"), ("CLIENT", "KILL", "TYPE", "normal"), ("EXEC",), ("QUIT",)]
         for count in range(1, 6):
@@ -145,28 +138,25 @@ def only_one_of_several_concurrent_sentinel_transactions_runs(house):
                 for client in clients:
                     runtime.read_to_end(client.socket, 30)
             with node.client() as client:
-                true(b"cmdstat_client|kill:calls=%d," % count in client.must("INFO", "commandstats"), "one CLIENT KILL per round")
+                assert b"cmdstat_client|kill:calls=%d," % count in client.must("INFO", "commandstats"), "one CLIENT KILL per round"
 
 
-@test
-def config_set_applies_to_the_rest_of_its_transaction(house):
+def test_config_set_applies_to_the_rest_of_its_transaction(house):
     with house.server() as server, server.client() as client:
         for key in "abcd":
             for limit, encoding in [(0, b"hashtable"), (128, b"listpack")]:
                 commands = [("CONFIG", "SET", "hash-max-listpack-entries", limit), ("HSET", key, "f", "v"), ("OBJECT", "ENCODING", key), ("DEL", key)]
-                equal(client.transaction(commands), [b"OK", 1, encoding, 1])
+                assert client.transaction(commands) == [b"OK", 1, encoding, 1]
 
 
-@test
-def a_transaction_may_subscribe_before_it_asks_other_cores(house):
+def test_a_transaction_may_subscribe_before_it_asks_other_cores(house):
     with house.server() as server:
         for first in [("SUBSCRIBE", "news"), ("CLIENT", "TRACKING", "ON")]:
             with server.client(resp=3) as client:
-                equal(client.transaction([first, ("CONFIG", "SET", "timeout", 0)])[1], b"OK")
+                assert client.transaction([first, ("CONFIG", "SET", "timeout", 0)])[1] == b"OK"
 
 
-@test
-def a_user_deleted_during_its_own_slow_script_is_disconnected(house):
+def test_a_user_deleted_during_its_own_slow_script_is_disconnected(house):
     with house.server("--busy-reply-threshold", "300") as server, ExitStack() as stack:
         user, killer, *admins = [stack.enter_context(server.client()) for _ in range(6)]
         killer.must("ACL", "SETUSER", "doomed", "on", "nopass", "+@all")
@@ -178,7 +168,7 @@ def a_user_deleted_during_its_own_slow_script_is_disconnected(house):
         if all([isinstance(admin.read()[0].value(), ErrorReply) for admin in admins]):  # BUSY
             wait_until(lambda: killer.call("ACL", "DELUSER", "doomed") == 1, 10, "the deletion")
         runtime.read_to_end(user.socket, 30)
-        true(b"user=doomed" not in killer.must("CLIENT", "LIST"), "the deleted user has no connection")
+        assert b"user=doomed" not in killer.must("CLIENT", "LIST"), "the deleted user has no connection"
 
 
 if __name__ == "__main__":

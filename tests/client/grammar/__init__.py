@@ -18,8 +18,8 @@ holds; one in eight is drawn from the whole pool, which gives the wrong types.
 
 import struct
 
-import grammar_scripts
-import grammar_streams
+from grammar import scripts as grammar_scripts
+from grammar import streams as grammar_streams
 
 KEYS_PER_TYPE = 5
 TYPES = "slhtzr"  # string, list, hash, set (t), sorted set, stream (r)

@@ -5,7 +5,7 @@ future, or past.
 """
 
 import grammar
-import grammar_streams
+from grammar import streams as grammar_streams
 
 POLICIES = ["KEEPREF", "DELREF", "ACKED"]
 # DIGEST of a, b and hello.

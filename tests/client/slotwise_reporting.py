@@ -1,0 +1,45 @@
+"""Pytest reporting: a failure shows the server logs and the command that repeats it, and --fail-on-skip forbids skips."""
+
+import shlex
+
+import pytest
+import support
+
+LOGS_MAX = 12  # of the most recent servers
+
+
+def pytest_addoption(parser):
+    parser.getgroup("slotwise").addoption("--fail-on-skip", action="store_true", help="report a skipped test as failed, as CI does")
+
+
+def fail_if_skipped(report, config):
+    if report.skipped and config.option.fail_on_skip:
+        reason = report.longrepr[2] if isinstance(report.longrepr, tuple) else "expected failure"
+        report.outcome, report.longrepr = "failed", f"{reason} (--fail-on-skip)"
+        vars(report).pop("wasxfail", None)
+
+
+def repeat_command(item):
+    option = item.config.option
+    words = ["tools/test.sh", item.nodeid, f"--seed={option.seed}"]
+    words += ["--soak"] * option.soak + [f"--shards={option.shards}"] * bool(option.shards)
+    return shlex.join(words)
+
+
+@pytest.hookimpl(wrapper=True, tryfirst=True)
+def pytest_runtest_makereport(item):
+    report = yield
+    fail_if_skipped(report, item.config)
+    if report.failed:
+        for server in [one for one in support.SERVERS if one.process is not None][-LOGS_MAX:]:
+            state = "running" if server.alive() else f"exit status {server.process.returncode}"
+            report.sections.append((f"log of {server.name}, port {server.port}, {state}", server.log_tail()))
+        report.sections.append((f"seed {item.config.option.seed}; to repeat", repeat_command(item)))
+    return report
+
+
+@pytest.hookimpl(wrapper=True, specname="pytest_make_collect_report")
+def pytest_module_skip(collector):
+    report = yield
+    fail_if_skipped(report, collector.config)
+    return report
