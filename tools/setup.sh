@@ -1,5 +1,5 @@
 # shellcheck shell=sh
-# Finds or installs what building and testing need. Sourced by run.sh and test.sh; not a program of its own.
+# Finds or installs what building and testing need. Sourced by the other scripts; not a program of its own.
 #
 # System packages are installed with apt-get when we are root or sudo asks for no password; otherwise the exact command
 # is printed. The Rust toolchain comes from rustup, because Debian's is older than the edition this package is written in.

@@ -1,91 +1,60 @@
 #!/bin/sh
-# The long versions of the client checks, for a night or a release: fresh seeds, many shard counts, all benchmark lists.
+# The long tests, with fresh seeds: for a night or a release. See docs/testing.md.
 #
-#   tools/soak.sh [MINUTES]            60 minutes unless told otherwise
-#   SLOTWISE=path tools/soak.sh        another binary than target/release/slotwise
-#   VALKEY=path tools/soak.sh          replication with this valkey-server, too
-#   REDIS_SRC=path                     a checkout of redis/redis at tag 7.2.4: its own suite runs too
-#   SOAK_EXTRA="--directive value"     further arguments of the server, such as one that switches a mechanism off
+#   tools/soak.sh              all stages
+#   tools/soak.sh STAGE...     some of them: client, outside, simulations, fuzz, asan
 #
-# It stops at the first failure: the failing seed and history stand at the end of target/test-logs/soak.log.
+# Each step's output, with the seed of any failure, is in target/soak-logs.
 set -u
-root=$(cd "$(dirname "$0")/.." && pwd)
-cd "$root" || exit 1
-minutes=${1:-60}
-SLOTWISE=${SLOTWISE:-$root/target/release/slotwise}
-export SLOTWISE
-suites="$root/tests/run.py"
-log="$root/target/test-logs/soak.log"
-mkdir -p "$root/target/test-logs"
-: >"$log"
-end=$(($(date +%s) + minutes * 60))
-turns=0
+cd "$(dirname "$0")/.." || exit 1
+. tools/setup.sh
+. tools/steps.sh
+PATH="$PWD/target/venv/bin:$PATH"
+STEP_TIMEOUT=36000
+workers=$(($(nproc) + 2))
+seed=$(($(date +%s) % 100000000 * 10000))
 
-check() {
-    bound=$1
+stages=${*:-client outside simulations fuzz asan}
+for stage in $stages; do
+    case $stage in
+    client | outside | simulations | fuzz | asan) ;;
+    *) sed -n '2,7s/^# \{0,1\}//p' "$0" >&2 && exit 2 ;;
+    esac
+done
+need_build_tools
+start_steps target/soak-logs
+step install tools/install-test-deps.sh || summary
+
+# release_pytest NAME ARGUMENT...
+release_pytest() {
+    name=$1
     shift
-    echo "== $*" >>"$log"
-    if ! timeout -k 10 "$bound" "$@" >>"$log" 2>&1 </dev/null; then
-        echo "FAILED after $turns whole turns: $*"
-        tail -n 60 "$log"
-        exit 1
-    fi
+    [ -n "${SLOTWISE:-}" ] || step "$name-build" cargo build --release --locked --bins || return
+    step "$name" pytest -q --soak --seed random --timeout 3600 --slotwise "${SLOTWISE:-${CARGO_TARGET_DIR:-target}/release/slotwise}" "$@"
 }
 
-while [ "$turns" -eq 0 ] || [ "$(date +%s)" -lt "$end" ]; do
-    for shards in 1 2 3 5 8; do
-        check 600 python3 "$suites" differential --shards $shards --seconds 180 --steps 1500 --extra "${SOAK_EXTRA:-}"
-        check 600 python3 "$suites" history --shards $shards --seconds 25 --clients 16 --extra "${SOAK_EXTRA:-}"
-        check 300 python3 "$suites" recovery --slotwise "$SLOTWISE" --shards $shards --seed "$(date +%s)" --cuts 40
-        [ "$(date +%s)" -lt "$end" ] || break
-    done
-    check 1200 python3 "$suites" crash --kills 300 --seconds 900
-    check 1200 python3 "$suites" effects --rounds 40 --seconds 900 --rewrite
-    for ends in r:r s1:r r:s1 s4:r r:s4 s4:s1 s2:s5; do
-        check 600 python3 "$suites" replication --ends $ends --full
-    done
-    for ends in s4:s4 s2:s4 s5:s3; do
-        check 600 python3 "$suites" replication --ends $ends --flows
-    done
-    if [ -n "${VALKEY:-}" ]; then
-        for channels in yes no; do
-            check 900 python3 "$suites" replication --ends s1:v,v:s1,s4:v,v:s4 --full --peer "$VALKEY" \
-                --peer-options "--dual-channel-replication-enabled $channels"
-        done
-        check 1500 python3 "$suites" replication_chaos --rounds 10 --seconds 60 --kinds v,s1,s4 --peer "$VALKEY"
-        check 600 python3 "$suites" sentinel --nodes s1,v,s4 --peer "$VALKEY"
-    fi
-    for shards in 1 2; do
-        check 400 python3 "$suites" cluster --shards $shards --slotwise "$SLOTWISE"
-    done
-    for shards in 1 4; do
-        check 400 python3 "$suites" cluster_node --shards $shards --slotwise "$SLOTWISE" --connections 5000 --seconds 30
-    done
-    for kinds in s,s,s,s s,r,s,r r,s,r,s; do
-        check 400 python3 "$suites" partitions --kinds $kinds --rounds 12
-    done
-    for shards in 1 4; do
-        check 1500 python3 "$suites" cluster_tools --shards $shards --slotwise "$SLOTWISE" --slots 5000
-    done
-    check 1500 python3 "$suites" replication_chaos --rounds 20 --seconds 60
-    check 1500 python3 "$suites" replication_chaos --rounds 10 --seconds 60 --flows --kinds s2,s4,s4
-    check 900 python3 "$suites" replication_chaos --netns --rounds 8
-    for nodes in s4,r,s1 r,s4,s4 s2,s2,r; do
-        check 600 python3 "$suites" sentinel --nodes $nodes
-    done
-    # The simulated loss of power, on seeds that no turn has had.
-    first=$(($(date +%s) % 100000000 * 1000))
-    check 3600 env SLOTWISE_POWER_SEEDS="$first-$((first + 3000))" cargo test --locked --lib recovery::power_tests
-    # The simulated cluster, on seeds of this turn.
-    check 3600 env SLOTWISE_SIM_SEEDS="$first-$((first + 150))" cargo test --locked --lib cluster::simulation
-    check 1200 python3 "$suites" tools_suite --shards 2 --full
-    # Redis's own suite says that it was skipped when REDIS_SRC names no checkout.
-    check 3600 python3 "$root/tests/compat/run.py"
-    check 3600 python3 "$root/tests/compat/run.py" --replace
-    check 7200 python3 "$root/tests/compat/run.py" --replication
-    check 7200 python3 "$root/tests/compat/run.py" --cluster
-    check 3600 python3 "$root/tests/compat/run.py" --sentinel
-    turns=$((turns + 1))
-    echo "turn $turns done"
+# AddressSanitizer checks every access to memory from the system allocator, which `--cfg asan` selects in place of jemalloc.
+# RUSTC_BOOTSTRAP enables the unstable flag on a stable compiler; an explicit target keeps it away from build scripts.
+asan() (
+    host=$(rustc --print host-tuple)
+    export RUSTC_BOOTSTRAP=1 RUSTFLAGS="-Zsanitizer=address --cfg asan" CARGO_INCREMENTAL=0
+    export CARGO_BUILD_TARGET="$host" CARGO_TARGET_DIR=target/asan
+    step asan-unit cargo test --locked --workspace --lib --no-fail-fast
+    step asan-build cargo build --locked --bins &&
+        step asan-client pytest -q -n "$workers" --seed random --slotwise "target/asan/$host/debug/slotwise" -m "not jemalloc" \
+            tests/client/commands tests/client/transaction tests/client/tls
+)
+
+for stage in $stages; do
+    case $stage in
+    client) release_pytest client -n "$workers" -m "not outside" ;;
+    outside) release_pytest outside -m outside ;;
+    simulations)
+        step power-loss env SLOTWISE_POWER_SEEDS="$seed-$((seed + 3000))" cargo test --locked --workspace --lib recovery::power_tests
+        step simulations env SLOTWISE_SIM_SEEDS="$seed-$((seed + 150))" cargo test --locked --workspace --lib -- simulation structures::table
+        ;;
+    fuzz) step fuzz env SLOTWISE_FUZZ_SEED="$seed" SLOTWISE_FUZZ_SECONDS=60 cargo test --locked --test fuzz_smoke ;;
+    asan) asan ;;
+    esac
 done
-echo "soak: no failure in $turns turns"
+summary

@@ -1,0 +1,65 @@
+#!/bin/sh
+# Installs what the tests need: Debian packages, and Python packages, peers, Node.js clients and monitoring agents under target/.
+# Only the Python packages are required. Tests that need something else that is missing are skipped, which fails the run in CI.
+set -u
+root=$(cd "$(dirname "$0")/.." && pwd)
+cd "$root" || exit 1
+. tools/setup.sh
+mkdir -p target
+
+# Installs the package of each PROGRAM:PACKAGE whose program is missing.
+install_missing() {
+    missing=""
+    for pair; do
+        PATH="$PATH:/usr/sbin" command -v "${pair%:*}" >/dev/null 2>&1 || missing="$missing ${pair#*:}"
+    done
+    # shellcheck disable=SC2086 # one word per package
+    [ -z "$missing" ] || install_packages $missing
+}
+
+python_packages() {
+    cmp -s tests/requirements.txt target/venv/requirements.txt && return
+    python3 -c 'import ensurepip, venv' 2>/dev/null || install_packages python3 python3-venv || return
+    say "installing Python packages in target/venv"
+    python3 -m venv target/venv && target/venv/bin/pip install -q --disable-pip-version-check -r tests/requirements.txt &&
+        cp tests/requirements.txt target/venv/
+}
+
+# conda_peer PROGRAM VERSION: a server newer than Debian's. tests/client/programs.py knows the same paths.
+conda_peer() {
+    [ ! -x "target/servers/$1-$2/bin/$1" ] || return 0
+    command -v micromamba >/dev/null 2>&1 || { say "$1 $2 is not installed: it needs micromamba" && return; }
+    say "installing $1 $2 in target/servers"
+    timeout 300 micromamba create -q -y -p "$root/target/servers/$1-$2" -c conda-forge "$1=$2"
+}
+
+node_packages() {
+    cmp -s tests/client/libraries/node/package.json target/node/installed.json && return
+    install_missing node:nodejs npm:npm || return
+    say "installing Node.js clients in target/node"
+    mkdir -p target/node && cp tests/client/libraries/node/package.json target/node/ &&
+        (cd target/node && timeout 300 npm install --no-audit --no-fund --silent && cp package.json installed.json)
+}
+
+# Unpacked instead of installed, because some of these packages start a service.
+monitoring_agents() (
+    [ ! -e target/monitors/complete ] && command -v apt-get >/dev/null 2>&1 || return 0
+    say "unpacking monitoring agents in target/monitors"
+    mkdir -p target/monitors/packages && cd target/monitors/packages || return
+    download() {
+        timeout 300 apt-get download -qq prometheus prometheus-redis-exporter collectd-core libhiredis0.14 monitoring-plugins-contrib \
+            libredis-perl libio-socket-timeout-perl libperlio-via-timeout-perl libtry-tiny-perl
+    }
+    download || { as_root apt-get update -qq && download; } || return
+    for package in *.deb; do dpkg-deb -x "$package" .. || return; done
+    rm -f ./*.deb && touch ../complete
+)
+
+install_missing redis-server:redis-server redis-cli:redis-tools shellcheck:shellcheck openssl:openssl crun:crun ip:iproute2
+install_missing chromium:chromium # separately: not every distribution has this package
+[ -n "${REDIS8:-}" ] || conda_peer redis-server 8.8.0
+[ -n "${VALKEY9:-}" ] || conda_peer valkey-server 9.1.0
+node_packages
+monitoring_agents
+{ cargo fmt --version && cargo clippy --version; } >/dev/null 2>&1 || rustup component add rustfmt clippy
+python_packages
