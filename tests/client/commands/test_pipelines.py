@@ -1,18 +1,12 @@
-"""Is what a client sends in one go done one after the other, whatever others do and whatever is refused in between?
-
-usage: pipelines.py [WORD ...] [--shards N] [--slotwise PATH]
-
-Every test is a function whose name is the sentence it proves, in the manner of runtime.py, whose helpers it uses.
-"""
+"""Is what a client sends in one go done one after the other, whatever others do and whatever is refused in between?"""
 
 import select
-import sys
 
-import runtime
-from runtime import connect, equal, exchange, main, read_exactly, true
-from support import ErrorReply, encode
+import pytest
+from process_kit import connect, exchange, read_exactly
+from support import WAIT_SECONDS_MIN, ErrorReply, drain, encode, wait_until
 
-TESTS = []
+pytestmark = pytest.mark.shards(1, 4)
 
 # What many clients send at the same time, each in one write: its commands, and what they answer when nobody interrupts.
 # With four shards and with two, A, B and K are on several of them.
@@ -32,9 +26,14 @@ ROWS = [
 ]
 
 
-def test(function):
-    TESTS.append(function)
-    return function
+def read_until(sock, marker):
+    """Reads until `marker` has come."""
+    found = b""
+    while marker not in found:
+        data = sock.recv(65536)
+        assert data, f"the connection closed after {found[-200:]}"
+        found += data
+    return found
 
 
 def answers(sock, data, count):
@@ -55,9 +54,7 @@ def interrupted(server, row, clients=12, rounds=40):
         for sock in socks:
             # An answer that differs may be longer or shorter: the one to ECHO ends it.
             sock.sendall(encode("ECHO", "over"))
-            found = b""
-            while not found.endswith(b"$4\r\nover\r\n"):
-                found += sock.recv(4096)
+            found = read_until(sock, b"$4\r\nover\r\n")
             if found[:-10] != expected:
                 wrong.append(found[:-10])
     for sock in socks:
@@ -67,28 +64,27 @@ def interrupted(server, row, clients=12, rounds=40):
 
 # --- nobody in between ------------------------------------------------------------------------------------------------
 
-def test_what_one_write_brings_for_a_shard_is_not_interrupted_by_others(house):
-    for options in ((), ("--pipeline-order", "strict"), ("--borrow", "no")):
-        with house.server(*options) as server:
-            for row in ROWS:
-                wrong = interrupted(server, row)
-                assert len(wrong) == 0, f"{options} {row[0]}, interrupted, as in {wrong[:1]}"
+@pytest.mark.parametrize("options", [(), ("--pipeline-order", "strict"), ("--borrow", "no")], ids=["default", "strict", "no-borrow"])
+def test_what_one_write_brings_for_a_shard_is_not_interrupted_by_others(options, servers, size):
+    with servers.slotwise(*options) as server:
+        for row in ROWS:
+            wrong = interrupted(server, row, rounds=size(20, 40))
+            assert len(wrong) == 0, f"{row[0]}, interrupted, as in {wrong[:1]}"
 
 
-def test_nor_is_it_while_the_server_looks_at_every_command(house):
-    with house.server() as server, server.client() as monitor:
+def test_a_pipeline_is_not_interrupted_while_a_monitor_is_attached(servers):
+    with servers.slotwise() as server, server.client() as monitor:
         monitor.must("MONITOR")  # which makes all commands go the long way
         for row in ROWS[:3]:
             wrong = interrupted(server, row, clients=6, rounds=20)
             assert len(wrong) == 0, f"{row[0]}, interrupted, as in {wrong[:1]}"
 
 
-def test_a_blocked_client_is_served_by_a_pipeline_over_several_shards(house):
-    server = house.common()
+def test_a_blocked_client_is_served_by_a_pipeline_over_several_shards(server):
     with server.client() as first, server.client() as second, server.client() as pusher:
         first.send("BLMOVE", "A", "B", "LEFT", "LEFT", "0")
         second.send("BLPOP", "K", "0")
-        runtime.wait_until(lambda: b"blocked_clients:2" in pusher.must("INFO", "clients"), 10, "two blocked clients")
+        wait_until(lambda: b"blocked_clients:2" in pusher.must("INFO", "clients"), 10, "two blocked clients")
         found = pusher.pipeline([("SET", "x", "1"), ("RPUSH", "A", "a"), ("RPUSH", "K", "k"), ("LPOP", "A"),
                                  ("LPOP", "K"), ("LPOP", "B")])
         assert found == [b"OK", 1, 1, None, None, b"a"]
@@ -98,21 +94,20 @@ def test_a_blocked_client_is_served_by_a_pipeline_over_several_shards(house):
 
 # --- whose turn it is -------------------------------------------------------------------------------------------------
 
-def test_a_request_is_judged_by_what_the_client_is_when_its_turn_comes(house):
+def test_a_request_is_judged_by_what_the_client_is_when_its_turn_comes(servers):
     many = encode("MSET", *[word for number in range(8) for word in (f"k{number}", "v")])
     long = encode("SET", "long", "x" * 20_000)
-    with house.server() as server, server.client() as admin:
+    with servers.slotwise() as server, server.client() as admin:
         admin.must("CONFIG", "SET", "requirepass", "secret")
         for door in (encode("AUTH", "secret"), encode("HELLO", "2", "AUTH", "default", "secret"), b'AUTH "secret"\r\n'):
             for request in (many, long):
-                found = exchange(server, door + request + encode("QUIT"))
+                found = exchange(server, door + request + encode("QUIT"), WAIT_SECONDS_MIN)
                 assert found.endswith(b"+OK\r\n+OK\r\n") and b"unauth" not in found, f"{door} {found[-80:]}"
-        refused = exchange(server, encode("AUTH", "wrong") + many)
+        refused = exchange(server, encode("AUTH", "wrong") + many, WAIT_SECONDS_MIN)
         assert refused.endswith(b"-ERR Protocol error: unauthenticated multibulk length\r\n"), refused
 
 
-def test_a_refused_command_uses_up_client_reply_skip(house):
-    server = house.common()
+def test_a_refused_command_uses_up_client_reply_skip(server):
     with connect(server) as sock:
         for refused in (b"nosuch", b"get", b"config nosuch", b"incr a b", b"client", b"set k", b"multi x", b"exec x"):
             found = answers(sock, b"client reply skip\r\n" + refused + b"\r\nping one\r\nping two\r\n", 18)
@@ -123,8 +118,7 @@ def test_a_refused_command_uses_up_client_reply_skip(house):
         assert found == b"+OK\r\n$3\r\none\r\n$3\r\ntwo\r\n", "a command that its user may not run"
 
 
-def test_a_refused_command_uses_up_client_caching(house):
-    server = house.common()
+def test_a_refused_command_uses_up_client_caching(server):
     for mode, word, tracked in (("OPTOUT", "NO", True), ("OPTIN", "YES", False)):
         for refused in (("NOSUCH",), ("GET",), ("CONFIG", "NOSUCH"), ("EXEC", "x")):
             with server.client(resp=3) as client, server.client() as other:
@@ -134,31 +128,26 @@ def test_a_refused_command_uses_up_client_caching(house):
                 client.call("GET", "cached")
                 other.must("SET", "cached", "new")
                 client.send_raw(encode("ECHO", "over"))
-                found = b""
-                while not found.endswith(b"over\r\n"):
-                    found += client.socket.recv(4096)
+                found = read_until(client.socket, b"over\r\n")
                 assert (b"invalidate" in found) == tracked, f"{mode} {word} {refused}"
 
 
-def test_reset_is_the_last_thing_that_a_monitor_reads(house):
-    server = house.common()
+def test_reset_is_the_last_thing_that_a_monitor_reads(server):
     with server.client() as busy:
         for _ in range(30):
             with connect(server) as sock:
                 assert answers(sock, encode("MONITOR"), 5) == b"+OK\r\n"
                 busy.send_raw(b"".join(encode("SET", f"k{number}", "v") for number in range(50)))
                 sock.sendall(encode("RESET"))
-                found = b""
-                while b"+RESET\r\n" not in found:
-                    found += sock.recv(65536)
-                runtime.support.drain(busy, 50)
+                found = read_until(sock, b"+RESET\r\n")
+                drain(busy, 50 * len(b"+OK\r\n"))
                 after = found.split(b"+RESET\r\n")[1] + answers(sock, encode("PING"), 7)
                 assert after == b"+PONG\r\n"
                 assert select.select([sock], [], [], 0)[0] == [], "nothing more"
 
 
-def test_a_question_about_slow_commands_knows_those_before_it_in_its_pipeline(house):
-    with house.server("--enable-debug-command", "yes") as server, server.client() as client:
+def test_a_question_about_slow_commands_knows_those_before_it_in_its_pipeline(servers):
+    with servers.slotwise("--enable-debug-command", "yes") as server, server.client() as client:
         client.must("CONFIG", "SET", "slowlog-log-slower-than", "50000")
         client.must("CLIENT", "SETNAME", "asker")
         client.must("CONFIG", "SET", "latency-monitor-threshold", "50")
@@ -172,14 +161,24 @@ def test_a_question_about_slow_commands_knows_those_before_it_in_its_pipeline(ho
 
 # --- watched keys -----------------------------------------------------------------------------------------------------
 
-def test_a_watched_key_that_expires_during_a_pause_breaks_the_watch(house):
-    server = house.common()
+def pause_and_watch_before_expiry(admin, client, key):
+    """Sets a key with a TTL, pauses writes and watches the key. The TTL is doubled until it outlasts these commands."""
+    for ttl_ms in (60 << doublings for doublings in range(10)):
+        admin.must("SET", key, "v", "PX", ttl_ms)
+        admin.must("CLIENT", "PAUSE", 600_000, "WRITE")
+        client.must("WATCH", key)
+        if client.must("EXISTS", key):
+            return
+        client.must("UNWATCH")
+        admin.must("CLIENT", "UNPAUSE")
+    pytest.fail(f"{key} always expired before WATCH")
+
+
+def test_a_watched_key_that_expires_during_a_pause_breaks_the_watch(server):
     with server.client() as admin, server.client() as client:
         for key in ("A", "B"):  # of two shards, so that one of them is not the client's own
-            admin.must("SET", key, "v", "PX", "60")
-            admin.must("CLIENT", "PAUSE", "30000", "WRITE")
-            client.must("WATCH", key)
-            runtime.wait_until(lambda key=key: client.call("GET", key) is None, 10, "the key's end")
+            pause_and_watch_before_expiry(admin, client, key)
+            wait_until(lambda key=key: client.call("GET", key) is None, 10, "the key's end")
             assert client.pipeline([("MULTI",), ("PING",), ("EXEC",)])[2] is None, "its time came after WATCH"
             client.must("WATCH", key)
             assert client.pipeline([("MULTI",), ("PING",), ("EXEC",)])[2] == [b"PONG"], "it was over before WATCH"
@@ -187,8 +186,3 @@ def test_a_watched_key_that_expires_during_a_pause_breaks_the_watch(house):
             admin.must("CLIENT", "UNPAUSE")
             assert client.call("EXISTS", key) == 0
             assert client.pipeline([("MULTI",), ("PING",), ("EXEC",)])[2] == [b"PONG"], "that it is deleted is no change"
-
-
-if __name__ == "__main__":
-    runtime.TESTS[:] = TESTS
-    sys.exit(main())

@@ -1,32 +1,19 @@
 """Every client gets its own replies, in order, while scripts, subscriptions, large values and disconnects interleave.
 
-usage: interleaving.py [WORD ...] [--shards N] [--slotwise PATH] [--full]
-
-Clients use private keys, so every reply is known in advance. $SEED selects other workloads; --full runs twenty times as long.
+Clients use private keys, so every reply is known in advance.
 """
 
-import os
 import random
 import socket
 import struct
-import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
 
-import runtime
-from runtime import equal, main, true
+import pytest
 from support import ErrorReply, encode, wait_until
 
-SEED = os.environ.get("SEED", "7200")
 ANY = object()  # any reply that is not an error
 PUSH = object()  # the command is answered by a push
-TESTS = []
-
-
-def test(function):
-    TESTS.append(function)
-    return function
 
 
 class Workload:
@@ -115,8 +102,8 @@ def send_fragmented(client, data, rng):
         time.sleep(rng.choice([0, 0.001]))
 
 
-def checking_client(server, name, kinds, rounds):
-    rng = random.Random(f"{SEED} {name}")
+def checking_client(server, seed, name, kinds, rounds):
+    rng = random.Random(f"{seed} {name}")
     workload = Workload(name, rng)
     with server.client(resp=3) as client:
         client.must("CLIENT", "SETNAME", name)
@@ -135,8 +122,8 @@ def checking_client(server, name, kinds, rounds):
                 assert matches(node.value(), wanted), f"{where}: {str(node.value())[:200]}"
 
 
-def disconnecting_client(server, name, kinds, rounds):
-    rng = random.Random(f"{SEED} {name}")
+def disconnecting_client(server, seed, name, kinds, rounds):
+    rng = random.Random(f"{seed} {name}")
     workload = Workload(name, rng)
     with server.client() as admin:
         for _ in range(rounds):
@@ -151,51 +138,46 @@ def disconnecting_client(server, name, kinds, rounds):
                     admin.must("CLIENT", "KILL", "ID", client_id)
 
 
-@contextmanager
-def default_server(house, *options):
-    with house.server("--move-clients", "yes", *options) as server:
-        try:
-            yield server
-        except (AssertionError, OSError) as error:
-            raise AssertionError(f"seed {SEED}: {error!r}\n{server.log_tail(12)}") from error
+@pytest.fixture
+def run(servers, seed, size):
+    def run_clients(kinds, rounds, disconnecting=(), options=()):
+        rounds *= size(1, 20)
+        with servers.slotwise(*options) as server, ThreadPoolExecutor(12) as pool:
+            jobs = [pool.submit(checking_client, server, seed, f"client{number}", kinds, rounds) for number in range(6)]
+            jobs += [pool.submit(disconnecting_client, server, seed, f"gone{number}", disconnecting, rounds) for number in range(6) if disconnecting]
+            for job in jobs:
+                job.result()
+            with server.client() as admin:
+                wait_until(lambda: b"connected_clients:1\r\n" in admin.must("INFO", "clients"), 10, "closed clients to be freed")
+
+    return run_clients
 
 
-def run(house, kinds, rounds, disconnecting=(), options=()):
-    rounds *= 20 if house.full else 1
-    with default_server(house, *options) as server, ThreadPoolExecutor(12) as pool:
-        jobs = [pool.submit(checking_client, server, f"client{number}", kinds, rounds) for number in range(6)]
-        jobs += [pool.submit(disconnecting_client, server, f"gone{number}", disconnecting, rounds) for number in range(6) if disconnecting]
-        for job in jobs:
-            job.result()
-        with server.client() as admin:
-            wait_until(lambda: b"connected_clients:1\r\n" in admin.must("INFO", "clients"), 10, "closed clients to be freed")
+def test_input_stays_in_order_around_scripts(run):
+    run(["script", "set", "set", "get"], 30)
 
 
-def test_input_stays_in_order_around_scripts(house):
-    run(house, ["script", "set", "set", "get"], 30)
+def test_clients_may_disconnect_with_large_values_pending(run):
+    run(["script", "get", "blocking"], 30, disconnecting=["large", "get"])
 
 
-def test_clients_may_disconnect_with_large_values_pending(house):
-    run(house, ["script", "get", "blocking"], 30, disconnecting=["large", "get"])
-
-
-def test_subscribers_may_run_ordinary_commands(house):
-    run(house, ["subscription", "subscription", "get", "mset", "mget", "admin"], 100)
+def test_subscribers_may_run_ordinary_commands(run):
+    run(["subscription", "subscription", "get", "mset", "mget", "admin"], 100)
 
 
 EVERYTHING = ["set", "large", "get", "mset", "mget", "script", "subscription", "publish", "tracking", "blocking", "admin", "transaction"]
 
 
-def test_all_features_interleave(house):
-    run(house, EVERYTHING, 40, disconnecting=EVERYTHING)
+def test_all_features_interleave(run):
+    run(EVERYTHING, 40, disconnecting=EVERYTHING)
 
 
-def test_all_features_interleave_while_replies_wait_for_fsync(house):
-    run(house, EVERYTHING, 15, disconnecting=EVERYTHING, options=["--appendonly", "yes", "--appendfsync", "always"])
+def test_all_features_interleave_while_replies_wait_for_fsync(run):
+    run(EVERYTHING, 15, disconnecting=EVERYTHING, options=["--appendonly", "yes", "--appendfsync", "always"])
 
 
-def test_replies_before_a_long_script_are_sent_while_others_disconnect(house):
-    with default_server(house) as server, server.client() as client:
+def test_replies_before_a_long_script_are_sent_while_others_disconnect(server):
+    with server.client() as client:
         for number in range(12):
             others = [server.client(resp=3) for _ in range(12)]
             before = [("GET", "a"), ("GET", "b"), ("BLPOP", "empty", 0.001)][number % 3]
@@ -206,8 +188,3 @@ def test_replies_before_a_long_script_are_sent_while_others_disconnect(house):
                 other.send("PING")
                 other.close()
             assert [client.read()[0].value() for _ in range(2)] == [None, 7]
-
-
-if __name__ == "__main__":
-    runtime.TESTS[:] = TESTS
-    sys.exit(main())

@@ -1,29 +1,19 @@
 """Do messages reach all their subscribers, once, in order and counted, whatever cores publishers and subscribers are on?
 
-usage: pubsub.py [WORD ...] [--shards N] [--slotwise PATH] [--full]
-
-The tests have the form of runtime.py. Events of the keyspace are compared with those of a redis-server.
+Keyspace events are compared with those of Redis 7.
 """
 
-import argparse
 import random
-import sys
 import threading
 import time
-import traceback
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 
+import pytest
 import support
 from support import ErrorReply, encode, readable, wait_until
-from runtime import House, empty, equal, true
 
-TESTS = []
-MEGABYTE = 1 << 20
-
-
-def test(function):
-    TESTS.append(function)
-    return function
+pytestmark = pytest.mark.shards(1, 4)
 
 
 def read(client):
@@ -37,23 +27,9 @@ def subscribe(client, *words):
     return [read(client) for _ in words[1:]]
 
 
-def silent(client, seconds=0.1):
-    """Nothing comes for this client."""
-    client.socket.settimeout(seconds)
-    try:
-        assert False, f"{read(client)} came"
-    except TimeoutError:
-        client.socket.settimeout(30)
-
-
-def cores(house):
-    return max(house.shards, 2)
-
-
 # --- messages ---------------------------------------------------------------------------------------------------------
 
-def test_a_message_reaches_every_subscriber_once_and_all_are_counted(house):
-    server = house.common()
+def test_a_message_reaches_every_subscriber_once_and_all_are_counted(server):
     subscribers = [server.client(resp=2 + n % 2) for n in range(40)]
     for n, client in enumerate(subscribers):
         assert subscribe(client, "SUBSCRIBE", "c", f"c{n}") == [[b"subscribe", b"c", 1], [b"subscribe", b"c%d" % n, 2]]
@@ -79,8 +55,7 @@ def test_a_message_reaches_every_subscriber_once_and_all_are_counted(house):
         assert publisher.call("PUBLISH", "c", "hello") == 0
 
 
-def test_shard_channels_are_a_world_of_their_own(house):
-    server = house.common()
+def test_shard_channels_are_a_world_of_their_own(server):
     with server.client() as one, server.client(resp=3) as two, server.client() as publisher:
         assert subscribe(one, "SSUBSCRIBE", "s") == [[b"ssubscribe", b"s", 1]]
         assert subscribe(one, "SUBSCRIBE", "s") == [[b"subscribe", b"s", 1]]
@@ -97,29 +72,20 @@ def test_shard_channels_are_a_world_of_their_own(house):
         assert publisher.call("SPUBLISH", "t", "m") == 0
 
 
-def test_every_subscriber_sees_the_same_order_and_each_publishers_own(house):
-    server = house.common()
-    publishers, each = 6, 400 if not house.full else 5000
+def test_every_subscriber_sees_the_same_order_and_each_publishers_own(server, size):
+    publishers, each = 6, size(400, 5000)
     subscribers = [server.client(resp=2 + n % 2) for n in range(9)]
     for n, client in enumerate(subscribers):
         subscribe(client, *(("PSUBSCRIBE", "ord*") if n % 3 == 2 else ("SUBSCRIBE", "order1", "order2")))
-    counts = []
 
     def publish(number):
+        commands = [("PUBLISH", f"order{1 + n % 2}", f"{number}:{n}") for n in range(each)]
         with server.client() as client:
-            if number % 2:
-                data = b"".join(encode("PUBLISH", f"order{1 + n % 2}", f"{number}:{n}") for n in range(each))
-                sender = threading.Thread(target=client.send_raw, args=(data,))
-                sender.start()
-                counts.append(sum(client.read()[0].value() for _ in range(each)))
-                sender.join()
-            else:
-                counts.append(sum(client.call("PUBLISH", f"order{1 + n % 2}", f"{number}:{n}") for n in range(each)))
+            return sum(client.pipeline(commands) if number % 2 else (client.call(*command) for command in commands))
 
-    threads = [threading.Thread(target=publish, args=(number,)) for number in range(publishers)]
-    [thread.start() for thread in threads]
-    seen = [[read(client)[-2:] for _ in range(publishers * each)] for client in subscribers]
-    [thread.join() for thread in threads]
+    with ThreadPoolExecutor(publishers) as pool:
+        counts = pool.map(publish, range(publishers))
+        seen = [[read(client)[-2:] for _ in range(publishers * each)] for client in subscribers]
     assert sum(counts) == publishers * each * len(subscribers), "receivers"
     for other in seen[1:]:
         assert other == seen[0], "two subscribers saw different orders"
@@ -132,14 +98,14 @@ def test_every_subscriber_sees_the_same_order_and_each_publishers_own(house):
         client.close()
 
 
-def test_receivers_are_counted_exactly_while_subscribers_come_and_go(house):
-    server = house.common()
-    stop, received, published = threading.Event(), [], []
+def test_receivers_are_counted_exactly_while_subscribers_come_and_go(server, seed, size):
+    stop = threading.Event()
 
-    def churn(seed):
-        generator, count = random.Random(seed), 0
-        with server.client(resp=2 + seed % 2) as client:
-            while not stop.is_set():
+    def churn(number):
+        generator, count, cycles = random.Random(f"{seed} {number}"), 0, 0
+        with server.client(resp=2 + number % 2) as client:
+            while not stop.is_set() and (cycles < size(200, 5000) or count < 20):
+                cycles += 1
                 kind = generator.choice(["", "P"])
                 client.send(kind + "SUBSCRIBE", "churn")
                 ended = False
@@ -159,28 +125,31 @@ def test_receivers_are_counted_exactly_while_subscribers_come_and_go(house):
                         if client.resp == 3:
                             while (answer := client.read()[0]).kind != b"+":
                                 count += answer.value()[0].endswith(b"message")
-        received.append(count)
+        return count
 
     def publish():
-        with server.client() as client:
-            total = 0
-            while not stop.is_set():
-                total += client.call("PUBLISH", "churn", "m")
-        published.append(total)
+        try:
+            with server.client() as client:
+                total = 0
+                while not stop.is_set():
+                    total += client.call("PUBLISH", "churn", "m")
+            return total
+        finally:
+            stop.set()
 
-    threads = [threading.Thread(target=churn, args=(seed,)) for seed in range(6)]
-    threads += [threading.Thread(target=publish) for _ in range(3)]
-    [thread.start() for thread in threads]
-    time.sleep(8 if house.full else 2)
-    stop.set()
-    [thread.join() for thread in threads]
+    with ThreadPoolExecutor(9) as pool:
+        try:
+            publishers = [pool.submit(publish) for _ in range(3)]
+            received = list(pool.map(churn, range(6)))
+        finally:
+            stop.set()
+        published = [job.result() for job in publishers]
     assert sum(published) > 100, f"only {sum(published)} messages were received"
     assert sum(received) == sum(published), "messages read against receivers counted"
 
 
-def test_a_subscription_hears_what_is_published_after_it_though_nobody_awaits_its_confirmation(house):
-    server = house.common()
-    publishers = [server.client() for _ in range(cores(house))]
+def test_a_subscription_hears_what_is_published_after_it_though_nobody_awaits_its_confirmation(server, shards):
+    publishers = [server.client() for _ in range(max(shards, 2))]
     for turn in range(200):
         with server.client() as subscriber:
             assert subscriber.call("PING") == b"PONG"  # a connection that is not accepted has said nothing
@@ -201,11 +170,10 @@ def test_a_subscription_hears_what_is_published_after_it_though_nobody_awaits_it
             assert [entry[2] for entry in seen[:-1]] == list(range(1, turn % 7 + 2)), "confirmations in order"
 
 
-def test_subscriptions_of_clients_that_move_hear_what_is_published_after_them_too(house):
-    if house.shards == 1:
-        return "it takes two shards"
-    with house.server("--enable-debug-command", "yes") as server, ExitStack() as stack:
-        publishers = [stack.enter_context(server.client()) for _ in range(house.shards)]
+@pytest.mark.min_shards(2)
+def test_subscriptions_of_clients_that_move_hear_what_is_published_after_them_too(servers, shards):
+    with servers.slotwise("--enable-debug-command", "yes") as server, ExitStack() as stack:
+        publishers = [stack.enter_context(server.client()) for _ in range(shards)]
         subscribers = [stack.enter_context(server.client()) for _ in range(8)]
         publishers[0].must("DEBUG", "MOVE-CLIENTS", "1")
         for turn in range(250):
@@ -218,11 +186,9 @@ def test_subscriptions_of_clients_that_move_hear_what_is_published_after_them_to
                 subscriber.send("UNSUBSCRIBE")  # clients with subscriptions don't move
             for subscriber in subscribers:
                 assert read(subscriber) == [b"unsubscribe", b"all", 0]
-    return None
 
 
-def test_subscriptions_in_a_row_are_confirmed_in_order_and_what_follows_comes_after(house):
-    server = house.common()
+def test_subscriptions_in_a_row_are_confirmed_in_order_and_what_follows_comes_after(server):
     with server.client(resp=3) as client:
         for _ in range(20):
             client.send_raw(b"".join(encode("SUBSCRIBE", f"c{number}") for number in range(50)) + encode("PUBLISH", "c7", "m")
@@ -234,10 +200,9 @@ def test_subscriptions_in_a_row_are_confirmed_in_order_and_what_follows_comes_af
             assert read(client) == b"over"
 
 
-def test_thousands_of_subscribers_get_a_message_and_leave(house):
-    server = house.common()
+def test_thousands_of_subscribers_get_a_message_and_leave(server, size):
     support.raise_file_limit()
-    count = 10_000 if house.full else 2_000
+    count = size(2_000, 9_990)  # maxclients is 10,000
     subscribers = [server.client() for _ in range(count)]
     for client in subscribers:
         client.send("SUBSCRIBE", "crowd")
@@ -253,8 +218,7 @@ def test_thousands_of_subscribers_get_a_message_and_leave(house):
         wait_until(lambda: publisher.call("PUBSUB", "NUMSUB", "crowd") == [b"crowd", 0], 10, "them to leave")
 
 
-def test_a_client_subscribes_to_thousands_of_channels_at_once(house):
-    server = house.common()
+def test_a_client_subscribes_to_thousands_of_channels_at_once(server):
     names = [f"many:{n}" for n in range(5000)]
     with server.client() as client, server.client() as publisher:
         client.send("SUBSCRIBE", *names)
@@ -269,8 +233,7 @@ def test_a_client_subscribes_to_thousands_of_channels_at_once(house):
 
 # --- the subscribed client --------------------------------------------------------------------------------------------
 
-def test_a_resp2_client_with_subscriptions_may_send_few_commands(house):
-    server = house.common()
+def test_a_resp2_client_with_subscriptions_may_send_few_commands(server):
     with server.client() as client:
         subscribe(client, "SUBSCRIBE", "c")
         for words in (["GET", "k"], ["PUBLISH", "c", "m"], ["MULTI"], ["CLIENT", "LIST"], ["HELLO", "3"], ["PUBSUB", "NUMPAT"]):
@@ -292,8 +255,7 @@ def test_a_resp2_client_with_subscriptions_may_send_few_commands(house):
         assert client.call("QUIT") == b"OK"
 
 
-def test_a_resp3_client_with_subscriptions_does_everything_and_hears_itself_after_the_reply(house):
-    server = house.common()
+def test_a_resp3_client_with_subscriptions_does_everything_and_hears_itself_after_the_reply(server):
     with server.client(resp=3) as client:
         assert subscribe(client, "SUBSCRIBE", "c") == [[b"subscribe", b"c", 1]]
         assert client.call("SET", "k", "v") == b"OK"
@@ -311,8 +273,7 @@ def test_a_resp3_client_with_subscriptions_does_everything_and_hears_itself_afte
         assert client.call("PING") == b"PONG"
 
 
-def test_client_reply_off_does_not_hold_messages_back(house):
-    server = house.common()
+def test_client_reply_off_does_not_hold_messages_back(server):
     with server.client(resp=3) as client, server.client() as publisher:
         client.send_raw(encode("CLIENT", "REPLY", "OFF") + encode("SUBSCRIBE", "c") + encode("GET", "k"))
         assert read(client) == [b"subscribe", b"c", 1]
@@ -322,8 +283,7 @@ def test_client_reply_off_does_not_hold_messages_back(house):
         assert read(client) == b"OK"
 
 
-def test_lists_filters_and_counts_know_subscribers(house):
-    server = house.common()
+def test_lists_filters_and_counts_know_subscribers(server):
     with server.client() as client, server.client(resp=3) as other, server.client() as admin:
         number = client.call("CLIENT", "ID")
         subscribe(client, "SUBSCRIBE", "a", "b")
@@ -334,45 +294,36 @@ def test_lists_filters_and_counts_know_subscribers(house):
         line = next(line for line in lines if f"id={number} " in line)
         assert " sub=2 psub=1 ssub=0 " in line and " flags=P " in line, line
         assert any(" sub=0 psub=0 ssub=1 " in line for line in lines), lines
-        assert len(admin.call("CLIENT", "LIST", "TYPE", "NORMAL").splitlines()) == 1
+        wait_until(lambda: len(admin.call("CLIENT", "LIST", "TYPE", "NORMAL").splitlines()) == 1, 5, "one normal client to be left")
         info = dict(line.split(":") for line in admin.call("INFO").decode().splitlines() if ":" in line)
         assert [info[name] for name in ("pubsub_channels", "pubsub_patterns", "pubsubshard_channels", "pubsub_clients")] == ["2", "1", "1", "2"]
         assert admin.call("CLIENT", "KILL", "TYPE", "PUBSUB") == 2
         wait_until(lambda: admin.call("PUBLISH", "a", "m") == 0, 5, "the subscription to end")
 
 
-def test_a_subscriber_that_does_not_read_is_closed_at_its_limit(house):
-    with house.server("--client-output-buffer-limit", "pubsub 4mb 0 0") as server, server.client() as publisher:
+def test_a_subscriber_that_does_not_read_is_closed_at_its_limit(servers):
+    with servers.slotwise("--client-output-buffer-limit", "pubsub 4mb 0 0") as server, server.client() as publisher:
         slow, quick = server.client(), server.client()
         subscribe(slow, "SUBSCRIBE", "flood")
-        got = []
-
-        def follow():
-            with quick:
-                subscribe(quick, "SUBSCRIBE", "flood")
-                ready.set()
-                while (what := read(quick))[2] != b"end":
-                    got.append(len(what[2]))
-
-        ready = threading.Event()
-        thread = threading.Thread(target=follow)
-        thread.start()
-        ready.wait()
-        sent = next((n + 1 for n in range(400) if publisher.call("PUBLISH", "flood", b"x" * 100_000) == 1), 0)
-        assert sent > 0, "the slow subscriber was not closed"
+        subscribe(quick, "SUBSCRIBE", "flood")
+        for _ in range(400):
+            receivers = publisher.call("PUBLISH", "flood", b"x" * 100_000)
+            assert read(quick) == [b"message", b"flood", b"x" * 100_000]
+            if receivers == 1:
+                break
+        assert receivers == 1, "the slow subscriber was not closed"
         assert publisher.call("PUBLISH", "flood", "end") == 1
-        thread.join()
-        assert got == [100_000] * sent
-        slow.close()
+        assert read(quick) == [b"message", b"flood", b"end"]
 
 
-def test_a_soft_limit_closes_a_subscriber_after_its_time(house):
-    with house.server("--client-output-buffer-limit", "pubsub 0 1mb 1") as server, server.client() as publisher:
+def test_a_soft_limit_closes_a_subscriber_after_its_time(servers):
+    with servers.slotwise("--client-output-buffer-limit", "pubsub 0 1mb 3600") as server, server.client() as publisher:
         with server.client() as slow:
             subscribe(slow, "SUBSCRIBE", "flood")
             for _ in range(80):
                 publisher.call("PUBLISH", "flood", b"x" * 100_000)
             assert publisher.call("PUBLISH", "flood", "m") == 1
+            publisher.must("CONFIG", "SET", "client-output-buffer-limit", "pubsub 0 1mb 1")
             wait_until(lambda: publisher.call("PUBLISH", "flood", "m") == 0, 5, "the subscriber to be closed")
 
 
@@ -380,7 +331,7 @@ def test_a_soft_limit_closes_a_subscriber_after_its_time(house):
 
 EVENTS = """
 SET a 1 | SET a 2 | SET a 3 EX 100 | SET a 4 KEEPTTL | SET a 5 XX | SET a 6 NX | SET a 7 GET | GETSET a 8 | GETEX a PERSIST
-GETEX a EX 100 | GETEX a | GETDEL a | GETDEL a | SETEX a 10 v | PSETEX a 10000 v | SETNX a v | SETNX b v | APPEND b x
+GETEX a EX 100 | GETEX a | GETDEL a | GETDEL a | SETEX a 100 v | PSETEX a 100000 v | SETNX a v | SETNX b v | APPEND b x
 SETRANGE b 3 yy | SETRANGE nob 0 "" | INCR n | DECR n | INCRBY n 5 | DECRBY n 2 | INCRBYFLOAT n 1.5 | MSET a 1 b 2 c 3
 MSETNX a 1 d 2 | MSETNX d 1 e 2 | GET nokey | MGET a nokey b | EXISTS nokey | STRLEN nokey | TTL nokey | TYPE nokey
 TOUCH nokey | OBJECT ENCODING nokey | GETRANGE nokey 0 1 | LLEN nokey | SCARD nokey | HGET nokey f | ZCARD nokey
@@ -409,8 +360,8 @@ SET a 1 | SET b 2 | MSET b 1 a 2 x 3 y 4 | RENAME a b | RENAME x y | SWAPDB 0 1 
 def events_of(server, classes, commands):
     """What a subscriber to all events hears of the commands."""
     with server.client() as client, server.client() as listener:
-        client.call("CONFIG", "SET", "notify-keyspace-events", classes)
-        client.call("DEBUG", "SET-ACTIVE-EXPIRE", "0")
+        client.must("CONFIG", "SET", "notify-keyspace-events", classes)
+        client.must("DEBUG", "SET-ACTIVE-EXPIRE", "0")
         subscribe(listener, "PSUBSCRIBE", "__key*")
         for words in commands:
             if words == ["SLEEP"]:
@@ -422,29 +373,26 @@ def events_of(server, classes, commands):
         heard = []
         while (what := read(listener)[2:]) != [b"__key", b"end"]:
             heard.append(what)
-        client.call("DEBUG", "SET-ACTIVE-EXPIRE", "1")
         return heard
 
 
-def test_events_of_the_keyspace_are_those_of_redis(house):
+@pytest.mark.parametrize("classes", ["KEAmn", "KA", "E$lg", "Kxm", "Ehn", "An", pytest.param("", id="none")])
+def test_events_of_the_keyspace_are_those_of_redis(servers, classes):
     commands = [line.split() for line in EVENTS.replace("\n", " | ").split(" | ") if line.split()]
     arguments = ["--enable-debug-command", "yes"]
-    with support.redis(house.options.redis, extra=arguments) as redis, house.server(*arguments) as server:
-        for classes in ("KEAmn", "KA", "E$lg", "Kxm", "Ehn", "An", ""):
-            for one in (redis, server):
-                with one.client() as client:
-                    empty(client)
-            expected = events_of(redis, classes, commands)
-            found = events_of(server, classes, commands)
-            for n, (one, other) in enumerate(zip(expected, found)):
-                if one != other:
-                    before = next(what for what in reversed(expected[:n + 1]) if what[0] == b"__key")
-                    assert found[n - 2:n + 8] == expected[n - 2:n + 8], f"{classes}: events of {before[1]}"
-            assert len(found) == len(expected), f"events of {classes}"
+    with servers.redis7(*arguments) as redis, servers.slotwise(*arguments) as server:
+        expected = events_of(redis, classes, commands)
+        found = events_of(server, classes, commands)
+    for n, (one, other) in enumerate(zip(expected, found)):
+        if one != other:
+            before = next(what for what in reversed(expected[:n + 1]) if what[0] == b"__key")
+            around = slice(max(n - 2, 0), n + 8)
+            assert found[around] == expected[around], f"events of {before[1]}"
+    assert len(found) == len(expected)
 
 
-def test_keys_expired_and_evicted_between_requests_are_told_of(house):
-    with house.server("--notify-keyspace-events", "Exe") as server, server.client() as client, server.client() as listener:
+def test_keys_expired_and_evicted_between_requests_are_told_of(servers):
+    with servers.slotwise("--notify-keyspace-events", "Exe") as server, server.client() as client, server.client() as listener:
         subscribe(listener, "PSUBSCRIBE", "__keyevent@0__:*")
         client.pipeline([("SET", f"k:{n}", "v", "PX", 30) for n in range(200)])
         got = [read(listener) for _ in range(200)]
@@ -469,8 +417,7 @@ def pushes(client, count):
     return got
 
 
-def test_a_client_hears_once_of_each_key_that_it_has_read_and_others_change(house):
-    server = house.common()
+def test_a_client_hears_once_of_each_key_that_it_has_read_and_others_change(server):
     keys = [f"t:{n}" for n in range(30)]
     with server.client(resp=3) as client, server.client() as writer:
         client.call("CLIENT", "TRACKING", "ON")
@@ -491,8 +438,7 @@ def test_a_client_hears_once_of_each_key_that_it_has_read_and_others_change(hous
         client.call("GET", keys[3])
         writer.call("FLUSHALL")
         assert pushes(client, 1) == [[b"invalidate", None]]
-        client.call("SET", "gone", 1, "PX", 30)
-        client.call("GET", "gone")
+        assert client.transaction([("SET", "gone", 1, "PX", 30), ("GET", "gone")]) == [b"OK", b"1"]  # time stands still in EXEC
         assert pushes(client, 1) == [[b"invalidate", [b"gone"]]]
         client.call("CLIENT", "TRACKING", "OFF")
         client.call("GET", keys[0])
@@ -500,27 +446,46 @@ def test_a_client_hears_once_of_each_key_that_it_has_read_and_others_change(hous
         assert client.call("PING") == b"PONG"
 
 
-def test_whoever_has_the_reply_to_a_write_finds_other_connections_told_that_the_key_has_changed(house):
-    server = house.common()
-    for words in ((), ("BCAST", "PREFIX", "cached:")):
-        late, count = 0, 200
-        for _ in range(4):  # connections of several cores
-            with server.client(resp=3) as client, server.client() as writer:
-                client.call("CLIENT", "TRACKING", "ON", *words)
-                for number in range(count):
-                    key = f"cached:{number % 7}"
-                    client.call("GET", key)
-                    writes = [("SET", key, number), ("MSET", key, number, "more", number, "and", number),
-                              ("EVAL", "return redis.call('set', KEYS[1], ARGV[1])", 1, key, number)]
-                    writer.call(*writes[number % 3])
-                    late += not readable(client)
-                    assert pushes(client, 1) == [[b"invalidate", [key.encode()]]]
-        # Two sockets are written one after the other, and the system may stop the server in between.
-        assert late < count, f"{late} of {4 * count} come later than the reply"
+TRACKING_MODES = pytest.mark.parametrize("mode", [(), ("BCAST", "PREFIX", "cached:")], ids=["keys", "bcast"])
 
 
-def test_a_client_that_listens_to_prefixes_hears_of_all_their_keys_but_its_own(house):
-    server = house.common()
+def read_and_overwrite(client, writer, number):
+    """One client reads a key, and the other gets the reply to a write of it. Returns the push that is due."""
+    key = f"cached:{number % 7}"
+    client.must("GET", key)
+    writes = [("SET", key, number), ("MSET", key, number, "more", number, "and", number),
+              ("EVAL", "return redis.call('set', KEYS[1], ARGV[1])", 1, key, number)]
+    writer.must(*writes[number % 3])
+    return [b"invalidate", [key.encode()]]
+
+
+@TRACKING_MODES
+def test_after_the_reply_to_a_write_the_invalidation_precedes_any_later_reply(server, size, mode):
+    with server.client(resp=3) as client, server.client() as writer:
+        client.must("CLIENT", "TRACKING", "ON", *mode)
+        for number in range(size(60, 800)):
+            due = read_and_overwrite(client, writer, number)
+            client.send("PING")
+            assert pushes(client, 1) == [due]
+            assert read(client) == b"PONG"
+
+
+@TRACKING_MODES
+@pytest.mark.shards(4)
+@pytest.mark.min_shards(3)
+def test_the_reply_to_a_write_waits_until_another_core_has_sent_the_invalidation(servers, size, mode):
+    # A new client goes to the core with the fewest, and must stay there. Unix sockets deliver within the send call.
+    with servers.slotwise("--move-clients", "no") as server, server.client(resp=3, unix=True) as one, server.client(resp=3, unix=True) as two:
+        for client, writer in ((one, two), (two, one)):
+            client.must("CLIENT", "TRACKING", "ON", *mode)
+            for number in range(size(150, 400)):
+                due = read_and_overwrite(client, writer, number)
+                assert readable(client), f"write {number} was answered first"
+                assert pushes(client, 1) == [due]
+            client.must("CLIENT", "TRACKING", "OFF")
+
+
+def test_a_client_that_listens_to_prefixes_hears_of_all_their_keys_but_its_own(server):
     with server.client(resp=3) as client, server.client(resp=3) as own, server.client() as writer:
         assert client.call("CLIENT", "TRACKING", "ON", "BCAST", "PREFIX", "a", "PREFIX", "b") == b"OK"
         assert own.call("CLIENT", "TRACKING", "ON", "BCAST", "NOLOOP") == b"OK"
@@ -537,8 +502,7 @@ def test_a_client_that_listens_to_prefixes_hears_of_all_their_keys_but_its_own(h
         assert own.call("PING") == b"PONG"
 
 
-def test_a_resp2_client_has_another_one_told_and_learns_when_it_has_gone(house):
-    server = house.common()
+def test_a_resp2_client_has_another_one_told_and_learns_when_it_has_gone(server):
     with server.client() as client, server.client(resp=3) as third, server.client() as writer:
         told = server.client()
         number = told.call("CLIENT", "ID")
@@ -562,8 +526,7 @@ def test_a_resp2_client_has_another_one_told_and_learns_when_it_has_gone(house):
             ErrorReply(b"ERR The client ID you want redirect to does not exist")
 
 
-def test_opt_in_and_opt_out_concern_the_next_command_or_transaction(house):
-    server = house.common()
+def test_opt_in_and_opt_out_concern_the_next_command_or_transaction(server):
     with server.client(resp=3) as client, server.client() as writer:
         client.call("CLIENT", "TRACKING", "ON", "OPTIN")
         client.call("GET", "a")
@@ -587,8 +550,7 @@ def test_opt_in_and_opt_out_concern_the_next_command_or_transaction(house):
         assert client.call("PING") == b"PONG"
 
 
-def test_keys_beyond_the_limit_are_forgotten_and_told_of(house):
-    server = house.common()
+def test_keys_beyond_the_limit_are_forgotten_and_told_of(server):
     with server.client(resp=3) as client, server.client() as writer:
         client.call("CLIENT", "TRACKING", "ON")
         for n in range(400):
@@ -597,11 +559,9 @@ def test_keys_beyond_the_limit_are_forgotten_and_told_of(house):
         got = pushes(client, 300)
         assert len({push[1][0] for push in got}) == 300
         wait_until(lambda: b"tracking_total_keys:100\r" in writer.call("INFO"), 5, "a hundred keys to be left")
-        writer.call("CONFIG", "SET", "tracking-table-max-keys", "1000000")
 
 
-def test_the_tracking_limit_applies_to_the_sum_over_all_shards(house):
-    server = house.common()
+def test_the_tracking_limit_applies_to_the_sum_over_all_shards(server):
     with server.client(resp=3) as client, server.client() as writer:
         def expect_tracked(count):
             wait_until(lambda: b"tracking_total_keys:%d\r" % count in writer.call("INFO"), 30, f"{count} tracked keys")
@@ -624,39 +584,3 @@ def test_the_tracking_limit_applies_to_the_sum_over_all_shards(house):
             expect_tracked(limit)
             client.call("CLIENT", "TRACKING", "OFF")
         assert sum(key.startswith(b"{one-shard}") for key in evicted) > 10, "the fullest shard makes room for the others"
-        writer.call("CONFIG", "SET", "tracking-table-max-keys", "1000000")
-
-
-# --- all of them ------------------------------------------------------------------------------------------------------
-
-def main():
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("words", nargs="*", metavar="WORD")
-    parser.add_argument("--shards", type=int, default=2)
-    parser.add_argument("--slotwise", help="the server under test (target/quick/slotwise)")
-    parser.add_argument("--redis", default="redis-server", help="the reference")
-    parser.add_argument("--full", action="store_true")
-    options = parser.parse_args()
-    chosen = [one for one in TESTS if not options.words or any(word in one.__name__ for word in options.words)]
-    house, passed, failed = House(options), 0, 0
-    try:
-        for one in chosen:
-            start = time.monotonic()
-            try:
-                one(house)
-                passed += 1
-                print(f"ok    {one.__name__} ({time.monotonic() - start:.1f} s)", flush=True)
-            except Exception as problem:
-                failed += 1
-                detail = str(problem) if isinstance(problem, AssertionError) else traceback.format_exc()
-                print(f"FAIL  {one.__name__}: {detail}", flush=True)
-                if house.shared is not None and not house.shared.alive():
-                    print(house.shared.log_tail(60), flush=True)
-    finally:
-        house.close()
-    print(f"pubsub with {options.shards} shards: {passed} passed, {failed} failed")
-    return 1 if failed else 0
-
-
-if __name__ == "__main__":
-    sys.exit(main())

@@ -1,63 +1,64 @@
 """Is what several clients see together what one server, working one command at a time, could have shown them?
 
-usage: history.py [check ...] [--seconds N] [--seed N] [--clients N] [--shards N] [--slotwise PATH]
-
-Checks (all by default):
-  torn     MSET, MSETNX, DEL, MULTI/EXEC and scripts write keys of many slots; MGET, EXISTS and MULTI/EXEC read them: never
-           half
-  bank     transfers under WATCH or by INCRBY in MULTI: every total read is the same, and each EXEC happened once
-  session  data, then signal, in one pipeline: a reader who has seen the signal sees the data
-  rename   RENAME and RENAMENX between slots: a value is in exactly one place at any time
-  swapdb   SWAPDB, FLUSHDB and FLUSHALL against MSET, scripts, MGET, DBSIZE and KEYS: never half
-  keys     MSET, SET, MGET and GET, alone and in pipelines, over everybody's keys: a strict-serializable order exists
-  serial   a strict-serializable order exists for recorded transactions, among them scripts that use undeclared keys (graph of
-           reads, versions, sessions, real time)
-
-Long scripts hold up one shard or another beside all of them. Every client is a process of its own, since the interpreter's lock
+Long scripts hold up one shard or another during every test. Every client is a process of its own, since the interpreter's lock
 would serialize the very races that are looked for.
 
-A violation prints the offending history and the exit status is 1. The seed fixes each client's choices, not the
+A violation shows the offending history. The seed fixes each client's choices, not the
 interleaving: a failing seed makes the same violation likely again, not certain.
 """
 
-import argparse
 import collections
 import multiprocessing
+import multiprocessing.connection
 import random
-import sys
 import time
 import traceback
 
-import support
+import pytest
 from support import ErrorReply
 
-CLIENT_GRACE_SECONDS = 60.0
+ROUNDS_PER_PHASE = 25
+
+variants = pytest.mark.shards(2, 5, soak=(1, 3, 8))
 
 
-class Violation(Exception):
+class Violation(AssertionError):
     """What a client saw that no order of the commands explains."""
 
 
 class Run:
     """What a client process needs to know."""
 
-    def __init__(self, address, seconds, seed, clients, options):
-        self.address = address
-        self.seconds = seconds
+    def __init__(self, server, rounds, seed, clients):
+        self.server = server
+        self.rounds = rounds
         self.seed = seed
         self.clients = clients
-        self.options = options
 
     def connect(self):
-        return support.Client(self.address, timeout=30.0)
+        return self.server.client()
 
 
-def client_process(run, role, number, deadline, pipe):
-    """Runs one role until the deadline and sends back ("ok", result) or ("violation"/"broken", text)."""
+# On a busy machine the default gathers all clients on one core, which hides races between cores.
+@pytest.fixture(params=[(), ("--move-clients", "no")], ids=["default", "unmoved"])
+def run(request, servers, seed, size):
+    return Run(servers.slotwise(*request.param).start(), size(300, 1500), seed, size(8, 16))
+
+
+def in_phases(rounds, barrier):
+    """Counts rounds. Clients wait for each other between phases, so that quick roles overlap with slow ones to the end."""
+    for number in range(rounds):
+        if number % ROUNDS_PER_PHASE == 0:
+            barrier.wait()
+        yield number
+
+
+def client_process(run, role, number, barrier, pipe):
+    """Runs one role and sends back ("ok", result) or ("violation"/"broken", text)."""
     generator = random.Random(run.seed * 1000 + number)
     try:
         with run.connect() as client:
-            result = role(run, client, generator, number, deadline)
+            result = role(run, client, generator, number, in_phases(run.rounds, barrier))
         pipe.send(("ok", result))
     except Violation as problem:
         pipe.send(("violation", str(problem)))
@@ -67,45 +68,43 @@ def client_process(run, role, number, deadline, pipe):
         pipe.close()
 
 
-def long_scripts(run, client, generator, number, deadline):
+def long_scripts(run, client, generator, number, rounds):
     """Runs scripts that hold up one shard for some milliseconds, now one and now another."""
-    while time.monotonic() < deadline:
-        key, loops = f"long:{generator.randrange(64)}", generator.choice([10_000, 300_000, 1_000_000])
-        ok(client.call("EVAL", "for i = 1, ARGV[1] do end return redis.call('GET', KEYS[1])", 1, key, loops))
-        time.sleep(generator.choice([0, 0.01]))
+    for round_ in rounds:
+        if round_ % 10 == 0:
+            key, loops = f"long:{generator.randrange(64)}", generator.choice([10_000, 300_000, 1_000_000])
+            ok(client.call("EVAL", "for i = 1, ARGV[1] do end return redis.call('GET', KEYS[1])", 1, key, loops))
+            time.sleep(generator.choice([0, 0.01]))
 
 
 def together(run, roles):
     """Runs each role in a process of its own, all at the same time, beside long scripts. Returns their results; raises the first
     Violation."""
     context = multiprocessing.get_context("fork")
-    deadline = time.monotonic() + run.seconds
-    started = []
-    for number, role in enumerate([*roles, long_scripts]):
-        mine, theirs = context.Pipe(duplex=False)
-        process = context.Process(target=client_process, args=(run, role, number, deadline, theirs), daemon=True)
-        process.start()
-        theirs.close()
-        started.append((process, mine))
-    results, problems = [], []
-    for process, pipe in started:
-        left = max(1.0, deadline + CLIENT_GRACE_SECONDS - time.monotonic())
-        try:
-            kind, result = pipe.recv() if pipe.poll(left) else ("broken", f"no answer {CLIENT_GRACE_SECONDS:.0f} s after the end")
-        except EOFError:
-            kind, result = "broken", "the client process ended without a result"
-        if kind == "ok":
-            results.append(result)
-        else:
-            problems.append((kind, result))
-        process.join(5)
-        if process.is_alive():
+    barrier = context.Barrier(len(roles) + 1)
+    processes, pending, results = [], {}, {}
+    try:
+        for number, role in enumerate([*roles, long_scripts]):
+            mine, theirs = context.Pipe(duplex=False)
+            process = context.Process(target=client_process, args=(run, role, number, barrier, theirs), daemon=True)
+            process.start()
+            theirs.close()
+            processes.append(process)
+            pending[mine] = number
+        while pending:
+            for pipe in multiprocessing.connection.wait(pending):
+                number = pending.pop(pipe)
+                try:
+                    kind, results[number] = pipe.recv()
+                except EOFError:
+                    kind, results[number] = "broken", "the client process ended without a result"
+                if kind != "ok":
+                    raise Violation(f"[{kind}] client {number}: {results[number]}")
+    finally:
+        for process in processes:
             process.kill()
             process.join()
-    if problems:
-        problems.sort(key=lambda problem: problem[0] != "violation")
-        raise Violation("\n".join(f"[{kind}] {text}" for kind, text in problems[:3]))
-    return results[:len(roles)]
+    return [results[number] for number in range(len(roles))]
 
 
 def ok(value):
@@ -146,9 +145,9 @@ def must_be_own(replies, value, keys):
             raise Violation(f"a script that wrote {value} read {reply}")
 
 
-def torn_writer(run, client, generator, number, deadline):
+def torn_writer(run, client, generator, number, rounds):
     count = 0
-    while time.monotonic() < deadline:
+    for _ in rounds:
         count += 1
         value = f"{number}.{count}"
         order = generator.sample(TORN_KEYS, len(TORN_KEYS))
@@ -171,9 +170,9 @@ def torn_writer(run, client, generator, number, deadline):
     return count
 
 
-def torn_reader(run, client, generator, number, deadline):
+def torn_reader(run, client, generator, number, rounds):
     count = 0
-    while time.monotonic() < deadline:
+    for _ in rounds:
         count += 1
         order = generator.sample(TORN_KEYS, generator.randint(2, len(TORN_KEYS)))
         roll = generator.random()
@@ -193,10 +192,11 @@ def torn_reader(run, client, generator, number, deadline):
     return count
 
 
-def check_torn(run):
+@variants
+def test_writes_to_many_slots_are_never_seen_in_part(run):
     writers = max(2, run.clients // 2)
     counts = together(run, [torn_writer] * writers + [torn_reader] * max(2, run.clients - writers))
-    return f"{sum(counts[:writers])} writes, {sum(counts[writers:])} reads"
+    assert counts == [run.rounds] * run.clients
 
 
 # --- bank --------------------------------------------------------------------------------------------------------------
@@ -205,9 +205,9 @@ ACCOUNTS = keys_over_slots("account", 12)
 OPENING = 1000
 
 
-def bank_teller(run, client, generator, number, deadline):
+def bank_teller(run, client, generator, number, rounds):
     done = lost = 0
-    while time.monotonic() < deadline:
+    for _ in rounds:
         source, target = generator.sample(ACCOUNTS, 2)
         amount = generator.randint(1, 20)
         if generator.random() < 0.3:
@@ -229,10 +229,10 @@ def bank_teller(run, client, generator, number, deadline):
     return done, lost
 
 
-def bank_auditor(run, client, generator, number, deadline):
+def bank_auditor(run, client, generator, number, rounds):
     count = 0
     expected = OPENING * len(ACCOUNTS)
-    while time.monotonic() < deadline:
+    for _ in rounds:
         count += 1
         order = generator.sample(ACCOUNTS, len(ACCOUNTS))
         if generator.random() < 0.5:
@@ -244,32 +244,25 @@ def bank_auditor(run, client, generator, number, deadline):
     return count
 
 
-def check_bank(run):
+@variants
+def test_transfers_keep_the_total_and_each_confirmed_exec_ran_once(run):
     with run.connect() as client:
         ok(client.call("MSET", *(word for key in ACCOUNTS for word in (key, OPENING))))
         tellers = max(2, run.clients - 2)
         results = together(run, [bank_teller] * tellers + [bank_auditor] * 2)
         for number, (done, _) in enumerate(results[:tellers]):
             counted = int(ok(client.call("GET", f"done:{number}")) or 0)
-            if counted != done:
-                raise Violation(f"teller {number} had {done} transfers confirmed, the server counted {counted}")
-        total = sum(int(value) for value in ok(client.call("MGET", *ACCOUNTS)))
-        if total != OPENING * len(ACCOUNTS):
-            raise Violation(f"the final total is {total}")
-    return (f"{sum(r[0] for r in results[:tellers])} transfers, {sum(r[1] for r in results[:tellers])} given up,"
-            f" {sum(results[tellers:])} audits")
+            assert counted == done, f"confirmed transfers of teller {number}"
+        assert sum(int(value) for value in ok(client.call("MGET", *ACCOUNTS))) == OPENING * len(ACCOUNTS)
 
 
 # --- session -----------------------------------------------------------------------------------------------------------
 
-SIGNALS = ("set", "push", "exec", "mset")
-
-
 def session_writer(kind):
     """Writes data, then a signal by `kind`, many times in one pipeline; each writer has slots of its own."""
-    def role(run, client, generator, number, deadline):
+    def role(run, client, generator, number, rounds):
         count = 0
-        while time.monotonic() < deadline:
+        for _ in rounds:
             commands = []
             for _ in range(generator.choice([1, 1, 3, 10])):
                 count += 1
@@ -293,10 +286,10 @@ def session_writer(kind):
 
 
 def session_reader(kind, writers):
-    def role(run, client, generator, number, deadline):
+    def role(run, client, generator, number, rounds):
         count = 0
         with run.connect() as second:
-            while time.monotonic() < deadline:
+            for _ in rounds:
                 count += 1
                 spot = generator.randrange(8)
                 name = f"{kind}:{generator.choice(writers)}:{spot}"
@@ -312,16 +305,26 @@ def session_reader(kind, writers):
     return role
 
 
-def check_session(run):
-    kinds = run.options.signals.split(",")
+def session_roles(run, kinds):
     roles = []
     each = max(1, run.clients // (2 * len(kinds)))
     for kind in kinds:
         writers = [len(roles) + n for n in range(each)]
         roles += [session_writer(kind)] * each
         roles += [session_reader(kind, writers)] * each
-    counts = together(run, roles)
-    return f"{sum(counts)} signals and reads, signals by {', '.join(kinds)}"
+    return roles
+
+
+@variants
+def test_a_reader_that_sees_a_signal_sees_the_data_written_before_it(run):
+    assert all(together(run, session_roles(run, ["push", "exec", "mset"])))
+
+
+@pytest.mark.shards(5, soak=(1, 2, 3, 8))
+def test_with_strict_pipeline_order_a_plain_set_is_a_signal_too(run):
+    with run.connect() as client:
+        client.must("CONFIG", "SET", "pipeline-order", "strict")
+    assert all(together(run, session_roles(run, ["set"])))
 
 
 # --- rename ------------------------------------------------------------------------------------------------------------
@@ -334,9 +337,9 @@ def places(token):
     return [f"place:{token}:{n}" for n in range(RENAME_PLACES)]
 
 
-def rename_mover(run, client, generator, number, deadline):
+def rename_mover(run, client, generator, number, rounds):
     moved = 0
-    while time.monotonic() < deadline:
+    for _ in rounds:
         source, target = generator.sample(places(generator.randrange(RENAME_TOKENS)), 2)
         reply = client.call(generator.choice(["RENAME", "RENAMENX"]), source, target)
         if isinstance(reply, ErrorReply):
@@ -347,9 +350,9 @@ def rename_mover(run, client, generator, number, deadline):
     return moved
 
 
-def rename_watcher(run, client, generator, number, deadline):
+def rename_watcher(run, client, generator, number, rounds):
     count = 0
-    while time.monotonic() < deadline:
+    for _ in rounds:
         count += 1
         token = generator.randrange(RENAME_TOKENS)
         spots = generator.sample(places(token), RENAME_PLACES)
@@ -366,7 +369,8 @@ def rename_watcher(run, client, generator, number, deadline):
     return count
 
 
-def check_rename(run):
+@variants
+def test_a_value_renamed_between_slots_is_always_under_exactly_one_key(run):
     with run.connect() as client:
         for token in range(RENAME_TOKENS):
             if token % 2:
@@ -377,9 +381,8 @@ def check_rename(run):
         counts = together(run, [rename_mover] * movers + [rename_watcher] * max(2, run.clients - movers))
         for token in range(1, RENAME_TOKENS, 2):
             sizes = ok([client.call("SCARD", place) for place in places(token)])
-            if sorted(sizes) != [0] * (RENAME_PLACES - 1) + [300]:
-                raise Violation(f"a set of 300 members ended as {sizes}")
-    return f"{sum(counts[:movers])} renames, {sum(counts[movers:])} looks"
+            assert sorted(sizes) == [0] * (RENAME_PLACES - 1) + [300]
+    assert sum(counts[:movers]) > 0, "no rename succeeded"
 
 
 # --- swapdb ------------------------------------------------------------------------------------------------------------
@@ -387,9 +390,9 @@ def check_rename(run):
 SWAP_KEYS = keys_over_slots("swap", 6)
 
 
-def swap_writer(run, client, generator, number, deadline):
+def swap_writer(run, client, generator, number, rounds):
     count = 0
-    while time.monotonic() < deadline:
+    for _ in rounds:
         count += 1
         ok(client.call("SELECT", generator.randrange(2)))
         value = f"{number}.{count}"
@@ -401,9 +404,9 @@ def swap_writer(run, client, generator, number, deadline):
     return count
 
 
-def swap_swapper(run, client, generator, number, deadline):
+def swap_swapper(run, client, generator, number, rounds):
     count = 0
-    while time.monotonic() < deadline:
+    for _ in rounds:
         count += 1
         roll = generator.random()
         if roll < 0.8:
@@ -417,10 +420,10 @@ def swap_swapper(run, client, generator, number, deadline):
     return count
 
 
-def swap_reader(run, client, generator, number, deadline):
+def swap_reader(run, client, generator, number, rounds):
     count = 0
     whole = len(SWAP_KEYS)
-    while time.monotonic() < deadline:
+    for _ in rounds:
         count += 1
         ok(client.call("SELECT", generator.randrange(2)))
         order = generator.sample(SWAP_KEYS, whole)
@@ -451,14 +454,11 @@ def swap_reader(run, client, generator, number, deadline):
     return count
 
 
-def check_swapdb(run):
-    with run.connect() as client:
-        ok(client.call("FLUSHALL"))
-        third = max(1, run.clients // 3)
-        roles = [swap_writer] * third + [swap_swapper] * max(1, third // 2) + [swap_reader] * max(2, run.clients - 2 * third)
-        counts = together(run, roles)
-        ok(client.call("FLUSHALL"))
-    return f"{sum(counts)} commands"
+@variants
+def test_swapdb_and_flushes_are_never_seen_in_part(run):
+    third = max(1, run.clients // 3)
+    roles = [swap_writer] * third + [swap_swapper] * max(1, third // 2) + [swap_reader] * max(2, run.clients - 2 * third)
+    assert together(run, roles) == [run.rounds] * len(roles)
 
 
 # --- serial ------------------------------------------------------------------------------------------------------------
@@ -499,11 +499,11 @@ class Transaction:
                 f" reads {self.reads} writes {self.writes}")
 
 
-def serial_client(run, client, generator, number, deadline):
+def serial_client(run, client, generator, number, rounds):
     """Random units, one to four in a pipeline. Every write reads what it replaces, so versions can be put in order."""
     history = []
     count = 0
-    while time.monotonic() < deadline:
+    for _ in rounds:
         units, commands = [], []
         for _ in range(generator.choice([1, 1, 1, 2, 4])):
             count += 1
@@ -697,13 +697,12 @@ def check_history(history):
         raise Violation("no serial order exists; this circle would have to be broken:\n" + "\n".join(lines))
 
 
-def check_serial(run):
-    with run.connect() as client:
-        ok(client.call("DEL", *SERIAL_KEYS))
+@variants
+def test_transactions_and_scripts_are_strictly_serializable(run):
     histories = together(run, [serial_client] * run.clients)
     history = [Transaction(*record) for records in histories for record in records]
+    assert len(history) >= run.clients * run.rounds
     check_history(history)
-    return f"{len(history)} transactions in a serial order"
 
 
 # --- keys --------------------------------------------------------------------------------------------------------------
@@ -712,12 +711,12 @@ def own_keys(number):
     return keys_over_slots(f"own:{number}", 4)
 
 
-def keys_client(run, client, generator, number, deadline):
+def keys_client(run, client, generator, number, rounds):
     """Each key has one writer, who knows what a write replaces without reading it. Everybody reads all keys."""
     last = dict.fromkeys(own_keys(number))
     everybody = [key for writer in range(run.clients) for key in own_keys(writer)]
     history, count = [], 0
-    while time.monotonic() < deadline:
+    for _ in rounds:
         units, commands = [], []
         only = generator.choice([None, None, "MSET", "MGET"])
         for _ in range(generator.choice([1, 1, 2, 4, 12])):
@@ -744,73 +743,36 @@ def keys_client(run, client, generator, number, deadline):
     return history
 
 
-def check_keys(run):
-    with run.connect() as client:
-        ok(client.call("DEL", *(key for number in range(run.clients) for key in own_keys(number))))
+@variants
+def test_pipelined_reads_and_writes_of_strings_are_strictly_serializable(run):
     histories = together(run, [keys_client] * run.clients)
     history = [Transaction(*record) for records in histories for record in records]
+    assert len(history) >= run.clients * run.rounds
     check_history(history)
-    return f"{len(history)} commands in a serial order"
 
 
-def self_check():
-    """The checker itself must see planted violations and pass a sound history: an oracle that never objects is none."""
-    def unit(session, number, begin, end, reads, writes):
-        return Transaction(session, number, begin, end, reads, writes, True, "planted")
+# --- the checker itself ------------------------------------------------------------------------------------------------
 
-    first = unit(0, 1, 0, 10, {"a": None, "b": None}, {"a": b"1", "b": b"1"})
-    sound = [first, unit(1, 1, 20, 30, {"a": b"1", "b": b"1"}, {})]
-    check_history(sound)
-    planted = {
-        "torn read": [first, unit(1, 1, 5, 9, {"a": b"1", "b": None}, {})],
-        "stale read": [first, unit(1, 1, 20, 30, {"a": None}, {})],
-        "lost update": [first, unit(1, 1, 5, 9, {"a": None}, {"a": b"2"})],
-        "write skew": [unit(0, 1, 0, 10, {"a": None, "b": None}, {"a": b"1"}), unit(1, 1, 0, 10, {"a": None, "b": None}, {"b": b"2"})],
-        "invented value": [unit(0, 1, 0, 10, {"a": b"9"}, {})],
-    }
-    for name, history in planted.items():
-        try:
-            check_history(history)
-        except Violation:
-            continue
-        raise AssertionError(f"the checker did not see a planted {name}")
+def planted(session, begin, end, reads, writes):
+    return Transaction(session, 1, begin, end, reads, writes, True, "planted")
 
 
-CHECKS = {"torn": check_torn, "bank": check_bank, "session": check_session, "rename": check_rename,
-          "swapdb": check_swapdb, "keys": check_keys, "serial": check_serial}
+FIRST = planted(0, 0, 10, {"a": None, "b": None}, {"a": b"1", "b": b"1"})
+ANOMALIES = {
+    "torn-read": [FIRST, planted(1, 5, 9, {"a": b"1", "b": None}, {})],
+    "stale-read": [FIRST, planted(1, 20, 30, {"a": None}, {})],
+    "lost-update": [FIRST, planted(1, 5, 9, {"a": None}, {"a": b"2"})],
+    "write-skew": [planted(0, 0, 10, {"a": None, "b": None}, {"a": b"1"}), planted(1, 0, 10, {"a": None, "b": None}, {"b": b"2"})],
+    "invented-value": [planted(0, 0, 10, {"a": b"9"}, {})],
+}
 
 
-def main():
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("checks", nargs="*", metavar="check", help=" ".join(CHECKS))
-    parser.add_argument("--seconds", type=float, default=5.0, help="for each check")
-    parser.add_argument("--seed", type=int)
-    parser.add_argument("--clients", type=int, default=8)
-    parser.add_argument("--shards", type=int, default=2)
-    parser.add_argument("--slotwise", help="the server under test (target/quick/slotwise)")
-    parser.add_argument("--extra", default="", help="further arguments of the server under test")
-    parser.add_argument("--signals", default=",".join(SIGNALS), help="kinds of signal in the session check")
-    options = parser.parse_args()
-    unknown = [name for name in options.checks if name not in CHECKS]
-    if unknown:
-        parser.error(f"unknown check {unknown[0]}; there are: {' '.join(CHECKS)}")
-    self_check()
-    seed = options.seed if options.seed is not None else random.SystemRandom().randrange(10**9)
-    print(f"history: seed {seed}, {options.clients} clients, shards {options.shards}", flush=True)
-    failed = 0
-    with support.slotwise(options.slotwise, shards=options.shards, extra=options.extra.split()) as server:
-        for name in options.checks or CHECKS:
-            run = Run(("127.0.0.1", server.port), options.seconds, seed, options.clients, options)
-            try:
-                print(f"{name:<8} ok: {CHECKS[name](run)}", flush=True)
-            except (Violation, OSError) as problem:
-                failed += 1
-                print(f"{name:<8} VIOLATION: {problem}", flush=True)
-                if not server.alive():
-                    print(f"the server ended with status {server.process.returncode}:\n{server.log_tail()}")
-                    break
-    return 1 if failed else 0
+def test_the_checker_accepts_a_sound_history():
+    history = [FIRST, planted(1, 20, 30, {"a": b"1", "b": b"1"}, {})]
+    assert find_cycle(serial_graph(history), len(history)) is None
 
 
-if __name__ == "__main__":
-    sys.exit(main())
+@pytest.mark.parametrize("anomaly", ANOMALIES)
+def test_the_checker_rejects_a_planted_anomaly(anomaly):
+    with pytest.raises(Violation):
+        check_history(ANOMALIES[anomaly])

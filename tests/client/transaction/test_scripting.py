@@ -1,27 +1,17 @@
-"""Is a script one step for everybody, whatever keys it touches, and does the server live while one runs too long?
-
-usage: scripting.py [WORD ...] [--shards N] [--slotwise PATH] [--full]
-
-The tests have the form of runtime.py.
-"""
+"""Is a script one step for everybody, whatever keys it touches, and does the server live while one runs too long?"""
 
 import binascii
 import random
 import re
-import sys
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 
-import runtime
-from runtime import equal, true
+import pytest
+from process_kit import cpu_seconds
 from support import readable, wait_until
 
-TESTS = []
-
-
-def test(function):
-    TESTS.append(function)
-    return function
+pytestmark = pytest.mark.shards(1, 4)
 
 
 def text(reply):
@@ -57,58 +47,39 @@ TRANSFERS = [
 ]
 
 
-def test_transfers_by_undeclared_keys_are_seen_whole_or_not_at_all(house):
-    with house.server() as server:
+def test_transfers_by_undeclared_keys_are_seen_whole_or_not_at_all(server, seed, size):
+    with server.client() as client:
+        client.call("MSET", *[word for n in range(ACCOUNTS) for word in (f"acc:{n}", 1000)])
+
+    def transfer(number):
+        rng = random.Random(f"{seed} {number}")
         with server.client() as client:
-            client.call("MSET", *[word for n in range(ACCOUNTS) for word in (f"acc:{n}", 1000)])
-        stop, failures = threading.Event(), []
-        seconds = 10 if house.full else 2
-        moved = [0] * 8
+            for _ in range(size(150, 5000)):
+                a, b = rng.sample(range(ACCOUNTS), 2)
+                script = rng.choice(TRANSFERS)
+                keys = [f"acc:{a}", f"acc:{b}"] if "KEYS[1]" in script else []
+                assert client.call("EVAL", script, len(keys), *keys, a, b, rng.randrange(1, 10)) == 1
 
-        def transfer(seed):
-            rng = random.Random(seed)
-            with server.client() as client:
-                while not stop.is_set() and not failures:
-                    a, b = rng.sample(range(ACCOUNTS), 2)
-                    script = rng.choice(TRANSFERS)
-                    keys = [f"acc:{a}", f"acc:{b}"] if "KEYS[1]" in script else []
-                    reply = client.call("EVAL", script, len(keys), *keys, a, b, rng.randrange(1, 10))
-                    if reply != 1:
-                        failures.append(f"a transfer was answered {reply}")
-                    moved[seed] += 1
+    def read():
+        with server.client() as client:
+            for _ in range(size(75, 2500)):
+                values = client.transaction([("GET", f"acc:{n}") for n in range(ACCOUNTS)])
+                assert sum(int(value) for value in values) == 1000 * ACCOUNTS
+                by_script = client.call("EVAL", """local s = 0
+                    for n = 0, ARGV[1] - 1 do s = s + redis.call('GET', 'acc:' .. n) end return s""", 0, ACCOUNTS)
+                assert by_script == 1000 * ACCOUNTS
 
-        def read(seed):
-            with server.client() as client:
-                while not stop.is_set() and not failures:
-                    client.call("MULTI")
-                    for n in range(ACCOUNTS):
-                        client.call("GET", f"acc:{n}")
-                    total = sum(int(value) for value in client.call("EXEC"))
-                    if total != 1000 * ACCOUNTS:
-                        failures.append(f"the accounts were seen with {total} in all")
-                    by_script = client.call("EVAL", """local s = 0
-                        for n = 0, ARGV[1] - 1 do s = s + redis.call('GET', 'acc:' .. n) end return s""", 0, ACCOUNTS)
-                    if by_script != 1000 * ACCOUNTS:
-                        failures.append(f"a script saw {by_script} in all")
-
-        threads = [threading.Thread(target=transfer, args=(seed,)) for seed in range(8)]
-        threads += [threading.Thread(target=read, args=(seed,)) for seed in range(2)]
-        for thread in threads:
-            thread.start()
-        time.sleep(seconds)
-        stop.set()
-        for thread in threads:
-            thread.join(30)
-        assert failures == []
-        assert all(moved), f"every client moved something: {moved}"
+    with ThreadPoolExecutor(10) as pool:
+        for job in [pool.submit(read) for _ in range(2)] + [pool.submit(transfer, number) for number in range(8)]:
+            job.result()
 
 
-def test_nothing_is_seen_of_what_a_script_did_before_it_left_the_shards_of_its_keys(house):
+def test_nothing_is_seen_of_what_a_script_did_before_it_left_the_shards_of_its_keys(servers):
     """Each script is new, so that none is known to reach further than its keys; most do."""
     script = """redis.call('INCR', KEYS[1]) redis.call('RPUSH', KEYS[2], ARGV[1]) redis.call('DEL', KEYS[3])
         redis.call('PUBLISH', 'news', ARGV[1]) redis.pcall('SET', 'far:' .. ARGV[1], 'x') return redis.call('GET', KEYS[1]) -- %d"""
     options = ("--notify-keyspace-events", "KEA", "--appendonly", "yes", "--enable-debug-command", "yes")
-    with house.server(*options) as server:
+    with servers.slotwise(*options) as server:
         client, listener, monitor, reader = (server.client(), server.client(), server.client(), server.client(resp=3))
         client.call("SET", "{t}n", 0)
         client.call("RPUSH", "{t}list", *range(5000))
@@ -138,7 +109,7 @@ def test_nothing_is_seen_of_what_a_script_did_before_it_left_the_shards_of_its_k
         assert client.call("DEBUG", "DIGEST") == digest, "the append-only files say the same"
 
 
-def test_replicas_and_files_agree_with_scripts_that_leave_the_shards_of_their_keys(house):
+def test_replicas_and_files_agree_with_scripts_that_leave_the_shards_of_their_keys(servers, seed):
     script = """for place = 1, #ARGV do
         local key = ARGV[place]
         redis.call('INCR', key) redis.call('RPUSH', 'list:' .. key, key) redis.call('PEXPIRE', key, 1000000)
@@ -146,32 +117,31 @@ def test_replicas_and_files_agree_with_scripts_that_leave_the_shards_of_their_ke
         redis.call('PUBLISH', 'news', key)
     end return #ARGV -- %d"""
     debug = ("--enable-debug-command", "yes")
-    with house.server("--appendonly", "yes", *debug) as primary:
-        with house.server("--replicaof", f"127.0.0.1 {primary.port}", *debug) as replica:
+    with servers.slotwise("--appendonly", "yes", "--repl-diskless-sync-delay", "0", *debug) as primary:  # saves 5 s
+        with servers.slotwise("--replicaof", f"127.0.0.1 {primary.port}", *debug) as replica:
             client, follower = primary.client(), replica.client()
             wait_until(lambda: b"master_link_status:up" in follower.call("INFO", "replication"), 20, "the replica")
 
-            def run(seed):
-                random_of, own = random.Random(seed), primary.client()
+            def run(number):
+                random_of, own = random.Random(f"{seed} {number}"), primary.client()
                 for n in range(80):
                     keys = [f"key:{random_of.randrange(12)}" for _ in range(random_of.randrange(1, 5))]
                     declared = keys[:random_of.randrange(0, 3)]
-                    assert own.call("EVAL", script % (1000 * seed + n // 2), len(declared), *declared, *keys) == len(keys)
+                    assert own.call("EVAL", script % (1000 * number + n // 2), len(declared), *declared, *keys) == len(keys)
 
-            threads = [threading.Thread(target=run, args=(seed,)) for seed in range(4)]
-            [thread.start() for thread in threads]
-            [thread.join() for thread in threads]
+            with ThreadPoolExecutor(4) as pool:
+                list(pool.map(run, range(4)))
             digest = client.call("DEBUG", "DIGEST")
             wait_until(lambda: follower.call("DEBUG", "DIGEST") == digest, 10, "the replica to have the same data")
         assert client.call("DEBUG", "LOADAOF") == b"OK"
         assert client.call("DEBUG", "DIGEST") == digest, "the append-only files say the same"
 
 
-def test_a_script_that_runs_on_the_core_of_its_keys_knows_its_client(house):
+def test_a_script_that_runs_on_the_core_of_its_keys_knows_its_client(servers):
     script = """local number = redis.call('INCR', KEYS[1])
         local other = redis.pcall('GETDEL', '{' .. KEYS[1] .. '}')
         return {number, other and other.err or 'read'}"""
-    with house.server("--borrow", "no") as server:
+    with servers.slotwise("--borrow", "no") as server:
         admin, monitor = server.client(), server.client()
         admin.call("ACL", "SETUSER", "few", "on", ">few", "+@all", "~n:*")
         clients = [server.client() for _ in range(6)]
@@ -197,8 +167,7 @@ def test_a_script_that_runs_on_the_core_of_its_keys_knows_its_client(house):
         assert all(b"lua]" in lines[at + 1] and b'"INCR"' in lines[at + 1] for at in evals), "a script's commands follow it"
 
 
-def test_a_script_in_a_transaction_is_part_of_it(house):
-    server = house.common()
+def test_a_script_in_a_transaction_is_part_of_it(server):
     with server.client() as client, server.client() as other:
         client.call("MULTI")
         client.call("EVAL", "return redis.call('SET', KEYS[1], ARGV[1])", 1, "a", "1")
@@ -212,8 +181,7 @@ def test_a_script_in_a_transaction_is_part_of_it(house):
         assert client.call("EXEC") is None, "a script breaks a watch"
 
 
-def test_commands_about_all_keys_see_all_of_them(house):
-    server = house.common()
+def test_commands_about_all_keys_see_all_of_them(server):
     with server.client() as client:
         client.call("MSET", *[word for n in range(300) for word in (f"k{n}", n)])
         assert client.call("EVAL", "return redis.call('DBSIZE')", 0) == 300
@@ -226,8 +194,7 @@ def test_commands_about_all_keys_see_all_of_them(house):
         assert client.call("EVAL", "redis.call('FLUSHALL') return redis.call('DBSIZE')", 0) == 0
 
 
-def test_time_stands_still_in_a_script(house):
-    server = house.common()
+def test_time_stands_still_in_a_script(server):
     with server.client() as client:
         reply = client.call("EVAL", """redis.call('SET', 'k', 'v', 'PX', 1)
             for i = 1, 300000 do local x = i * 2 end
@@ -235,13 +202,13 @@ def test_time_stands_still_in_a_script(house):
         assert reply == [b"v", 1]
 
 
-def test_time_stands_still_in_a_script_until_it_is_over_its_time(house):
-    with house.server("--busy-reply-threshold", "100") as server, server.client() as client:
-        client.socket.settimeout(60)
+def test_time_stands_still_in_a_script_until_it_is_over_its_time(servers):
+    with servers.slotwise("--busy-reply-threshold", "600000") as server, server.client() as client:
         assert client.call("EVAL", """local first = redis.call('TIME')
             for i = 1, 100000 do local x = i * 2 end
             local last = redis.call('TIME')
             return first[1] == last[1] and first[2] == last[2]""", 0) == 1
+        client.must("CONFIG", "SET", "busy-reply-threshold", 100)
         assert client.call("EVAL", """local function now() local t = redis.call('TIME') return t[1] * 1000000 + t[2] end
             redis.call('SET', 'k', 'v', 'PX', 1)
             local first = now()
@@ -251,27 +218,29 @@ def test_time_stands_still_in_a_script_until_it_is_over_its_time(house):
 
 # --- what all cores know ----------------------------------------------------------------------------------------------
 
-def test_a_cached_script_is_known_on_every_core_at_once_and_so_is_its_end(house):
-    server = house.common()
+def test_a_cached_script_is_known_on_every_core_at_once_and_so_is_its_end(servers, seed):
+    server = servers.slotwise("--move-clients", "no").start()  # keeps clients on every core
+    rng = random.Random(seed)
     clients = [server.client() for _ in range(8)]
     for round_ in range(30):
         script = f"return {round_}"
-        sha = random.choice(clients).call("SCRIPT", "LOAD", script)
+        sha = rng.choice(clients).call("SCRIPT", "LOAD", script)
         for client in clients:
             assert client.call("EVALSHA", sha, 0) == round_
             assert client.call("SCRIPT", "EXISTS", sha, "0" * 40) == [1, 0]
-        assert random.choice(clients).call("SCRIPT", "FLUSH") == b"OK"
+        assert rng.choice(clients).call("SCRIPT", "FLUSH") == b"OK"
         for client in clients:
             assert text(client.call("EVALSHA", sha, 0)).startswith("NOSCRIPT"), "a flushed script is gone"
 
 
-def test_a_library_is_known_on_every_core_at_once_and_so_is_its_end(house):
-    server = house.common()
+def test_a_library_is_known_on_every_core_at_once_and_so_is_its_end(servers, seed):
+    server = servers.slotwise("--move-clients", "no").start()  # keeps clients on every core
+    rng = random.Random(seed)
     clients = [server.client() for _ in range(8)]
     clients[0].call("FUNCTION", "FLUSH")
     for round_ in range(15):
         code = f"#!lua name=lib\nredis.register_function('f', function(keys, args) return {round_} end)"
-        assert random.choice(clients).call("FUNCTION", "LOAD", "REPLACE", code) == b"lib"
+        assert rng.choice(clients).call("FUNCTION", "LOAD", "REPLACE", code) == b"lib"
         for client in clients:
             assert client.call("FCALL", "f", 0) == round_
     payload = clients[1].call("FUNCTION", "DUMP")
@@ -286,8 +255,7 @@ def test_a_library_is_known_on_every_core_at_once_and_so_is_its_end(house):
     clients[0].call("FUNCTION", "FLUSH")
 
 
-def test_a_library_whose_name_is_taken_is_refused_before_its_code_runs(house):
-    server = house.common()
+def test_a_library_whose_name_is_taken_is_refused_before_its_code_runs(server):
     with server.client() as client:
         code = "#!lua name=taken\nredis.register_function('f', function() return 1 end)"
         client.call("FUNCTION", "FLUSH")
@@ -299,9 +267,8 @@ def test_a_library_whose_name_is_taken_is_refused_before_its_code_runs(house):
         client.call("FUNCTION", "FLUSH")
 
 
-def test_who_has_asked_for_the_debugger_does_not_write_by_the_next_script(house):
+def test_who_has_asked_for_the_debugger_does_not_write_by_the_next_script(server):
     missing = "ERR the Lua debugger is not available in Slotwise, see docs/compatibility.md"
-    server = house.common()
     with server.client() as client, server.client() as other:
         for mode in ("YES", "sync"):
             assert text(client.call("SCRIPT", "DEBUG", mode)) == missing
@@ -325,21 +292,22 @@ def keys_by_shard(shards, count=3):
     return [keys[:count] for keys in found]
 
 
-def test_a_script_that_never_ends_holds_up_only_requests_for_its_own_shard(house):
-    if house.shards == 1:
-        return
-    keys = keys_by_shard(house.shards)
-    for own in range(min(house.shards, 3)):
+@pytest.mark.min_shards(2)
+def test_a_script_that_never_ends_holds_up_only_requests_for_its_own_shard(servers, shards, size):
+    rounds = size(1, 3)
+    keys = keys_by_shard(shards)
+    for own in range(min(shards, 3)):
         others = [names for shard, names in enumerate(keys) if shard != own]
-        with house.server("--busy-reply-threshold", "0") as server:
-            clients = [server.client(timeout=60) for _ in range(4 * house.shards)]
+        with servers.slotwise("--busy-reply-threshold", "0") as server:
+            clients = [server.client() for _ in range(4 * shards)]
             runner = clients.pop()
+            before = cpu_seconds(server.pid)
             runner.send("EVAL", "redis.call('SET', KEYS[1], 'half') while true do end", 1, keys[own][0])
-            time.sleep(0.1)
+            wait_until(lambda: cpu_seconds(server.pid) > before + 0.05, 10, "the script to spin")
             waiting = clients.pop()
             waiting.send("GET", keys[own][0])
-            clients.append(server.client(timeout=60))
-            for round_ in range(3):
+            clients.append(server.client())
+            for round_ in range(rounds):
                 for client in clients:
                     assert client.call("PING") == b"PONG"
                     value = f"{round_}.{id(client)}".encode()
@@ -349,25 +317,24 @@ def test_a_script_that_never_ends_holds_up_only_requests_for_its_own_shard(house
                         client.call("INCR", counter)
                     assert client.call("MGET", *[one for one, _, _ in others]) == [value] * len(others)
             for _, _, counter in others:
-                assert clients[0].call("GET", counter) == str(3 * len(clients)).encode()
+                assert clients[0].call("GET", counter) == str(rounds * len(clients)).encode()
             assert not readable(runner), "the script runs on"
             if readable(waiting):
                 assert waiting.read()[0].value() is None, "it came before the script"
-            server.process.kill()
 
 
-def test_what_has_waited_for_a_long_script_runs_after_it(house):
-    keys = keys_by_shard(house.shards)
-    with house.server("--busy-reply-threshold", "0") as server:
-        clients = [server.client(timeout=60) for _ in range(3 * house.shards)]
+def test_what_has_waited_for_a_long_script_runs_after_it(servers, shards, size):
+    keys = keys_by_shard(shards)
+    with servers.slotwise("--busy-reply-threshold", "0") as server:
+        clients = [server.client() for _ in range(3 * shards)]
         runner = clients.pop()
-        for round_ in range(2 * house.shards):
-            own = keys[round_ % house.shards]
+        for round_ in range(2 * shards):
+            own = keys[round_ % shards]
             everywhere = [shard[1] for shard in keys]
             runner.send("EVAL", """redis.call('SET', KEYS[1], 'half')
-                local first = os.clock() while os.clock() - first < 0.3 do redis.call('GET', KEYS[1]) end
-                redis.call('SET', KEYS[1], ARGV[1]) return ARGV[1]""", 1, own[0], round_)
-            time.sleep(0.02)
+                local first = os.clock() while os.clock() - first < tonumber(ARGV[2]) do redis.call('GET', KEYS[1]) end
+                redis.call('SET', KEYS[1], ARGV[1]) return ARGV[1]""", 1, own[0], round_, size(0.08, 0.3))
+            time.sleep(0.02)  # usually the script comes first; either order is valid
             for number, client in enumerate(clients):
                 # What needs the script's shard stands before, between and behind what does not.
                 client.send("GET", own[0])
@@ -385,21 +352,21 @@ def test_what_has_waited_for_a_long_script_runs_after_it(house):
                 assert replies[2:2 + len(keys)] == [b"OK"] * len(keys)
                 assert replies[-3] > replies[1], "the client's requests run in their order"
             assert clients[0].call("GET", own[0]) == str(round_).encode()
-            assert clients[0].call("GET", own[2]) == str(2 * len(clients) * (1 + round_ // house.shards)).encode()
+            assert clients[0].call("GET", own[2]) == str(2 * len(clients) * (1 + round_ // shards)).encode()
 
 
-def test_a_command_that_a_script_calls_is_not_charged_with_what_the_script_computes(house):
-    with house.server() as server, server.client(timeout=60) as client:
+def test_a_command_that_a_script_calls_is_not_charged_with_what_the_script_computes(servers):
+    with servers.slotwise() as server, server.client() as client:
         client.call("EVAL", "local first = os.clock() while os.clock() - first < 0.3 do end return redis.call('GET', KEYS[1])", 1, "k")
         spent = {name: int(re.search(rf"cmdstat_{name}:calls=1,usec=(\d+)", text(client.call("INFO", "commandstats")))[1])
                  for name in ("eval", "get")}
-        assert spent["get"] * 2 < spent["eval"], f"microseconds: {spent}"
+        assert spent["eval"] - spent["get"] > 150_000, f"microseconds: {spent}"
 
 
 # --- scripts that run too long ----------------------------------------------------------------------------------------
 
-def test_a_script_over_its_time_leaves_every_client_an_answer_and_can_be_killed(house):
-    with house.server("--busy-reply-threshold", "150") as server:
+def test_a_script_over_its_time_leaves_every_client_an_answer_and_can_be_killed(servers):
+    with servers.slotwise("--busy-reply-threshold", "150") as server:
         clients = [server.client() for _ in range(8)]
         runner = clients[0]
         for loop in ("while true do end", "while true do pcall(function() while true do end end) end"):
@@ -422,39 +389,54 @@ def test_a_script_over_its_time_leaves_every_client_an_answer_and_can_be_killed(
             assert text(clients[4].call("SCRIPT", "KILL")).startswith("NOTBUSY"), "nothing is left to kill"
 
 
-def test_a_watch_that_comes_while_a_script_is_over_its_time_is_kept(house):
-    with house.server("--busy-reply-threshold", "20") as server:
+def refused_meanwhile(running, probe, error):
+    """Polls until `probe` is refused with `error` (True), or until the command sent on `running` has ended unnoticed (False)."""
+    return wait_until(lambda: error if text(probe.call("GET", "k")).startswith(error) else readable(running), 10, error) == error
+
+
+@pytest.mark.parametrize(("written", "expected"), [("other", [b"OK"]), ("k", None)], ids=["other-key", "watched-key"])
+def test_a_watch_that_comes_while_a_script_is_over_its_time_is_kept(written, expected, servers, shards):
+    with servers.slotwise("--busy-reply-threshold", "20") as server:
         runner, other, watcher = server.client(), server.client(), server.client()
-        for written, expected in (("other", [b"OK"]), ("k", None)):
-            length = 10_000_000
-            while True:
-                loop = f"for i = 1, {length} do end redis.call('SET', ARGV[1], 'by the script')"
-                runner.send("EVAL", loop, 0, written)
-                wait_until(lambda: text(other.call("PING")).startswith("BUSY"), 10, "the script is over its time")
-                watcher.send("WATCH", "k")
-                if house.shards == 1:
-                    assert watcher.read()[0].value() == b"OK", "while the script runs"
-                is_over = other.call("PING") == b"PONG"
+        # Nothing can tell a script to go on, so it is made longer until WATCH arrives while it runs.
+        for length in (10_000_000 << doublings for doublings in range(8)):
+            loop = f"for i = 1, {length} do end redis.call('SET', ARGV[1], 'by the script')"
+            runner.send("EVAL", loop, 0, written)
+            if not refused_meanwhile(runner, other, "BUSY"):
                 runner.read()
-                if house.shards > 1:  # the script may have the shard of k, and then WATCH may wait for its end
-                    assert watcher.read()[0].value() == b"OK"
-                    found = watcher.transaction([("SET", "k", "1")])
-                    assert found in ([b"OK"], expected), f"the script has written {written}, and EXEC gives {found}"
-                    break
+                continue
+            watcher.send("WATCH", "k")
+            if shards == 1:
+                assert watcher.read()[0].value() == b"OK", "while the script runs"
+            is_over = other.call("PING") == b"PONG"
+            runner.read()
+            if shards > 1:  # the script may have the shard of k, and then WATCH may wait for its end
+                assert watcher.read()[0].value() == b"OK"
                 found = watcher.transaction([("SET", "k", "1")])
-                if not is_over:
-                    assert found == expected, f"the script has then written {written}"
-                    break
-                length *= 2
-            assert other.transaction([("ECHO", "on")]) == [b"on"], "transactions go on"
+                assert found in ([b"OK"], expected), f"the script has written {written}, and EXEC gives {found}"
+                break
+            found = watcher.transaction([("SET", "k", "1")])
+            if not is_over:
+                assert found == expected, f"the script has then written {written}"
+                break
+        else:
+            pytest.fail("WATCH never arrived while the script was over its time")
+        assert other.transaction([("ECHO", "on")]) == [b"on"], "transactions go on"
 
 
-def test_a_watch_that_comes_while_files_are_read_again_is_kept(house):
-    with house.server("--enable-debug-command", "yes", "--key-load-delay", "1000") as server:
+def test_a_watch_that_comes_while_files_are_read_again_is_kept(servers):
+    with servers.slotwise("--enable-debug-command", "yes") as server:
         loader, watcher = server.client(), server.client()
         loader.pipeline([("SET", f"key:{number}", "v") for number in range(1000)])
-        loader.send("DEBUG", "RELOAD")
-        wait_until(lambda: text(watcher.call("GET", "k")).startswith("LOADING"), 10, "the files are being read")
+        # The reload is made slower until it is seen in progress.
+        for delay_us in (1000 << doublings for doublings in range(6)):
+            loader.must("CONFIG", "SET", "key-load-delay", delay_us)
+            loader.send("DEBUG", "RELOAD")
+            if refused_meanwhile(loader, watcher, "LOADING"):
+                break
+            assert loader.read()[0].value() == b"OK"
+        else:
+            pytest.fail("no command was refused during DEBUG RELOAD")
         watcher.send("WATCH", "k")
         assert loader.read()[0].value() == b"OK"
         assert watcher.read()[0].value() == b"OK"
@@ -462,47 +444,45 @@ def test_a_watch_that_comes_while_files_are_read_again_is_kept(house):
         assert loader.transaction([("GET", "k")]) == [b"1"]
 
 
-def test_what_is_on_its_way_when_a_script_begins_is_answered_before_it_ends(house):
-    with house.server("--busy-reply-threshold", "50") as server:
+def test_what_is_on_its_way_when_a_script_begins_is_answered_before_it_ends(servers, size):
+    def ask(number):
+        with server.client() as client:
+            while not over.is_set():
+                turn = answered[number] + 1
+                for key in range(8):
+                    client.send("GET" if key % 3 else "INCR", f"key:{(number * 31 + turn * 7 + key) % 1000}")
+                if turn % 5 == 0:
+                    for word in (("MULTI",), ("INCR", f"t{turn}"), ("EXEC",)):
+                        client.send(*word)
+                for _ in range(8 + 3 * (turn % 5 == 0)):
+                    client.read()
+                answered[number] = turn
+
+    def wait_for_answers(turns, what):
+        goals = [count + turns for count in answered]
+        wait_until(lambda: any(job.done() for job in jobs) or all(count >= goal for count, goal in zip(answered, goals)), 10, what)
+
+    with servers.slotwise("--busy-reply-threshold", "50") as server:
         control, runner = server.client(), server.client()
-        for _ in range(6):
-            over = threading.Event()
-            last = {}
-
-            def ask(number):
-                with server.client() as client:
-                    client.socket.settimeout(20)
-                    turn = 0
-                    while not over.is_set():
-                        turn += 1
-                        for key in range(8):
-                            client.send("GET" if key % 3 else "INCR", f"key:{(number * 31 + turn * 7 + key) % 1000}")
-                        if turn % 5 == 0:
-                            for word in (("MULTI",), ("INCR", f"t{turn}"), ("EXEC",)):
-                                client.send(*word)
-                        for _ in range(8 + 3 * (turn % 5 == 0)):
-                            client.read()
-                        last[number] = time.monotonic()
-
-            threads = [threading.Thread(target=ask, args=(number,)) for number in range(12)]
-            for thread in threads:
-                thread.start()
-            time.sleep(0.1)
-            runner.send("EVAL", "while true do end", 0)
-            wait_until(lambda: text(control.call("PING")).startswith("BUSY"), 10, "the script is over its time")
-            since = time.monotonic()
-            try:
-                wait_until(lambda: len(last) == 12 and min(last.values()) > since, 5, "everybody to go on being answered")
-            finally:
-                over.set()
+        for _ in range(size(4, 30)):
+            over, answered = threading.Event(), [0] * 12
+            with ThreadPoolExecutor(12) as pool:
+                jobs = [pool.submit(ask, number) for number in range(12)]
+                try:
+                    wait_for_answers(5, "everybody to be under way")
+                    runner.send("EVAL", "while true do end", 0)
+                    wait_until(lambda: text(control.call("PING")).startswith("BUSY"), 10, "the script is over its time")
+                    wait_for_answers(1, "everybody to go on being answered")
+                finally:
+                    over.set()
                 assert control.call("SCRIPT", "KILL") == b"OK"
-                for thread in threads:
-                    thread.join()
+                for job in jobs:
+                    job.result()
             runner.read()
 
 
-def test_a_function_over_its_time_is_told_of_and_killed(house):
-    with house.server("--busy-reply-threshold", "150") as server:
+def test_a_function_over_its_time_is_told_of_and_killed(servers):
+    with servers.slotwise("--busy-reply-threshold", "150") as server:
         runner, other = server.client(), server.client()
         runner.call("FUNCTION", "LOAD", "#!lua name=l\nredis.register_function('spin', function() while true do end end)")
         runner.send("FCALL", "spin", 0)
@@ -515,38 +495,30 @@ def test_a_function_over_its_time_is_told_of_and_killed(house):
         assert other.call("PING") == b"PONG"
 
 
-def test_a_script_that_has_written_cannot_be_killed_and_the_server_can_be_stopped(house):
-    server = house.server("--busy-reply-threshold", "150").start()
-    try:
+def test_a_script_that_has_written_cannot_be_killed_and_the_server_can_be_stopped(servers):
+    with servers.slotwise("--busy-reply-threshold", "150") as server:
         runner, other = server.client(), server.client()
         runner.send("EVAL", "redis.call('SET', 'a', '1') while true do end", 0)
         wait_until(lambda: text(other.call("PING")).startswith("BUSY"), 10, "the script is over its time")
         assert text(other.call("SCRIPT", "KILL")).startswith("UNKILLABLE"), "it has written"
         other.send("SHUTDOWN", "NOSAVE")
         wait_until(lambda: not server.alive(), 10, "the server stops")
-    finally:
-        server.stop()
 
 
-def test_the_client_of_a_long_script_may_vanish(house):
-    with house.server("--busy-reply-threshold", "100") as server:
+def test_the_client_of_a_long_script_may_vanish(servers):
+    with servers.slotwise("--busy-reply-threshold", "100") as server:
         runner, other = server.client(), server.client()
         runner.send("EVAL", "while true do end", 0)
         wait_until(lambda: text(other.call("PING")).startswith("BUSY"), 10, "the script is over its time")
         runner.socket.close()
-        time.sleep(0.1)
+        time.sleep(0.1)  # usually the server notices the close first; either order is valid
         assert other.call("SCRIPT", "KILL") == b"OK"
         wait_until(lambda: other.call("PING") == b"PONG", 10, "the server serves on")
 
 
-def test_a_script_that_uses_up_memory_gets_an_error_and_the_next_one_runs(house):
-    with house.server() as server, server.client() as client:
-        client.socket.settimeout(60)
+@pytest.mark.shards(4, soak=(1,))
+def test_a_script_that_uses_up_memory_gets_an_error_and_the_next_one_runs(servers):
+    with servers.slotwise() as server, server.client() as client:
         reply = client.call("EVAL", "local t, s = {}, string.rep('x', 1e6) while true do t[#t + 1] = s .. #t end", 0)
         assert "not enough memory" in text(reply), f"it is told so: {text(reply)}"
         assert client.call("EVAL", "return 1", 0) == 1
-
-
-if __name__ == "__main__":
-    runtime.TESTS = TESTS
-    sys.exit(runtime.main())

@@ -1,36 +1,27 @@
-"""An administrative command has taken effect before the next command runs, also within MULTI.
-
-usage: visibility.py [WORD ...] [--shards N] [--slotwise PATH]
-"""
+"""An administrative command has taken effect before the next command runs, also within MULTI."""
 
 import signal
-import sys
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
-import runtime
-from runtime import equal, main, true
-from support import ErrorReply, encode, readable, wait_until
+import pytest
+from process_kit import read_to_end
+from support import WAIT_SECONDS_MIN, ErrorReply, encode, readable, wait_until
 
-TESTS = []
+pytestmark = pytest.mark.shards(1, 4)
+
 # An EXEC without keys holds no shard; the others hold one or all.
 HOLDING = [("PING",), ("EXISTS", "a"), ("DBSIZE",)]
 
 
-def test(function):
-    TESTS.append(function)
-    return function
-
-
 @contextmanager
-def primary_and_node(house):
+def primary_and_node(servers, *options):
     """A primary, and a second server with a configuration file."""
-    # Without `force`, SIGTERM is refused until the AOF has been rewritten after a full sync.
-    node = house.server("--appendonly", "yes", "--shutdown-on-sigterm", "force", "--enable-debug-command", "yes")
+    node = servers.slotwise(*options)
     config = Path(node.dir, "node.conf")
     config.touch()
     node.command.insert(1, str(config))
-    with house.server("--repl-diskless-sync-delay", "0") as primary, node:
+    with servers.slotwise("--repl-diskless-sync-delay", "0") as primary, node:  # the default delays each full sync by 5 s
         yield primary, node, config
 
 
@@ -38,8 +29,8 @@ def wait_for_link(client):
     wait_until(lambda: b"master_link_status:up" in client.must("INFO", "replication"), 10, "the link")
 
 
-def test_a_transaction_saves_and_reports_the_role_that_it_has_set(house):
-    with primary_and_node(house) as (primary, node, config), node.client() as client:
+def test_a_transaction_saves_and_reports_the_role_that_it_has_set(servers):
+    with primary_and_node(servers) as (primary, node, config), node.client() as client:
         checks = [("CONFIG", "REWRITE"), ("CONFIG", "GET", "replicaof"), ("ROLE",), ("INFO", "replication")]
         for holding in HOLDING:
             *_, setting, role, info = client.transaction([holding, ("REPLICAOF", "127.0.0.1", primary.port), *checks])
@@ -52,8 +43,8 @@ def test_a_transaction_saves_and_reports_the_role_that_it_has_set(house):
             assert client.call("MSET", "a", 1, "b", 2) == b"OK"
 
 
-def test_writes_after_a_promotion_survive_a_restart(house):
-    with primary_and_node(house) as (primary, node, _):
+def test_writes_after_a_promotion_survive_a_restart(servers):
+    with primary_and_node(servers, "--appendonly", "yes") as (primary, node, _):
         with node.client() as client:
             client.transaction([("REPLICAOF", "127.0.0.1", primary.port), ("CONFIG", "REWRITE")])
             wait_for_link(client)
@@ -66,8 +57,8 @@ def test_writes_after_a_promotion_survive_a_restart(house):
             assert (client.call("ROLE")[0], client.call("GET", "acknowledged")) == (b"master", b"1")
 
 
-def test_a_server_that_confirms_or_reports_its_promotion_accepts_writes(house):
-    with primary_and_node(house) as (primary, node, _), ExitStack() as stack:
+def test_a_server_that_confirms_or_reports_its_promotion_accepts_writes(servers):
+    with primary_and_node(servers) as (primary, node, _), ExitStack() as stack:
         admin, *others = [stack.enter_context(node.client()) for _ in range(4)]
         for _ in range(5):
             admin.must("REPLICAOF", "127.0.0.1", primary.port)
@@ -82,40 +73,46 @@ def test_a_server_that_confirms_or_reports_its_promotion_accepts_writes(house):
             assert [other.read()[0].value() for other in [admin, *others[1:] * 2]] == [b"OK"] * 5
 
 
-def test_no_write_is_accepted_between_failover_abort_and_replicaof(house):
-    for holding in HOLDING:
-        with primary_and_node(house) as (primary, node, _), node.client() as replica, primary.client() as admin, primary.client() as writer:
-            replica.must("REPLICAOF", "127.0.0.1", primary.port)
-            wait_until(lambda: b"state=online" in admin.must("INFO", "replication"), 10, "the replica")
-            node.process.send_signal(signal.SIGSTOP)
-            try:
-                admin.must("FAILOVER", "TO", "127.0.0.1", node.port, "FORCE", "TIMEOUT", 1)
-                wait_until(lambda: b"failover-in-progress" in admin.must("INFO", "replication"), 10, "the handover")
-                writer.send("SET", "lost", 1)
-                assert admin.transaction([holding, ("FAILOVER", "ABORT"), ("REPLICAOF", "127.0.0.1", node.port)])[1:] == [b"OK", b"OK"]
-                assert writer.read()[0].value()[:8] == b"READONLY"
-                assert admin.pipeline([("REPLICAOF", "NO", "ONE"), ("SET", "kept", 1)]) == [b"OK", b"OK"]
-            finally:
-                node.process.send_signal(signal.SIGCONT)
+@pytest.mark.parametrize("holding", HOLDING, ids=lambda command: command[0])
+def test_no_write_is_accepted_between_failover_abort_and_replicaof(holding, servers):
+    with primary_and_node(servers) as (primary, node, _), node.client() as replica, primary.client() as admin, primary.client() as writer:
+        replica.must("REPLICAOF", "127.0.0.1", primary.port)
+        wait_until(lambda: b"state=online" in admin.must("INFO", "replication"), 10, "the replica")
+        node.process.send_signal(signal.SIGSTOP)
+        try:
+            admin.must("FAILOVER", "TO", "127.0.0.1", node.port, "FORCE", "TIMEOUT", 1)
+            wait_until(lambda: b"failover-in-progress" in admin.must("INFO", "replication"), 10, "the handover")
+            writer.send("SET", "lost", 1)
+            assert admin.transaction([holding, ("FAILOVER", "ABORT"), ("REPLICAOF", "127.0.0.1", node.port)])[1:] == [b"OK", b"OK"]
+            assert writer.read()[0].value()[:8] == b"READONLY"
+            assert admin.pipeline([("REPLICAOF", "NO", "ONE"), ("SET", "kept", 1)]) == [b"OK", b"OK"]
+        finally:
+            node.process.send_signal(signal.SIGCONT)
 
 
-def test_a_promotion_just_before_a_full_sync_is_loaded_completes_with_data(house):
-    with primary_and_node(house) as (primary, node, _), node.client() as client, primary.client() as source:
-        source.must("MSET", *range(200))
-        source.must("CONFIG", "SET", "rdb-key-save-delay", 5000)
+def test_a_promotion_just_before_a_full_sync_is_loaded_completes_with_data(servers):
+    options = ("--appendonly", "yes", "--enable-debug-command", "yes")
+    with primary_and_node(servers, *options) as (primary, node, _), node.client() as client, primary.client() as source:
+        source.must("MSET", *range(10_000))
+        source.must("CONFIG", "SET", "rdb-key-save-delay", 50_000)  # the transfer lasts until this is lifted
         client.must("SET", "own", 1)
         client.must("REPLICAOF", "127.0.0.1", primary.port)
         wait_until(lambda: b"master_sync_in_progress:1" in client.must("INFO", "replication"), 10, "the full sync")
         # The transaction holds all shards while the transfer ends. On a slow machine the load may come first.
-        replies = client.transaction([("DBSIZE",), ("DEBUG", "SLEEP", 1), ("REPLICAOF", "NO", "ONE")])
+        queued = client.pipeline([("MULTI",), ("DBSIZE",), ("DEBUG", "SLEEP", 1), ("REPLICAOF", "NO", "ONE")])
+        assert queued == [b"OK"] + [b"QUEUED"] * 3
+        client.send("EXEC")
+        source.must("CONFIG", "SET", "rdb-key-save-delay", 0)
+        replies = client.read()[0].value()
         if isinstance(replies, ErrorReply):
+            assert b"LOADING" in replies
             wait_until(lambda: client.call("REPLICAOF", "NO", "ONE") == b"OK", 10, "the load")
-        assert client.must("DBSIZE") in (1, 100), "the old data set or the new one"
+        assert client.must("DBSIZE") in (1, 5000), "the old data set or the new one"
         assert client.call("SET", "a", 1) == b"OK"
 
 
-def test_a_pause_of_all_clients_ends_while_a_failover_waits(house):
-    with primary_and_node(house) as (primary, node, _), node.client() as replica, primary.client() as admin:
+def test_a_pause_of_all_clients_ends_while_a_failover_waits(servers):
+    with primary_and_node(servers) as (primary, node, _), node.client() as replica, primary.client() as admin:
         replica.must("REPLICAOF", "127.0.0.1", primary.port)
         wait_until(lambda: b"state=online" in admin.must("INFO", "replication"), 10, "the replica")
         node.process.send_signal(signal.SIGSTOP)
@@ -126,8 +123,8 @@ def test_a_pause_of_all_clients_ends_while_a_failover_waits(house):
             node.process.send_signal(signal.SIGCONT)
 
 
-def test_only_one_of_several_concurrent_sentinel_transactions_runs(house):
-    with primary_and_node(house) as (_, node, _):
+def test_only_one_of_several_concurrent_sentinel_transactions_runs(servers):
+    with primary_and_node(servers) as (_, node, _):
         commands = [("MULTI",), ("SLAVEOF", "NO", "ONE"), ("CONFIG", "REWRITE"), ("CLIENT", "KILL", "TYPE", "normal"), ("EXEC",), ("QUIT",)]
         for count in range(1, 6):
             with ExitStack() as stack:
@@ -136,28 +133,28 @@ def test_only_one_of_several_concurrent_sentinel_transactions_runs(house):
                     with suppress(ConnectionError):
                         client.send_raw(b"".join(encode(*command) for command in commands))
                 for client in clients:
-                    runtime.read_to_end(client.socket, 30)
+                    read_to_end(client.socket, WAIT_SECONDS_MIN)
             with node.client() as client:
                 assert b"cmdstat_client|kill:calls=%d," % count in client.must("INFO", "commandstats"), "one CLIENT KILL per round"
 
 
-def test_config_set_applies_to_the_rest_of_its_transaction(house):
-    with house.server() as server, server.client() as client:
+def test_config_set_applies_to_the_rest_of_its_transaction(server):
+    with server.client() as client:
         for key in "abcd":
             for limit, encoding in [(0, b"hashtable"), (128, b"listpack")]:
                 commands = [("CONFIG", "SET", "hash-max-listpack-entries", limit), ("HSET", key, "f", "v"), ("OBJECT", "ENCODING", key), ("DEL", key)]
                 assert client.transaction(commands) == [b"OK", 1, encoding, 1]
 
 
-def test_a_transaction_may_subscribe_before_it_asks_other_cores(house):
-    with house.server() as server:
+def test_a_transaction_may_subscribe_before_it_asks_other_cores(servers):
+    with servers.slotwise() as server:
         for first in [("SUBSCRIBE", "news"), ("CLIENT", "TRACKING", "ON")]:
             with server.client(resp=3) as client:
                 assert client.transaction([first, ("CONFIG", "SET", "timeout", 0)])[1] == b"OK"
 
 
-def test_a_user_deleted_during_its_own_slow_script_is_disconnected(house):
-    with house.server("--busy-reply-threshold", "300") as server, ExitStack() as stack:
+def test_a_user_deleted_during_its_own_slow_script_is_disconnected(servers):
+    with servers.slotwise("--busy-reply-threshold", "300") as server, ExitStack() as stack:
         user, killer, *admins = [stack.enter_context(server.client()) for _ in range(6)]
         killer.must("ACL", "SETUSER", "doomed", "on", "nopass", "+@all")
         user.must("AUTH", "doomed", "any")
@@ -165,12 +162,9 @@ def test_a_user_deleted_during_its_own_slow_script_is_disconnected(house):
         for admin in admins:
             admin.send("ACL", "DELUSER", "doomed")
         wait_until(lambda: readable(user) or killer.call("SCRIPT", "KILL") == b"OK", 10, "the script's end")
-        if all([isinstance(admin.read()[0].value(), ErrorReply) for admin in admins]):  # BUSY
+        replies = [admin.read()[0].value() for admin in admins]
+        assert all(reply in (0, 1) or reply.startswith(b"BUSY") for reply in replies), replies
+        if 1 not in replies:
             wait_until(lambda: killer.call("ACL", "DELUSER", "doomed") == 1, 10, "the deletion")
-        runtime.read_to_end(user.socket, 30)
+        read_to_end(user.socket, WAIT_SECONDS_MIN)
         assert b"user=doomed" not in killer.must("CLIENT", "LIST"), "the deleted user has no connection"
-
-
-if __name__ == "__main__":
-    runtime.TESTS[:] = TESTS
-    sys.exit(main())
