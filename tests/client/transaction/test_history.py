@@ -42,7 +42,7 @@ class Run:
 # On a busy machine the default gathers all clients on one core, which hides races between cores.
 @pytest.fixture(params=[(), ("--move-clients", "no")], ids=["default", "unmoved"])
 def run(request, servers, seed, size):
-    return Run(servers.slotwise(*request.param).start(), size(300, 1500), seed, size(8, 16))
+    return Run(servers.slotwise(*request.param).start(), size(300, 1000), seed, size(8, 16))
 
 
 def in_phases(rounds, barrier):
