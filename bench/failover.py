@@ -9,19 +9,37 @@ Sentinel watches many primaries for a while, and its processor time and memory a
 
 import argparse
 import os
+import shutil
+import signal
 import statistics
 import sys
 import time
 from pathlib import Path
 
 import harness  # noqa: F401 (sets the import path)
+import programs
 import replication_kit as kit
+import sentinel_kit as suite
 import support
-
-import sentinel as suite
 
 KEYS = 50
 WATCH_SECONDS = 15
+DOWN_AFTER_MS = 1000
+
+
+class Servers:
+    """What a Topology needs of the `servers` fixture, without pytest."""
+
+    @staticmethod
+    def of_kind(kind, *arguments):
+        if kit.is_foreign(kind):
+            return support.redis(programs.peer(kind), extra=arguments)
+        return support.slotwise(shards=int(kind[1:] or 1), extra=arguments)
+
+
+def stop_servers():
+    while support.SERVERS:
+        support.SERVERS.pop().stop(signal.SIGKILL)
 
 
 def first_write_seconds(watched: suite.Watched) -> tuple[float, object]:
@@ -41,36 +59,35 @@ def first_write_seconds(watched: suite.Watched) -> tuple[float, object]:
     raise TimeoutError("no server accepts writes")
 
 
-def failovers(options: argparse.Namespace, rounds: int) -> list[float]:
+def failovers(nodes: str, kind: str, rounds: int) -> list[float]:
     """The seconds of so many failovers in a row."""
     seconds = []
-    with suite.Watched(options) as watched:
+    try:
+        watched = suite.Watched(suite.Deployment(Servers, nodes), sentinels=[kind] * 3, quick=False,
+                                lines=f"sentinel down-after-milliseconds mine {DOWN_AFTER_MS}\n")
         for number in range(rounds):
             suite.write_for_sure(watched.primary, f"sure{number}", KEYS)
             taken, promoted = first_write_seconds(watched)
             seconds.append(taken)
             for key in range(KEYS):
-                suite.equal(promoted.must("GET", f"sure{number}:{key}"), str(key).encode(), "an acknowledged write")
+                assert promoted.must("GET", f"sure{number}:{key}") == str(key).encode(), "an acknowledged write"
             old, watched.primary = watched.primary, promoted
             support.wait_until(lambda port=promoted.port: watched.address() == port, 30, "all Sentinels to name it")
             old.start()
             suite.failed_over(watched, promoted)
             support.wait_until(watched.all_known, 30, "the Sentinels to know the replicas again")
+    finally:
+        stop_servers()
     return seconds
 
 
-def watching(options: argparse.Namespace, kind: str, primaries: int) -> tuple[float, float]:
+def watching(kind: str, primaries: int) -> tuple[float, float]:
     """Share of one processor, and megabytes, of a Sentinel that watches so many primaries."""
-    bench = kit.Bench(options, "r", "r")
-    server = support.Server("sentinel", suite.sentinel_command(options, kind))
+    topology = kit.Topology(Servers, "r", "r")
     try:
-        nodes = [bench.node("r") for _ in range(10)]
-        path = os.path.join(server.dir, "sentinel.conf")
-        with open(path, "w", encoding="ascii") as file:
-            file.write(f"port {server.port}\n")
-            file.writelines(f"sentinel monitor p{number} 127.0.0.1 {nodes[number % len(nodes)].port} 1\n" for number in range(primaries))
-        server.command = [word.replace("{conf}", path) for word in server.command]
-        server.start()
+        nodes = [topology.node("r") for _ in range(10)]
+        lines = "".join(f"sentinel monitor p{number} 127.0.0.1 {nodes[number % len(nodes)].port} 1\n" for number in range(primaries))
+        server = suite.new_sentinel(kind, lines).start()
         time.sleep(3)
 
         def ticks() -> int:
@@ -83,8 +100,7 @@ def watching(options: argparse.Namespace, kind: str, primaries: int) -> tuple[fl
         kilobytes = next(int(line.split()[1]) for line in status.splitlines() if line.startswith("VmRSS"))
         return share, kilobytes / 1024
     finally:
-        server.stop()
-        bench.close()
+        stop_servers()
 
 
 def main() -> int:
@@ -92,14 +108,14 @@ def main() -> int:
     parser.add_argument("--rounds", type=int, default=10)
     parser.add_argument("--primaries", type=int, default=100)
     parser.add_argument("--nodes", default="r,r,r")
-    kit.add_peers(parser)
+    parser.add_argument("--slotwise", default=support.default_slotwise())
+    parser.add_argument("--redis", default=os.environ.get("REDIS7", "redis-server"))
     options = parser.parse_args()
-    options.full = False
-    kit.ports_of_environment()
+    for variable, program in (("SLOTWISE", options.slotwise), ("REDIS7", options.redis)):
+        os.environ[variable] = os.path.abspath(shutil.which(program) or parser.error(f"{program} does not exist"))
     for kind, name in (("s", "Slotwise"), ("r", "Redis")):
-        options.sentinels = ",".join([kind] * 3)
-        seconds = failovers(options, options.rounds)
-        share, megabytes = watching(options, kind, options.primaries)
+        seconds = failovers(options.nodes, kind, options.rounds)
+        share, megabytes = watching(kind, options.primaries)
         print(f"{name}: failover in {statistics.median(seconds):.3f} s (median of {len(seconds)}, {min(seconds):.3f} to "
               f"{max(seconds):.3f}); {options.primaries} primaries take {share:.2%} of a processor and {megabytes:.0f} MB",
               flush=True)

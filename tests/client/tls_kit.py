@@ -1,10 +1,13 @@
-"""Certificates made by the openssl program, and clients that speak TLS: what tls.py and its kin stand on."""
+"""Certificates made by the openssl program, and servers and clients that speak TLS."""
 
+import contextlib
+import socket
 import ssl
 import subprocess
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from support import Client, free_port, slotwise
+from support import WAIT_SECONDS_MIN, Client, free_port, raise_file_limit, slotwise
 
 
 def openssl(*words, text=None):
@@ -54,12 +57,34 @@ class Authority:
         return out, key
 
 
+def issue_certificates(directory):
+    """Good and bad certificates of the CA "ca", and "stranger" of the CA "other"."""
+    authority = Authority(directory)
+    authority.sign("server")
+    authority.sign("rsa", kind="rsa")
+    authority.sign("client", common_name="alice")
+    authority.sign("old", extensions=None)
+    authority.sign("named", extensions="subjectAltName=DNS:localhost")
+    authority.sign("expired", between=("20200101", "20210101"))
+    authority.sign("early", between=("20400101", "20410101"))
+    Authority(directory, "other").sign("stranger")
+    return directory
+
+
 def arguments(directory, certificate="server", authority="ca", port=None):
     """What a server needs to speak TLS with these."""
     at = Path(directory)
     port = ["--tls-port", str(port)] if port else []
     return [*port, "--tls-cert-file", str(at / f"{certificate}.crt"), "--tls-key-file", str(at / f"{certificate}.key"),
             "--tls-ca-cert-file", str(at / f"{authority}.crt")]
+
+
+def with_tls_port(create, directory, *extra, certificate="server"):
+    """A server from `create(*arguments)`, not yet started, that speaks TLS on `tls_port` and plain text on `port`."""
+    port = free_port()
+    made = create(*arguments(directory, certificate, port=port), *extra)
+    made.tls_port = port
+    return made
 
 
 def local(shards, path, directory):
@@ -102,10 +127,59 @@ class Everywhere:
 class TlsClient(Client):
     """A client as support.py has it, over TLS."""
 
-    def __init__(self, port, made, timeout=30.0, session=None):
+    def __init__(self, port, made, timeout=WAIT_SECONDS_MIN, session=None):
         super().__init__(("127.0.0.1", port), timeout=timeout)
         try:
             self.socket = made.wrap_socket(self.socket, session=session)
         except OSError:
             self.socket.close()
             raise
+
+
+def refused(port, made):
+    """Why a handshake, or the first request after it, fails. A timeout is not a refusal."""
+    try:
+        with TlsClient(port, made) as client:
+            raise AssertionError(f"it was served: {client.call('PING')}")
+    except (ssl.SSLError, ConnectionError) as error:
+        return str(error)
+
+
+def client_hello(made):
+    """What a client says first."""
+    outgoing = ssl.MemoryBIO()
+    with contextlib.suppress(ssl.SSLWantReadError):
+        made.wrap_bio(ssl.MemoryBIO(), outgoing).do_handshake()
+    return outgoing.read()
+
+
+@contextlib.contextmanager
+def connections_that_sent(port, messages):
+    """One open TCP connection for each message."""
+    raise_file_limit()
+    with contextlib.ExitStack() as stack:
+        connections = []
+        for message in messages:
+            connections.append(stack.enter_context(socket.create_connection(("127.0.0.1", port), 2 * WAIT_SECONDS_MIN)))
+            connections[-1].sendall(message)
+        yield connections
+
+
+def handshake_storm(port, made, count):
+    """The replies to PING on `count` new connections, 20 at a time."""
+    def ping(_):
+        with TlsClient(port, made) as client:
+            return client.call("PING")
+    with ThreadPoolExecutor(20) as pool:
+        return list(pool.map(ping, range(count)))
+
+
+def hello_flood(port, made, count):
+    """The first byte of the replies to `count` ClientHellos at once. The server does its expensive half, and the client computes nothing."""
+    def first_byte(connection):
+        try:
+            return connection.recv(1)
+        except ConnectionError:
+            return b""
+    with connections_that_sent(port, [client_hello(made)] * count) as connections:
+        return [first_byte(one) for one in connections]

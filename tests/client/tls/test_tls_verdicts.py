@@ -1,41 +1,35 @@
 """Slotwise accepts and rejects the same certificates and cipher lists as redis-server, as a server and as a replica.
 
-usage: tls_verdicts.py [WORD ...] [--shards N] [--slotwise PATH] [--full]
-
-The reference is $REDIS8, $REDIS7 or the redis-server on the path; it must be built with TLS. Each property below is tried on its own
-in a chain of root, intermediate and leaf, and then in seeded combinations (more of them with --full).
+The reference is Redis 8. Each property below is tried on its own in a chain of root, intermediate and leaf, and then in seeded
+combinations.
 """
 
-import atexit
-import contextlib
 import functools
 import itertools
-import os
 import random
-import shutil
 import socket
 import ssl
-import sys
 import tempfile
 from pathlib import Path
 from typing import NamedTuple
 
-import runtime
+import programs
+import pytest
 import support
-from runtime import equal, main, true
+from tls_helpers import require_tls
 from tls_kit import TlsClient, openssl
 
-TESTS = []
-DIRECTORY = Path(tempfile.mkdtemp(prefix="tls-", dir=support.scratch_root()))
-atexit.register(shutil.rmtree, DIRECTORY, True)
+DIRECTORY = None  # of the generated keys and certificates, which all tests of a process share
 SERIALS = itertools.count(1)
 TLS12, TLS13 = ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3
 CA, LEAF = "basicConstraints=critical,CA:TRUE", "basicConstraints=CA:FALSE subjectAltName=DNS:db.good.test"
 
 
-def test(function):
-    TESTS.append(function)
-    return function
+@pytest.fixture(scope="session", autouse=True)
+def generated_files(tmp_path_factory):
+    global DIRECTORY
+    programs.require("openssl")
+    DIRECTORY = tmp_path_factory.mktemp("chains")
 
 
 class Profile(NamedTuple):
@@ -77,15 +71,25 @@ LEAVES = [
 PLACEMENTS = [("r", "i"), ("ri", ""), ("r", "ri"), ("r", ""), ("i", ""), ("i", "ir"), ("l", "i"), ("", "ir")]
 
 
-def cases(house):
+@pytest.fixture
+def attempts(seed, size):
+    """Pairs of a case and a TLS version. The cases alternate between the versions; with --soak each gets both."""
+    cases = [*single_properties(), *combinations(seed, size(6, 300))]
+    return [(case, [TLS12, TLS13][(seed + number + turn) % 2]) for number, case in enumerate(cases) for turn in range(size(1, 2))]
+
+
+def single_properties():
     yield from (Case(trusted=trusted, sent=sent) for trusted, sent in PLACEMENTS)
     yield from (Case(leaf=leaf) for leaf in LEAVES)
     for issuer in ISSUERS:
         yield from [Case(root=issuer), Case(intermediate=issuer), Case(intermediate=issuer, trusted="ri", sent="")]
     yield Case(intermediate=Profile(CA, key="RSA"), leaf=Profile(LEAF, options="-sigopt rsa_padding_mode:pss"))
-    choose = random.Random(5280).choice
+
+
+def combinations(seed, count):
+    choose = random.Random(seed).choice
     issuers = ISSUERS + [Profile(CA)] * len(ISSUERS)
-    for _ in range(300 if house.full else 12):
+    for _ in range(count):
         yield Case(choose(issuers), choose(issuers), choose(LEAVES), *choose(PLACEMENTS[:3]))
 
 
@@ -104,12 +108,17 @@ def file_with(text):
 
 
 @functools.cache
+def public_key_file(key):
+    return file_with(openssl("pkey", "-in", key, "-pubout"))
+
+
+@functools.cache
 def issue(name, profile, issuer=None, issuer_key="P-256"):
     """A certificate as PEM. It depends only on its issuer's name and key, so chains share it."""
     key = key_file(name, profile.key)
     signer = ["-key", key]
     if issuer:
-        signer = ["-force_pubkey", file_with(openssl("pkey", "-in", key, "-pubout")), "-CAkey", key_file(issuer, issuer_key),
+        signer = ["-force_pubkey", public_key_file(key), "-CAkey", key_file(issuer, issuer_key),
                   "-CA", file_with(issue(issuer, Profile(CA, issuer_key)))]
     extensions = ["-extfile", file_with(profile.extensions.replace(" ", "\n"))] if profile.extensions else []
     return openssl("x509", "-new", "-subj", f"/CN={name}", "-set_serial", next(SERIALS), "-days", profile.days, *signer, *extensions,
@@ -134,14 +143,14 @@ def peer_context(case, protocol, version):
 class Subject:
     """A running server whose verdicts are collected."""
 
-    def __init__(self, stack, create):
+    def __init__(self, create):
         self.port = support.free_port()
         self.own = issue("own", Profile(LEAF, "RSA"))
         certificate = str(file_with(self.own))
-        server = stack.enter_context(create(
+        server = create(
             "--tls-port", str(self.port), "--tls-replication", "yes", "--tls-cert-file", certificate,
-            "--tls-key-file", str(key_file("own", "RSA")), "--tls-ca-cert-file", certificate))
-        self.admin = stack.enter_context(server.client())
+            "--tls-key-file", str(key_file("own", "RSA")), "--tls-ca-cert-file", certificate).start()
+        self.admin = server.client()
 
     def trust(self, pem):
         self.admin.must("CONFIG", "SET", "tls-ca-cert-file", str(file_with(pem + self.own)))
@@ -161,10 +170,10 @@ class Subject:
     def accepts_primary(self, case, version):
         context = peer_context(case, ssl.PROTOCOL_TLS_SERVER, version)
         with socket.create_server(("127.0.0.1", 0)) as listener:
-            listener.settimeout(30)
+            listener.settimeout(support.WAIT_SECONDS_MIN)
             self.admin.must("REPLICAOF", *listener.getsockname())
             connection = listener.accept()[0]
-            connection.settimeout(30)
+            connection.settimeout(support.WAIT_SECONDS_MIN)
             try:
                 with context.wrap_socket(connection, server_side=True) as link:
                     return b"PING" in link.recv(100)
@@ -174,36 +183,36 @@ class Subject:
                 self.admin.must("REPLICAOF", "NO", "ONE")
 
 
-def compare(house, inputs, verdict):
+def compare(servers, inputs, verdict):
     """Fails unless both servers give the same verdict on every input, and the inputs have both outcomes."""
-    reference = os.environ.get("REDIS8") or os.environ.get("REDIS7") or "redis-server"
-    with contextlib.ExitStack() as stack:
-        ours, theirs = Subject(stack, house.server), Subject(stack, lambda *options: support.redis(reference, options))
-        results = [(one, verdict(ours, one), verdict(theirs, one)) for one in inputs]
+    require_tls("r8")
+    ours, theirs = Subject(servers.slotwise), Subject(servers.redis8)
+    results = [(one, verdict(ours, one), verdict(theirs, one)) for one in inputs]
     different = [f"{one}: {found}, Redis {expected}" for one, found, expected in results if found != expected]
     assert not different, "\n".join([f"{len(different)} of {len(results)} verdicts differ", *different])
     accepted = sum(bool(found) for _, found, _ in results)
     assert len(results) / 5 < accepted < len(results), f"{accepted} of {len(results)} are accepted"
-    print(f"      {accepted} accepted, {len(results) - accepted} rejected", flush=True)
 
 
-def compare_chains(house, accepts):
+def compare_chains(servers, attempts, accepts):
     def verdict(subject, attempt):
         case, version = attempt
         subject.trust(chain(case, case.trusted))
         return accepts(subject, case, version)
-    compare(house, itertools.product(cases(house), [TLS12, TLS13]), verdict)
+    compare(servers, attempts, verdict)
 
 
-def test_client_certificates_get_the_same_verdicts(house):
-    compare_chains(house, Subject.accepts_client)
+@pytest.mark.timeout(1800)  # over 700 attempts with --soak
+def test_client_certificates_get_the_same_verdicts(servers, attempts):
+    compare_chains(servers, attempts, Subject.accepts_client)
 
 
-def test_certificates_of_a_primary_get_the_same_verdicts(house):
-    compare_chains(house, Subject.accepts_primary)
+@pytest.mark.timeout(1800)  # over 700 attempts with --soak
+def test_certificates_of_a_primary_get_the_same_verdicts(servers, attempts):
+    compare_chains(servers, attempts, Subject.accepts_primary)
 
 
-def test_ca_files_are_read_alike(house):
+def test_ca_files_are_read_alike(servers):
     root = chain(Case(), "r")
     forms = {"BOM": "\ufeff" + root, "CRLF": root.replace("\n", "\r\n"), "twice": root * 2,
              "commented out": "".join(f"#{line}\n" for line in root.splitlines()),
@@ -215,10 +224,10 @@ def test_ca_files_are_read_alike(house):
     def verdict(subject, name):
         subject.trust(forms[name])
         return subject.accepts_client(Case())
-    compare(house, forms, verdict)
+    compare(servers, forms, verdict)
 
 
-def test_ca_directories_are_read_alike(house):
+def test_ca_directories_are_read_alike(servers):
     root, empty = chain(Case(), "r"), tempfile.mkdtemp(dir=DIRECTORY)
     hashed, misnamed = (Path(tempfile.mkdtemp(dir=DIRECTORY)) for _ in range(2))
     (hashed / f"{openssl('x509', '-noout', '-subject_hash', text=root).strip()}.0").write_text(root)
@@ -227,29 +236,29 @@ def test_ca_directories_are_read_alike(house):
     def verdict(subject, directories):
         subject.admin.must("CONFIG", "SET", "tls-ca-cert-dir", directories)
         return subject.accepts_client(Case())
-    compare(house, [str(hashed), str(misnamed), f"{empty}:{hashed}", f"{empty}/missing"], verdict)
+    compare(servers, [str(hashed), str(misnamed), f"{empty}:{hashed}", f"{empty}/missing"], verdict)
 
 
-def test_many_cas_with_long_names_are_served_alike(house):
-    others = "".join(issue(f"{number}" + f"/OU={'x' * 60}" * 40, Profile(CA)) for number in range(30))
+def test_many_cas_with_long_names_are_served_alike(servers):
+    common = ["-key", key_file("others", "P-256"), "-extfile", file_with(CA)]
+    others = "".join(openssl("x509", "-new", "-subj", f"/CN={number}" + f"/OU={'x' * 60}" * 40, *common) for number in range(30))
 
     def verdict(subject, trusted):
         subject.trust(others + chain(Case(), trusted))
         return subject.accepts_client(Case())
-    compare(house, ["r", ""], verdict)
+    compare(servers, ["r", ""], verdict)
 
 
-def test_a_weak_own_certificate_is_served_at_security_level_zero(house):
-    with contextlib.ExitStack() as stack:
-        subject = Subject(stack, house.server)
-        subject.trust(chain(Case(), "r"))
-        weak = chain(Case(leaf=Profile(LEAF, options="-sha1")), "li")
-        subject.admin.must("CONFIG", "SET", "tls-cert-file", str(file_with(weak)), "tls-key-file", str(key_file("leaf", "P-256")),
-                           "tls-ciphers", "DEFAULT@SECLEVEL=0")
-        assert subject.accepts_client(Case()), "the client is served"
+def test_a_weak_own_certificate_is_served_at_security_level_zero(servers):
+    subject = Subject(servers.slotwise)
+    subject.trust(chain(Case(), "r"))
+    weak = chain(Case(leaf=Profile(LEAF, options="-sha1")), "li")
+    subject.admin.must("CONFIG", "SET", "tls-cert-file", str(file_with(weak)), "tls-key-file", str(key_file("leaf", "P-256")),
+                       "tls-ciphers", "DEFAULT@SECLEVEL=0")
+    assert subject.accepts_client(Case()), "the client is served"
 
 
-def test_the_chain_is_completed_from_the_ca_file_alike(house):
+def test_the_chain_is_completed_from_the_ca_file_alike(servers):
     def verdict(subject, files):
         own, trusted = (str(file_with(chain(Case(), letters))) for letters in files)
         subject.admin.must("CONFIG", "SET", "tls-cert-file", own, "tls-key-file", str(key_file("leaf", "P-256")),
@@ -258,10 +267,10 @@ def test_the_chain_is_completed_from_the_ca_file_alike(house):
         context.verify_mode = ssl.CERT_REQUIRED
         context.load_verify_locations(cadata=chain(Case(), "r"))
         return subject.cipher_for(context)
-    compare(house, [("l", "ri"), ("li", "r"), ("lir", "r"), ("l", "r")], verdict)
+    compare(servers, [("l", "ri"), ("li", "r"), ("lir", "r"), ("l", "r")], verdict)
 
 
-def test_cipher_lists_select_the_same_ciphers(house):
+def test_cipher_lists_select_the_same_ciphers(servers):
     ciphers = ["DEFAULT@SECLEVEL=2", "ECDH+AES128:!SHA256:!SHA1", "EECDH+AESGCM:EDH+AESGCM", "AES128-SHA256", "unknown:CHACHA20",
                "HIGH:MEDIUM:!aNULL:@STRENGTH", "kRSA,-AES256", "aECDSA", "unknown", "!ALL"]
     suites = ["TLS_AES_128_CCM_SHA256:TLS_AES_128_GCM_SHA256", "unknown:TLS_CHACHA20_POLY1305_SHA256", "unknown"]
@@ -271,9 +280,4 @@ def test_cipher_lists_select_the_same_ciphers(house):
         subject.trust(chain(Case(), "r"))
         is_valid = subject.admin.call("CONFIG", "SET", directive, value) == b"OK"
         return is_valid and subject.cipher_for(peer_context(Case(), ssl.PROTOCOL_TLS_CLIENT, version))
-    compare(house, [("tls-ciphers", one, TLS12) for one in ciphers] + [("tls-ciphersuites", one, TLS13) for one in suites], verdict)
-
-
-if __name__ == "__main__":
-    runtime.TESTS[:] = TESTS
-    sys.exit(main())
+    compare(servers, [("tls-ciphers", one, TLS12) for one in ciphers] + [("tls-ciphersuites", one, TLS13) for one in suites], verdict)
