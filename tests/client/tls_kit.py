@@ -12,7 +12,7 @@ from support import WAIT_SECONDS_MIN, Client, free_port, raise_file_limit, slotw
 
 def openssl(*words, text=None):
     """Runs the openssl program; raises with what it said when it fails."""
-    done = subprocess.run(["openssl", *map(str, words)], input=text, capture_output=True, text=True, timeout=60)
+    done = subprocess.run(["openssl", *map(str, words)], input=text, capture_output=True, text=True, timeout=300)
     if done.returncode != 0:
         raise RuntimeError(f"openssl {' '.join(map(str, words))}: {done.stderr}")
     return done.stdout
