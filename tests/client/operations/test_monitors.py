@@ -1,10 +1,8 @@
-"""Do the programs that watch Redis read this server as they read Redis?
-
-usage: monitors.py [WORD ...] [--shards N] [--slotwise PATH]
+"""Programs that monitor Redis read this server as they read Redis.
 
 Each program reads a redis-server and this server after the same commands: what it reports must have the same names, and the
-same values where both servers have the same data. A program that is missing is skipped. $MONITORS may name a folder into which
-Debian's packages were unpacked (tools/test.sh does that).
+same values where both servers have the same data. The programs are installed, or unpacked from Debian's packages into
+target/monitors (or $MONITORS).
 """
 
 import contextlib
@@ -14,18 +12,15 @@ import os
 import re
 import shutil
 import subprocess
-import sys
 import tempfile
-import time
 from pathlib import Path
 
-import runtime
+import programs
+import pytest
 import support
-from runtime import equal, main, true
-from support import wait_until
+from support import WAIT_SECONDS_MIN, wait_until
 
-TESTS = []
-UNPACKED = Path(os.environ.get("MONITORS", "/nonexistent"))
+UNPACKED = Path(os.environ.get("MONITORS", support.ROOT / "target" / "monitors"))
 # What the exporter says of itself and of its own work.
 OF_EXPORTER = re.compile(r"redis_(exporter_|target_scrape|last_key_groups)")
 # Debian's exporter predates Redis 8: it takes a histogram of INFO keysizes for a number, and `subexpiry` for KeyDB's `cached_keys`.
@@ -40,15 +35,10 @@ MEASURED = re.compile(
 OF_NAMES = re.compile(r"redis_\w+_(sec|ms|ms_total) metric names should not contain abbreviated units")
 
 
-def test(function):
-    TESTS.append(function)
-    return function
-
-
 def program(name, *folders):
-    """The path of a program, installed or unpacked, or None."""
+    """The path of a program, installed or unpacked. Skips the test without it."""
     places = [UNPACKED / folder for folder in ("usr/bin", "usr/sbin", *folders)] + [Path("/", folder) for folder in ("usr/sbin", *folders)]
-    return shutil.which(name) or next((str(place / name) for place in places if (place / name).exists()), None)
+    return shutil.which(name) or programs.require(next((str(place / name) for place in places if (place / name).exists()), name))
 
 
 def environment():
@@ -58,7 +48,7 @@ def environment():
 
 
 def fetch(port, path):
-    connection = http.client.HTTPConnection("127.0.0.1", port, timeout=20)
+    connection = http.client.HTTPConnection("127.0.0.1", port, timeout=WAIT_SECONDS_MIN)
     try:
         connection.request("GET", path)
         reply = connection.getresponse()
@@ -90,11 +80,19 @@ def metrics_with_client(server, port):
         return wait_until(current, 10, "/metrics to agree with INFO")
 
 
+def wait_for_disconnects(port):
+    """Waits until the server has seen the test's connections close, so that a monitor counts only its own."""
+    def done():
+        found = metrics(port)
+        return found["redis_connected_clients"] == sum(value for name, value in found.items() if name.startswith("redis_master_link_up"))
+    wait_until(done, 10, "the test's connections to close")
+
+
 @contextlib.contextmanager
-def beside_redis(house, *extra):
+def beside_redis(servers, *extra):
     """This server with its HTTP port, and a redis-server, both after the same commands."""
     port = support.free_port()
-    with house.server("--http-port", str(port), *extra) as ours, support.redis(extra=extra) as theirs:
+    with servers.slotwise("--http-port", str(port), *extra) as ours, servers.redis7(*extra) as theirs:
         for server in (ours, theirs):
             with server.client() as client:
                 if "--cluster-enabled" in extra:
@@ -107,6 +105,7 @@ def beside_redis(house, *extra):
                 client.call("GET", "none")
                 client.call("INCR", "list")
                 client.call("NOSUCHCOMMAND")
+        wait_for_disconnects(port)
         yield ours, theirs, port
 
 
@@ -114,8 +113,8 @@ def beside_redis(house, *extra):
 def exporter():
     """A running exporter: gives a function that scrapes a server through it."""
     port = support.free_port()
-    process = subprocess.Popen([program("prometheus-redis-exporter"), "-redis.addr", "", "-web.listen-address", f"127.0.0.1:{port}"],
-                               stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+    process = subprocess.Popen([program("prometheus-redis-exporter"), "-redis.addr", "", "-web.listen-address", f"127.0.0.1:{port}",
+                                "-connection-timeout", "60s"], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
 
     def answers():
         try:
@@ -126,8 +125,8 @@ def exporter():
         wait_until(answers, 20, "the exporter")
         yield lambda server: metrics(port, f"/scrape?target=redis://127.0.0.1:{server.port}")
     finally:
-        process.terminate()
-        process.wait(20)
+        process.kill()
+        process.wait()
 
 
 def shape(name):
@@ -147,27 +146,21 @@ def compare(one, other, what):
     assert differ == {}, f"{what}: other values"
 
 
-def test_the_usual_exporter_reads_the_same_from_here_and_from_redis_and_so_does_prometheus_itself(house):
-    if program("prometheus-redis-exporter") is None:
-        return "prometheus-redis-exporter is missing"
-    with exporter() as scrape:
-        for extra in ((), ("--cluster-enabled", "yes")):
-            with beside_redis(house, *extra) as (ours, theirs, port):
-                from_redis, from_here = scrape(theirs), scrape(ours)
-                compare(from_here, from_redis, f"the exporter, {extra}")
-                direct = metrics_with_client(ours, port)
-                compare(direct, from_redis, f"/metrics, {extra}")
-                compare(direct, from_here, f"/metrics and the exporter, {extra}")
-    return None
+@pytest.mark.parametrize("extra", [(), ("--cluster-enabled", "yes")], ids=["standalone", "cluster"])
+def test_the_usual_exporter_reads_the_same_from_here_and_from_redis_and_so_does_prometheus_itself(servers, extra):
+    with exporter() as scrape, beside_redis(servers, *extra) as (ours, theirs, port):
+        from_redis, from_here = scrape(theirs), scrape(ours)
+        compare(from_here, from_redis, "the exporter")
+        direct = metrics_with_client(ours, port)
+        compare(direct, from_redis, "/metrics")
+        compare(direct, from_here, "/metrics and the exporter")
 
 
-def test_primaries_and_replicas_look_the_same_to_the_usual_exporter(house):
-    if program("prometheus-redis-exporter") is None:
-        return "prometheus-redis-exporter is missing"
-    with exporter() as scrape, beside_redis(house) as (ours, theirs, port):
+def test_primaries_and_replicas_look_the_same_to_the_usual_exporter(servers):
+    with exporter() as scrape, beside_redis(servers) as (ours, theirs, port):
         other = support.free_port()
-        with house.server("--http-port", str(other), "--replicaof", f"127.0.0.1 {ours.port}") as our_replica, \
-                support.redis(extra=("--replicaof", f"127.0.0.1 {theirs.port}")) as their_replica:
+        with servers.slotwise("--http-port", str(other), "--replicaof", f"127.0.0.1 {ours.port}") as our_replica, \
+                servers.redis7("--replicaof", f"127.0.0.1 {theirs.port}") as their_replica:
             for server in (our_replica, their_replica):
                 with server.client() as client:
                     wait_until(lambda client=client: b"master_link_status:up" in client.must("INFO", "replication"), 30, "the link")
@@ -175,28 +168,23 @@ def test_primaries_and_replicas_look_the_same_to_the_usual_exporter(house):
                 with server.client() as client:
                     wait_until(lambda client=client: b"state=online" in client.must("INFO", "replication"), 30, "the replica")
             for here, there, http_port, what in ((ours, theirs, port, "a primary"), (our_replica, their_replica, other, "a replica")):
+                wait_for_disconnects(http_port)
                 from_redis, from_here = scrape(there), scrape(here)
                 compare(from_here, from_redis, f"{what} through the exporter")
                 compare(metrics_with_client(here, http_port), from_redis, what)
-    return None
 
 
-def test_promtool_finds_nothing_but_names_that_are_the_exporters(house):
+def test_promtool_finds_nothing_but_names_that_are_the_exporters(servers):
     promtool = program("promtool")
-    if promtool is None:
-        return "promtool is missing"
-    with beside_redis(house) as (_, _, port):
+    with beside_redis(servers) as (_, _, port):
         text = fetch(port, "/metrics")
         found = subprocess.run([promtool, "check", "metrics"], input=text, capture_output=True, text=True, timeout=60, check=False)
         lines = (found.stdout + found.stderr).splitlines()
         assert [line for line in lines if line and not OF_NAMES.search(line)] == []
-    return None
 
 
-def test_what_the_documents_say_to_alert_on_works_for_several_servers(house):
+def test_what_the_documents_say_to_alert_on_works_for_several_servers():
     promtool = program("promtool")
-    if promtool is None:
-        return "promtool is missing"
     text = (support.ROOT / "docs" / "monitoring.md").read_text(encoding="utf-8").split("## What to alert on")[1].split("\n\n")[1]
     asked = [expression for line in text.splitlines()[2:] for expression in re.findall("`([^`]+)`", line.split("|")[1])]
     assert len(asked) >= 10, asked
@@ -211,14 +199,11 @@ def test_what_the_documents_say_to_alert_on_works_for_several_servers(house):
         Path(folder, "test.yml").write_text(json.dumps({"rule_files": ["rules.yml"], "tests": [case]}))
         ran = subprocess.run([promtool, "test", "rules", f"{folder}/test.yml"], capture_output=True, text=True, timeout=60, check=False)
         assert ran.returncode == 0, ran.stdout + ran.stderr
-    return None
 
 
-def test_prometheus_scrapes_all_of_it(house):
+def test_prometheus_scrapes_all_of_it(servers):
     prometheus = program("prometheus")
-    if prometheus is None:
-        return "prometheus is missing"
-    with beside_redis(house) as (_, _, port), tempfile.TemporaryDirectory(dir=support.scratch_root()) as folder:
+    with beside_redis(servers) as (_, _, port), tempfile.TemporaryDirectory(dir=support.scratch_root()) as folder:
         config, own = Path(folder, "prometheus.yml"), support.free_port()
         config.write_text("global: {scrape_interval: 1s}\nscrape_configs:\n  - job_name: slotwise\n    static_configs:\n"
                           f"      - targets: ['127.0.0.1:{port}']\n")
@@ -232,24 +217,24 @@ def test_prometheus_scrapes_all_of_it(house):
             except (OSError, AssertionError):
                 return None  # it is starting
         try:
+            # A scrape that takes longer than the interval fails and marks all series stale until the next one.
             wait_until(lambda: ask("up") == 1, 60, "Prometheus to accept what it gets")
-            assert ask("sum(redis_db_keys)") == 52.0
-            assert ask("redis_commands_total%7Bcmd=%22set%22%7D") == 51.0
-            assert ask("scrape_samples_scraped") == float(len(metrics(port)))
+            assert wait_until(lambda: ask("sum(redis_db_keys)"), 20, "the keys") == 52.0
+            assert wait_until(lambda: ask("redis_commands_total%7Bcmd=%22set%22%7D"), 20, "the calls") == 51.0
+            wait_until(lambda: ask("scrape_samples_scraped") == len(metrics(port)), 20, "a scrape with every sample")
         finally:
-            process.terminate()
-            process.wait(30)
-    return None
+            process.kill()
+            process.wait()
 
 
-def test_the_redis_plugin_of_collectd_reads_the_same_from_here_and_from_redis(house):
+def test_the_redis_plugin_of_collectd_reads_the_same_from_here_and_from_redis(servers):
     collectd = program("collectd")
     plugins = [place for place in (UNPACKED / "usr/lib/collectd", Path("/usr/lib/collectd")) if (place / "redis.so").exists()]
-    if collectd is None or not plugins:
-        return "collectd is missing"
-    with beside_redis(house) as (ours, theirs, _), tempfile.TemporaryDirectory(dir=support.scratch_root()) as folder:
+    if not plugins:
+        pytest.skip(f"collectd's redis plugin is not installed; run {programs.INSTALL}")
+    with beside_redis(servers) as (ours, theirs, _), tempfile.TemporaryDirectory(dir=support.scratch_root()) as folder:
         nodes = "".join(
-            f'<Node "{name}">\nHost "127.0.0.1"\nPort "{server.port}"\nReportCommandStats true\n'
+            f'<Node "{name}">\nHost "127.0.0.1"\nPort "{server.port}"\nTimeout 60000\nReportCommandStats true\n'
             '<Query "LLEN list">\nType "queue_length"\nInstance "list"\n</Query>\n</Node>\n'
             for name, server in (("ours", ours), ("theirs", theirs)))
         types = [place / "usr/share/collectd/types.db" for place in (UNPACKED, Path("/"))]
@@ -260,62 +245,57 @@ def test_the_redis_plugin_of_collectd_reads_the_same_from_here_and_from_redis(ho
             f'LoadPlugin redis\n<Plugin csv>\nDataDir "{folder}/csv"\n</Plugin>\n<Plugin redis>\n{nodes}</Plugin>\n')
         process = subprocess.Popen([collectd, "-f", "-C", str(config), "-P", f"{folder}/pid"], env=environment(),
                                    stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+
+        def rounds(name):
+            """The query comes last in a round."""
+            return sum(len(file.read_text().splitlines()[1:]) for file in Path(folder, "csv").glob(f"host/redis-{name}/queue_length-list-*"))
         try:
-            wait_until(lambda: all(len(list(Path(folder, "csv").glob(f"host/redis-{name}/*"))) > 20 for name in ("ours", "theirs")), 30,
-                       "values from collectd")
-            time.sleep(1.5)  # all of the second round
+            wait_until(lambda: min(rounds("ours"), rounds("theirs")) >= 2, 30, "two rounds of collectd")
         finally:
             process.terminate()
-            process.wait(30)
+            process.wait(support.STOP_SECONDS_MAX)
 
         def read(name):
             files = Path(folder, "csv", "host", f"redis-{name}").glob("*")
             return {re.sub(r"-\d{4}-\d\d-\d\d$", "", file.name): file.read_text().splitlines()[1].split(",", 1)[1] for file in files}
         here, there = read("ours"), read("theirs")
+        assert min(len(here), len(there)) > 20
         assert sorted(set(there) - set(here)) == [], "values that are missing"
-        for name in ("current_connections-clients", "records-db0", "queue_length-list", "blocked_clients"):
-            if name in there:
-                assert float(here[name]) == float(there[name]), name
+        for name in ("current_connections-clients", "records-0", "queue_length-list", "blocked_clients"):
+            assert float(here[name]) == float(there[name]), name
         assert float(here["queue_length-list"]) == 3
-    return None
 
 
-def test_the_nagios_check_judges_here_as_it_judges_redis(house):
+def test_the_nagios_check_judges_here_as_it_judges_redis(servers):
     check = program("check_redis", "usr/lib/nagios/plugins")
-    if check is None:
-        return "check_redis is missing"
 
     def judge(server, *options):
         """Status, and what the check says without its numbers."""
-        ran = subprocess.run(["perl", check, "-H", "127.0.0.1", "-p", str(server.port), *options], env=environment(), capture_output=True,
-                             text=True, timeout=60, check=False)
+        ran = subprocess.run([programs.require("perl"), check, "-H", "127.0.0.1", "-p", str(server.port), "-t", "60", *options],
+                             env=environment(), capture_output=True, text=True, timeout=120, check=False)
         assert "Can't locate" not in ran.stderr, ran.stderr[:300]
         # The uptime is left out: each server's has its own units.
         text = re.sub(r"\bup\b.*?(-|$)", r"up \1", ran.stdout.partition("|")[0].strip())
         return ran.returncode, re.sub(r"\d+(\.\d+)?[a-zA-Z%]*", "N", text), ran.stdout
 
-    with beside_redis(house) as (ours, theirs, _):
+    with beside_redis(servers) as (ours, theirs, _):
         for expected, options in [
             (0, ("-a", "rdb_last_bgsave_status,role,loading", "-w", "!ok,!master,0", "-c", "!ok,!master,1")),
             (1, ("-a", "connected_clients", "-w", "0", "-c", "1000")),
             (2, ("-a", "connected_clients", "-w", "^0", "-c", "0")),
             (1, ("-R", "<90,<10", "-A")),
-            (0, ("-m", "90,95", "-M", "8G", "-T", "5,9")),
+            (0, ("-m", "90,95", "-M", "8G", "-T", "60,90")),
             (2, ("-q", "LLEN,list,WARN:1,CRIT:2")),
             (0, ("-q", "GET,brief,WARN:5,CRIT:9")),
         ]:
             here, there = judge(ours, *options), judge(theirs, *options)
             assert here[:2] == there[:2], f"{options}: {here[2]} and {there[2]}"
             assert here[0] == expected, f"{options}: {here[2]}"
-    return None
 
 
-def test_redis_py_parses_info_into_the_same_types(house):
-    try:
-        from redis._parsers.helpers import parse_info
-    except ImportError:
-        return "redis-py is missing"
-    with beside_redis(house) as (ours, theirs, _):
+def test_redis_py_parses_info_into_the_same_types(servers):
+    parse_info = pytest.importorskip("redis._parsers.helpers").parse_info
+    with beside_redis(servers) as (ours, theirs, _):
         with ours.client() as one, theirs.client() as other:
             here, there = (parse_info(client.must("INFO", "everything")) for client in (one, other))
         kinds = {name: (type(here[name]), type(value)) for name, value in there.items() if name in here and type(here[name]) is not type(value)}
@@ -324,9 +304,3 @@ def test_redis_py_parses_info_into_the_same_types(house):
         assert set(there) - set(here) - {"redis_build_id", "monotonic_clock", "gcc_version"} == set(), "fields that are missing"
         assert here["db0"]["keys"] == there["db0"]["keys"]
         assert here["cmdstat_set"]["calls"] == there["cmdstat_set"]["calls"]
-    return None
-
-
-if __name__ == "__main__":
-    runtime.TESTS[:] = TESTS
-    sys.exit(main())

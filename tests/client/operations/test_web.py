@@ -1,8 +1,6 @@
-"""Do metrics, the page and the probes tell the truth, to those who may know it, and cost next to nothing?
+"""The HTTP port: metrics, the dashboard's data and the probes are correct, and are served only to users with permission.
 
-usage: web.py [WORD ...] [--shards N] [--slotwise PATH]
-
-monitors.py compares the metrics with those of Redis's exporter.
+test_monitors.py compares the metrics with those of Redis's exporter.
 """
 
 import base64
@@ -10,39 +8,31 @@ import http.client
 import json
 import re
 import ssl
-import sys
 import tempfile
 from pathlib import Path
 
-import runtime
+import programs
+import pytest
 import support
 import tls_kit
-from runtime import equal, main, true
-from support import wait_until
-
-TESTS = []
-
-
-def test(function):
-    TESTS.append(function)
-    return function
+from support import WAIT_SECONDS_MIN, wait_until
 
 
 class Site:
     """A server with a page."""
 
-    def __init__(self, house, *extra):
+    def __init__(self, servers, *extra):
         self.port = support.free_port()
-        self.server = house.server("--http-port", str(self.port), *extra)
+        self.server = servers.slotwise("--http-port", str(self.port), *extra)
 
     def __enter__(self):
         self.server.start()
         return self
 
     def __exit__(self, *_):
-        self.server.stop()
+        self.server.__exit__()
 
-    def get(self, path, user=None, headers=None, timeout=20, context=None):
+    def get(self, path, user=None, headers=None, timeout=WAIT_SECONDS_MIN, context=None):
         """Status, headers and text."""
         headers = dict(headers or {})
         if user:
@@ -60,7 +50,7 @@ class Site:
 
     def events(self, user):
         """An open event stream."""
-        connection = http.client.HTTPConnection("127.0.0.1", self.port, timeout=20)
+        connection = http.client.HTTPConnection("127.0.0.1", self.port, timeout=WAIT_SECONDS_MIN)
         login = {"Authorization": "Basic " + base64.b64encode(user.encode()).decode()} if user else {}
         connection.request("GET", "/events", headers={"Connection": "close", **login})
         reply = connection.getresponse()
@@ -73,8 +63,8 @@ class Site:
         return dict(line.rsplit(" ", 1) for line in text.splitlines() if line and not line.startswith("#"))
 
 
-def test_metrics_count_what_clients_do(house):
-    with Site(house) as site, site.server.client() as client:
+def test_metrics_count_what_clients_do(servers):
+    with Site(servers) as site, site.server.client() as client:
         client.pipeline([("SET", f"key:{n}", n) for n in range(50)])
         client.call("NOSUCHCOMMAND")
         found = site.metrics()
@@ -83,11 +73,11 @@ def test_metrics_count_what_clients_do(house):
         assert found['redis_errors_total{err="ERR"}'] == "1"
         assert found["redis_up"] == "1"
         shards = [value for name, value in found.items() if name.startswith("slotwise_shard_keys")]
-        assert (len(shards), sum(map(int, shards))) == (house.shards, 50)
+        assert (len(shards), sum(map(int, shards))) == (servers.shards, 50)
 
 
-def test_only_a_user_who_may_run_info_sees_anything(house):
-    with Site(house) as site, site.server.client() as client:
+def test_only_a_user_who_may_run_info_sees_anything(servers):
+    with Site(servers) as site, site.server.client() as client:
         client.must("CONFIG", "SET", "requirepass", "secret")
         client.must("ACL", "SETUSER", "watcher", "on", ">w", "+info", "+ping")
         client.must("ACL", "SETUSER", "other", "on", ">o", "~*", "+get")
@@ -101,10 +91,10 @@ def test_only_a_user_who_may_run_info_sees_anything(house):
         assert site.get("/health")[0] == 200, "a probe has no password"
 
 
-def test_each_route_needs_the_permission_of_its_command(house):
+def test_each_route_needs_the_permission_of_its_command(servers):
     routes = {"/": "info", "/metrics": "info", "/slowlog": "slowlog|get", "/clients": "client|list", "/keys": "hotkeys|get",
               "/nodes": "cluster|nodes"}
-    with Site(house, "--cluster-enabled", "yes", "--cluster-port", str(support.free_port())) as site, site.server.client() as client:
+    with Site(servers, "--cluster-enabled", "yes", "--cluster-port", str(support.free_port())) as site, site.server.client() as client:
         for path, command in routes.items():
             client.must("ACL", "SETUSER", "viewer", "reset", "on", ">p", "+info", f"+{command}")
             assert site.get(path, user="viewer:p")[0] == 200, path
@@ -117,7 +107,7 @@ def test_each_route_needs_the_permission_of_its_command(house):
         wait_until(lambda: logged() == {"AUTH", *routes.values()}, 20, "the denials in ACL LOG")
 
 
-def test_logins_and_streams_end_when_access_is_revoked(house):
+def test_logins_and_streams_end_when_access_is_revoked(servers):
     changes = [("loaded:p", "ACL LOAD", 401), ("deleted:p", "ACL DELUSER deleted", 401), ("off:p", "ACL SETUSER off off", 401),
                ("rotated:p", "ACL SETUSER rotated resetpass >q", 401), ("limited:p", "ACL SETUSER limited -info", 403),
                (None, "CONFIG SET requirepass secret", 401)]
@@ -125,7 +115,7 @@ def test_logins_and_streams_end_when_access_is_revoked(house):
     with tempfile.TemporaryDirectory(dir=support.scratch_root()) as directory:
         users = Path(directory, "users.acl")
         users.write_text("".join(lines))
-        with Site(house, "--aclfile", str(users)) as site, site.server.client() as client:
+        with Site(servers, "--aclfile", str(users)) as site, site.server.client() as client:
             users.write_text("".join(lines[1:]))
             kept, streams = site.events("kept:p"), {}
             for user, change, status in changes:
@@ -142,8 +132,8 @@ def test_logins_and_streams_end_when_access_is_revoked(house):
             kept.close()
 
 
-def test_trouble_does_not_hide_the_metrics(house):
-    with Site(house, "--busy-reply-threshold", "100") as site, site.server.client() as client, site.server.client() as busy:
+def test_trouble_does_not_hide_the_metrics(servers):
+    with Site(servers, "--busy-reply-threshold", "100") as site, site.server.client() as client, site.server.client() as busy:
         assert site.get("/metrics")[0] == 200
         client.must("ACL", "SETUSER", "watcher", "on", ">w", "+info")
         client.must("ACL", "SETUSER", "other", "on", ">o", "+get")
@@ -160,16 +150,16 @@ def test_trouble_does_not_hide_the_metrics(house):
             assert site.get("/metrics", user=user)[0] == 200, "paused"
 
 
-def test_a_full_server_is_unavailable_rather_than_forbidden(house):
-    with Site(house) as site, site.server.client() as client:
+def test_a_full_server_is_unavailable_rather_than_forbidden(servers):
+    with Site(servers) as site, site.server.client() as client:
         client.must("ACL", "SETUSER", "watcher", "on", ">w", "+info", "+client|list")
         client.must("CONFIG", "SET", "maxclients", 1)
         assert [site.get("/clients", user=user)[0] for user in (None, "watcher:w")] == [503, 503]
 
 
-def test_what_users_store_stays_text(house):
+def test_what_users_store_stays_text(servers):
     name = "<img/src=x/onerror=alert(1)>"
-    with Site(house, "--slowlog-log-slower-than", "0") as site, site.server.client() as client:
+    with Site(servers, "--slowlog-log-slower-than", "0") as site, site.server.client() as client:
         client.must("CLIENT", "SETNAME", name)
         client.must("SET", "<script>", "</script>")
         _, headers, text = site.get("/clients")
@@ -183,8 +173,8 @@ def test_what_users_store_stays_text(house):
         assert re.findall(r"""(?:src|href)=["']?(\w+:)?//""", page) == [], "requests to anywhere else"
 
 
-def test_the_hottest_keys_are_known_at_any_time(house):
-    with Site(house) as site, site.server.client() as client:
+def test_the_hottest_keys_are_known_at_any_time(servers):
+    with Site(servers) as site, site.server.client() as client:
         client.must("ACL", "SETUSER", "watcher", "on", ">w", "+info", "+ping")
         assert site.get("/keys", user="watcher:w")[0] == 403, "he may not see keys"
         hot = ["<b>hot</b>", b"\xff\x00hot", "{a}hot", "{b}hot"]
@@ -196,31 +186,31 @@ def test_the_hottest_keys_are_known_at_any_time(house):
         wait_until(lambda: {one["key"] for one in told()[:4]} == names, 20, "the hot keys on top")
         assert client.call("OBJECT", "FREQ", hot[0]) is None, "there is no such key"
         client.must("SET", hot[0], 1)
-        assert client.must("OBJECT", "FREQ", hot[0]) > 50, "what redis-cli --hotkeys asks"
+        # The counter follows the recent request rate, so the requests go on.
+        wait_until(lambda: told() and client.must("OBJECT", "FREQ", hot[0]) > 50, 20, "the counter that redis-cli --hotkeys asks for")
 
 
-def test_a_name_from_elsewhere_is_not_served_to_this_machine(house):
-    with Site(house) as site:
+def test_a_name_from_elsewhere_is_not_served_to_this_machine(servers):
+    with Site(servers) as site:
         assert site.get("/metrics", headers={"Host": "page.example"})[0] == 403
         assert site.get("/metrics", headers={"Host": f"localhost:{site.port}"})[0] == 200
         assert site.get("/nowhere")[0] == 404
 
 
-def test_where_clients_speak_tls_so_do_browsers(house):
+def test_where_clients_speak_tls_so_do_browsers(servers):
+    programs.require("openssl")
     with tempfile.TemporaryDirectory(dir=support.scratch_root()) as place:
         authority = tls_kit.Authority(place)
         authority.sign("server")
         authority.sign("client")
-        with Site(house, *tls_kit.arguments(place, port=support.free_port())) as site:
+        with Site(servers, *tls_kit.arguments(place, port=support.free_port())) as site:
             known, stranger = tls_kit.context(place), tls_kit.context(place, certificate=None)
             for path in ("/", "/metrics", "/health"):
                 assert site.get(path, context=known)[0] == 200, path
                 assert site.get(path)[0] == 200, f"{path} in plain text"
             for wrong in (stranger, tls_kit.context(place, version=ssl.TLSVersion.TLSv1_2, certificate=None)):
-                try:
-                    raise AssertionError(f"without a certificate: {site.get('/', context=wrong)[0]}")
-                except (OSError, http.client.HTTPException):
-                    pass
+                with pytest.raises((OSError, http.client.HTTPException)):
+                    site.get("/", context=wrong)
             with site.server.client() as client:
                 client.must("CONFIG", "SET", "tls-auth-clients", "no")
                 assert site.get("/metrics", context=stranger)[0] == 200, "none is asked for"
@@ -228,17 +218,17 @@ def test_where_clients_speak_tls_so_do_browsers(house):
                 assert site.get("/metrics")[0] == 200, "this machine may use plain text"
 
 
-def test_a_replica_is_ready_when_it_follows(house):
-    with house.server() as primary, Site(house, "--replicaof", f"127.0.0.1 {primary.port}") as site:
+def test_a_replica_is_ready_when_it_follows(servers):
+    with servers.slotwise() as primary, Site(servers, "--replicaof", f"127.0.0.1 {primary.port}") as site:
         wait_until(lambda: site.get("/ready")[0] == 200, 30, "the link")
         primary.stop()
         wait_until(lambda: site.get("/ready")[0] == 503, 30, "the loss of it to show")
         assert site.get("/health")[0] == 200
 
 
-def test_an_open_page_is_told_each_second(house):
-    with Site(house) as site, site.server.client() as client:
-        connection = http.client.HTTPConnection("127.0.0.1", site.port, timeout=20)
+def test_an_open_dashboard_gets_the_history_and_then_live_events(servers):
+    with Site(servers) as site, site.server.client() as client:
+        connection = http.client.HTTPConnection("127.0.0.1", site.port, timeout=WAIT_SECONDS_MIN)
         connection.request("GET", "/events")
         reply = connection.getresponse()
         assert reply.headers["Content-Type"] == "text/event-stream"
@@ -248,13 +238,8 @@ def test_an_open_page_is_told_each_second(house):
                 assert line, "the stream goes on"
             return json.loads(line[6:])
         assert "history" in event(), "the past comes first"
+        work = wait_until(lambda: event().get("work"), 20, "the first measured second")
+        assert len(work["cores"]) == servers.shards
         client.pipeline([("SET", "key", n) for n in range(1000)])
-        seen = [event() for _ in range(3)]
-        assert any("set" in [one["name"] for one in told["work"]["commands"]] for told in seen), seen
-        assert len(seen[0]["work"]["cores"]) == house.shards
+        wait_until(lambda: "set" in [one["name"] for one in event()["work"]["commands"]], 20, "an event that names SET")
         connection.close()
-
-
-if __name__ == "__main__":
-    runtime.TESTS[:] = TESTS
-    sys.exit(main())

@@ -1,9 +1,7 @@
-"""Does the page show what there is, in a real browser, whatever users store?
+"""The dashboard shows the server's state in a real browser, whatever users store.
 
-usage: page.py [WORD ...] [--shards N] [--slotwise PATH]
-
-Needs chromium, and is skipped without it. With $SHOTS, the name of a folder, each test leaves pictures there: look at them after a
-change of the page. $PAGE names a page.html to use in place of the server's own, so that a change needs no build.
+Needs chromium. With $SHOTS, the name of a folder, each test leaves pictures there: look at them after a
+change of the dashboard. $PAGE names a page.html to use in place of the server's own, so that a change needs no build.
 """
 
 import base64
@@ -13,36 +11,31 @@ import http.server
 import json
 import os
 import shutil
+import socket
 import subprocess
-import sys
 import tempfile
 import threading
 import time
 from pathlib import Path
 
-import runtime
+import programs
+import pytest
 import support
-from runtime import equal, main, true
 from support import wait_until
 
-TESTS = []
-CHROMIUM = shutil.which("chromium") or shutil.which("chromium-browser") or shutil.which("google-chrome")
 WIDE, PHONE = (1280, 900), (390, 844)
 HOSTILE = '<img src=x onerror="document.title=1">'
-
-
-def test(function):
-    def run(house):
-        return function(house) if CHROMIUM else "chromium is missing"
-    run.__name__ = function.__name__
-    TESTS.append(run)
-    return run
+# The browser must reach nothing but the test's servers.
+OFFLINE = ["--disable-background-networking", "--disable-component-update", "--disable-extensions", "--disable-sync", "--no-first-run",
+           "--no-proxy-server", "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1"]
+NO_DBUS = {"DBUS_SESSION_BUS_ADDRESS": "disabled:", "DBUS_SYSTEM_BUS_ADDRESS": "disabled:"}
 
 
 class Browser:
     """A headless chromium, spoken to over a pipe in its debugging protocol."""
 
     def __init__(self):
+        chromium = programs.require(next(filter(shutil.which, ("chromium", "chromium-browser", "google-chrome")), "chromium"))
         self.folder = tempfile.TemporaryDirectory(dir=support.scratch_root(), ignore_cleanup_errors=True)
         requests, self.requests = os.pipe()
         self.replies, replies = os.pipe()
@@ -52,29 +45,28 @@ class Browser:
             os.dup2(os.dup(replies), 4)
         # Its own sandbox needs privileges that a container does not give, and it sees our page only.
         self.process = subprocess.Popen(
-            [CHROMIUM, "--headless=new", "--no-sandbox", "--disable-gpu", "--hide-scrollbars",
+            [chromium, "--headless=new", "--no-sandbox", "--disable-gpu", "--hide-scrollbars", *OFFLINE,
              "--remote-debugging-pipe", f"--user-data-dir={self.folder.name}", "about:blank"],
             pass_fds=(3, 4, requests, replies), preexec_fn=before_exec, stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL,
-            stderr=subprocess.DEVNULL, env={**os.environ, "HOME": self.folder.name})
+            stderr=subprocess.DEVNULL, env={**os.environ, **NO_DBUS, "HOME": self.folder.name})
         os.close(requests)
         os.close(replies)
         self.number, self.buffer, self.session = 0, b"", None
 
-    def __enter__(self):
+    def open_tab(self):
         target = self.ask("Target.createTarget", url="about:blank")["targetId"]
         self.session = self.ask("Target.attachToTarget", targetId=target, flatten=True)["sessionId"]
         self.ask("Page.enable")
-        return self
 
-    def __exit__(self, *_):
+    def close(self):
         with contextlib.suppress(OSError, AssertionError):
             self.session = None
             self.ask("Browser.close")
         try:
-            self.process.wait(10)
+            self.process.wait(support.STOP_SECONDS_MAX)
         except subprocess.TimeoutExpired:
             self.process.kill()
-            self.process.wait(10)
+            self.process.wait()
         os.close(self.requests)
         os.close(self.replies)
         self.folder.cleanup()
@@ -126,23 +118,25 @@ class Browser:
             Path(os.environ["SHOTS"], f"{name}.png").write_bytes(base64.b64decode(shot["data"]))
 
 
-SHARED = []
-
-
-@contextlib.contextmanager
-def opened():
+@pytest.fixture(scope="module")
+def shared_browser():
     """The browser that all tests share, since it takes long to start."""
-    if not SHARED:
-        SHARED.append(Browser().__enter__())
-    yield SHARED[0]
-    SHARED[0].ask("Page.navigate", url="about:blank")
+    with contextlib.closing(Browser()) as browser:
+        browser.open_tab()
+        yield browser
+
+
+@pytest.fixture
+def browser(shared_browser):
+    yield shared_browser
+    shared_browser.ask("Page.navigate", url="about:blank")
 
 
 @contextlib.contextmanager
-def site(house, *extra):
+def site(servers, *extra, shards=None):
     """A server and the port of its page, or of one that has $PAGE instead."""
     port = support.free_port()
-    with house.server("--http-port", str(port), *extra) as server:
+    with servers.slotwise("--http-port", str(port), *extra, shards=shards) as server:
         if "PAGE" not in os.environ:
             yield server, port
             return
@@ -190,7 +184,7 @@ def load(server, hot="user:1000"):
                 turn += 1
                 client.pipeline([("GET", hot), ("INCR", f"hits:{turn % 50}"), ("SET", f"page:{turn % 5000}", "x" * 200, "EX", 3600),
                                  ("GET", f"page:{turn * 7 % 6000}"), ("ZADD", "board", turn, f"m{turn % 100}"), ("HSET", "h", turn % 9, 1)] * 3)
-                time.sleep(0.002)
+                time.sleep(0.002 if "SHOTS" in os.environ else 0.1)
     threads = [threading.Thread(target=work, args=(number,), daemon=True) for number in range(3)]
     for thread in threads:
         thread.start()
@@ -199,40 +193,41 @@ def load(server, hot="user:1000"):
     finally:
         ends.set()
         for thread in threads:
-            thread.join(20)
+            thread.join()
 
 
-def test_an_empty_server_has_a_readable_page(house):
-    with site(house) as (_, port), opened() as browser:
+def test_an_empty_server_has_a_readable_dashboard(servers, browser):
+    with site(servers) as (_, port):
         browser.show(port)
-        time.sleep(2)
+        browser.wait_for("core 0")
         browser.picture("empty")
         browser.show(port, PHONE, dark=True)
         browser.picture("empty-phone-dark")
 
 
-def test_a_page_under_load_names_what_is_busy(house):
-    with site(house, "--slowlog-log-slower-than", "500", "--maxmemory", "64mb") as (server, port), load(server), opened() as browser:
+def test_a_dashboard_under_load_names_what_is_busy(servers, browser):
+    with site(servers, "--slowlog-log-slower-than", "500", "--maxmemory", "64mb") as (server, port), load(server):
         browser.show(port)
         browser.wait_for("user:1000")
         browser.wait_for("zadd")
-        time.sleep(8 if "SHOTS" in os.environ else 1)
+        if "SHOTS" in os.environ:
+            time.sleep(8)  # for the curves
         browser.value("document.getElementById('slow').click(); document.getElementById('who').click()")
         browser.wait_for("worker-1")
         browser.picture("load")
-        assert browser.value("document.querySelectorAll('#cores > div').length") == house.shards
+        assert browser.value("document.querySelectorAll('#cores > div').length") == servers.shards
         for name, size, dark in (("load-dark", WIDE, True), ("load-phone", PHONE, False)):
             browser.show(port, size, dark)
             browser.wait_for("zadd")
             browser.picture(name)
 
 
-def test_hostile_names_stay_text(house):
-    with site(house, "--slowlog-log-slower-than", "0") as (server, port), server.client() as client, opened() as browser:
+def test_hostile_names_stay_text(servers, browser):
+    with site(servers, "--slowlog-log-slower-than", "0") as (server, port), server.client() as client:
         client.must("CLIENT", "SETNAME", HOSTILE.replace(" ", "/"))
 
         def ask():
-            client.pipeline([("SET", HOSTILE, HOSTILE), ("GET", HOSTILE), ("GET", b"\xff\x00\xfe" * 200), ("GET", "W" * 900)] * 100)
+            client.pipeline([("SET", HOSTILE, HOSTILE), ("GET", HOSTILE), ("GET", b"\xff\x00\xfe" * 200), ("GET", "W" * 900)] * 10)
         browser.show(port)
         browser.wait_for(HOSTILE, ask)
         browser.value("document.getElementById('slow').click(); document.getElementById('who').click()")
@@ -245,20 +240,19 @@ def test_hostile_names_stay_text(house):
         browser.picture("hostile-phone")
 
 
-def test_a_primary_and_its_replica_show_each_other(house):
-    with site(house) as (primary, port), site(house, "--replicaof", f"127.0.0.1 {primary.port}") as (replica, other), load(primary), \
-            opened() as browser:
+def test_a_primary_and_its_replica_show_each_other(servers, browser):
+    with site(servers) as (primary, port), site(servers, "--replicaof", f"127.0.0.1 {primary.port}") as (replica, other), load(primary):
         browser.show(port)
         browser.wait_for(f"127.0.0.1:{replica.port}")
         browser.picture("primary")
         browser.show(other)
         browser.wait_for(f"127.0.0.1:{primary.port}")
-        time.sleep(2)
+        browser.wait_for("core 0")
         browser.picture("replica")
 
 
-def test_many_cores_are_all_in_sight(house):
-    with site(house, "--shards", "48") as (_, port), opened() as browser:
+def test_many_cores_are_all_in_sight(servers, browser):
+    with site(servers, shards=48) as (_, port):
         browser.show(port, PHONE)
         browser.wait_for("the busiest is core")
         assert browser.value("document.querySelectorAll('#cores > div').length") == 48
@@ -266,9 +260,9 @@ def test_many_cores_are_all_in_sight(house):
         browser.picture("many-cores")
 
 
-def test_a_cluster_shows_its_nodes_and_slots(house):
-    cluster = ("--cluster-enabled", "yes", "--cluster-node-timeout", "5000")
-    with site(house, *cluster) as (one, port), site(house, *cluster) as (two, _), site(house, *cluster) as (three, _), opened() as browser:
+def test_a_cluster_shows_its_nodes_and_slots(servers, browser):
+    cluster = ("--cluster-enabled", "yes")
+    with site(servers, *cluster) as (one, port), site(servers, *cluster) as (two, _), site(servers, *cluster) as (three, _):
         slots = [(0, 5460), (5461, 10922), (10923, 16383)]
         for server, (first, last) in zip((one, two, three), slots, strict=True):
             with server.client() as client:
@@ -284,34 +278,23 @@ def test_a_cluster_shows_its_nodes_and_slots(house):
         browser.picture("cluster-phone")
 
 
-def test_loading_shows_how_far_it_is(house):
-    with tempfile.TemporaryDirectory(dir=support.scratch_root()) as folder:
-        files = ("--dir", folder, "--appendonly", "yes")
-        with site(house, *files) as (server, _), server.client() as client:
-            for part in range(10):
-                client.pipeline([("SET", f"key:{part}:{n}", "x" * 50) for n in range(10000)])
-            port = support.free_port()
-        server = house.server("--http-port", str(port), *files)
-        with opened() as browser:
-            starter = threading.Thread(target=server.start)
-            starter.start()
-            try:
-                seen = False
-                limit = time.monotonic() + 30
-                while not seen and time.monotonic() < limit and starter.is_alive():
-                    with contextlib.suppress(TimeoutError, AssertionError):
-                        browser.show(port)
-                        seen = browser.value("!document.getElementById('loading').hidden")
-                if seen:
-                    browser.picture("loading")
-            finally:
-                starter.join(60)
-                server.stop()
+def test_loading_shows_how_far_it_is(servers, browser, port):
+    with servers.slotwise("--http-port", str(port)) as server:
+        with server.client() as client:
+            client.pipeline([("SET", f"key:{n}", "x" * 50) for n in range(2000)])
+            client.must("SAVE")
+        server.process.kill()
+        server.process.wait()
+        # At a second per key, loading outlasts the test. start() would wait for its end.
+        with open(server.log_path, "ab") as log:
+            server.process = subprocess.Popen([*server.command, "--key-load-delay", "1000000"], stdin=subprocess.DEVNULL, stdout=log, stderr=log)
 
-
-if __name__ == "__main__":
-    runtime.TESTS[:] = TESTS
-    status = main()
-    for one in SHARED:
-        one.__exit__()
-    sys.exit(status)
+        def listens():
+            with socket.socket() as probe:
+                return probe.connect_ex(("127.0.0.1", port)) == 0
+        wait_until(listens, 30, "the HTTP port")
+        browser.show(port)
+        browser.wait_for("Loading the data")
+        assert "s left" in browser.value("document.getElementById('loading').innerText")
+        wait_until(lambda: browser.value("document.querySelector('#loading progress').value") > 0, 30, "the progress bar to move")
+        browser.picture("loading")

@@ -1,0 +1,168 @@
+"""The files under deploy/ start what they promise.
+
+Each server is started on this machine with the very arguments and start scripts of the compose and Kubernetes files; only names,
+addresses and ports differ, since all of them share the loopback address here.
+"""
+
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import programs
+import pytest
+import support
+from support import wait_until
+
+yaml = pytest.importorskip("yaml")
+
+DEPLOY = support.ROOT / "deploy"
+
+
+def documents(*parts):
+    """All objects of a YAML file."""
+    return [document for document in yaml.safe_load_all((DEPLOY.joinpath(*parts)).read_text()) if document]
+
+
+def pod(objects, name):
+    """The pod of a StatefulSet."""
+    return next(one for one in objects if one["kind"] == "StatefulSet" and one["metadata"]["name"] == name)["spec"]["template"]["spec"]
+
+
+class Machine:
+    """Containers as processes, each with its own /data and port."""
+
+    def __init__(self, directory):
+        self.dir = directory
+        self.entry = self.dir / "slotwise-run"
+        self.entry.symlink_to(support.default_slotwise())
+        self.words = {}
+        self.ports = {}
+        self.servers = {}
+
+    def name(self, name, place=None, port=6379):
+        """`place` is how others call the container in what they are started with."""
+        self.servers[name] = support.Server(name, [str(self.entry)])
+        self.ports[name] = self.servers[name].port
+        (self.dir / name).symlink_to(self.servers[name].dir)
+        if place is None:
+            return
+        for separator in (" ", ":"):
+            self.words[f"{place}{separator}{port}"] = f"127.0.0.1{separator}{self.ports[name]}"
+        self.words[place] = "127.0.0.1"
+
+    def here(self, text, name):
+        """The same with this machine's names and ports."""
+        text = text.replace("/data", str(self.dir / name)).replace("port 26379", f"port {self.ports[name]}")
+        for word in sorted(self.words, key=len, reverse=True):
+            text = text.replace(word, self.words[word])
+        return text
+
+    def prepare(self, name, script, **variables):
+        """Runs what an init container runs."""
+        for variable, value in variables.items():
+            script = script.replace(f"${variable}", value)
+        subprocess.run(["sh", "-euc", self.here(script, name)], check=True, timeout=60)
+
+    def start(self, name, arguments, *more):
+        arguments = [self.here(argument, name) for argument in arguments]
+        if "--http-port" in arguments:
+            arguments[arguments.index("--http-port") + 1] = str(support.free_port())
+            more = (*more, "--http-bind", "127.0.0.1")
+        else:
+            more = (*more, "--http-port", "0") if "redis-sentinel" not in arguments else more
+        if "redis-sentinel" not in arguments:
+            more = (*more, "--port", str(self.ports[name]), "--shards", "1")
+        self.servers[name].command += [*arguments, *more, "--bind", "127.0.0.1"]
+        self.servers[name].start()
+
+    def ask(self, name, *words):
+        with self.servers[name].client() as client:
+            return client.call(*words)
+
+
+@pytest.fixture
+def machine(scratch):
+    return Machine(scratch)
+
+
+def watched(machine, sentinels, primary):
+    """All Sentinels know each other, the primary and its replicas."""
+    for name in sentinels:
+        def knows(name=name):
+            found = machine.ask(name, "SENTINEL", "MASTER", "mymaster")
+            if not isinstance(found, list):
+                return False
+            facts = dict(zip(found[::2], found[1::2]))
+            return facts[b"num-slaves"] == b"2" and facts[b"num-other-sentinels"] == b"2" and facts[b"flags"] == b"master"
+        wait_until(knows, 40, f"{name} to know all others")
+        assert machine.ask(name, "SENTINEL", "GET-MASTER-ADDR-BY-NAME", "mymaster") == [b"127.0.0.1", b"%d" % machine.ports[primary]]
+
+
+@pytest.mark.parametrize("name", ["compose", "kubernetes"])
+def test_one_server_keeps_its_data(machine, name):
+    compose = documents("compose.yaml")[0]["services"]["slotwise"]["command"]
+    manifest = pod(documents("kubernetes", "single", "slotwise.yaml"), "slotwise")["containers"][0]["args"]
+    machine.name(name)
+    machine.start(name, compose if name == "compose" else manifest)
+    assert machine.ask(name, "SET", "key", "value") == b"OK"
+    assert (machine.dir / name / "appendonlydir").is_dir(), "the data is in the volume"
+
+
+def test_compose_starts_replicas_and_sentinels_that_find_each_other(machine):
+    services = documents("compose-replicas.yaml")[0]["services"]
+    servers = [f"server-{n}" for n in (1, 2, 3)]
+    sentinels = [f"sentinel-{n}" for n in (1, 2, 3)]
+    for name in (*servers, *sentinels):
+        machine.name(name)
+    # One container writes the files of all others, into their volumes.
+    script = services["roles"]["command"][-1].replace("$$", "$").replace("chown -R 999:0", ": ")
+    script = script.replace("/server-$n", f"{machine.dir}/server-$n").replace("/sentinel-$n", f"{machine.dir}/sentinel-$n")
+    for name in ("server-$n", "sentinel-$n"):
+        script = script.replace(f"announce-ip {name}", "announce-ip 127.0.0.1")
+    script = script.replace("server-1 6379", f"127.0.0.1 {machine.ports['server-1']}")
+    subprocess.run(["sh", "-euc", script], check=True, timeout=60)
+    for name in sentinels:
+        file = machine.dir / name / "sentinel.conf"
+        file.write_text(file.read_text().replace("port 26379", f"port {machine.ports[name]}"))
+    for name in (*servers, *sentinels):
+        machine.start(name, services[name]["command"])
+    watched(machine, sentinels, "server-1")
+
+
+def test_kubernetes_starts_replicas_and_sentinels_that_find_each_other(machine):
+    server = pod(documents("kubernetes", "replicas", "servers.yaml"), "slotwise")
+    sentinel = pod(documents("kubernetes", "replicas", "sentinels.yaml"), "sentinel")
+    for n in range(3):
+        machine.name(f"slotwise-{n}", f"slotwise-{n}.slotwise")
+        machine.name(f"sentinel-{n}", f"sentinel-{n}.sentinel", 26379)
+    for kind, spec in (("slotwise", server), ("sentinel", sentinel)):
+        for n in range(3):
+            name = f"{kind}-{n}"
+            machine.prepare(name, spec["initContainers"][0]["command"][-1], POD=name)
+            machine.start(name, spec["containers"][0]["args"])
+    watched(machine, [f"sentinel-{n}" for n in range(3)], "slotwise-0")
+
+
+@pytest.mark.parametrize("name", ["compose", "kubernetes"])
+def test_the_nodes_of_a_cluster_form_one(machine, name):
+    redis_cli = programs.require("redis-cli")
+    compose = documents("compose-cluster.yaml")[0]["services"]["node-1"]["command"]
+    manifest = pod(documents("kubernetes", "cluster", "nodes.yaml"), "slotwise")["containers"][0]["args"]
+    arguments = compose if name == "compose" else manifest
+    for n in range(6):
+        machine.name(f"node-{n}")
+        own = [argument.replace("$(IP)", "127.0.0.1").replace("$(POD)", f"node-{n}") for argument in arguments]
+        machine.start(f"node-{n}", own)
+    places = [f"127.0.0.1:{port}" for port in machine.ports.values()]
+    made = subprocess.run([redis_cli, "--cluster", "create", *places, "--cluster-replicas", "1", "--cluster-yes"],
+                          capture_output=True, text=True, timeout=300)
+    assert made.returncode == 0, made.stdout[-500:] + made.stderr
+    wait_until(lambda: b"cluster_state:ok" in machine.ask("node-0", "CLUSTER", "INFO"), 30, "the cluster to be up")
+
+
+def test_the_manifests_fit_the_schemas_of_kubernetes():
+    validate = shutil.which("kubernetes-validate") or programs.require(Path(sys.executable).with_name("kubernetes-validate"))
+    files = [file for file in DEPLOY.rglob("kubernetes/*/*.yaml") if file.name not in ("kustomization.yaml", "monitoring.yaml")]
+    checked = subprocess.run([str(validate), "--strict", *map(str, files)], capture_output=True, text=True, timeout=300)
+    assert checked.returncode == 0, checked.stdout + checked.stderr
