@@ -374,7 +374,8 @@ def run_suite(scratch, unit, arguments, baseport, seconds_max, log):
             process.wait(seconds_max)
         except subprocess.TimeoutExpired:
             late = True
-        end_session(process)
+        finally:
+            end_session(process)
     with open(log, "rb") as output:
         output.seek(begin)
         text = output.read().decode("utf-8", "replace")
@@ -402,7 +403,8 @@ def run_unit(options, source, unit, shards, log, skip):
             tags = FAST_ONLY + ([] if options.replication or options.needs_repl or options.cluster else WITHOUT_STREAM)
             arguments = ["--clients", "1", "--portcount", str(options.portcount), *tags, *common]
             return run_suite(scratch, unit, arguments, options.baseport, options.seconds, log)
-        extra = ["--enable-debug-command", "yes", "--enable-protected-configs", "yes", *options.extra.split()]
+        # The suite expects an external server without save points: a BGSAVE of its own would fail checks at random.
+        extra = ["--save", "", "--enable-debug-command", "yes", "--enable-protected-configs", "yes", *options.extra.split()]
         tls_port = free_port()
         if options.tls:
             extra += tls_arguments(options.tls, port=tls_port)

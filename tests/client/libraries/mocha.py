@@ -7,7 +7,6 @@ import time
 from collections import Counter
 
 from left_out import left_out
-from support import is_redis
 
 NAMES_MAX = 200  # that --grep is given; above that all tests run again
 
@@ -54,25 +53,25 @@ def mocha(words, directory, seconds, names=(), **environment):
     return passed, failed
 
 
-def compared(title, run, server, reference):
-    """How many tests pass with Redis only. `run` takes a server, and the names of tests if not all are to run.
+def compare(run):
+    """Fails if a test passes with Redis only. `run` takes a kind of server ("s" or "r8"), and the names of tests if not all are to run.
 
     Redis is asked only for what has failed, and not for what needs a type that is left out.
     """
-    print(title, flush=True)
-    passed, failed = run(server, ())
+    passed, failed = run("s", ())
     said = {name: " ".join(words) for name, words in failed.items()}
     missing = {name: left_out(words) for name, words in said.items()}
     open_names = [name for name in failed if not missing[name]]
     worse = []
-    if open_names and not is_redis(server):
-        there, fails_there = run(reference, open_names)
+    if open_names:
+        there, fails_there = run("r8", open_names)
         runs_there = lambda suite: suite and any(name.startswith(suite) for name in there)
         worse = [name for name in open_names if name in there or name == "the suite comes to its end"
                  or name not in fails_there and runs_there(suite_of(name))]
-    print(f"{title}: {len(passed)} passed, {len(failed)} failed; {len(worse)} pass with Redis only", flush=True)
+    print(f"{len(passed)} passed, {len(failed)} failed; {len(worse)} pass with Redis only", flush=True)
     for kind, count in Counter(filter(None, missing.values())).items():
         print(f"    {count} failed: they ask for {kind}")
     for name in open_names:
         print(f"    {name} {'passes with Redis only' if name in worse else 'fails'}: {said[name][:300]}", flush=True)
-    return len(worse) + (not passed)
+    assert worse == [], "tests that pass with Redis only"
+    assert passed, "no test passed"

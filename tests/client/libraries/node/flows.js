@@ -1,4 +1,4 @@
-// What bullmq's queues and flows do with a server, as JSON: ../node_suite.py compares that for several numbers of shards.
+// What bullmq's queues and flows do with a server, as JSON: ../test_node.py compares that for several numbers of shards.
 //
 // usage: node flows.js PORT
 //

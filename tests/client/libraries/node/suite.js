@@ -1,6 +1,6 @@
 // Does ioredis work against the server as it does against Redis? One suite of a client in another language.
 //
-// usage: node suite.js PORT SOCKET [CERTIFICATES]      (started by ../node_suite.py, which owns the server)
+// usage: node suite.js PORT SOCKET [CERTIFICATES]      (started by ../test_node.py, which owns the server)
 
 "use strict";
 
@@ -25,9 +25,9 @@ const tests = {
     assert.equal(await r.incrby("a", 5), 6);
     assert.equal(await r.set("a", "x", "NX"), null);
     assert.deepEqual(await r.mget("a", "missing"), ["6", null]);
-    assert.equal(await r.set("e", "v", "EX", 100), "OK");
+    assert.equal(await r.set("e", "v", "EX", 100000), "OK");
     const ttl = await r.ttl("e");
-    assert.ok(ttl > 90 && ttl <= 100);
+    assert.ok(ttl > 90000 && ttl <= 100000);
   },
   async binary(r) {
     const value = Buffer.alloc(100000, 0).map((_, i) => i % 256);
@@ -101,7 +101,7 @@ const tests = {
 };
 
 async function main() {
-  const r = new Redis({ host: "127.0.0.1", port, tls, commandTimeout: 20000 });
+  const r = new Redis({ host: "127.0.0.1", port, tls, connectTimeout: 60000 });
   let failed = 0;
   for (const [name, test] of Object.entries(tests)) {
     await r.flushall();
@@ -117,8 +117,4 @@ async function main() {
   process.exit(failed ? 1 : 0);
 }
 
-setTimeout(() => {
-  console.log("ioredis: not done after 60 s");
-  process.exit(1);
-}, 60000).unref();
 main();

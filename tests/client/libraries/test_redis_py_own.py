@@ -1,18 +1,14 @@
-"""Does the server pass every test of redis-py's own suite that Redis passes, with one shard and with four?
+"""The server passes every test of redis-py's own suite that Redis 8 passes.
 
 The tests are not part of this repository. REDIS_PY_SRC names a checkout of redis/redis-py (or an unpacked source
-distribution, which has them too) at version 8; the interpreter must have pytest, pytest-timeout, pytest-asyncio and
-packaging. Without it, or without a redis-server 8 in REDIS8, nothing runs, and that is said. The suite runs against a server
-by itself, and what of it is for clusters too against one of three primaries with a replica each (--cluster: only that, --alone:
-only the server). Tests of Sentinel, TLS and modules are left out. The checkout stays as it is: the suite runs in a scratch copy.
+distribution, which has them too) at version 8; the interpreter must have pytest-asyncio. The suite runs against a server
+by itself, and what of it is for clusters too against one of three primaries with a replica each. Tests of Sentinel, TLS and
+modules are left out. The checkout stays as it is: the suite runs in a scratch copy.
 
-Each file says how it went when it is through. Redis is asked only for the tests that have failed, unless --slotwise names a
-redis-server. --version 8.8 runs the tests of commands that are newer than the version the server gives itself.
-
-    REDIS_PY_SRC=~/redis-py tests/run.py redis_py_own [--shards 1,4] [--slotwise PATH] [--reference PATH] [FILE ...]
+Redis is asked only for the tests that have failed. SUITE_FILES may name files of the suite's directory tests. SUITE_VERSION=8.8
+runs the tests of commands that are newer than the version the server gives itself.
 """
 
-import argparse
 import contextlib
 import os
 import re
@@ -24,9 +20,12 @@ import time
 from collections import Counter
 from pathlib import Path
 
-from cluster import House, lines
+import library_kit
+import programs
+import pytest
+from cluster_kit import Clusters, lines
 from left_out import left_out
-from support import default_slotwise, is_redis, scratch_root, slotwise, wait_until
+from support import scratch_root, wait_until
 
 FILES = """
     test_commands.py test_pubsub.py test_scripting.py test_pipeline.py test_lock.py test_connection.py
@@ -43,37 +42,10 @@ ALONE, REPLICA, CLUSTER = 6379, 6380, (16379, 16380)  # the ports that the suite
 OUTCOME = re.compile(r"^(tests/\S+?::.+?) (PASSED|FAILED|ERROR|SKIPPED|XFAIL|XPASS)\b", re.M)
 
 
-def main():
-    parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
-    parser.add_argument("files", nargs="*", help="files of the suite's directory tests")
-    parser.add_argument("--slotwise", default=default_slotwise(), help="path of the server under test")
-    parser.add_argument("--reference", default=os.environ.get("REDIS8"), help="path of the redis-server beside it")
-    parser.add_argument("--shards", default="1,4", help="shard counts, comma-separated")
-    parser.add_argument("--cluster", action="store_true", help="only against a cluster")
-    parser.add_argument("--alone", action="store_true", help="only against a server by itself")
-    parser.add_argument("--version", help="take the server for this version of Redis")
-    options = parser.parse_args()
-    named = os.environ.get("REDIS_PY_SRC", "")
-    if not named or not options.reference:
-        print("redis-py: skipped, it needs a checkout of redis/redis-py in REDIS_PY_SRC and a redis-server in REDIS8")
-        return 0
-    source = Path(named).resolve()
-    if not (source / "tests" / "test_commands.py").exists():
-        sys.exit(f"redis-py: {source} has no tests/test_commands.py")
-    bad = 0
-    for form, title, files in ((alone, "alone", FILES), (in_cluster, "a cluster", CLUSTER_FILES)):
-        if options.cluster if form is alone else options.alone:
-            continue
-        for shards in [1] if is_redis(options.slotwise) else map(int, options.shards.split(",")):
-            bad += compared(source, form, options, shards, f"{title}, {shards} shards", options.files or files)
-    return 1 if bad else 0
-
-
-def compared(source, form, options, shards, title, files):
-    """How many tests pass with Redis only."""
-    print(f"redis-py's suite, {title}", flush=True)
+def compare(source, form, servers, files, version):
+    """Fails if a test passes with Redis only."""
     passed, skipped, failed = 0, Counter(), {}
-    with form(source, options.slotwise, shards, options.version) as suite:
+    with form(source, servers, "s", version) as suite:
         for name in files:
             outcomes, reasons = suite(name)
             passed += sum(outcome == "PASSED" for outcome in outcomes.values())
@@ -82,40 +54,38 @@ def compared(source, form, options, shards, title, files):
     missing = {test: left_out(reason) for test, reason in failed.items()}
     open_tests = [test for test in failed if not missing[test]]
     worse = []
-    if open_tests and not is_redis(options.slotwise):
-        with form(source, options.reference, 1, options.version) as suite:
+    if open_tests:
+        with form(source, servers, "r8", version) as suite:
             there, _ = suite(*open_tests)
         worse = [test for test in open_tests if there.get(test, "PASSED") == "PASSED"]
-    print(f"redis-py's suite, {title}: {passed} passed, {len(failed)} failed, {sum(skipped.values())} skipped; {len(worse)} pass with Redis only")
+    print(f"{passed} passed, {len(failed)} failed, {sum(skipped.values())} skipped; {len(worse)} pass with Redis only")
     for reason, count in skipped.most_common():
         print(f"    {count} skipped: {reason}")
     for kind, count in Counter(filter(None, missing.values())).items():
         print(f"    {count} failed: they ask for {kind}")
     for test in open_tests:
         print(f"    {test} {'passes with Redis only' if test in worse else 'fails'}: {failed[test][:300]}", flush=True)
-    return len(worse) + (not passed)
+    assert worse == [], "tests that pass with Redis only"
+    assert passed, "no test passed"
 
 
 @contextlib.contextmanager
-def alone(source, binary, shards, version):
+def alone(source, servers, kind, version):
     """The suite for a server by itself."""
-    with pair(binary, shards) as ports, copy_of(source, ports, version) as place:
+    with pair(servers, kind) as ports, copy_of(source, ports, version) as place:
         yield lambda *names: run(place, names, LEFT_OUT, f"redis://127.0.0.1:{ports[ALONE]}/9")
 
 
 @contextlib.contextmanager
-def in_cluster(source, binary, shards, version):
+def in_cluster(source, servers, kind, version):
     """The suite for three primaries and their replicas. Some of its tests speak to a server that is no node, too."""
-    house = House(argparse.Namespace(slotwise=binary, shards=shards))
-    try:
-        nodes = house.cluster("ssssss", replicas=1, extra=DIRECTIVES)
+    with contextlib.ExitStack() as stack:
+        nodes = [stack.push(node) for node in Clusters(servers).cluster([kind] * 6, replicas=1, extra=DIRECTIVES)]
         wait_until(lambda: all(knows_all(node) for node in nodes), 20, "all to know each other")
-        with pair(binary, shards) as ports:
+        with pair(servers, kind) as ports:
             ports.update(zip(CLUSTER, (node.port for node in nodes), strict=False))
             with copy_of(source, ports, version) as place:
                 yield lambda *names: run(place, names, LEFT_OUT_OF_CLUSTER, f"redis://127.0.0.1:{nodes[0].port}/0")
-    finally:
-        house.close()
 
 
 def knows_all(node):
@@ -125,10 +95,10 @@ def knows_all(node):
 
 
 @contextlib.contextmanager
-def pair(binary, shards):
+def pair(servers, kind):
     """A server with a replica, by the ports that stand for theirs in the suite."""
-    with slotwise(binary, shards=shards, extra=DIRECTIVES) as server:
-        with slotwise(binary, shards=shards, extra=(*DIRECTIVES, "--replicaof", "127.0.0.1", str(server.port))) as replica:
+    with servers.of_kind(kind, *DIRECTIVES) as server:
+        with servers.of_kind(kind, *DIRECTIVES, "--replicaof", "127.0.0.1", str(server.port)) as replica:
             yield {ALONE: server.port, REPLICA: replica.port}
 
 
@@ -155,14 +125,15 @@ def copy_of(source, ports, version):
 def run(place, names, left_out, url):
     """Runs files or tests: the outcome of each, and why they were skipped or have failed."""
     begun = time.monotonic()
-    command = [sys.executable, "-m", "pytest", "-v", "-rsfE", "--timeout", "60", "-o", "filterwarnings=ignore", "-o", "addopts=",
-               "-m", left_out, "--continue-on-collection-errors", "--tb=line", "-p", "no:cacheprovider", "--redis-url", url,
+    command = [sys.executable, "-m", "pytest", "-c", "pyproject.toml", "-v", "-rsfE", "--timeout", "60", "-o", "filterwarnings=ignore",
+               "-o", "addopts=", "-m", left_out, "--continue-on-collection-errors", "--tb=line", "-p", "no:cacheprovider", "--redis-url", url,
                *(name if "::" in name else f"tests/{name}" for name in names)]
+    environment = {name: value for name, value in os.environ.items() if not name.startswith("PYTEST_")}  # those are the outer run's
     with open(place / "said", "w+", encoding="utf-8", errors="replace") as said:
         late = False
         try:
             subprocess.run(command, cwd=place, stdout=said, stderr=subprocess.STDOUT, timeout=SECONDS_MAX, check=False,
-                           env={**os.environ, "COLUMNS": "400", "PYTHONUNBUFFERED": "1"})
+                           env={**environment, "COLUMNS": "400", "PYTHONUNBUFFERED": "1"})
         except subprocess.TimeoutExpired:
             late = True
         said.seek(0)
@@ -183,5 +154,13 @@ def run(place, names, left_out, url):
     return outcomes, reasons
 
 
-if __name__ == "__main__":
-    sys.exit(main())
+@pytest.mark.soak
+@pytest.mark.shards(1, 4)
+@pytest.mark.timeout(4 * SECONDS_MAX)
+@pytest.mark.parametrize("form, files", [(alone, FILES), (in_cluster, CLUSTER_FILES)], ids=["alone", "in_cluster"])
+def test_what_passes_with_redis_passes_here(servers, form, files):
+    source = library_kit.checkout("REDIS_PY_SRC", "redis/redis-py")
+    assert (source / "tests" / "test_commands.py").exists(), f"{source} has no tests"
+    pytest.importorskip("pytest_asyncio")
+    programs.peer("r8")
+    compare(source, form, servers, library_kit.chosen_files() or files, os.environ.get("SUITE_VERSION"))

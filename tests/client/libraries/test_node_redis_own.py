@@ -1,23 +1,22 @@
-"""Does the server pass every test of node-redis's own suite that Redis passes?
+"""The server passes every test of node-redis's own suite that Redis 8 passes.
 
 The tests are not part of this repository. NODE_REDIS_SRC names a checkout of redis/node-redis at version 5 (tag client@5...) in
-which `npm install` and `npm run build` have been run. Without it, or without a redis-server 8 in REDIS8, nothing runs, and that is
-said. The suite starts its servers with docker: a program of that name, which starts the server under test instead, stands
-first on its path. Proxies and certificates come from images, so tests that need them fail with either server. Redis is asked only
-for the tests that have failed, unless --slotwise names a redis-server.
-
-    NODE_REDIS_SRC=~/node-redis tests/run.py node_redis_own [--shards N] [--slotwise PATH] [--reference PATH] [FILE ...]
+which `npm install` and `npm run build` have been run. The suite starts its servers with docker: a program of that name, which
+starts the server under test instead, stands first on its path. Proxies and certificates come from images, so tests that need them
+fail with either server. Redis is asked only for the tests that have failed. SUITE_FILES may name files of packages/client, and
+SUITE_VERSION the version of Redis whose tests run.
 """
 
-import argparse
 import contextlib
 import os
 import signal
-import sys
 import tempfile
 from pathlib import Path
 
-from mocha import compared, mocha
+import library_kit
+import programs
+import pytest
+from mocha import compare, mocha
 from support import default_slotwise, is_redis, scratch_root
 
 SECONDS_MAX = 900
@@ -74,26 +73,12 @@ def run(source, binary, shards, files, version, names):
                     os.kill(int(file.read_text()), signal.SIGKILL)
 
 
-def main():
-    parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
-    parser.add_argument("files", nargs="*", default=["./lib/**/*.spec.ts"], help="files of packages/client")
-    parser.add_argument("--slotwise", default=default_slotwise(), help="path of the server under test")
-    parser.add_argument("--reference", default=os.environ.get("REDIS8"), help="path of the redis-server beside it")
-    parser.add_argument("--shards", type=int, default=2)
-    parser.add_argument("--version", default="8.2", help="the version of Redis whose tests run")
-    options = parser.parse_args()
-    named = os.environ.get("NODE_REDIS_SRC", "")
-    if not named or not options.reference:
-        print("node-redis: skipped, it needs a checkout of redis/node-redis in NODE_REDIS_SRC and a redis-server in REDIS8")
-        return 0
-    source = Path(named).resolve()
-    if not (source / "packages" / "client" / "dist" / "index.js").exists():
-        sys.exit(f"node-redis: {source} is not built; run npm install and npm run build there")
-    bad = compared(f"node-redis's suite, {options.shards} shards",
-                   lambda server, names: run(source, server, options.shards, options.files, options.version, names),
-                   options.slotwise, options.reference)
-    return 1 if bad else 0
-
-
-if __name__ == "__main__":
-    sys.exit(main())
+@pytest.mark.soak
+@pytest.mark.timeout(2 * SECONDS_MAX + 300)
+def test_what_passes_with_redis_passes_here(shards):
+    source = library_kit.checkout("NODE_REDIS_SRC", "redis/node-redis")
+    assert (source / "packages" / "client" / "dist" / "index.js").exists(), f"run npm install and npm run build in {source}"
+    programs.require("node")
+    binaries = {"s": default_slotwise(), "r8": programs.peer("r8")}
+    files = library_kit.chosen_files() or ["./lib/**/*.spec.ts"]
+    compare(lambda kind, names: run(source, binaries[kind], shards, files, os.environ.get("SUITE_VERSION", "8.2"), names))
