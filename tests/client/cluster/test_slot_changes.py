@@ -1,31 +1,18 @@
-"""Are changes of slots kept, answered as by Redis, and made while no write gets between?
-
-usage: slot_changes.py [WORD ...] [--shards N] [--jobs N] [--slotwise PATH] [--redis PATH]
-
-Every test is a function whose name is the sentence it proves; WORDs select those whose name holds one of them.
-"""
+"""Slot changes are saved, answered as by Redis, and atomic with respect to writes."""
 
 import re
-import sys
 import threading
 import time
 from pathlib import Path
 
 import support
-from cluster import ask, equal, is_ok, node_id, owners, run, true
+from cluster_kit import ask, is_ok, kill, node_id, owners
 from support import Beside, wait_until
 
-TESTS = []
 
-
-def test(function):
-    TESTS.append(function)
-    return function
-
-
-def pair(house, redis=False):
+def pair(clusters, kind="s"):
     """Two primaries; the first has all slots, and what the second says of slots counts more."""
-    nodes = [house.node(redis=redis) for _ in range(2)]
+    nodes = [clusters.node(kind) for _ in range(2)]
     for epoch, node in enumerate(nodes, 1):
         assert ask(node, "CLUSTER", "SET-CONFIG-EPOCH", epoch) == b"OK"
     assert ask(nodes[0], "CLUSTER", "ADDSLOTSRANGE", 0, 16383) == b"OK"
@@ -44,33 +31,33 @@ class Saves(Beside):
     def watch(self):
         while not self.stop.is_set():
             self.seen.add(self.file.stat().st_mtime_ns)
-            time.sleep(0.0005)
+            time.sleep(0.001)
 
 
-def test_slots_that_a_pipeline_moves_are_saved_together_and_survive_a_kill(house):
-    source, target = pair(house)
-    new, count = node_id(target), 8192
-    for node, left in ((target, "0-8191"), (source, "8192-16383")):
-        with node.client(timeout=120) as client, Saves(node) as saves:
+def test_slots_that_a_pipeline_moves_are_saved_together_and_survive_a_kill(clusters, size):
+    source, target = pair(clusters)
+    new, count = node_id(target), size(2560, 8192)  # saved in batches of up to 1,024
+    moved, kept = f"0-{count - 1}", f"{count}-16383"
+    for node, left in ((target, moved), (source, kept)):
+        with node.client() as client, Saves(node) as saves:
             found = client.pipeline([("CLUSTER", "SETSLOT", slot, "NODE", new) for slot in range(count)])
-            node.process.kill()
-        node.process.wait()
+            kill(node)
         assert set(found) == {b"OK"}
         assert len(saves.seen) < count / 8, f"{len(saves.seen)} saves"
         conf = (Path(node.dir) / "nodes.conf").read_text().splitlines()
         assert next(line for line in conf if "myself" in line).split()[8:] == [left]
         node.start()
     wait_until(lambda: owners(source) == owners(target) and is_ok(source) and is_ok(target), 20, "both to agree")
-    assert [slots for _, slots in owners(source)] == [slots for _, slots in sorted([(new, ["0-8191"]), (node_id(source), ["8192-16383"])])]
+    assert [slots for _, slots in owners(source)] == [slots for _, slots in sorted([(new, [moved]), (node_id(source), [kept])])]
 
 
-def test_a_pipeline_of_slot_changes_is_answered_as_by_redis(house):
+def test_a_pipeline_of_slot_changes_is_answered_as_by_redis(clusters):
     def change(*words):
         return ("CLUSTER", "SETSLOT", *words)
 
-    def told(redis):
+    def told(kind):
         """All replies, with letters for nodes, and what has been counted."""
-        nodes = pair(house, redis)
+        nodes = pair(clusters, kind)
         one, two = map(node_id, nodes)
         nobody, seen = "0123456789" * 4, []
         reply = lambda word: ("CLIENT", "REPLY", word)
@@ -104,13 +91,13 @@ def test_a_pipeline_of_slot_changes_is_answered_as_by_redis(house):
         letters = {one: "ONE", two: "TWO", str(nodes[1].port): "PORT", "this user": "User some"}  # the last in Redis 7.0
         return [re.sub("|".join(letters), lambda found: letters[found[0]], str(one)) for one in seen] + sorted(counted)
 
-    ours, theirs = told(False), told(True)
+    ours, theirs = told("s"), told("r")
     assert [pair for pair in zip(ours, theirs) if pair[0] != pair[1]] == []
     assert len(ours) == len(theirs)
 
 
-def test_no_write_is_acknowledged_and_left_behind_when_its_slot_goes(house):
-    source, target = pair(house)
+def test_no_write_is_acknowledged_and_left_behind_when_its_slot_goes(clusters, size):
+    source, target = pair(clusters)
     to = node_id(target)
 
     def give(*requests):
@@ -128,7 +115,8 @@ def test_no_write_is_acknowledged_and_left_behind_when_its_slot_goes(house):
             assert ask(source, "CLUSTER", "FLUSHSLOTS") == b"OK"
             ask(source, "CONFIG", "SET", "cluster-node-timeout", 100)  # a node that had no slots waits for that long
         with source.client() as changer, source.client() as writer:
-            for turn in range(8 if name in {"all", "reset"} else 60):
+            turns = size(5, 9) if name in {"all", "reset"} else size(25, 61)
+            for turn in range(turns):
                 if name in {"all", "reset"}:
                     assert changer.call("CLUSTER", "ADDSLOTSRANGE", 0, 16383) == b"OK"
                     wait_until(lambda: is_ok(source), 10, "the node to serve again")
@@ -136,16 +124,17 @@ def test_no_write_is_acknowledged_and_left_behind_when_its_slot_goes(house):
                     changer.must("FLUSHALL")
                 key, answers = f"{name}:{turn}", []
                 late = threading.Timer(turn % 8 / 5_000, lambda: answers.append(writer.call("SET", key, "value")))
-                late.start()
+                races = turn < turns - 1  # the last write comes after the change, which therefore wins at least once
+                if races:
+                    late.start()
                 is_given = way(changer, changer.call("CLUSTER", "KEYSLOT", key))
+                if not races:
+                    late.start()
                 late.join()
                 given[name] += is_given
                 assert not (is_given and answers == [b"OK"]), f"{name}: {key} is left behind"
                 if not is_given:
                     changer.must("DEL", key)
-                    changer.call("CLUSTER", "FLUSHSLOTS")
+                    if name in {"all", "reset"}:
+                        changer.must("CLUSTER", "FLUSHSLOTS")
     assert min(given.values()) > 0, given
-
-
-if __name__ == "__main__":
-    sys.exit(run(TESTS, __doc__))

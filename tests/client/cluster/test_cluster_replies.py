@@ -1,20 +1,17 @@
-"""Do CLUSTER's subcommands, and the cluster's words beside them, answer byte for byte as redis-server does, odd arguments above all?
+"""CLUSTER's subcommands, and other commands in cluster mode, answer as redis-server does, above all to odd arguments.
 
 Each line below is sent to one node of ours and one of Redis, on one connection each, in order, in RESP2 and in RESP3. Where
 a line holds `ME` the node's own name is sent, and the names of both nodes read ME in what comes back. Lines whose answer is a matter of
-the node itself (times, addresses, counters) are compared by their shape. In the end all the others are sent again, in one pipeline.
-
-    tests/run.py cluster_words [--slotwise PATH] [--redis PATH] [--shards N]
+the node itself (times, addresses, counters) are compared by their shape. The others are also sent in one pipeline.
 
 With a redis-server of 7.0 what 7.2 has changed is left out.
 """
 
-import argparse
 import re
 import shlex
-import sys
 
-from support import default_slotwise, redis, slotwise, wait_until
+import pytest
+from cluster_kit import ask
 
 NOBODY = "0123456789abcdef0123456789abcdef01234567"
 
@@ -282,45 +279,34 @@ def replaced(value, name):
     return name.sub("ME", value) if isinstance(value, str) else value
 
 
-def main():
-    parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
-    parser.add_argument("--slotwise", default=default_slotwise())
-    parser.add_argument("--redis", default="redis-server")
-    parser.add_argument("--shards", type=int, default=2)
-    options = parser.parse_args()
-    extra = ["--cluster-enabled", "yes"]
-    compared, problems = 0, []
-    for resp in (2, 3):
-        ours = slotwise(options.slotwise, shards=options.shards, extra=extra).start()
-        theirs = redis(options.redis, extra=extra).start()
-        try:
-            with theirs.client() as client:
-                is_old = b"redis_version:7.0" in client.call("INFO", "server")
-            # A primary that has just started looks at its cluster after two seconds only.
-            for server in (ours, theirs):
-                with server.client() as client:
-                    wait_until(lambda: client.call("CLUSTER", "INFO") is not None, 5, "a node")
-            lines = EQUAL.strip().splitlines()
-            if not is_old:
-                lines += SINCE_7_2.strip().splitlines()[1:]
-            for kind, chosen in (("equal", lines), ("shape", SHAPED.strip().splitlines()), ("together", lines)):
-                told = answers_together if kind == "together" else answers
-                pairs = zip(told(ours, resp, chosen), told(theirs, resp, chosen))
-                for (line, found), (_, expected) in pairs:
-                    compared += 1
-                    if is_old and isinstance(expected, str):
-                        expected = expected.replace("Invalid TCP b", "Invalid b")
-                    if kind == "shape":
-                        found, expected = shape(found), shape(expected)
-                    if found != expected and line not in DIFFERS:
-                        problems.append(f"RESP{resp} {kind} {line}\n   ours:  {found!r}\n   Redis: {expected!r}")
-        finally:
-            ours.stop()
-            theirs.stop()
-    print("\n".join(problems))
-    print(f"cluster_words with {options.shards} shards: {compared - len(problems)} passed, {len(problems)} failed")
-    return 1 if problems else 0
+@pytest.fixture
+def ours(servers):
+    return servers.slotwise("--cluster-enabled", "yes").start()
 
 
-if __name__ == "__main__":
-    sys.exit(main())
+@pytest.fixture
+def theirs(servers):
+    return servers.redis7("--cluster-enabled", "yes").start()
+
+
+@pytest.mark.parametrize("resp", [2, 3])
+@pytest.mark.parametrize("told", [answers, answers_together], ids=["one_by_one", "pipelined"])
+def test_replies_equal_those_of_redis(ours, theirs, told, resp):
+    is_old = b"redis_version:7.0" in ask(theirs, "INFO", "server")
+    lines = EQUAL.strip().splitlines()
+    if not is_old:
+        lines += SINCE_7_2.strip().splitlines()[1:]
+    differences = []
+    for (line, found), (_, expected) in zip(told(ours, resp, lines), told(theirs, resp, lines), strict=True):
+        if is_old and isinstance(expected, str):
+            expected = expected.replace("Invalid TCP b", "Invalid b")
+        if found != expected and line not in DIFFERS:
+            differences.append(f"{line}\n   ours:  {found!r}\n   Redis: {expected!r}")
+    assert not differences, "\n".join(differences)
+
+
+@pytest.mark.parametrize("resp", [2, 3])
+def test_replies_about_the_node_itself_have_the_shape_of_those_of_redis(ours, theirs, resp):
+    lines = SHAPED.strip().splitlines()
+    found, expected = ([(line, shape(answer)) for line, answer in answers(server, resp, lines)] for server in (ours, theirs))
+    assert found == expected
