@@ -35,12 +35,13 @@ def owner_of(nodes, slot):
     return key, next(node for node in nodes if not isinstance(ask(node, "GET", key), ErrorReply))
 
 
-def test_redis_cli_shows_and_configures_all_nodes(clusters, scratch):
+def test_redis_cli_shows_and_configures_all_nodes(clusters, scratch, size):
     nodes = clusters.cluster("srsrsr", replicas=1)
     follower = filled(nodes)
     ready(nodes, 3)
     first = address(nodes[0])
-    assert "[OK] All 16384 slots covered." in cli("--cluster", "check", first, "--cluster-search-multiple-owners"), "check"
+    thorough = size([], ["--cluster-search-multiple-owners"])  # a round trip for each slot and primary
+    assert "[OK] All 16384 slots covered." in cli("--cluster", "check", first, *thorough), "check"
     assert "[OK] 100 keys in 3 masters." in cli("--cluster", "info", first), "info"
     assert cli("--cluster", "call", first, "PING").count("PONG") == 6
     assert cli("--cluster", "call", first, "PING", "--cluster-only-masters").count("PONG") == 3
