@@ -24,6 +24,7 @@ done
 need_build_tools
 start_steps target/soak-logs
 step install tools/install-test-deps.sh || summary
+step install-soak pip install -q -r tests/requirements-soak.txt
 
 # release_pytest NAME ARGUMENT...
 release_pytest() {

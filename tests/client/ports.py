@@ -61,14 +61,19 @@ def _reserve(ports):
     return True
 
 
+def free_range(count):
+    """Reserves consecutive unused ports and their bus ports until release_all(). Returns the first."""
+    with _lock:
+        for first in random.SystemRandom().choices(_usable(), k=1000):
+            block = range(first, first + count)
+            if all(port in _usable() for port in block[1:]) and _reserve([*block, *(port + BUS_OFFSET for port in block)]):
+                return first
+    raise RuntimeError(f"no {count} consecutive free ports found in 1000 tries")
+
+
 def free_port():
     """Reserves an unused port and its bus port until release_all()."""
-    with _lock:
-        for _ in range(1000):
-            port = random.SystemRandom().choice(_usable())
-            if _reserve((port, port + BUS_OFFSET)):
-                return port
-    raise RuntimeError("no free loopback port found in 1000 tries")
+    return free_range(1)
 
 
 def release_all():

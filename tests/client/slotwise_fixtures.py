@@ -31,6 +31,8 @@ def pytest_configure(config):
         "shards(*variants, soak=()): run once per variant: a shard count, optionally with -epoll or -tls; `soak` adds variants to --soak",
         "min_shards(count): leave out variants with fewer shards",
         "soak: long or exhaustive; selected only with --soak",
+        "outside: another project's test suite; needs a checkout, and cannot run beside other tests",
+        "jemalloc: depends on memory accounting, which the AddressSanitizer build lacks",
         "root: needs root privileges",
     ):
         config.addinivalue_line("markers", marker)

@@ -20,7 +20,7 @@ a failure too. So are checks that Redis passes and that we never came to (known.
 With --tls everything goes over TLS, between servers too. The suite needs Tcl's package tls for that, and a checkout built with
 BUILD_TLS=yes.
 
-A unit whose checks fail is run once more (--tries), since some checks measure time; what fails every time counts.
+Each unit runs once. Some of Redis's checks measure time; on a busy machine, --tries N counts only what fails N times.
 """
 
 import argparse
@@ -474,7 +474,7 @@ def main():
     parser.add_argument("--cluster", action="store_true", help="the same, for what concerns clusters")
     parser.add_argument("--sentinel", action="store_true", help="the same, for the Sentinel suite")
     parser.add_argument("--tls", action="store_true", help="clients and servers speak TLS")
-    parser.add_argument("--tries", type=int, default=2, help="how often a unit with failures is run at most")
+    parser.add_argument("--tries", type=int, default=1, help="how often a unit with failures is run at most")
     parser.add_argument("--seconds", type=int, default=UNIT_SECONDS_MAX, help="bound of one unit's run")
     parser.add_argument("--baseport", type=int, default=21111, help="first port that the suite itself may use")
     parser.add_argument("--portcount", type=int, default=400, help="how many ports its servers may use")

@@ -66,6 +66,7 @@ def in_cluster(source, servers, kind, files, names):
 
 
 @pytest.mark.soak
+@pytest.mark.outside
 @pytest.mark.shards(1, 4)
 @pytest.mark.timeout(8 * SECONDS_MAX)  # two runs of mocha, and the wait for three other variants
 @pytest.mark.parametrize("form", [alone, in_cluster])

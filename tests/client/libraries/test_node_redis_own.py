@@ -74,6 +74,7 @@ def run(source, binary, shards, files, version, names):
 
 
 @pytest.mark.soak
+@pytest.mark.outside
 @pytest.mark.timeout(2 * SECONDS_MAX + 300)
 def test_what_passes_with_redis_passes_here(shards):
     source = library_kit.checkout("NODE_REDIS_SRC", "redis/node-redis")

@@ -155,6 +155,7 @@ def run(place, names, left_out, url):
 
 
 @pytest.mark.soak
+@pytest.mark.outside
 @pytest.mark.shards(1, 4)
 @pytest.mark.timeout(4 * SECONDS_MAX)
 @pytest.mark.parametrize("form, files", [(alone, FILES), (in_cluster, CLUSTER_FILES)], ids=["alone", "in_cluster"])

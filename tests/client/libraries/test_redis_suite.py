@@ -4,7 +4,6 @@ Each test runs one mode of tests/compat/run.py, with one shard and with four. RE
 SUITE_FILES may name units.
 """
 
-import random
 import signal
 import subprocess
 import sys
@@ -15,19 +14,10 @@ import programs
 import pytest
 import support
 
-pytestmark = pytest.mark.soak
+pytestmark = [pytest.mark.soak, pytest.mark.outside]
 
 PORTS = 100  # for the suite's servers
 PORTS_BELOW = 32  # the suite's coordinator listens on one of these
-
-
-def reserve_base_port():
-    """The first of PORTS consecutive ports that no other test uses, nor their bus ports."""
-    for base in random.SystemRandom().choices(ports._usable(), k=1000):
-        block = range(base - PORTS_BELOW, base + PORTS)
-        if set(block).issubset(ports._usable()) and ports._reserve([*block, *(port + ports.BUS_OFFSET for port in block)]):
-            return base
-    raise RuntimeError(f"no {PORTS} consecutive free ports found in 1000 tries")
 
 
 @pytest.mark.parametrize("mode", [
@@ -37,7 +27,7 @@ def test_the_suite_of_redis_fails_only_in_known_checks(mode):
     library_kit.checkout("REDIS_SRC", "redis/redis at version 7.2.4 or 8.8")
     programs.require("tclsh")
     command = [sys.executable, support.ROOT / "tests" / "compat" / "run.py", *library_kit.chosen_files(),
-               "--baseport", str(reserve_base_port()), "--portcount", str(PORTS), *([] if mode == "external" else [f"--{mode}"])]
+               "--baseport", str(ports.free_range(PORTS_BELOW + PORTS) + PORTS_BELOW), "--portcount", str(PORTS), *([] if mode == "external" else [f"--{mode}"])]
     process = subprocess.Popen(command, stdin=subprocess.DEVNULL)
     try:
         assert process.wait() == 0, "the captured output names the failed checks"

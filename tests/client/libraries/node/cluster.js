@@ -2,7 +2,7 @@
 //
 // usage: node cluster.js LIBRARY KEYS PORT...     (started by a test in tests/client/cluster, which owns the nodes)
 //
-// LIBRARY is ioredis or redis; KEYS is a file with one key for each slot. When the plain checks are done the script says
+// LIBRARY is ioredis or redis; KEYS is a file of keys in different slots. When the plain checks are done the script says
 // "moving" and writes and reads until a line comes, while its caller moves slots and primaries about; then it looks
 // whether everything that it wrote is there.
 

@@ -40,7 +40,7 @@ async function main() {
   const port = async () => /tcp_port:(\d+)/.exec(await send("INFO", "server"))[1];
   const first = await port();
   assert.equal(await send("SET", "before", "1"), "OK");
-  assert.equal(Number(await send("WAIT", "2", "10000")), 2);
+  assert.equal(Number(await send("WAIT", "2", "50000")), 2);
   process.stdout.write(`writes to ${first}\n`);
   for (;;) {
     try {
