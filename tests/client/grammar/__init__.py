@@ -1,17 +1,19 @@
-"""The commands that differential.py sends: one table, from which random requests with every option are drawn.
+"""The commands that test_differential.py sends: one table, from which random requests with every option are drawn.
 
 An entry says how replies compare:
   exact    byte for byte
   sorted   as multisets: the order of a hash table is nobody's promise
   pairs    as multisets of (field, value) pairs
-  ttl      integers within a tolerance, since the two servers are asked one after the other
-  idle     integers at most five seconds apart
+  ttl      seconds, no further apart than the round has lasted: the two servers run a command at different moments
+  pttl     the same in milliseconds; ttls and pttls are arrays of them
+  idle     seconds, likewise, on a coarse clock
+  size     DBSIZE: exact but for keys that were stored already expired
   refcount any two integers: which objects are shared is no promise
   exec     entry by entry, as the queued commands compare
-  score    byte for byte, or equal as numbers (see KNOWN_DIFFERENCES in differential.py)
+  score    byte for byte, or equal as numbers (see KNOWN_DIFFERENCES in test_differential.py)
   sort     byte for byte (see KNOWN_DIFFERENCES), or as multisets where the order is open
   encoding OBJECT ENCODING, with the names 7.2 introduced
-  clock    byte for byte but for times (see grammar_streams.py)
+  clock    byte for byte but for times (see streams.py)
 `weight` is how often an entry is drawn. Keys come from a small pool whose first letter tells the type a key usually
 holds; one in eight is drawn from the whole pool, which gives the wrong types.
 """
@@ -260,7 +262,11 @@ def expire(absolute, ms):
         flags = d.options(d.option("NX"), d.option("XX"), d.option("GT"), d.option("LT"), share=0.12)
         if d.chance(0.02):
             flags.append(b"BOGUS")
-        return [d.key(), expire_times(d, absolute, ms), *flags]
+        key, when = d.key(), expire_times(d, absolute, ms)
+        if ms and not absolute and when == b"9223372036854775":
+            # The key may have this very time to live already: which deadline is later then depends on the clock.
+            flags = [flag for flag in flags if flag.upper() not in (b"GT", b"LT")]
+        return [key, when, *flags]
     return draw
 
 
@@ -583,15 +589,15 @@ COMMANDS = [
     ("MOVE", lambda d: [d.key(), db(d)], "exact", 1),
     ("KEYS", lambda d: [d.random.choice([b"*", b"s*", b"?1", b"[a-h]*", b"[^s]*", b"{tag}*", b"*\\0", b"h[0-2", b"", b"s1"])],
      "sorted", 1),
-    ("DBSIZE", lambda d: [], "exact", 1),
+    ("DBSIZE", lambda d: [], "size", 1),
     ("EXPIRE", expire(False, False), "exact", 2),
     ("PEXPIRE", expire(False, True), "exact", 1),
     ("EXPIREAT", expire(True, False), "exact", 1),
     ("PEXPIREAT", expire(True, True), "exact", 1),
     ("EXPIRETIME", lambda d: [d.key()], "ttl", 1),
-    ("PEXPIRETIME", lambda d: [d.key()], "ttl", 1),
+    ("PEXPIRETIME", lambda d: [d.key()], "pttl", 1),
     ("TTL", lambda d: [d.key()], "ttl", 2),
-    ("PTTL", lambda d: [d.key()], "ttl", 1),
+    ("PTTL", lambda d: [d.key()], "pttl", 1),
     ("PERSIST", lambda d: [d.key()], "exact", 1),
     ("OBJECT", lambda d: [d.case("ENCODING"), d.key()], "encoding", 4),
     ("OBJECT", lambda d: [d.random.choice([b"FREQ", b"BOGUS", b"ENCODING", b"REFCOUNT"])] + d.keys(None, 0, 2), "refcount", 1),

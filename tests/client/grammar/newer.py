@@ -1,4 +1,4 @@
-"""The commands of Redis 7.4 to 8.8 that differential.py sends to a reference that knows them, and what they work on.
+"""The commands of Redis 7.4 to 8.8 that test_differential.py sends to a reference that knows them, and what they work on.
 
 Redis 8 answers some older commands otherwise than 7.2, which Slotwise follows: those are not here. Times to live are in the far
 future, or past.
@@ -96,9 +96,9 @@ NEW = [
     ("HEXPIREAT", expire(lambda d: b"%d" % (4_000_000_000 + d.random.randrange(5))), "exact", 3),
     ("HPEXPIREAT", expire(far_unix_ms), "exact", 3),
     ("HTTL", lambda d: [d.key("h"), *fields(d)], "ttls", 1),
-    ("HPTTL", lambda d: [d.key("h"), *fields(d)], "ttls", 1),
+    ("HPTTL", lambda d: [d.key("h"), *fields(d)], "pttls", 1),
     ("HEXPIRETIME", lambda d: [d.key("h"), *fields(d)], "ttls", 1),
-    ("HPEXPIRETIME", lambda d: [d.key("h"), *fields(d)], "ttls", 1),
+    ("HPEXPIRETIME", lambda d: [d.key("h"), *fields(d)], "pttls", 1),
     ("HPERSIST", lambda d: [d.key("h"), *fields(d)], "exact", 1),
     ("HGETEX", lambda d: [d.key("h"), *expiry(d, "PERSIST"), *fields(d)], "exact", 3),
     ("HSETEX", hsetex, "exact", 4),

@@ -1,4 +1,4 @@
-"""The scripts that differential.py sends, with random keys and arguments.
+"""The scripts that test_differential.py sends, with random keys and arguments.
 
 Each is deterministic: nothing depends on the order of a hash table, on the clock or on chance. Both servers are asked
 for the same bytes; errors name the script by its digest and the line, which must agree too.

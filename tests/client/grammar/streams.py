@@ -1,4 +1,4 @@
-"""The stream commands that differential.py sends, and how their replies compare.
+"""The stream commands that test_differential.py sends, and how their replies compare.
 
 Ids are drawn from a small range of fixed ones, so that both servers hold the same. `*` is drawn for two streams only
 (f0, f1) whose ids lie in the far future: there the next id does not depend on the clock. Idle times to compare with
@@ -248,7 +248,7 @@ def plain(node, label=None, place=None):
                 skip = True
                 continue
             # An entry that was given back has been idle for -1 ms.
-            items.append((b":", "time") if at == pending and item[1] != -1 else plain(item, last))
+            items.append((b":", "time") if at == pending and item[1] != b"-1" else plain(item, last))
             last = item[1] if item[0] == b"$" else None
         return kind, tuple(items)
     if kind == b":" and (label in TIME_LABELS or LENIENT and label == b"consumers"):

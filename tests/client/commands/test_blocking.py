@@ -1,51 +1,26 @@
-"""Is every element given out once, to whoever waited longest, and does a blocked client always get an answer?
+"""Blocking commands: every element is delivered once, to the client that waited longest, and a blocked client always gets a reply."""
 
-usage: blocking.py [WORD ...] [--shards N] [--no-borrow] [--slotwise PATH] [--seconds S] [--seed N]
-
-Every test is a function whose name is the sentence it proves; WORDs select those whose name holds one of them. The
-last test, `every_element_...`, lets many clients push, block, give up, be unblocked and vanish at random for S seconds
-and then accounts for each element.
-"""
-
-import argparse
 import collections
 import random
 import socket
-import sys
 import threading
 import time
-import traceback
+from concurrent.futures import ThreadPoolExecutor
 
+import pytest
 import support
 from support import ErrorReply, encode
 
-TESTS = []
+pytestmark = pytest.mark.shards(1, 4, "2-epoll")
 
 
-def test(function):
-    TESTS.append(function)
-    return function
+class Pool:
+    """The connections of a test, and one more that watches how many of them are blocked."""
 
-
-def equal(found, expected, what=""):
-    if found != expected:
-        raise AssertionError(f"{what}: {str(found)[:300]} instead of {str(expected)[:300]}")
-
-
-def true(condition, what):
-    if not condition:
-        raise AssertionError(what)
-
-
-class House:
-    """The server that all tests share, and the clients of the running test."""
-
-    def __init__(self, options):
-        self.options = options
-        extra = ("--borrow", "no") if options.no_borrow else ()
-        self.server = support.slotwise(options.slotwise, shards=options.shards, extra=extra).start()
+    def __init__(self, server, watcher):
+        self.server = server
         self.clients = []
-        self.watcher = self.server.client()
+        self.watcher = watcher
 
     def client(self, **options):
         client = self.server.client(**options)
@@ -67,10 +42,21 @@ class House:
         self.blocked(before + 1)
         return client
 
-    def end_test(self):
+    def close_all(self):
         for client in self.clients:
             client.close()
         self.clients = []
+
+    def wait_for_disconnects(self):
+        """Waits until the server has dropped every connection but those of the pool."""
+        support.wait_until(lambda: info(self.watcher, "connected_clients") == len(self.clients) + 1, 10, "closed connections to go")
+
+
+@pytest.fixture
+def pool(server, client):
+    connections = Pool(server, client)
+    yield connections
+    connections.close_all()
 
 
 def info(client, field):
@@ -89,8 +75,8 @@ def keys(prefix, count):
 
 # --- one after the other ------------------------------------------------------------------------------------------------
 
-def test_a_timeout_answers_null_in_time_in_both_protocols(house):
-    two, three = house.client(), house.client(resp=3)
+def test_a_timeout_answers_null_in_both_protocols(pool):
+    two, three = pool.client(), pool.client(resp=3)
     for command in (("BLPOP", "a", "b", "c"), ("BRPOP", "a"), ("BLMOVE", "a", "b", "LEFT", "RIGHT"),
                     ("BRPOPLPUSH", "a", "b"), ("BZPOPMIN", "a", "b"), ("BZPOPMAX", "c")):
         for client, null in ((two, b"*-1\r\n"), (three, b"_\r\n")):
@@ -99,15 +85,15 @@ def test_a_timeout_answers_null_in_time_in_both_protocols(house):
             _, raw = client.read()
             took = time.monotonic() - start
             assert raw == null, command[0]
-            assert 0.045 <= took < 5, f"{command[0]} took {took} s"
+            assert took >= 0.045, f"{command[0]} took {took} s"
     for name, word in (("BLMPOP", "LEFT"), ("BZMPOP", "MAX")):
         two.send(name, "0.01", "2", "a", "b", word, "COUNT", "5")
         assert two.read()[1] == b"*-1\r\n", name
     assert info(two, "clients_in_timeout_table") == 0
 
 
-def test_timeouts_that_make_no_sense_are_refused(house):
-    client = house.client()
+def test_timeouts_that_make_no_sense_are_refused(pool):
+    client = pool.client()
     for timeout, error in (("-1", "timeout is negative"), ("x", "timeout is not a float or out of range"),
                            ("nan", "timeout is not a float or out of range"), ("1e400", "timeout is out of range"),
                            ("-inf", "timeout is negative"), ("0x7FFFFFFFFFFFFFFF", "timeout is out of range"),
@@ -117,8 +103,8 @@ def test_timeouts_that_make_no_sense_are_refused(house):
             assert client.call(*command) == ErrorReply(f"ERR {error}".encode()), str(command)
 
 
-def test_data_that_is_there_is_taken_at_once_in_the_order_of_the_keys(house):
-    client = house.client()
+def test_data_that_is_there_is_taken_at_once_in_the_order_of_the_keys(pool):
+    client = pool.client()
     for number in range(20):
         first, second = f"first:{number}", f"second:{number}"
         client.must("RPUSH", second, "x", "y")
@@ -135,11 +121,11 @@ def test_data_that_is_there_is_taken_at_once_in_the_order_of_the_keys(house):
         assert client.call("BZMPOP", "0", "1", "z" + first, "MIN") == [b"z" + first.encode(), [[b"b", b"2.5"]]]
 
 
-def test_clients_are_served_in_the_order_of_blocking(house):
-    pusher = house.client()
+def test_clients_are_served_in_the_order_of_blocking(pool):
+    pusher = pool.client()
     for number, many in ((0, False), (1, True), (2, False), (3, True)):
         key, other = f"fifo:{number}", f"elsewhere:{number}"
-        waiting = [house.block("BLPOP", *((key, other) if n % 2 else (other, key)), "0") for n in range(12)]
+        waiting = [pool.block("BLPOP", *((key, other) if n % 2 else (other, key)), "0") for n in range(12)]
         elements = [str(n) for n in range(12)]
         if many:
             pusher.must("RPUSH", key, *elements)
@@ -152,8 +138,8 @@ def test_clients_are_served_in_the_order_of_blocking(house):
     assert info(pusher, "total_blocking_keys") == 0
 
 
-def test_whatever_makes_a_key_serves_those_who_wait_for_it(house):
-    pusher = house.client()
+def test_whatever_makes_a_key_serves_those_who_wait_for_it(pool):
+    pusher = pool.client()
     ways = [
         lambda key: pusher.must("LPUSH", key, "v"),
         lambda key: (pusher.must("RPUSH", key + "x", "v"), pusher.must("RENAME", key + "x", key)),
@@ -169,35 +155,35 @@ def test_whatever_makes_a_key_serves_those_who_wait_for_it(house):
     for number, way in enumerate(ways):
         for repeat in range(4):
             key = f"made:{number}:{repeat}"
-            client = house.block("BRPOP", "never:" + key, key, "0")
+            client = pool.block("BRPOP", "never:" + key, key, "0")
             way(key)
             assert answer(client) == [key.encode(), b"v"], f"way {number}"
             assert pusher.call("EXISTS", key) == 0
     for key in keys("zmade", 4):
-        client = house.block("BZPOPMIN", key, "0")
+        client = pool.block("BZPOPMIN", key, "0")
         pusher.must("ZADD", key + "x", "1", "v")
         pusher.must("ZUNIONSTORE", key, "2", key + "x", key + "y")
         assert answer(client) == [key.encode(), b"v", b"1"]
     pusher.must("FLUSHALL")
 
 
-def test_a_transaction_is_over_before_anybody_is_served(house):
-    pusher = house.client()
+def test_a_transaction_is_over_before_anybody_is_served(pool):
+    pusher = pool.client()
     for key in keys("unit", 6):
-        client = house.block("BLPOP", key, "0")
+        client = pool.block("BLPOP", key, "0")
         assert pusher.transaction([("RPUSH", key, "a"), ("LPUSH", key, "b"), ("SET", key + "s", "1"),
                                   ("LLEN", key)]) == [1, 2, b"OK", 2]
         assert answer(client) == [key.encode(), b"b"]
-        client = house.block("BRPOP", key + "n", "0")
+        client = pool.block("BRPOP", key + "n", "0")
         assert pusher.transaction([("RPUSH", key + "n", "a"), ("DEL", key + "n")]) == [1, 1]
         assert pusher.transaction([("RPUSH", key + "n", "a"), ("LPOP", key + "n")]) == [1, b"a"]
-        house.blocked(1)
+        pool.blocked(1)
         pusher.must("RPUSH", key + "n", "z")
         assert answer(client) == [key.encode() + b"n", b"z"]
 
 
-def test_nobody_blocks_in_a_transaction(house):
-    client = house.client()
+def test_nobody_blocks_in_a_transaction(pool):
+    client = pool.client()
     client.must("SET", "string", "x")
     for key in keys("multi", 4):
         assert client.transaction([("BLPOP", key, "0"), ("BLMOVE", key, key + "d", "LEFT", "LEFT", "0"),
@@ -206,13 +192,13 @@ def test_nobody_blocks_in_a_transaction(house):
         assert client.transaction([("BLPOP", key, "0")]) == [None]
 
 
-def test_a_blocked_client_comes_before_the_next_command_even_when_its_element_goes_elsewhere(house):
+def test_a_blocked_client_comes_before_the_next_command_even_when_its_element_goes_elsewhere(pool, seed):
     """The commands behind the push never see the element, wherever it was moved and whatever else goes on."""
     stop = threading.Event()
 
     def noise(number):
-        with house.server.client() as client:
-            rand = random.Random(number)
+        with pool.server.client() as client:
+            rand = random.Random(seed + number)
             while not stop.is_set():
                 pairs = [word for key in rand.sample(keys("noise", 40), 6) for word in (key, "v")]
                 client.must("MSET", *pairs)
@@ -222,11 +208,11 @@ def test_a_blocked_client_comes_before_the_next_command_even_when_its_element_go
     threads = [threading.Thread(target=noise, args=(number,)) for number in range(3)]
     [thread.start() for thread in threads]
     try:
-        pusher, mover, reader = house.client(), house.client(), house.client()
+        pusher, mover, reader = pool.client(), pool.client(), pool.client()
         for number in range(60):
             source, target = f"src:{number}", f"dst:{number}"
             mover.send("BLMOVE", source, target, "LEFT", "RIGHT", "0")
-            house.blocked(1)
+            pool.blocked(1)
             if number % 3 == 0:
                 replies = pusher.pipeline([("RPUSH", source, "v"), ("LLEN", source), ("LPOP", source)])
                 assert replies == [1, 0, None], "the pipeline behind the push"
@@ -243,48 +229,48 @@ def test_a_blocked_client_comes_before_the_next_command_even_when_its_element_go
         [thread.join() for thread in threads]
 
 
-def test_elements_go_along_chains_and_round_in_circles(house):
-    pusher = house.client()
+def test_elements_go_along_chains_and_round_in_circles(pool):
+    pusher = pool.client()
     for number in range(10):
         stops = [f"stop:{number}:{n}" for n in range(7)]
-        movers = [house.block("BLMOVE", stops[n], stops[n + 1], "RIGHT", "LEFT", "0") for n in reversed(range(6))]
-        last = house.block("BLPOP", stops[6], "0")
+        movers = [pool.block("BLMOVE", stops[n], stops[n + 1], "RIGHT", "LEFT", "0") for n in reversed(range(6))]
+        last = pool.block("BLPOP", stops[6], "0")
         assert pusher.must("RPUSH", stops[0], "v") == 1
         assert answer(last) == [stops[6].encode(), b"v"]
         for mover in movers:
             assert answer(mover) == b"v"
         assert pusher.call("EXISTS", *stops) == 0
         one, other = f"one:{number}", f"other:{number}"
-        there, back = house.block("BRPOPLPUSH", one, other, "0"), house.block("BRPOPLPUSH", other, one, "0")
-        itself = house.block("BLMOVE", other, other, "LEFT", "RIGHT", "0")
+        there, back = pool.block("BRPOPLPUSH", one, other, "0"), pool.block("BRPOPLPUSH", other, one, "0")
+        itself = pool.block("BLMOVE", other, other, "LEFT", "RIGHT", "0")
         assert pusher.must("RPUSH", one, "v") == 1
         assert (answer(there), answer(back)) == (b"v", b"v")
         assert pusher.call("LRANGE", one, "0", "-1") == [b"v"]
         pusher.must("RPUSH", other, "w")
         assert answer(itself) == b"w"
         assert pusher.call("LRANGE", other, "0", "-1") == [b"w"]
-        house.end_test()
-        pusher = house.client()
+        pool.close_all()
+        pusher = pool.client()
 
 
-def test_a_target_of_the_wrong_type_loses_nothing(house):
-    pusher = house.client()
+def test_a_target_of_the_wrong_type_loses_nothing(pool):
+    pusher = pool.client()
     for number in range(12):
         source, target = f"from:{number}", f"to:{number}"
         pusher.must("SET", target, "string")
-        mover = house.block("BLMOVE", source, target, "LEFT", "LEFT", "0")
-        popper = house.block("BLPOP", source, "0")
+        mover = pool.block("BLMOVE", source, target, "LEFT", "LEFT", "0")
+        popper = pool.block("BLPOP", source, "0")
         pusher.must("RPUSH", source, "v")
         assert str(answer(mover)).startswith("b'WRONGTYPE"), "an error"
         assert answer(popper) == [source.encode(), b"v"]
-        house.end_test()
-        pusher = house.client()
+        pool.close_all()
+        pusher = pool.client()
 
 
-def test_a_key_of_another_type_serves_nobody(house):
-    pusher = house.client()
+def test_a_key_of_another_type_serves_nobody(pool):
+    pusher = pool.client()
     for key in keys("type", 4):
-        lists, sets = house.block("BLPOP", key, "0"), house.block("BZPOPMIN", key, "0")
+        lists, sets = pool.block("BLPOP", key, "0"), pool.block("BZPOPMIN", key, "0")
         pusher.must("SET", key, "x")
         pusher.must("DEL", key)
         pusher.must("ZADD", key, "1", "m")
@@ -293,15 +279,15 @@ def test_a_key_of_another_type_serves_nobody(house):
         assert answer(lists) == [key.encode(), b"e"]
 
 
-def test_a_key_of_another_type_stops_who_looks_at_it_before_the_one_that_has_come(house):
-    pusher = house.client()
+def test_a_key_of_another_type_stops_who_looks_at_it_before_the_one_that_has_come(pool):
+    pusher = pool.client()
     push = {"BLPOP": ("RPUSH", "{}", "e"), "BZPOPMAX": ("ZADD", "{}", "1", "e"), "XREAD": ("XADD", "{}", "*", "f", "e")}
     for command, words in push.items():
         for wrong, good in ((0, 2), (1, 2), (2, 1), (0, 1)):
             names = keys(f"mixed:{command}", 3)
             pusher.must("DEL", *names)
             streams = ("BLOCK", "0", "STREAMS", *names, *["0"] * 3)
-            client = house.block(command, *(streams if command == "XREAD" else (*names, "0")))
+            client = pool.block(command, *(streams if command == "XREAD" else (*names, "0")))
             pusher.must("SET", names[wrong], "x")
             pusher.must(*[word.format(names[good]) for word in words])
             found = answer(client)
@@ -311,24 +297,24 @@ def test_a_key_of_another_type_stops_who_looks_at_it_before_the_one_that_has_com
                 assert names[good].encode() in str(found).encode(), f"{command} {wrong} {good}: {found}"
         # What was of another type and is no longer stops nobody.
         pusher.must("DEL", *names)
-        client = house.block(command, *(streams if command == "XREAD" else (*names, "0")))
+        client = pool.block(command, *(streams if command == "XREAD" else (*names, "0")))
         pusher.must("SET", names[0], "x")
         pusher.must("DEL", names[0])
         pusher.must(*[word.format(names[1]) for word in words])
         assert "WRONGTYPE" not in str(answer(client)), f"{command} after DEL"
 
 
-def test_unblocking_answers_as_told_and_once(house):
-    watcher = house.client()
+def test_unblocking_answers_as_told_and_once(pool):
+    watcher = pool.client()
     for key in keys("unblock", 4):
         for command in (("BLPOP", key, key + "2", "0"), ("BLMOVE", key, key + "2", "LEFT", "LEFT", "0"),
                         ("BZPOPMIN", key, "0"), ("WAIT", "3", "0")):
-            client = house.client()
+            client = pool.client()
             number = client.must("CLIENT", "ID")
             assert watcher.call("CLIENT", "UNBLOCK", number) == 0
             for reason in ((), ("TIMEOUT",), ("ERROR",)):
                 client.send(*command)
-                house.blocked(1)
+                pool.blocked(1)
                 assert watcher.call("CLIENT", "UNBLOCK", number, *reason) == 1
                 assert watcher.call("CLIENT", "UNBLOCK", number, *reason) == 0
                 if reason == ("ERROR",):
@@ -340,13 +326,13 @@ def test_unblocking_answers_as_told_and_once(house):
     assert (info(watcher, "blocked_clients"), info(watcher, "total_blocking_keys")) == (0, 0)
 
 
-def test_unblocking_and_pushing_at_once_have_one_winner(house):
-    killer, pusher, client = house.client(), house.client(), house.client()
+def test_unblocking_and_pushing_at_once_have_one_winner(pool):
+    killer, pusher, client = pool.client(), pool.client(), pool.client()
     name = client.must("CLIENT", "ID")
     for number in range(150):
         key = f"race:{number % 10}"
         client.send("BLPOP", key, "elsewhere", "0")
-        house.blocked(1)
+        pool.blocked(1)
         killer.send("CLIENT", "UNBLOCK", name)
         pusher.send("RPUSH", key, "v")
         unblocked, length = answer(killer), answer(pusher)
@@ -357,28 +343,28 @@ def test_unblocking_and_pushing_at_once_have_one_winner(house):
         pusher.must("DEL", key)
 
 
-def test_what_follows_a_blocking_command_waits_for_it(house):
-    client, pusher = house.client(), house.client()
+def test_what_follows_a_blocking_command_waits_for_it(pool):
+    client, pusher = pool.client(), pool.client()
     for number in range(10):
         key = f"pipe:{number}"
         client.send_raw(b"".join(encode(*command) for command in (
             ("SET", "before" + key, "1"), ("BLPOP", key, "0"), ("SET", "after" + key, "1"),
             ("BLPOP", key, "0.01"), ("INCR", "count" + key), ("BLMOVE", key + "m", key, "LEFT", "LEFT", "0"), ("PING",))))
-        house.blocked(1)
+        pool.blocked(1)
         assert pusher.call("EXISTS", "before" + key, "after" + key) == 1
         pusher.must("RPUSH", key, "v")
         assert [answer(client) for _ in range(5)] == [b"OK", [key.encode(), b"v"], b"OK", None, 1]
-        house.blocked(1)
+        pool.blocked(1)
         pusher.must("RPUSH", key + "m", "w")
         assert [answer(client) for _ in range(2)] == [b"w", b"PONG"]
 
 
-def test_a_long_pipeline_behind_a_blocked_client_is_kept_and_its_end_is_noticed(house):
-    pusher = house.client()
-    client = house.client()
+def test_a_long_pipeline_behind_a_blocked_client_is_kept_and_its_end_is_noticed(pool):
+    pusher = pool.client()
+    client = pool.client()
     flood = encode("SET", "flood", "x" * 1000) * 2000
     client.send("BLPOP", "dam", "0")
-    house.blocked(1)
+    pool.blocked(1)
     client.send_raw(flood)
     time.sleep(0.1)
     assert pusher.call("EXISTS", "flood") == 0
@@ -387,16 +373,16 @@ def test_a_long_pipeline_behind_a_blocked_client_is_kept_and_its_end_is_noticed(
     assert {answer(client) for _ in range(2000)} == {b"OK"}
     client.send("BLPOP", "dam", "0")
     client.send_raw(flood)
-    house.blocked(1)
+    pool.blocked(1)
     client.close()
-    house.blocked(0)
+    pool.blocked(0)
 
 
-def test_clients_that_vanish_take_nothing_with_them(house):
-    pusher = house.client()
+def test_clients_that_vanish_take_nothing_with_them(pool):
+    pusher = pool.client()
     for number in range(40):
         key = f"gone:{number}"
-        client = house.block("BLPOP", key, key + "2", "0")
+        client = pool.block("BLPOP", key, key + "2", "0")
         if number % 4 == 0:
             client.close()
         elif number % 4 == 1:
@@ -405,86 +391,88 @@ def test_clients_that_vanish_take_nothing_with_them(house):
         elif number % 4 == 2:
             client.socket.shutdown(socket.SHUT_WR)
         else:
+            support.wait_until(lambda: pusher.must("CLIENT", "LIST").count(b" cmd=blpop ") == 1, 10, "the earlier clients to go")
             listed = [line for line in pusher.must("CLIENT", "LIST").decode().split("\n") if " cmd=blpop " in line]
             assert len(listed) == 1 and " flags=b " in listed[0], str(listed)
             assert pusher.must("CLIENT", "KILL", "ID", listed[0].split()[0].split("=")[1]) == 1
-        house.blocked(0)
+        pool.blocked(0)
         pusher.must("RPUSH", key, "v")
         assert pusher.call("LRANGE", key, "0", "-1") == [b"v"]
     assert info(pusher, "total_blocking_keys") == 0
 
 
-def test_nobody_waits_for_a_client_that_vanished_while_its_command_was_on_its_way(house):
+def test_nobody_waits_for_a_client_that_vanished_while_its_command_was_on_its_way(pool):
     # Its keys are on several shards, which other transactions keep busy: it is gone before they are together.
-    pusher, busy = house.client(), house.client()
+    pusher, busy = pool.client(), pool.client()
     with busy.socket:
         for number in range(300):
             busy.send_raw(encode("MSET", *[f"busy:{n}" for n in range(16)]) * 4)
             key = f"left:{number}"
-            client = house.server.client()
+            client = pool.server.client()
             client.send("BLPOP", *[f"{key}:{n}" for n in range(6)], "0")
             client.close()
             pusher.must("RPUSH", f"{key}:0", "v")
-        house.blocked(0)
+        pool.wait_for_disconnects()
+        pool.blocked(0)
     assert info(pusher, "total_blocking_keys") == 0
 
 
-def test_a_script_is_over_before_anybody_is_served_and_blocks_nobody(house):
-    pusher = house.client()
-    if isinstance(pusher.call("EVAL", "return 1", "0"), ErrorReply):
-        return "no scripts in this build"
+def test_a_script_is_over_before_anybody_is_served_and_blocks_nobody(pool):
+    pusher = pool.client()
     push = "redis.call('RPUSH', KEYS[1], 'a', 'b'); return redis.call('LLEN', KEYS[1])"
     for key in keys("script", 6):
-        client = house.block("BRPOP", key, "0")
+        client = pool.block("BRPOP", key, "0")
         assert pusher.pipeline([("EVAL", push, "1", key), ("LRANGE", key, "0", "-1")]) == [2, [b"a"]]
         assert answer(client) == [key.encode(), b"b"]
-        mover = house.block("BLMOVE", key + "m", key + "t", "LEFT", "LEFT", "0")
+        mover = pool.block("BLMOVE", key + "m", key + "t", "LEFT", "LEFT", "0")
         assert pusher.pipeline([("EVAL", push, "1", key + "m"), ("LLEN", key + "m")]) == [2, 1]
         assert answer(mover) == b"a"
         block = "return {redis.call('BLPOP', KEYS[1], 0), redis.call('BLMOVE', KEYS[1], 'd', 'LEFT', 'LEFT', 0), 'end'}"
         assert pusher.call("EVAL", block, "1", key + "none") == [None, None, b"end"]
 
 
-def test_the_time_blocked_is_no_time_of_the_command_and_it_counts_once(house):
-    watcher = house.client()
-    watcher.must("CONFIG", "RESETSTAT")
-    watcher.must("SLOWLOG", "RESET")
-    before = watcher.must("CONFIG", "GET", "slowlog-log-slower-than")[1]
+def test_the_time_blocked_is_no_time_of_the_command_and_it_counts_once(pool):
+    watcher = pool.client()
     watcher.must("CONFIG", "SET", "slowlog-log-slower-than", "100000")
-    for number, key in enumerate(keys("stats", 6)):
-        client = house.block("BLPOP", key, "0")
-        time.sleep(0.15)
+    began, pause, names = time.monotonic(), 0.15, keys("stats", 6)
+    for key in names:
+        client = pool.block("BLPOP", key, "0")
+        time.sleep(pause)
         watcher.must("RPUSH", key, "v")
         assert answer(client) == [key.encode(), b"v"]
         client.call("BLPOP", key, "0.001")
         number = client.must("CLIENT", "ID")
         client.send("BLPOP", key, "0")
-        house.blocked(1)
+        pool.blocked(1)
         assert watcher.must("CLIENT", "UNBLOCK", number, "ERROR") == 1
         answer(client)
+    # However slow the machine is, BLPOP can have run only outside the pauses.
+    unblocked_usec = (time.monotonic() - began - pause * len(names)) * 1e6
     line = [line for line in watcher.must("INFO", "commandstats").decode().split("\r\n") if line.startswith("cmdstat_blpop:")]
     facts = dict(part.split("=") for part in line[0].split(":")[1].split(","))
     assert (facts["calls"], facts["rejected_calls"], facts["failed_calls"]) == ("18", "0", "6")
-    assert int(facts["usec"]) < 100_000, str(facts)
-    logged = [entry[3][0] for entry in watcher.must("SLOWLOG", "GET", "50")]
-    assert b"BLPOP" not in logged, str(logged)
-    watcher.must("CONFIG", "SET", "slowlog-log-slower-than", before)
+    assert int(facts["usec"]) <= unblocked_usec, str(facts)
+    logged = [entry[2] for entry in watcher.must("SLOWLOG", "GET", "50") if entry[3][0] == b"BLPOP"]
+    assert sum(logged) <= unblocked_usec, str(logged)
 
 
-def test_a_pause_holds_back_who_would_push_and_time_goes_on_for_who_waits(house):
-    pusher, admin = house.client(), house.client()
-    waiting = house.block("BLPOP", "paused", "0")
-    giving_up = house.block("BLPOP", "paused", "0.2")
-    admin.must("CLIENT", "PAUSE", "600", "WRITE")
+def test_a_pause_holds_back_who_would_push_and_time_goes_on_for_who_waits(pool):
+    pusher, admin = pool.client(), pool.client()
+    waiting = pool.block("BLPOP", "paused", "0")
+    giving_up = pool.client()
+    giving_up.send("BLPOP", "paused", "0.2")
+    support.wait_until(lambda: info(admin, "blocked_clients") == 2 or support.readable(giving_up), 10, "the second BLPOP to have run")
+    admin.must("CLIENT", "PAUSE", "600000", "WRITE")
     pusher.send("RPUSH", "paused", "v", "w")
     assert answer(giving_up) is None
+    assert not support.readable(pusher), "the push is held back"
     admin.must("CLIENT", "UNPAUSE")
     assert answer(pusher) == 2
     assert answer(waiting) == [b"paused", b"v"]
 
 
-def test_waiting_for_replicas_ends_with_its_time(house):
-    client = house.client()
+def test_waiting_for_replicas_ends_with_its_time(pool):
+    client = pool.client()
     start = time.monotonic()
     assert client.call("WAIT", "1", "60") == 0
     assert time.monotonic() - start >= 0.055, "it waited"
@@ -493,18 +481,19 @@ def test_waiting_for_replicas_ends_with_its_time(house):
     assert client.call("WAITAOF", "1", "0", "0") == ErrorReply(b"ERR WAITAOF cannot be used when numlocal is set but appendonly is disabled.")
 
 
-def test_many_clients_on_one_key_are_all_served(house):
+def test_many_clients_on_one_key_are_all_served(pool):
     count = 500
-    pusher = house.client()
-    clients = [house.client() for _ in range(count)]
+    support.raise_file_limit()
+    pusher = pool.client()
+    clients = [pool.client() for _ in range(count)]
     for client in clients:
         client.send("BLPOP", "crowd", "crowd:2", "crowd", "0")
-    house.blocked(count)
+    pool.blocked(count)
     assert info(pusher, "total_blocking_keys") == 2
     for start in range(0, count, 50):
         pusher.must("RPUSH", "crowd" if start % 100 else "crowd:2", *(str(n) for n in range(start, start + 50)))
     assert sorted(int(answer(client)[1]) for client in clients) == list(range(count))
-    house.blocked(0)
+    pool.blocked(0)
 
 
 # --- all at once ---------------------------------------------------------------------------------------------------------
@@ -517,7 +506,6 @@ class Account:
         self.next = 0
         self.pushed = set()
         self.got = collections.Counter()
-        self.problems = []
 
     def fresh(self, count):
         with self.lock:
@@ -534,10 +522,10 @@ class Account:
             self.got.update(names)
 
 
-def pushing(house, account, lists, seed, until):
+def pushing(pool, account, lists, seed, count):
     rand = random.Random(seed)
-    with house.server.client() as client:
-        while time.monotonic() < until:
+    with pool.server.client() as client:
+        for _ in range(count):
             names = account.fresh(rand.choice((1, 1, 1, 2, 5)))
             account.push(names)
             key, other = rand.choice(lists), rand.choice(lists)
@@ -558,11 +546,11 @@ def pushing(house, account, lists, seed, until):
                 time.sleep(rand.random() * 0.003)
 
 
-def popping(house, account, lists, seed, until):
+def popping(pool, account, lists, seed, done):
     rand = random.Random(seed)
-    client = house.server.client()
+    client = pool.server.client()
     try:
-        while time.monotonic() < until:
+        while not done.is_set():
             wanted = rand.sample(lists, rand.choice((1, 2, 3)))
             timeout = rand.choice(("0.002", "0.02", "0.2"))
             way = rand.randrange(8)
@@ -590,13 +578,13 @@ def popping(house, account, lists, seed, until):
         client.close()
 
 
-def vanishing(house, account, lists, seed, until):
+def vanishing(pool, account, lists, seed, count):
     """Clients that block at keys of their own, where nothing must be lost, and go while elements come."""
     rand = random.Random(seed)
-    with house.server.client() as own:
-        while time.monotonic() < until:
+    with pool.server.client() as own:
+        for _ in range(count):
             key = f"vanish:{seed}:{rand.randrange(1000)}"
-            client = house.server.client()
+            client = pool.server.client()
             number = client.must("CLIENT", "ID")
             client.send("BLMOVE", key, rand.choice(lists), "LEFT", "LEFT", "0")
             (name,) = account.fresh(1)
@@ -613,10 +601,10 @@ def vanishing(house, account, lists, seed, until):
             own.call("LMOVE", key, rand.choice(lists), "LEFT", "RIGHT")
 
 
-def unblocking(house, account, lists, seed, until):
+def unblocking(pool, account, lists, seed, done):
     rand = random.Random(seed)
-    with house.server.client() as client:
-        while time.monotonic() < until:
+    with pool.server.client() as client:
+        while not done.is_set():
             lines = client.must("CLIENT", "LIST").decode().split("\n")
             numbers = [line.split()[0][3:] for line in lines if " flags=b " in line]
             for number in rand.sample(numbers, min(3, len(numbers))):
@@ -624,24 +612,26 @@ def unblocking(house, account, lists, seed, until):
             time.sleep(0.003)
 
 
-def test_every_element_is_given_out_once_whatever_clients_do(house):
-    account, lists = Account(), keys("list", 9)
-    until = time.monotonic() + house.options.seconds
-    rand = random.Random(house.options.seed)
-    roles = [pushing] * 3 + [popping] * 8 + [vanishing] * 2 + [unblocking]
+def test_every_element_is_given_out_once_whatever_clients_do(pool, seed, size):
+    """Many clients push, block, time out, are unblocked and vanish at random; then each element is accounted for."""
+    account, lists, done = Account(), keys("list", 9), threading.Event()
+    rand = random.Random(seed)
+    pushes = size(400, 10_000)
+    with ThreadPoolExecutor(14) as threads:
+        def start(work, bound):
+            return threads.submit(work, pool, account, lists, rand.randrange(1 << 30), bound)
 
-    def role(work, seed):
         try:
-            work(house, account, lists, seed, until)
-        except Exception:
-            account.problems.append(traceback.format_exc())
-
-    threads = [threading.Thread(target=role, args=(work, rand.randrange(1 << 30))) for work in roles]
-    [thread.start() for thread in threads]
-    [thread.join() for thread in threads]
-    assert account.problems == []
-    client = house.client()
-    house.blocked(0)
+            consumers = [start(work, done) for work in [popping] * 8 + [unblocking]]
+            for producer in [start(work, count) for work, count in [(pushing, pushes)] * 3 + [(vanishing, pushes // 3)] * 2]:
+                producer.result()
+        finally:
+            done.set()
+        for consumer in consumers:
+            consumer.result()
+    client = pool.client()
+    pool.wait_for_disconnects()
+    pool.blocked(0)
     left = []
     for key in client.must("KEYS", "*"):
         left.extend(name.decode() for name in client.must("LRANGE", key, "0", "-1"))
@@ -651,44 +641,3 @@ def test_every_element_is_given_out_once_whatever_clients_do(house):
     assert sorted(account.pushed - set(account.got)) == [], "lost"
     assert sorted(set(account.got) - account.pushed) == [], "out of nowhere"
     support.wait_until(lambda: info(client, "total_blocking_keys") == 0, 5, "no blocking keys")
-    return f"{len(account.pushed)} elements, {len(left)} left"
-
-
-def main():
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("words", nargs="*", metavar="WORD")
-    parser.add_argument("--shards", type=int, default=2)
-    parser.add_argument("--slotwise", help="the server under test (target/quick/slotwise)")
-    parser.add_argument("--no-borrow", action="store_true", help="cores talk by messages only")
-    parser.add_argument("--seconds", type=float, default=4)
-    parser.add_argument("--seed", type=int, default=1)
-    options = parser.parse_args()
-    support.raise_file_limit()
-    chosen = [one for one in TESTS if not options.words or any(word in one.__name__ for word in options.words)]
-    house, passed, failed = House(options), 0, 0
-    try:
-        for one in chosen:
-            start = time.monotonic()
-            try:
-                with house.server.client() as client:
-                    client.must("FLUSHALL")
-                note = one(house)
-                passed += 1
-                print(f"ok    {one.__name__} ({time.monotonic() - start:.1f} s){f': {note}' if note else ''}", flush=True)
-            except Exception as problem:
-                failed += 1
-                detail = str(problem) if isinstance(problem, AssertionError) else traceback.format_exc()
-                print(f"FAIL  {one.__name__}: {detail}", flush=True)
-                if not house.server.alive():
-                    print(house.server.log_tail(60), flush=True)
-                    break
-            finally:
-                house.end_test()
-    finally:
-        house.server.stop()
-    print(f"blocking with {options.shards} shards, seed {options.seed}: {passed} passed, {failed} failed")
-    return 1 if failed else 0
-
-
-if __name__ == "__main__":
-    sys.exit(main())

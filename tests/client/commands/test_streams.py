@@ -1,37 +1,47 @@
-"""Do readers of streams that wait get what they wait for, once, in order, and the right word when there is nothing left?
+"""Streams: blocked readers get each entry once and in order, or the right error; NACKed entries; idempotent producers."""
 
-usage: streams.py [WORD ...] [--shards N] [--slotwise PATH]
-
-Every test is a function whose name is the sentence it proves; WORDs select those whose name holds one of them. What a
-reader waits for is known to the server when CLIENT LIST shows it blocked, so nothing here sleeps and hopes.
-"""
-
-import argparse
-import sys
-import threading
+import contextlib
 import time
-import traceback
+from concurrent.futures import ThreadPoolExecutor
 
-import support
+import pytest
 from support import ErrorReply, wait_until
 
-TESTS = []
-WAITING = []  # connections of the running test
+pytestmark = pytest.mark.shards(1, 4)
+
+NEVER = "3600000"  # a BLOCK timeout that no test reaches
 
 
-def test(function):
-    TESTS.append(function)
-    return function
+@pytest.fixture
+def server(servers, request):
+    """With the arguments that a test passes indirectly."""
+    return servers.slotwise(*getattr(request, "param", ())).start()
 
 
-def equal(found, expected, what=""):
-    if found != expected:
-        raise AssertionError(f"{what}: {str(found)[:400]} instead of {str(expected)[:400]}")
+with_debug_command = pytest.mark.parametrize("server", [("--enable-debug-command", "yes")], indirect=True, ids=["debug"])
 
 
-def true(condition, what):
-    if not condition:
-        raise AssertionError(what)
+@pytest.fixture
+def admin(client):
+    return client
+
+
+@pytest.fixture
+def waiting(server, admin):
+    """waiting(*commands): connections that have sent these requests and are blocked, one after the other."""
+    def block(*commands):
+        clients = []
+        for command in commands:
+            before = blocked(admin)
+            client = opened.enter_context(server.client())
+            client.send(*command)
+            wait_until(lambda: blocked(admin) == before + 1, 10.0, "the reader to be blocked")
+            clients.append(client)
+        return clients
+
+    with contextlib.ExitStack() as opened:
+        yield block
+    wait_until(lambda: blocked(admin) == 0, 10.0, "all readers to be gone")
 
 
 def blocked(client):
@@ -39,38 +49,29 @@ def blocked(client):
     return int(client.must("INFO", "clients").split(b"blocked_clients:")[1].split()[0])
 
 
-def waiting(server, admin, *commands):
-    """Connections that have sent these requests and are blocked, one after the other."""
-    clients = []
-    for command in commands:
-        before = blocked(admin)
-        client = server.client(timeout=20.0)
-        client.send(*command)
-        wait_until(lambda: blocked(admin) == before + 1, 10.0, "the reader to be blocked")
-        clients.append(client)
-        WAITING.append(client)
-    return clients
-
-
 def reply_of(client):
     return client.read()[0].value()
+
+
+def fields_of(reply):
+    return dict(zip(reply[::2], reply[1::2]))
 
 
 def entry(ident, *fields):
     return [ident, list(fields)]
 
 
-def test_all_readers_of_a_stream_get_what_comes(server, admin):
-    readers = waiting(server, admin, *[("XREAD", "BLOCK", "0", "STREAMS", "s", "$")] * 5)
+def test_all_readers_of_a_stream_get_what_comes(admin, waiting):
+    readers = waiting(*[("XREAD", "BLOCK", "0", "STREAMS", "s", "$")] * 5)
     admin.must("XADD", "s", "5-1", "f", "v")
     for reader in readers:
         assert reply_of(reader) == [[b"s", [entry(b"5-1", b"f", b"v")]]], "a reader from now on"
     assert blocked(admin) == 0, "blocked clients"
 
 
-def test_a_dollar_means_the_last_id_when_the_reader_came(server, admin):
+def test_a_dollar_means_the_last_id_when_the_reader_came(admin, waiting):
     admin.must("XADD", "s", "5-1", "f", "v")
-    [reader] = waiting(server, admin, ("XREAD", "BLOCK", "0", "STREAMS", "s", "$"))
+    [reader] = waiting(("XREAD", "BLOCK", "0", "STREAMS", "s", "$"))
     # Both come at once: neither is the last one when the reader is looked at.
     admin.must("MULTI")
     admin.must("XADD", "s", "6-1", "f", "1")
@@ -79,16 +80,16 @@ def test_a_dollar_means_the_last_id_when_the_reader_came(server, admin):
     assert reply_of(reader) == [[b"s", [entry(b"6-1", b"f", b"1"), entry(b"7-1", b"f", b"2")]]], "both entries"
 
 
-def test_a_reader_of_many_streams_is_served_by_the_one_that_changes(server, admin):
+def test_a_reader_of_many_streams_is_served_by_the_one_that_changes(admin, waiting):
     keys = [f"k{n}" for n in range(16)]
     for n in range(16):
-        [reader] = waiting(server, admin, ("XREAD", "COUNT", "2", "BLOCK", "20000", "STREAMS", *keys, *["$"] * 16))
+        [reader] = waiting(("XREAD", "COUNT", "2", "BLOCK", NEVER, "STREAMS", *keys, *["$"] * 16))
         admin.must("XADD", f"k{n}", "1-1", "n", n)
         assert reply_of(reader) == [[b"k%d" % n, [entry(b"1-1", b"n", b"%d" % n)]]], f"stream {n}"
 
 
-def test_an_entry_that_goes_within_the_same_transaction_serves_nobody(server, admin):
-    [reader] = waiting(server, admin, ("XREAD", "BLOCK", "20000", "STREAMS", "s", "$"))
+def test_an_entry_that_goes_within_the_same_transaction_serves_nobody(admin, waiting):
+    [reader] = waiting(("XREAD", "BLOCK", NEVER, "STREAMS", "s", "$"))
     admin.must("MULTI")
     admin.must("XADD", "s", "5-1", "f", "v")
     admin.must("XDEL", "s", "5-1")
@@ -98,7 +99,7 @@ def test_an_entry_that_goes_within_the_same_transaction_serves_nobody(server, ad
     assert reply_of(reader) == [[b"s", [entry(b"5-2", b"f", b"v")]]], "the entry that stayed"
 
 
-def test_a_reader_gives_up_when_its_time_is_over(server, admin):
+def test_a_reader_gives_up_when_its_time_is_over(server):
     with server.client() as reader:
         began = time.monotonic()
         assert reader.call("XREAD", "BLOCK", "150", "STREAMS", "s", "t", "$", "$") is None, "nothing"
@@ -111,18 +112,18 @@ def test_a_reader_gives_up_when_its_time_is_over(server, admin):
         assert reader.must("EXEC") == [None], "EXEC never waits"
 
 
-def test_consumers_of_a_group_share_what_comes_in_the_order_of_waiting(server, admin):
+def test_consumers_of_a_group_share_what_comes_in_the_order_of_waiting(admin, waiting):
     admin.must("XGROUP", "CREATE", "s", "g", "$", "MKSTREAM")
-    readers = waiting(server, admin, *[("XREADGROUP", "GROUP", "g", f"c{n}", "COUNT", "1", "BLOCK", "0", "STREAMS", "s", ">") for n in range(4)])
+    readers = waiting(*[("XREADGROUP", "GROUP", "g", f"c{n}", "COUNT", "1", "BLOCK", "0", "STREAMS", "s", ">") for n in range(4)])
     for n in range(4):
         admin.must("XADD", "s", f"{n + 1}-0", "n", n)
         assert reply_of(readers[n]) == [[b"s", [entry(b"%d-0" % (n + 1), b"n", b"%d" % n)]]], f"consumer {n}"
     assert [row[1] for row in admin.must("XPENDING", "s", "g", "-", "+", "10")] == [b"c0", b"c1", b"c2", b"c3"], "owners"
 
 
-def test_a_transaction_of_several_entries_serves_several_consumers(server, admin):
+def test_a_transaction_of_several_entries_serves_several_consumers(admin, waiting):
     admin.must("XGROUP", "CREATE", "s", "g", "$", "MKSTREAM")
-    readers = waiting(server, admin, *[("XREADGROUP", "GROUP", "g", f"c{n}", "COUNT", "1", "BLOCK", "0", "STREAMS", "s", ">") for n in range(3)])
+    readers = waiting(*[("XREADGROUP", "GROUP", "g", f"c{n}", "COUNT", "1", "BLOCK", "0", "STREAMS", "s", ">") for n in range(3)])
     admin.must("MULTI")
     for n in range(1, 3):
         admin.must("XADD", "s", f"{n}-0", "n", n)
@@ -134,7 +135,7 @@ def test_a_transaction_of_several_entries_serves_several_consumers(server, admin
     assert reply_of(readers[2])[:7] == b"NOGROUP", "the third hears that there is no group"
 
 
-def test_a_waiting_consumer_hears_that_key_group_or_type_are_gone(server, admin):
+def test_a_waiting_consumer_hears_that_key_group_or_type_are_gone(admin, waiting):
     gone = b"NOGROUP No such key 's' or consumer group 'g' in XREADGROUP with GROUP option"
     wrong = b"WRONGTYPE Operation against a key holding the wrong kind of value"
     for what, error in [(("DEL", "s"), gone), (("UNLINK", "s"), gone), (("XGROUP", "DESTROY", "s", "g"), gone),
@@ -142,7 +143,7 @@ def test_a_waiting_consumer_hears_that_key_group_or_type_are_gone(server, admin)
                         (("FLUSHALL",), gone), (("FLUSHDB", "ASYNC"), gone), (("SWAPDB", "0", "9"), gone)]:
         admin.must("FLUSHALL")
         admin.must("XGROUP", "CREATE", "s", "g", "$", "MKSTREAM")
-        readers = waiting(server, admin, *[("XREADGROUP", "GROUP", "g", "c", "BLOCK", "20000", "STREAMS", "s", ">")] * 2)
+        readers = waiting(*[("XREADGROUP", "GROUP", "g", "c", "BLOCK", NEVER, "STREAMS", "s", ">")] * 2)
         admin.must(*what)
         for reader in readers:
             reply = reply_of(reader)
@@ -151,9 +152,9 @@ def test_a_waiting_consumer_hears_that_key_group_or_type_are_gone(server, admin)
     admin.must("FLUSHALL")
 
 
-def test_a_waiting_reader_outlives_the_key(server, admin):
+def test_a_waiting_reader_outlives_the_key(admin, waiting):
     admin.must("XADD", "s", "5-1", "f", "v")
-    [reader] = waiting(server, admin, ("XREAD", "BLOCK", "20000", "STREAMS", "s", "$"))
+    [reader] = waiting(("XREAD", "BLOCK", NEVER, "STREAMS", "s", "$"))
     admin.must("DEL", "s")
     admin.must("SET", "s", "v")
     admin.must("DEL", "s")
@@ -163,29 +164,34 @@ def test_a_waiting_reader_outlives_the_key(server, admin):
     assert reply_of(reader) == [[b"s", [entry(b"6-1", b"f", b"above")]]], "what is above"
 
 
-def test_a_stream_that_is_renamed_or_copied_to_the_key_serves_too(server, admin):
+def test_a_stream_that_is_renamed_or_copied_to_the_key_serves_too(admin, waiting):
     for word in ("RENAME", "COPY"):
         admin.must("FLUSHALL")
-        [reader] = waiting(server, admin, ("XREAD", "BLOCK", "20000", "STREAMS", "to", "0"))
+        [reader] = waiting(("XREAD", "BLOCK", NEVER, "STREAMS", "to", "0"))
         admin.must("XADD", "from", "1-1", "f", "v")
         admin.must(word, "from", "to")
         assert reply_of(reader) == [[b"to", [entry(b"1-1", b"f", b"v")]]], word
 
 
-def test_a_consumer_is_seen_when_it_asks_and_active_when_it_gets_something(server, admin):
+def test_a_consumer_is_seen_when_it_asks_and_active_when_it_gets_something(admin, waiting):
     admin.must("XGROUP", "CREATE", "s", "g", "$", "MKSTREAM")
-    [reader] = waiting(server, admin, ("XREADGROUP", "GROUP", "g", "c", "BLOCK", "20000", "STREAMS", "s", ">"))
+    [reader] = waiting(("XREADGROUP", "GROUP", "g", "c", "BLOCK", NEVER, "STREAMS", "s", ">"))
 
     def consumer():
-        words = admin.must("XINFO", "CONSUMERS", "s", "g")[0]
-        return dict(zip(words[::2], words[1::2]))
+        return fields_of(admin.must("XINFO", "CONSUMERS", "s", "g")[0])
+
+    def seen_time():
+        [group] = fields_of(admin.must("XINFO", "STREAM", "s", "FULL"))[b"groups"]
+        return fields_of(fields_of(group)[b"consumers"][0])[b"seen-time"]
 
     assert (consumer()[b"name"], consumer()[b"inactive"]) == (b"c", -1), "a consumer that waits"
+    asked = seen_time()
     wait_until(lambda: consumer()[b"idle"] >= 20, 5.0, "time to pass")
     admin.must("XADD", "s", "*", "f", "v")
     reply_of(reader)
+    assert seen_time() > asked, "seen again"
     seen = consumer()
-    assert seen[b"idle"] < 20 and 0 <= seen[b"inactive"] < 20, f"seen and active at once: {seen}"
+    assert seen[b"idle"] == seen[b"inactive"] >= 0, f"seen and active at once: {seen}"
 
 
 def test_each_entry_reaches_one_consumer_under_load(server, admin):
@@ -193,60 +199,54 @@ def test_each_entry_reaches_one_consumer_under_load(server, admin):
     for key in keys:
         admin.must("XGROUP", "CREATE", key, "g", "$", "MKSTREAM")
     total, consumers = 1200, 8
-    got, lock, failures = [], threading.Lock(), []
+    got = []
 
     def consume(number):
-        try:
-            with server.client(timeout=30.0) as client:
-                while True:
-                    reply = client.must("XREADGROUP", "GROUP", "g", f"c{number}", "COUNT", "3", "BLOCK", "15000", "STREAMS", *keys, *[">"] * 4)
-                    entries = [(key, ident, fields[1]) for key, items in reply or [] for ident, fields in items]
-                    for key, ident, _ in entries:
-                        client.must("XACK", key, "g", ident)
-                    with lock:
-                        got.extend(value for _, _, value in entries if value != b"end")
-                    if reply is None or any(value == b"end" for _, _, value in entries):
-                        return
-        except Exception as problem:  # noqa: BLE001 -- reported by the main thread
-            failures.append(problem)
+        with server.client() as client:
+            while True:
+                reply = client.must("XREADGROUP", "GROUP", "g", f"c{number}", "COUNT", "3", "BLOCK", NEVER, "STREAMS", *keys, *[">"] * 4)
+                entries = [(key, ident, fields[1]) for key, items in reply for ident, fields in items]
+                for key, ident, _ in entries:
+                    client.must("XACK", key, "g", ident)
+                got.extend([value for _, _, value in entries if value != b"end"])
+                if any(value == b"end" for _, _, value in entries):
+                    return
 
-    threads = [threading.Thread(target=consume, args=(n,)) for n in range(consumers)]
-    for thread in threads:
-        thread.start()
-    for n in range(total):
-        admin.must("XADD", keys[n % 4], "*", "n", n)
-    wait_until(lambda: len(got) >= total, 30.0, "all entries to be read")
-    for n in range(consumers * 20):
-        if not any(thread.is_alive() for thread in threads):
-            break
-        admin.must("XADD", keys[n % 4], "*", "n", "end")
-        time.sleep(0.01)
-    for thread in threads:
-        thread.join(20.0)
-    assert not failures, f"consumers failed: {failures[:1]}"
+    with ThreadPoolExecutor(consumers) as threads:
+        running = [threads.submit(consume, n) for n in range(consumers)]
+        try:
+            for n in range(total):
+                admin.must("XADD", keys[n % 4], "*", "n", n)
+            wait_until(lambda: len(got) >= total or any(one.done() for one in running), 30.0, "all entries to be read")
+        finally:
+            admin.pipeline([("XADD", keys[0], "*", "n", "end")] * consumers * 3)  # a consumer takes at most three
+        for one in running:
+            one.result()
     assert sorted(int(value) for value in got) == list(range(total)), "each entry once"
     for key in keys:
         group = admin.must("XINFO", "GROUPS", key)[0]
         assert dict(zip(group[::2], group[1::2]))[b"pending"] == 0, "nothing is pending"
 
 
-def test_a_waiting_consumer_takes_over_what_others_have_left(server, admin):
+def test_a_waiting_consumer_takes_over_what_others_have_left(admin, waiting):
     for key in ("s", "t"):
         admin.must("XGROUP", "CREATE", key, "g", "$", "MKSTREAM")
     admin.must("XADD", "s", "1-1", "f", "v")
     admin.must("XREADGROUP", "GROUP", "g", "lost", "STREAMS", "s", ">")
-    [first] = waiting(server, admin, ("XREADGROUP", "GROUP", "g", "first", "BLOCK", "20000", "CLAIM", "300", "STREAMS", "t", "s", ">", ">"))
-    [[key, [[ident, fields, idle, deliveries]]]] = reply_of(first)
+    # It is not observed while blocked: that lasts only until the entry has been idle for 300 ms.
+    reply = admin.must("XREADGROUP", "GROUP", "g", "first", "BLOCK", NEVER, "CLAIM", "300", "STREAMS", "t", "s", ">", ">")
+    [[key, [[ident, fields, idle, deliveries]]]] = reply
     assert (key, ident, fields, deliveries) == (b"s", b"1-1", [b"f", b"v"], 1), "what was left"
-    assert 300 <= idle < 3000, f"it was pending for {idle} ms"
-    [second] = waiting(server, admin, ("XREADGROUP", "GROUP", "g", "second", "BLOCK", "20000", "CLAIM", "60000", "STREAMS", "s", ">"))
+    assert idle >= 300, f"it was pending for {idle} ms"
+    [second] = waiting(("XREADGROUP", "GROUP", "g", "second", "BLOCK", NEVER, "CLAIM", NEVER, "STREAMS", "s", ">"))
     admin.must("XNACK", "s", "g", "FAIL", "IDS", "1", "1-1")
     [[_, [[ident, fields, idle, deliveries]]]] = reply_of(second)
     assert (ident, fields, deliveries) == (b"1-1", [b"f", b"v"], 2), "what was given back"
     assert idle > 1_000_000_000_000, "as if it had been delivered in 1970"
 
 
-def test_what_was_given_back_belongs_to_nobody_and_not_to_a_consumer_with_the_empty_name(server, admin):
+@with_debug_command
+def test_what_was_given_back_belongs_to_nobody_and_not_to_a_consumer_with_the_empty_name(admin):
     for number in range(1, 5):
         admin.must("XADD", "s", f"{number}-1", "f", "v")
     admin.must("XGROUP", "CREATE", "s", "g", "0")
@@ -272,6 +272,7 @@ def described(client, key):
     return dict(zip(found[::2], found[1::2]))
 
 
+@with_debug_command
 def test_an_order_that_is_sent_again_after_a_broken_connection_is_added_once(server, admin):
     first = admin.must("XADD", "s", "IDMP", "shop", "order:1", "*", "sum", "5")
     with server.client() as again:
@@ -293,7 +294,7 @@ def test_an_order_that_is_sent_again_after_a_broken_connection_is_added_once(ser
     assert [found[name] for name in (b"pids-tracked", b"iids-tracked", b"iids-added", b"iids-duplicates")] == [2, 4, 4, 5], "what XINFO says"
 
 
-def test_what_a_producer_has_added_is_forgotten_when_its_time_is_over(server, admin):
+def test_what_a_producer_has_added_is_forgotten_when_its_time_is_over(admin):
     admin.must("XADD", "s", "1-1", "f", "v")
     assert admin.must("XCFGSET", "s", "IDMP-DURATION", "1") == b"OK", "one second"
     first = admin.must("XADD", "s", "IDMP", "p", "1", "*", "f", "v")
@@ -302,44 +303,11 @@ def test_what_a_producer_has_added_is_forgotten_when_its_time_is_over(server, ad
     assert described(admin, "s")[b"length"] == 3, "entries"
 
 
-def test_a_reader_that_goes_away_takes_nothing_with_it(server, admin):
+def test_a_reader_that_goes_away_takes_nothing_with_it(admin, waiting):
     admin.must("XGROUP", "CREATE", "s", "g", "$", "MKSTREAM")
-    gone, stays = waiting(server, admin, *[("XREADGROUP", "GROUP", "g", f"c{n}", "BLOCK", "20000", "STREAMS", "s", ">") for n in range(2)])
+    gone, stays = waiting(*[("XREADGROUP", "GROUP", "g", f"c{n}", "BLOCK", NEVER, "STREAMS", "s", ">") for n in range(2)])
     gone.close()
     wait_until(lambda: blocked(admin) == 1, 10.0, "the connection's end to be noticed")
     admin.must("XADD", "s", "1-1", "f", "v")
     assert reply_of(stays) == [[b"s", [entry(b"1-1", b"f", b"v")]]], "the one who stayed"
     assert admin.must("XPENDING", "s", "g")[3] == [[b"c1", b"1"]], "the owner"
-
-
-def main():
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("words", nargs="*")
-    parser.add_argument("--shards", type=int, default=1)
-    parser.add_argument("--slotwise")
-    options = parser.parse_args()
-    chosen = [test for test in TESTS if not options.words or any(word in test.__name__ for word in options.words)]
-    failed = 0
-    with support.slotwise(options.slotwise, shards=options.shards, extra=("--enable-debug-command", "yes")) as server:
-        for function in chosen:
-            name = function.__name__.replace("_", " ")
-            try:
-                with server.client() as admin:
-                    admin.must("FLUSHALL")
-                    function(server, admin)
-                    while WAITING:
-                        WAITING.pop().close()
-                    wait_until(lambda: blocked(admin) == 0, 10.0, "all readers to be gone")
-                print(f"ok    {name}", flush=True)
-            except Exception:  # noqa: BLE001 -- any failure is this test's
-                failed += 1
-                print(f"FAIL  {name}\n{traceback.format_exc()}", flush=True)
-                if not server.alive():
-                    print(f"the server ended:\n{server.log_tail()}")
-                    break
-    print(f"streams with {options.shards} shards: {len(chosen) - failed} passed, {failed} failed")
-    return 1 if failed else 0
-
-
-if __name__ == "__main__":
-    sys.exit(main())

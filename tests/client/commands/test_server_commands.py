@@ -1,16 +1,14 @@
-"""Do connection, transaction and server commands answer byte for byte as redis-server does, errors above all?
+"""Connection, transaction and server commands reply byte for byte as redis-server does, errors above all.
 
 Each line below is sent to both servers, in RESP2 and in RESP3, on one connection each, in order. Lines whose answer
 is a matter of the server itself (addresses, times, sizes) are compared by their shape: numbers and texts are left out.
-
-    tests/run.py server_commands [--slotwise PATH] [--redis PATH] [--shards N]
 """
 
-import argparse
 import shlex
-import sys
 
-from support import default_slotwise, redis, slotwise
+import pytest
+
+pytestmark = pytest.mark.shards(1, 2)
 
 # Answers equal to the byte.
 EQUAL = """
@@ -250,60 +248,48 @@ def ask(client, line):
     return client.read()
 
 
-def compare(ours, theirs):
+@pytest.fixture(params=[2, 3], ids=["resp2", "resp3"])
+def both(servers, request):
+    """A connection to Slotwise and one to Redis."""
+    # The slow log is off because SLOWLOG LEN would count a SLOWLOG RESET that happened to be slow.
+    settings = ("--enable-debug-command", "yes", "--slowlog-log-slower-than", "-1")
+    other, one = servers.redis7(*settings).start(), servers.slotwise(*settings).start()
+    with one.client(request.param) as ours, other.client(request.param) as theirs:
+        yield ours, theirs
+
+
+def test_replies_equal_those_of_redis(both):
+    ours, theirs = both
     found = []
     for line in EQUAL.strip().splitlines() + LAST:
         mine, reference = ask(ours, line), ask(theirs, line)
         if mine[1] != reference[1]:
-            found.append(f"RESP{ours.resp} {line}:\n  ours   {mine[1][:500]!r}\n  theirs {reference[1][:500]!r}")
-    return found
+            found.append(f"{line}:\n  ours   {mine[1][:500]!r}\n  theirs {reference[1][:500]!r}")
+    assert not found, "\n".join(found)
 
 
-def compare_shapes(ours, theirs):
+def test_replies_about_the_server_itself_have_the_shape_of_those_of_redis(both):
+    ours, theirs = both
     found = []
     ours.call("SET", "k", "v"), theirs.call("SET", "k", "v")
     for line in ALIKE.strip().splitlines():
         mine, reference = ask(ours, line), ask(theirs, line)
         if shape(mine[0]) != shape(reference[0]):
-            found.append(f"RESP{ours.resp} {line}:\n  ours   {mine[1][:500]!r}\n  theirs {reference[1][:500]!r}")
-    return found
+            found.append(f"{line}:\n  ours   {mine[1][:500]!r}\n  theirs {reference[1][:500]!r}")
+    assert not found, "\n".join(found)
 
 
-def fields_missing(ours, theirs):
-    """Fields of INFO that the reference has and we have not; those of its build say nothing of ours."""
+def test_info_has_every_field_that_redis_has(servers, client):
+    """Except those of its build, which say nothing of ours."""
     of_its_build = {"redis_build_id", "monotonic_clock", "gcc_version"}
 
-    def fields(client):
-        lines = client.must("INFO", "everything").decode().splitlines()
+    def fields(connection):
+        connection.pipeline([("SET", "k", "v"), ("SELECT", "2"), ("SET", "k", "v")])
+        lines = connection.must("INFO", "everything").decode().splitlines()
         return {line.split(":")[0] for line in lines if ":" in line}
 
-    missing = fields(theirs) - fields(ours) - of_its_build
+    with servers.redis7() as other, other.client() as theirs:
+        missing = fields(theirs) - fields(client) - of_its_build
     # What was counted differs, and so do the commands and errors that have a line.
     counted = ("cmdstat_", "errorstat_", "latency_percentiles_")
-    return [f"INFO has no field {name}" for name in sorted(missing) if not name.startswith(counted)]
-
-
-def main():
-    parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
-    parser.add_argument("--slotwise", default=default_slotwise(), help="path of the server under test")
-    parser.add_argument("--redis", default="redis-server", help="path of the reference")
-    parser.add_argument("--shards", type=int, default=2, help="shards of the server under test")
-    options = parser.parse_args()
-    debug = ("--enable-debug-command", "yes")
-    found = []
-    with slotwise(options.slotwise, shards=options.shards, extra=debug) as one, redis(options.redis, extra=debug) as other:
-        for resp in (2, 3):
-            with one.client(resp) as ours, other.client(resp) as theirs:
-                found += compare(ours, theirs)
-            with one.client(resp) as ours, other.client(resp) as theirs:
-                found += compare_shapes(ours, theirs)
-        with one.client() as ours, other.client() as theirs:
-            found += fields_missing(ours, theirs)
-    for line in found:
-        print(line)
-    print(f"{len(EQUAL.strip().splitlines()) + len(ALIKE.strip().splitlines())} lines compared, {len(found)} differences")
-    return 1 if found else 0
-
-
-if __name__ == "__main__":
-    sys.exit(main())
+    assert [name for name in sorted(missing) if not name.startswith(counted)] == []

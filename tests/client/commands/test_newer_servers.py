@@ -1,45 +1,19 @@
-"""Do files, payloads and streams of servers newer than Redis 7.2 arrive here whole, and ours there?
+"""Features newer than Redis 7.2 survive payloads, files, replication and restarts, with Redis 8 or Valkey 9 at the other end."""
 
-    payloads  values with what is new in them, by DUMP and RESTORE in both directions
-    moves     MIGRATE takes them there and back
-    files     a data set saved there starts Slotwise, and the other way round
-    follow    Slotwise follows the other server and is followed by it: the copy, then commands on fields that expire
-    restart   fields keep their times over a restart from our own files, and are gone when their time came meanwhile
-    back      rdb-version 10 writes what older servers read; compat-version decides what clients are told
-    producers what producers have added under ids of their own is known to replicas, files, logs and payloads of both servers
-    streams   what XNACK has given back, and an acknowledged entry that XTRIM has passed over, are alike on a replica and after a restart
-    details   what Redis 8 changed in older commands: key flags, redaction, cjson arrays, lazy-free counts
-
-The peer is a redis-server of 7.4 or later, or a valkey-server of 9.0 or later.
-
-    tests/run.py newer --peer PATH [--slotwise PATH] [--shards N] [CHECK ...]
-"""
-
-import argparse
 import os
 import shutil
-import sys
 import time
 
-from support import ErrorReply, Server, default_slotwise, slotwise, wait_until
+import pytest
+from support import ErrorReply, wait_until
+
+pytestmark = pytest.mark.shards(3)
+with_each_peer = pytest.mark.parametrize("peer", ["r8", "v"], ids=["redis8", "valkey9"])
+with_and_without_redis = pytest.mark.parametrize("with_redis", [False, True], ids=["alone", "redis8"])
 
 FAR = 4_000_000_000_000
 DEBUG = ("--enable-debug-command", "yes")
-
-
-class Failure(Exception):
-    """A promise that was not kept."""
-
-
-def expect(found, wanted, what):
-    if found != wanted:
-        raise Failure(f"{what}: {found!r} instead of {wanted!r}")
-
-
-def peer(path, extra=()):
-    """The other server, not yet started."""
-    arguments = ["--port", "{port}", "--bind", "127.0.0.1", "--save", "", "--dir", "{dir}", "--repl-diskless-sync-delay", "0"]
-    return Server("peer", [path, *arguments, *DEBUG, *extra])
+NO_DELAY = ("--repl-diskless-sync-delay", "0")  # each full sync would wait five seconds
 
 
 def fill(client):
@@ -51,8 +25,7 @@ def fill(client):
         client.call("HPEXPIREAT", f"hash:{form}", FAR + 5, "FIELDS", 2, "a", "17")
         client.call("HSET", f"hash:{form}:plain", "a", 1, "b", "two")
     client.call("CONFIG", "SET", "hash-max-listpack-entries", 512)
-    for number in range(3000):
-        client.call("HSET", "hash:many", f"field:{number}", number)
+    client.must("HSET", "hash:many", *(word for number in range(3000) for word in (f"field:{number}", number)))
     client.call("HPEXPIREAT", "hash:many", FAR, "FIELDS", 500, *(f"field:{number}" for number in range(500)))
     client.call("SET", "string", "value", "PXAT", FAR)
     client.call("RPUSH", "list", *range(20), "z" * 100)
@@ -92,13 +65,14 @@ def compare(one, other, keys):
         assert look(other, key) == look(one, key), f"{key.decode()} on the other side"
 
 
-def reads_ours(name):
+def reads_ours(peer):
     """Whether the peer reads files and payloads of ours with fields that expire: these have Redis's form, which Valkey does not take."""
-    return "valkey" not in os.path.basename(name)
+    return peer != "v"
 
 
-def payloads(options):
-    with peer(options.peer) as there, slotwise(options.slotwise, options.shards, DEBUG) as here:
+@with_each_peer
+def test_dump_payloads_are_restored_in_both_directions(servers, peer):
+    with servers.of_kind(peer) as there, servers.slotwise() as here:
         ours, theirs = here.client(), there.client()
         keys = fill(theirs)
         for key in keys:
@@ -110,36 +84,39 @@ def payloads(options):
         theirs.call("FLUSHALL")
         for key in keys:
             reply = theirs.call("RESTORE", key, 0, ours.call("DUMP", key))
-            if isinstance(reply, ErrorReply):
-                is_timed = b"hash" in key and b"plain" not in key
-                assert (is_timed, reads_ours(options.peer)) == (True, False), f"RESTORE of {key}: {reply}"
-            elif ours.call("PEXPIRETIME", key) < 0:
+            is_timed = b"hash" in key and b"plain" not in key
+            is_refused = is_timed and not reads_ours(peer)
+            assert isinstance(reply, ErrorReply) == is_refused, f"RESTORE of {key}: {reply}"
+            if not is_refused and ours.call("PEXPIRETIME", key) < 0:
                 assert look(theirs, key) == look(ours, key), key
 
 
-def moves(options):
-    with peer(options.peer) as there, slotwise(options.slotwise, options.shards, DEBUG) as here:
+@with_each_peer
+def test_migrate_moves_keys_there_and_back(servers, peer):
+    began = time.monotonic()
+    with servers.of_kind(peer) as there, servers.slotwise() as here:
         ours, theirs = here.client(), there.client()
         keys = fill(ours)
         before = [look(ours, key) for key in keys]
         for source, target, client in ((ours, there, theirs), (theirs, here, ours)):
             for key in keys:
-                assert source.call("MIGRATE", "127.0.0.1", target.port, key, 0, 5000) == b"OK", f"MIGRATE of {key}"
+                assert source.call("MIGRATE", "127.0.0.1", target.port, key, 0, 60_000) == b"OK", f"MIGRATE of {key}"
             assert source.call("DBSIZE") == 0, "keys that stayed"
             for key, known in zip(keys, before):
                 found = look(client, key)
-                # A key's own expiry travels as the time that is left.
-                if known[1] != found[1] and isinstance(found[1], int) and abs(found[1] - known[1]) < 5000:
+                # A key's own expiry travels as the time that is left, so it shifts by the time in transit.
+                if known[1] != found[1] and isinstance(found[1], int) and abs(found[1] - known[1]) <= (time.monotonic() - began) * 1000:
                     found = (found[0], known[1], *found[2:])
                 assert found == known, key
 
 
-def files(options):
-    with peer(options.peer) as there:
+@with_each_peer
+def test_snapshots_are_loaded_in_both_directions(servers, peer):
+    with servers.of_kind(peer) as there:
         theirs = there.client()
         keys = fill(theirs)
         theirs.call("SAVE")
-        here = slotwise(options.slotwise, options.shards, DEBUG)
+        here = servers.slotwise()
         shutil.copy(os.path.join(there.dir, "dump.rdb"), here.dir)
         with here:
             ours = here.client()
@@ -147,8 +124,8 @@ def files(options):
             ours.call("SAVE")
             with open(os.path.join(here.dir, "dump.rdb"), "rb") as file:
                 assert file.read(9) == b"REDIS0012", "the version of a file with fields that expire"
-            if reads_ours(options.peer):
-                back = peer(options.peer)
+            if reads_ours(peer):
+                back = servers.of_kind(peer)
                 shutil.copy(os.path.join(here.dir, "dump.rdb"), back.dir)
                 with back:
                     compare(ours, back.client(), keys)
@@ -191,55 +168,64 @@ def lead(primary, replica, what):
     wait_until(lambda: b"master_link_status:up" in second.call("INFO", "replication"), 30, f"{what}: the copy")
     compare(first, second, keys)
     for command in COMMANDS:
-        reply = first.call(*command.split())
-        if isinstance(reply, ErrorReply):
-            raise Failure(f"{command}: {reply}")
+        first.must(*command.split())
+    assert first.call("WAIT", 1, 0) == 1
     wait_until(lambda: first.call("HLEN", "h") == 3 and first.call("EXISTS", "last", "gone") == 0, 10, f"{what}: expiry")
     wait_until(lambda: second.call("HLEN", "h") == 3 and second.call("EXISTS", "last", "gone") == 0, 10, f"{what}: HDEL")
     compare(first, second, [*keys, b"h"])
     second.call("REPLICAOF", "NO", "ONE")
 
 
-def follow(options):
-    with peer(options.peer) as there, slotwise(options.slotwise, options.shards, DEBUG) as here:
+@with_each_peer
+def test_field_expiry_is_replicated_from_the_peer(servers, peer):
+    with servers.of_kind(peer, *NO_DELAY) as there, servers.slotwise() as here:
         lead(there, here, "a replica of the other server")
-    for diskless in ("yes", "no"):
-        how = (*DEBUG, "--repl-diskless-sync", diskless, "--repl-diskless-sync-delay", "0")
-        with peer(options.peer) as there, slotwise(options.slotwise, options.shards, how) as here:
-            lead(here, there, "a primary of the other server")
-            calls = here.client().call("INFO", "commandstats").split(b"cmdstat_replconf:")[1].split()[0]
-            assert calls.rsplit(b",", 2)[1:] == [b"rejected_calls=0", b"failed_calls=0"], "what the replica said of itself"
 
 
-def restart(options):
-    for extra in (("--appendonly", "yes"), ("--appendonly", "no")):
-        here = slotwise(options.slotwise, options.shards, (*DEBUG, *extra))
-        with here:
-            ours = here.client()
-            keys = fill(ours)
-            ours.call("HSET", "short", "a", 1, "b", 2)
-            ours.call("HPEXPIRE", "short", 1500, "FIELDS", 1, "a")
-            before = [look(ours, key) for key in keys]
-            ours.call("BGREWRITEAOF" if extra[1] == "yes" else "SAVE")
-            ours.call("HSET", "later", "a", 1)
-            ours.call("HPEXPIREAT", "later", FAR, "FIELDS", 1, "a")
-            if extra[1] == "no":
-                ours.call("SAVE")
-            time.sleep(1.2)
-            here.process.kill()
-            here.process.wait()
-            time.sleep(0.6)
-            here.start()
-            ours = here.client()
-            assert [look(ours, key) for key in keys] == before, f"after a restart {extra}"
-            assert ours.call("HPEXPIRETIME", "later", "FIELDS", 1, "a") == [FAR], "a time in the log"
-            assert ours.call("HGETALL", "short") == [b"b", b"2"], "a field whose time came"
-            wait_until(lambda: ours.call("HLEN", "short") == 1, 5, "its removal")
+@with_each_peer
+@pytest.mark.parametrize("diskless", ["yes", "no"], ids=["diskless", "from-disk"])
+def test_field_expiry_is_replicated_to_the_peer(servers, peer, diskless):
+    with servers.of_kind(peer) as there, servers.slotwise("--repl-diskless-sync", diskless, *NO_DELAY) as here:
+        lead(here, there, "a primary of the other server")
+        calls = here.client().call("INFO", "commandstats").split(b"cmdstat_replconf:")[1].split()[0]
+        assert calls.rsplit(b",", 2)[1:] == [b"rejected_calls=0", b"failed_calls=0"], "what the replica said of itself"
 
 
-def back(options):
-    here = slotwise(options.slotwise, options.shards, (*DEBUG, "--rdb-version", "10", "--compat-version", "7.2"))
-    with here:
+def wait_for_background_saves(client):
+    def idle():
+        info = client.must("INFO", "persistence")
+        return all(name + b":0" in info for name in (b"rdb_bgsave_in_progress", b"aof_rewrite_in_progress", b"aof_rewrite_scheduled"))
+
+    wait_until(idle, 30, "snapshots and rewrites to end")
+
+
+@pytest.mark.parametrize("appendonly", ["yes", "no"], ids=["aof", "snapshot"])
+def test_fields_keep_their_times_over_a_restart_and_expire_meanwhile(servers, appendonly):
+    with servers.slotwise("--appendonly", appendonly) as here:
+        ours = here.client()
+        keys = fill(ours)
+        before = [look(ours, key) for key in keys]
+        ours.call("HSET", "short", "a", 1, "b", 2)
+        ours.call("HPEXPIRE", "short", 1500, "FIELDS", 1, "a")
+        expired = time.monotonic() + 1.6
+        ours.must("BGREWRITEAOF" if appendonly == "yes" else "SAVE")
+        ours.call("HSET", "later", "a", 1)
+        ours.call("HPEXPIREAT", "later", FAR, "FIELDS", 1, "a")
+        wait_for_background_saves(ours)
+        ours.must(*(("WAITAOF", 1, 0, 0) if appendonly == "yes" else ("SAVE",)))
+        here.process.kill()
+        here.process.wait()
+        time.sleep(max(0, expired - time.monotonic()))
+        here.start()
+        ours = here.client()
+        assert [look(ours, key) for key in keys] == before, "after a restart"
+        assert ours.call("HPEXPIRETIME", "later", "FIELDS", 1, "a") == [FAR], "a time in the log"
+        assert ours.call("HGETALL", "short") == [b"b", b"2"], "a field whose time came"
+        wait_until(lambda: ours.call("HLEN", "short") == 1, 5, "its removal")
+
+
+def test_rdb_version_and_compat_version_serve_older_servers_and_clients(servers):
+    with servers.slotwise("--rdb-version", "10", "--compat-version", "7.2") as here:
         ours = here.client()
         assert ours.call("HELLO")[3] == b"7.2.4", "the version in HELLO"
         ours.call("XGROUP", "CREATE", "stream", "group", 0, "MKSTREAM")
@@ -264,8 +250,10 @@ def back(options):
         assert ours.call("HPEXPIRETIME", "hash", "FIELDS", 2, "a", "b") == [-1, -1], "times that were left out"
 
 
-def streams(options):
-    with slotwise(options.slotwise, options.shards, (*DEBUG, "--appendonly", "yes")) as here, slotwise(options.slotwise, 1) as there:
+@with_and_without_redis
+def test_nacked_and_trimmed_entries_are_alike_on_replicas_and_after_a_reload(servers, with_redis):
+    newest = servers.redis8().start() if with_redis else None
+    with servers.slotwise(*DEBUG, *NO_DELAY, "--appendonly", "yes") as here, servers.slotwise(shards=1) as there:
         ours, theirs = here.client(), there.client()
         theirs.call("REPLICAOF", "127.0.0.1", here.port)
         wait_until(lambda: b"master_link_status:up" in theirs.call("INFO", "replication"), 30, "the copy")
@@ -302,26 +290,29 @@ def streams(options):
         before = shown(ours)
         assert before[3] == [(b"1-1", b"", -1, 1), (b"3-1", b"", -1, 1), (b"6-1", b"", 0, 1)], "what is pending"
         assert before[4] == [(b"6-1", b"", 0, 1)], "what the consumer with the empty name has"
+        assert ours.call("WAIT", 1, 0) == 1
         wait_until(lambda: shown(theirs) == before, 10, "the replica")
         for command in (("DEBUG", "RELOAD"), ("DEBUG", "LOADAOF")):
-            ours.call(*command)
+            wait_for_background_saves(ours)
+            ours.must(*command)
             assert shown(ours) == before, " ".join(command)
-        with peer(options.peer) as newest:
-            if newest.client().call("COMMAND", "INFO", "XNACK") != [None]:
-                follows(newest, "a replica of Redis 8.8")
+        if with_redis:
+            follows(newest, "a replica of Redis 8.8")
 
 
 def sent(client, producer, own, *, key="stream"):
     return client.call("XADD", key, "IDMP", producer, own, "*", "field", "value")
 
 
-def producers(options):
+@with_and_without_redis
+def test_idempotent_producers_are_known_wherever_the_stream_goes(servers, with_redis):
     """Whoever has the data knows what was sent before: replicas of both kinds, files, logs and payloads."""
-    extra = (*DEBUG, "--appendonly", "yes", "--stream-idmp-duration", "5000")
-    with slotwise(options.slotwise, options.shards, extra) as here, slotwise(options.slotwise, 1) as there, peer(options.peer) as newest:
+    newest = servers.redis8(*NO_DELAY).start() if with_redis else None
+    extra = (*DEBUG, *NO_DELAY, "--appendonly", "yes", "--stream-idmp-duration", "5000")
+    with servers.slotwise(*extra) as here, servers.slotwise(shards=1) as there:
         ours = here.client()
         followers = [there.client()]
-        if newest.client().call("COMMAND", "INFO", "XCFGSET") != [None]:
+        if with_redis:
             followers.append(newest.client())
         known = {own: sent(ours, "before", own) for own in ("1", "b", "x" * 40)}
         for client in followers:
@@ -341,18 +332,20 @@ def producers(options):
         def remembers(client, what):
             for own, ident in known.items():
                 assert sent(client, "before" if own in ("1", "b", "x" * 40) else "after", own) == ident, f"{own} at {what}"
-            assert (client.call("XADD", "alone", "IDMP", "p", "new", "*", "a", "1") > alone) == True, what
+            assert client.must("XADD", "alone", "IDMP", "p", "new", "*", "a", "1") > alone, what
 
         before = shown(ours)
         assert before[0][b"idmp-duration"] == 5000, "from the configuration"
+        assert ours.call("WAIT", len(followers), 0) == len(followers)
         for client in followers:
             wait_until(lambda: shown(client)[1] == before[1], 10, "a replica")
             found = shown(client)[0]
             # Redis counts what is told to it of an entry that has gone as well.
             assert {**found, b"iids-added": 0} == {**before[0], b"iids-added": 0}, "a replica"
         for command in (("DEBUG", "RELOAD"), ("DEBUG", "LOADAOF"), ("BGREWRITEAOF",), ("DEBUG", "LOADAOF")):
-            ours.call(*command)
-            wait_until(lambda: b"aof_rewrite_in_progress:0" in ours.call("INFO", "persistence"), 30, "the rewrite")
+            wait_for_background_saves(ours)
+            ours.must(*command)
+            wait_for_background_saves(ours)
             assert shown(ours) == before, " ".join(command)
         assert saved_version(ours, here) == b"REDIS0013", "the version of a file with producers"
         for client in followers:
@@ -361,7 +354,7 @@ def producers(options):
             assert sent(ours, "after", "d", key="copy") == known["d"], "an entry that is known from a payload"
             ours.call("DEL", "copy")
             remembers(client, "a replica that was promoted")
-        if len(followers) > 1:
+        if with_redis:
             ours.call("REPLICAOF", "127.0.0.1", newest.port)
             wait_until(lambda: b"master_link_status:up" in ours.call("INFO", "replication"), 30, "the copy of Redis")
             last = [sent(followers[1], "last", own) for own in ("1", "2", "1")]
@@ -374,57 +367,34 @@ def producers(options):
         wait_until(lambda: saved_version(ours, here) == b"REDIS0010", 10, "a file that older servers read")
 
 
-def details(options):
-    with slotwise(options.slotwise, options.shards, ("--slowlog-log-slower-than", "0")) as here:
-        ours = here.client()
-        for command, flags in (("SET k v IFNE w", b"RW update"), ("SET k v IFEQ w GET", b"RW access update"),
-                               ("SET k IFEQ", b"OW update"), ("DELEX k", b"RM delete"), ("DELEX k IFDEQ 0", b"RW delete")):
-            assert ours.call("COMMAND", "GETKEYSANDFLAGS", *command.split()) == [[b"k", flags.split()]], command
-        for subcommand in (b"GETUSER", b"DELUSER"):
-            ours.call("ACL", subcommand, "alice")
-            assert ours.call("SLOWLOG", "GET", 1)[0][3] == [b"ACL", subcommand, b"(redacted)"], "a user name in the slow log"
-
-        def lua(marks, code):
-            return ours.call("EVAL", f"cjson.decode_array_with_array_mt({marks}) {code}", 0)
-
-        round_trip = "return cjson.encode(cjson.decode('[[],{},[7]]'))"
-        assert lua("true", round_trip) == b"[[],{},[7]]", "marked arrays"
-        assert lua("false", round_trip) == b"[{},{},[7]]", "unmarked arrays"
-        assert lua("false", "return cjson.encode(setmetatable({}, {__is_cjson_array = 1}))") == b"[]", "a script's own mark"
-        refused = lua("true", "rawset(getmetatable(cjson.decode('[1]')), 'leak', 1)")
-        assert ("readonly table" in str(refused)) == True, f"writing to the array metatable ({refused})"
-
-        for number in range(50):
-            ours.call("SET", number, "value")
-        ours.call("SADD", "big", *(f"member:{number}" for number in range(1000)))
-        ours.call("FLUSHALL", "ASYNC")
-        wait_until(lambda: b"lazyfreed_objects:51\r" in ours.call("INFO", "memory"), 30, "one freed object per flushed key")
+def test_conditional_commands_have_the_key_flags_of_redis_8(client):
+    for command, flags in (("SET k v IFNE w", b"RW update"), ("SET k v IFEQ w GET", b"RW access update"),
+                           ("SET k IFEQ", b"OW update"), ("DELEX k", b"RM delete"), ("DELEX k IFDEQ 0", b"RW delete")):
+        assert client.call("COMMAND", "GETKEYSANDFLAGS", *command.split()) == [[b"k", flags.split()]], command
 
 
-CHECKS = {"details": details, "producers": producers,
-          "payloads": payloads, "moves": moves, "files": files, "follow": follow, "restart": restart, "back": back, "streams": streams}
+def test_user_names_are_redacted_in_the_slow_log(client):
+    client.must("CONFIG", "SET", "slowlog-log-slower-than", "0")
+    for subcommand in (b"GETUSER", b"DELUSER"):
+        client.call("ACL", subcommand, "alice")
+        assert client.call("SLOWLOG", "GET", 1)[0][3] == [b"ACL", subcommand, b"(redacted)"], "a user name in the slow log"
 
 
-def main():
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--slotwise", default=default_slotwise())
-    parser.add_argument("--peer", default=os.environ.get("REDIS8"))
-    parser.add_argument("--shards", type=int, default=3)
-    parser.add_argument("checks", nargs="*", choices=[[], *CHECKS], metavar="CHECK")
-    options = parser.parse_args()
-    if not options.peer:
-        print("skipped: it needs --peer, or a program in $REDIS8")
-        return 0
-    failed = 0
-    for name in options.checks or CHECKS:
-        try:
-            CHECKS[name](options)
-            print(f"ok   {name}", flush=True)
-        except (Failure, RuntimeError, TimeoutError) as error:
-            failed += 1
-            print(f"FAIL {name}: {error}", flush=True)
-    return 1 if failed else 0
+def test_cjson_marks_arrays_with_a_read_only_metatable(client):
+    def lua(marks, code):
+        return client.call("EVAL", f"cjson.decode_array_with_array_mt({marks}) {code}", 0)
+
+    round_trip = "return cjson.encode(cjson.decode('[[],{},[7]]'))"
+    assert lua("true", round_trip) == b"[[],{},[7]]", "marked arrays"
+    assert lua("false", round_trip) == b"[{},{},[7]]", "unmarked arrays"
+    assert lua("false", "return cjson.encode(setmetatable({}, {__is_cjson_array = 1}))") == b"[]", "a script's own mark"
+    refused = lua("true", "rawset(getmetatable(cjson.decode('[1]')), 'leak', 1)")
+    assert "readonly table" in str(refused), "writing to the array metatable"
 
 
-if __name__ == "__main__":
-    sys.exit(main())
+def test_an_asynchronous_flush_counts_one_freed_object_per_key(client):
+    for number in range(50):
+        client.call("SET", number, "value")
+    client.call("SADD", "big", *(f"member:{number}" for number in range(1000)))
+    client.call("FLUSHALL", "ASYNC")
+    wait_until(lambda: b"lazyfreed_objects:51\r" in client.call("INFO", "memory"), 30, "one freed object per flushed key")

@@ -1,18 +1,15 @@
-"""Does every command that COMMAND LIST names work over a socket, with one shard and with four?
+"""Every command that COMMAND LIST names works over a socket.
 
 Each line below is a request. It goes to Slotwise and, where redis-server has the command, to it as well; the kinds of
 both replies must agree (an error or not, and which type). Afterwards INFO commandstats of Slotwise must count a run of
 each command of COMMAND LIST: whoever adds a command adds a line. What the replies say is compared elsewhere, by the
 differential test above all.
-
-    tests/run.py every_command [--slotwise PATH] [--redis PATH] [--shards 1,4]
 """
 
-import argparse
 import shlex
-import sys
 
-from support import default_slotwise, redis, slotwise
+import pytest
+from support import STOP_SECONDS_MAX
 
 LINES = r"""
 SET s hello
@@ -368,7 +365,7 @@ REPLICAOF NO ONE
 SLAVEOF NO ONE
 FAILOVER ABORT
 REPLCONF capa eof
-MIGRATE 127.0.0.1 1 nosuch 0 1
+MIGRATE 127.0.0.1 {port} nosuch 0 1
 ASKING
 READONLY
 READWRITE
@@ -387,7 +384,7 @@ CLUSTER GETKEYSINSLOT 1 1
 CLUSTER INFO
 CLUSTER KEYSLOT k
 CLUSTER LINKS
-CLUSTER MEET 127.0.0.1 1
+CLUSTER MEET 127.0.0.1 {port}
 CLUSTER MYID
 CLUSTER MYSHARDID
 CLUSTER NODES
@@ -460,23 +457,27 @@ def kind(reply):
 
 def begins_with(client):
     """The first byte of what a replica is sent, blank lines left out: they say only that the server is there."""
-    client.socket.settimeout(15)
-    while not (got := client.socket.recv(1).strip()):
+    while (got := client.socket.recv(1)).isspace():
         pass
+    assert got, "the server closed the connection"
     return got
 
 
-def runs(server, reference, count):
-    """Sends everything; returns complaints."""
+@pytest.mark.shards(1, 4)
+def test_every_command_runs_and_replies_with_the_type_that_redis_does(servers, port):
+    no_delay = ("--repl-diskless-sync-delay", "0")  # SYNC and PSYNC would each wait five seconds
+    reference = servers.redis7(*no_delay).start()
+    server = servers.slotwise("--enable-debug-command", "yes", *no_delay).start()
     found = []
     with server.client() as ours, reference.client() as theirs:
         names, reference_names = known(ours), known(theirs)
         ran = set()
 
         def compare(mine, other, line):
-            words = words_of(line)
+            words = words_of(line.replace("{port}", str(port)))
             name = name_of(words, names)
             if name not in names:
+                found.append(f"{line}: COMMAND does not list it")
                 return
             if name != "config|resetstat":  # it forgets what it has counted; it is asked for at the end
                 mine.send(*words)
@@ -515,30 +516,7 @@ def runs(server, reference, count):
         found += [f"{name} has no line here" for name in sorted(names - ran - ends)]
         found += [f"{name} was not counted as run" for name in sorted((names & ran) - counted - ends)]
         ours.send(*LAST.split())
-        try:
-            found.append(f"{LAST} was answered: {ours.read()[0]!r}")
-        except (ConnectionError, OSError):
-            pass
-        server.process.wait(10)
-    print(f"{count} shards: {len(ran) + 1} commands and subcommands ran, {len(found)} complaints")
-    return found
-
-
-def main():
-    parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
-    parser.add_argument("--slotwise", default=default_slotwise(), help="path of the server under test")
-    parser.add_argument("--redis", default="redis-server", help="path of the reference")
-    parser.add_argument("--shards", default="1,4", help="shard counts, comma-separated")
-    options = parser.parse_args()
-    complaints = []
-    for count in map(int, options.shards.split(",")):
-        extra = ("--enable-debug-command", "yes", "--repl-diskless-sync-delay", "0")
-        with slotwise(options.slotwise, shards=count, extra=extra) as server, redis(options.redis) as reference:
-            complaints += runs(server, reference, count)
-    for line in complaints:
-        print(line)
-    return 1 if complaints else 0
-
-
-if __name__ == "__main__":
-    sys.exit(main())
+        with pytest.raises(ConnectionError):
+            ours.read()
+        server.process.wait(STOP_SECONDS_MAX)
+    assert not found, "\n".join(found)

@@ -1,30 +1,29 @@
 """The same random commands to the server under test and to redis-server, replies compared byte by byte.
 
-usage: differential.py [--seconds N] [--seed N] [--shards N] [--slotwise PATH] [--extra "--directive value"]
-
 Rounds of a few hundred steps, each on empty databases, in RESP2 or RESP3, with encoding thresholds small or as they
 are by default. A step is a pipeline on one of two connections (so WATCH and MULTI meet writes from outside), or one
 of the special checks for commands that answer at random. Only one step is under way at a time, hence both servers see
 the same order. At the end of a round all keys are compared: type, encoding, time to live, content. A mismatch is
-replayed and shortened (prefix, then delta debugging), printed as a history, and the exit status is 1.
+replayed and shortened (prefix, then delta debugging), and reported as a history.
 
-What compares by more than bytes is stated in grammar.py; differences between 7.0 and 7.2 in KNOWN_DIFFERENCES. A reference of
-Redis 8 gets the commands that have come since (grammar_newer.py).
+What compares by more than bytes is stated in grammar/; differences between 7.0 and 7.2 in KNOWN_DIFFERENCES. A reference of
+Redis 8 gets the commands that have come since (grammar/newer.py). $DIFFERENTIAL_ONLY, such as "XADD,XTRIM", limits the commands drawn.
 """
 
-import argparse
 import dataclasses
+import itertools
+import os
 import random
-import sys
 import time
 
 import grammar
+import pytest
+import support
 from grammar import newer as grammar_newer
 from grammar import streams as grammar_streams
-import support
 from support import encode
 
-TTL_TOLERANCE = 3000  # milliseconds, or seconds when the unit is seconds: a stalled machine is no mismatch
+IDLE_RESOLUTION = 5  # seconds: access times come from coarse clocks
 DBS = (0, 1, 2, 15)
 SHRINK_SECONDS_MAX = 30.0
 SMALL = [("hash-max-listpack-entries", 8), ("hash-max-listpack-value", 20), ("set-max-intset-entries", 8),
@@ -72,16 +71,40 @@ RAW_DIFFERENCES = {
     b"hgetex h ex 1 persist fields 1 f\r\n": WORDS_OF_FIELDS,
     b"hsetex h fields 2 f v\r\n": WORDS_OF_FIELDS,
 }
+# The raw input that the reference never answers. It keeps the connection open.
+RAW_UNANSWERED = b"xread block 9223372036854775807 streams a 0\r\n"
 ENCODING_TWINS = {(b"hashtable", b"listpack"), (b"quicklist", b"listpack")}
+# Redis 8 has a name for small hashes with fields that expire, and embeds strings up to another length.
+REDIS_8_TWINS = {(b"listpackex", b"listpack"), (b"raw", b"embstr"), (b"embstr", b"raw")}
 # What may be met beside these in rounds that are not strict (see HINTED).
 HINTED_TWINS = {(b"listpack", b"skiplist"), (b"listpack", b"hashtable"), (b"intset", b"listpack"), (b"intset", b"hashtable"),
                 (b"hashtable", b"intset"), (b"skiplist", b"listpack")}
 # Commands that 7.2 takes with a number of words for which 7.0 has another error: not sent so.
 NEWER_WORDS = {("ZRANK", 3), ("ZREVRANK", 3)}
+# An extra argument would become the timeout of these, and 0 means for ever.
+TIMEOUT_LAST = {"BLPOP", "BRPOP", "BZPOPMIN", "BZPOPMAX"}
+BLOCKING = TIMEOUT_LAST | {"BLMPOP", "BZMPOP", "BLMOVE", "BRPOPLPUSH"}
 
 
 class Mismatch(Exception):
     """The two servers disagree."""
+
+
+class Draw(grammar.Draw):
+    """Draws times to live that are all at least 900 s apart, so that GT and LT do not depend on when a server runs a command."""
+
+    def __init__(self, random, many):
+        super().__init__(random, many)
+        self.used = set()
+
+    def far_seconds(self):
+        while (thousands := self.random.randint(1, 100_000)) in self.used:
+            pass
+        self.used.add(thousands)
+        return b"%d" % (thousands * 1000 + self.random.randrange(100))
+
+    def far_ms(self):
+        return self.far_seconds() + b"%03d" % self.random.randrange(1000)
 
 
 class Pair:
@@ -89,12 +112,14 @@ class Pair:
 
     def __init__(self, tested, reference):
         self.servers = (tested, reference)
+        with reference.client() as client:
+            self.version = tuple(map(int, client.must("INFO", "server").split(b"redis_version:")[1].split(b".")[:2]))
         self.clients = None
 
     def connect(self, resp):
         self.close()
-        self.clients = [[server.client(resp=resp, timeout=20.0) for server in self.servers] for _ in range(2)]
-        self.admin = [server.client(timeout=20.0) for server in self.servers]
+        self.clients = [[server.client(resp=resp) for server in self.servers] for _ in range(2)]
+        self.admin = [server.client() for server in self.servers]
         self.queued = [None, None]  # per connection: how the commands of an open MULTI compare
         self.db = [0, 0]
 
@@ -107,14 +132,17 @@ class Pair:
     def prepare(self, small, lfu, strict):
         """Empties both servers and sets the thresholds of a round."""
         self.lfu = lfu
-        self.twins = ENCODING_TWINS if strict else ENCODING_TWINS | HINTED_TWINS
+        self.twins = ENCODING_TWINS | (set() if strict else HINTED_TWINS) | (REDIS_8_TWINS if self.version >= (8, 0) else set())
+        self.began = time.monotonic()
+        self.stored_expired = 0  # keys that each server counts until its own expiry cycle finds them
         for client in self.admin:
             client.must("FLUSHALL")
-            # With this factor every access counts, so that the counters of both servers agree.
-            client.must("CONFIG", "SET", "maxmemory-policy", "allkeys-lfu" if lfu else "volatile-lru", "lfu-log-factor", "0")
+            # With this factor every access counts, and without decay no clock does, so that the counters of both servers agree.
+            client.must("CONFIG", "SET", "maxmemory-policy", "allkeys-lfu" if lfu else "volatile-lru", "lfu-log-factor", "0",
+                        "lfu-decay-time", "0" if lfu else "1")
             for name, value in SMALL if small else USUAL:
                 client.must("CONFIG", "SET", name, value)
-        self.admin[1].must("CONFIG", "SET", "maxmemory", "8gb")  # see main()
+        self.admin[1].must("CONFIG", "SET", "maxmemory", "8gb")  # see the fixture `pair`
         for name, value in SMALL_7_2 if small else USUAL_7_2:
             for client in self.admin:
                 client.call("CONFIG", "SET", name, value)  # a reference of 7.0 does not know them
@@ -123,6 +151,14 @@ class Pair:
             # which is no counter (mended in 7.2). Once they are values they go with them.
             self.admin[1].must("EVAL", "redis.call('MSET', unpack(ARGV)) redis.call('SETEX', 'k', 9, 'v')", "0", *"kv" * 15)
             self.admin[1].must("FLUSHALL")
+
+    def elapsed(self):
+        """Seconds since the round began: the most by which the moments can differ at which the servers ran a command of it."""
+        return time.monotonic() - self.began
+
+    def same_ttl(self, left, right, per_second):
+        """Whether two times to live, or two deadlines, can stem from the same commands. One second is for rounding."""
+        return left == right or (left > 0 and right > 0 and abs(left - right) <= (self.elapsed() + 1) * per_second)
 
     def ask(self, *command):
         """The same command on both check connections: two values."""
@@ -149,12 +185,12 @@ def same_scores(a, b):
     return a[1] == b[1] or (a[0] in b"$," and same_number(a[1], b[1]))
 
 
-def same(how, a, b, twins):
-    """Whether two Nodes agree under a comparison of grammar.py. Node a is the tested server's."""
+def same(how, a, b, pair):
+    """Whether two Nodes agree under a comparison of the grammar. Node a is the tested server's."""
     if a == b:
         return True
     if how.startswith(grammar_newer.REWORDED):
-        return a[0] == b[0] == b"-" or same(how.removeprefix(grammar_newer.REWORDED), a, b, twins)
+        return a[0] == b[0] == b"-" or same(how.removeprefix(grammar_newer.REWORDED), a, b, pair)
     if how in ("sorted", "pairs") and a[0] == b[0] and isinstance(a[1], tuple) and isinstance(b[1], tuple):
         left, right = list(a[1]), list(b[1])
         if how == "pairs":
@@ -163,14 +199,15 @@ def same(how, a, b, twins):
     if how in ("sort", "loose sort"):
         if b[0] == b"-" and b[1].startswith(b"ERR One or more scores"):
             return a[0] == b"*"
-        return how == "loose sort" and same("sorted", a, b, twins)
-    if how == "ttl" and a[0] == b[0] == b":":
-        left, right = int(a[1]), int(b[1])
-        return left > 0 and right > 0 and abs(left - right) <= TTL_TOLERANCE
-    if how == "ttls" and isinstance(a[1], tuple) and isinstance(b[1], tuple) and len(a[1]) == len(b[1]):
-        return all(x == y or same("ttl", x, y, twins) for x, y in zip(a[1], b[1]))
+        return how == "loose sort" and same("sorted", a, b, pair)
+    if how in ("ttl", "pttl") and a[0] == b[0] == b":":
+        return pair.same_ttl(int(a[1]), int(b[1]), 1000 if how == "pttl" else 1)
+    if how in ("ttls", "pttls") and isinstance(a[1], tuple) and isinstance(b[1], tuple) and len(a[1]) == len(b[1]):
+        return all(same(how[:-1], x, y, pair) for x, y in zip(a[1], b[1]))
     if how == "idle":
-        return a[0] == b[0] == b":" and abs(int(a[1]) - int(b[1])) <= 5
+        return a[0] == b[0] == b":" and abs(int(a[1]) - int(b[1])) <= pair.elapsed() + IDLE_RESOLUTION
+    if how == "size":
+        return a[0] == b[0] == b":" and abs(int(a[1]) - int(b[1])) <= pair.stored_expired
     if how == "score":
         return same_scores(a, b)
     if a[0] == b[0] == b"-" and a[1].startswith(b"ERR Unbalanced '") and b[1].startswith(b"ERR Unbalanced XREAD"):
@@ -180,10 +217,10 @@ def same(how, a, b, twins):
     if how == "freq":
         return a[0] == b":" and b[0] == b"-" and b[1].startswith(b"ERR An LFU maxmemory policy")
     if how == "encoding":
-        return (b[1], a[1]) in twins
+        return (b[1], a[1]) in pair.twins
     if how == "refcount":
         # Shared small integers report 2^31-1; which numbers are shared is no promise, nor is their encoding's name here.
-        return (a[0] == b[0] == b":") or (b[1], a[1]) in twins
+        return (a[0] == b[0] == b":") or (b[1], a[1]) in pair.twins
     return False
 
 
@@ -197,15 +234,17 @@ def compare(pair, which, command, replies):
     name = command[0].upper()
     how = how_of(command)
     queue = pair.queued[which]
+    if name == "SET" and any(word.upper() in (b"EXAT", b"PXAT") and when == b"1" for word, when in zip(command[3:], command[4:])):
+        pair.stored_expired += 1
     if name == "EXEC" and queue is not None:
         agreed = raw_a == raw_b or (
             a[0] == b[0] == b"*" and a[1] is not None and b[1] is not None and len(a[1]) == len(b[1]) == len(queue)
-            and all(same(how, x, y, pair.twins) for how, x, y in zip(queue, a[1], b[1])))
+            and all(same(how, x, y, pair) for how, x, y in zip(queue, a[1], b[1])))
     else:
-        agreed = raw_a == raw_b or same(how, a, b, pair.twins)
+        agreed = raw_a == raw_b or same(how, a, b, pair)
     if not agreed and name == "EXEC" and queue is not None and b[1] and a[0] == b[0] == b"*" and a[1]:
         for number, (how, x, y) in enumerate(zip(queue, a[1], b[1])):
-            if x != y and not same(how, x, y, pair.twins):
+            if x != y and not same(how, x, y, pair):
                 raise Mismatch(f"EXEC, reply {number} of {len(queue)}\n  tested:    {clip(repr(x).encode())}\n"
                                f"  reference: {clip(repr(y).encode())}")
     if not agreed:
@@ -256,16 +295,25 @@ def draw_step(draw, names, weights):
     length = 1 if roll < 0.6 else draw.random.randint(2, 30)
     commands = []
     for _ in range(length):
-        name, arguments, _, _ = draw.random.choices(names, weights)[0]
+        name, arguments, _, _ = draw.random.choices(names, cum_weights=weights)[0]
         words = arguments(draw)
         if draw.random.random() < 0.01 and words:
-            words = list(words[:-1]) if draw.random.random() < 0.5 else [*words, draw.member()]
+            words = list(words[:-1]) if draw.random.random() < 0.5 or name in TIMEOUT_LAST else [*words, draw.member()]
         if (name, len(words)) in NEWER_WORDS or (name == "COMMAND" and len(words) == 5 and (words[1].decode(), 3) in NEWER_WORDS):
             words = words[:-1]
         if name == "COMMAND" and len(words) == 2:
             words.append(b"x")  # see grammar.command_words
         commands.append((name, *words))
     return "pipeline", which, commands
+
+
+def wake_until_it_replies(client, admin):
+    """Redis notices a timeout only when it wakes, which an idle one does every 100 ms."""
+    def replied():
+        admin.call("PING")
+        return client.buffer or support.readable(client, 0.001)
+
+    support.wait_until(replied, 10, "the reply to a blocking command")
 
 
 def run_step(pair, step):
@@ -278,6 +326,8 @@ def run_step(pair, step):
             replies = []
             for side, client in zip(("tested", "reference"), pair.clients[which]):
                 try:
+                    if side == "reference" and command[0] in BLOCKING:
+                        wake_until_it_replies(client, pair.admin[1])
                     replies.append(client.read())
                 except (OSError, support.ProtocolError) as problem:
                     raise Mismatch(f"{show(command)}\n  {side}: {type(problem).__name__}: {problem}") from None
@@ -417,25 +467,19 @@ def compare_stream(pair, key):
 
 def compare_databases(pair):
     """All keys of all databases used: type, encoding, time to live, content in the order that is promised."""
-    total = 0
     for db in DBS:
         pair.ask("SELECT", str(db))
         a, b = (sorted(flat(keys)) for keys in pair.ask("KEYS", "*"))
         require(a == b, f"KEYS * in database {db}", a, b)
-        sizes = pair.ask("DBSIZE")
-        limit = time.monotonic() + 3.0
-        while sizes != [len(a), len(a)] and time.monotonic() < limit:
-            time.sleep(0.05)  # DBSIZE counts a key whose time has come until the cycle finds it
-            sizes = pair.ask("DBSIZE")
-        require(sizes == [len(a), len(a)], f"DBSIZE of database {db}, where KEYS finds {len(a)}", *sizes)
-        total += len(a)
+        # DBSIZE counts a key whose time has come until the cycle finds it.
+        support.wait_until(lambda: pair.ask("DBSIZE") == [len(a), len(a)], 3, f"DBSIZE of database {db} to be {len(a)}, as KEYS finds")
         for key in a:
             kind, other = pair.ask("TYPE", key)
             require(kind == other, f"TYPE {key!r}", kind, other)
             mine, encoding = pair.ask("OBJECT", "ENCODING", key)
             require(mine == encoding or (encoding, mine) in pair.twins, f"OBJECT ENCODING {key!r}", mine, encoding)
             left, right = pair.ask("PTTL", key)
-            require(left == right or (left > 0 and right > 0 and abs(left - right) <= TTL_TOLERANCE), f"PTTL {key!r}", left, right)
+            require(pair.same_ttl(left, right, 1000), f"PTTL {key!r}", left, right)
             read = {b"string": ("GET", key), b"list": ("LRANGE", key, "0", "-1"), b"hash": ("HGETALL", key),
                     b"set": ("SMEMBERS", key), b"zset": ("ZRANGE", key, "0", "-1", "WITHSCORES"),
                     b"stream": ("XRANGE", key, "-", "+")}[kind]
@@ -449,7 +493,6 @@ def compare_databases(pair):
             require(left == right, f"{show(read)} ({encoding.decode()}) in database {db}", left, right)
             if kind == b"stream":
                 compare_stream(pair, key)
-    return total
 
 
 @dataclasses.dataclass
@@ -466,10 +509,10 @@ class Mode:
         return cls(random.choice([2, 3]), random.random() < 0.6, random.random() < 0.3, random.random() < 0.4)
 
     def table(self, commands):
-        """The commands of such a round, and their weights."""
+        """The commands of such a round, and their cumulative weights."""
         if self.strict:
             commands = [entry for entry in commands if entry[0] not in HINTED]
-        return commands, [entry[3] for entry in commands]
+        return commands, list(itertools.accumulate(entry[3] for entry in commands))
 
 
 # --- rounds ------------------------------------------------------------------------------------------------------------
@@ -520,41 +563,25 @@ def shrink(pair, mode, steps, seconds):
     return best
 
 
-def raw_output(server, data, patience=0.3):
-    """What a server answers to raw bytes followed by PING, and whether it closed the connection. Some bytes leave it waiting for
-    more: then there is no answer, and the time is over."""
-    with server.client(timeout=patience) as client:
-        client.send_raw(data + b"PING END\r\n")
-        received = b""
-        while True:
-            try:
-                part = client.socket.recv(65536)
-            except ConnectionResetError:
-                return received, True
-            except TimeoutError:
-                return received, False
-            if not part:
-                return received, True
-            received += part
-            # The marker ends an ordinary answer; a short wait then tells whether more follows.
-            client.socket.settimeout(patience / 10 if b"END" in received else patience)
-
-
-def check_raw_inputs(pair, inputs):
-    """Protocol errors, inline commands and error texts: number of inputs compared."""
-    failures = []
-    for data in inputs:
-        for client in pair.admin:
-            client.must("FLUSHALL")
-        a, b = (raw_output(server, data) for server in pair.servers)
-        if a != b:  # one of them may have been kept waiting for a processor
-            a, b = (raw_output(server, data, patience=3.0) for server in pair.servers)
-        if a != b and not (data in RAW_DIFFERENCES and a[1] == b[1]) and not raw_twins(data, a, b):
-            failures.append(f"raw input {data[:100]!r}\n  tested:    {clip(a[0])} closed={a[1]}\n"
-                            f"  reference: {clip(b[0])} closed={b[1]}")
-    if failures:
-        raise Mismatch("\n".join(failures))
-    return len(inputs)
+def raw_output(server, data):
+    """What a server answers to raw bytes and two markers behind them, and whether it closed the connection."""
+    if b"reply off" in data:
+        data += b"client reply on\r\n"
+    received = b""
+    with server.client() as client:
+        try:
+            # The second round trip shows whether anything follows the first marker, be it bytes or the end of the connection.
+            for request, marker in ((data + b"PING END\r\n", b"$3\r\nEND\r\n"), (b"PING LAST\r\n", b"$4\r\nLAST\r\n")):
+                client.send_raw(request)
+                while marker not in received:
+                    if not (part := client.socket.recv(65536)):
+                        return received, True
+                    received += part
+        except ConnectionError:
+            return received, True
+        except TimeoutError:
+            pytest.fail(f"{server.name} neither answered nor closed after {data[:100]!r}; it sent {clip(received)}")
+    return received, False
 
 
 def raw_twins(data, a, b):
@@ -565,101 +592,100 @@ def raw_twins(data, a, b):
     return a[1] == b[1] and a[0].translate(digits, b"0123456789") == b[0].translate(digits, b"0123456789")
 
 
-def main():
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--seconds", type=float, default=20.0)
-    parser.add_argument("--seed", type=int, help="of the first round; each further round adds one")
-    parser.add_argument("--shards", type=int, default=2)
-    parser.add_argument("--slotwise", help="the server under test (target/quick/slotwise)")
-    parser.add_argument("--extra", default="", help="further arguments of the server under test")
-    parser.add_argument("--steps", type=int, default=400, help="steps in a round")
-    parser.add_argument("--reference", default="redis-server", help="the reference server")
-    parser.add_argument("--only", help="names of commands to draw, separated by commas")
-    parser.add_argument("--no-raw", action="store_true", help="leave out the raw protocol inputs")
-    options = parser.parse_args()
-    seed = options.seed if options.seed is not None else random.SystemRandom().randrange(10**9)
-    print(f"differential: first seed {seed}, shards {options.shards}, {options.seconds:.0f} s", flush=True)
-    rounds = commands = inputs = 0
-    tested = support.slotwise(options.slotwise, shards=options.shards, extra=options.extra.split(), name="tested")
-    # With a memory limit and a policy that needs each key's own clock, the reference shares no integers between keys: a
-    # shared one has one access time for all of them.
-    with tested, support.redis(options.reference, name="reference", extra=["--maxmemory", "8gb", "--maxmemory-policy", "volatile-lru"]) as reference:
-        pair = Pair(tested, reference)
-        try:
-            pair.connect(2)
-            version = pair.admin[1].must("INFO", "server").split(b"redis_version:")[1].split(b".")
-            grammar_streams.LENIENT = int(version[0]) == 7 and int(version[1]) < 2
-            known = grammar_newer if int(version[0]) >= 8 else grammar
-            grammar_newer.reworded = grammar_newer.WITH_FIELDS if (int(version[0]), int(version[1])) < (8, 8) else ()
-            if known is grammar:
-                # What a group has yet to read is counted as Redis 8 does.
-                grammar_streams.LEFT_OUT |= {b"lag", b"entries-read"}
-            else:
-                # Redis 8 has a name for small hashes with fields that expire, and embeds strings up to another length.
-                ENCODING_TWINS.update({(b"listpackex", b"listpack"), (b"raw", b"embstr"), (b"embstr", b"raw")})
-            for since, labels in grammar_newer.LABELS.items():
-                grammar_streams.LEFT_OUT |= labels if (int(version[0]), int(version[1])) < since else set()
-            table = known.COMMANDS if known is grammar else known.commands((int(version[0]), int(version[1])))
-            if options.only:
-                wanted = {name.upper() for name in options.only.split(",")}
-                table = [entry for entry in table if entry[0] in wanted]
-            if not options.no_raw:
-                later = grammar_newer.RAW_LATER.items() if known is grammar_newer else ()
-                later = [line for since, lines in later if since <= (int(version[0]), int(version[1])) for line in lines]
-                inputs = check_raw_inputs(pair, known.RAW_INPUTS + later)
-            limit = time.monotonic() + options.seconds
-            while rounds == 0 or time.monotonic() < limit:
-                generator = random.Random(seed + rounds)
-                mode = Mode.drawn(generator)
-                draw = grammar.Draw(generator, many=not mode.strict)
-                steps = [draw_step(draw, *mode.table(table)) for _ in range(options.steps)]
-                if options.only or known is grammar_newer:
-                    steps = [step for step in steps if step[0] == "pipeline"]
-                failed = play(pair, mode, steps)
-                if failed:
-                    report(pair, tested, seed + rounds, mode, steps, failed)
-                    return 1
-                rounds += 1
-                commands += sum(len(body) if kind == "pipeline" else 1 for kind, _, body in steps)
-        except (Mismatch, OSError) as problem:
-            print(f"MISMATCH\n{problem}")
-            if not tested.alive():
-                print(f"the server under test ended with status {tested.process.returncode}:\n{tested.log_tail()}")
-            return 1
-        finally:
-            pair.close()
-    print(f"differential: ok, {inputs} raw inputs, {rounds} rounds, {commands} commands")
-    return 0
-
-
-def report(pair, tested, seed, mode, steps, failed):
-    """Prints the mismatch as found, then the shortened history that leads to it."""
+def report(pair, mode, steps, failed):
+    """The mismatch as found, then the shortened history that leads to it."""
     index, problem = failed
-    print(f"MISMATCH in step {index} of seed {seed} ({mode})\n{problem}")
-    if not tested.alive():
-        print(f"the server under test ended with status {tested.process.returncode}:\n{tested.log_tail()}")
-        history = steps[max(0, index - 5):index + 1]
-        print("last steps before:")
-    else:
-        again = play(pair, mode, steps[:index + 1])
-        if not again:
-            print("(not seen again on replay: it depends on time or chance)")
-            history = steps[max(0, index - 5):index + 1]
-        else:
-            history = shrink(pair, mode, steps[:index + 1], SHRINK_SECONDS_MAX) if tested.alive() else steps
+    lines = [f"mismatch in step {index} ({mode})", str(problem)]
+    history = steps[max(0, index - 5):index + 1]
+    try:
+        if play(pair, mode, steps[:index + 1]):
+            history = shrink(pair, mode, steps[:index + 1], SHRINK_SECONDS_MAX)
             final = play(pair, mode, history)
-            print(f"shortest history found, {len(history)} steps, ending in: {final[1] if final else problem}")
+            lines.append(f"shortest history found, {len(history)} steps, ending in: {final[1] if final else problem}")
+        else:
+            lines.append("not seen again on replay: it depends on time or chance; last steps before:")
+    except OSError as error:
+        lines.append(f"no replay, a server is gone ({error}); last steps before:")
     for kind, which, body in history:
         if kind == "pipeline":
-            for command in body:
-                print(f"  connection {which}: {show(command)}")
+            lines += [f"  connection {which}: {show(command)}" for command in body]
         else:
-            print(f"  check {kind} in database {which}: {body}")
-    print(f"replay: differential.py --seed {seed} --seconds 1")
-    # Whoever cuts a long report off at the front still has the cause.
-    cause = problem if tested.alive() else "\n".join(tested.log_tail().splitlines()[:2])
-    print("FAIL " + " | ".join(str(cause).splitlines()))
+            lines.append(f"  check {kind} in database {which}: {body}")
+    return "\n".join(lines)
 
 
-if __name__ == "__main__":
-    sys.exit(main())
+# --- tests -------------------------------------------------------------------------------------------------------------
+
+@pytest.fixture
+def pair(servers, reference, monkeypatch):
+    """Slotwise and a reference of this kind, with the grammar's comparisons set for the reference's version."""
+    # With a memory limit and a policy that needs each key's own clock, the reference shares no integers between keys: a
+    # shared one has one access time for all of them.
+    other = servers.of_kind(reference, "--maxmemory", "8gb", "--maxmemory-policy", "volatile-lru").start()
+    both = Pair(servers.slotwise().start(), other)
+    left_out = grammar_streams.LEFT_OUT.union(*(labels for since, labels in grammar_newer.LABELS.items() if both.version < since))
+    if both.version < (8, 0):
+        left_out |= {b"lag", b"entries-read"}  # what a group has yet to read is counted as Redis 8 does
+    monkeypatch.setattr(grammar_streams, "LEFT_OUT", left_out)
+    monkeypatch.setattr(grammar_streams, "LENIENT", both.version < (7, 2))
+    monkeypatch.setattr(grammar_newer, "reworded", grammar_newer.WITH_FIELDS if both.version < (8, 8) else ())
+    yield both
+    both.close()
+
+
+with_redis_7 = pytest.mark.parametrize("reference", ["r"], ids=["redis7"])
+with_redis_8 = pytest.mark.parametrize("reference", ["r8"], ids=["redis8"])
+
+
+def compare_raw_inputs(pair, inputs):
+    """Protocol errors, inline commands and error texts."""
+    pair.connect(2)
+    failures = []
+    for data in inputs:
+        assert pair.ask("FLUSHALL") == [b"OK", b"OK"]
+        a = raw_output(pair.servers[0], data)
+        b = (b"", False) if data == RAW_UNANSWERED else raw_output(pair.servers[1], data)
+        if a != b and not (data in RAW_DIFFERENCES and a[1] == b[1]) and not raw_twins(data, a, b):
+            failures.append(f"raw input {data[:100]!r}\n  tested:    {clip(a[0])} closed={a[1]}\n"
+                            f"  reference: {clip(b[0])} closed={b[1]}")
+    assert not failures, "\n".join(failures)
+
+
+def compare_rounds(pair, table, seed, rounds, length, specials):
+    if only := os.environ.get("DIFFERENTIAL_ONLY"):
+        table, specials = [entry for entry in table if entry[0] in only.upper().split(",")], False
+    for number in range(rounds):
+        generator = random.Random(seed + number)
+        mode = Mode.drawn(generator)
+        draw = Draw(generator, many=not mode.strict)
+        names, weights = mode.table(table)
+        steps = [draw_step(draw, names, weights) for _ in range(length)]
+        steps = [step for step in steps if specials or step[0] == "pipeline"]
+        if failed := play(pair, mode, steps):
+            pytest.fail(f"round {number}, which comes first if {number} is added to --seed: {report(pair, mode, steps, failed)}", pytrace=False)
+
+
+@with_redis_7
+@pytest.mark.shards(1, 3, soak=(2, 5, 8))
+def test_raw_inputs_get_the_replies_of_redis(pair):
+    compare_raw_inputs(pair, grammar.RAW_INPUTS)
+
+
+@with_redis_8
+@pytest.mark.shards(2)
+def test_raw_inputs_with_newer_commands_get_the_replies_of_redis(pair):
+    later = [line for since, lines in grammar_newer.RAW_LATER.items() if since <= pair.version for line in lines]
+    compare_raw_inputs(pair, grammar_newer.RAW_INPUTS + later)
+
+
+@with_redis_7
+@pytest.mark.shards(1, 3, soak=(2, 5, 8))
+def test_random_commands_get_the_replies_of_redis(pair, shards, seed, size):
+    # Each shard count gets rounds of its own.
+    compare_rounds(pair, grammar.COMMANDS, seed + 1000 * shards, rounds=size(8, 40), length=size(400, 1500), specials=True)
+
+
+@with_redis_8
+@pytest.mark.shards(2)
+def test_random_newer_commands_get_the_replies_of_redis(pair, seed, size):
+    compare_rounds(pair, grammar_newer.commands(pair.version), seed, rounds=size(8, 40), length=size(400, 1500), specials=False)
