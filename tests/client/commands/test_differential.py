@@ -11,6 +11,7 @@ Redis 8 gets the commands that have come since (grammar/newer.py). $DIFFERENTIAL
 """
 
 import dataclasses
+import hashlib
 import itertools
 import os
 import random
@@ -20,6 +21,7 @@ import grammar
 import pytest
 import support
 from grammar import newer as grammar_newer
+from grammar import scripts as grammar_scripts
 from grammar import streams as grammar_streams
 from support import encode
 
@@ -51,6 +53,9 @@ KNOWN_DIFFERENCES = {
 }
 # Commands whose result has an encoding that 7.2 chooses otherwise than 7.0; and SORT, for which Redis changes the sorted set.
 HINTED = {"SINTERSTORE", "SUNIONSTORE", "SDIFFSTORE", "SORT", "SORT_RO"}
+# The same for scripts that call SORT, by text and by digest.
+HINTED_SCRIPTS = {name.encode() for script in grammar_scripts.SCRIPTS if "'SORT'" in script
+                  for digest in [hashlib.sha1(script.encode()).hexdigest()] for name in (script, digest, digest.upper())}
 WORDS_OF_FIELDS = "8.6 says otherwise than 8.2, which Slotwise follows, what is wrong with the arguments"
 # Raw inputs for which 7.2's reply is known to differ from 7.0's: input -> reason. Closing must agree even so.
 RAW_DIFFERENCES = {
@@ -93,8 +98,9 @@ class Mismatch(Exception):
 class Draw(grammar.Draw):
     """Draws times to live that are all at least 900 s apart, so that GT and LT do not depend on when a server runs a command."""
 
-    def __init__(self, random, many):
-        super().__init__(random, many)
+    def __init__(self, random, strict):
+        super().__init__(random, many=not strict)
+        self.strict = strict
         self.used = set()
 
     def far_seconds(self):
@@ -297,6 +303,8 @@ def draw_step(draw, names, weights):
     for _ in range(length):
         name, arguments, _, _ = draw.random.choices(names, cum_weights=weights)[0]
         words = arguments(draw)
+        while draw.strict and name.startswith("EVAL") and words[0] in HINTED_SCRIPTS:
+            words = arguments(draw)
         if draw.random.random() < 0.01 and words:
             words = list(words[:-1]) if draw.random.random() < 0.5 or name in TIMEOUT_LAST else [*words, draw.member()]
         if (name, len(words)) in NEWER_WORDS or (name == "COMMAND" and len(words) == 5 and (words[1].decode(), 3) in NEWER_WORDS):
@@ -657,7 +665,7 @@ def compare_rounds(pair, table, seed, rounds, length, specials):
     for number in range(rounds):
         generator = random.Random(seed + number)
         mode = Mode.drawn(generator)
-        draw = Draw(generator, many=not mode.strict)
+        draw = Draw(generator, mode.strict)
         names, weights = mode.table(table)
         steps = [draw_step(draw, names, weights) for _ in range(length)]
         steps = [step for step in steps if specials or step[0] == "pipeline"]
@@ -682,10 +690,10 @@ def test_raw_inputs_with_newer_commands_get_the_replies_of_redis(pair):
 @pytest.mark.shards(1, 3, soak=(2, 5, 8))
 def test_random_commands_get_the_replies_of_redis(pair, shards, seed, size):
     # Each shard count gets rounds of its own.
-    compare_rounds(pair, grammar.COMMANDS, seed + 1000 * shards, rounds=size(8, 40), length=size(400, 1500), specials=True)
+    compare_rounds(pair, grammar.COMMANDS, seed + 1000 * shards, rounds=size(12, 40), length=size(400, 1500), specials=True)
 
 
 @with_redis_8
 @pytest.mark.shards(2)
 def test_random_newer_commands_get_the_replies_of_redis(pair, seed, size):
-    compare_rounds(pair, grammar_newer.commands(pair.version), seed, rounds=size(8, 40), length=size(400, 1500), specials=False)
+    compare_rounds(pair, grammar_newer.commands(pair.version), seed, rounds=size(12, 40), length=size(400, 1500), specials=False)
