@@ -49,6 +49,7 @@ KNOWN_DIFFERENCES = {
                        " cannot be converted, whatever they are; results of numbers are thus not stored",
     "LPOS with the least RANK": "7.2 refuses a rank that it could not negate, 7.0 takes it: not sent",
     "XREAD with more keys than ids": "7.2 names the command in question and the sign it knows, 7.0 always XREAD and $",
+    "COMMAND GETKEYS of PFMERGE without sources": "8.8 and Slotwise name the destination, 7.0 calls the arguments invalid: not sent",
     "ZRANK and ZREVRANK with four words": "7.2 has WITHSCORE and says syntax error, 7.0 counts arguments",
 }
 # Commands whose result has an encoding that 7.2 chooses otherwise than 7.0; and SORT, for which Redis changes the sorted set.
@@ -311,6 +312,8 @@ def draw_step(draw, names, weights):
             words = words[:-1]
         if name == "COMMAND" and len(words) == 2:
             words.append(b"x")  # see grammar.command_words
+        if name == "COMMAND" and len(words) == 3 and words[1] == b"PFMERGE":
+            words.append(b"p0")  # see KNOWN_DIFFERENCES
         commands.append((name, *words))
     return "pipeline", which, commands
 
@@ -688,6 +691,7 @@ def test_raw_inputs_with_newer_commands_get_the_replies_of_redis(pair):
 
 @with_redis_7
 @pytest.mark.shards(1, 3, soak=(2, 5, 8))
+@pytest.mark.timeout(1800)  # for --soak
 def test_random_commands_get_the_replies_of_redis(pair, shards, seed, size):
     # Each shard count gets rounds of its own.
     compare_rounds(pair, grammar.COMMANDS, seed + 1000 * shards, rounds=size(12, 40), length=size(400, 1500), specials=True)
@@ -695,5 +699,6 @@ def test_random_commands_get_the_replies_of_redis(pair, shards, seed, size):
 
 @with_redis_8
 @pytest.mark.shards(2)
+@pytest.mark.timeout(1800)  # for --soak
 def test_random_newer_commands_get_the_replies_of_redis(pair, seed, size):
     compare_rounds(pair, grammar_newer.commands(pair.version), seed, rounds=size(12, 40), length=size(400, 1500), specials=False)
