@@ -4,14 +4,21 @@ The names and values come from the running peers, so a newer peer shows what is 
 """
 
 import json
-import sys
 from pathlib import Path
 
-from peer_kit import pairs, run, same
-from support import ErrorReply, redis, slotwise
+import pytest
+from process_kit import startup_error
+from support import ErrorReply
+
+pytestmark = pytest.mark.shards(4)
 
 ADMIN = "enable-debug-command yes\nenable-protected-configs yes\n"
 NO_DATABASE = b"NOPERM No permissions to access database"
+
+
+def pairs(reply):
+    """A flat RESP2 map as a dict."""
+    return dict(zip(reply[::2], reply[1::2], strict=True))
 
 
 def with_files(server, config, acl=None):
@@ -24,8 +31,8 @@ def with_files(server, config, acl=None):
     return server
 
 
-def ours(options, config="", acl=None):
-    return with_files(slotwise(options.slotwise, options.shards), config, acl)
+def ours(servers, config="", acl=None):
+    return with_files(servers.slotwise(), config, acl)
 
 
 def full_config(server):
@@ -41,74 +48,65 @@ def all_directives(server, client):
     return pairs(client.must("CONFIG", "GET", "*", *sorted(names)))
 
 
-def startup_error(server):
-    try:
-        with server:
-            return ""
-    except RuntimeError as error:
-        return str(error)
+@pytest.mark.parametrize("kind", ["r8", "v"])
+def test_every_directive_and_enum_value_is_accepted(servers, kind):
+    with with_files(servers.of_kind(kind), ADMIN) as peer, ours(servers, full_config(peer)) as server, peer.client() as theirs, server.client() as client:
+        directives = all_directives(peer, theirs)
+        assert [name for name in directives if not client.must("CONFIG", "GET", name)] == [], "unknown directives"
+        tried, refused = 0, set()
+        for name, current in directives.items():
+            if not current[:1].isalpha():
+                continue
+            # The second pair makes the command fail even if the directive takes any text.
+            error = theirs.call("CONFIG", "SET", name, "?", "hz", "x")
+            for value in error.partition(b"one of the following: ")[2].replace(b",", b"").split():
+                tried += 1
+                reply = client.call("CONFIG", "SET", name, value)
+                if reply != b"OK":
+                    assert b"does not have" in reply, reply
+                    refused.add((name, value))
+                client.must("CONFIG", "SET", name, current)
+        assert tried > 50, tried
+        assert refused - {(b"tls-auth-clients-user", b"URI")} == set(), "refused values"
 
 
-def every_directive_and_enum_value_is_accepted(options):
-    for path in (options.redis, options.valkey):
-        with with_files(redis(path), ADMIN) as peer, ours(options, full_config(peer)) as server, peer.client() as theirs, server.client() as client:
-            directives = all_directives(peer, theirs)
-            assert [name for name in directives if not client.must("CONFIG", "GET", name)] == [], "unknown directives"
-            tried, refused = 0, set()
-            for name, current in directives.items():
-                if not current[:1].isalpha():
-                    continue
-                # The second pair makes the command fail even if the directive takes any text.
-                error = theirs.call("CONFIG", "SET", name, "?", "hz", "x")
-                for value in error.partition(b"one of the following: ")[2].replace(b",", b"").split():
-                    tried += 1
-                    reply = client.call("CONFIG", "SET", name, value)
-                    if reply != b"OK":
-                        assert b"does not have" in reply, reply
-                        refused.add((name, value))
-                    client.must("CONFIG", "SET", name, current)
-            assert tried > 50, tried
-            assert refused - {(b"tls-auth-clients-user", b"URI")} == set(), "refused values"
-
-
-def newer_values_survive_a_rewrite(options):
+def test_newer_values_survive_a_rewrite(servers):
     lines = [
         'notify-keyspace-events "AnocE"', "cluster-slot-stats-enabled cpu net", "repl-diskless-load flushdb", "log-format json", "io-threads 256",
         "slot-migration-max-failover-repl-bytes 1mb", "shutdown-on-sigterm safe failover", 'rename-command ARSET ""', "cluster-databases 4",
     ]
-    with ours(options, ADMIN + "\n".join(lines)) as server:
+    with ours(servers, ADMIN + "\n".join(lines)) as server:
         assert set(lines) - set(full_config(server).splitlines()) == set(), "lost lines"
         first = Path(server.log_path).read_text().splitlines()[0]
         assert list(json.loads(first)) == ["pid", "role", "timestamp", "level", "message"], "fields of a log line"
 
 
-def typos_and_missing_features_stop_the_startup(options):
-    for config, message in [
-        ("repl-rdb-chanel no", "Bad directive"),
-        ("cluster-slot-stats-enabled cpu nett", "must be one of"),
-        ("notify-keyspace-events KS", "does not have subkey notifications"),
-        ("cluster-enabled yes\nshutdown-on-sigterm failover", "does not have the shutdown options"),
-        ("shutdown-on-sigterm safe\ncluster-enabled yes", "'shutdown-on-sigterm' in cluster mode"),
-        ("user app -json.sett", "Unknown command"),
-    ]:
-        error = startup_error(ours(options, config))
-        assert message in error, (config, error)
+@pytest.mark.parametrize(("config", "message"), [
+    ("repl-rdb-chanel no", "Bad directive"),
+    ("cluster-slot-stats-enabled cpu nett", "must be one of"),
+    ("notify-keyspace-events KS", "does not have subkey notifications"),
+    ("cluster-enabled yes\nshutdown-on-sigterm failover", "does not have the shutdown options"),
+    ("shutdown-on-sigterm safe\ncluster-enabled yes", "'shutdown-on-sigterm' in cluster mode"),
+    ("user app -json.sett", "Unknown command"),
+])
+def test_typos_and_missing_features_stop_the_startup(servers, config, message):
+    assert message in startup_error(ours(servers, config))
 
 
-def slot_stats_report_the_selected_metrics(options):
-    with ours(options, "cluster-enabled yes") as server, server.client() as client:
+def test_slot_stats_report_the_selected_metrics(servers):
+    with ours(servers, "cluster-enabled yes") as server, server.client() as client:
         client.must("CLUSTER", "ADDSLOTS", 0)
         for value, metrics in [("no", []), ("cpu", [b"cpu-usec"]), ("net", [b"network-bytes-in", b"network-bytes-out"])]:
             client.must("CONFIG", "SET", "cluster-slot-stats-enabled", value)
             assert client.must("CLUSTER", "SLOT-STATS", "SLOTSRANGE", 0, 0)[0][1][::2] == [b"key-count", *metrics], value
 
 
-def config_get_can_be_written_back(options):
-    with with_files(redis(options.redis), ADMIN) as peer, peer.client() as theirs:
+def test_config_get_can_be_written_back(servers):
+    with with_files(servers.redis8(), ADMIN) as peer, peer.client() as theirs:
         # Redis checks for immutable directives before it reaches the unknown one, and changes nothing.
         immutable = {name for name in all_directives(peer, theirs) if b"immutable" in theirs.call("CONFIG", "SET", name, "", "unknown", "")}
     for config in ("", "cluster-enabled yes"):
-        with ours(options, ADMIN + config) as server, server.client() as client:
+        with ours(servers, ADMIN + config) as server, server.client() as client:
             before = all_directives(server, client)
             settable = [pair for pair in before.items() if pair[0] not in immutable]
             assert len(settable) > 200, len(settable)
@@ -118,29 +116,29 @@ def config_get_can_be_written_back(options):
             assert b"immutable" in client.call("CONFIG", "SET", "compat-version", "7.2")
 
 
-def every_acl_name_is_accepted_and_kept(options):
-    for path in (options.redis, options.valkey):
-        with with_files(redis(path), "", acl="") as peer, peer.client() as theirs:
-            names = theirs.must("COMMAND", "LIST") + [b"@" + name for name in theirs.must("ACL", "CAT")]
-            # Containers first, since a rule about one replaces those about its subcommands.
-            names.sort(key=len)
-            theirs.must("ACL", "SETUSER", "allowed", *(b"+" + name for name in names))
-            theirs.must("ACL", "SETUSER", "denied", "+@all", *(b"-" + name for name in names), "(~a* +get)")
-            theirs.must("ACL", "SAVE")
-            text = Path(peer.dir, "users.acl").read_text()
-            for server, save, file in [(ours(options, acl=text), "ACL SAVE", "users.acl"), (ours(options, text), "CONFIG REWRITE", "server.conf")]:
-                with server, server.client() as client:
-                    for command in ("ACL LIST", "ACL GETUSER allowed", "ACL GETUSER denied"):
-                        assert client.must(*command.split()) == theirs.must(*command.split()), command
-                    Path(server.dir, file).write_text("")
-                    client.must(*save.split())
-                    lost = set(text.splitlines()) - set(Path(server.dir, file).read_text().splitlines())
-                    assert [line for line in lost if not line.startswith("user default")] == [], save
+@pytest.mark.parametrize("kind", ["r8", "v"])
+def test_every_acl_name_is_accepted_and_kept(servers, kind):
+    with with_files(servers.of_kind(kind), "", acl="") as peer, peer.client() as theirs:
+        names = theirs.must("COMMAND", "LIST") + [b"@" + name for name in theirs.must("ACL", "CAT")]
+        # Containers first, since a rule about one replaces those about its subcommands.
+        names.sort(key=len)
+        theirs.must("ACL", "SETUSER", "allowed", *(b"+" + name for name in names))
+        theirs.must("ACL", "SETUSER", "denied", "+@all", *(b"-" + name for name in names), "(~a* +get)")
+        theirs.must("ACL", "SAVE")
+        text = Path(peer.dir, "users.acl").read_text()
+        for server, save, file in [(ours(servers, acl=text), "ACL SAVE", "users.acl"), (ours(servers, text), "CONFIG REWRITE", "server.conf")]:
+            with server, server.client() as client:
+                for command in ("ACL LIST", "ACL GETUSER allowed", "ACL GETUSER denied"):
+                    assert client.must(*command.split()) == theirs.must(*command.split()), command
+                Path(server.dir, file).write_text("")
+                client.must(*save.split())
+                lost = set(text.splitlines()) - set(Path(server.dir, file).read_text().splitlines())
+                assert [line for line in lost if not line.startswith("user default")] == [], save
 
 
-def rules_about_missing_commands_grant_nothing(options):
+def test_rules_about_missing_commands_grant_nothing(servers):
     rules = "+@array +@json +@search +@bloom +@cuckoo +@cms +@topk +@tdigest +@timeseries +json.get +ft.config -ft.config|set +script|show"
-    with ours(options, acl=f"# A comment.\nuser app on ~* {rules}") as server, server.client() as client:
+    with ours(servers, acl=f"# A comment.\nuser app on ~* {rules}") as server, server.client() as client:
         assert pairs(client.must("ACL", "GETUSER", "app"))[b"commands"].decode() == "-@all " + rules, "rules"
         for command in ("GET k", "PING", "SCRIPT FLUSH"):
             assert b"no permissions" in client.must("ACL", "DRYRUN", "app", *command.split()), command
@@ -149,14 +147,14 @@ def rules_about_missing_commands_grant_nothing(options):
             assert isinstance(client.call("ACL", "SETUSER", "app", typo), ErrorReply), typo
 
 
-def database_rules_work_as_in_valkey(options):
+def test_database_rules_work_as_in_valkey(servers):
     script = [
         "GET a", "DBSIZE", "WATCH a", "PING", "PUBLISH c m", "SPUBLISH c m", "EVAL return(1) 0", "SELECT 3", "SELECT x", "SWAPDB 1 2", "SWAPDB 1 0",
         "MULTI", "SELECT 1", "SET a 1", "EXEC", "MSET a 1 b 2 c 3", "MOVE a 0", "MOVE a 2", "COPY b d DB 0", "COPY b d DB 2", "FLUSHALL", "FLUSHDB",
         "MULTI", "SELECT 0", "EXEC", "EVAL return(redis.acl_check_cmd('get','a')) 0", "EVAL return(redis.pcall('select',0)) 0",
         "SELECT 5", "GET a", "GET b",
     ]
-    with redis(options.valkey) as peer, ours(options) as server:
+    with servers.valkey9() as peer, ours(servers) as server:
         transcripts = []
         for one in (server, peer):
             with one.client() as admin, one.client() as client:
@@ -171,8 +169,8 @@ def database_rules_work_as_in_valkey(options):
         assert [pair for pair in zip(*transcripts, strict=True) if pair[0] != pair[1]] == [], "replies"
 
 
-def database_rules_cover_indirect_access(options):
-    with ours(options, "user u on nopass ~* &* +@all db=1,99") as server, server.client() as admin, server.client() as client:
+def test_database_rules_cover_indirect_access(servers):
+    with ours(servers, "user u on nopass ~* &* +@all db=1,99") as server, server.client() as admin, server.client() as client:
         admin.must("SET", "secret", "x")
         client.must("AUTH", "u", "x")
         assert client.pipeline([("GET", f"key:{n}") for n in range(40)]) == [NO_DATABASE] * 40, "a pipeline"
@@ -187,13 +185,3 @@ def database_rules_cover_indirect_access(options):
         assert client.call("EXEC") == [NO_DATABASE], "after the rule has changed"
         assert pairs(admin.must("ACL", "LOG", 1)[0])[b"reason"] == b"database", "ACL LOG"
         assert b"acl_access_denied_db:49\r\n" in admin.must("INFO", "stats")
-
-
-TESTS = [
-    every_directive_and_enum_value_is_accepted, newer_values_survive_a_rewrite, typos_and_missing_features_stop_the_startup,
-    slot_stats_report_the_selected_metrics, config_get_can_be_written_back, every_acl_name_is_accepted_and_kept,
-    rules_about_missing_commands_grant_nothing, database_rules_work_as_in_valkey, database_rules_cover_indirect_access,
-]
-
-if __name__ == "__main__":
-    sys.exit(run(__doc__, TESTS))

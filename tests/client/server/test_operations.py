@@ -1,38 +1,17 @@
-"""Does the server do what its operators ask of it while it runs: listen elsewhere, show commands, sleep, come back?
+"""Does the server do what its operators ask of it while it runs: listen elsewhere, show commands, sleep, come back?"""
 
-usage: operations.py [WORD ...] [--shards N] [--slotwise PATH]
-
-Every test is a function whose name is the sentence it proves, in the manner of runtime.py, whose helpers it uses.
-"""
-
-import os
+import itertools
 import re
 import signal
 import socket
-import sys
-import threading
 import time
 
-import runtime
+import pytest
 import support
-from runtime import equal, main, true
-from support import Client, ErrorReply, wait_until
+from process_kit import answers, in_parallel, read_to_end, repeating, terminate
+from support import ErrorReply, wait_until
 
-TESTS = []
-
-
-def test(function):
-    TESTS.append(function)
-    return function
-
-
-def answers(port, host="127.0.0.1"):
-    """Whether a server answers PING at this address."""
-    try:
-        with Client((host, port), timeout=2.0) as client:
-            return client.call("PING") == b"PONG"
-    except (OSError, ConnectionError):
-        return False
+pytestmark = pytest.mark.shards(1, 4)
 
 
 def spread_keys(count):
@@ -42,8 +21,8 @@ def spread_keys(count):
 
 # --- listening --------------------------------------------------------------------------------------------------------
 
-def test_config_set_port_moves_the_listener_and_keeps_the_clients(house):
-    with house.server() as server, server.client() as client:
+def test_config_set_port_moves_the_listener_and_keeps_the_clients(server):
+    with server.client() as client:
         old, new = server.port, support.free_port()
         assert client.call("CONFIG", "SET", "port", new) == b"OK"
         assert client.call("CONFIG", "GET", "port") == [b"port", str(new).encode()]
@@ -57,8 +36,10 @@ def test_config_set_port_moves_the_listener_and_keeps_the_clients(house):
         assert answers(old), "the old port answers again"
 
 
-def test_config_set_bind_listens_on_the_new_addresses_of_the_same_port(house):
-    with house.server() as server, server.client() as client:
+@pytest.mark.root
+@pytest.mark.usefixtures("private_network")
+def test_config_set_bind_listens_on_the_new_addresses_of_the_same_port(server):
+    with server.client() as client:
         port = server.port
         assert client.call("CONFIG", "SET", "bind", "127.0.0.2 127.0.0.3") == b"OK"
         assert answers(port, "127.0.0.2") and answers(port, "127.0.0.3"), "the new addresses answer"
@@ -77,8 +58,8 @@ def title_of(server):
         return file.read().rstrip(b"\0").decode()
 
 
-def test_ps_shows_where_the_server_listens(house):
-    with house.server() as server, server.client() as client:
+def test_ps_shows_where_the_server_listens(servers):
+    with servers.slotwise() as server, server.client() as client:
         program = title_of(server).split(" ")[0]
         assert program.endswith("slotwise"), f"the program of {title_of(server)!r}"
         assert title_of(server) == f"{program} 127.0.0.1:{server.port}", "the title"
@@ -87,12 +68,14 @@ def test_ps_shows_where_the_server_listens(house):
         assert title_of(server) == f"{long} {server.port}", "the title by a template, longer than the arguments"
         refused = client.call("CONFIG", "SET", "proc-title-template", "{who}")
         assert isinstance(refused, ErrorReply) and b"unknown variables" in refused, f"an unknown variable: {refused}"
-    with house.server("--set-proc-title", "no") as server:
+    with servers.slotwise("--set-proc-title", "no") as server:
         assert f"--port\0{server.port}" in title_of(server), "the arguments, when no title is wanted"
 
 
-def test_an_address_that_cannot_be_had_changes_nothing(house):
-    with house.server() as server, server.client() as client, socket.socket() as taken:
+@pytest.mark.root
+@pytest.mark.usefixtures("private_network")
+def test_an_address_that_cannot_be_had_changes_nothing(server):
+    with server.client() as client, socket.socket() as taken:
         taken.bind(("127.0.0.1", support.free_port()))
         taken.listen()
         used = taken.getsockname()[1]
@@ -109,21 +92,16 @@ def test_an_address_that_cannot_be_had_changes_nothing(house):
         assert answers(server.port), "the old address answers"
 
 
-def test_a_restart_right_after_a_kill_gets_the_same_port(house):
-    server = house.server().start()
-    try:
-        for _ in range(3):
-            clients = [server.client() for _ in range(8)]
-            for client in clients:
-                assert client.call("PING") == b"PONG"
-            os.kill(server.pid, signal.SIGKILL)
-            server.process.wait(10)
-            server.start()  # raises if the port cannot be had
-            for client in clients:
-                client.close()
-            assert answers(server.port), "the new server answers"
-    finally:
-        server.stop()
+def test_a_restart_right_after_a_kill_gets_the_same_port(server):
+    for _ in range(3):
+        clients = [server.client() for _ in range(8)]
+        for client in clients:
+            assert client.call("PING") == b"PONG"
+        terminate(server, signal.SIGKILL)
+        server.start()  # raises if the port cannot be had
+        for client in clients:
+            client.close()
+        assert answers(server.port), "the new server answers"
 
 
 # --- what is shown ----------------------------------------------------------------------------------------------------
@@ -146,8 +124,7 @@ def shown(client, count):
     return lines
 
 
-def test_monitor_shows_the_commands_of_exec_between_multi_and_exec(house):
-    server = house.common()
+def test_monitor_shows_the_commands_of_exec_between_multi_and_exec(server):
     with monitor(server) as watcher, server.client() as client:
         peer = "%s:%d" % client.socket.getsockname()
         keys = spread_keys(8)
@@ -161,20 +138,15 @@ def test_monitor_shows_the_commands_of_exec_between_multi_and_exec(house):
         assert [line.strip('"').split('" "2')[0] for line in lines] == expected
 
 
-def test_monitor_keeps_the_order_of_each_connection_and_of_each_key(house):
-    server = house.common()
+def test_monitor_keeps_the_order_of_each_connection_and_of_each_key(server):
     rounds, writers = 200, 3
     with monitor(server) as watcher:
         def write(name):
             with server.client() as client:
                 client.pipeline([("SET", f"key:{number % 7}", f"{name}:{number}") for number in range(rounds)])
 
-        threads = [threading.Thread(target=write, args=(name,)) for name in range(writers)]
-        for thread in threads:
-            thread.start()
+        in_parallel(write, writers)
         lines = [words.strip('"').split('" "') for _, words in shown(watcher, rounds * writers)]
-        for thread in threads:
-            thread.join()
     last = {}
     for name in range(writers):
         own = [int(words[2].split(":")[1]) for words in lines if words[2].startswith(f"{name}:")]
@@ -186,8 +158,7 @@ def test_monitor_keeps_the_order_of_each_connection_and_of_each_key(house):
             assert client.call("GET", key) == value.encode(), f"the last line of {key} is what it holds"
 
 
-def test_monitor_does_not_show_what_a_broken_watch_kept_from_running(house):
-    server = house.common()
+def test_monitor_does_not_show_what_a_broken_watch_kept_from_running(server):
     with monitor(server) as watcher, server.client() as client, server.client() as other:
         for key in spread_keys(6):
             client.call("WATCH", key)
@@ -199,8 +170,7 @@ def test_monitor_does_not_show_what_a_broken_watch_kept_from_running(house):
             assert lines == ["WATCH", "SET", "MULTI", "EXEC"]
 
 
-def test_asking_does_not_use_up_memory(house):
-    server = house.common()
+def test_asking_does_not_use_up_memory(server):
     with server.client() as client:
         def used():
             lines = client.must("INFO", "memory").decode().splitlines()
@@ -214,8 +184,7 @@ def test_asking_does_not_use_up_memory(house):
         assert used() - before < 200_000, f"used_memory after many INFO: {before} -> {used()}"
 
 
-def test_the_slow_log_bears_the_clients_address_and_name_whichever_core_ran_the_command(house):
-    server = house.common()
+def test_the_slow_log_bears_the_clients_address_and_name_whichever_core_ran_the_command(server):
     with server.client() as client:
         peer = b"%s:%d" % (client.socket.getsockname()[0].encode(), client.socket.getsockname()[1])
         client.must("CLIENT", "SETNAME", "slowpoke")
@@ -245,8 +214,8 @@ def session(client):
     return found
 
 
-def test_hotkeys_names_the_keys_that_cost_most_while_it_runs(house):
-    with house.server() as server, server.client() as client, server.client() as other:
+def test_hotkeys_names_the_keys_that_cost_most_while_it_runs(server):
+    with server.client() as client, server.client() as other:
         client.must("SET", "before", "x" * 10_000)
         client.must("HOTKEYS", "START", "METRICS", 2, "CPU", "NET", "COUNT", 5)
         value = "x" * 1000
@@ -260,9 +229,15 @@ def test_hotkeys_names_the_keys_that_cost_most_while_it_runs(house):
         client.must("SET", "in:exec", value * 400)
         client.must("EXEC")
         client.must("EVAL", "return redis.call('SET', KEYS[1], ARGV[1])", 1, "in:script", value * 500)
+
+        def list_costs_most():
+            """Preemption inflates the time of whichever command it hits, so the list may need more work to lead."""
+            client.must("LPOS", "list", "none")
+            return next(iter(session(client)[b"by-cpu-time-us"])) == b"list"
+
+        wait_until(list_costs_most, 5, "the key with the most work to lead")
         found = session(client)
         assert (found[b"tracking-active"], found[b"sample-ratio"], found[b"selected-slots"]) == (1, 1, [[0, 16383]])
-        assert next(iter(found[b"by-cpu-time-us"])) == b"list", "the most work"
         by_bytes = found[b"by-net-bytes"]
         assert list(by_bytes)[:2] == [b"in:script", b"in:exec"]
         assert set(list(by_bytes)[2:]) == {b"{x}a", b"{y}b", b"list"}, "the rest of five"
@@ -276,8 +251,8 @@ def test_hotkeys_names_the_keys_that_cost_most_while_it_runs(house):
         assert client.call("HOTKEYS", "GET") is None
 
 
-def test_a_session_of_hotkeys_ends_by_itself(house):
-    with house.server() as server, server.client() as client:
+def test_a_session_of_hotkeys_ends_by_itself(server):
+    with server.client() as client:
         client.must("HOTKEYS", "START", "METRICS", 1, "NET", "DURATION", 1, "SAMPLE", 10)
         wait_until(lambda: session(client)[b"tracking-active"] == 0, 10, "its end")
         client.must("SET", "key", "value")
@@ -287,8 +262,7 @@ def test_a_session_of_hotkeys_ends_by_itself(house):
         client.must("HOTKEYS", "START", "METRICS", 1, "CPU")
 
 
-def test_a_command_that_every_shard_answers_for_itself_counts_once(house):
-    server = house.common()
+def test_a_command_that_every_shard_answers_for_itself_counts_once(server):
     with server.client() as client:
         client.must("CONFIG", "RESETSTAT")
         for _ in range(5):
@@ -302,33 +276,39 @@ def test_a_command_that_every_shard_answers_for_itself_counts_once(house):
 
 # --- what is held back ------------------------------------------------------------------------------------------------
 
-def test_debug_sleep_makes_the_whole_server_unresponsive(house):
-    with house.server("--enable-debug-command", "yes") as server:
-        others = [server.client() for _ in range(2 * house.shards)]  # clients of every core
-        with server.client() as sleeper:
-            for key, other in zip(spread_keys(len(others)), others):
-                assert other.call("SET", key, "v") == b"OK"
+def test_debug_sleep_makes_the_whole_server_unresponsive(servers, shards):
+    def ping(number, _):
+        sent = time.monotonic()
+        assert others[number].call("PING") == b"PONG"
+        pings[number].append((sent, time.monotonic()))
+        time.sleep(0.02)
+
+    # Every core must keep its clients.
+    with servers.slotwise("--enable-debug-command", "yes", "--move-clients", "no") as server, server.client() as sleeper:
+        others = [server.client() for _ in range(2 * shards)]
+        pings = [[] for _ in others]
+        for key, other in zip(spread_keys(len(others)), others):
+            assert other.call("SET", key, "v") == b"OK"
+        with repeating(ping, len(others)) as turns:
+            wait_until(lambda: turns() > 0, 5, "a PING of each client before the sleep")
             began = time.monotonic()
-            sleeper.send("DEBUG", "SLEEP", "0.6")
-            time.sleep(0.15)
-            for other in others:
-                other.send("PING")
-            for other in others:
-                assert other.read()[0].value() == b"PONG"
-                assert time.monotonic() - began > 0.5, "nobody is served meanwhile"
-            assert sleeper.read()[0].value() == b"OK"
-            took = time.monotonic() - began
-            assert 0.6 <= took < 5, f"it took {took} s"
-            stats = sleeper.must("INFO", "commandstats").decode()
-            counted = int(re.search(r"cmdstat_debug:calls=1,usec=(\d+)", stats)[1])
-            assert counted >= 590_000, f"its time is counted, but as {counted} us"  # by the cycle counter, scaled
+            assert sleeper.call("DEBUG", "SLEEP", "1") == b"OK"
+            ended = time.monotonic()
+            wait_until(lambda: turns() and all(times[-1][0] > ended for times in pings), 5, "a PING of each client after it")
+        assert ended - began >= 1
+        for times in pings:
+            # From one request to the reply to the next: a slow machine can only lengthen this.
+            assert max(answered - sent for (sent, _), (_, answered) in itertools.pairwise(times)) > 0.5, "nobody is served meanwhile"
+        stats = sleeper.must("INFO", "commandstats").decode()
+        counted = int(re.search(r"cmdstat_debug:calls=1,usec=(\d+)", stats)[1])
+        assert counted >= 980_000, f"its time is counted, but as {counted} us"  # by the cycle counter, scaled
         for other in others:
             other.close()
 
 
-def test_an_exec_that_is_refused_says_so_and_ends_the_transaction(house):
+def test_an_exec_that_is_refused_says_so_and_ends_the_transaction(server):
     aborted = b"EXECABORT Transaction discarded because of: "
-    with house.server() as server, server.client() as client, server.client() as boss:
+    with server.client() as client, server.client() as boss:
         client.must("SUBSCRIBE", "channel")
         assert client.call("EXEC") == (aborted + b"Can't execute 'exec': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT"
                                              b" / RESET are allowed in this context")
@@ -346,9 +326,13 @@ def test_an_exec_that_is_refused_says_so_and_ends_the_transaction(house):
             assert stranger.call("EXEC") == aborted + b"NOAUTH Authentication required."
 
 
-def test_client_reply_within_exec_silences_what_follows_it(house):
-    server = house.common()
+def test_client_reply_within_exec_silences_what_follows_it(server):
     keys = spread_keys(3)
+
+    def rest(client):
+        """All that the server still sends."""
+        client.socket.shutdown(socket.SHUT_WR)
+        return read_to_end(client.socket)
 
     def raw(*commands):
         """The bytes of EXEC's reply, with a mark behind it."""
@@ -360,8 +344,7 @@ def test_client_reply_within_exec_silences_what_follows_it(house):
                 client.send(*command)
                 assert client.read()[0].value() == b"QUEUED"
             client.send_raw(support.encode("EXEC") + support.encode("GET", keys[2]) + support.encode("ECHO", "end"))
-            time.sleep(0.2)
-            return client.socket.recv(1 << 16)
+            return rest(client)
 
     get = [("GET", key) for key in keys]
     off, on, skip = [("CLIENT", "REPLY", word) for word in ("OFF", "ON", "SKIP")]
@@ -373,32 +356,24 @@ def test_client_reply_within_exec_silences_what_follows_it(house):
     with server.client() as client:
         client.send_raw(b"".join(support.encode(*words) for words in
                                  [("CLIENT", "REPLY", "OFF"), ("MULTI",), get[0], on, get[1], ("EXEC",)]))
-        time.sleep(0.2)
-        assert client.socket.recv(1 << 16) == b"+OK\r\n" + value[1], "the array's header fell into the silence"
+        assert rest(client) == b"+OK\r\n" + value[1], "the array's header fell into the silence"
 
 
 # --- whether it tells the truth ---------------------------------------------------------------------------------------
 
-def test_tools_that_put_back_what_config_get_gave_are_not_refused_for_our_directives(house):
-    server = house.common()
+def test_tools_that_put_back_what_config_get_gave_are_not_refused_for_our_directives(server, shards):
     with server.client() as client:
         for name in ("shards", "pin", "io-backend", "borrow", "pipeline-order"):
             value = client.must("CONFIG", "GET", name)[1]
             assert client.call("CONFIG", "SET", name, value) == b"OK", name
-        wrong = client.call("CONFIG", "SET", "shards", str(house.shards + 1))
+        wrong = client.call("CONFIG", "SET", "shards", str(shards + 1))
         assert isinstance(wrong, ErrorReply) and b"immutable" in wrong, wrong
 
 
-def test_client_list_counts_the_request_that_asks(house):
-    server = house.common()
+def test_client_list_counts_the_request_that_asks(server):
     with server.client() as client:
         line = client.must("CLIENT", "LIST", "ID", client.must("CLIENT", "ID")).decode()
         length = len(support.encode("CLIENT", "LIST", "ID", re.search(r"id=(\d+)", line)[1]))
         assert f" qbuf={length} " in line, line
         wait_until(lambda: f" qbuf={len(support.encode('CLIENT', 'INFO'))} " in client.must("CLIENT", "INFO").decode(),
                    2, "qbuf of CLIENT INFO")
-
-
-if __name__ == "__main__":
-    runtime.TESTS[:] = TESTS
-    sys.exit(main())

@@ -1,10 +1,11 @@
 """The keyspace events and the INFO and CLIENT INFO fields of Redis 8.2 have the same values as in Redis."""
 
 import random
-import sys
 
-from peer_kit import run, same
-from support import redis, slotwise, wait_until
+import pytest
+from support import wait_until
+
+pytestmark = pytest.mark.shards(4)
 
 DEBUG = ("--enable-debug-command", "yes")
 CREATE = {
@@ -46,13 +47,13 @@ def events_of(server, payload):
     return found
 
 
-def overwritten_and_type_changed_match_redis(options):
+def test_overwritten_and_type_changed_match_redis(servers):
     found = {}
-    for shards in (1, options.shards):
-        with slotwise(options.slotwise, shards) as server, server.client() as client:
+    for shards in {1, servers.shards}:
+        with servers.slotwise(shards=shards) as server, server.client() as client:
             payload = client.pipeline([("SADD", "set", 1), ("DUMP", "set")])[1]
             found[shards] = events_of(server, payload)
-    with redis(options.redis) as peer:
+    with servers.redis8() as peer:
         wanted = events_of(peer, payload)
     assert wanted["SET k 1", "list"] == [b"overwritten", b"type_changed", b"set"], "events of Redis"
     for shards, events in found.items():
@@ -81,10 +82,10 @@ def random_write(rng):
     ])
 
 
-def keysizes_match_redis(options):
-    rng = random.Random(82)
-    with redis(options.redis, DEBUG) as peer, slotwise(options.slotwise, options.shards, DEBUG) as server, peer.client() as theirs, server.client() as client:
-        for _ in range(200):
+def test_keysizes_match_redis(servers, seed, size):
+    rng = random.Random(seed)
+    with servers.redis8(*DEBUG) as peer, servers.slotwise(*DEBUG) as server, peer.client() as theirs, server.client() as client:
+        for _ in range(size(100, 2000)):
             commands = [random_write(rng) for _ in range(10)]
             theirs.pipeline(commands)
             client.pipeline(commands)
@@ -92,8 +93,8 @@ def keysizes_match_redis(options):
             wait_until(lambda wanted=wanted: info(client, "keysizes") == wanted, 2, f"{wanted} after {[command[:2] for command in commands]}")
 
 
-def subexpiry_counts_hashes_with_a_field_ttl(options):
-    with slotwise(options.slotwise, options.shards, DEBUG) as server, server.client() as client:
+def test_subexpiry_counts_hashes_with_a_field_ttl(servers):
+    with servers.slotwise(*DEBUG) as server, server.client() as client:
         for line, count in [
             ("HSET small f v g v", 0), (f"HSET big f v g {'x' * 100}", 0), ("HEXPIRE small 999 FIELDS 2 f g", 1), ("HEXPIRE big 999 FIELDS 1 f", 2),
             ("COPY big copy", 3), ("DEBUG RELOAD", 3), ("HPERSIST small FIELDS 1 f", 3), ("HSET small g w", 2), ("HPEXPIRE big 1 FIELDS 1 f", 1),
@@ -103,7 +104,7 @@ def subexpiry_counts_hashes_with_a_field_ttl(options):
             wait_until(lambda count=count: info(client, "keyspace").get("db0", "").endswith(f",subexpiry={count}"), 5, f"{count} after {line}")
 
 
-def client_fields_match_redis(options):
+def test_client_fields_match_redis(servers):
     def transcript(server):
         seen = []
         with server.client() as admin:
@@ -119,12 +120,13 @@ def client_fields_match_redis(options):
             wait_until(lambda: info(admin, "clients")["watching_clients"] == "0", 5, "the watch of a closed client to end")
         return seen
 
-    with redis(options.redis) as peer, slotwise(options.slotwise, options.shards) as server:
+    # The client must stay on the thread that CLIENT INFO names.
+    with servers.redis8() as peer, servers.slotwise("--move-clients", "no") as server:
         assert transcript(server) == transcript(peer), "fields"
 
 
-def a_replica_counts_its_sync_attempts(options):
-    peer, server = redis(options.redis, ("--repl-diskless-sync-delay", "0")), slotwise(options.slotwise, options.shards, ("--repl-diskless-load", "flushdb"))
+def test_a_replica_counts_its_sync_attempts(servers):
+    peer, server = servers.redis8("--repl-diskless-sync-delay", "0"), servers.slotwise("--repl-diskless-load", "flushdb")
     with peer, server, peer.client() as primary, server.client() as replica:
         def is_up_after(attempts):
             fields = info(replica, "replication")
@@ -137,12 +139,3 @@ def a_replica_counts_its_sync_attempts(options):
         wait_until(lambda: info(replica, "keysizes") == {"db0_distrib_strings_sizes": "4=1"}, 5, "the sizes of the primary's keys")
         primary.must("CLIENT", "KILL", "TYPE", "replica")
         wait_until(lambda: is_up_after(("1", "2")), 10, "the reconnection")
-
-
-TESTS = [
-    overwritten_and_type_changed_match_redis, keysizes_match_redis, subexpiry_counts_hashes_with_a_field_ttl, client_fields_match_redis,
-    a_replica_counts_its_sync_attempts,
-]
-
-if __name__ == "__main__":
-    sys.exit(run(__doc__, TESTS))

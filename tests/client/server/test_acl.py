@@ -1,48 +1,15 @@
-"""Do users get what their rules allow and nothing else, at once on every core, and do their files keep them?
+"""Do users get what their rules allow and nothing else, at once on every core, and do their files keep them?"""
 
-usage: acl.py [WORD ...] [--shards N] [--slotwise PATH]
-
-Every test is a function whose name is the sentence it proves; WORDs select those whose name holds one of them.
---slotwise may name redis-server 7.2, which passes all of them.
-"""
-
-import argparse
 import os
-import sys
 import time
-import traceback
 
-import support
+import pytest
+from process_kit import startup_error
 from support import ErrorReply, wait_until
 
-TESTS = []
+pytestmark = pytest.mark.shards(1, 4)
+
 PLAIN_DEFAULT = b"user default on nopass sanitize-payload ~* &* +@all"
-
-
-def test(function):
-    TESTS.append(function)
-    return function
-
-
-class House:
-    """Starts servers for tests."""
-
-    def __init__(self, options):
-        self.options = options
-        self.shards = options.shards
-
-    def server(self, *extra):
-        return support.slotwise(self.options.slotwise, shards=self.shards, extra=extra)
-
-
-def equal(found, expected, what=""):
-    if found != expected:
-        raise AssertionError(f"{what}: {str(found)[:300]} instead of {str(expected)[:300]}")
-
-
-def true(condition, what):
-    if not condition:
-        raise AssertionError(what)
 
 
 def pairs(flat):
@@ -57,7 +24,7 @@ def is_closed(client):
     """Whether the server has ended this connection."""
     try:
         client.call("PING")
-    except (ConnectionError, OSError):
+    except ConnectionError:
         return True
     return False
 
@@ -75,8 +42,8 @@ def file_with(server, name, text):
     return path
 
 
-def test_a_change_is_in_force_on_every_core_when_it_is_answered(house):
-    with house.server() as server, server.client() as boss:
+def test_a_change_is_in_force_on_every_core_when_it_is_answered(server):
+    with server.client() as boss:
         boss.must("ACL", "SETUSER", "u", "on", "nopass", "+@all", "~*", "&*")
         clients = [connect_as(server, "u") for _ in range(8)]
         for turn in range(20):
@@ -91,8 +58,8 @@ def test_a_change_is_in_force_on_every_core_when_it_is_answered(house):
             client.close()
 
 
-def test_clients_of_a_removed_user_are_closed_and_the_remover_reads_the_answer(house):
-    with house.server() as server, server.client() as boss:
+def test_clients_of_a_removed_user_are_closed_and_the_remover_reads_the_answer(server):
+    with server.client() as boss:
         boss.must("ACL", "SETUSER", "u", "on", "nopass", "+@all", "~*")
         clients = [connect_as(server, "u") for _ in range(6)]
         assert clients[0].call("ACL", "DELUSER", "u", "nobody") == 1
@@ -102,8 +69,8 @@ def test_clients_of_a_removed_user_are_closed_and_the_remover_reads_the_answer(h
         assert boss.call("ACL", "DELUSER", "default") == b"ERR The 'default' user cannot be removed"
 
 
-def test_keys_of_other_shards_are_checked_in_pipelines_and_answers_keep_their_order(house):
-    with house.server() as server, server.client() as boss:
+def test_keys_of_other_shards_are_checked_in_pipelines_and_answers_keep_their_order(server):
+    with server.client() as boss:
         boss.must("ACL", "SETUSER", "u", "on", "nopass", "+@all", "%R~r*", "%W~w*", "~a*")
         client = connect_as(server, "u")
         commands, expected = [], []
@@ -122,8 +89,8 @@ def test_keys_of_other_shards_are_checked_in_pipelines_and_answers_keep_their_or
         assert log_of(boss, 1)[0][b"reason"] == b"key"
 
 
-def test_a_queue_is_asked_about_again_when_it_runs(house):
-    with house.server() as server, server.client() as boss:
+def test_a_queue_is_asked_about_again_when_it_runs(server):
+    with server.client() as boss:
         boss.must("ACL", "SETUSER", "u", "on", "nopass", "+@all", "~*")
         client = connect_as(server, "u")
         for keys in (["k1"], ["k1", "k2", "k3", "k4", "k5"]):
@@ -148,9 +115,10 @@ def test_a_queue_is_asked_about_again_when_it_runs(house):
         assert client.call("EXEC") == b"EXECABORT Transaction discarded because of previous errors."
 
 
-def test_denials_are_counted_and_logged_once_a_minute(house):
-    with house.server() as server, server.client() as boss:
+def test_denials_are_counted_and_logged_once_a_minute(server):
+    with server.client() as boss:
         boss.must("ACL", "SETUSER", "u", "on", ">pw", "+get", "~a")
+        start = time.monotonic()
         stranger = server.client()
         wrong = b"WRONGPASS invalid username-password pair or user is disabled."
         for _ in range(3):
@@ -166,7 +134,7 @@ def test_denials_are_counted_and_logged_once_a_minute(house):
             (2, b"command", b"del", b"u", 3), (1, b"key", b"b", b"u", 2),
             (1, b"auth", b"HELLO", b"nobody", 1), (3, b"auth", b"AUTH", b"u", 0),
         ]
-        assert all(0 <= float(e[b"age-seconds"]) < 60 for e in entries), "the age of a new entry"
+        assert all(0 <= float(e[b"age-seconds"]) < time.monotonic() - start + 1 for e in entries), "the age of a new entry"
         assert all(e[b"timestamp-created"] <= e[b"timestamp-last-updated"] for e in entries), "the order of its times"
         info = boss.must("INFO", "stats")
         for field in (b"auth:4", b"cmd:2", b"key:1", b"channel:0"):
@@ -178,30 +146,29 @@ def test_denials_are_counted_and_logged_once_a_minute(house):
         assert log_of(boss) == []
 
 
-def test_requirepass_is_the_default_users_password(house):
-    with house.server() as server:
-        with server.client() as client:
-            client.must("CONFIG", "SET", "requirepass", "first")
-        boss = server.client()
-        assert boss.call("PING") == b"NOAUTH Authentication required."
-        assert boss.call("AUTH", "first") == b"OK"
-        assert boss.call("CONFIG", "SET", "requirepass", "second") == b"OK"
-        assert boss.call("PING") == b"PONG", "who is in stays in"
-        with server.client() as other:
-            assert isinstance(other.call("AUTH", "first"), ErrorReply), "the old password"
-            assert other.call("AUTH", "default", "second") == b"OK"
-        assert boss.call("ACL", "SETUSER", "default", ">third") == b"OK"
-        with server.client() as other:
-            assert other.call("AUTH", "third") == b"OK"
-        waiting = server.client()
-        assert boss.call("CONFIG", "SET", "requirepass", "") == b"OK"
-        assert boss.call("ACL", "LIST") == [PLAIN_DEFAULT]
-        assert waiting.call("PING") == b"PONG", "nobody needs a password any more"
-        assert isinstance(waiting.call("AUTH", "x"), ErrorReply), "AUTH without a password to prove"
+def test_requirepass_is_the_default_users_password(server):
+    with server.client() as client:
+        client.must("CONFIG", "SET", "requirepass", "first")
+    boss = server.client()
+    assert boss.call("PING") == b"NOAUTH Authentication required."
+    assert boss.call("AUTH", "first") == b"OK"
+    assert boss.call("CONFIG", "SET", "requirepass", "second") == b"OK"
+    assert boss.call("PING") == b"PONG", "who is in stays in"
+    with server.client() as other:
+        assert isinstance(other.call("AUTH", "first"), ErrorReply), "the old password"
+        assert other.call("AUTH", "default", "second") == b"OK"
+    assert boss.call("ACL", "SETUSER", "default", ">third") == b"OK"
+    with server.client() as other:
+        assert other.call("AUTH", "third") == b"OK"
+    waiting = server.client()
+    assert boss.call("CONFIG", "SET", "requirepass", "") == b"OK"
+    assert boss.call("ACL", "LIST") == [PLAIN_DEFAULT]
+    assert waiting.call("PING") == b"PONG", "nobody needs a password any more"
+    assert isinstance(waiting.call("AUTH", "x"), ErrorReply), "AUTH without a password to prove"
 
 
-def test_an_acl_file_is_loaded_saved_and_loaded_anew_whole_or_not_at_all(house):
-    server = house.server("--aclfile", "users.acl")
+def test_an_acl_file_is_loaded_saved_and_loaded_anew_whole_or_not_at_all(servers):
+    server = servers.slotwise("--aclfile", "users.acl")
     path = file_with(server, "users.acl", "user alice on nopass ~a* +@all\n\nuser bob on >pw +get ~b (+set %W~w*)\n")
     with server, server.client() as boss:
         assert [line.split()[1] for line in boss.must("ACL", "LIST")] == [b"alice", b"bob", b"default"]
@@ -227,28 +194,22 @@ def test_an_acl_file_is_loaded_saved_and_loaded_anew_whole_or_not_at_all(house):
         assert connect_as(server, "alice").call("PING") == b"PONG"
 
 
-def test_a_bad_acl_file_or_user_line_stops_the_start(house):
-    for extra, text, words in (
-        (("--aclfile", "users.acl"), "user alice on\nuser alice on\n", "Duplicate user 'alice' found on line 2"),
-        (("--aclfile", "users.acl"), "nonsense\n", "users.acl:1 should start with user keyword"),
-        (("--aclfile", "missing.acl"), "", "missing.acl"),
-        (("--user", "foo", "--user", "foo"), "", "Duplicate user"),
-        (("--user", "foo", "on", "nonsense"), "", "Syntax error"),
-    ):
-        server = house.server(*extra)
-        file_with(server, "users.acl", text)
-        try:
-            server.start()
-        except RuntimeError as problem:
-            assert words in str(problem), f"{words} is not in: {problem}"
-        else:
-            raise AssertionError(f"{extra} {text} did not stop the start")
-        finally:
-            server.stop()
+@pytest.mark.parametrize(("extra", "text", "words"), [
+    (("--aclfile", "users.acl"), "user alice on\nuser alice on\n", "Duplicate user 'alice' found on line 2"),
+    (("--aclfile", "users.acl"), "nonsense\n", "users.acl:1 should start with user keyword"),
+    (("--aclfile", "missing.acl"), "", "missing.acl"),
+    (("--user", "foo", "--user", "foo"), "", "Duplicate user"),
+    (("--user", "foo", "on", "nonsense"), "", "Syntax error"),
+], ids=["duplicate in file", "bad line", "missing file", "duplicate option", "bad rule"])
+def test_a_bad_acl_file_or_user_line_stops_the_start(servers, extra, text, words):
+    server = servers.slotwise(*extra)
+    file_with(server, "users.acl", text)
+    startup_error(server)
+    assert words in server.log_tail()
 
 
-def test_users_of_a_configuration_are_rewritten_into_it(house):
-    first = house.server()
+def test_users_of_a_configuration_are_rewritten_into_it(servers):
+    first = servers.slotwise()
     path = file_with(first, "start.conf", "user alice on nopass ~a* +@all -flushall\n# mine\n")
     first.command.insert(1, path)
     with first, first.client() as boss:
@@ -260,7 +221,7 @@ def test_users_of_a_configuration_are_rewritten_into_it(house):
             text = file.read()
         for line in users:
             assert line + b"\n" in text, f"{line} is not in {text}"
-        second = house.server()
+        second = servers.slotwise()
         second.command.insert(1, file_with(second, "again.conf", text.decode()))
         second.command.remove("--dir")
         second.command.remove(second.dir)
@@ -269,8 +230,8 @@ def test_users_of_a_configuration_are_rewritten_into_it(house):
             assert client.call("FLUSHDB") == b"NOPERM User default has no permissions to run the 'flushdb' command"
 
 
-def test_new_users_may_use_the_channels_that_the_configuration_says(house):
-    with house.server() as server, server.client() as boss:
+def test_new_users_may_use_the_channels_that_the_configuration_says(server):
+    with server.client() as boss:
         boss.must("ACL", "SETUSER", "a")
         boss.must("CONFIG", "SET", "acl-pubsub-default", "allchannels")
         boss.must("ACL", "SETUSER", "b")
@@ -279,8 +240,8 @@ def test_new_users_may_use_the_channels_that_the_configuration_says(house):
         assert shown == {"a": b"", "b": b"&*"}
 
 
-def test_clients_are_listed_and_killed_by_user(house):
-    with house.server() as server, server.client() as boss:
+def test_clients_are_listed_and_killed_by_user(server):
+    with server.client() as boss:
         boss.must("ACL", "SETUSER", "u", "on", "nopass", "+@all")
         client = connect_as(server, "u")
         assert b" user=u " in client.must("CLIENT", "LIST"), "CLIENT LIST names the user"
@@ -290,8 +251,8 @@ def test_clients_are_listed_and_killed_by_user(house):
         assert is_closed(client), "a killed client goes on"
 
 
-def test_a_user_that_is_off_keeps_its_clients_but_gets_no_new_ones(house):
-    with house.server() as server, server.client() as boss:
+def test_a_user_that_is_off_keeps_its_clients_but_gets_no_new_ones(server):
+    with server.client() as boss:
         boss.must("ACL", "SETUSER", "u", "on", "nopass", "+@all", "~*")
         client = connect_as(server, "u")
         boss.must("ACL", "SETUSER", "u", "off")
@@ -304,24 +265,23 @@ def test_a_user_that_is_off_keeps_its_clients_but_gets_no_new_ones(house):
         assert boss.call("PING") == b"PONG"
 
 
-def test_changes_from_many_clients_all_happen(house):
-    with house.server() as server:
-        clients = [server.client() for _ in range(6)]
-        for n, client in enumerate(clients):
-            for m in range(20):
-                client.send("ACL", "SETUSER", f"u{n}-{m}", "on", "nopass", "+get", f"~{n}:*")
-        for client in clients:
-            for _ in range(20):
-                assert client.read()[0].value() == b"OK"
-        assert len(clients[0].must("ACL", "USERS")) == 121
-        names = [f"u{n}-{m}" for n in range(6) for m in range(20)]
-        assert clients[1].must("ACL", "DELUSER", *names) == 120
-        for client in clients:
-            assert client.must("ACL", "LIST") == [PLAIN_DEFAULT]
+def test_changes_from_many_clients_all_happen(server):
+    clients = [server.client() for _ in range(6)]
+    for n, client in enumerate(clients):
+        for m in range(20):
+            client.send("ACL", "SETUSER", f"u{n}-{m}", "on", "nopass", "+get", f"~{n}:*")
+    for client in clients:
+        for _ in range(20):
+            assert client.read()[0].value() == b"OK"
+    assert len(clients[0].must("ACL", "USERS")) == 121
+    names = [f"u{n}-{m}" for n in range(6) for m in range(20)]
+    assert clients[1].must("ACL", "DELUSER", *names) == 120
+    for client in clients:
+        assert client.must("ACL", "LIST") == [PLAIN_DEFAULT]
 
 
-def test_subscribers_that_lose_their_channel_are_closed_and_others_are_not(house):
-    with house.server() as server, server.client() as boss:
+def test_subscribers_that_lose_their_channel_are_closed_and_others_are_not(server):
+    with server.client() as boss:
         no = b"NOPERM No permissions to access a channel"
         for name, command, channel in (("a", "SUBSCRIBE", "foo:1"), ("b", "PSUBSCRIBE", "bar:*"), ("c", "SSUBSCRIBE", "foo:2")):
             boss.must("ACL", "SETUSER", name, "on", "nopass", "+@all", "&foo:*", "&bar:*")
@@ -334,13 +294,14 @@ def test_subscribers_that_lose_their_channel_are_closed_and_others_are_not(house
             boss.must("ACL", "SETUSER", name, "&more")
             boss.must("CLIENT", "LIST")
             boss.must("ACL", "SETUSER", name, "resetchannels", "&bar:*", "&more")
+            assert not is_closed(kept), f"a client that keeps its channel is closed after {command}"
             if command == "PSUBSCRIBE":
                 boss.must("ACL", "SETUSER", name, "resetchannels", "&foo:*")
             assert is_closed(lost), f"a client goes on listening after {command}"
 
 
-def test_a_blocked_client_that_loses_its_key_reads_why(house):
-    with house.server() as server, server.client() as boss:
+def test_a_blocked_client_that_loses_its_key_reads_why(server):
+    with server.client() as boss:
         boss.must("ACL", "SETUSER", "u", "on", "nopass", "+@all", "~*")
         client = connect_as(server, "u")
         for key in ("k1", "k2", "k3", "k4"):
@@ -356,8 +317,8 @@ def test_a_blocked_client_that_loses_its_key_reads_why(house):
         assert b"cmdstat_blpop:calls=0," in info and b"rejected_calls=4,failed_calls=0" in info, info
 
 
-def test_scripts_run_what_their_caller_may(house):
-    with house.server() as server, server.client() as boss:
+def test_scripts_run_what_their_caller_may(server):
+    with server.client() as boss:
         boss.must("ACL", "SETUSER", "u", "on", "nopass", "+eval", "+get", "~a*")
         client = connect_as(server, "u")
         for n in range(5):
@@ -371,29 +332,3 @@ def test_scripts_run_what_their_caller_may(house):
         shown = [(e[b"context"], e[b"object"]) for e in log_of(boss)]
         assert shown == [(b"lua", b"b"), (b"lua", b"incr")]
         assert b" cmd=eval user=u " in log_of(boss, 1)[0][b"client-info"], "who called the script"
-
-
-def main():
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("words", nargs="*", metavar="WORD")
-    parser.add_argument("--shards", type=int, default=2)
-    parser.add_argument("--slotwise", help="the server under test (target/quick/slotwise)")
-    options = parser.parse_args()
-    chosen = [one for one in TESTS if not options.words or any(word in one.__name__ for word in options.words)]
-    house, passed, failed = House(options), 0, 0
-    for one in chosen:
-        start = time.monotonic()
-        try:
-            one(house)
-            passed += 1
-            print(f"ok    {one.__name__} ({time.monotonic() - start:.1f} s)", flush=True)
-        except Exception as problem:
-            failed += 1
-            detail = str(problem) if isinstance(problem, AssertionError) else traceback.format_exc()
-            print(f"FAIL  {one.__name__}: {detail}", flush=True)
-    print(f"acl with {options.shards} shards: {passed} passed, {failed} failed")
-    return 1 if failed else 0
-
-
-if __name__ == "__main__":
-    sys.exit(main())
