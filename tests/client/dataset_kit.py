@@ -1,6 +1,11 @@
 """Random data sets of every type and encoding, and their comparison between servers."""
 
+import itertools
 import random
+
+from support import ErrorReply
+
+BATCH = 50  # keys per pipeline
 
 
 class Values:
@@ -79,27 +84,44 @@ class Values:
         return made
 
 
+def must_all(client, commands):
+    """The replies to a pipeline. An error reply raises, as with Client.must."""
+    replies = client.pipeline(commands)
+    for command, reply in zip(commands, replies):
+        if isinstance(reply, ErrorReply):
+            raise RuntimeError(f"{command[0]} failed: {reply.decode('utf-8', 'replace')}")
+    return replies
+
+
+# For each type: the commands that read a key, and what makes their replies comparable.
+READERS = {
+    b"string": (lambda key: [("GET", key)], lambda value: value),
+    b"list": (lambda key: [("LRANGE", key, 0, -1)], lambda value: value),
+    b"set": (lambda key: [("SMEMBERS", key)], sorted),
+    b"hash": (lambda key: [("HGETALL", key)], lambda flat: sorted(zip(flat[::2], flat[1::2]))),
+    b"zset": (lambda key: [("ZRANGE", key, 0, -1, "WITHSCORES")], lambda flat: list(zip(flat[::2], map(float, flat[1::2])))),
+    b"stream": (
+        lambda key: [("XRANGE", key, "-", "+"), ("XINFO", "STREAM", key, "FULL", "COUNT", 0)],
+        lambda entries, info: [entries, steady(info)],
+    ),
+}
+NO_READER = (lambda key: [], lambda: None)
+
+
+def contents(client, keys):
+    """content() of each key, in two round trips."""
+    heads = must_all(client, [(command, key) for key in keys for command in ("TYPE", "PEXPIRETIME")])
+    kinds, expiries = heads[::2], heads[1::2]
+    readers = [READERS.get(kind, NO_READER) for kind in kinds]
+    reads = [commands(key) for key, (commands, _) in zip(keys, readers)]
+    replies = iter(must_all(client, [command for read in reads for command in read]))
+    values = [comparable(*itertools.islice(replies, len(read))) for read, (_, comparable) in zip(reads, readers)]
+    return list(zip(kinds, expiries, values))
+
+
 def content(client, key):
     """What a key holds, in a form that is equal for equal values."""
-    kind = client.must("TYPE", key)
-    expiry = client.must("PEXPIRETIME", key)
-    if kind == b"string":
-        value = client.must("GET", key)
-    elif kind == b"list":
-        value = client.must("LRANGE", key, 0, -1)
-    elif kind == b"set":
-        value = sorted(client.must("SMEMBERS", key))
-    elif kind == b"hash":
-        flat = client.must("HGETALL", key)
-        value = sorted(zip(flat[::2], flat[1::2]))
-    elif kind == b"zset":
-        flat = client.must("ZRANGE", key, 0, -1, "WITHSCORES")
-        value = list(zip(flat[::2], map(float, flat[1::2])))
-    elif kind == b"stream":
-        value = [client.must("XRANGE", key, "-", "+"), steady(client.must("XINFO", "STREAM", key, "FULL", "COUNT", 0))]
-    else:
-        value = None
-    return kind, expiry, value
+    return contents(client, [key])[0]
 
 
 #: What XINFO says of producers that may repeat themselves, which Redis 7 does not know.
@@ -134,8 +156,7 @@ def fill(client, values, keys, streams, dbs=(0,)):
         client.must("SELECT", db)
         for n in range(keys):
             key = f"key:{db}:{n}"
-            for command in values.commands(key, streams):
-                client.call(*command)
+            client.pipeline(values.commands(key, streams))
             if client.must("EXISTS", key):
                 names.append((db, key))
     return names
@@ -154,15 +175,25 @@ def in_both(left, right, names):
 
 def same(left, right, names, what, view=lambda value: value):
     """Two servers hold the same keys, as `view` sees them, and no others."""
-    for key in in_both(left, right, names):
-        a, b = view(content(left, key)), view(content(right, key))
-        at = next((n for n, pair in enumerate(zip(str(a), str(b))) if pair[0] != pair[1]), 0)
-        around = slice(max(0, at - 100), at + 500)
-        assert a == b, f"{what}: {key} differs:\n  {str(a)[around]}\n  {str(b)[around]}"
-    for other in range(16):
-        left.must("SELECT", other)
-        right.must("SELECT", other)
-        assert left.must("DBSIZE") == right.must("DBSIZE"), f"{what}: other sizes of database {other}"
+    for db, group in itertools.groupby(names, key=lambda name: name[0]):
+        left.must("SELECT", db)
+        right.must("SELECT", db)
+        keys = [key for _, key in group]
+        for first in range(0, len(keys), BATCH):
+            batch = keys[first:first + BATCH]
+            for key, a, b in zip(batch, contents(left, batch), contents(right, batch)):
+                if a != b and view(a) != view(b):
+                    raise AssertionError(f"{what}: {key} differs:\n{difference(view(a), view(b))}")
+    sizes = [command for db in range(16) for command in (("SELECT", db), ("DBSIZE",))]
+    assert must_all(left, sizes)[1::2] == must_all(right, sizes)[1::2], f"{what}: the sizes of the databases differ"
+
+
+def difference(a, b):
+    """Both values as text, around their first difference."""
+    a, b = str(a), str(b)
+    at = next((n for n, pair in enumerate(zip(a, b)) if pair[0] != pair[1]), 0)
+    around = slice(max(0, at - 100), at + 500)
+    return f"  {a[around]}\n  {b[around]}"
 
 
 def timeless(value):
@@ -178,8 +209,8 @@ def drop_what_expires(client):
     """Keys with little time left would make the two looks differ."""
     for db in range(16):
         client.call("SELECT", str(db))
-        for key in client.call("KEYS", "*"):
-            left = client.call("PTTL", key)
+        keys = client.call("KEYS", "*")
+        for key, left in zip(keys, client.pipeline([("PTTL", key) for key in keys])):
             if isinstance(left, int) and 0 <= left < 60_000:
                 client.call("DEL", key)
     client.call("SELECT", "0")

@@ -1,26 +1,15 @@
 """Does the log tell the story? Random commands of every kind, then a kill, then a start with another number of shards:
 the data set is the same, key by key, with its expiry and what groups of streams know.
-
-    tests/run.py effects [--slotwise PATH] [--rounds N] [--seconds N] [--seed N] [--commands N] [--rewrite]
 """
 
-import argparse
 import random
-import signal
-import sys
-import time
 
 import grammar
-from support import Server, default_slotwise, encode
-
-
-
-class Failure(Exception):
-    """The data set is another one."""
-
-
-def kind_of(client, key):
-    return bytes(client.call("TYPE", key))
+import pytest
+from dataset_kit import drop_what_expires
+from grammar.writes import MORE, MORE_WEIGHTS, SKIPPED
+from persistence_kit import AOF, DEBUG, kill
+from support import encode
 
 
 def facts_of(client):
@@ -29,9 +18,7 @@ def facts_of(client):
     for db in range(16):
         client.call("SELECT", str(db))
         for key in client.call("KEYS", "*"):
-            expiry = client.call("PEXPIRETIME", key)
-            digest = client.call("DEBUG", "DIGEST-VALUE", key)[0]
-            kind = kind_of(client, key)
+            expiry, (digest,), kind = client.pipeline([("PEXPIRETIME", key), ("DEBUG", "DIGEST-VALUE", key), ("TYPE", key)])
             info = client.call("XINFO", "STREAM", key, "FULL", "COUNT", "0") if kind == b"stream" else None
             facts[db, bytes(key)] = (kind, bytes(digest), expiry, info)
     client.call("SELECT", "0")
@@ -75,69 +62,40 @@ def load(server, source, commands, history):
         client.close()
 
 
-def round_of(server, base, source, options, number):
+def round_of(server, base, source, commands, number):
     shards = source.choice((1, 2, 3, 4, 5))
     server.command = base + ["--shards", str(shards)]
     server.start()
     history = []
-    load(server, source, options.commands, history)
-    with server.client(timeout=60) as client:
-        if options.rewrite and source.random() < 0.7:
+    load(server, source, commands, history)
+    with server.client() as client:
+        if source.random() < 0.7:
             client.call("BGREWRITEAOF")
-            load(server, source, options.commands // 4, history)
+            load(server, source, commands // 4, history)
         drop_what_expires(client)
         before = facts_of(client)
-    server.process.send_signal(signal.SIGKILL)
-    server.process.wait()
+    kill(server)
     again = source.choice((1, 2, 3, 4, 5))
     server.command = base + ["--shards", str(again)]
     server.start()
-    with server.client(timeout=60) as client:
+    with server.client() as client:
         after = facts_of(client)
-    server.process.send_signal(signal.SIGKILL)
-    server.process.wait()
+    kill(server)
     for key in sorted(set(before) | set(after)):
         was, now = before.get(key), after.get(key)
         if was is None or now is None or not same(was, now):
             touching = [entry for entry in history if any(isinstance(word, bytes) and word == key[1] for word in entry[0])]
             tail = "\n".join(f"  {str(entry)[:300]}" for entry in touching[-12:])
-            raise Failure(
+            pytest.fail(
                 f"round {number}, {shards} shards then {again}: {key}\n was {str(was)[:600]}\n now {str(now)[:600]}\n{tail}"
             )
-    return len(history), len(before)
+    return len(before)
 
 
-def main():
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--slotwise", default=default_slotwise())
-    parser.add_argument("--rounds", type=int, default=4)
-    parser.add_argument("--seconds", type=float, default=600)
-    parser.add_argument("--commands", type=int, default=3000)
-    parser.add_argument("--seed", type=int, default=int(time.time()))
-    parser.add_argument("--rewrite", action="store_true")
-    options = parser.parse_args()
-    print(f"seed {options.seed}")
-    source = random.Random(options.seed)
-    server = Server("effects", [
-        options.slotwise, "--port", "{port}", "--dir", "{dir}", "--appendonly", "yes", "--enable-debug-command", "yes",
-    ])
+@pytest.mark.timeout(1800)
+def test_replaying_random_commands_restores_the_data_set(servers, seed, size):
+    source = random.Random(seed)
+    server = servers.slotwise(*AOF, *DEBUG)
     base = list(server.command)
-    began = time.monotonic()
-    rounds = commands = 0
-    try:
-        while rounds < options.rounds and time.monotonic() - began < options.seconds:
-            count, keys = round_of(server, base, source, options, rounds)
-            commands += count
-            rounds += 1
-    except (Failure, RuntimeError) as problem:
-        print(f"FAILED: {problem}")
-        print(server.log_tail(12))
-        sys.exit(1)
-    finally:
-        server.stop()
-    print(f"{rounds} rounds, {commands} commands, {keys} keys at the end: the log told the same story")
-    print(f"effects: {rounds} passed, 0 failed")
-
-
-if __name__ == "__main__":
-    main()
+    compared = [round_of(server, base, source, size(2000, 3000), number) for number in range(size(3, 40))]
+    assert sum(compared) > 0, "no key was left to compare"
