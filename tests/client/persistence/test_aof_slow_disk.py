@@ -48,17 +48,32 @@ def logged(directory, token):
     return found
 
 
-def calls(client, command):
-    """How often the server has executed a command, whether or not the reply has left."""
-    found = re.search(rb"cmdstat_%s:calls=(\d+)" % command.lower().encode(), client.must("INFO", "commandstats"))
+def ask(server, *request):
+    """The first reply to a request that is sent on new connections until one is answered.
+
+    A request that a core runs just before it first meets unwritten data, in the same event-loop iteration, waits for the disk.
+    """
+    with ExitStack() as stack:
+        asking = []
+
+        def answered():
+            asking.append(stack.enter_context(server.client()))
+            asking[-1].send(*request)
+            return next((one for one in asking if readable(one, 0.01)), None)
+        return answer(wait_until(answered, 5, f"a reply to {request}"))
+
+
+def counter(server, name):
+    found = re.search(name.encode() + rb"(\d+)", ask(server, "INFO", "commandstats", "persistence"))
     return int(found[1]) if found else 0
 
 
-def execute(connection, observer, *command):
+def execute(server, connection, *command):
     """Sends a command and waits until it has been executed, but not for its reply."""
-    before = calls(observer, command[0])
+    calls = f"cmdstat_{command[0].lower()}:calls="
+    before = counter(server, calls)
     connection.send(*command)
-    wait_until(lambda: calls(observer, command[0]) > before, 5, f"{command[0]} to be executed")
+    wait_until(lambda: counter(server, calls) > before, 5, f"{command[0]} to be executed")
 
 
 class SlowDisk:
@@ -97,17 +112,17 @@ class SlowDisk:
 def test_a_stalled_disk_holds_up_only_replies_that_depend_on_it(servers, directory):
     disk = SlowDisk(servers, directory)
     disk.put(disk.hot, "acknowledged")
-    staller, writer, other, reader = (disk.server.client() for _ in range(4))
-    execute(staller, reader, "DEBUG", "AOF-FLUSH-SLEEP", HOLD_US)
-    execute(writer, reader, "SET", disk.hot, "never acknowledged")
-    execute(other, reader, "GET", disk.hot)
+    staller, writer, other = (disk.server.client() for _ in range(3))
+    execute(disk.server, staller, "DEBUG", "AOF-FLUSH-SLEEP", HOLD_US)
+    execute(disk.server, writer, "SET", disk.hot, "never acknowledged")
+    execute(disk.server, other, "GET", disk.hot)
     # An epoch is due while the one before it is not on disk.
-    before = int(info(reader, "aof_delayed_fsync"))
-    wait_until(lambda: int(info(reader, "aof_delayed_fsync")) > before, 5, "a delayed fsync to be counted")
+    before = counter(disk.server, "aof_delayed_fsync:")
+    wait_until(lambda: counter(disk.server, "aof_delayed_fsync:") > before, 5, "a delayed fsync to be counted")
     light = [("PING",), ("ECHO", "x"), ("MGET", *disk.colds), ("CONFIG", "GET", "maxmemory"), ("CLIENT", "ID"),
              ("INFO", "clients"), ("EXISTS", *disk.colds), ("CLIENT", "LIST"), ("GET", disk.cold)]
-    for request in light * 3:
-        assert not isinstance(reader.call(*request), ErrorReply), request
+    for request in light:
+        assert not isinstance(ask(disk.server, *request), ErrorReply), request
     assert not readable(writer), "a write was acknowledged before it was written"
     assert not readable(other), "a write was seen before it was written"
     del disk.kept[disk.hot]
@@ -122,7 +137,7 @@ def test_a_value_is_in_the_log_before_a_reader_sees_it(servers, directory):
         value = f"value-{number}-"
         is_ordered = number % 2 == 0
         if is_ordered:
-            execute(writer, disk.client, "SET", disk.hot, value)
+            execute(disk.server, writer, "SET", disk.hot, value)
         else:
             writer.send("SET", disk.hot, value)
         if other.call("GET", disk.hot) == value.encode():

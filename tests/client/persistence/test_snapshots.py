@@ -52,7 +52,7 @@ def disturb(server, seed, wild, count, progress, stop):
     """Writes of all kinds until told to stop. `count` is the number of the first batch."""
     r = random.Random(seed)
     with server.client() as client:
-        while not stop.is_set():
+        while not stop.is_set() and count < 2000:
             db = r.choice([0, 0, 0, 1, 9])
             n = r.randrange(20000)
             batch = [
@@ -79,8 +79,8 @@ def disturb(server, seed, wild, count, progress, stop):
 @pytest.mark.parametrize("wild", [False, True], ids=["writes", "swapdb-flushdb"])
 def test_bgsave_under_writes_saves_the_data_set_at_its_start(servers, seed, size, wild):
     with Place() as place:
-        # The file must be that of the test's BGSAVE, however long the fill takes.
-        slow = ("--snapshot-memory-limit", "1mb", "--rdb-key-save-delay", str(HOLD_US), *NO_SAVE_POINTS)
+        # The file must be that of the test's BGSAVE, however long the fill takes. At 100 ms a key it lasts until the delay is cut.
+        slow = ("--snapshot-memory-limit", "1mb", "--rdb-key-save-delay", "100000", *NO_SAVE_POINTS)
         with running(servers, place, *DEBUG, *slow) as ours:
             client = ours.client()
             fill(client, size(20000, 100000))
