@@ -10,6 +10,7 @@ from persistence_kit import AOF, HOLD_US, files, info, kill, redis_check, refusa
 from support import ErrorReply, wait_until
 
 pytestmark = pytest.mark.shards(1, 4, "2-epoll", soak=(2,))
+expensive = pytest.mark.shards(4, soak=(1, 2, "2-epoll"))
 
 
 def run(servers, directory, *extra):
@@ -215,6 +216,7 @@ def test_two_servers_never_write_in_one_directory(servers, directory):
             assert client.call("GET", "a") == b"1", "the data are there"
 
 
+@expensive
 @pytest.mark.parametrize("appendfsync", ["everysec", "always"])
 def test_config_set_dir_keeps_the_data_in_both_directories(servers, directory, appendfsync):
     old, new = (os.path.join(directory, f"{appendfsync}-{name}") for name in ("old", "new"))
@@ -367,14 +369,18 @@ WAYS = {
     "sigint": lambda server, client: server.process.send_signal(signal.SIGINT),
     "nosave-after-sigterm": not_saved,
 }
+# The script burns a CPU for the second that these ways wait for the replica, so by default only some requests take them.
+SOAK_ONLY = {("FCALL", "nosave"), ("FCALL", "sigterm"), ("FCALL", "sigint"), ("EXEC", "nosave"), ("EXEC", "sigint")}
+ROUNDS = [pytest.param(name, way, "everysec", marks=[pytest.mark.soak] * ((name, way) in SOAK_ONLY)) for name in REQUESTS for way in WAYS]
 
 
-@pytest.mark.shards(4, soak=(1, 2, "2-epoll"))
-@pytest.mark.parametrize("name, way, policy", [*((name, way, "everysec") for name in REQUESTS for way in WAYS), ("EVAL", "sigterm", "always")])
+@expensive
+@pytest.mark.parametrize("name, way, policy", [*ROUNDS, ("EVAL", "sigterm", "always")])
 def test_a_script_interrupted_by_shutdown_has_no_effect(servers, directory, name, way, policy):
     # A signal ends a server with a busy script only if no snapshot is due.
-    save = ("--save", "", "--shutdown-timeout", "1") if way in ("sigterm", "sigint") else ()
-    extra = (*AOF, "--appendfsync", policy, "--busy-reply-threshold", "50", "--repl-diskless-sync-delay", "0", *save)
+    save = ("--save", "") if way in ("sigterm", "sigint") else ()
+    timeout = () if WAYS[way] is not_saved else ("--shutdown-timeout", "1")
+    extra = (*AOF, "--appendfsync", policy, "--busy-reply-threshold", "50", "--repl-diskless-sync-delay", "0", *save, *timeout)
     with run(servers, directory, *extra) as server, servers.slotwise() as replica:
         with server.client() as runner, server.client() as other, server.client() as waiter, replica.client() as copy:
             runner.call("MSET", "from", "100", "to", "0")

@@ -22,10 +22,10 @@ LIBRARY = "#!lua name=l\nredis.register_function('f', function() return 7 end)"
 
 @expensive
 @encodings
-def test_dump_payloads_go_to_redis_and_back(servers, client, seed, extra):
+def test_dump_payloads_go_to_redis_and_back(servers, client, seed, size, extra):
     values = Values(seed)
     a, b = client, servers.redis7(*extra).start().client()
-    for _, key in fill(b, values, 150, True):
+    for _, key in fill(b, values, size(60, 150), True):
         payload = b.must("DUMP", key)
         assert a.call("RESTORE", key, 0, payload) == b"OK", f"{key} of Redis is refused here"
         back = a.must("DUMP", key)
@@ -38,12 +38,13 @@ def test_dump_payloads_go_to_redis_and_back(servers, client, seed, extra):
     # What commands have made here.
     a.must("FLUSHALL")
     b.must("FLUSHALL")
-    for _, key in fill(a, values, 150, True):
+    for _, key in fill(a, values, size(60, 150), True):
         b.must("RESTORE", key, 0, a.must("DUMP", key))
         a.must("PERSIST", key)
         assert content(a, key) == content(b, key), f"{key} is another in Redis"
 
 
+@expensive
 @pytest.mark.parametrize("policy", ["noeviction", "allkeys-lru", "allkeys-lfu"])
 def test_a_snapshot_loads_in_redis_and_under_another_shard_count(servers, seed, size, policy):
     with Place() as place, running(servers, place, "--maxmemory-policy", policy) as ours:
@@ -58,6 +59,7 @@ def test_a_snapshot_loads_in_redis_and_under_another_shard_count(servers, seed, 
             same(a, theirs.client(), made, "saved here, loaded by Redis")
 
 
+@expensive
 @encodings
 def test_a_snapshot_of_redis_loads_here_and_goes_back(servers, seed, size, extra):
     with Place() as place, redis(servers, place, *extra, "--maxmemory-policy", "allkeys-lru") as theirs:
@@ -226,6 +228,7 @@ def test_commands_are_refused_while_startup_loads(servers):
         assert float(info(client, "loading_loaded_perc")) <= 100, "more than all is loaded"
 
 
+@expensive
 def test_all_keys_are_there_when_the_first_command_is_served(servers, size):
     with Place() as place:
         count = size(100000, 300000)

@@ -23,7 +23,7 @@ DBS = (0, 3, 15)
 @pytest.fixture
 def keys(size):
     """Random keys for each database."""
-    return size(25, 60)
+    return size(15, 60)
 
 
 def same(left, right, names, what):
@@ -188,7 +188,7 @@ def test_a_truncated_aof_loads_as_in_redis(servers, seed, keys, size):
         directory = os.path.join(source.path, "appendonlydir")
         last = sorted(name for name in os.listdir(directory) if "incr" in name)[-1]
         whole = os.path.getsize(os.path.join(directory, last))
-        cuts = [whole - 1, whole - 20, whole - 400] + [draw.randrange(1, whole) for _ in range(size(4, 40))]
+        cuts = [whole - 1, whole - 20, whole - 400] + [draw.randrange(1, whole) for _ in range(size(2, 40))]
         for length in cuts:
             with Place() as left, Place() as right:
                 for place in (left, right):
@@ -207,6 +207,7 @@ def test_a_truncated_aof_loads_as_in_redis(servers, seed, keys, size):
                         same(b, a, found, f"cut at {length} of {whole}")
 
 
+@expensive
 def test_a_corrupt_aof_of_redis_stops_startup(servers, seed, keys):
     with Place() as source:
         theirs, b, _ = written_by_redis(servers, seed, keys, source, "yes", True)
@@ -532,6 +533,7 @@ def test_corruption_at_the_end_of_a_log_loses_few_keys(servers):
                     assert "zeros behind" not in what or left == keys, f"{what}: {left} of {keys} keys are left"
 
 
+@expensive
 def test_slotwise_dump_checks_describes_and_merges_an_aof(servers, seed, keys):
     with Place() as place, Place() as other:
         ours = start(servers, place, *AOF)

@@ -12,6 +12,7 @@ from persistence_kit import DEBUG, HOLD_US, Place, in_threads, info, redis, redi
 from support import wait_until
 
 pytestmark = pytest.mark.shards(1, 4)
+expensive = pytest.mark.shards(4, soak=(1,))
 
 NO_SAVE_POINTS = ("--save", "")
 
@@ -76,6 +77,7 @@ def disturb(server, seed, wild, count, progress, stop):
             count += 1
 
 
+@expensive
 @pytest.mark.parametrize("wild", [False, True], ids=["writes", "swapdb-flushdb"])
 def test_bgsave_under_writes_saves_the_data_set_at_its_start(servers, seed, size, wild):
     with Place() as place:
@@ -294,6 +296,7 @@ def test_a_failed_save_prevents_shutdown_unless_it_is_forced(servers):
         assert not os.path.exists(place.file) and not os.path.exists(away.file), "a file out of nowhere"
 
 
+@expensive
 def test_per_shard_snapshots_load_completely_or_not_at_all(servers):
     with Place() as place:
         apart = ("--snapshot-files", "per-shard")
@@ -327,6 +330,7 @@ def test_per_shard_snapshots_load_completely_or_not_at_all(servers):
             assert "is incomplete" in refusal(servers.slotwise(*place.args()))
 
 
+@expensive
 def test_saves_and_loading_leave_used_memory_accurate(servers):
     """What INFO counts as used is what the data take, whatever threads the bytes have passed through."""
     def used(client):
