@@ -65,8 +65,9 @@ fn spares() -> MutexGuard<'static, Vec<fs::File>> {
 /// missing. To be called regularly.
 pub fn keep_spares(shards: usize) -> usize {
     // A rewrite opens a new log and a base for each shard, and one after the other the directory, and files that lay there. A
-    // client that waits may take the descriptor of each that it has closed.
-    let most = 2 * shards + 4;
+    // client that waits may take the descriptor of each that it has closed. The old logs of the previous rewrite may still be
+    // open, one for each shard.
+    let most = 3 * shards + 4;
     let mut spares = spares();
     while spares.len() < most
         && let Ok(spare) = fs::File::open("/dev/null")

@@ -21,6 +21,7 @@ use crate::base::number::parse_i64;
 use crate::base::sys;
 use crate::base::words::{self, split};
 use crate::config::Config;
+use crate::persistence::file::opened;
 
 /// The longest line that Redis reads.
 const LINE_MAX: usize = 1024;
@@ -124,11 +125,11 @@ pub fn write(snapshot: &Path, logs: &Path, prefix: &str, earlier: &[PathBuf]) ->
     let log = format!("{prefix}.{number}.incr.aof");
     // Redis replaces both files and never modifies them, so they can be hard links to the same data.
     if fs::hard_link(snapshot, logs.join(&base)).is_err() {
-        fs::copy(snapshot, logs.join(&base))?;
-        File::open(logs.join(&base))?.sync_all()?;
+        opened(|| fs::copy(snapshot, logs.join(&base)))?;
+        opened(|| File::open(logs.join(&base)))?.sync_all()?;
     }
-    File::create(logs.join(&log))?.sync_all()?;
-    sys::sync_directory(logs)?;
+    opened(|| File::create(logs.join(&log)))?.sync_all()?;
+    opened(|| sys::sync_directory(logs))?;
     let mut manifest = Vec::new();
     for (name, kind) in [(base, "b"), (log, "i")] {
         manifest.extend_from_slice(b"file ");
@@ -141,7 +142,7 @@ pub fn write(snapshot: &Path, logs: &Path, prefix: &str, earlier: &[PathBuf]) ->
         }
         manifest.extend_from_slice(format!(" seq {number} type {kind}\n").as_bytes());
     }
-    sys::replace_file(&logs.join(format!("{prefix}.manifest")), &manifest)
+    opened(|| sys::replace_file(&logs.join(format!("{prefix}.manifest")), &manifest))
 }
 
 /// Where Redis's own manifest is kept once a snapshot of this server has taken the place of its files.
@@ -158,7 +159,7 @@ pub fn keep_up(config: &Config, taken: &[Taken]) -> io::Result<bool> {
     let (dir, prefix) = (&config.dir, &config.appendfilename);
     let logs = dir.join(&config.appenddirname);
     let path = logs.join(format!("{prefix}.manifest"));
-    let text = match fs::read(&path) {
+    let text = match opened(|| fs::read(&path)) {
         Ok(text) => text,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
         Err(error) => return Err(error),
@@ -168,15 +169,16 @@ pub fn keep_up(config: &Config, taken: &[Taken]) -> io::Result<bool> {
     };
     let files: Vec<PathBuf> = manifest.files().map(|name| logs.join(name)).collect();
     let is_taken = |path: &PathBuf| is_accounted_for(taken, dir, path);
-    let is_in_use =
-        |path: &PathBuf| File::open(path).is_ok_and(|file| sys::is_open_elsewhere(&file));
+    let is_in_use = |path: &PathBuf| {
+        opened(|| File::open(path)).is_ok_and(|file| sys::is_open_elsewhere(&file))
+    };
     if files.is_empty() || !files.iter().all(is_taken) || files.iter().any(is_in_use) {
         return Ok(false);
     }
     let kept = kept_manifest(&path);
     let is_first = !kept.exists();
     if is_first {
-        sys::replace_file(&kept, &text)?;
+        opened(|| sys::replace_file(&kept, &text))?;
     }
     let earlier = files_of_redis(dir, &logs, prefix);
     write(&dir.join(&config.dbfilename), &logs, prefix, &earlier)?;

@@ -11,7 +11,7 @@ use super::taken;
 use crate::config::{AppendFsync, Config};
 use crate::persistence::Status;
 use crate::persistence::background::Consumer;
-use crate::persistence::file::{Disk, Output, RealDisk};
+use crate::persistence::file::{Disk, Output, RealDisk, opened};
 
 /// Numbers that one run of the server may use for its transactions and epochs.
 pub const NUMBERS_OF_A_RUN: u64 = 1 << 40;
@@ -165,7 +165,7 @@ pub fn prepare(status: &Status, config: &Config, shards: usize) -> io::Result<Re
         false => None,
     };
     // Files of an earlier run are removed when the new ones are complete.
-    let earlier = std::fs::read_to_string(directory.join(manifest::name_of(prefix)));
+    let earlier = opened(|| std::fs::read_to_string(directory.join(manifest::name_of(prefix))));
     let mut earlier = earlier.map_or_else(
         |_| Manifest::default(),
         |text| Manifest::parse(&text).unwrap_or_default(),

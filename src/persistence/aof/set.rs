@@ -373,8 +373,8 @@ pub fn settle_name(directory: &Path) -> io::Result<()> {
 
 /// The ID of this boot of the machine, which tells whether it was restarted since a manifest was written.
 pub fn boot_id() -> String {
-    let text = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
-    text.trim().to_owned()
+    let text = file::opened(|| fs::read_to_string("/proc/sys/kernel/random/boot_id"));
+    text.unwrap_or_default().trim().to_owned()
 }
 
 /// The directory of the append-only files in a configuration.

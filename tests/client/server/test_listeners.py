@@ -6,7 +6,7 @@ import select
 import socket
 import subprocess
 import time
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack
 from pathlib import Path
 
 import programs
@@ -102,14 +102,6 @@ def test_requests_of_browsers_leave_one_line_in_the_log_however_many_come(server
     assert server.log_tail(1000).count("SECURITY ATTACK") == 1, "lines"
 
 
-def has_deleted_logs(pid):
-    for link in Path(f"/proc/{pid}/fd").iterdir():
-        with suppress(FileNotFoundError):
-            if os.readlink(link).endswith(".aof (deleted)"):
-                return True
-    return False
-
-
 def test_data_are_saved_when_clients_have_all_descriptors(servers):
     with servers.slotwise("--appendonly", "yes") as server:
         with server.client() as client:
@@ -131,9 +123,8 @@ def test_data_are_saved_when_clients_have_all_descriptors(servers):
                     client.must(command)
                     wait_until(lambda begun=begun: begun not in client.call("INFO", "persistence"), 10, command)
                     assert ended in client.call("INFO", "persistence"), server.log_tail(5)
-                    # After a rewrite, the old logs stay open for up to a second, and the reserve lacks their descriptors.
-                    wait_until(lambda: not has_deleted_logs(server.pid), 5, "the old logs to be closed")
                     wait_until(lambda: descriptors() >= set(range(few)), 5, "the descriptors of the save to be reserved again")
+            assert "Can't bring" not in server.log_tail(1000)
             assert server.log_tail(1000).count("Accepting client connection") < 3, "the log does not fill up"
             resource.prlimit(server.pid, resource.RLIMIT_NOFILE, (soft, hard))
             wait_until(lambda: answers(server.port), 10, "new clients are let in again")
