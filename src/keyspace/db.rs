@@ -839,7 +839,11 @@ impl Keyspace {
     pub fn check(&self) {
         for db in &self.dbs {
             let (mut keys, mut expires) = (0, 0);
-            for (place, table) in db.tables.iter().enumerate() {
+            // Tests call this after every command, and nearly all tables are empty: those cost one comparison each.
+            let allocated = db.tables.iter().filter(|table| table.is_allocated());
+            assert_eq!(allocated.count(), db.counts.used_places().count());
+            for place in db.counts.used_places() {
+                let table = &db.tables[place];
                 table.check();
                 let volatile = table.iter().filter(|e| e.expire_at().is_some()).count();
                 keys += table.len();
@@ -848,15 +852,13 @@ impl Keyspace {
                     db.counts.volatile.get(place).copied().unwrap_or(0) as usize,
                     volatile
                 );
-                assert!(table.len() <= db.counts.fullest);
-                assert_eq!(
-                    db.counts.used[place / 64] >> (place % 64) & 1 == 1,
-                    !table.is_empty()
-                );
+                assert!((1..=db.counts.fullest).contains(&table.len()));
             }
             assert_eq!((db.counts.keys, db.counts.expires), (keys, expires));
+            let volatile = db.counts.volatile.iter().map(|count| *count as usize);
+            assert_eq!(volatile.fold(0, usize::wrapping_add), expires);
             db.check_field_times();
-            db.counts.sizes.check(&db.tables);
+            db.counts.sizes.check(&db.tables, db.counts.used_places());
         }
     }
 }

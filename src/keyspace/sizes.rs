@@ -166,10 +166,10 @@ impl Sizes {
     }
 
     /// Compares the histograms with a full count. For tests.
-    pub(super) fn check(&self, tables: &[Table<KeyEntry>]) {
+    pub(super) fn check(&self, tables: &[Table<KeyEntry>], used: impl Iterator<Item = usize>) {
         self.settle(tables);
         let expected = Sizes::new();
-        for entry in tables.iter().flat_map(Table::iter) {
+        for entry in used.flat_map(|place| tables[place].iter()) {
             expected.add(SizeClass::of(entry), 1);
         }
         assert!(tables.is_empty() || self.counts == expected.counts);

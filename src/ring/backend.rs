@@ -185,13 +185,10 @@ mod tests {
     use super::super::completion::Operation;
     use super::*;
 
-    /// Runs a test with each ring that there is here.
+    /// Runs a test with each backend.
     fn with_both(test: impl Fn(&mut Ring)) {
         for backend in [Backend::IoUring, Backend::SmallIoUring, Backend::Epoll] {
-            match Ring::new(backend) {
-                Ok(mut ring) => test(&mut ring),
-                Err(error) => assert_ne!(backend, Backend::Epoll, "{error}"),
-            }
+            test(&mut Ring::new(backend).unwrap_or_else(|error| panic!("{backend:?}: {error}")));
         }
     }
 

@@ -311,6 +311,12 @@ impl<E: Element> Table<E> {
         self.len == 0
     }
 
+    /// Whether the table has buckets. An empty one must have none.
+    #[inline]
+    pub fn is_allocated(&self) -> bool {
+        self.buckets != 0
+    }
+
     /// The element with this key.
     #[inline]
     pub fn find(&self, hash: u64, key: &[u8]) -> Option<&E> {

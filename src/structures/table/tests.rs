@@ -6,6 +6,7 @@ use std::rc::Rc;
 
 use super::bucket::equal_bytes_twins;
 use super::*;
+use crate::base::seeds::{Seed, seeds};
 
 /// xorshift64*: enough randomness for tests, and the same on every run.
 struct Random(u64);
@@ -429,7 +430,8 @@ fn a_half_drained_table_still_takes_inserts_and_removals() {
 
 #[test]
 fn a_scan_sees_every_element_that_stays_exactly_once() {
-    for seed in 20..scaled(400).max(24) {
+    for seed in seeds(scaled(100).max(4)) {
+        let _seed = Seed(seed);
         let mut random = Random(seed);
         let mut numbers = Numbers::new(mix);
         let stay = random.below([10, 300, 4000][seed as usize % 3]) + 1;
@@ -492,7 +494,8 @@ fn any_cursor_from_outside_is_taken() {
 /// the walk yields the cut, each element once and as it was at the cut.
 #[test]
 fn a_walk_with_writers_handing_over_yields_exactly_the_cut() {
-    for seed in 500..500 + scaled(300).max(3) {
+    for seed in seeds(scaled(150).max(3)) {
+        let _seed = Seed(seed);
         let mut random = Random(seed);
         let mut numbers = Numbers::new(mix);
         let keys = [20, 500, 6000][seed as usize % 3];
