@@ -1,5 +1,7 @@
 //! The server binary: all it does is call the library.
 
+// AddressSanitizer (tools/soak.sh) checks only the system allocator's memory.
+#[cfg(not(asan))]
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 

@@ -30,7 +30,7 @@ pub struct Command {
 }
 
 impl Command {
-    /// What a declaration need not say: it has no subcommands. All else is written out, and `tests/run.py command_table`
+    /// What a declaration need not say: it has no subcommands. All else is written out, and `test_command_table.py`
     /// compares it with Redis.
     pub const PLAIN: Command = Command {
         name: "",

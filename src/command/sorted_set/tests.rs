@@ -1,5 +1,5 @@
 //! Sorted set commands on one shard and on several. What Redis answers to random requests is compared elsewhere
-//! (`tests/run.py differential`); here stand the cases that are easy to lose.
+//! (`tests/client/commands/test_differential.py`); here stand the cases that are easy to lose.
 
 use crate::command::harness::Harness;
 use crate::resp::request::Key;
