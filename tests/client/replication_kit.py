@@ -5,6 +5,7 @@ one test, with a kind for each end of the link. What a fake peer says on the wir
 any server.
 """
 
+import contextlib
 import random
 import re
 import signal
@@ -18,15 +19,17 @@ import grammar
 import support
 from dataset_kit import content, timeless
 from grammar import writes
-from support import ErrorReply, Incomplete, encode, parse, wait_until
+from support import WAIT_SECONDS_MIN, ErrorReply, Incomplete, encode, free_port, parse, wait_until
 
+# By default a full sync starts after 5 s, and an idle primary is silent for 10 s.
 QUICK = ("--repl-diskless-sync-delay", "0", "--repl-ping-replica-period", "1")
 DEBUG = ("--enable-debug-command", "yes", "--enable-protected-configs", "yes")
+NO_PINGS = ("--repl-ping-replica-period", "3600")  # for tests that compare offsets or the stream exactly
 SYNC_SECONDS_MAX = 25
+WAIT_MS = int(WAIT_SECONDS_MIN * 1000)  # the timeout of a command that is expected to succeed
 GETACK = encode("REPLCONF", "GETACK", "*")
 PING = encode("ping")
 LIBRARY = "#!lua name={name}\nredis.register_function('{name}', function(keys, args) return redis.call('SET', keys[1], args[1]) end)"
-
 
 
 def difference(a, b):
@@ -125,7 +128,7 @@ class Node:
     def end(self, number=signal.SIGTERM, seconds=20):
         """Ends the process and keeps the directory; `start()` begins again there."""
         self.server.process.send_signal(number)
-        status = self.server.process.wait(seconds)
+        status = self.server.process.wait(max(seconds, support.STOP_SECONDS_MAX))
         self.forget()
         return status
 
@@ -172,10 +175,12 @@ class Topology:
         self.servers, self.primary_kind, self.replica_kind, self.options = servers, primary, replica, options
         self.nodes, self.others = [], []
         self.login = ()  # of the test's own clients
+        self.valkey_options = ()
 
     def server(self, kind, arguments):
         """A server of a kind, not yet started."""
-        return self.servers.of_kind(kind, *(() if is_foreign(kind) else self.options), *arguments)
+        options = self.valkey_options if kind == "v" else () if is_foreign(kind) else self.options
+        return self.servers.of_kind(kind, *options, *arguments)
 
     def node(self, kind, *extra, quick=True):
         node = Node(self.server(kind, [*DEBUG, *(QUICK if quick else ()), *extra]), kind)
@@ -212,6 +217,8 @@ class Topology:
                 pass
         for node in self.nodes:
             node.forget()
+        problems = [problem for thing in self.others if isinstance(thing, FakePrimary) for problem in thing.problems]
+        assert not problems, "a fake primary failed"
 
 
 def caught_up(primary, replica):
@@ -328,6 +335,7 @@ class Writers:
 
     def __init__(self, node, numbers, *how):
         self.node, self.stopped, self.problems = node, threading.Event(), []
+        self.batches = 0
         self.threads = [threading.Thread(target=self.run, args=(number, *how)) for number in numbers]
         for thread in self.threads:
             thread.start()
@@ -340,19 +348,23 @@ class Writers:
             if not self.stopped.is_set():
                 self.problems.append(problem)
 
+    def advance(self, batches):
+        """Waits until this many more batches are written."""
+        goal = self.batches + batches
+        wait_until(lambda: self.batches >= goal or self.problems, 15, f"{batches} batches of writes")
+        assert not self.problems, f"a writer was stopped by {self.problems}"
+
     def stop(self):
         self.stopped.set()
         for thread in self.threads:
-            thread.join(30)
+            thread.join()
         assert not self.problems, f"a writer was stopped by {self.problems}"
 
     def __enter__(self):
         return self
 
     def __exit__(self, *_):
-        self.stopped.set()
-        for thread in self.threads:
-            thread.join(30)
+        self.stop()
 
 
 class Load(Writers):
@@ -378,6 +390,7 @@ class Load(Writers):
                 batch = [("MULTI",), *batch, ("EXEC",)]
             client.pipeline(batch)
             self.written += 20
+            self.batches += 1
             time.sleep(20 / rate)
 
 
@@ -424,6 +437,12 @@ def random_load(node, seed, commands):
 
 # --- a replica made by hand ----------------------------------------------------------------------------------------------
 
+def shut_down(sock):
+    """Wakes the threads that are blocked on a socket, which close() does not."""
+    with contextlib.suppress(OSError):
+        socket.socket.shutdown(sock, socket.SHUT_RDWR)  # below TLS, whose state another thread may be using
+
+
 class Wire:
     """A socket with a buffer: lines, counted bytes, requests."""
 
@@ -433,7 +452,7 @@ class Wire:
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
 
     @staticmethod
-    def to(port, timeout=15):
+    def to(port, timeout=WAIT_SECONDS_MIN):
         return Wire(support.secured(socket.create_connection(("127.0.0.1", port), timeout=timeout)))
 
     def send(self, *args):
@@ -481,7 +500,7 @@ class Wire:
         finally:
             self.socket.settimeout(before)
 
-    def closed(self, seconds=10):
+    def closed(self, seconds=WAIT_SECONDS_MIN):
         """Whether the other side closes within so long; what it says before is thrown away."""
         limit = time.monotonic() + seconds
         try:
@@ -499,7 +518,7 @@ class Wire:
 class FakeReplica(Wire):
     """Speaks the replica's side of the handshake, takes the snapshot and cuts the stream into commands."""
 
-    def __init__(self, node, capa=("psync2",), port=0, timeout=15, auth=None):
+    def __init__(self, node, capa=("psync2",), port=0, timeout=WAIT_SECONDS_MIN, auth=None):
         super().__init__(support.secured(socket.create_connection(("127.0.0.1", node.port), timeout=timeout)))
         self.node, self.capa, self.offset, self.replid = node, capa, 0, None
         self.newlines = 0
@@ -536,9 +555,10 @@ class FakeReplica(Wire):
         if head.startswith(b"$EOF:"):
             mark = head[5:]
             assert len(mark) == 40, "the mark's length"
-            while mark not in self.buffer:
+            searched = 0
+            while (at := self.buffer.find(mark, searched)) < 0:
+                searched = max(0, len(self.buffer) - len(mark))
                 self.more()
-            at = self.buffer.index(mark)
             self.rdb = self.exactly(at)
             self.exactly(40)
             self.ack()
@@ -552,7 +572,7 @@ class FakeReplica(Wire):
 
     def next(self, acks=True):
         """The next command of the stream; its bytes are counted. Acknowledges while it waits."""
-        limit = time.monotonic() + (self.socket.gettimeout() or 15)
+        limit = time.monotonic() + (self.socket.gettimeout() or WAIT_SECONDS_MIN)
         before = self.socket.gettimeout()
         while True:
             if self.buffer:
@@ -619,9 +639,10 @@ class FakePrimary:
     """Listens, and runs `behave(link)` in a thread for each replica that connects; `links` has them all."""
 
     def __init__(self, behave):
-        self.listener = socket.create_server(("127.0.0.1", 0))
+        self.listener = socket.create_server(("127.0.0.1", free_port()))
         self.port = self.listener.getsockname()[1]
         self.behave, self.links, self.problems, self.open = behave, [], [], True
+        self.serving = []
         self.thread = threading.Thread(target=self.accept, daemon=True)
         self.thread.start()
 
@@ -631,10 +652,14 @@ class FakePrimary:
                 sock, _ = self.listener.accept()
             except OSError:
                 return
-            sock.settimeout(30)
-            link = Link(support.secured(sock, is_server=True), self, len(self.links))
+            sock.settimeout(WAIT_SECONDS_MIN)
+            try:
+                link = Link(support.secured(sock, is_server=True), self, len(self.links))
+            except OSError:
+                continue  # the replica left during the TLS handshake
             self.links.append(link)
-            threading.Thread(target=self.serve, args=(link,), daemon=True).start()
+            self.serving.append(threading.Thread(target=self.serve, args=(link,), daemon=True))
+            self.serving[-1].start()
 
     def serve(self, link):
         try:
@@ -655,8 +680,12 @@ class FakePrimary:
 
     def close(self):
         self.open = False
+        shut_down(self.listener)
+        self.thread.join()
         self.listener.close()
-        for link in self.links:
+        for link, thread in zip(self.links, self.serving):
+            shut_down(link.socket)
+            thread.join(WAIT_SECONDS_MIN)
             link.close()
 
 
@@ -717,7 +746,7 @@ class Link(Wire):
         else:
             self.raw(b"$%d\r\n" % len(rdb) + rdb)
 
-    def wait_ack(self, offset, seconds=10):
+    def wait_ack(self, offset, seconds=WAIT_SECONDS_MIN):
         """Reads acknowledgements until one is for `offset` or more; returns it."""
         limit = time.monotonic() + seconds
         self.socket.settimeout(seconds)
@@ -738,14 +767,19 @@ class Proxy:
 
     def __init__(self, port, listen=None, host="127.0.0.1"):
         self.target = port
-        self.listener = socket.create_server((host, listen or 0))
+        self.listener = socket.create_server((host, listen or free_port()))
         self.port = self.listener.getsockname()[1]
         self.pairs, self.open, self.refusing = [], True, False
         self.flowing = threading.Event()
         self.flowing.set()
         self.bytes_down = 0
         self.delay, self.rate = 0.0, 0  # seconds that bytes take, bytes a second
-        threading.Thread(target=self.accept, daemon=True).start()
+        self.threads = []
+        self.spawn(self.accept)
+
+    def spawn(self, target, *args):
+        self.threads.append(thread := threading.Thread(target=target, args=args, daemon=True))
+        thread.start()
 
     def accept(self):
         while self.open:
@@ -757,7 +791,7 @@ class Proxy:
                 sock.close()
                 continue
             try:
-                other = socket.create_connection(("127.0.0.1", self.target), timeout=5)
+                other = socket.create_connection(("127.0.0.1", self.target), timeout=WAIT_SECONDS_MIN)
             except OSError:
                 sock.close()
                 continue
@@ -765,8 +799,8 @@ class Proxy:
                 one.settimeout(None)
                 one.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             self.pairs.append((sock, other))
-            threading.Thread(target=self.pump, args=(sock, other, False), daemon=True).start()
-            threading.Thread(target=self.pump, args=(other, sock, True), daemon=True).start()
+            self.spawn(self.pump, sock, other, False)
+            self.spawn(self.pump, other, sock, True)
 
     def pump(self, source, target, down):
         try:
@@ -779,22 +813,16 @@ class Proxy:
                 target.sendall(data)
         except OSError:
             pass
+        self.flowing.wait()  # the end of a connection is held back too
         for one in (source, target):
-            try:
-                one.shutdown(socket.SHUT_RDWR)
-            except OSError:
-                pass
+            shut_down(one)
 
     def cut(self):
         """Ends all connections that there are."""
         pairs, self.pairs = self.pairs, []
         for pair in pairs:
             for one in pair:
-                try:
-                    one.shutdown(socket.SHUT_RDWR)
-                except OSError:
-                    pass
-                one.close()
+                shut_down(one)  # closed when its threads have ended, so that they cannot use a reassigned descriptor
 
     def hold(self):
         self.flowing.clear()
@@ -804,7 +832,10 @@ class Proxy:
 
     def close(self):
         self.open = False
+        shut_down(self.listener)
+        self.threads[0].join()
         self.listener.close()
         self.flowing.set()
         self.cut()
-
+        for thread in self.threads:
+            thread.join()

@@ -1,14 +1,16 @@
 """The primary's side byte by byte, as a replica made by hand sees it: PSYNC, REPLCONF, transfers, the stream and its offsets."""
 
+import contextlib
 import re
 import socket
 import threading
 import time
 
-from replication_kit import (
-    GETACK, PING, FakeReplica, Wire, encode, equal, fill_all, fill_many, starts, test, true, wait_same_offset,
-)
-from support import ErrorReply, wait_until
+import pytest
+from replication_kit import GETACK, NO_PINGS, PING, WAIT_MS, FakeReplica, Wire, fill_all, fill_many, starts, wait_same_offset
+from support import WAIT_SECONDS_MIN, ErrorReply, encode, wait_until
+
+pytestmark = pytest.mark.ends("primary")
 
 # --- the stream -----------------------------------------------------------------------------------------------------------------
 
@@ -135,10 +137,9 @@ def forms(expected):
     return [[line for line in form.strip().split("; ") if line] for form in expected.split(" | ")]
 
 
-@test("primary")
-def test_the_stream_says_what_redis_says(bench):
-    primary = bench.primary()
-    fake = bench.keep(FakeReplica(primary).sync())
+def test_the_stream_says_what_redis_says(topology):
+    primary = topology.primary(*NO_PINGS)
+    fake = topology.keep(FakeReplica(primary).sync())
     wrong = []
     with primary.client() as client:
         client.must("SET", "first", "1")
@@ -152,13 +153,12 @@ def test_the_stream_says_what_redis_says(bench):
             if not any(fits(found, form) for form in forms(expected)):
                 wrong.append(f"{requests}:\n    {[b' '.join(one) for one in found]}\n    instead of {expected}")
     assert not wrong, f"{len(wrong)} of {len(STREAM)}\n  " + "\n  ".join(wrong)
-    wait_until(lambda: str(fake.offset) <= primary.info()["master_repl_offset"], 5, "the offset")
+    wait_until(lambda: fake.offset <= int(primary.info()["master_repl_offset"]), 5, "the offset")
 
 
-@test("primary")
-def test_what_serves_the_blocked_follows_what_woke_them(bench):
-    primary = bench.primary()
-    fake = bench.keep(FakeReplica(primary).sync())
+def test_what_serves_the_blocked_follows_what_woke_them(topology):
+    primary = topology.primary()
+    fake = topology.keep(FakeReplica(primary).sync())
     table = [
         (["BLPOP {t}l 0"], ["RPUSH {t}l a b"], "RPUSH {t}l a b; LPOP {t}l | MULTI; RPUSH {t}l a b; LPOP {t}l; EXEC"),
         (["BLMOVE {t}m {t}n LEFT RIGHT 0"], ["RPUSH {t}m a"], "RPUSH {t}m a; LMOVE {t}m {t}n <left|LEFT> <right|RIGHT>"),
@@ -185,10 +185,9 @@ def test_what_serves_the_blocked_follows_what_woke_them(bench):
             assert any(fits(found, form) for form in forms(expected)), f"{found} instead of {expected}"
 
 
-@test("primary")
-def test_expired_and_evicted_keys_leave_by_bare_dels(bench):
-    primary = bench.primary()
-    fake = bench.keep(FakeReplica(primary).sync())
+def test_expired_and_evicted_keys_leave_by_bare_dels(topology):
+    primary = topology.primary()
+    fake = topology.keep(FakeReplica(primary).sync())
     with primary.client() as client:
         client.must("SET", "{t}a", 1, "PX", 50)
         client.must("SET", "{t}b", 1, "PX", 50)
@@ -216,10 +215,9 @@ def test_expired_and_evicted_keys_leave_by_bare_dels(bench):
         assert len(found) >= 50 and {one[0] for one in found} == {b"UNLINK"} and {len(one) for one in found} == {2}, str(found[:5])
 
 
-@test("primary")
-def test_what_a_command_removes_is_unlinked_where_that_is_configured(bench):
-    primary = bench.primary()
-    fake = bench.keep(FakeReplica(primary).sync())
+def test_what_a_command_removes_is_unlinked_where_that_is_configured(topology):
+    primary = topology.primary()
+    fake = topology.keep(FakeReplica(primary).sync())
     with primary.client() as client:
         payload = client.must("SADD", "{t}s", 1, 2) and client.must("DUMP", "{t}s")
         for number, (word, server_del, expire) in enumerate(((b"DEL", "no", "no"), (b"UNLINK", "yes", "yes"))):
@@ -239,10 +237,9 @@ def test_what_a_command_removes_is_unlinked_where_that_is_configured(bench):
             assert found == [[word, b"{t}s"], [word, b"{t}r"], [word, b"{t}e"], [word, b"{t}g"], [b"DEL", b"{t}d"]]
 
 
-@test("primary")
-def test_keys_that_scan_meets_expired_leave_one_by_one(bench):
-    primary = bench.primary()
-    fake = bench.keep(FakeReplica(primary).sync())
+def test_keys_that_scan_meets_expired_leave_one_by_one(topology):
+    primary = topology.primary()
+    fake = topology.keep(FakeReplica(primary).sync())
     with primary.client() as client:
         client.must("DEBUG", "SET-ACTIVE-EXPIRE", 0)
         for n in range(20):
@@ -254,15 +251,14 @@ def test_keys_that_scan_meets_expired_leave_one_by_one(bench):
         assert sorted(found) == sorted(b"DEL k:%d" % n for n in range(20))
 
 
-@test("primary")
-def test_a_pause_of_clients_holds_back_the_question_for_acknowledgements(bench):
-    primary = bench.primary("--repl-ping-replica-period", "3600")
-    fake = bench.keep(FakeReplica(primary).sync())
+def test_a_pause_of_clients_holds_back_the_question_for_acknowledgements(topology):
+    primary = topology.primary(*NO_PINGS)
+    fake = topology.keep(FakeReplica(primary).sync())
     with primary.client() as client, primary.client() as other:
         client.must("SET", "a", 1)
         fake.until("SET", "a", 1, acks=False)
-        other.must("CLIENT", "PAUSE", 60000, "WRITE")
-        client.send("WAIT", 1, 20000)
+        other.must("CLIENT", "PAUSE", 600_000, "WRITE")
+        client.send("WAIT", 1, WAIT_MS)
         assert fake.silent(0.5), "something came during the pause"
         other.must("CLIENT", "UNPAUSE")
         assert fake.next(acks=False)[:2] == [b"REPLCONF", b"GETACK"]
@@ -270,10 +266,9 @@ def test_a_pause_of_clients_holds_back_the_question_for_acknowledgements(bench):
         assert client.read()[0].value() == 1
 
 
-@test("primary")
-def test_a_transaction_over_all_shards_is_one_block(bench):
-    primary = bench.primary()
-    fake = bench.keep(FakeReplica(primary).sync())
+def test_a_transaction_over_all_shards_is_one_block(topology):
+    primary = topology.primary()
+    fake = topology.keep(FakeReplica(primary).sync())
     with primary.client() as client:
         for n in range(20):
             client.transaction([("SET", f"k:{m}", n) for m in range(10)])
@@ -304,10 +299,9 @@ def test_a_transaction_over_all_shards_is_one_block(bench):
     assert [one for one in alone if one[0] not in (b"SELECT", b"MSET") and one[1] != b"single"] == [], "commands outside of blocks"
 
 
-@test("primary")
-def test_offsets_count_every_byte(bench):
-    primary = bench.primary()
-    fake = bench.keep(FakeReplica(primary, port=6000).sync())
+def test_offsets_count_every_byte(topology):
+    primary = topology.primary()
+    fake = topology.keep(FakeReplica(primary, port=6000).sync())
     with primary.client() as client:
         for n in range(200):
             client.must("SET", f"k:{n}", "x" * n)
@@ -325,7 +319,7 @@ def test_offsets_count_every_byte(bench):
             pass
         return int(primary.info()["master_repl_offset"]) == fake.offset
     wait_until(agree, 10, "the primary's offset to be the bytes seen")
-    fake.socket.settimeout(15)
+    fake.socket.settimeout(WAIT_SECONDS_MIN)
     fake.ack()
     wait_until(lambda: any(line["port"] == "6000" and int(line["offset"]) == fake.offset for line in fake.info_line()), 5, "the ack in INFO")
     while True:
@@ -334,20 +328,19 @@ def test_offsets_count_every_byte(bench):
             assert fake.offset - before == len(PING), "bytes of a ping"
             break
     # What was missed is had again from the middle of it.
-    again = bench.keep(FakeReplica(primary))
+    again = topology.keep(FakeReplica(primary))
     starts(again.psync(fake.replid, fake.offset + 1 - len(PING)), b"+CONTINUE " + fake.replid.encode(), "PSYNC before the last ping")
     assert again.exactly(len(PING)) == PING
 
 
-@test("primary")
-def test_wait_asks_for_an_acknowledgement_in_the_stream(bench):
-    primary = bench.primary("--repl-ping-replica-period", "3600")
-    fake = bench.keep(FakeReplica(primary).sync())
+def test_wait_asks_for_an_acknowledgement_in_the_stream(topology):
+    primary = topology.primary(*NO_PINGS)
+    fake = topology.keep(FakeReplica(primary).sync())
     with primary.client() as client:
         client.must("SET", "a", 1)
         fake.until("SET", "a", 1, acks=False)
         had = fake.offset
-        client.send("WAIT", 1, 5000)
+        client.send("WAIT", 1, WAIT_MS)
         assert fake.next(acks=False) == [b"REPLCONF", b"GETACK", b"*"]
         assert fake.offset - had == len(GETACK), "bytes of GETACK"
         assert len(GETACK) == 37
@@ -367,10 +360,9 @@ def test_wait_asks_for_an_acknowledgement_in_the_stream(bench):
 
 # --- PSYNC and SYNC ------------------------------------------------------------------------------------------------------------------
 
-@test("primary")
-def test_psync_knows_what_it_can_continue(bench):
-    primary = bench.primary("--repl-ping-replica-period", "3600")
-    fake = bench.keep(FakeReplica(primary).sync())
+def test_psync_knows_what_it_can_continue(topology):
+    primary = topology.primary(*NO_PINGS)
+    fake = topology.keep(FakeReplica(primary).sync())
     primary.must("SET", "a", 1)
     fake.until("SET", "a", 1)
     replid, end = fake.replid, fake.offset
@@ -386,7 +378,7 @@ def test_psync_knows_what_it_can_continue(bench):
     ]
     before = primary.syncs()
     for asked, offset, answer, follows in cases:
-        one = bench.keep(FakeReplica(primary))
+        one = topology.keep(FakeReplica(primary))
         line = one.psync(asked, offset)
         starts(line, answer, f"PSYNC {asked} {offset} (backlog {first} to {end})")
         if follows is not None:
@@ -395,14 +387,13 @@ def test_psync_knows_what_it_can_continue(bench):
         one.close()
     full, partial, refused = (now - then for now, then in zip(primary.syncs(), before))
     assert (full, partial, refused) == (7, 4, 6), "sync_full, sync_partial_ok, sync_partial_err"
-    plain = bench.keep(FakeReplica(primary, capa=()))
+    plain = topology.keep(FakeReplica(primary, capa=()))
     assert plain.psync(replid, end + 1) == b"+CONTINUE", "without capa psync2"
 
 
-@test("primary")
-def test_psync_refuses_what_is_no_request_for_it(bench):
-    primary = bench.primary()
-    wire = bench.keep(Wire.to(primary.port))
+def test_psync_refuses_what_is_no_request_for_it(topology):
+    primary = topology.primary()
+    wire = topology.keep(Wire.to(primary.port))
     assert wire.ask("PSYNC", "?", "x") == b"-ERR value is not an integer or out of range"
     assert wire.ask("PSYNC", "?") == b"-ERR wrong number of arguments for 'psync' command"
     assert wire.ask("PSYNC", "?", -1, "FAILOVER") == b"-ERR PSYNC FAILOVER can't be sent to a master."
@@ -417,38 +408,37 @@ def test_psync_refuses_what_is_no_request_for_it(bench):
     assert primary.must("PING") == b"PONG"
 
 
-@test("primary")
-def test_a_client_that_is_a_replica_may_do_nothing_else(bench):
-    primary = bench.primary()
-    fake = bench.keep(FakeReplica(primary).sync())
+def test_a_client_that_is_a_replica_may_do_nothing_else(topology):
+    primary = topology.primary()
+    fake = topology.keep(FakeReplica(primary).sync())
     fake.send("PSYNC", "?", -1)  # ignored
     fake.send("REPLCONF", "NOSUCH", "x")
     primary.must("SET", "a", 1)
     time.sleep(0.1)
-    other = bench.keep(FakeReplica(primary).sync())
+    other = topology.keep(FakeReplica(primary).sync())
     other.send("GET", "a")
-    wait_until(lambda: other.closed(5), 6, "the link to be closed")
+    assert other.closed(), "the link of a replica that reads a key"
     assert primary.must("GET", "a") == b"1"
 
 
-@test("primary")
-def test_a_replica_hears_newlines_while_it_waits(bench):
-    primary = bench.primary("--repl-diskless-sync-delay", "3")
+def test_a_replica_hears_newlines_while_it_waits(topology):
+    primary = topology.primary("--repl-diskless-sync-delay", "3600")
     primary.must("SET", "a", 1)
-    fake = bench.keep(FakeReplica(primary, capa=("eof", "psync2"), port=6001))
-    starts(fake.psync(), b"+FULLRESYNC", "PSYNC")
-    assert fake.newlines >= 2, f"{fake.newlines} newlines in three seconds"
+    fake = topology.keep(FakeReplica(primary, capa=("eof", "psync2"), port=6001))
+    fake.send("PSYNC", "?", -1)
+    assert [fake.line(), fake.line()] == [b"", b""], "keepalives"
+    primary.config(repl_diskless_sync_delay=0)
+    starts(fake.answer(), b"+FULLRESYNC", "PSYNC")
     line = next(iter(fake.info_line()))
     assert line["state"] in ("wait_bgsave", "send_bulk", "online"), line
     fake.take_snapshot()
     wait_until(lambda: next(iter(fake.info_line()))["state"] == "online" or fake.ack(), 5, "the state online")
 
 
-@test("primary")
-def test_a_transfer_by_mark_waits_for_an_acknowledgement(bench):
-    primary = bench.primary("--repl-diskless-sync", "yes", "--repl-ping-replica-period", "3600")
+def test_a_transfer_by_mark_waits_for_an_acknowledgement(topology):
+    primary = topology.primary("--repl-diskless-sync", "yes", *NO_PINGS)
     fill_all(primary, keys=5)
-    fake = bench.keep(FakeReplica(primary, capa=("eof", "psync2"), port=6002))
+    fake = topology.keep(FakeReplica(primary, capa=("eof", "psync2"), port=6002))
     starts(fake.psync(), b"+FULLRESYNC", "PSYNC")
     head = fake.answer()
     starts(head, b"$EOF:", "the transfer's head")
@@ -463,26 +453,24 @@ def test_a_transfer_by_mark_waits_for_an_acknowledgement(bench):
     fake.until("SET", "after", 1)
 
 
-@test("primary")
-def test_a_transfer_by_length_is_followed_by_the_stream(bench):
-    primary = bench.primary("--repl-diskless-sync", "yes")
+def test_a_transfer_by_length_is_followed_by_the_stream(topology):
+    primary = topology.primary("--repl-diskless-sync", "yes")
     fill_all(primary, keys=5)
-    fake = bench.keep(FakeReplica(primary, capa=("psync2",)).sync())  # without capa eof
+    fake = topology.keep(FakeReplica(primary, capa=("psync2",)).sync())  # without capa eof
     primary.must("SET", "after", 1)
     fake.until("SET", "after", 1, acks=False)
     for name in (b"repl-stream-db", b"repl-id", b"repl-offset", fake.replid.encode()):
         assert name in fake.rdb, f"{name} in the snapshot"
 
 
-@test("primary")
-def test_the_snapshot_tells_the_database_of_the_stream(bench):
-    primary = bench.primary()
-    first = bench.keep(FakeReplica(primary).sync())
+def test_the_snapshot_tells_the_database_of_the_stream(topology):
+    primary = topology.primary(*NO_PINGS)
+    first = topology.keep(FakeReplica(primary).sync())
     with primary.client() as client:
         client.must("SELECT", 5)
         client.must("SET", "a", 1)
         first.until("SET", "a", 1)
-        second = bench.keep(FakeReplica(primary).sync())
+        second = topology.keep(FakeReplica(primary).sync())
         client.must("SET", "b", 1)
     # The second one's arrival makes the stream name the database again, and both see the same bytes.
     assert first.next() == [b"SELECT", b"5"]
@@ -491,11 +479,10 @@ def test_the_snapshot_tells_the_database_of_the_stream(bench):
     assert (first.offset, first.replid) == (second.offset, second.replid)
 
 
-@test("primary")
-def test_an_old_client_syncs_by_sync_and_acknowledges_nothing(bench):
-    primary = bench.primary("--repl-timeout", "2")
+def test_an_old_client_syncs_by_sync_and_acknowledges_nothing(topology):
+    primary = topology.primary(*NO_PINGS)
     fill_many(primary, 100)
-    wire = bench.keep(Wire.to(primary.port))
+    wire = topology.keep(Wire.to(primary.port))
     wire.raw(b"SYNC\r\n")
     while not (head := wire.line()):
         pass
@@ -503,39 +490,37 @@ def test_an_old_client_syncs_by_sync_and_acknowledges_nothing(bench):
     starts(wire.exactly(int(head[1:])), b"REDIS00")
     primary.must("SET", "a", 1)
     assert wire.exactly(len(encode("SELECT", 0))) == encode("SELECT", 0)
+    primary.config(repl_timeout=2)
     time.sleep(3.5)  # beyond repl-timeout: it was never asked to acknowledge
     primary.must("SET", "b", 1)
-    limit = time.monotonic() + 5
-    while encode("SET", "b", 1) not in wire.buffer and time.monotonic() < limit:
+    while encode("SET", "b", 1) not in wire.buffer:
         wire.more()
     assert encode("SET", "b", 1) in wire.buffer, "the stream goes on"
     assert primary.info()["connected_slaves"] == "1"
 
 
-@test("primary")
-def test_a_snapshot_alone_and_a_filtered_one(bench):
-    primary = bench.primary("--rdbcompression", "no")
+def test_a_snapshot_alone_and_a_filtered_one(topology):
+    primary = topology.primary("--rdbcompression", "no")
     fill_all(primary, keys=3)
     primary.must("SET", "some key", "x" * 30)
-    alone = bench.keep(FakeReplica(primary, capa=("eof", "psync2")))
+    alone = topology.keep(FakeReplica(primary, capa=("eof", "psync2")))
     assert alone.ask("REPLCONF", "rdb-only", 1) == b"+OK"
     alone.sync()
-    assert b"some key" in alone.rdb and alone.closed(10), "the link ends with the snapshot"
+    assert b"some key" in alone.rdb and alone.closed(), "the link ends with the snapshot"
     for words, keys, functions in (("functions", False, True), ("", False, False)):
-        one = bench.keep(FakeReplica(primary, capa=("eof", "psync2")))
+        one = topology.keep(FakeReplica(primary, capa=("eof", "psync2")))
         assert one.ask("REPLCONF", "rdb-filter-only", words) == b"+OK"
         one.sync()
         assert (b"some key" in one.rdb, b"register_function" in one.rdb) == (keys, functions), f"filter {words!r}"
         one.close()
-    one = bench.keep(FakeReplica(primary, capa=("psync2",)))
+    one = topology.keep(FakeReplica(primary, capa=("psync2",)))
     assert one.ask("REPLCONF", "rdb-filter-only", "functions") == b"+OK"
     starts(one.psync(), b"-ERR Filtered replica requires EOF capability", "without eof")
 
 
-@test("primary")
-def test_replconf_takes_and_refuses_options(bench):
-    primary = bench.primary()
-    wire = bench.keep(Wire.to(primary.port))
+def test_replconf_takes_and_refuses_options(topology):
+    primary = topology.primary()
+    wire = topology.keep(Wire.to(primary.port))
     for words, answer in (
         ((), b"+OK"), (("listening-port", 5), b"+OK"), (("capa", "eof", "capa", "dual-channel", "capa", "x"), b"+OK"),
         (("ip-address", "1.2.3.4"), b"+OK"), (("listening-port",), b"-ERR syntax error"), (("foo", "bar"), b"-ERR Unrecognized REPLCONF option: foo"),
@@ -551,37 +536,36 @@ def test_replconf_takes_and_refuses_options(bench):
     assert wire.ask("PING") == b"+PONG", "an acknowledgement of one who is no replica is not answered"
 
 
-@test("primary")
-def test_a_loading_server_syncs_nobody(bench):
-    primary = bench.primary()
+def test_a_loading_server_syncs_nobody(topology):
+    primary = topology.primary()
     fill_many(primary, 40_000)
-    primary.must("CONFIG", "SET", "save", "3600 1000000")
     primary.must("SAVE")
     primary.end(9)
-    primary.server.command += ["--key-load-delay", "50"] if primary.is_redis else []
+    primary.server.command += ["--key-load-delay", "20"]
+    answers = set()
+
+    def syncs():
+        try:
+            with contextlib.closing(Wire.to(primary.port)) as wire:
+                wire.send("PSYNC", "?", -1)
+                while not (answer := wire.line()):
+                    pass
+        except ConnectionError:
+            return False  # it does not listen yet
+        answers.add(answer)
+        return not answer.startswith(b"-LOADING ")
     starter = threading.Thread(target=primary.start)
     starter.start()
     try:
-        answers = set()
-        limit = time.monotonic() + 15
-        while time.monotonic() < limit and not any(a.startswith(b"+FULLRESYNC") for a in answers):
-            try:
-                wire = Wire.to(primary.port, timeout=5)
-                wire.send("PSYNC", "?", -1)
-                answers.add(wire.line())
-                wire.close()
-            except (OSError, ConnectionError):
-                pass
-        others = [a for a in answers if not a.startswith((b"-LOADING ", b"+FULLRESYNC ")) and a]
-        assert others == [], "answers other than -LOADING and a sync"
+        wait_until(syncs, 15, "the end of loading")
     finally:
-        starter.join(30)
+        starter.join()
+    assert [one for one in answers if not one.startswith((b"-LOADING ", b"+FULLRESYNC "))] == [], "answers other than -LOADING and a sync"
 
 
-@test("primary")
-def test_a_replica_that_vanishes_in_the_middle_of_its_snapshot_disturbs_nobody(bench):
-    primary = bench.primary("--repl-diskless-sync-delay", "1")
-    fill_many(primary, 100_000)
+def test_a_replica_that_vanishes_in_the_middle_of_its_snapshot_disturbs_nobody(topology):
+    primary = topology.primary("--repl-diskless-sync-delay", "3600", "--repl-diskless-sync-max-replicas", "4", "--rdbcompression", "no")
+    fill_many(primary, 2000, size=10_000)  # more than the socket buffers hold
     fakes = [FakeReplica(primary, capa=("eof", "psync2")) for _ in range(4)]
     for fake in fakes:
         fake.send("PSYNC", "?", -1)
@@ -591,7 +575,7 @@ def test_a_replica_that_vanishes_in_the_middle_of_its_snapshot_disturbs_nobody(b
         fake.exactly(1000)
         fake.socket.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, b"\x01\x00\x00\x00\x00\x00\x00\x00")
         fake.close()
-    last = bench.keep(fakes[3])
+    last = topology.keep(fakes[3])
     starts(last.answer(), b"+FULLRESYNC")
     last.take_snapshot()
     primary.must("SET", "after", 1)
@@ -599,26 +583,26 @@ def test_a_replica_that_vanishes_in_the_middle_of_its_snapshot_disturbs_nobody(b
     wait_until(lambda: primary.info()["connected_slaves"] == "1", 10, "the others to be forgotten")
 
 
-@test("primary")
-def test_a_replica_that_reads_nothing_of_its_snapshot_is_given_up(bench):
-    primary = bench.primary("--repl-timeout", "3", "--repl-diskless-sync", "yes")
-    fill_many(primary, 200_000, size=200)
+def test_a_replica_that_reads_nothing_of_its_snapshot_is_given_up(topology):
+    primary = topology.primary("--repl-diskless-sync", "yes", "--rdbcompression", "no")
+    fill_many(primary, 2000, size=10_000)  # more than the socket buffers hold
     fake = FakeReplica(primary, capa=("eof", "psync2"))
     fake.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
     starts(fake.psync(), b"+FULLRESYNC")
     try:
+        primary.config(repl_timeout=2)
         wait_until(lambda: primary.info()["connected_slaves"] == "0", 20, "the primary to give it up")
     finally:
         fake.close()
     assert primary.must("PING") == b"PONG"
-    replica = bench.replica(primary)
+    primary.config(repl_timeout=60)
+    replica = topology.replica(primary)
     wait_same_offset(primary, replica)
 
 
-@test("primary")
-def test_a_link_to_a_replica_says_nothing_when_there_is_nothing(bench):
-    primary = bench.primary("--repl-ping-replica-period", "3600")
-    fake = bench.keep(FakeReplica(primary).sync())
+def test_a_link_to_a_replica_says_nothing_when_there_is_nothing(topology):
+    primary = topology.primary(*NO_PINGS)
+    fake = topology.keep(FakeReplica(primary).sync())
     assert fake.silent(1.5), f"{bytes(fake.buffer)} in the stream of a quiet primary"
     with primary.client() as client:
         client.must("SET", "k", 1)

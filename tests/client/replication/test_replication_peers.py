@@ -1,23 +1,20 @@
 """Differential replication with Redis 8.8 or Valkey 9.1: random writes in both directions must leave identical data.
 
-    tests/run.py replication_peers --peer PATH [WORD ...] [--seed N] [--rounds N]
-
 Every test runs Slotwise with one and with four shards. A replica must also report no failed command.
 """
 
-import argparse
 import random
 import shutil
-import sys
 from pathlib import Path
 
-import effects
 import grammar
-from grammar import newer as grammar_newer
-import replication
+import pytest
 import replication_kit as kit
-from replication_kit import equal, true
+from dataset_kit import drop_what_expires
+from grammar import newer as grammar_newer
 from support import wait_until
+
+pytestmark = pytest.mark.parametrize("peer", ["r8", "v"])
 
 OURS = ("s1", "s4")
 COMMANDS_PER_ROUND = 500
@@ -82,7 +79,7 @@ class Writes(kit.Words):
             while len(self.history) < goal:
                 batch = self.batch()
                 self.history += zip(batch, client.pipeline(batch))
-            effects.drop_what_expires(client)
+            drop_what_expires(client)
 
 
 def stream_groups(client, key):
@@ -127,78 +124,78 @@ def converge(primary, replicas, history=()):
     return compare(primary, replicas, history)
 
 
-def replicas_of(bench, primary, kinds, *extra):
-    replicas = [bench.node(kind, "--replicaof", "127.0.0.1", str(primary.port), *extra) for kind in kinds]
+def replicas_of(topology, primary, kinds, *extra):
+    replicas = [topology.node(kind, "--replicaof", "127.0.0.1", str(primary.port), *extra) for kind in kinds]
     for replica in replicas:
         replica.wait_up()
     return replicas
 
 
-def start_primary(bench, kind, *extra):
+def start_primary(topology, kind, *extra):
     # After a diskless sync the stream may start only with the replica's next periodic ACK.
-    return bench.node(kind, "--repl-diskless-sync", "no", *extra)
+    return topology.node(kind, "--repl-diskless-sync", "no", *extra)
 
 
-def load_aof_of(bench, peer):
-    node = kit.Node(bench.server("s4", AOF), "s4")
-    bench.nodes.append(node)
+def load_aof_of(topology, peer):
+    node = kit.Node(topology.server("s4", AOF), "s4")
+    topology.nodes.append(node)
     shutil.copytree(Path(peer.server.dir, "appendonlydir"), Path(node.server.dir, "appendonlydir"))
     return node.start()
 
 
-def replicate_random_writes(bench, primary, kinds):
+def replicate_random_writes(topology, primary, kinds, seed, rounds):
     """Compares the data after each round, and after a full sync at the end."""
-    replicas, writes = replicas_of(bench, primary, kinds), Writes(f"{bench.options.seed} {primary.kind}", primary)
+    replicas, writes = replicas_of(topology, primary, kinds), Writes(f"{seed} {primary.kind}", primary)
     keys = 0
-    for _ in range(bench.options.rounds):
+    for _ in range(rounds):
         writes.round()
         keys += converge(primary, replicas, writes.history)
     assert keys > 0, "no keys were compared"
     assert primary.syncs()[0] == len(kinds), "full syncs"
-    converge(primary, replicas_of(bench, primary, kinds[-1:]), writes.history)
+    converge(primary, replicas_of(topology, primary, kinds[-1:]), writes.history)
 
 
-def every_write_command_for_our_types_is_known(bench):
-    theirs = {name for name, categories in write_commands(bench.node("v")).items() if b"@array" not in categories}
-    assert theirs - write_commands(bench.node("s1")).keys() == set(), "unknown commands"
+def test_every_write_command_for_our_types_is_known(topology, peer):
+    theirs = {name for name, categories in write_commands(topology.node(peer)).items() if b"@array" not in categories}
+    assert theirs - write_commands(topology.node("s1")).keys() == set(), "unknown commands"
 
 
-def random_writes_of_the_peer_are_applied_from_its_stream_and_aof(bench):
-    primary = start_primary(bench, "v", *AOF)
-    replicate_random_writes(bench, primary, OURS)
-    compare(primary, [load_aof_of(bench, primary)])
+def test_random_writes_of_the_peer_are_applied_from_its_stream_and_aof(topology, peer, seed, size):
+    primary = start_primary(topology, peer, *AOF)
+    replicate_random_writes(topology, primary, OURS, seed, size(4, 40))
+    compare(primary, [load_aof_of(topology, primary)])
 
 
-def random_writes_are_applied_by_the_peer(bench):
-    for kind in OURS:
-        replicate_random_writes(bench, start_primary(bench, kind), ["v"])
+@pytest.mark.parametrize("kind", OURS)
+def test_random_writes_are_applied_by_the_peer(topology, peer, seed, size, kind):
+    replicate_random_writes(topology, start_primary(topology, kind), [peer], seed, size(4, 40))
 
 
-def newer_values_reach_the_peer_through_copy_restore_and_partial_resync(bench):
-    for kind in OURS:
-        primary = start_primary(bench, kind)
-        replicas = replicas_of(bench, primary, ["v"])
-        primary.must("HSETEX", "hash", "EX", 10**6, "FIELDS", 1500, *range(3000))
-        primary.must("HSET", "hash", "persistent", 1)
-        primary.must("SET", "string", "value")
-        first, _, _ = (primary.must("XADD", "stream", "IDMP", "p", name, "*", "f", "v") for name in "aba")
-        primary.must("XGROUP", "CREATE", "stream", "g", 0)
-        primary.must("XREADGROUP", "GROUP", "g", "c", "STREAMS", "stream", ">")
-        primary.must("XNACK", "stream", "g", "FAIL", "IDS", 1, first)
-        converge(primary, replicas)
-        primary.must("CLIENT", "KILL", "TYPE", "replica")
-        for key in ("hash", "string", "stream"):
-            for tag in "abcd":
-                primary.must("COPY", key, f"{{{tag}}}{key}")
-            # RDB version 15 and no checksum: neither peer accepts this footer.
-            primary.must("RESTORE", f"restored {key}", 10**9, primary.must("DUMP", key)[:-10] + b"\x0f" + bytes(9))
-        primary.must("FUNCTION", "LOAD", kit.LIBRARY.format(name="library"))
-        primary.must("FUNCTION", "RESTORE", primary.must("FUNCTION", "DUMP")[:-10] + b"\x0f" + bytes(9), "FLUSH")
-        assert converge(primary, replicas) == 18, "keys"
-        assert primary.syncs()[:2] == (1, 1), "full and partial syncs"
+@pytest.mark.parametrize("kind", OURS)
+def test_newer_values_reach_the_peer_through_copy_restore_and_partial_resync(topology, peer, kind):
+    primary = start_primary(topology, kind)
+    replicas = replicas_of(topology, primary, [peer])
+    primary.must("HSETEX", "hash", "EX", 10**6, "FIELDS", 1500, *range(3000))
+    primary.must("HSET", "hash", "persistent", 1)
+    primary.must("SET", "string", "value")
+    first, _, _ = (primary.must("XADD", "stream", "IDMP", "p", name, "*", "f", "v") for name in "aba")
+    primary.must("XGROUP", "CREATE", "stream", "g", 0)
+    primary.must("XREADGROUP", "GROUP", "g", "c", "STREAMS", "stream", ">")
+    primary.must("XNACK", "stream", "g", "FAIL", "IDS", 1, first)
+    converge(primary, replicas)
+    primary.must("CLIENT", "KILL", "TYPE", "replica")
+    for key in ("hash", "string", "stream"):
+        for tag in "abcd":
+            primary.must("COPY", key, f"{{{tag}}}{key}")
+        # RDB version 15 and no checksum: neither peer accepts this footer.
+        primary.must("RESTORE", f"restored {key}", 10**9, primary.must("DUMP", key)[:-10] + b"\x0f" + bytes(9))
+    primary.must("FUNCTION", "LOAD", kit.LIBRARY.format(name="library"))
+    primary.must("FUNCTION", "RESTORE", primary.must("FUNCTION", "DUMP")[:-10] + b"\x0f" + bytes(9), "FLUSH")
+    assert converge(primary, replicas) == 18, "keys"
+    assert primary.syncs()[:2] == (1, 1), "full and partial syncs"
 
 
-def unusual_syntax_is_replicated_in_both_directions(bench):
+def test_unusual_syntax_is_replicated_in_both_directions(topology, peer):
     """Each line is valid on at least one kind of primary."""
     lines = [
         "ZADD z 0x10 a -0x1p3 b 1 c 2 d 3 e 4 " + "long" * 30, "ZINCRBY z 0x2 a", "ZREMRANGEBYSCORE z (0x1 \t2",
@@ -207,46 +204,47 @@ def unusual_syntax_is_replicated_in_both_directions(bench):
         "SET s 1", "SET s 2 IFEQ 1 XX", "SET new 1 IFNE 2 NX", "MSETEX 1 m 1 EX 100000 EX 200000",
         "HSET h a 1 b 2", "HEXPIRE h 1800000000000 FIELDS 1 a", "HEXPIRE h 100000 FIELDS 1 b NX", "HEXPIRE h 200000 XX LT FIELDS 1 a",
     ]
-    for kind, replica_kinds in (("v", OURS), ("s1", ["v"])):
-        primary = start_primary(bench, kind)
-        replicas = replicas_of(bench, primary, replica_kinds)
+    for kind, replica_kinds in ((peer, OURS), ("s1", [peer])):
+        primary = start_primary(topology, kind)
+        replicas = replicas_of(topology, primary, replica_kinds)
         history = [(line.encode().split(b" "), primary.call(*line.split(" "))) for line in lines]
         assert converge(primary, replicas, history) >= 4, history
 
 
-def a_stream_node_without_live_entries_reaches_the_peer(bench):
-    primary = start_primary(bench, "s4")
+def test_a_stream_node_without_live_entries_reaches_the_peer(topology, peer):
+    primary = start_primary(topology, "s4")
     for key, entries in (("small", 2), ("large", 3000)):
-        for number in range(1, entries + 1):
-            primary.must("XADD", key, number, "f", "v" * 30)
+        with primary.client() as client:
+            client.pipeline([("XADD", key, number, "f", "v" * 30) for number in range(1, entries + 1)])
+        assert primary.must("XLEN", key) == entries
         last = min(entries, 100)  # of the first node
         primary.must("XDEL", key, last)
         primary.must("XTRIM", key, "MINID", last)
-    replicas = replicas_of(bench, primary, ["v"])
+    replicas = replicas_of(topology, primary, [peer])
     for key in ("small", "large"):
         assert replicas[0].must("XLEN", key) == primary.must("XLEN", key)
         primary.must("RESTORE", f"restored {key}", 0, primary.must("DUMP", key))
     assert converge(primary, replicas) == 4, "keys"
 
 
-def function_libraries_of_the_peer_are_applied(bench):
-    primary = start_primary(bench, "v")
+def test_function_libraries_of_the_peer_are_applied(topology, peer):
+    primary = start_primary(topology, peer)
     api = "server" if is_valkey(primary) else "redis"
-    replicas = replicas_of(bench, primary, ["s1"])
+    replicas = replicas_of(topology, primary, ["s1"])
     primary.must("FUNCTION", "LOAD", f"#!lua name=l\n{api}.register_function{{function_name='f', flags={{'no-writes'}}, "
                                      f"callback=function() return {api}.call('ping') end}}")
-    replicas += replicas_of(bench, primary, ["s4"])
+    replicas += replicas_of(topology, primary, ["s4"])
     converge(primary, replicas)
     assert [replica.must("FCALL_RO", "f", 0) for replica in replicas] == [b"PONG"] * 2
 
 
-def atomic_slot_migration_is_applied_from_the_stream_and_aof(bench):
-    source, target = nodes = [start_primary(bench, "v", "--cluster-enabled", "yes", *AOF) for _ in range(2)]
+def test_atomic_slot_migration_is_applied_from_the_stream_and_aof(topology, peer):
+    source, target = nodes = [start_primary(topology, peer, "--cluster-enabled", "yes", *AOF) for _ in range(2)]
     for index, node in enumerate(nodes):
         node.must("CLUSTER", "ADDSLOTSRANGE", 8192 * index, 8192 * index + 8191)
         node.must("CLUSTER", "SET-CONFIG-EPOCH", index + 1)
     source.must("CLUSTER", "MEET", "127.0.0.1", target.port)
-    replicas = [replicas_of(bench, node, OURS, *AOF) for node in nodes]
+    replicas = [replicas_of(topology, node, OURS, *AOF) for node in nodes]
     wait_until(lambda: all(b"cluster_state:ok" in node.must("CLUSTER", "INFO") for node in nodes), 20, "the cluster")
     for tag in ("{b}", "{c}", "{f}"):  # slots 3300, 7365 and 3168
         source.must("SET", tag + "string", 1, "EX", 10**6)
@@ -267,30 +265,4 @@ def atomic_slot_migration_is_applied_from_the_stream_and_aof(bench):
         restarted = its_replicas[-1]
         restarted.end()
         restarted.server.command += ["--replicaof", "no", "one"]
-        compare(node, [load_aof_of(bench, node), restarted.start()])
-
-
-TESTS = [
-    every_write_command_for_our_types_is_known,
-    random_writes_of_the_peer_are_applied_from_its_stream_and_aof,
-    random_writes_are_applied_by_the_peer,
-    newer_values_reach_the_peer_through_copy_restore_and_partial_resync,
-    unusual_syntax_is_replicated_in_both_directions,
-    a_stream_node_without_live_entries_reaches_the_peer,
-    function_libraries_of_the_peer_are_applied,
-    atomic_slot_migration_is_applied_from_the_stream_and_aof,
-]
-
-
-def main():
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("words", nargs="*", metavar="WORD")
-    parser.add_argument("--seed", type=int, default=1)
-    parser.add_argument("--rounds", type=int, default=4, help=f"of {COMMANDS_PER_ROUND} commands each")
-    kit.add_peers(parser)
-    options = parser.parse_args()
-    return replication.run_all(f"replication_peers, seed {options.seed}", TESTS, options)
-
-
-if __name__ == "__main__":
-    sys.exit(main())
+        compare(node, [load_aof_of(topology, node), restarted.start()])

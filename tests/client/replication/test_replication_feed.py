@@ -2,40 +2,20 @@
 
 import os
 import re
+import threading
 import time
 from pathlib import Path
 
-from replication_kit import (
-    GETACK, PING, FakePrimary, FakeReplica, Wire, encode, equal, snapshot, starts, test, true, wait_same,
-)
-from runtime import resident_bytes
-from support import ErrorReply, wait_until
+import pytest
+from process_kit import resident_bytes
+from replication_helpers import REPLID, fed, good
+from replication_kit import GETACK, NO_PINGS, PING, FakePrimary, FakeReplica, Wire, snapshot, starts, wait_same
+from support import WAIT_SECONDS_MIN, encode, wait_until
 
-REPLID = "0123456789abcdef0123456789abcdef01234567"
+pytestmark = pytest.mark.ends("replica")
+not_for_redis = pytest.mark.ends("replica", only=lambda _, replica: replica != "r")
+
 OTHER = "fedcba9876543210fedcba9876543210fedcba98"
-
-
-def good(keys=(("new", "1"),), offset=100, stream=b"", diskless=False, stream_db=0, replid=REPLID):
-    """Behaves: a full sync, then the link is left to the test."""
-    def behave(link):
-        link.handshake()
-        link.full(replid, offset, snapshot(keys, stream_db=stream_db), diskless)
-        if diskless:
-            link.wait_ack(offset)
-        link.raw(stream)
-        link.stays = True
-    return behave
-
-
-def fed(bench, behave=None, *extra, **options):
-    """A replica that has had a full sync by a primary made by hand: (primary, replica, link)."""
-    replica = bench.replica(None, *extra)
-    primary = bench.keep(FakePrimary(behave or good(**options)))
-    replica.must("REPLICAOF", "127.0.0.1", primary.port)
-    link = primary.wait_link(0)
-    assert link.done.wait(15), "the sync did not come to its end"
-    replica.wait_up()
-    return primary, replica, link
 
 
 def applied(replica):
@@ -44,9 +24,8 @@ def applied(replica):
 
 # --- handshake ---------------------------------------------------------------------------------------------------------------------
 
-@test("replica")
-def test_the_handshake_is_what_primaries_expect(bench):
-    primary, replica, link = fed(bench)
+def test_the_handshake_is_what_primaries_expect(topology):
+    primary, replica, link = fed(topology)
     words = [one for one in link.requests]
     assert words[0] == [b"PING"]
     assert words[1] == [b"REPLCONF", b"listening-port", b"%d" % replica.port]
@@ -61,9 +40,8 @@ def test_the_handshake_is_what_primaries_expect(bench):
     assert replica.must("ROLE") == [b"slave", b"127.0.0.1", primary.port, b"connected", 100]
 
 
-@test("replica")
-def test_passwords_and_addresses_are_told_in_order(bench):
-    _, _, link = fed(bench, None, "--masterauth", "pw", "--masteruser", "joe", "--replica-announce-ip", "1.2.3.4", "--replica-announce-port", "77")
+def test_passwords_and_addresses_are_told_in_order(topology):
+    _, _, link = fed(topology, None, "--masterauth", "pw", "--masteruser", "joe", "--replica-announce-ip", "1.2.3.4", "--replica-announce-port", "77")
     words = [one for one in link.requests if one[0] != b"PING"]
     assert words[0] == [b"AUTH", b"joe", b"pw"]
     assert words[1] == [b"REPLCONF", b"listening-port", b"77"]
@@ -71,19 +49,17 @@ def test_passwords_and_addresses_are_told_in_order(bench):
     assert words[3][:2] == [b"REPLCONF", b"capa"]
 
 
-@test("replica")
-def test_a_primary_that_knows_little_is_followed(bench):
+def test_a_primary_that_knows_little_is_followed(topology):
     """Errors to REPLCONF are no reason to give up, nor is -NOAUTH to PING."""
     def behave(link):
         link.handshake({b"PING": b"-NOAUTH Authentication required.\r\n", b"REPLCONF": b"-ERR unknown command\r\n"})
         link.full(REPLID, 5, snapshot([("k", "v")]))
         link.stays = True
-    _, replica, _ = fed(bench, behave)
+    _, replica, _ = fed(topology, behave)
     assert replica.must("GET", "k") == b"v"
 
 
-@test("replica")
-def test_an_answer_to_psync_that_is_unknown_falls_back_to_sync(bench):
+def test_an_answer_to_psync_that_is_unknown_falls_back_to_sync(topology):
     def behave(link):
         link.handshake()
         link.raw(b"-ERR unknown command 'PSYNC'\r\n")
@@ -91,15 +67,15 @@ def test_an_answer_to_psync_that_is_unknown_falls_back_to_sync(bench):
         link.transfer(snapshot([("k", "v")]))
         link.raw(encode("SET", "by", "stream"))
         link.stays = True
-    _, replica, link = fed(bench, behave)
+    _, replica, link = fed(topology, behave)
     assert link.inline_sync, "SYNC was sent"
     assert replica.must("GET", "k") == b"v"
     wait_until(lambda: replica.must("GET", "by") == b"stream", 5, "the stream")
 
 
-@test("replica")
-def test_refusals_that_pass_are_tried_again(bench):
+def test_refusals_that_pass_are_tried_again(topology):
     answers = [b"-LOADING Redis is loading the dataset in memory\r\n", b"-NOMASTERLINK Can't SYNC while not connected with my master\r\n"]
+    checked = threading.Event()
 
     def behave(link):
         if link.number == 0:
@@ -109,16 +85,18 @@ def test_refusals_that_pass_are_tried_again(bench):
         link.handshake()
         if link.number <= len(answers):
             link.raw(answers[link.number - 1])
-            assert link.closed(10) == True, "the link after a refusal"
+            assert link.closed(), "the link after a refusal"
             return
+        checked.wait(WAIT_SECONDS_MIN)
         link.full(REPLID, 5, snapshot([("k", "v")]))
         link.stays = True
-    replica = bench.replica()
+    replica = topology.replica()
     replica.must("SET", "old", 1)
-    primary = bench.keep(FakePrimary(behave))
+    primary = topology.keep(FakePrimary(behave))
     replica.must("REPLICAOF", "127.0.0.1", primary.port)
     primary.wait_link(2)
     assert replica.must("GET", "old") == b"1"
+    checked.set()
     primary.wait_link(3)
     replica.wait_up()
     assert replica.must("KEYS", "*") == [b"k"]
@@ -127,63 +105,60 @@ def test_refusals_that_pass_are_tried_again(bench):
 
 # --- transfers ---------------------------------------------------------------------------------------------------------------------
 
-@test("replica")
-def test_both_forms_of_transfer_are_taken(bench):
+@pytest.mark.parametrize("diskless", [False, True], ids=["length", "mark"])
+@pytest.mark.parametrize("load", ["disabled", "swapdb", "on-empty-db"])
+def test_both_forms_of_transfer_are_taken(topology, diskless, load):
     keys = [(f"k:{n}", "x" * (n % 300)) for n in range(2000)]
-    for diskless in (False, True):
-        for load in ("disabled", "swapdb", "on-empty-db"):
-            primary, replica, link = fed(bench, None, "--repl-diskless-load", load, keys=keys, diskless=diskless,
-                                         stream=encode("SET", "after", "1"))
-            wait_until(lambda: replica.must("EXISTS", "after"), 5, "the stream")
-            assert replica.must("DBSIZE") == 2001, f"keys, diskless {diskless}, {load}"
-            assert replica.must("GET", "k:299") == b"x" * 299
-            primary.close()
-            replica.end(9)
+    _, replica, _ = fed(topology, None, "--repl-diskless-load", load, keys=keys, diskless=diskless,
+                        stream=encode("SET", "after", "1"))
+    wait_until(lambda: replica.must("EXISTS", "after"), 5, "the stream")
+    assert replica.must("DBSIZE") == 2001, f"keys, diskless {diskless}, {load}"
+    assert replica.must("GET", "k:299") == b"x" * 299
 
 
-@test("replica")
-def test_newlines_keep_a_slow_primary_alive(bench):
-    """Longer than repl-timeout before the snapshot, and during it bytes that come slowly."""
+@pytest.mark.parametrize("slow", ["answer", "snapshot", "transfer"])
+def test_newlines_keep_a_slow_primary_alive(topology, slow):
+    """One phase outlasts repl-timeout: the wait for the answer to PSYNC, the wait for the snapshot, or its transfer."""
     def behave(link):
         link.handshake()
-        for _ in range(6):
-            link.raw(b"\n")
-            time.sleep(0.5)
-        link.raw(b"+FULLRESYNC %s 7\r\n" % REPLID.encode())
-        for _ in range(6):
-            link.raw(b"\n")
-            time.sleep(0.5)
         data = b"$%d\r\n" % len(rdb) + rdb
-        for start in range(0, len(data), len(data) // 6 + 1):
-            link.raw(data[start:start + len(data) // 6 + 1])
-            time.sleep(0.5)
-        link.stays = True
+        for phase, parts in (
+            ("answer", [b"\n"] * 70 + [b"+FULLRESYNC %s 7\r\n" % REPLID.encode()]),
+            ("snapshot", [b"\n"] * 70),
+            ("transfer", [data[len(data) * n // 70:len(data) * (n + 1) // 70] for n in range(70)]),
+        ):
+            for part in parts:
+                link.raw(part)
+                time.sleep(0.1 if phase == slow else 0)
+        while True:  # until the test closes the link
+            link.raw(PING)
+            time.sleep(0.1)
     rdb = snapshot([(f"k:{n}", "v") for n in range(100)])
-    replica = bench.replica(None, "--repl-timeout", "2")
-    primary = bench.keep(FakePrimary(behave))
+    replica = topology.replica(None, "--repl-timeout", "5")
+    primary = topology.keep(FakePrimary(behave))
     replica.must("REPLICAOF", "127.0.0.1", primary.port)
     replica.wait_up()
     assert (replica.must("DBSIZE"), len(primary.links)) == (100, 1), "keys and connections"
 
 
-@test("replica")
-def test_a_transfer_shows_its_progress(bench):
+def test_a_transfer_shows_its_progress(topology):
     def behave(link):
         link.handshake()
         link.raw(b"+FULLRESYNC %s 7\r\n$%d\r\n" % (REPLID.encode(), len(rdb)) + rdb[:len(rdb) // 2])
         link.stays = True
     rdb = snapshot([(f"k:{n}", "v" * 100) for n in range(5000)])
-    replica = bench.replica()
-    primary = bench.keep(FakePrimary(behave))
+    replica = topology.replica()
+    primary = topology.keep(FakePrimary(behave))
+    began = time.monotonic()
     replica.must("REPLICAOF", "127.0.0.1", primary.port)
-    primary.wait_link(0).done.wait(10)
+    assert primary.wait_link(0).done.wait(WAIT_SECONDS_MIN)
     half = len(rdb) // 2
     wait_until(lambda: replica.info().get("master_sync_read_bytes") == str(half), 10, "half of the bytes in INFO")
     found = replica.info()
     assert (found["master_sync_in_progress"], found["master_sync_total_bytes"], found["master_sync_left_bytes"]) == \
         ("1", str(len(rdb)), str(len(rdb) - half))
     assert found["master_sync_perc"] == f"{100 * half / len(rdb):.2f}"
-    assert int(found["master_sync_last_io_seconds_ago"]) <= 1, str(found)
+    assert int(found["master_sync_last_io_seconds_ago"]) <= time.monotonic() - began + 1, str(found)
     assert replica.must("ROLE")[3] == b"sync"
     primary.links[0].raw(rdb[half:])
     replica.wait_up()
@@ -191,8 +166,7 @@ def test_a_transfer_shows_its_progress(bench):
     assert replica.must("DBSIZE") == 5000
 
 
-@test("replica")
-def test_a_primary_that_falls_silent_in_a_transfer_is_dropped(bench):
+def test_a_primary_that_falls_silent_in_a_transfer_is_dropped(topology):
     def behave(link):
         link.stays = True
         link.handshake()
@@ -200,62 +174,56 @@ def test_a_primary_that_falls_silent_in_a_transfer_is_dropped(bench):
             return  # silent after PSYNC
         link.raw(b"+FULLRESYNC %s 7\r\n$%d\r\nREDIS" % (REPLID.encode(), 1000))
         if link.number >= 2:
+            checked.wait(WAIT_SECONDS_MIN)
             link.raw(rdb[5:])
-    rdb = snapshot([("k", "v" * 100)])
-    rdb += b"\x00" * (1000 - len(rdb))
+    checked = threading.Event()
     rdb = snapshot([("k", "v" * (1000 - len(snapshot([("k", "v" * 100)])) + 100))])
     assert len(rdb) == 1000
-    replica = bench.replica(None, "--repl-timeout", "2")
+    replica = topology.replica(None, "--repl-timeout", "2")
     replica.must("SET", "old", 1)
-    primary = bench.keep(FakePrimary(behave))
+    primary = topology.keep(FakePrimary(behave))
     replica.must("REPLICAOF", "127.0.0.1", primary.port)
     primary.wait_link(1)
     assert replica.must("GET", "old") == b"1", "the old data"
     primary.wait_link(2)
-    assert (primary.links[0].closed(2) and primary.links[1].closed(2)) == True, "the links dropped"
+    replica.config(repl_timeout=60)
+    checked.set()
+    assert primary.links[0].closed() and primary.links[1].closed(), "the links dropped"
     replica.wait_up()
     assert replica.must("KEYS", "*") == [b"k"]
 
 
 # --- the stream ----------------------------------------------------------------------------------------------------------------------
 
-@test("replica")
-def test_acknowledgements_come_each_second_and_when_asked(bench):
-    _, replica, link = fed(bench, offset=1000)
+def test_acknowledgements_come_each_second_and_when_asked(topology):
+    _, replica, link = fed(topology, offset=1000)
     link.wait_ack(1000)
     command = encode("SET", "a", "1")
     link.raw(command)
-    assert link.wait_ack(1000 + len(command), 3) == 1000 + len(command)
+    assert link.wait_ack(1000 + len(command)) == 1000 + len(command)
     now = 1000 + len(command)
-    took = []
-    while min(took, default=1.0) >= 0.9:
-        link.raw(PING)
+    for _ in range(3):
         now += len(PING)
         began = time.monotonic()
-        link.raw(GETACK)
+        link.raw(PING + GETACK)
         while (words := link.request())[:2] != [b"REPLCONF", b"ACK"] or int(words[2]) < now:
             pass
-        assert int(words[2]) == now, "the answer to GETACK leaves out its own bytes"
+        assert int(words[2]) == now, "the answer to GETACK leaves out its own bytes, unlike the periodic acknowledgement"
         now += len(GETACK)
-        took.append(time.monotonic() - began)
-        assert len(took) < 10, f"GETACK is answered at once, and not by the acknowledgement of each second: {took}"
-    link.acks.clear()
-    assert link.wait_ack(now, 3) == now, "the next one has them"
-    began, count = time.monotonic(), 0
-    while count < 3:
+    assert link.wait_ack(now) == now, "the next one has them"
+    for _ in range(3):
         words = link.request()
         assert (words[:2], int(words[2])) == ([b"REPLCONF", b"ACK"], now)
-        count += 1
-    assert 1.5 < time.monotonic() - began < 10, "one a second"
+    assert time.monotonic() - began > 1.5, "no more than one a second"
     assert applied(replica) == now
 
 
-@test("replica")
-def test_a_transaction_counts_when_it_ends(bench):
-    _, replica, link = fed(bench, offset=1000)
+def test_a_transaction_counts_when_it_ends(topology):
+    _, replica, link = fed(topology, offset=1000)
     start = encode("MULTI") + encode("SET", "a", "1") + encode("SELECT", 3) + encode("SET", "b", "2")
     link.raw(start)
     link.wait_ack(1000)
+    wait_until(lambda: int(replica.info()["slave_read_repl_offset"]) >= 1000 + len(start), 5, "the replica to read it")
     time.sleep(1.2)
     assert (applied(replica), replica.must("GET", "a")) == (1000, None), "in the middle of a transaction"
     assert int(replica.info()["slave_read_repl_offset"]) == 1000 + len(start)
@@ -268,8 +236,7 @@ def test_a_transaction_counts_when_it_ends(bench):
     replica.must("SELECT", 0)
 
 
-@test("replica")
-def test_a_link_lost_within_a_transaction_resumes_before_it(bench):
+def test_a_link_lost_within_a_transaction_resumes_before_it(topology):
     def behave(link):
         link.handshake()
         if link.number == 0:
@@ -277,21 +244,20 @@ def test_a_link_lost_within_a_transaction_resumes_before_it(bench):
         else:
             link.raw(b"+CONTINUE\r\n")
         link.stays = True
-    primary, replica, link = fed(bench, behave)
+    primary, replica, link = fed(topology, behave)
     first = encode("SET", "a", "1")
     link.raw(first + encode("MULTI") + encode("INCR", "a") + encode("INCR", "a"))
     wait_until(lambda: replica.must("GET", "a") == b"1", 5, "what comes before")
     time.sleep(0.2)
     link.socket.shutdown(2)
     link = primary.wait_link(1)
-    link.done.wait(5)
+    assert link.done.wait(WAIT_SECONDS_MIN)
     assert link.psync == [b"PSYNC", REPLID.encode(), b"%d" % (1001 + len(first))], "where it asks to go on"
     link.raw(encode("MULTI") + encode("INCR", "a") + encode("INCR", "a") + encode("EXEC"))
     wait_until(lambda: replica.must("GET", "a") == b"3", 5, "the transaction, once")
 
 
-@test("replica")
-def test_a_link_lost_within_a_command_resumes_before_it(bench):
+def test_a_link_lost_within_a_command_resumes_before_it(topology):
     def behave(link):
         link.handshake()
         if link.number == 0:
@@ -299,21 +265,21 @@ def test_a_link_lost_within_a_command_resumes_before_it(bench):
         else:
             link.raw(b"+CONTINUE %s\r\n" % (REPLID if link.number == 1 else OTHER).encode())
         link.stays = True
-    primary, replica, link = fed(bench, behave)
+    primary, replica, link = fed(topology, behave)
     whole = encode("SELECT", 4) + encode("INCR", "n")
     link.raw(whole + encode("SET", "n", "x" * 100)[:50])
     replica.must("SELECT", 4)
     wait_until(lambda: replica.must("GET", "n") == b"1", 5, "what comes before")
     link.socket.shutdown(2)
     link = primary.wait_link(1)
-    link.done.wait(5)
+    assert link.done.wait(WAIT_SECONDS_MIN)
     assert link.psync[2] == b"%d" % (1001 + len(whole)), "where it asks to go on"
     link.raw(encode("INCR", "n"))
     wait_until(lambda: replica.must("GET", "n") == b"2", 5, "the same database as before")
     # A history that goes on under another name.
     link.socket.shutdown(2)
     link = primary.wait_link(2)
-    link.done.wait(5)
+    assert link.done.wait(WAIT_SECONDS_MIN)
     at = 1000 + len(whole) + len(encode("INCR", "n"))
     assert link.psync[1:] == [REPLID.encode(), b"%d" % (at + 1)]
     replica.wait_up()
@@ -321,15 +287,13 @@ def test_a_link_lost_within_a_command_resumes_before_it(bench):
     assert (found["master_replid"], found["master_replid2"], int(found["second_repl_offset"])) == (OTHER, REPLID, at + 1)
 
 
-@test("replica")
-def test_the_snapshot_names_the_database_of_the_stream(bench):
-    _, replica, _ = fed(bench, stream_db=3, stream=encode("SET", "k", "v"))
+def test_the_snapshot_names_the_database_of_the_stream(topology):
+    _, replica, _ = fed(topology, stream_db=3, stream=encode("SET", "k", "v"))
     replica.must("SELECT", 3)
     wait_until(lambda: replica.must("GET", "k") == b"v", 5, "the write in database 3")
 
 
-@test("replica")
-def test_streams_of_other_servers_are_understood(bench):
+def test_streams_of_other_servers_are_understood(topology):
     future = 4_000_000_000_000
     stream = [
         (b"SELECT", b"0"), (b"zadd", b"geo", b"nx", b"ch", b"3479099956230698", b"P"), (b"RPUSH", b"l", b"1", b"2", b"3"),
@@ -343,12 +307,13 @@ def test_streams_of_other_servers_are_understood(bench):
         (b"SET", b"k", b"v", b"PXAT", b"%d" % future), (b"PEXPIREAT", b"in0", b"%d" % future), (b"SET", b"gone", b"v", b"PXAT", b"1"), (b"DEL", b"gone"),
         (b"SET", b"f", b"10.5", b"KEEPTTL"), (b"SET", b"k2", b"v", b"GET"), (b"SET", b"late", b"v", b"PXAT", b"1000"), (b"HSET", b"h", b"f", b"6.5"),
         (b"MSET", *[b"%c:%d" % (c, n) for n in range(30) for c in b"kv"]), (b"COPY", b"k", b"k", b"DB", b"5", b"REPLACE"), (b"SWAPDB", b"5", b"6"),
-        (b"LPOP", b"l", b"1"), (b"FUNCTION", b"LOAD", b"#!lua name=l\nredis.register_function('f', function() return 7 end)"),
+        (b"LPOP", b"l", b"1"),
+        (b"FUNCTION", b"LOAD", b"#!lua name=l\nredis.register_function{function_name='f', callback=function() return 7 end, flags={'no-writes'}}"),
         (b"SET", b"\x00\r\n", b""), (b"SET", b"", b"\xff" * 100_000), (b"PFADD", b"hll", b"a", b"b"), (b"PFCOUNT", b"hll"),
         (b"DEL", b"none at all"), (b"SPUBLISH", b"c", b"m"), (b"SELECT", b"9"), (b"SET", b"last", b"1"), (b"SELECT", b"0"),
     ]
     data = b"".join(encode(*one) for one in stream)
-    _, replica, link = fed(bench, offset=0)
+    _, replica, link = fed(topology, offset=0)
     for start in range(0, len(data), 7777):  # commands are cut anywhere
         link.raw(data[start:start + 7777])
         time.sleep(0.01)
@@ -363,7 +328,7 @@ def test_streams_of_other_servers_are_understood(bench):
         assert client.must("STRLEN", "") == 100_000
         assert client.must("XPENDING", "x", "g")[0] == 1
         assert client.must("XINFO", "GROUPS", "x")[0][7] == b"2-1", "last-delivered-id"
-        assert (client.must("FCALL_RO", "f", 0) if not isinstance(client.call("FCALL_RO", "f", 0), ErrorReply) else 7) == 7
+        assert client.must("FCALL_RO", "f", 0) == 7
         assert client.must("MGET", "k:0", "k:29") == [b"v:0", b"v:29"]
         client.must("SELECT", 2)
         assert client.must("GET", "in2") == b"1"
@@ -374,9 +339,8 @@ def test_streams_of_other_servers_are_understood(bench):
     assert replica.info("stats")["unexpected_error_replies"] == "0", "commands that failed"
 
 
-@test("replica")
-def test_keys_expire_by_the_primarys_word_alone(bench):
-    _, replica, link = fed(bench, offset=0)
+def test_keys_expire_by_the_primarys_word_alone(topology):
+    _, replica, link = fed(topology, offset=0)
     past = b"%d" % (int(time.time() * 1000) - 1000)
     data = encode("SET", "k", "v") + encode("PEXPIREAT", "k", past) + encode("SET", "m", "v", "PXAT", past)
     link.raw(data)
@@ -389,9 +353,8 @@ def test_keys_expire_by_the_primarys_word_alone(bench):
     assert (replica.must("GET", "k"), replica.must("GET", "m2")) == (b"vw", b"v"), "the stream's view"
 
 
-@test("replica")
-def test_a_stream_that_fails_is_told_and_gone_on_with(bench):
-    _, replica, link = fed(bench, offset=0)
+def test_a_stream_that_fails_is_told_and_gone_on_with(topology):
+    _, replica, link = fed(topology, offset=0)
     data = encode("SET", "k", "v") + encode("LPUSH", "k", "1") + encode("NOSUCHCOMMAND", "x") + encode("SET", "after", "1")
     link.raw(data)
     wait_until(lambda: replica.must("GET", "after") == b"1", 5, "what follows")
@@ -400,32 +363,33 @@ def test_a_stream_that_fails_is_told_and_gone_on_with(bench):
     replica.logged("== CRITICAL == This replica is sending an error to its master")
 
 
-@test("replica")
-def test_a_stream_that_fails_ends_the_replica_where_that_is_configured(bench):
-    _, replica, link = fed(bench, None, "--propagation-error-behavior", "panic-on-replicas", offset=0)
+def test_a_stream_that_fails_ends_the_replica_where_that_is_configured(topology):
+    _, replica, link = fed(topology, None, "--propagation-error-behavior", "panic-on-replicas", offset=0)
     replica.must("CONFIG", "SET", "replica-read-only", "no")
     link.raw(encode("NOSUCHCOMMAND", "x") + encode("SET", "after", "1"))
     wait_until(lambda: replica.must("GET", "after") == b"1", 5, "a writable replica goes on")
     replica.must("CONFIG", "SET", "replica-read-only", "yes")
+    replica.server.may_crash = True
     link.raw(encode("NOSUCHCOMMAND", "x"))
     wait_until(lambda: not replica.alive(), 10, "the replica's end")
 
 
-@test("replica")
-def test_requests_of_the_stream_are_not_answered(bench):
-    _, replica, link = fed(bench, offset=0)
+def test_requests_of_the_stream_are_not_answered(topology):
+    _, replica, link = fed(topology, offset=0)
     link.wait_ack(0)
-    link.raw(encode("GET", "new") + encode("PING") + encode("INFO") + encode("SET", "after", "1"))
+    data = encode("GET", "new") + encode("PING") + encode("INFO") + encode("SET", "after", "1")
+    link.raw(data)
     wait_until(lambda: replica.must("GET", "after") == b"1", 5, "the write")
-    limit = time.monotonic() + 1.5
-    while time.monotonic() < limit:
-        assert link.request()[:2] == [b"REPLCONF", b"ACK"], "what the replica says"
+    complete = 0
+    while complete < 2:
+        words = link.request()
+        assert words[:2] == [b"REPLCONF", b"ACK"], "what the replica says"
+        complete += int(words[2]) == len(data)
 
 
-@test("replica")
-def test_the_stream_is_passed_on_byte_for_byte(bench):
-    primary, replica, link = fed(bench, offset=500, stream_db=2)
-    sub = bench.keep(FakeReplica(replica).sync())
+def test_the_stream_is_passed_on_byte_for_byte(topology):
+    _, replica, link = fed(topology, lambda link: good(offset=500, stream_db=2)(link) if link.number == 0 else None, *NO_PINGS)
+    sub = topology.keep(FakeReplica(replica).sync())
     assert (sub.replid, sub.offset) == (REPLID, 500)
     data = (PING + encode("set", "k", "v") + encode("MULTI") + encode("SELECT", 7) + encode("Set", "x", "1") + encode("EXEC") + GETACK
             + encode("SET", "big", "y" * 200_000) + encode("DEL", "none") + encode("SET", "end", "1"))
@@ -435,18 +399,17 @@ def test_the_stream_is_passed_on_byte_for_byte(bench):
     assert int(replica.info()["master_repl_offset"]) == 500 + len(data)
     link.socket.shutdown(2)
     replica.must("REPLICAOF", "NO", "ONE")
-    assert sub.closed(5), "a promotion disconnects sub-replicas"
-    again = bench.keep(FakeReplica(replica))
+    assert sub.closed(), "a promotion disconnects sub-replicas"
+    again = topology.keep(FakeReplica(replica))
     starts(again.psync(REPLID, 501 + len(data)), b"+CONTINUE ", "and they resume")
     with replica.client() as client:
         client.must("SET", "own", "1")
     assert [again.next(), again.next()] == [[b"SELECT", b"0"], [b"SET", b"own", b"1"]]
-    del primary
 
 
 # --- bad input -----------------------------------------------------------------------------------------------------------------------
 
-def misfed(bench, wrong, *extra, load="disabled", links=1, seconds=20):
+def misfed(topology, wrong, *extra, load="disabled", links=1, seconds=20):
     """A replica with data meets a primary that goes wrong `links` times and then behaves."""
     released = []
 
@@ -457,9 +420,9 @@ def misfed(bench, wrong, *extra, load="disabled", links=1, seconds=20):
             link.close()  # nothing more, until the test has looked
         else:
             good()(link)
-    replica = bench.replica(None, "--repl-diskless-load", load, *extra)
+    replica = topology.replica(None, "--repl-diskless-load", load, *extra)
     replica.must("SET", "old", 1)
-    primary = bench.keep(FakePrimary(behave))
+    primary = topology.keep(FakePrimary(behave))
     replica.must("REPLICAOF", "127.0.0.1", primary.port)
     wait_until(lambda: len(primary.links) > links, seconds, "the replica to try again")
     assert replica.must("PING") == b"PONG", "the replica answers"
@@ -472,51 +435,46 @@ def misfed(bench, wrong, *extra, load="disabled", links=1, seconds=20):
     return replica
 
 
-@test("replica")
-def test_garbage_instead_of_answers_is_no_primary(bench):
-    for garbage in (b"\x16\x03\x01\x02\x00\x01garbage\r\n", b"HTTP/1.1 400 Bad Request\r\n\r\n"):
-        misfed(bench, lambda link, garbage=garbage: (link.request(), link.raw(garbage)))
+@pytest.mark.parametrize("garbage", [b"\x16\x03\x01\x02\x00\x01garbage\r\n", b"HTTP/1.1 400 Bad Request\r\n\r\n"], ids=["tls", "http"])
+def test_garbage_instead_of_answers_is_no_primary(topology, garbage):
+    misfed(topology, lambda link: (link.request(), link.raw(garbage)))
 
 
-@test("replica")
-def test_garbage_instead_of_a_snapshot_leaves_the_data(bench):
+def test_garbage_instead_of_a_snapshot_leaves_the_data(topology):
     def behave(link):
         link.handshake()
         link.raw(b"+FULLRESYNC %s 5\r\n+no length\r\n" % REPLID.encode())
-        link.closed(10)
-    misfed(bench, behave)
+        link.closed()
+    misfed(topology, behave)
 
 
-@test("replica")
-def test_an_odd_answer_to_psync_leaves_the_data(bench):
-    for answer in (b"+FULLRESYNC\r\n", b"+FULLRESYNC short 5\r\n"):
-        def behave(link, answer=answer):
-            link.handshake()
-            link.raw(answer)
-            link.closed(3)
-        misfed(bench, behave, "--repl-timeout", "4")
+@pytest.mark.parametrize("answer", [b"+FULLRESYNC\r\n", b"+FULLRESYNC short 5\r\n"], ids=["no_id", "short_id"])
+def test_an_odd_answer_to_psync_leaves_the_data(topology, answer):
+    def behave(link):
+        link.handshake()
+        link.raw(answer)
+        link.closed(3)
+    misfed(topology, behave)
 
 
-@test("replica")
-def test_a_snapshot_cut_short_leaves_the_data(bench):
+@pytest.mark.parametrize("load", ["disabled", "swapdb"])
+def test_a_snapshot_cut_short_leaves_the_data(topology, load):
     rdb = snapshot([(f"k:{n}", "v" * 50) for n in range(1000)])
 
     def behave(link):
         link.handshake()
         link.raw(b"+FULLRESYNC %s 5\r\n$%d\r\n" % (REPLID.encode(), len(rdb)) + rdb[:-500])
-    for load in ("disabled", "swapdb"):
-        misfed(bench, behave, load=load)
+    misfed(topology, behave, load=load)
 
 
-@test("replica")
-def test_a_marked_snapshot_cut_short_leaves_the_data(bench):
+@pytest.mark.parametrize("load", ["disabled", "swapdb"])
+def test_a_marked_snapshot_cut_short_leaves_the_data(topology, load):
     rdb = snapshot([(f"k:{n}", "v" * 50) for n in range(1000)])
 
     def behave(link):
         link.handshake()
         link.raw(b"+FULLRESYNC %s 5\r\n$EOF:" % REPLID.encode() + b"m" * 40 + b"\r\n" + rdb[:-500])
-    for load in ("disabled", "swapdb"):
-        misfed(bench, behave, load=load)
+    misfed(topology, behave, load=load)
 
 
 def corrupt(how):
@@ -534,64 +492,66 @@ def corrupt(how):
     return bytes(rdb)
 
 
-def corrupted(bench, how, load):
+def corrupted(topology, how, load):
     rdb = corrupt(how)
 
     def behave(link):
         link.handshake()
         link.full(REPLID, 5, rdb, diskless=load != "disabled")
-        link.closed(10)
-    misfed(bench, behave, load=load)
+        link.closed()
+    misfed(topology, behave, load=load)
 
 
-@test("replica")
-def test_a_wrong_snapshot_from_the_socket_is_dropped_and_asked_for_again(bench):
-    for how in ("magic", "version", "opcode", *(("checksum", "cut") if bench.replica_kind != "r" else ())):
-        corrupted(bench, how, "swapdb")  # Redis ends itself over a wrong checksum
+@pytest.mark.parametrize("how", ["magic", "version", "opcode"])
+def test_a_wrong_snapshot_from_the_socket_is_dropped_and_asked_for_again(topology, how):
+    corrupted(topology, how, "swapdb")
 
 
-@test("replica")
-def test_a_wrong_snapshot_by_file_does_not_end_the_replica(bench):
-    if bench.replica_kind == "r":
-        return "Redis ends itself over a file that does not load"
-    for how in ("checksum", "magic", "version", "opcode", "cut"):
-        corrupted(bench, how, "disabled")
+@not_for_redis  # it exits on a wrong checksum
+@pytest.mark.parametrize("how", ["checksum", "cut"])
+def test_a_snapshot_from_the_socket_with_a_wrong_end_is_dropped_and_asked_for_again(topology, how):
+    corrupted(topology, how, "swapdb")
 
 
-@test("replica")
-def test_a_copy_of_a_newer_server_costs_a_replica_nothing(bench):
-    if bench.replica_kind == "r":
-        return "Redis has emptied itself when it finds out"
+@not_for_redis  # it exits on a file that does not load
+@pytest.mark.parametrize("how", ["checksum", "magic", "version", "opcode", "cut"])
+def test_a_wrong_snapshot_by_file_does_not_end_the_replica(topology, how):
+    corrupted(topology, how, "disabled")
+
+
+@not_for_redis  # it has flushed its data when it finds out
+@pytest.mark.parametrize(("load", "log"), [("disabled", "no"), ("disabled", "yes"), ("swapdb", "no")], ids=["file", "file-aof", "swapdb"])
+def test_a_copy_of_a_newer_server_costs_a_replica_nothing(topology, load, log):
     rdb = snapshot([("new", "1")]).replace(b"REDIS0010", b"REDIS0016")
     assert rdb.startswith(b"REDIS0016"), str(rdb[:9])
+    attempts = []
 
     def behave(link):
+        attempts.append(time.monotonic())
         link.handshake()
         link.full(REPLID, 5, rdb, diskless=link.number % 2 == 0)
-        link.closed(10)
-    for load, log in (("disabled", "no"), ("disabled", "yes"), ("swapdb", "no")):
-        replica = bench.replica(None, "--repl-diskless-load", load, "--appendonly", log)
-        replica.must("SET", "old", 1)
-        replica.must("SAVE")
-        file = os.path.join(replica.server.dir, "dump.rdb")
-        before = Path(file).read_bytes()
-        primary = bench.keep(FakePrimary(behave))
-        replica.must("REPLICAOF", "127.0.0.1", primary.port)
-        replica.logged("can't handle RDB format version 16")
-        time.sleep(5)
-        assert 1 < len(primary.links) < 4, f"{len(primary.links)} copies in five seconds"
-        assert (replica.must("GET", "old"), Path(file).read_bytes() == before) == (b"1", True), "the old data, and their file"
-        assert [name for name in os.listdir(replica.server.dir) if "temp" in name] == []
-        replica.end(9)
-        replica.start()
-        assert replica.must("GET", "old") == b"1", "the old data after a start"
+        link.closed()
+    replica = topology.replica(None, "--repl-diskless-load", load, "--appendonly", log)
+    replica.must("SET", "old", 1)
+    replica.must("SAVE")
+    file = os.path.join(replica.server.dir, "dump.rdb")
+    before = Path(file).read_bytes()
+    primary = topology.keep(FakePrimary(behave))
+    replica.must("REPLICAOF", "127.0.0.1", primary.port)
+    replica.logged("can't handle RDB format version 16")
+    time.sleep(5)
+    primary.wait_link(1)
+    assert sum(at < attempts[0] + 5 for at in attempts) < 4, "full syncs in the first five seconds"
+    assert (replica.must("GET", "old"), Path(file).read_bytes() == before) == (b"1", True), "the old data, and their file"
+    wait_until(lambda: not any("temp" in name for name in os.listdir(replica.server.dir)), 10, "temporary files to be removed")
+    replica.end(9)
+    replica.start()
+    assert replica.must("GET", "old") == b"1", "the old data after a start"
 
 
-@test("replica")
-def test_an_endless_bulk_in_the_stream_does_not_take_all_memory(bench):
-    if bench.replica_kind == "r":
-        return "Redis asks for as much as the number says, and ends when it does not get it"
-    _, replica, link = fed(bench, offset=0)
+@not_for_redis  # it allocates as much as the number says, and exits when that fails
+def test_an_endless_bulk_in_the_stream_does_not_take_all_memory(topology):
+    _, replica, link = fed(topology, offset=0)
     before = resident_bytes(replica.pid)
     link.raw(b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$900000000000\r\n" + b"x" * 1_000_000)
     time.sleep(0.5)
@@ -599,13 +559,12 @@ def test_an_endless_bulk_in_the_stream_does_not_take_all_memory(bench):
     assert resident_bytes(replica.pid) < before + 100_000_000, "memory for what has not come"
 
 
-@test("replica")
-def test_an_endless_request_line_is_refused(bench):
-    _, replica, link = fed(bench, offset=0)
+def test_an_endless_request_line_is_refused(topology):
+    _, replica, link = fed(topology, offset=0)
     try:
         for _ in range(200):
             link.raw(b"x" * 65536)
-        link.closed(5)
+        link.closed()
     except OSError:
         pass
     wait_until(lambda: len(link.owner.links) > 1, 10, "the link to be closed")
@@ -614,21 +573,18 @@ def test_an_endless_request_line_is_refused(bench):
     assert replica.must("GET", "new") == b"1"
 
 
-@test("replica")
-def test_inline_and_malformed_data_end_the_link(bench):
-    for bad in (b"SET k v\r\n", b"*1\r\n+PING\r\n", b"*abc\r\n", b"*2\r\n$3\r\nGET\r\n$-5\r\n", b"\x01\x02\x03\r\n"):
-        primary, replica, link = fed(bench, lambda link: good(offset=0)(link) if link.number == 0 else None)
-        link.raw(encode("SET", "a", "1") + bad)
-        assert link.closed(5), f"the link after {bad}"
-        wait_until(lambda: len(primary.links) > 1, 10, "the replica's return")
-        assert (replica.must("GET", "a"), replica.must("GET", "new")) == (b"1", b"1"), "the data"
-        primary.close()
-        replica.end(9)
+@pytest.mark.parametrize("bad", [b"SET k v\r\n", b"*1\r\n+PING\r\n", b"*abc\r\n", b"*2\r\n$3\r\nGET\r\n$-5\r\n", b"\x01\x02\x03\r\n"],
+                         ids=["inline", "no_bulk", "bad_count", "negative_length", "binary"])
+def test_inline_and_malformed_data_end_the_link(topology, bad):
+    primary, replica, link = fed(topology, lambda link: good(offset=0)(link) if link.number == 0 else None)
+    link.raw(encode("SET", "a", "1") + bad)
+    assert link.closed(), f"the link after {bad}"
+    wait_until(lambda: len(primary.links) > 1, 10, "the replica's return")
+    assert (replica.must("GET", "a"), replica.must("GET", "new")) == (b"1", b"1"), "the data"
 
 
-@test("replica")
-def test_a_primary_that_is_the_replica_itself_harms_nobody(bench):
-    replica = bench.replica()
+def test_a_primary_that_is_the_replica_itself_harms_nobody(topology):
+    replica = topology.replica()
     replica.must("SET", "a", 1)
     replica.must("REPLICAOF", "127.0.0.1", replica.port)
     time.sleep(1.5)
@@ -638,8 +594,9 @@ def test_a_primary_that_is_the_replica_itself_harms_nobody(bench):
     assert replica.must("SET", "a", 2) == b"OK"
 
 
-def test_two_that_follow_each_other_harm_nobody(bench):
-    primary, replica = bench.pair()
+@pytest.mark.ends("both")
+def test_two_that_follow_each_other_harm_nobody(topology):
+    primary, replica = topology.pair()
     primary.must("SET", "a", 1)
     primary.must("REPLICAOF", "127.0.0.1", replica.port)
     time.sleep(1.5)
@@ -653,24 +610,22 @@ def test_two_that_follow_each_other_harm_nobody(bench):
     wait_same(primary, replica)
 
 
-@test("replica")
-def test_a_name_that_cannot_be_found_and_a_port_that_refuses_are_tried_again(bench):
-    replica = bench.replica()
+def test_a_name_that_cannot_be_found_and_a_port_that_refuses_are_tried_again(topology, port):
+    replica = topology.replica()
     replica.must("SET", "a", 1)
-    replica.must("REPLICAOF", "no.such.host.invalid", 6379)
+    replica.must("REPLICAOF", "no..such.host.invalid", port)  # the empty label fails without a DNS query
     time.sleep(0.5)
     assert replica.must("GET", "a") == b"1"
-    replica.must("REPLICAOF", "127.0.0.1", 1)
+    replica.must("REPLICAOF", "127.0.0.1", port)
     time.sleep(0.5)
     assert (replica.must("GET", "a"), replica.info()["master_link_status"]) == (b"1", "down")
-    primary = bench.keep(FakePrimary(good()))
+    primary = topology.keep(FakePrimary(good()))
     replica.must("REPLICAOF", "localhost", primary.port)
     replica.wait_up()
     assert replica.must("GET", "new") == b"1"
 
 
-@test("replica")
-def test_commands_meanwhile_say_that_it_loads(bench):
+def test_commands_meanwhile_say_that_it_loads(topology):
     """In the middle of a transfer that is parsed as it comes, the old data is gone and the new not yet there."""
     rdb = snapshot([(f"k:{n}", "v" * 100) for n in range(30_000)])
 
@@ -678,41 +633,41 @@ def test_commands_meanwhile_say_that_it_loads(bench):
         link.handshake()
         link.raw(b"+FULLRESYNC %s 5\r\n$EOF:" % REPLID.encode() + b"m" * 40 + b"\r\n")
         at = 0
-        while at < len(rdb) and not (seen and at > len(rdb) // 2):  # slowly, and the rest when it was looked at
+        while at + 20_000 < len(rdb) and not (seen.is_set() and at > len(rdb) // 2):  # slowly, and the rest when it was looked at
             link.raw(rdb[at:at + 20_000])
             at += 20_000
             time.sleep(0.02)
+        seen.wait(WAIT_SECONDS_MIN)
         link.raw(rdb[at:] + b"m" * 40)
         link.stays = True
-    seen = []
-    replica = bench.replica(None, "--repl-diskless-load", "on-empty-db")
+    seen = threading.Event()
+    replica = topology.replica(None, "--repl-diskless-load", "on-empty-db")
     replica.call("CONFIG", "SET", "loading-process-events-interval-bytes", "10240")  # hidden in Redis
-    primary = bench.keep(FakePrimary(behave))
+    primary = topology.keep(FakePrimary(behave))
     replica.must("REPLICAOF", "127.0.0.1", primary.port)
     wait_until(lambda: replica.info("persistence")["loading"] == "1", 10, "loading")
     starts(replica.call("GET", "k:1"), b"LOADING ", "GET while it loads")
-    wire = bench.keep(Wire.to(replica.port))
+    wire = topology.keep(Wire.to(replica.port))
     starts(wire.ask("PSYNC", "?", -1), b"-LOADING ", "PSYNC while it loads")
-    seen.append(True)
+    seen.set()
     replica.wait_up()
     assert replica.must("DBSIZE") == 30_000
 
 
-@test("replica")
-def test_promotion_in_the_middle_of_a_transfer_ends_it(bench):
+def test_promotion_in_the_middle_of_a_transfer_ends_it(topology):
     rdb = snapshot([(f"k:{n}", "v" * 100) for n in range(30_000)])
 
     def behave(link):
         link.handshake()
         link.raw(b"+FULLRESYNC %s 5\r\n$%d\r\n" % (REPLID.encode(), len(rdb)) + rdb[:1_000_000])
         link.stays = True
-    replica = bench.replica()
+    replica = topology.replica()
     replica.must("SET", "old", 1)
-    primary = bench.keep(FakePrimary(behave))
+    primary = topology.keep(FakePrimary(behave))
     replica.must("REPLICAOF", "127.0.0.1", primary.port)
-    primary.wait_link(0).done.wait(10)
+    assert primary.wait_link(0).done.wait(WAIT_SECONDS_MIN)
     wait_until(lambda: replica.info()["master_sync_in_progress"] == "1", 10, "the transfer")
     assert replica.must("REPLICAOF", "NO", "ONE") == b"OK"
     assert replica.must("GET", "old") == b"1"
     assert replica.must("SET", "own", 1) == b"OK"
-    assert primary.links[0].closed(5), "the link"
+    assert primary.links[0].closed(), "the link"

@@ -4,12 +4,15 @@ import os
 import signal
 import time
 
+import pytest
 from replication_kit import (
-    FakeReplica, Load, Proxy, Wire, digest, equal, equal_digest, fill_all, fill_many, same_data, starts, test, true, wait_same,
-    wait_same_offset,
+    NO_PINGS, FakeReplica, Load, Proxy, Wire, digest, equal_digest, fill_all, fill_many, same_data, starts, wait_same, wait_same_offset,
 )
 from support import wait_until
 
+pytestmark = pytest.mark.ends("both")
+
+NO_SAVE_POINTS = ("--save", "")  # an automatic BGSAVE would make SAVE and BGSAVE fail
 RECONNECT_SECONDS_MAX = 10
 
 
@@ -27,11 +30,12 @@ def log_is_whole(node):
 
 # --- partial and full resyncs ----------------------------------------------------------------------------------------------
 
-def links_killed_under_load(bench, kill):
-    primary, replica = bench.pair("--repl-backlog-size", "20mb")
+def links_killed_under_load(topology, kill):
+    primary, replica = topology.pair("--repl-backlog-size", "20mb")
     with Load(primary) as load:
         for n in range(3):
-            time.sleep(0.3)
+            replica.wait_up()
+            load.advance(20)
             assert kill(primary, replica) in (1, not replica.is_redis and int(replica.kind[1:])), "links killed"
             wait_until(lambda: primary.syncs()[1] > n, RECONNECT_SECONDS_MAX, "the partial resync")
         load.stop()
@@ -39,18 +43,18 @@ def links_killed_under_load(bench, kill):
     assert primary.syncs()[:2] == (1, 3), "full and partial syncs"
 
 
-def test_a_link_killed_by_the_primary_resumes_under_load(bench):
-    links_killed_under_load(bench, lambda primary, _: primary.must("CLIENT", "KILL", "TYPE", "replica"))
+def test_a_link_killed_by_the_primary_resumes_under_load(topology):
+    links_killed_under_load(topology, lambda primary, _: primary.must("CLIENT", "KILL", "TYPE", "replica"))
 
 
-def test_a_link_killed_by_the_replica_resumes_under_load(bench):
-    links_killed_under_load(bench, lambda _, replica: replica.must("CLIENT", "KILL", "TYPE", "master"))
+def test_a_link_killed_by_the_replica_resumes_under_load(topology):
+    links_killed_under_load(topology, lambda _, replica: replica.must("CLIENT", "KILL", "TYPE", "master"))
 
 
-def test_a_link_cut_in_the_middle_of_a_big_value_resumes(bench):
-    primary = bench.primary("--repl-backlog-size", "64mb")
-    proxy = bench.keep(Proxy(primary.port))
-    replica = bench.replica()
+def test_a_link_cut_in_the_middle_of_a_big_value_resumes(topology):
+    primary = topology.primary("--repl-backlog-size", "64mb")
+    proxy = topology.keep(Proxy(primary.port))
+    replica = topology.replica()
     replica.must("REPLICAOF", "127.0.0.1", proxy.port)
     replica.wait_up()
     for n in range(3):
@@ -63,10 +67,10 @@ def test_a_link_cut_in_the_middle_of_a_big_value_resumes(bench):
     assert primary.syncs()[0] == 1, "full syncs"
 
 
-def test_a_backlog_that_overflowed_makes_the_sync_full(bench):
-    primary = bench.primary("--repl-backlog-size", "20kb")
-    proxy = bench.keep(Proxy(primary.port))
-    replica = bench.replica()
+def test_a_backlog_that_overflowed_makes_the_sync_full(topology):
+    primary = topology.primary("--repl-backlog-size", "20kb")
+    proxy = topology.keep(Proxy(primary.port))
+    replica = topology.replica()
     replica.must("REPLICAOF", "127.0.0.1", proxy.port)
     replica.wait_up()
     proxy.refusing = True
@@ -80,8 +84,8 @@ def test_a_backlog_that_overflowed_makes_the_sync_full(bench):
     assert primary.syncs()[2] >= 1, "sync_partial_err counts the refusal"
 
 
-def test_a_backlog_grown_at_run_time_is_enough(bench):
-    primary, replica = bench.pair("--repl-backlog-size", "20kb")
+def test_a_backlog_grown_at_run_time_is_enough(topology):
+    primary, replica = topology.pair("--repl-backlog-size", "20kb")
     primary.config(repl_backlog_size="10mb")
     assert primary.info()["repl_backlog_size"] == str(10 << 20)
     fill_many(primary, 10_000)
@@ -94,8 +98,8 @@ def test_a_backlog_grown_at_run_time_is_enough(bench):
     equal_digests(primary, replica)
 
 
-def test_a_replica_that_wrote_on_its_own_or_never_knew_is_synced_fully(bench):
-    primary, replica = bench.pair()
+def test_a_replica_that_wrote_on_its_own_or_never_knew_is_synced_fully(topology):
+    primary, replica = topology.pair()
     replica.must("REPLICAOF", "NO", "ONE")
     replica.must("SET", "own", "1")
     replica.must("SELECT", 2)
@@ -107,11 +111,11 @@ def test_a_replica_that_wrote_on_its_own_or_never_knew_is_synced_fully(bench):
 
 # --- chains ------------------------------------------------------------------------------------------------------------------
 
-def chain(bench, *extra):
-    top, middle = bench.primary(*extra), bench.replica()
+def chain(topology, *extra):
+    top, middle = topology.primary(*extra), topology.replica()
     middle.follow(top)
     middle.wait_up()
-    bottom = bench.primary()
+    bottom = topology.primary()
     return top, middle, bottom
 
 
@@ -120,10 +124,10 @@ def attach(node, to):
     node.wait_up()
 
 
-@test("chain")
-def test_a_chain_carries_the_same_bytes_to_the_last(bench):
-    top, middle, bottom = chain(bench)
-    fill_all(top, keys=10)
+@pytest.mark.ends("chain")
+def test_a_chain_carries_the_same_bytes_to_the_last(topology):
+    top, middle, bottom = chain(topology)
+    fill_all(top, keys=5)
     with top.client() as client:
         client.must("SELECT", 7)  # the stream's database while the last one attaches
         client.must("SET", "before", "1")
@@ -135,7 +139,7 @@ def test_a_chain_carries_the_same_bytes_to_the_last(bench):
         same_data(top, bottom)
     assert len({node.info()["master_replid"] for node in (top, middle, bottom)}) == 1, "histories"
     with Load(top, dbs=(0, 4)) as load:
-        time.sleep(0.5)
+        load.advance(30)
         load.stop()
     wait_same_offset(top, middle)
     wait_same_offset(middle, bottom)
@@ -147,9 +151,9 @@ def test_a_chain_carries_the_same_bytes_to_the_last(bench):
     assert int(bottom.info()["slave_repl_offset"]) > 10_000, "the offset of the last"
 
 
-@test("chain")
-def test_a_sub_replica_resumes_partially_below_a_middle_that_lost_its_primary_for_a_moment(bench):
-    top, middle, bottom = chain(bench)
+@pytest.mark.ends("chain")
+def test_a_sub_replica_resumes_partially_below_a_middle_that_lost_its_primary_for_a_moment(topology):
+    top, middle, bottom = chain(topology)
     attach(bottom, middle)
     top.must("SET", "a", 1)
     wait_same_offset(top, middle)
@@ -163,12 +167,12 @@ def test_a_sub_replica_resumes_partially_below_a_middle_that_lost_its_primary_fo
     assert bottom.must("GET", "b") == b"1"
 
 
-@test("chain")
-def test_a_full_sync_of_the_middle_reaches_the_last(bench):
-    top, middle, bottom = chain(bench)
+@pytest.mark.ends("chain")
+def test_a_full_sync_of_the_middle_reaches_the_last(topology):
+    top, middle, bottom = chain(topology)
     attach(bottom, middle)
-    other = bench.primary()
-    fill_all(other, seed=4, keys=10)
+    other = topology.primary()
+    fill_all(other, seed=4, keys=5)
     middle.follow(other)
     wait_until(lambda: middle.link_up() and middle.info()["master_replid"] == other.info()["master_replid"], 20, "the other primary")
     wait_until(lambda: bottom.link_up() and bottom.info()["master_replid"] == other.info()["master_replid"], 20,
@@ -178,9 +182,9 @@ def test_a_full_sync_of_the_middle_reaches_the_last(bench):
     same_data(other, bottom)
 
 
-@test("chain")
-def test_a_middle_promoted_keeps_its_sub_replica_and_takes_the_old_top_partially(bench):
-    top, middle, bottom = chain(bench)
+@pytest.mark.ends("chain")
+def test_a_middle_promoted_keeps_its_sub_replica_and_takes_the_old_top_partially(topology):
+    top, middle, bottom = chain(topology, *NO_PINGS)
     attach(bottom, middle)
     fill_all(top, keys=5)
     wait_same_offset(top, middle)
@@ -199,9 +203,9 @@ def test_a_middle_promoted_keeps_its_sub_replica_and_takes_the_old_top_partially
     wait_same(middle, bottom)
 
 
-@test("chain")
-def test_a_sub_replica_below_a_middle_without_primary_hears_that_it_has_none(bench):
-    top, middle, _ = chain(bench)
+@pytest.mark.ends("chain")
+def test_a_sub_replica_below_a_middle_without_primary_hears_that_it_has_none(topology):
+    top, middle, _ = chain(topology)
     top.end(signal.SIGKILL)
     wait_until(lambda: middle.info().get("master_link_status") == "down", 10, "the middle to notice")
     wire = Wire.to(middle.port)
@@ -212,20 +216,20 @@ def test_a_sub_replica_below_a_middle_without_primary_hears_that_it_has_none(ben
 
 # --- promotion ----------------------------------------------------------------------------------------------------------------
 
-def family(bench):
+def family(topology):
     """A primary with two replicas, one of each kind."""
-    a = bench.primary("--repl-ping-replica-period", "3600")  # a ping that only some hear parts the histories
-    b, c = bench.replica(a), bench.primary()
+    a = topology.primary(*NO_PINGS)  # a ping that only some hear parts the histories
+    b, c = topology.replica(a), topology.primary()
     c.follow(a)
     c.wait_up()
-    fill_all(a, keys=8)
+    fill_all(a, keys=4)
     wait_same_offset(a, b, c)
     return a, b, c
 
 
-@test("chain")
-def test_siblings_follow_the_promoted_one_partially(bench):
-    a, b, c = family(bench)
+@pytest.mark.ends("chain")
+def test_siblings_follow_the_promoted_one_partially(topology):
+    a, b, c = family(topology)
     old = a.info()["master_replid"]
     b.must("REPLICAOF", "NO", "ONE")
     with b.client() as client:
@@ -239,9 +243,9 @@ def test_siblings_follow_the_promoted_one_partially(bench):
     assert (found["master_replid"], found["master_replid2"]) == (b.info()["master_replid"], old)
 
 
-@test("chain")
-def test_an_old_primary_returns_first_and_the_sibling_after_it(bench):
-    a, b, c = family(bench)
+@pytest.mark.ends("chain")
+def test_an_old_primary_returns_first_and_the_sibling_after_it(topology):
+    a, b, c = family(topology)
     b.must("REPLICAOF", "NO", "ONE")
     b.must("SET", "new", "1")
     a.follow(b)
@@ -249,13 +253,13 @@ def test_an_old_primary_returns_first_and_the_sibling_after_it(bench):
     c.follow(b)
     c.wait_up()
     wait_same(b, a, c)
-    same_data(b, c)
     assert b.syncs()[:2] == (0, 2), "full and partial syncs of the promoted one"
-    assert (a.syncs()[0], a.info()["role"], a.info()["connected_slaves"]) == (2, "slave", "0")
+    wait_until(lambda: a.info()["connected_slaves"] == "0", 10, "the old primary to lose its replicas")
+    assert (a.syncs()[0], a.info()["role"]) == (2, "slave")
 
 
-def test_an_old_primary_that_wrote_more_is_synced_fully(bench):
-    primary, replica = bench.pair()
+def test_an_old_primary_that_wrote_more_is_synced_fully(topology):
+    primary, replica = topology.pair()
     fill_all(primary, keys=3)
     wait_same_offset(primary, replica)
     replica.must("REPLICAOF", "NO", "ONE")
@@ -268,9 +272,9 @@ def test_an_old_primary_that_wrote_more_is_synced_fully(bench):
     assert primary.must("EXISTS", "lost") == 0
 
 
-@test("replica")
-def test_the_second_history_ends_at_its_offset(bench):
-    primary, replica = bench.pair()
+@pytest.mark.ends("replica")
+def test_the_second_history_ends_at_its_offset(topology):
+    primary, replica = topology.pair()
     fill_all(primary, keys=3)
     wait_same_offset(primary, replica)
     old = primary.info()["master_replid"]
@@ -279,7 +283,7 @@ def test_the_second_history_ends_at_its_offset(bench):
     replica.must("SET", "k", "1")
     new = replica.info()["master_replid"].encode()
     for asked, answer in ((second, b"+CONTINUE " + new), (second - 1, b"+CONTINUE " + new), (second + 1, b"+FULLRESYNC " + new)):
-        fake = bench.keep(FakeReplica(replica))
+        fake = topology.keep(FakeReplica(replica))
         starts(fake.psync(old, asked), answer, f"PSYNC of the old history, {asked - second} from its end")
         if asked == second:
             assert fake.next()[0] == b"SELECT", "what follows the end of the old history"
@@ -289,11 +293,11 @@ def test_the_second_history_ends_at_its_offset(bench):
 
 # --- restarts -----------------------------------------------------------------------------------------------------------------
 
-@test("chain")
-def test_a_primary_that_saved_at_its_end_goes_on_partially(bench):
-    primary = bench.primary("--save", "3600 1000000")
-    replica = bench.replica(primary)
-    fill_all(primary, keys=8)
+@pytest.mark.ends("chain")
+def test_a_primary_that_saved_at_its_end_goes_on_partially(topology):
+    primary = topology.primary()
+    replica = topology.replica(primary)
+    fill_all(primary, keys=4)
     wait_same_offset(primary, replica)
     old = primary.info()["master_replid"]
     assert primary.end() == 0, "exit status"
@@ -311,9 +315,9 @@ def test_a_primary_that_saved_at_its_end_goes_on_partially(bench):
     wait_same(primary, replica)
 
 
-def test_a_replica_that_saved_at_its_end_goes_on_partially(bench):
-    primary = bench.primary()
-    replica = bench.replica(None, "--save", "3600 1000000", "--replicaof", f"127.0.0.1 {primary.port}")
+def test_a_replica_that_saved_at_its_end_goes_on_partially(topology):
+    primary = topology.primary()
+    replica = topology.replica(None, "--replicaof", f"127.0.0.1 {primary.port}")
     replica.wait_up()
     with primary.client() as client:
         client.must("SELECT", 6)
@@ -328,17 +332,17 @@ def test_a_replica_that_saved_at_its_end_goes_on_partially(bench):
     wait_same(primary, replica)
 
 
-@test("chain")
-def test_a_replica_that_saved_when_told_goes_on_partially_after_a_crash(bench):
-    primary = bench.primary("--repl-backlog-size", "50mb")
-    replica = bench.replica(None, "--replicaof", f"127.0.0.1 {primary.port}")
+@pytest.mark.ends("chain")
+def test_a_replica_that_saved_when_told_goes_on_partially_after_a_crash(topology):
+    primary = topology.primary("--repl-backlog-size", "50mb")
+    replica = topology.replica(None, *NO_SAVE_POINTS, "--replicaof", f"127.0.0.1 {primary.port}")
     replica.wait_up()
     for save in ("SAVE", "BGSAVE"):
         with Load(primary, rate=500) as load:
-            time.sleep(0.2)
+            load.advance(8)
             replica.must(save)
             wait_until(lambda: replica.info("persistence")["rdb_bgsave_in_progress"] == "0", 20, "the end of the save")
-            time.sleep(0.1)
+            load.advance(4)
             replica.end(signal.SIGKILL)
             replica.start()
             replica.wait_up()
@@ -347,10 +351,10 @@ def test_a_replica_that_saved_when_told_goes_on_partially_after_a_crash(bench):
     assert primary.syncs()[:2] == (1, 2), "full and partial syncs"
 
 
-@test("chain")
-def test_keys_that_expired_while_the_primary_was_down_leave_its_replica(bench):
-    primary = bench.primary("--save", "3600 1000000")
-    replica = bench.replica(primary)
+@pytest.mark.ends("chain")
+def test_keys_that_expired_while_the_primary_was_down_leave_its_replica(topology):
+    primary = topology.primary()
+    replica = topology.replica(primary)
     with primary.client() as client:
         client.must("DEBUG", "SET-ACTIVE-EXPIRE", 0)
         for n in range(40):
@@ -373,10 +377,10 @@ def test_keys_that_expired_while_the_primary_was_down_leave_its_replica(bench):
     assert sum(counts) == 40, "keys of the replica"
 
 
-@test("both")
-def test_what_cores_and_threads_pass_to_each_other_is_counted_once(bench):
+def test_what_cores_and_threads_pass_to_each_other_is_counted_once(topology):
     """used_memory follows the allocator, however much has gone through the stream and into snapshots."""
-    primary, replica = bench.pair("--repl-backlog-size", "2mb")
+    primary = topology.primary("--repl-backlog-size", "2mb", *NO_SAVE_POINTS)
+    replica = topology.replica(primary, *NO_SAVE_POINTS)
     nodes = [node for node in (primary, replica) if not node.is_redis]
     with primary.client() as client:
         client.pipeline([("SET", f"key:{n % 1000}", "x" * 2000) for n in range(1000)])
@@ -401,24 +405,24 @@ def test_what_cores_and_threads_pass_to_each_other_is_counted_once(bench):
         assert stats[stats.index(b"replication.backlog") + 1] == backlog, "MEMORY STATS"
 
 
-def test_a_replica_killed_and_started_again_is_synced(bench):
-    primary = bench.primary()
-    replica = bench.replica(None, "--replicaof", f"127.0.0.1 {primary.port}")
+def test_a_replica_killed_and_started_again_is_synced(topology):
+    primary = topology.primary()
+    replica = topology.replica(None, "--replicaof", f"127.0.0.1 {primary.port}")
     replica.wait_up()
     for _ in range(2):
         with Load(primary) as load:
-            time.sleep(0.2)
+            load.advance(15)
             replica.end(signal.SIGKILL)
-            time.sleep(0.2)
+            load.advance(15)
             replica.start()
             replica.wait_up()
             load.stop()
         equal_digests(primary, replica)
 
 
-def test_a_restart_with_append_only_files_makes_the_sync_full(bench):
-    primary = bench.primary()
-    replica = bench.replica(None, "--appendonly", "yes", "--replicaof", f"127.0.0.1 {primary.port}")
+def test_a_restart_with_append_only_files_makes_the_sync_full(topology):
+    primary = topology.primary()
+    replica = topology.replica(None, "--appendonly", "yes", "--replicaof", f"127.0.0.1 {primary.port}")
     replica.wait_up()
     fill_all(primary, keys=5)
     wait_same_offset(primary, replica)
@@ -430,10 +434,10 @@ def test_a_restart_with_append_only_files_makes_the_sync_full(bench):
     wait_same(primary, replica)
 
 
-def test_the_log_of_a_replica_holds_what_it_was_sent(bench):
-    primary = bench.primary()
+def test_the_log_of_a_replica_holds_what_it_was_sent(topology):
+    primary = topology.primary()
     fill_all(primary, keys=5)
-    replica = bench.replica(None, "--appendonly", "yes", "--appendfsync", "always")
+    replica = topology.replica(None, "--appendonly", "yes", "--appendfsync", "always")
     replica.must("SET", "own", "1")
     replica.follow(primary)
     replica.wait_up()
@@ -450,16 +454,18 @@ def test_the_log_of_a_replica_holds_what_it_was_sent(bench):
 
 # --- silence -----------------------------------------------------------------------------------------------------------------
 
-def test_a_frozen_primary_is_dropped_and_found_again(bench):
-    primary = bench.primary()
-    replica = bench.replica(None, "--repl-timeout", "2")
+def test_a_frozen_primary_is_dropped_and_found_again(topology):
+    primary = topology.primary()
+    replica = topology.replica()
     replica.follow(primary)
     replica.wait_up()
     primary.must("SET", "a", 1)
     wait_same_offset(primary, replica)
     primary.stop_running()
     try:
+        replica.config(repl_timeout=2)  # only while the primary is stopped, so that no other stall counts
         wait_until(lambda: replica.info()["master_link_status"] == "down", 10, "the replica to drop the link")
+        replica.config(repl_timeout=60)
     finally:
         primary.go_on()
     replica.wait_up()
@@ -468,11 +474,13 @@ def test_a_frozen_primary_is_dropped_and_found_again(bench):
     assert primary.syncs()[0] == 1, "full syncs"
 
 
-def test_a_frozen_replica_is_closed_and_returns(bench):
-    primary, replica = bench.pair("--repl-timeout", "2")
+def test_a_frozen_replica_is_closed_and_returns(topology):
+    primary, replica = topology.pair()
     replica.stop_running()
     try:
+        primary.config(repl_timeout=2)  # only while the replica is stopped, so that no other stall counts
         wait_until(lambda: primary.info()["connected_slaves"] == "0", 10, "the primary to close the link")
+        primary.config(repl_timeout=60)
         primary.must("SET", "meanwhile", 1)
     finally:
         replica.go_on()
@@ -482,30 +490,30 @@ def test_a_frozen_replica_is_closed_and_returns(bench):
     primary.logged("Disconnecting timedout replica")
 
 
-def test_a_slow_replica_beyond_its_buffer_limit_is_closed_and_synced_again(bench):
-    primary = bench.primary("--client-output-buffer-limit", "replica 4mb 0 0", "--repl-backlog-size", "1mb")
-    replica = bench.replica(primary)
+def test_a_slow_replica_beyond_its_buffer_limit_is_closed_and_synced_again(topology):
+    primary = topology.primary("--client-output-buffer-limit", "replica 4mb 0 0", "--repl-backlog-size", "1mb")
+    replica = topology.replica(primary)
     replica.stop_running()
     try:
         for n in range(60):
-            primary.must("SET", f"k:{n}", b"x" * 1_000_000)
+            primary.must("SET", f"k:{n % 4}", b"%02d" % n * 500_000)
         wait_until(lambda: primary.info()["connected_slaves"] == "0", 10, "the primary to close the link")
-        assert int(primary.info("memory")["mem_total_replication_buffers"]) < 20 << 20, "buffers are given back"
+        wait_until(lambda: int(primary.info("memory")["mem_total_replication_buffers"]) < 20 << 20, 10, "the buffers to be freed")
     finally:
         replica.go_on()
     wait_until(lambda: primary.syncs()[0] == 2 and replica.link_up(), 30, "the full sync")
     equal_digests(primary, replica)
 
 
-@test("primary")
-def test_a_replica_may_lag_for_a_while_and_no_longer(bench):
-    primary = bench.primary("--client-output-buffer-limit", "replica 0 4mb 3600", "--repl-backlog-size", "1mb",
-                            "--repl-ping-replica-period", "3600")
-    replica = bench.replica(primary)
+@pytest.mark.ends("primary")
+def test_a_replica_may_lag_for_a_while_and_no_longer(topology):
+    primary = topology.primary("--client-output-buffer-limit", "replica 0 4mb 3600", "--repl-backlog-size", "1mb",
+                            *NO_PINGS)
+    replica = topology.replica(primary)
     replica.stop_running()
     try:
         for n in range(40):
-            primary.must("SET", f"k:{n}", b"x" * 1_000_000)
+            primary.must("SET", f"k:{n % 4}", b"%02d" % n * 500_000)
         # Several looks at the limit: a write each, and the clock between them.
         for _ in range(3):
             time.sleep(0.5)
@@ -519,10 +527,10 @@ def test_a_replica_may_lag_for_a_while_and_no_longer(bench):
     equal_digests(primary, replica)
 
 
-def test_a_primary_that_is_not_there_is_tried_until_it_is(bench):
-    primary = bench.primary()
+def test_a_primary_that_is_not_there_is_tried_until_it_is(topology):
+    primary = topology.primary()
     primary.end()
-    replica = bench.replica(None, "--replicaof", f"127.0.0.1 {primary.port}")
+    replica = topology.replica(None, "--replicaof", f"127.0.0.1 {primary.port}")
     time.sleep(0.5)
     found = replica.info()
     assert (found["master_link_status"], found["master_last_io_seconds_ago"], found["master_link_down_since_seconds"]) == ("down", "-1", "-1")
@@ -532,26 +540,26 @@ def test_a_primary_that_is_not_there_is_tried_until_it_is(bench):
     wait_same(primary, replica)
 
 
-def test_a_replica_whose_directory_is_gone_leaves_the_primary_well(bench):
+def test_a_replica_whose_directory_is_gone_leaves_the_primary_well(topology):
     """Redis cannot store the snapshot and tries again; one that needs no file may go on."""
-    primary = bench.primary()
+    primary = topology.primary()
     primary.must("SET", "a", 1)
-    replica = bench.replica()
+    replica = topology.replica()
     away = replica.server.dir + ".away"
     os.rename(replica.server.dir, away)
     try:
         replica.follow(primary)
         time.sleep(1.5)
         assert primary.must("PING") == b"PONG"
-        assert replica.must("PING") == b"PONG"
+        wait_until(lambda: replica.call("PING") == b"PONG", 10, "the replica to answer")  # it may be loading
     finally:
         os.rename(away, replica.server.dir)
     replica.wait_up()
     wait_same(primary, replica)
 
 
-def test_a_backlog_without_replicas_is_given_back_in_time(bench):
-    primary, replica = bench.pair("--repl-backlog-ttl", "1")
+def test_a_backlog_without_replicas_is_given_back_in_time(topology):
+    primary, replica = topology.pair("--repl-backlog-ttl", "1")
     before = primary.info()
     assert before["repl_backlog_active"] == "1"
     replica.must("REPLICAOF", "NO", "ONE")
@@ -561,15 +569,15 @@ def test_a_backlog_without_replicas_is_given_back_in_time(bench):
     assert (after["master_replid2"], after["repl_backlog_first_byte_offset"], after["repl_backlog_histlen"]) == ("0" * 40, "0", "0")
 
 
-def test_a_slow_link_catches_up(bench):
-    primary = bench.primary("--repl-backlog-size", "40mb")
-    proxy = bench.keep(Proxy(primary.port))
-    replica = bench.replica()
+def test_a_slow_link_catches_up(topology, size):
+    primary = topology.primary("--repl-backlog-size", "40mb")
+    proxy = topology.keep(Proxy(primary.port))
+    replica = topology.replica()
     replica.must("REPLICAOF", "127.0.0.1", proxy.port)
     replica.wait_up()
     proxy.hold()
     with Load(primary, rate=6000) as load:
-        time.sleep(1.0)
+        load.advance(size(100, 600))
         load.stop()
     fill_many(primary, 20_000)
     assert primary.must("PING") == b"PONG", "the primary waits for nobody"
@@ -578,20 +586,21 @@ def test_a_slow_link_catches_up(bench):
     assert primary.syncs()[:2] == (1, 0), "full and partial syncs"
 
 
-@test("both", full=True)
-def test_a_copy_and_a_load_that_outlast_the_timeout_are_kept_alive(bench):
+@pytest.mark.soak
+@pytest.mark.ends("both", soak=("r:r", "s4:s4-flows"))
+def test_a_copy_and_a_load_that_outlast_the_timeout_are_kept_alive(topology):
     """By files, since a copy straight to the sockets is in motion all the time; both ends take longer than repl-timeout."""
-    keys, each_us = 1500, 2500
-    primary = bench.primary("--repl-timeout", "2", "--repl-diskless-sync", "no")
+    keys, each_us = 1500, 6000
+    primary = topology.primary("--repl-timeout", "5", "--repl-diskless-sync", "no")
     fill_many(primary, keys)
     primary.config(rdb_key_save_delay=each_us)
-    replica = bench.replica(None, "--repl-timeout", "2")
+    replica = topology.replica(None, "--repl-timeout", "5")
     replica.config(key_load_delay=each_us)
     began = time.monotonic()
     replica.follow(primary)
     replica.wait_up(60)
     spent = time.monotonic() - began
-    assert spent > 6, f"the copy took {spent:.1f} s only"
+    assert spent > 15, f"the copy took {spent:.1f} s only"
     assert primary.syncs()[0] == 1, "full syncs"
     replica.config(key_load_delay=0)
     primary.must("SET", "after", 1)

@@ -1,21 +1,17 @@
 """A replica that failed to apply a write is not counted or promoted until a full sync succeeds.
 
-    tests/run.py replication_diverged [WORD ...]
-
 Most tests cause the failure by disabling LPUSH on the replica.
 """
 
-import argparse
 import signal
-import sys
 import urllib.request
 from pathlib import Path
 
-import replication
+import pytest
 import replication_kit as kit
-from replication_feed import REPLID, fed, good
-from replication_kit import GETACK, encode, equal, starts, true, wait_same_offset
-from support import free_port, wait_until
+from replication_helpers import REPLID, fed, good
+from replication_kit import GETACK, starts, wait_same_offset
+from support import WAIT_SECONDS_MIN, encode, wait_until
 
 NO_LPUSH = ("--rename-command", "LPUSH", "")
 HEALTHY, DIVERGED = ("0", "100"), ("1", "0")
@@ -35,11 +31,11 @@ def diverge(primary, replica):
     assert state(replica) == DIVERGED
 
 
-def a_failed_write_is_never_acknowledged(bench):
+def test_a_failed_write_is_never_acknowledged(topology):
     wrong_type = [encode("SET", key, 1) + encode("LPUSH", key, 1) for key in "ab"]  # on different shards
     failures = [*wrong_type, encode("NOSUCH"), encode("RENAME", "a", "b"), encode("SELECT", 99), encode("EVALSHA", "0" * 40, 0)]
     failures += [encode("MULTI") + encode("SET", "c", 1) + failure + encode("EXEC") for failure in failures]
-    primary, replica, link = fed(bench, None, "--appendonly", "yes", "--appendfsync", "always", offset=0)
+    primary, replica, link = fed(topology, None, "--appendonly", "yes", "--appendfsync", "always", offset=0)
     for number, failure in enumerate(failures, 1):
         assert state(replica) == HEALTHY
         link.raw(failure + GETACK)
@@ -48,35 +44,36 @@ def a_failed_write_is_never_acknowledged(bench):
         assert state(replica) == DIVERGED, failure
         link.close()
         link = primary.wait_link(number)
-        assert link.done.wait(60), "the next sync"
+        assert link.done.wait(WAIT_SECONDS_MIN), "the next sync"
         assert link.psync[1:] == [b"?", b"-1"], "a full sync is requested"
         replica.wait_up()
 
 
-def wait_counts_the_replica_again_after_a_full_sync(bench):
-    for kind in ("r", "s4"):
-        primary, port = bench.node(kind), free_port()
-        replica = bench.replica(primary, *NO_LPUSH, "--http-port", str(port))
-        diverge(primary, replica)
-        assert primary.must("WAIT", 1, 100) == 0
-        with urllib.request.urlopen(f"http://127.0.0.1:{port}/metrics", timeout=30) as response:
-            assert b"\nslotwise_replica_diverged 1\n" in response.read(), "the metric"
-        replica.must("CLIENT", "KILL", "TYPE", "master")
-        assert primary.must("WAIT", 1, 0) == 1
-        assert (state(replica), replica.must("LLEN", "{key}list")) == (HEALTHY, 1)
+@pytest.mark.parametrize("kind", ["r", "s4"])
+def test_wait_counts_the_replica_again_after_a_full_sync(topology, port, kind):
+    primary = topology.node(kind)
+    replica = topology.replica(primary, *NO_LPUSH, "--http-port", str(port))
+    diverge(primary, replica)
+    assert primary.must("WAIT", 1, 100) == 0
+    direct = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+    with direct.open(f"http://127.0.0.1:{port}/metrics", timeout=WAIT_SECONDS_MIN) as response:
+        assert b"\nslotwise_replica_diverged 1\n" in response.read(), "the metric"
+    replica.must("CLIENT", "KILL", "TYPE", "master")
+    assert primary.must("WAIT", 1, 0) == 1
+    assert (state(replica), replica.must("LLEN", "{key}list")) == (HEALTHY, 1)
 
 
-def min_replicas_to_write_does_not_count_it(bench):
-    primary = bench.primary("--repl-parallel-flows", "yes")
-    diverge(primary, bench.replica(primary, *NO_LPUSH, "--repl-parallel-flows", "yes"))
+def test_min_replicas_to_write_does_not_count_it(topology):
+    primary = topology.primary("--repl-parallel-flows", "yes")
+    diverge(primary, topology.replica(primary, *NO_LPUSH, "--repl-parallel-flows", "yes"))
     primary.config(min_replicas_to_write=1)
     wait_until(lambda: primary.info()["min_slaves_good_slaves"] == "0", 10, "the replica's report")
     starts(primary.call("SET", "key", 2), b"NOREPLICAS")
 
 
-def the_state_survives_a_restart(bench):
-    primary = bench.primary()
-    replica = bench.replica(primary, *NO_LPUSH, "--replicaof", "127.0.0.1", str(primary.port))
+def test_the_state_survives_a_restart(topology):
+    primary = topology.primary()
+    replica = topology.replica(primary, *NO_LPUSH, "--replicaof", "127.0.0.1", str(primary.port))
     diverge(primary, replica)
     replica.must("SAVE")
     assert b"repl-id" not in Path(replica.server.dir, "dump.rdb").read_bytes(), "the snapshot allows a partial resync"
@@ -88,7 +85,7 @@ def the_state_survives_a_restart(bench):
     assert (state(replica), list(Path(replica.server.dir).glob("*.diverged"))) == (HEALTHY, [])
 
 
-def an_unreadable_snapshot_causes_no_sync_loop(bench):
+def test_an_unreadable_snapshot_causes_no_sync_loop(topology):
     def behave(link):
         if link.number == 0:
             good(stream=encode("NOSUCH"))(link)
@@ -97,29 +94,29 @@ def an_unreadable_snapshot_causes_no_sync_loop(bench):
         else:
             link.raw(b"+CONTINUE\r\n" + encode("SET", "after", 1))
         link.stays = True
-    primary, replica, link = fed(bench, behave)
+    primary, replica, link = fed(topology, behave)
     wait_until(lambda: state(replica) == DIVERGED, 10, "the failure")
     link.close()
     wait_until(lambda: replica.must("EXISTS", "after"), 15, "a partial resync")
     assert (state(replica), len(primary.links)) == (DIVERGED, 3)
 
 
-def other_replicas_sync_from_it_only_after_a_promotion_and_in_full(bench):
-    primary = bench.primary()
-    replica = bench.replica(primary, *NO_LPUSH)
-    below = bench.replica(replica)
+def test_other_replicas_sync_from_it_only_after_a_promotion_and_in_full(topology):
+    primary = topology.primary()
+    replica = topology.replica(primary, *NO_LPUSH)
+    below = topology.replica(replica)
     diverge(primary, replica)
     kit.wait_same(primary, below)
-    starts(bench.keep(kit.FakeReplica(replica)).psync(), b"-NOMASTERLINK")
+    starts(topology.keep(kit.FakeReplica(replica)).psync(), b"-NOMASTERLINK")
     replica.must("REPLICAOF", "NO", "ONE")
     replica.must("SET", "key", 2)
     wait_until(lambda: below.call("GET", "key") == b"2", 15, "the new primary's write")
     kit.wait_same(replica, below)
 
 
-def it_stands_for_election_only_when_forced(bench):
-    cluster = ("--cluster-enabled", "yes", "--cluster-node-timeout", "1000", "--cluster-replica-validity-factor", "0")
-    nodes = [bench.node("s1", *cluster, *extra) for extra in ((), (), (), NO_LPUSH)]
+def test_it_stands_for_election_only_when_forced(topology):
+    cluster = ("--cluster-enabled", "yes", "--cluster-node-timeout", "60000", "--cluster-replica-validity-factor", "0")
+    nodes = [topology.node("s1", *cluster, *extra) for extra in ((), (), (), NO_LPUSH)]
     primary, replica = nodes[2:]
     for node, slots in zip(nodes, [(0, 0), (1, 1), (2, 16383)]):
         node.must("CLUSTER", "ADDSLOTSRANGE", *slots)
@@ -131,29 +128,10 @@ def it_stands_for_election_only_when_forced(bench):
     wait_until(lambda: all(b"cluster_state:ok" in node.must("CLUSTER", "INFO") for node in nodes), 20, "the cluster")
     diverge(primary, replica)
     primary.end(signal.SIGKILL)
+    for node in (*nodes[:2], replica):
+        node.config(cluster_node_timeout=1000)  # only now, so that a stall cannot start an election before the divergence
     replica.logged("Currently unable to failover: This replica failed to apply a write")
     assert replica.info()["role"] == "slave"
+    wait_until(lambda: all(b"slave" in node.must("CLUSTER", "NODES") for node in nodes[:2]), 20, "the voters to know the replica")
     replica.must("CLUSTER", "FAILOVER", "FORCE")
     wait_until(lambda: replica.info()["role"] == "master", 15, "the forced failover")
-
-
-TESTS = [
-    it_stands_for_election_only_when_forced,
-    a_failed_write_is_never_acknowledged,
-    wait_counts_the_replica_again_after_a_full_sync,
-    min_replicas_to_write_does_not_count_it,
-    the_state_survives_a_restart,
-    an_unreadable_snapshot_causes_no_sync_loop,
-    other_replicas_sync_from_it_only_after_a_promotion_and_in_full,
-]
-
-
-def main():
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("words", nargs="*", metavar="WORD")
-    kit.add_peers(parser)
-    return replication.run_all("replication_diverged", TESTS, parser.parse_args())
-
-
-if __name__ == "__main__":
-    sys.exit(main())

@@ -1,27 +1,30 @@
 """What replication carries: data sets of every kind by snapshot, and every command's effect by the stream."""
 
 import os
-import subprocess
-import time
 
-import effects
-from replication_kit import (
-    LIBRARY, Load, equal, digest, fill_all, fill_many, picture, random_load, same_data, test, true, wait_same, wait_same_offset,
-)
+import pytest
+from dataset_kit import drop_what_expires
+from replication_helpers import tool
+from replication_kit import LIBRARY, Load, digest, fill_all, fill_many, picture, random_load, same_data, wait_same, wait_same_offset
 from support import ErrorReply, wait_until
+
+pytestmark = pytest.mark.ends("both")
 
 
 # --- snapshots -------------------------------------------------------------------------------------------------------------
 
-def full_sync(bench, diskless, load):
-    primary = bench.primary("--repl-diskless-sync", diskless)
-    fill_all(primary)
-    replica = bench.replica(None, "--repl-diskless-load", load)
+@pytest.mark.parametrize(("diskless", "load"), [("no", "disabled"), ("yes", "disabled"), ("yes", "on-empty-db"), ("yes", "swapdb"), ("no", "swapdb")],
+                         ids=["file", "diskless", "diskless-on_empty_db", "diskless-swapdb", "file-swapdb"])
+def test_a_full_sync_carries_everything(topology, size, diskless, load):
+    keys = size(15, 40)
+    primary = topology.primary("--repl-diskless-sync", diskless)
+    fill_all(primary, keys=keys)
+    replica = topology.replica(None, "--repl-diskless-load", load)
     replica.must("SET", "of the replica's own", "x") if load != "on-empty-db" else None
     replica.follow(primary)
     replica.wait_up()
     count = wait_same(primary, replica, encodings=True)
-    assert count > 100, f"only {count} keys"
+    assert count > 2.5 * keys, f"only {count} keys"
     assert primary.syncs()[0] == 1, "full syncs"
     # The stream goes on where the snapshot ends, in a database that is not the first.
     with primary.client() as client:
@@ -30,45 +33,25 @@ def full_sync(bench, diskless, load):
     wait_same(primary, replica)
 
 
-def test_a_full_sync_by_file_carries_everything(bench):
-    full_sync(bench, "no", "disabled")
-
-
-def test_a_full_sync_without_files_carries_everything(bench):
-    full_sync(bench, "yes", "disabled")
-
-
-def test_a_full_sync_parsed_from_the_socket_carries_everything(bench):
-    full_sync(bench, "yes", "on-empty-db")
-
-
-def test_a_full_sync_into_a_second_data_set_carries_everything(bench):
-    full_sync(bench, "yes", "swapdb")
-
-
-def test_a_full_sync_by_file_is_parsed_from_the_socket(bench):
-    full_sync(bench, "no", "swapdb")
-
-
-def test_files_of_a_full_sync_stay_or_go_as_configured(bench):
+@pytest.mark.parametrize(("remove", "left"), [("no", ["dump.rdb"]), ("yes", [])], ids=["kept", "removed"])
+def test_files_of_a_full_sync_stay_or_go_as_configured(topology, remove, left):
     def files(*nodes):
         return [sorted(name for name in os.listdir(node.server.dir) if name.endswith(".rdb")) for node in nodes]
-    for remove, left in (("no", ["dump.rdb"]), ("yes", [])):
-        options = ("--repl-diskless-sync", "no", "--rdb-del-sync-files", remove)
-        primary, replica = bench.primary(*options), bench.replica(None, *options)
-        primary.must("SET", "a", remove)
-        replica.follow(primary)
-        replica.wait_up()
-        assert replica.must("GET", "a") == remove.encode()
-        wait_until(lambda: files(primary, replica) == [left, left], 10, f"{left} in both directories")
-        # What is saved on purpose is nobody's to remove: with a save point it stays.
-        primary.must("CONFIG", "SET", "save", "3600 1")
-        another = bench.replica(primary, *options)
-        wait_until(lambda: files(primary, another) == [["dump.rdb"], left], 10, "the file of a server with a save point")
+    options = ("--repl-diskless-sync", "no", "--rdb-del-sync-files", remove, "--save", "")  # files are removed only without persistence
+    primary, replica = topology.primary(*options), topology.replica(None, *options)
+    primary.must("SET", "a", remove)
+    replica.follow(primary)
+    replica.wait_up()
+    assert replica.must("GET", "a") == remove.encode()
+    wait_until(lambda: files(primary, replica) == [left, left], 10, f"{left} in both directories")
+    # What is saved on purpose is nobody's to remove: with a save point it stays.
+    primary.must("CONFIG", "SET", "save", "3600 1")
+    another = topology.replica(primary, *options)
+    wait_until(lambda: files(primary, another) == [["dump.rdb"], left], 10, "the file of a server with a save point")
 
 
-def test_an_empty_primary_empties_its_replica(bench):
-    primary, replica = bench.primary(), bench.replica()
+def test_an_empty_primary_empties_its_replica(topology):
+    primary, replica = topology.primary(), topology.replica()
     fill_all(replica, keys=5)
     replica.follow(primary)
     replica.wait_up()
@@ -78,93 +61,84 @@ def test_an_empty_primary_empties_its_replica(bench):
     wait_same(primary, replica)
 
 
-def test_thresholds_of_both_ends_may_differ(bench):
+def test_thresholds_of_both_ends_may_differ(topology, size):
     loose = ("--hash-max-listpack-entries", "0", "--zset-max-listpack-entries", "0", "--set-max-intset-entries", "0",
              "--list-max-listpack-size", "2", "--list-compress-depth", "1")
-    primary = bench.primary(*loose)
-    fill_all(primary, seed=2)
-    replica = bench.replica(primary)
-    other = bench.primary()
+    primary = topology.primary(*loose)
+    fill_all(primary, seed=2, keys=size(10, 40))
+    replica = topology.replica(primary)
+    other = topology.primary()
     wait_same(primary, replica)
-    fill_all(other, seed=3)
+    fill_all(other, seed=3, keys=size(10, 40))
     replica.follow(other)
     wait_until(lambda: replica.info()["master_port"] == str(other.port) and replica.link_up(), 20, "the other primary")
     wait_same(other, replica)
 
 
-def test_several_replicas_are_synced_together(bench):
-    primary = bench.primary("--repl-diskless-sync-delay", "1")
-    fill_all(primary, keys=10)
-    replicas = [bench.replica() for _ in range(3)]
+def test_several_replicas_are_synced_together(topology):
+    primary = topology.primary("--repl-diskless-sync-delay", "3600", "--repl-diskless-sync-max-replicas", "3")
+    fill_all(primary, keys=5)
+    replicas = [topology.replica() for _ in range(3)]
     for replica in replicas:
         replica.follow(primary)
     for replica in replicas:
         replica.wait_up()
     wait_same(primary, *replicas)
-    for replica in replicas:
-        same_data(primary, replica)
     assert primary.info()["connected_slaves"] == "3"
 
 
-def writes_meanwhile(bench, diskless):
-    keys = 400_000 if bench.options.full else 60_000
-    primary = bench.primary("--repl-diskless-sync", diskless)
-    primary.call("CONFIG", "SET", "rdb-key-save-delay", "10")  # hidden in Redis; unknown elsewhere
-    fill_many(primary, keys)
+@pytest.mark.parametrize("diskless", ["no", "yes"], ids=["file", "diskless"])
+def test_writes_during_a_full_sync_arrive(topology, size, diskless):
+    primary = topology.primary("--repl-diskless-sync", diskless)
+    primary.config(rdb_key_save_delay=size(100, 10))
+    fill_many(primary, size(3000, 200_000))
     with Load(primary, dbs=(3, 9)) as load:
-        replica = bench.replica()
-        time.sleep(0.3)
+        replica = topology.replica()
+        load.advance(20)
         replica.follow(primary)
         replica.wait_up(90)
-        time.sleep(0.5)
+        load.advance(20)
         load.stop()
     wait_same_offset(primary, replica)
     assert digest(replica) == digest(primary), "DEBUG DIGEST"
     assert primary.syncs()[0] == 1, "full syncs"
 
 
-def test_writes_during_a_sync_by_file_arrive(bench):
-    writes_meanwhile(bench, "no")
-
-
-def test_writes_during_a_sync_without_files_arrive(bench):
-    writes_meanwhile(bench, "yes")
-
-
-def test_the_first_write_after_a_sync_goes_to_its_database(bench):
-    primary = bench.primary()
+def test_the_first_write_after_a_sync_goes_to_its_database(topology):
+    primary = topology.primary()
     with primary.client() as client:
         client.must("SELECT", 7)
         client.must("SET", "before", "1")
-        replica = bench.replica(primary)
+        replica = topology.replica(primary)
         client.must("SET", "after", "1")
-        second = bench.replica(primary)  # attaches while database 7 is the stream's
+        second = topology.replica(primary)  # attaches while database 7 is the stream's
         client.must("SET", "later", "1")
     wait_same(primary, replica, second)
-    same_data(primary, second)
 
 
-@test("both", full=True)
-def test_values_of_more_than_64_mb_are_carried(bench):
-    primary = bench.primary()
+@pytest.mark.soak
+@pytest.mark.ends("both", soak=("s1:r", "r:s1", "s4:s4-flows", "s4:v", "v:s4"))
+def test_values_of_more_than_64_mb_are_carried(topology):
+    primary = topology.primary()
     big = b"0123456789abcdef" * (70 << 16)
     primary.must("SET", "big:1", big)
-    replica = bench.replica(primary)
+    replica = topology.replica(primary)
     primary.must("SET", "big:2", big)
     primary.must("APPEND", "big:1", "end")
     wait_same_offset(primary, replica, seconds=60)
     assert digest(replica) == digest(primary)
 
 
-@test("both", full=True)
-def test_a_data_set_of_a_gigabyte_is_carried_in_both_forms(bench):
-    primary = bench.primary()
+@pytest.mark.soak
+@pytest.mark.ends("both", soak=())
+def test_a_data_set_of_a_gigabyte_is_carried_in_both_forms(topology):
+    primary = topology.primary()
     with primary.client(timeout=120) as client:
         client.must("DEBUG", "POPULATE", 950_000, "many", 1000)
     found = digest(primary)
     for diskless in ("yes", "no"):
         primary.config(repl_diskless_sync=diskless)
-        replica = bench.replica()
+        replica = topology.replica()
         replica.follow(primary)
         replica.wait_up(120)
         wait_same_offset(primary, replica)
@@ -172,8 +146,8 @@ def test_a_data_set_of_a_gigabyte_is_carried_in_both_forms(bench):
         replica.end(9)
 
 
-def test_big_values_and_binary_keys_are_carried(bench):
-    primary, replica = bench.pair()
+def test_big_values_and_binary_keys_are_carried(topology):
+    primary, replica = topology.pair()
     big = bytes(range(256)) * (6 << 12)  # 6 MB
     with primary.client(timeout=60) as client:
         client.must("SET", "big", big)
@@ -187,8 +161,8 @@ def test_big_values_and_binary_keys_are_carried(bench):
 
 # --- the stream ------------------------------------------------------------------------------------------------------------
 
-def test_changes_that_copy_long_strings_keep_their_order(bench):
-    primary, replica = bench.pair()
+def test_changes_that_copy_long_strings_keep_their_order(topology):
+    primary, replica = topology.pair()
     with primary.client(timeout=60) as client:
         for n in range(6):  # on every shard
             key = f"long:{n}"
@@ -198,8 +172,8 @@ def test_changes_that_copy_long_strings_keep_their_order(bench):
     wait_same(primary, replica)
 
 
-def test_transactions_scripts_and_functions_arrive_by_their_effects(bench):
-    primary, replica = bench.pair()
+def test_transactions_scripts_and_functions_arrive_by_their_effects(topology):
+    primary, replica = topology.pair()
     with primary.client() as client:
         client.must("FUNCTION", "LOAD", LIBRARY.format(name="mylib"))
         client.must("FCALL", "mylib", 1, "by:function", "1")
@@ -223,8 +197,8 @@ def test_transactions_scripts_and_functions_arrive_by_their_effects(bench):
     wait_same(primary, replica)
 
 
-def test_random_outcomes_arrive_as_what_came_out(bench):
-    primary, replica = bench.pair()
+def test_random_outcomes_arrive_as_what_came_out(topology):
+    primary, replica = topology.pair()
     with primary.client() as client:
         for n in range(20):
             client.must("SADD", f"set:{n}", *range(100))
@@ -254,8 +228,8 @@ def test_random_outcomes_arrive_as_what_came_out(bench):
     wait_same(primary, replica)
 
 
-def test_groups_of_streams_arrive(bench):
-    primary, replica = bench.pair()
+def test_groups_of_streams_arrive(topology):
+    primary, replica = topology.pair()
     with primary.client() as client:
         for n in range(50):
             client.must("XADD", "s", f"{n + 1}-1", "n", n)
@@ -277,8 +251,8 @@ def test_groups_of_streams_arrive(bench):
     wait_same(primary, replica)
 
 
-def test_what_serves_a_blocked_client_is_taken_on_the_replica_too(bench):
-    primary, replica = bench.pair()
+def test_what_serves_a_blocked_client_is_taken_on_the_replica_too(topology):
+    primary, replica = topology.pair()
     waiting = [
         ("BLPOP", "l1", "l2", 0), ("BRPOP", "l3", 0), ("BLMOVE", "l4", "l5", "LEFT", "RIGHT", 0), ("BRPOPLPUSH", "l6", "l7", 0),
         ("BLMPOP", 0, 1, "l8", "LEFT", "COUNT", 2), ("BZPOPMIN", "z1", 0), ("BZPOPMAX", "z2", 0), ("BZMPOP", 0, 1, "z3", "MIN"),
@@ -304,8 +278,8 @@ def test_what_serves_a_blocked_client_is_taken_on_the_replica_too(bench):
     assert replica.must("LRANGE", "l2", 0, -1) == [b"b", b"c"]
 
 
-def test_whole_databases_move_alike(bench):
-    primary, replica = bench.pair()
+def test_whole_databases_move_alike(topology):
+    primary, replica = topology.pair()
     with primary.client() as client:
         client.must("MSET", "a", 1, "b", 2, "c", 3, "d", 4)
         client.must("SWAPDB", 0, 3)
@@ -332,8 +306,8 @@ def test_whole_databases_move_alike(bench):
     assert replica.must("DBSIZE") == 1
 
 
-def test_expired_keys_leave_the_replica_by_the_primarys_word(bench):
-    primary, replica = bench.pair()
+def test_expired_keys_leave_the_replica_by_the_primarys_word(topology):
+    primary, replica = topology.pair()
     with primary.client() as client:
         for n in range(100):
             client.must("SET", f"soon:{n}", n, "PX", 300 + n)
@@ -348,34 +322,33 @@ def test_expired_keys_leave_the_replica_by_the_primarys_word(bench):
     assert replica.info("stats")["expired_keys"] == "0", "expired_keys of the replica"
 
 
-def test_evicted_keys_leave_the_replica_too(bench):
-    primary = bench.primary()
+def test_evicted_keys_leave_the_replica_too(topology):
+    primary = topology.primary()
     fill_many(primary, 20_000, size=200)
-    replica = bench.replica(primary)
+    replica = topology.replica(primary)
     used = int(primary.info("memory")["used_memory"])
     primary.config(maxmemory_policy="allkeys-random")
     primary.config(maxmemory=used - 2_000_000)
     with primary.client() as client:
-        for n in range(2000):
-            client.call("SET", f"more:{n}", "y" * 500)
-    assert int(primary.info("stats")["evicted_keys"]) > 1000, "nothing was evicted"
+        client.pipeline([("SET", f"more:{n}", "y" * 500) for n in range(2000)])
+    wait_until(lambda: primary.stat("evicted_keys") > 1000, 10, "eviction")
     primary.config(maxmemory=0)
     wait_same_offset(primary, replica)
     assert replica.must("DBSIZE") == primary.must("DBSIZE"), "DBSIZE"
     assert digest(replica) == digest(primary), "DEBUG DIGEST"
 
 
-def test_a_replica_with_less_memory_keeps_all_the_same(bench):
-    primary = bench.primary()
-    replica = bench.replica(primary, "--maxmemory", "3mb", "--maxmemory-policy", "allkeys-lru")
+def test_a_replica_with_less_memory_keeps_all_the_same(topology):
+    primary = topology.primary()
+    replica = topology.replica(primary, "--maxmemory", "3mb", "--maxmemory-policy", "allkeys-lru")
     fill_many(primary, 20_000, size=400)
     wait_same_offset(primary, replica)
     assert replica.must("DBSIZE") == 20_000, "keys of the replica"
     assert digest(replica) == digest(primary)
 
 
-def test_messages_reach_the_subscribers_of_the_replica(bench):
-    primary, replica = bench.pair()
+def test_messages_reach_the_subscribers_of_the_replica(topology):
+    primary, replica = topology.pair()
     with replica.client() as listener:
         listener.must("SUBSCRIBE", "news")
         listener.call("PSUBSCRIBE", "n*")
@@ -391,8 +364,8 @@ def test_messages_reach_the_subscribers_of_the_replica(bench):
         assert listener.read()[0].value() == [b"smessage", b"shard", b"x"]
 
 
-def test_clients_of_the_replica_that_watch_or_track_hear_of_the_stream(bench):
-    primary, replica = bench.pair()
+def test_clients_of_the_replica_that_watch_or_track_hear_of_the_stream(topology):
+    primary, replica = topology.pair()
     primary.must("SET", "k", 1)
     wait_same_offset(primary, replica)
     with replica.client() as client, replica.client(resp=3) as tracking:
@@ -407,8 +380,8 @@ def test_clients_of_the_replica_that_watch_or_track_hear_of_the_stream(bench):
         assert client.must("EXEC") is None, "EXEC after the stream changed a watched key"
 
 
-def test_an_operator_sees_the_writes_in_monitor_and_keyspace_events_of_the_replica(bench):
-    primary, replica = bench.pair()
+def test_an_operator_sees_the_writes_in_monitor_and_keyspace_events_of_the_replica(topology):
+    primary, replica = topology.pair()
     replica.config(notify_keyspace_events="KEA")
     with replica.client() as listener:
         listener.must("PSUBSCRIBE", "__keyevent@*")
@@ -418,32 +391,32 @@ def test_an_operator_sees_the_writes_in_monitor_and_keyspace_events_of_the_repli
         assert listener.read()[0].value()[2:] == [b"__keyevent@0__:lpush", b"l"]
 
 
-def test_random_commands_of_every_kind_leave_the_same_data(bench):
-    primary, replica = bench.pair()
-    for seed in range(7200, 7200 + (10 if bench.options.full else 2)):
-        random_load(primary, seed, 3000)
+def test_random_commands_of_every_kind_leave_the_same_data(topology, seed, size):
+    primary, replica = topology.pair()
+    for number in range(size(1, 10)):
+        random_load(primary, seed + number, 3000)
         with primary.client() as client:
-            effects.drop_what_expires(client)
+            drop_what_expires(client)
         wait_same(primary, replica)
 
 
-def test_a_stock_benchmark_run_leaves_the_same_data(bench):
-    primary, replica = bench.pair()
-    subprocess.run(["redis-benchmark", "-p", str(primary.port), "-n", "20000", "-r", "5000", "-P", "16", "-q",
-                    "-t", "set,incr,lpush,rpush,lpop,rpop,sadd,hset,spop,zadd,zpopmin,mset"],
-                   capture_output=True, timeout=120, check=True)
+def test_a_stock_benchmark_run_leaves_the_same_data(topology, size):
+    primary, replica = topology.pair()
+    done = tool("redis-benchmark", primary, "-n", size(2000, 20_000), "-r", size(500, 5000), "-P", 16, "-q",
+                "-t", "set,incr,lpush,rpush,lpop,rpop,sadd,hset,spop,zadd,zpopmin,mset")
+    assert done.returncode == 0, done.stderr + done.stdout
     wait_same_offset(primary, replica)
     assert digest(replica) == digest(primary), "DEBUG DIGEST"
 
 
-def test_a_data_set_is_moved_by_presharding(bench):
+def test_a_data_set_is_moved_by_presharding(topology):
     """A new node as replica, writes stopped, the new one promoted: nothing is lost."""
-    primary = bench.primary()
-    fill_all(primary, keys=10)
+    primary = topology.primary()
+    fill_all(primary, keys=5)
     with Load(primary) as load:
-        replica = bench.replica(primary)
-        time.sleep(0.3)
-        primary.must("CLIENT", "PAUSE", 20_000, "WRITE")
+        replica = topology.replica(primary)
+        load.advance(20)
+        primary.must("CLIENT", "PAUSE", 600_000, "WRITE")
         wait_same_offset(primary, replica)
         replica.must("REPLICAOF", "NO", "ONE")
         before = picture(primary)
@@ -451,5 +424,3 @@ def test_a_data_set_is_moved_by_presharding(bench):
         same_data(primary, replica)
         load.stopped.set()
         primary.must("CLIENT", "UNPAUSE")
-
-

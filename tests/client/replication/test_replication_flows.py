@@ -2,18 +2,14 @@
 anything else at the other end."""
 
 import socket
-import time
 
-from replication_kit import (
-    FakeReplica, Proxy, Writers, equal, equal_digest, is_foreign, starts, test, true, wait_same_offset,
-)
+import pytest
+from replication_kit import WAIT_MS, FakeReplica, Proxy, Writers, equal_digest, is_foreign, starts, wait_same_offset
 from support import encode, wait_until
 
 FLOWS = ("--repl-parallel-flows", "yes", "--repl-backlog-size", "64mb")
 ACCOUNTS, IN_ALL = 40, 40_000
-
-
-NONE = "there are no flows between these"
+FLOW_ENDS = ("s4:s4", "s2:s4")
 
 
 def shards_of_kind(kind):
@@ -24,8 +20,11 @@ def shards_of(node):
     return shards_of_kind(node.kind)
 
 
-def are_possible(bench):
-    return min(shards_of_kind(bench.primary_kind), shards_of_kind(bench.replica_kind)) > 1
+def are_possible(primary_kind, replica_kind):
+    return min(shards_of_kind(primary_kind), shards_of_kind(replica_kind)) > 1
+
+
+with_flows = pytest.mark.ends("both", default=FLOW_ENDS, only=are_possible)
 
 
 def flows_between(primary, replica):
@@ -43,18 +42,30 @@ def carried(replica):
 
 
 class Bank(Writers):
-    """Long runs of plain commands, several databases, MSET, and transfers whose sum never changes."""
+    """Long runs of plain commands, several databases, MSET, and transfers whose sum never changes.
 
-    def __init__(self, node, clients=2, seed=1, transfers=True):
-        self.transfers = transfers
+    The writers pause LEAD batches after the last advance(), so the load cannot overflow the backlog while a node is slow.
+    """
+
+    LEAD = 12
+
+    def __init__(self, node, seed, clients=2, transfers=True):
+        self.transfers, self.limit = transfers, self.LEAD
         if transfers:
             with node.client() as client:
                 client.must("MSET", *[word for n in range(ACCOUNTS) for word in (f"account:{n}", IN_ALL // ACCOUNTS)])
         super().__init__(node, [seed * 100 + n for n in range(clients)])
 
+    def advance(self, batches):
+        self.limit = self.batches + batches + self.LEAD
+        super().advance(batches)
+
     def write(self, client, number, draw):
         n = 0
         while not self.stopped.is_set():
+            if self.batches >= self.limit:
+                self.stopped.wait(0.01)
+                continue
             batch = [("SELECT", draw.choice((0, 0, 0, 5)))]
             for _ in range(400):
                 n += 1
@@ -72,6 +83,7 @@ class Bank(Writers):
                     one, other = draw.sample(range(ACCOUNTS), 2)
                     batch += [("MULTI",), ("DECRBY", f"account:{one}", 7), ("INCRBY", f"account:{other}", 7), ("EXEC",)]
             client.pipeline(batch)
+            self.batches += 1
 
 
 def total(node):
@@ -87,9 +99,9 @@ def stream_bytes(node, replid, start, count):
     return found
 
 
-def pair(bench, *extra):
-    primary = bench.primary(*said_to(bench.primary_kind), *extra)
-    replica = bench.replica(primary, *said_to(bench.replica_kind))
+def pair(topology, *extra):
+    primary = topology.primary(*said_to(topology.primary_kind), *extra)
+    replica = topology.replica(primary, *said_to(topology.replica_kind))
     expected = flows_between(primary, replica)
     wait_until(lambda: flows_of(replica) == expected, 5, f"{expected} flows")
     return primary, replica
@@ -100,19 +112,18 @@ def said_to(kind):
     return FLOWS[2:] if is_foreign(kind) else FLOWS
 
 
-@test("both")
-def test_flows_carry_the_stream_and_leave_the_same_data_and_the_same_bytes(bench):
-    primary, replica = pair(bench)
+@pytest.mark.ends("both", default=(*FLOW_ENDS, "s4:r", "r:s4", "s4:s1"))
+def test_flows_carry_the_stream_and_leave_the_same_data_and_the_same_bytes(topology, seed, size):
+    primary, replica = pair(topology)
     expected = flows_between(primary, replica)
     if expected:
         wait_until(lambda: f",flows={expected}" in primary.info().get("slave0", ""), 5, "the primary to show its flows")
     start = int(primary.info()["master_repl_offset"]) + 1
-    with Bank(primary, clients=2 if expected else 1) as bank:
+    with Bank(primary, seed, clients=2 if expected else 1) as bank:
         if expected:
-            wait_until(lambda: carried(replica) > 100_000, 30, "the flows to carry the stream")
-        else:
-            time.sleep(0.05)
-        assert primary.must("WAIT", 1, 5000) == 1, "WAIT under load"
+            wait_until(lambda: bank.advance(5) or carried(replica) > 100_000, 30, "the flows to carry the stream")
+        bank.advance(size(3, 50))
+        assert primary.must("WAIT", 1, WAIT_MS) == 1, "WAIT under load"
         bank.stop()
     wait_same_offset(primary, replica)
     assert total(replica) == IN_ALL, "the sum of the accounts"
@@ -125,25 +136,24 @@ def test_flows_carry_the_stream_and_leave_the_same_data_and_the_same_bytes(bench
         assert same, "the replica's backlog is not its primary's"
 
 
-@test("both")
-def test_flows_that_are_cut_go_on_where_they_stopped_and_lose_nothing(bench):
-    if not are_possible(bench):
-        return NONE
-    primary = bench.primary(*said_to(bench.primary_kind))
-    proxy = bench.keep(Proxy(primary.port))
-    replica = bench.replica(None, *said_to(bench.replica_kind))
-    with Bank(primary) as bank:
+@with_flows
+def test_flows_that_are_cut_go_on_where_they_stopped_and_lose_nothing(topology, seed, size):
+    primary = topology.primary(*said_to(topology.primary_kind))
+    proxy = topology.keep(Proxy(primary.port))
+    replica = topology.replica(None, *said_to(topology.replica_kind))
+    with Bank(primary, seed) as bank:
         replica.must("REPLICAOF", "127.0.0.1", proxy.port)
         replica.wait_up()
         for turn in range(6):
-            time.sleep(0.25)
+            bank.advance(size(4, 40))
+            resumed = primary.syncs()[1]
             if turn % 3 == 0:
                 proxy.cut()
             elif turn % 3 == 1:
                 primary.must("CLIENT", "KILL", "TYPE", "replica")
             else:
                 replica.must("CLIENT", "KILL", "TYPE", "master")
-            time.sleep(0.1)
+            wait_until(lambda: primary.syncs()[1] > resumed, 10, "the partial resync")
             replica.wait_up()
         bank.stop()
     wait_same_offset(primary, replica)
@@ -151,125 +161,111 @@ def test_flows_that_are_cut_go_on_where_they_stopped_and_lose_nothing(bench):
     assert full == 1 and partial >= 4, f"{full} full and {partial} partial syncs"
     assert total(replica) == IN_ALL, "the sum of the accounts"
     equal_digest(primary, replica)
-    return None
 
 
-@test("both")
-def test_a_replica_with_flows_promoted_under_load_has_whole_transactions_and_feeds_its_old_primary(bench):
-    if not are_possible(bench):
-        return NONE
-    primary, replica = pair(bench)
-    with Bank(primary) as bank:
-        time.sleep(0.7)
+@with_flows
+def test_a_replica_with_flows_promoted_under_load_has_whole_transactions_and_feeds_its_old_primary(topology, seed, size):
+    primary, replica = pair(topology)
+    with Bank(primary, seed) as bank:
+        bank.advance(size(15, 100))
         replica.must("REPLICAOF", "NO", "ONE")
         assert total(replica) == IN_ALL, "the sum of the accounts on the promoted replica"
         offset = int(replica.info()["second_repl_offset"]) - 1
         # What its primary had written up to there is what it has, byte for byte: another replica goes on from there.
         bank.stop()
     assert int(primary.info()["master_repl_offset"]) >= offset, "the promoted replica is ahead of its primary"
-    other = bench.replica(replica, *said_to(bench.replica_kind))
-    with Bank(replica, seed=2, transfers=False):
-        time.sleep(0.4)
+    other = topology.replica(replica, *said_to(topology.replica_kind))
+    with Bank(replica, seed + 1, transfers=False) as bank:
+        bank.advance(size(4, 40))
     primary.follow(replica)
     primary.wait_up()
     wait_same_offset(replica, other, primary)
     assert total(primary) == IN_ALL, "the sum of the accounts on the old primary"
     equal_digest(replica, other)
     equal_digest(replica, primary)
-    return None
 
 
-@test("replica")
-def test_sub_replicas_snapshots_and_restarts_of_a_replica_with_flows_stand_at_one_offset(bench):
-    if shards_of_kind(bench.replica_kind) < 2:
-        return NONE
-    primary = bench.node("s4", *FLOWS)
-    replica = bench.node(bench.replica_kind, *said_to(bench.replica_kind), "--save", "3600 1000000", "--replicaof", f"127.0.0.1 {primary.port}")
+@pytest.mark.ends("replica", default=("s4:s4",), soak=("s2:s2", "s5:s5", "s4:s4-tls"), only=are_possible)
+def test_sub_replicas_snapshots_and_restarts_of_a_replica_with_flows_stand_at_one_offset(topology, seed, size):
+    primary = topology.node("s4", *FLOWS)
+    # It saves at shutdown, but starts no BGSAVE that would make SAVE fail.
+    replica = topology.replica(None, *FLOWS, "--save", "3600 1000000", "--replicaof", f"127.0.0.1 {primary.port}")
     replica.wait_up()
-    with Bank(primary) as bank:
-        time.sleep(0.3)
-        below = bench.node(bench.replica_kind, *said_to(bench.replica_kind))
+    with Bank(primary, seed) as bank:
+        bank.advance(size(4, 40))
+        below = topology.node(topology.replica_kind, *said_to(topology.replica_kind))
         below.follow(replica)
         below.wait_up()
         assert flows_of(below) == 0, "flows to a replica's replica"
+        wait_until(lambda: below.online_at(replica), 10, "the end of the full sync")
         replica.must("SAVE")
-        time.sleep(0.3)
+        bank.advance(size(4, 40))
         for number in (9, 15):
             replica.end(number)
-            time.sleep(0.2)
+            bank.advance(size(4, 40))
             replica.start()
             replica.wait_up()
             below.wait_up()
-            time.sleep(0.2)
+            bank.advance(size(4, 40))
         bank.stop()
     wait_same_offset(primary, replica, below)
     assert primary.syncs()[0] == 1, "full syncs of the primary"
     for one in (replica, below):
         assert total(one) == IN_ALL, "the sum of the accounts"
         equal_digest(primary, one)
-    return None
 
 
-@test("both")
-def test_where_one_side_wants_no_flows_there_is_one_stream(bench):
-    if not are_possible(bench):
-        return NONE
-    for ours, theirs in (("no", "yes"), ("yes", "no")):
-        primary = bench.primary("--repl-parallel-flows", ours)
-        replica = bench.replica(primary, "--repl-parallel-flows", theirs)
-        with Bank(primary):
-            time.sleep(0.3)
-        wait_same_offset(primary, replica)
-        assert (flows_of(replica), carried(replica)) == (0, 0), "flows"
-        equal_digest(primary, replica)
-    return None
+@with_flows
+@pytest.mark.parametrize(("ours", "theirs"), [("no", "yes"), ("yes", "no")], ids=["primary", "replica"])
+def test_where_one_side_wants_no_flows_there_is_one_stream(topology, seed, size, ours, theirs):
+    primary = topology.primary("--repl-parallel-flows", ours)
+    replica = topology.replica(primary, "--repl-parallel-flows", theirs)
+    with Bank(primary, seed) as bank:
+        bank.advance(size(10, 40))
+    wait_same_offset(primary, replica)
+    assert (flows_of(replica), carried(replica)) == (0, 0), "flows"
+    equal_digest(primary, replica)
 
 
-@test("both")
-def test_flows_that_cannot_be_made_or_break_leave_the_main_connection(bench):
-    if not are_possible(bench):
-        return NONE
-    primary = bench.primary(*said_to(bench.primary_kind))
-    replica = bench.replica(None, *said_to(bench.replica_kind))
-    proxy = bench.keep(Proxy(primary.port))
+@with_flows
+def test_flows_that_cannot_be_made_or_break_leave_the_main_connection(topology, seed, size):
+    primary = topology.primary(*said_to(topology.primary_kind))
+    replica = topology.replica(None, *said_to(topology.replica_kind))
+    proxy = topology.keep(Proxy(primary.port))
     replica.must("REPLICAOF", "127.0.0.1", proxy.port)
     replica.wait_up()
     wait_until(lambda: f",flows={flows_between(primary, replica)}" in primary.info().get("slave0", ""), 5, "flows")
-    with Bank(primary) as bank:
-        time.sleep(0.3)
-        # One flow alone breaks: the last connection that was made. Where the primary hears of it first and ends the whole
-        # link before the replica has looked, that was no broken flow to the replica: once more.
-        began = time.monotonic()
-        while "is lost" not in replica.log() and time.monotonic() < began + 10:
-            try:
-                for one in proxy.pairs[-1]:
-                    one.shutdown(socket.SHUT_RDWR)
-            except (OSError, IndexError):
-                pass  # the proxy was quicker
-            time.sleep(0.3)
+    with Bank(primary, seed) as bank:
+        bank.advance(2)  # briefly: the replica falls back to one stream only if a flow breaks within 10 s
+        # One flow alone breaks: the last connection that was made. The proxy keeps that from the primary, which would end
+        # the whole link.
+        proxy.hold()
+        proxy.pairs[-1][0].shutdown(socket.SHUT_RDWR)
         replica.logged("is lost")
+        proxy.release()
         wait_until(lambda: replica.link_up() and flows_of(replica) == 0, 10, "one stream after a flow was lost")
-        time.sleep(0.2)
+        bank.advance(size(4, 40))
         # Flows are refused: the proxy takes one connection more.
+        proxy.hold()
         proxy.cut()
         wait_until(lambda: len(proxy.pairs) >= 1, 10, "the main connection")
         proxy.refusing = True
+        proxy.release()
         replica.wait_up()
-        time.sleep(0.4)
+        replica.logged("can't be made")
+        bank.advance(size(4, 40))
         bank.stop()
     wait_same_offset(primary, replica)
     equal_digest(primary, replica)
     assert primary.syncs()[0] == 1, "full syncs"
-    return None
 
 
-@test("replica")
-def test_what_is_no_flow_of_anybody_is_closed(bench):
-    node = bench.node("s4", *FLOWS)
+def test_what_is_no_flow_of_anybody_is_closed(topology):
+    node = topology.node("s4", *FLOWS)
     for asked in (("PSYNC", "flow-of:" + "a" * 40, 0), ("PSYNC", "flow-of:", -5), ("PSYNC", "flow-of:x", 1 << 40)):
         wire = FakeReplica(node)
         wire.raw(encode(*asked))
-        assert wire.closed(5), str(asked)
+        assert wire.closed(), str(asked)
     wire = FakeReplica(node, capa=("psync2", "eof", "flows:3"))
     words = wire.psync().split()
     assert (words[0], words[3:5]) == (b"+FULLRESYNC", [b"FLOWS", b"3"]), str(words)
@@ -279,9 +275,9 @@ def test_what_is_no_flow_of_anybody_is_closed(bench):
     assert flow.line() == b"+OK", "a flow"
     again = FakeReplica(node)
     again.send("PSYNC", b"flow-of:" + words[5], 2)
-    assert again.closed(5), "the same flow twice"
+    assert again.closed(), "the same flow twice"
     node.must("SET", "key", "value")
     head = wire.exactly(9)
     assert head[0] == 0 and head[5:9] != b"\0\0\0\0", f"a frame on the main connection, not {head}"
     flow.close()
-    assert wire.closed(5), "the main connection goes on without its flow"
+    assert wire.closed(), "the main connection goes on without its flow"
