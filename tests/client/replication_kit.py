@@ -6,6 +6,7 @@ any server.
 """
 
 import contextlib
+import functools
 import random
 import re
 import signal
@@ -254,11 +255,16 @@ def picture(node, strict=False):
     """All keys of all databases with what they hold, their expiry and encoding."""
     found = {}
     with node.client(timeout=60) as client:
-        for db in range(16):
-            client.must("SELECT", db)
-            for key in client.must("KEYS", "*"):
-                value = timeless(content(client, key))
-                found[db, key] = (value if strict else lenient(value), client.must("OBJECT", "ENCODING", key))
+        listed = client.pipeline([command for db in range(16) for command in (("SELECT", db), ("KEYS", "*"))])[1::2]
+        for db, keys in enumerate(listed):
+            assert isinstance(keys, list), f"KEYS in database {db}"
+            if keys:
+                client.must("SELECT", db)
+            for key in keys:
+                value = content(client, key)
+                if value[0] in (b"stream", b"string"):  # the other types have nothing to leave out
+                    value = timeless(value) if strict else lenient(timeless(value))
+                found[db, key] = (value, client.must("OBJECT", "ENCODING", key))
     return found
 
 
@@ -306,11 +312,20 @@ def wait_same(primary, *replicas, **options):
     return [same_data(primary, replica, **options) for replica in replicas][0]
 
 
+@functools.cache
+def filling(seed, keys, streams, dbs):
+    """The (db, key) pairs of a random data set, and the requests that create it."""
+    values, names = dataset_kit.Values(seed), [(db, f"key:{db}:{n}") for db in dbs for n in range(keys)]
+    return names, [encode(*command) for db, key in names for command in (("SELECT", db), *values.commands(key, streams))]
+
+
 def fill_all(node, seed=1, keys=40, dbs=(0, 3, 15), streams=True):
     """Keys of every type and encoding, with expiries, in several databases, and a library."""
     with node.client(timeout=60) as client:
-        values = dataset_kit.Values(seed)
-        names = dataset_kit.fill(client, values, keys, streams, dbs)
+        names, requests = filling(seed, keys, streams, tuple(dbs))
+        client.send_raw(b"".join(requests))
+        for _ in requests:
+            client.read()
         client.must("SELECT", dbs[-1])
         client.must("SET", b"\x00\xff\r\nbinary", b"\x00\r\n\xff")
         client.must("SET", "", "empty key")
@@ -321,7 +336,7 @@ def fill_all(node, seed=1, keys=40, dbs=(0, 3, 15), streams=True):
         client.must("GEOADD", "geo", "13.361389", "38.115556", "Palermo")
         client.must("SETBIT", "bits", 1000, 1)
         client.must("FUNCTION", "LOAD", "REPLACE", LIBRARY.format(name="lib%d" % seed))
-    return names
+    return list(names)
 
 
 def fill_many(node, keys, size=100, prefix="many"):

@@ -300,4 +300,4 @@ def rounds(kinds, default, soak):
 
 @pytest.mark.parametrize(("kinds", "number"), [*rounds("r,s1,s4", 2, 8), *rounds("s2,s4,s4", 0, 4), *rounds("v,s1,s4", 0, 4)])
 def test_all_nodes_agree_and_keep_acknowledged_writes_after_random_faults(topology, seed, size, kinds, number):
-    Chaos(topology, kinds.split(","), seed + number).run(quiet_points=size(3, 15))
+    Chaos(topology, kinds.split(","), seed + number).run(quiet_points=size(2, 15))

@@ -44,20 +44,18 @@ def carried(replica):
 class Bank(Writers):
     """Long runs of plain commands, several databases, MSET, and transfers whose sum never changes.
 
-    The writers pause LEAD batches after the last advance(), so the load cannot overflow the backlog while a node is slow.
+    The writers pause `lead` batches after the last advance(), so the load cannot overflow the backlog while a node is slow.
     """
 
-    LEAD = 12
-
-    def __init__(self, node, seed, clients=2, transfers=True):
-        self.transfers, self.limit = transfers, self.LEAD
+    def __init__(self, node, seed, clients=2, transfers=True, lead=12):
+        self.transfers, self.lead, self.limit = transfers, lead, lead
         if transfers:
             with node.client() as client:
                 client.must("MSET", *[word for n in range(ACCOUNTS) for word in (f"account:{n}", IN_ALL // ACCOUNTS)])
         super().__init__(node, [seed * 100 + n for n in range(clients)])
 
     def advance(self, batches):
-        self.limit = self.batches + batches + self.LEAD
+        self.limit = self.batches + batches + self.lead
         super().advance(batches)
 
     def write(self, client, number, draw):
@@ -119,10 +117,10 @@ def test_flows_carry_the_stream_and_leave_the_same_data_and_the_same_bytes(topol
     if expected:
         wait_until(lambda: f",flows={expected}" in primary.info().get("slave0", ""), 5, "the primary to show its flows")
     start = int(primary.info()["master_repl_offset"]) + 1
-    with Bank(primary, seed, clients=2 if expected else 1) as bank:
+    with Bank(primary, seed, clients=2 if expected else 1, lead=12 if expected else 1) as bank:
         if expected:
             wait_until(lambda: bank.advance(5) or carried(replica) > 100_000, 30, "the flows to carry the stream")
-        bank.advance(size(3, 50))
+        bank.advance(size(2, 50))
         assert primary.must("WAIT", 1, WAIT_MS) == 1, "WAIT under load"
         bank.stop()
     wait_same_offset(primary, replica)

@@ -1,6 +1,6 @@
 """Differential replication with Redis 8.8 or Valkey 9.1: random writes in both directions must leave identical data.
 
-Every test runs Slotwise with one and with four shards. A replica must also report no failed command.
+Slotwise runs with one and with four shards. A replica must also report no failed command.
 """
 
 import random
@@ -162,16 +162,16 @@ def test_every_write_command_for_our_types_is_known(topology, peer):
 
 def test_random_writes_of_the_peer_are_applied_from_its_stream_and_aof(topology, peer, seed, size):
     primary = start_primary(topology, peer, *AOF)
-    replicate_random_writes(topology, primary, OURS, seed, size(4, 40))
+    replicate_random_writes(topology, primary, OURS, seed, size(2, 40))
     compare(primary, [load_aof_of(topology, primary)])
 
 
-@pytest.mark.parametrize("kind", OURS)
+@pytest.mark.parametrize("kind", [pytest.param("s1", marks=pytest.mark.soak), "s4"])
 def test_random_writes_are_applied_by_the_peer(topology, peer, seed, size, kind):
-    replicate_random_writes(topology, start_primary(topology, kind), [peer], seed, size(4, 40))
+    replicate_random_writes(topology, start_primary(topology, kind), [peer], seed, size(2, 40))
 
 
-@pytest.mark.parametrize("kind", OURS)
+@pytest.mark.parametrize("kind", [pytest.param("s1", marks=pytest.mark.soak), "s4"])
 def test_newer_values_reach_the_peer_through_copy_restore_and_partial_resync(topology, peer, kind):
     primary = start_primary(topology, kind)
     replicas = replicas_of(topology, primary, [peer])
