@@ -46,3 +46,12 @@ def tool_command(program, node, *arguments):
 
 def tool(program, node, *arguments):
     return subprocess.run(tool_command(program, node, *arguments), capture_output=True, timeout=4 * WAIT_SECONDS_MIN)
+
+
+def postpone_expiry(client):
+    """Gives keys that would expire within ten minutes an hour, so that none expires while data sets are compared."""
+    for db in range(16):
+        keys = client.pipeline([("SELECT", db), ("KEYS", "*")])[1]
+        left = client.pipeline([("PTTL", key) for key in keys])
+        client.pipeline([("EXPIRE", key, 3600) for key, ms in zip(keys, left) if 0 <= ms < 600_000])
+    client.must("SELECT", 0)

@@ -12,7 +12,7 @@ import time
 
 import pytest
 import replication_kit as kit
-from dataset_kit import drop_what_expires
+from replication_helpers import postpone_expiry
 from replication_kit import Proxy, Words, same_data
 from support import Client, ErrorReply, wait_until
 
@@ -226,7 +226,7 @@ class Chaos:
         for place in self.places:
             place.proxy.release()
         with self.primary.node.client() as client:
-            drop_what_expires(client)
+            postpone_expiry(client)
         for place in self.ordered():
             try:
                 wait_until(lambda place=place: kit.caught_up(self.primary.node, place.node), QUIET_SECONDS_MAX, "equal offsets")

@@ -3,8 +3,7 @@
 import os
 
 import pytest
-from dataset_kit import drop_what_expires
-from replication_helpers import tool
+from replication_helpers import postpone_expiry, tool
 from replication_kit import LIBRARY, Load, digest, fill_all, fill_many, picture, random_load, same_data, wait_same, wait_same_offset
 from support import ErrorReply, wait_until
 
@@ -396,7 +395,7 @@ def test_random_commands_of_every_kind_leave_the_same_data(topology, seed, size)
     for number in range(size(1, 10)):
         random_load(primary, seed + number, 3000)
         with primary.client() as client:
-            drop_what_expires(client)
+            postpone_expiry(client)
         wait_same(primary, replica)
 
 
@@ -417,10 +416,10 @@ def test_a_data_set_is_moved_by_presharding(topology):
         replica = topology.replica(primary)
         load.advance(20)
         primary.must("CLIENT", "PAUSE", 600_000, "WRITE")
+        load.stopped.set()  # its last batches stay paused, however long the comparison takes
         wait_same_offset(primary, replica)
         replica.must("REPLICAOF", "NO", "ONE")
         before = picture(primary)
         assert len(picture(replica)) == len(before)
         same_data(primary, replica)
-        load.stopped.set()
         primary.must("CLIENT", "UNPAUSE")

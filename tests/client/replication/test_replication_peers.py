@@ -10,8 +10,8 @@ from pathlib import Path
 import grammar
 import pytest
 import replication_kit as kit
-from dataset_kit import drop_what_expires
 from grammar import newer as grammar_newer
+from replication_helpers import postpone_expiry
 from support import wait_until
 
 pytestmark = pytest.mark.parametrize("peer", ["r8", "v"])
@@ -79,7 +79,7 @@ class Writes(kit.Words):
             while len(self.history) < goal:
                 batch = self.batch()
                 self.history += zip(batch, client.pipeline(batch))
-            drop_what_expires(client)
+            postpone_expiry(client)
 
 
 def stream_groups(client, key):
