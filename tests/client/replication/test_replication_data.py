@@ -60,6 +60,7 @@ def test_an_empty_primary_empties_its_replica(topology):
     wait_same(primary, replica)
 
 
+@pytest.mark.ends("both", default=("s4:r", "r:s4"))
 def test_thresholds_of_both_ends_may_differ(topology, size):
     loose = ("--hash-max-listpack-entries", "0", "--zset-max-listpack-entries", "0", "--set-max-intset-entries", "0",
              "--list-max-listpack-size", "2", "--list-compress-depth", "1")
@@ -160,6 +161,7 @@ def test_big_values_and_binary_keys_are_carried(topology):
 
 # --- the stream ------------------------------------------------------------------------------------------------------------
 
+@pytest.mark.ends("both", default=("s4:r", "r:s4"))
 def test_changes_that_copy_long_strings_keep_their_order(topology):
     primary, replica = topology.pair()
     with primary.client(timeout=60) as client:
