@@ -19,7 +19,10 @@ RECONNECT_SECONDS_MAX = 10
 def equal_digests(primary, *replicas):
     wait_same_offset(primary, *replicas)
     for replica in replicas:
-        equal_digest(primary, replica)
+        if "v" in (primary.kind, replica.kind):
+            equal_digest(primary, replica)
+        else:  # without fractional scores and consumer groups Redis has the same digest, which is much cheaper than reading every key
+            assert digest(replica) == digest(primary), "DEBUG DIGEST"
 
 
 def log_is_whole(node):
