@@ -410,7 +410,7 @@ class Load(Writers):
 
 
 class Words:
-    """Random commands of every kind, from the grammar that differential.py compares by."""
+    """Random commands of every kind, from the grammar that test_differential.py compares by."""
 
     def __init__(self, source):
         self.source, self.draw = source, grammar.Draw(source)

@@ -131,8 +131,8 @@ pub(super) struct Behind {
     mails: Vec<(usize, CoreMessage)>,
     /// Clients that wait for the disk only (WAITAOF).
     waiting: Vec<Place>,
-    /// When the gate opens, the primary's stream is on disk up to this offset.
-    followed: Option<u64>,
+    /// When the gate opens, the primary's stream on this connection is on disk up to this offset.
+    followed: Option<(Place, u64)>,
 }
 
 /// A sync that is running.
@@ -583,8 +583,8 @@ impl Core {
                 self.links.core(to).mail(message);
                 self.wake(to);
             }
-            if let Some(offset) = rest.followed {
-                self.feed_is_synced(offset);
+            if let Some((stream, offset)) = rest.followed {
+                self.feed_is_synced(stream, offset);
             }
             for place in rest.waiting {
                 self.log_is_synced(place);
@@ -627,7 +627,7 @@ impl Core {
 
     /// Reports the applied part of the primary's stream as synced when the logs of `held` (all shards) are on disk.
     pub(in crate::engine) fn await_feed_sync(&mut self, held: &mut Held) {
-        let Some(place) = self.feed_place() else {
+        let Some(progress) = self.feed_progress() else {
             return;
         };
         self.settle_all(held);
@@ -637,7 +637,7 @@ impl Core {
         }
         self.durable.await_positions(Behind {
             positions,
-            followed: Some(place.offset),
+            followed: Some(progress),
             ..Behind::default()
         });
         self.open_gates();
@@ -872,10 +872,10 @@ impl Core {
         }
         self.durable.epoch_bytes = (!old_files).then(|| self.log_bytes());
         self.durable.epoch_is_cut = !old_files;
-        if let Some(place) = self.feed_place() {
+        if let Some(progress) = self.feed_progress() {
             self.durable.await_positions(Behind {
                 positions: positions.clone(),
-                followed: Some(place.offset),
+                followed: Some(progress),
                 ..Behind::default()
             });
         }

@@ -738,9 +738,18 @@ impl Core {
         self.feed_place().or(followed).filter(|_| !diverged)
     }
 
-    /// The append-only files are synced up to this offset of the stream.
-    pub(in crate::engine) fn feed_is_synced(&mut self, offset: u64) {
-        if let Some(feed) = &self.following.feed {
+    /// The stream's connection and its applied offset.
+    pub(in crate::engine) fn feed_progress(&self) -> Option<(Place, u64)> {
+        let feed = self.following.feed.as_ref()?;
+        Some((feed.place, feed.offset()))
+    }
+
+    /// The append-only files are synced up to this offset of a stream. An earlier stream's offset is ignored: after a full sync
+    /// it refers to other data.
+    pub(in crate::engine) fn feed_is_synced(&mut self, stream: Place, offset: u64) {
+        if let Some(feed) = &self.following.feed
+            && feed.place == stream
+        {
             let whole = self.observatory.snapshots.log.complete.load(Relaxed);
             feed.link
                 .synced

@@ -49,6 +49,18 @@ def test_a_failed_write_is_never_acknowledged(topology):
         replica.wait_up()
 
 
+def test_a_full_sync_resets_the_fsynced_offset(topology):
+    primary, replica, link = fed(topology, None, "--appendonly", "yes", "--appendfsync", "always", offset=0)
+    write = encode("SET", "key", "x" * 1000)
+    link.raw(write)
+    while link.request()[3:] != [b"FACK", b"%d" % len(write)]:
+        pass
+    link.close()
+    link = primary.wait_link(1)  # answered with a full sync to offset 0
+    assert link.done.wait(WAIT_SECONDS_MIN)
+    assert link.request() == [b"REPLCONF", b"ACK", b"0"]
+
+
 @pytest.mark.parametrize("kind", ["r", "s4"])
 def test_wait_counts_the_replica_again_after_a_full_sync(topology, port, kind):
     primary = topology.node(kind)

@@ -190,6 +190,7 @@ impl Thread {
         // What was applied is what the copy holds, for the acknowledgement that opens the stream.
         let offset = position.map_or(0, |(_, offset)| offset);
         self.link.applied.store(offset, Relaxed);
+        self.link.synced.store(0, Relaxed); // the new data are not in the AOF yet
         self.ask(|answer| {
             self.tell(LinkEvent::Loaded {
                 position,
