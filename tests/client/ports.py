@@ -64,7 +64,8 @@ def _reserve(ports):
 def free_range(count):
     """Reserves consecutive unused ports and their bus ports until release_all(). Returns the first."""
     with _lock:
-        for first in random.SystemRandom().choices(_usable(), k=1000):
+        for _ in range(1000):
+            first = random.SystemRandom().choice(_usable())
             block = range(first, first + count)
             if all(port in _usable() for port in block[1:]) and _reserve([*block, *(port + BUS_OFFSET for port in block)]):
                 return first

@@ -196,7 +196,8 @@ class Topology:
         """A replica; attached and up when `of` is given."""
         node = self.node(self.replica_kind, *extra, **options)
         if of is not None:
-            node.follow(of)
+            if "--replicaof" not in extra:  # else it may be loading already, which refuses REPLICAOF
+                node.follow(of)
             node.wait_up()
             wait_until(lambda: node.online_at(of), 15, f"{of.kind} to see its replica online")
         return node

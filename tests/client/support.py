@@ -86,16 +86,12 @@ class Server:
     def start(self):
         """Starts the process and waits until it answers PING; raises RuntimeError with the log's end if it does not."""
         environment = dict(os.environ, **(self.env or {}))
-
-        def before_exec():
-            if self.cpus is not None:
-                os.sched_setaffinity(0, self.cpus)
-            raise_file_limit()
-
+        raise_file_limit()
+        pin = None if self.cpus is None else lambda: os.sched_setaffinity(0, self.cpus)  # without it, Popen can use vfork
         with open(self.log_path, "ab") as log:
             self.process = subprocess.Popen(
                 self.command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, cwd=self.dir,
-                env=environment, preexec_fn=before_exec, start_new_session=True,
+                env=environment, preexec_fn=pin, start_new_session=True,
             )
         limit = time.monotonic() + START_SECONDS_MAX
         while time.monotonic() < limit:

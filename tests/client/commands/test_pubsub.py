@@ -175,6 +175,8 @@ def test_subscriptions_of_clients_that_move_hear_what_is_published_after_them_to
     with servers.slotwise("--enable-debug-command", "yes") as server, ExitStack() as stack:
         publishers = [stack.enter_context(server.client()) for _ in range(shards)]
         subscribers = [stack.enter_context(server.client()) for _ in range(8)]
+        for subscriber in subscribers:
+            subscriber.must("PING")  # ordering holds only for connections that the server has accepted
         publishers[0].must("DEBUG", "MOVE-CLIENTS", "1")
         for turn in range(250):
             for subscriber in subscribers:

@@ -27,7 +27,8 @@ def test_the_suite_of_redis_fails_only_in_known_checks(mode):
     library_kit.checkout("REDIS_SRC", "redis/redis at version 7.2.4 or 8.8")
     programs.require("tclsh")
     command = [sys.executable, support.ROOT / "tests" / "compat" / "run.py", *library_kit.chosen_files(),
-               "--baseport", str(ports.free_range(PORTS_BELOW + PORTS) + PORTS_BELOW), "--portcount", str(PORTS), *([] if mode == "external" else [f"--{mode}"])]
+               "--baseport", str(ports.free_range(PORTS_BELOW + PORTS) + PORTS_BELOW), "--portcount", str(PORTS),
+               *([] if mode == "external" else [f"--{mode}"])]
     process = subprocess.Popen(command, stdin=subprocess.DEVNULL)
     try:
         assert process.wait() == 0, "the captured output names the failed checks"

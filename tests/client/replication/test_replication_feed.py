@@ -498,7 +498,8 @@ def corrupted(topology, how, load):
     def behave(link):
         link.handshake()
         link.full(REPLID, 5, rdb, diskless=load != "disabled")
-        link.closed()
+        if how != "cut" or load == "disabled":  # else the parser may take the end mark for data, and wait for more until repl-timeout
+            link.closed()
     misfed(topology, behave, load=load)
 
 
