@@ -39,8 +39,8 @@ release_pytest() {
 asan() (
     host=$(rustc --print host-tuple)
     export RUSTC_BOOTSTRAP=1 RUSTFLAGS="-Zsanitizer=address --cfg asan" CARGO_INCREMENTAL=0
-    export CARGO_BUILD_TARGET="$host" CARGO_TARGET_DIR=target/asan
-    step asan-unit cargo test --locked --workspace --lib --no-fail-fast
+    export CARGO_BUILD_TARGET="$host" CARGO_TARGET_DIR=target/asan CARGO_PROFILE_DEV_DEBUG=line-tables-only
+    step asan-unit cargo test --locked --lib --no-fail-fast
     step asan-build cargo build --locked --bins &&
         step asan-client pytest -q -n "$workers" --seed random --slotwise "target/asan/$host/debug/slotwise" -m "not jemalloc" \
             tests/client/commands tests/client/transaction tests/client/tls
@@ -51,8 +51,8 @@ for stage in $stages; do
     client) release_pytest client -n "$workers" -m "not outside" ;;
     outside) release_pytest outside -m outside ;;
     simulations)
-        step power-loss env SLOTWISE_POWER_SEEDS="$seed-$((seed + 3000))" cargo test --locked --workspace --lib recovery::power_tests
-        step simulations env SLOTWISE_SIM_SEEDS="$seed-$((seed + 150))" cargo test --locked --workspace --lib -- simulation structures::table
+        step power-loss env SLOTWISE_POWER_SEEDS="$seed-$((seed + 3000))" cargo test --locked --lib recovery::power_tests
+        step simulations env SLOTWISE_SIM_SEEDS="$seed-$((seed + 150))" cargo test --locked --lib -- simulation structures::table
         ;;
     fuzz) step fuzz env SLOTWISE_FUZZ_SEED="$seed" SLOTWISE_FUZZ_SECONDS=60 cargo test --locked --test fuzz_smoke ;;
     asan) asan ;;

@@ -33,8 +33,9 @@ step() (
     fi
 )
 
-all_passed() {
-    ! grep -q FAILED "$logs/results"
+# passed NAME
+passed() {
+    grep -q "^$1: ok" "$logs/results"
 }
 
 # Prints each step's result with its test counts, and exits.
@@ -45,6 +46,6 @@ summary() {
         grep -ahsE '^(test result: |test .* FAILED$|FAILED |ERROR |SKIPPED |[0-9]+ (passed|failed|skipped).* in [0-9])' "$logs/${result%%:*}.log" |
             grep -v ' 0 passed; 0 failed' | cut -c1-300 | sed 's/^/    /'
     done <"$logs/results"
-    all_passed
+    ! grep -q FAILED "$logs/results"
     exit
 }

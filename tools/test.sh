@@ -21,10 +21,13 @@ if [ $# -gt 0 ]; then
 fi
 
 start_steps target/test-logs
-step install tools/install-test-deps.sh &
+{
+    step install tools/install-test-deps.sh
+    step loom env RUSTFLAGS="--cfg loom" cargo test --locked --manifest-path tests/loom/Cargo.toml --target-dir target/loom
+} &
 step build cargo build --locked --bins
 wait
-all_passed || summary
+if ! passed install || ! passed build; then summary; fi
 
 if command -v shellcheck >/dev/null 2>&1 || [ -n "$strict" ]; then
     step shellcheck shellcheck .ci/run tools/*.sh bench/*.sh
@@ -33,13 +36,12 @@ else
 fi
 step ruff ruff check --no-cache bench tests tools
 step mypy mypy --config-file tools/mypy.ini
-step rustfmt cargo fmt --all --check
+step rustfmt cargo fmt --check
 
 # The black-box tests mostly wait, so they run beside the compiler, and with more workers than CPUs.
 {
-    step cargo-test cargo test --locked --workspace --no-fail-fast
-    step clippy cargo clippy --locked --workspace --all-targets -- -D warnings
-    step loom env RUSTFLAGS="--cfg loom" cargo test --locked --manifest-path tests/loom/Cargo.toml --target-dir target/loom
+    step clippy cargo clippy --locked --all-targets -- -D warnings
+    step cargo-test cargo test --locked --no-fail-fast
 } &
 step pytest pytest ${strict:+"$strict"} -q -n "$(($(nproc) + 4))" --dist worksteal --durations 10
 wait

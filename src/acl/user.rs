@@ -1,6 +1,6 @@
 //! A user: how clients prove to be it, and what it may do.
 
-use sha2::{Digest, Sha256};
+use ring::digest::{SHA256, digest};
 
 use crate::resp::request::Args;
 
@@ -340,7 +340,10 @@ fn check_selector(selector: &Selector, asked: &Asked<'_>) -> Result<(), Denial> 
 fn hash(password: &[u8]) -> Hash {
     const DIGITS: &[u8; 16] = b"0123456789abcdef";
     let mut digits = [0; HASH_DIGITS];
-    for (pair, byte) in digits.chunks_exact_mut(2).zip(Sha256::digest(password)) {
+    for (pair, byte) in digits
+        .chunks_exact_mut(2)
+        .zip(digest(&SHA256, password).as_ref())
+    {
         pair[0] = DIGITS[usize::from(byte >> 4)];
         pair[1] = DIGITS[usize::from(byte & 15)];
     }

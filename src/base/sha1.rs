@@ -1,16 +1,17 @@
 //! SHA-1 (FIPS 180-4): the names of scripts. It protects nothing.
 
-use sha1::{Digest, Sha1};
+/// The digest of `bytes`.
+pub fn sha1(bytes: &[u8]) -> [u8; 20] {
+    // Not `openssl::sha::sha1`, which looks the algorithm up under a lock on every call.
+    let mut hasher = openssl::sha::Sha1::new();
+    hasher.update(bytes);
+    hasher.finish()
+}
 
 /// The digest of `bytes` in lower-case hexadecimal digits.
 pub fn sha1_hex(bytes: &[u8]) -> [u8; 40] {
     let mut digits = [0; 40];
-    for (pair, byte) in digits
-        .as_chunks_mut::<2>()
-        .0
-        .iter_mut()
-        .zip(Sha1::digest(bytes))
-    {
+    for (pair, byte) in digits.as_chunks_mut::<2>().0.iter_mut().zip(sha1(bytes)) {
         *pair = [byte >> 4, byte & 15].map(|digit| b"0123456789abcdef"[usize::from(digit)]);
     }
     digits

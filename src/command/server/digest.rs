@@ -4,9 +4,8 @@
 //! Two operations on twenty bytes: `add` is the exclusive or with the SHA-1 of some data, which forgets the order;
 //! `mix` is that, followed by the SHA-1 of the result, which keeps it.
 
-use sha1::{Digest, Sha1};
-
 use crate::base::number::format_f64_shortest;
+use crate::base::sha1::sha1;
 use crate::keyspace::{KeyEntry, Keyspace, Value};
 use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
@@ -21,7 +20,7 @@ struct Sum([u8; 20]);
 
 impl Sum {
     fn add(&mut self, data: &[u8]) {
-        let hash = Sha1::digest(data);
+        let hash = sha1(data);
         for (byte, other) in self.0.iter_mut().zip(hash) {
             *byte ^= other;
         }
@@ -29,7 +28,7 @@ impl Sum {
 
     fn mix(&mut self, data: &[u8]) {
         self.add(data);
-        let mixed = Sha1::digest(self.0);
+        let mixed = sha1(&self.0);
         self.0.copy_from_slice(&mixed);
     }
 
