@@ -2,7 +2,7 @@
 # Installs what the tests need and runs them. See docs/testing.md.
 #
 #   tools/test.sh                  linters, Rust tests, loom and all black-box tests
-#   tools/test.sh ARGUMENT...      builds the server and runs only pytest, with these arguments: -k getdel, tests/client/cluster -n 6
+#   tools/test.sh ARGUMENT...      builds the server and runs only pytest, with these arguments: -k acl, tests/client/cluster -n 6
 #
 # With CI=true a skip fails the run. Each step's output is in target/test-logs.
 set -u
@@ -11,7 +11,7 @@ cd "$(dirname "$0")/.." || exit 1
 . tools/steps.sh
 need_build_tools
 PATH="$PWD/target/venv/bin:$PATH"
-strict=${CI:+--fail-on-skip}
+case ${CI:-} in "" | 0 | false) strict="" ;; *) strict=--fail-on-skip ;; esac
 unset CI # with it, pytest would diff whole multi-megabyte replies
 
 if [ $# -gt 0 ]; then

@@ -2,6 +2,7 @@
 
 import os
 import random
+import re
 import shutil
 import signal
 import tempfile
@@ -41,6 +42,9 @@ def pytest_configure(config):
     if not (found := shutil.which(binary)) and not (config.option.collectonly or config.option.help):
         raise pytest.UsageError(f"{binary} does not exist; run 'cargo build' or pass --slotwise")
     os.environ["SLOTWISE"] = os.path.abspath(found or binary)
+    if config.option.shards and not all(re.fullmatch(r"[1-9]\d*(-epoll|-tls)*", one) for one in config.option.shards.split(",")):
+        raise pytest.UsageError("--shards takes shard counts, each optionally followed by -epoll or -tls, such as 1,8,2-epoll")
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # like Ctrl-C, so that fixtures remove servers, mounts and namespaces
     if hasattr(config, "workerinput"):
         config.option.seed = config.workerinput["seed"]
     elif config.option.seed == "random":

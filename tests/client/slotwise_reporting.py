@@ -1,15 +1,23 @@
 """Pytest reporting: a failure shows the server logs and the command that repeats it, and --fail-on-skip forbids skips."""
 
+import os
 import shlex
 
 import pytest
 import support
 
 LOGS_MAX = 12  # of the most recent servers
+VARIABLES = ("SLOTWISE_OPTIONS", "REPLICATION_ENDS", "DIFFERENTIAL_ONLY", "REDIS7", "REDIS8", "VALKEY9")  # that change what a test does
+ENVIRONMENT = pytest.StashKey()
 
 
 def pytest_addoption(parser):
     parser.getgroup("slotwise").addoption("--fail-on-skip", action="store_true", help="report a skipped test as failed, as CI does")
+
+
+def pytest_configure(config):
+    # Read now, because fixtures change some of them.
+    config.stash[ENVIRONMENT] = [f"{name}={shlex.quote(os.environ[name])}" for name in VARIABLES if name in os.environ]
 
 
 def fail_if_skipped(report, config):
@@ -23,7 +31,9 @@ def repeat_command(item):
     option = item.config.option
     words = ["tools/test.sh", item.nodeid, f"--seed={option.seed}"]
     words += ["--soak"] * option.soak + [f"--shards={option.shards}"] * bool(option.shards)
-    return shlex.join(words)
+    if os.environ["SLOTWISE"] != str(support.ROOT / "target" / "debug" / "slotwise"):
+        words.append(f"--slotwise={os.environ['SLOTWISE']}")
+    return " ".join([*item.config.stash[ENVIRONMENT], shlex.join(words)])
 
 
 @pytest.hookimpl(wrapper=True, tryfirst=True)

@@ -665,6 +665,8 @@ def compare_raw_inputs(pair, inputs):
 def compare_rounds(pair, table, seed, rounds, length, specials):
     if only := os.environ.get("DIFFERENTIAL_ONLY"):
         table, specials = [entry for entry in table if entry[0] in only.upper().split(",")], False
+        if not table:
+            pytest.skip(f"this grammar has none of the commands {only}")
     for number in range(rounds):
         generator = random.Random(seed + number)
         mode = Mode.drawn(generator)
