@@ -40,7 +40,10 @@ asan() (
     host=$(rustc --print host-tuple)
     export RUSTC_BOOTSTRAP=1 RUSTFLAGS="-Zsanitizer=address --cfg asan" CARGO_INCREMENTAL=0
     export CARGO_BUILD_TARGET="$host" CARGO_TARGET_DIR=target/asan CARGO_PROFILE_DEV_DEBUG=line-tables-only
-    step asan-unit cargo test --locked --lib --no-fail-fast
+    # Instrumented stack frames are larger, and Lua's pattern depth limit (build.rs) needs local variables on the real stack.
+    export RUST_MIN_STACK=33554432 ASAN_OPTIONS=detect_stack_use_after_return=0
+    step asan-unit env LSAN_OPTIONS="suppressions=$PWD/tests/leaks.supp" cargo test --locked --lib
+    ASAN_OPTIONS="$ASAN_OPTIONS:detect_leaks=0" # the server does not free its data before it exits
     step asan-build cargo build --locked --bins &&
         step asan-client pytest -q -n "$workers" --seed random --slotwise "target/asan/$host/debug/slotwise" -m "not jemalloc" \
             tests/client/commands tests/client/transaction tests/client/tls

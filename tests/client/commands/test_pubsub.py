@@ -393,6 +393,7 @@ def test_events_of_the_keyspace_are_those_of_redis(servers, classes):
     assert len(found) == len(expected)
 
 
+@pytest.mark.jemalloc
 def test_keys_expired_and_evicted_between_requests_are_told_of(servers):
     with servers.slotwise("--notify-keyspace-events", "Exe") as server, server.client() as client, server.client() as listener:
         subscribe(listener, "PSUBSCRIBE", "__keyevent@0__:*")

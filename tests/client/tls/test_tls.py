@@ -585,6 +585,7 @@ def test_many_simultaneous_handshakes_are_answered_beside_requests(tls_server, c
 
 
 @pytest.mark.parametrize(("version", "least", "most"), [(TLS13, 1, 12), (TLS12, 16, 36)], ids=["tls1.3", "tls1.2"])
+@pytest.mark.jemalloc
 def test_an_idle_connection_takes_little_memory(tls_server, certificates, size, version, least, most):
     """Between `least` and `most` KB. With TLS 1.2, OpenSSL's state is counted too."""
     with tls_server() as one, one.client() as plain, contextlib.ExitStack() as stack:
