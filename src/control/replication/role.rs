@@ -773,7 +773,10 @@ impl Control {
             host: String::from_utf8_lossy(&host).into_owned(),
             port,
             state,
-            last_io_s: ago(of(|link| link.last_io_ms.load(Relaxed))),
+            last_io_s: match is_up {
+                true => ago(of(|link| link.last_io_ms.load(Relaxed))),
+                false => -1,
+            },
             read_offset: received.max(offset),
             applied_offset: offset,
             transfer,
