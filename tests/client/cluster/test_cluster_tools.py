@@ -59,13 +59,15 @@ def test_redis_cli_shows_and_configures_all_nodes(clusters, scratch, size):
 
 
 def test_redis_cli_mends_slots_that_a_move_left_open(clusters):
-    nodes = clusters.cluster("ssr")
+    # The last repair sends DELSLOTS and ADDSLOTS to the target in one MULTI. Slotwise may process gossip between the two
+    # (docs/compatibility.md), so that target is Redis.
+    nodes = clusters.cluster("rss")
     follower = filled(nodes)
     key, source = owner_of(nodes, 12182)
     follower.write(key, "kept")
     others = [node for node in nodes if node is not source]
     target, third = others
-    fix = ("--cluster", "fix", address(nodes[0]), "--cluster-yes")
+    fix = ("--cluster", "fix", address(third), "--cluster-yes")
 
     def is_mended(holder):
         wait_until(lambda: agree(nodes), 15, "everybody to agree")
@@ -76,7 +78,7 @@ def test_redis_cli_mends_slots_that_a_move_left_open(clusters):
     assert ask(source, "CLUSTER", "SETSLOT", 12182, "MIGRATING", node_id(target)) == b"OK"
     cli(*fix)
     is_mended(source)
-    assert ask(target, "CLUSTER", "SETSLOT", 12182, "IMPORTING", node_id(source)) == b"OK"
+    assert ask(third, "CLUSTER", "SETSLOT", 12182, "IMPORTING", node_id(source)) == b"OK"
     cli(*fix)
     is_mended(source)
     # Both know, and a key has gone already.
