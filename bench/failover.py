@@ -25,16 +25,7 @@ import support
 KEYS = 50
 WATCH_SECONDS = 15
 DOWN_AFTER_MS = 1000
-
-
-class Servers:
-    """What a Topology needs of the `servers` fixture, without pytest."""
-
-    @staticmethod
-    def of_kind(kind, *arguments):
-        if kit.is_foreign(kind):
-            return support.redis(programs.peer(kind), extra=arguments)
-        return support.slotwise(shards=int(kind[1:] or 1), extra=arguments)
+SERVERS = programs.Servers(shards=1)
 
 
 def stop_servers():
@@ -63,7 +54,7 @@ def failovers(nodes: str, kind: str, rounds: int) -> list[float]:
     """The seconds of so many failovers in a row."""
     seconds = []
     try:
-        watched = suite.Watched(suite.Deployment(Servers, nodes), sentinels=[kind] * 3, quick=False,
+        watched = suite.Watched(suite.Deployment(SERVERS, nodes), sentinels=[kind] * 3, quick=False,
                                 lines=f"sentinel down-after-milliseconds mine {DOWN_AFTER_MS}\n")
         for number in range(rounds):
             suite.write_for_sure(watched.primary, f"sure{number}", KEYS)
@@ -83,7 +74,7 @@ def failovers(nodes: str, kind: str, rounds: int) -> list[float]:
 
 def watching(kind: str, primaries: int) -> tuple[float, float]:
     """Share of one processor, and megabytes, of a Sentinel that watches so many primaries."""
-    topology = kit.Topology(Servers, "r", "r")
+    topology = kit.Topology(SERVERS, "r", "r")
     try:
         nodes = [topology.node("r") for _ in range(10)]
         lines = "".join(f"sentinel monitor p{number} 127.0.0.1 {nodes[number % len(nodes)].port} 1\n" for number in range(primaries))

@@ -1,7 +1,7 @@
 """Time bounds of the append-only file."""
 
 import pytest
-from slotwise_fixtures import Servers
+from programs import Servers
 
 
 @pytest.mark.shards(1, 4, "2-epoll")

@@ -8,7 +8,7 @@ from cluster_kit import (
 )
 from partition_kit import NODE_TIMEOUT_MS as PARTITION_TIMEOUT_MS
 from partition_kit import cluster_on_hosts, one_round
-from slotwise_fixtures import Servers
+from programs import Servers
 from support import Beside, ErrorReply, Server
 
 SHORT_TIMEOUT = ("--cluster-node-timeout", str(NODE_TIMEOUT_MS))

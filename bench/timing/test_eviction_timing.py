@@ -4,7 +4,7 @@ import time
 
 import pytest
 from process_kit import MEGABYTE, idle_share
-from slotwise_fixtures import Servers
+from programs import Servers
 from support import Client, Server, encode, load_pipelined, wait_until
 
 pytestmark = pytest.mark.shards(4)

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 from replication_kit import GETACK, PING, FakePrimary, FakeReplica, Link, Topology, snapshot, wait_same_offset
-from slotwise_fixtures import Servers
+from programs import Servers
 from support import wait_until
 
 

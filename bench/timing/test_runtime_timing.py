@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 import support
 from process_kit import connect, cpu_seconds, idle_share, in_parallel, read_exactly, sending, terminate, threads_of, wait_until_idle
-from slotwise_fixtures import Servers
+from programs import Servers
 from support import Client, Server, encode
 
 pytestmark = pytest.mark.shards(1, 4, "2-epoll")

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import programs
 import pytest
-from slotwise_fixtures import Servers
+from programs import Servers
 from support import Client, wait_until
 from tls_kit import TlsClient, client_hello, connections_that_sent, context, handshake_storm, hello_flood, issue_certificates, refused, with_tls_port
 

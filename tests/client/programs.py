@@ -1,8 +1,9 @@
-"""Finds the peers and tools that tests need. A test whose program is missing is skipped, with the reason."""
+"""Finds the peers and tools that tests need, and creates servers from them. A test whose program is missing is skipped, with the reason."""
 
 import os
 import shutil
 
+import support
 from support import ROOT
 
 INSTALL = "tools/install-test-deps.sh"
@@ -31,3 +32,28 @@ def peer(kind):
     variable, default = PEERS[kind]
     program = os.environ.get(variable) or str(default)
     return shutil.which(program) or skip(f"{program} is not installed; run {INSTALL} or set ${variable}")
+
+
+class Servers:
+    """Creates servers, not yet started: call start() or use `with`. All are stopped when the test ends."""
+
+    def __init__(self, shards):
+        self.shards = shards
+
+    def slotwise(self, *arguments, shards=None, **options):
+        return support.slotwise(shards=shards or self.shards, extra=arguments, **options)
+
+    def redis7(self, *arguments):
+        return support.redis(peer("r"), extra=arguments, name="redis7")
+
+    def redis8(self, *arguments):
+        return support.redis(peer("r8"), extra=arguments, name="redis8")
+
+    def valkey9(self, *arguments):
+        return support.redis(peer("v"), extra=arguments, name="valkey9")
+
+    def of_kind(self, kind, *arguments):
+        """By short name: "s" or "sN" (Slotwise with N shards), "r" (Redis 7), "r8" (Redis 8), "v" (Valkey 9)."""
+        if kind.startswith("s"):
+            return self.slotwise(*arguments, shards=int(kind[1:] or self.shards))
+        return {"r": self.redis7, "r8": self.redis8, "v": self.valkey9}[kind](*arguments)

@@ -14,6 +14,7 @@ import pytest
 import support
 import tls_kit
 from cluster_kit import Clusters
+from programs import Servers
 
 DEFAULT_SEED = 7200
 DEFAULT_SHARDS = 2
@@ -92,31 +93,6 @@ def pytest_collection_modifyitems(config, items):
 def pytest_runtest_setup(item):
     if item.get_closest_marker("root") and os.geteuid() != 0:
         pytest.skip("needs root")
-
-
-class Servers:
-    """Creates servers, not yet started: call start() or use `with`. All are stopped when the test ends."""
-
-    def __init__(self, shards):
-        self.shards = shards
-
-    def slotwise(self, *arguments, shards=None, **options):
-        return support.slotwise(shards=shards or self.shards, extra=arguments, **options)
-
-    def redis7(self, *arguments):
-        return support.redis(programs.peer("r"), extra=arguments, name="redis7")
-
-    def redis8(self, *arguments):
-        return support.redis(programs.peer("r8"), extra=arguments, name="redis8")
-
-    def valkey9(self, *arguments):
-        return support.redis(programs.peer("v"), extra=arguments, name="valkey9")
-
-    def of_kind(self, kind, *arguments):
-        """By short name: "s" or "sN" (Slotwise with N shards), "r" (Redis 7), "r8" (Redis 8), "v" (Valkey 9)."""
-        if kind.startswith("s"):
-            return self.slotwise(*arguments, shards=int(kind[1:] or self.shards))
-        return {"r": self.redis7, "r8": self.redis8, "v": self.valkey9}[kind](*arguments)
 
 
 @pytest.fixture(autouse=True)
