@@ -430,7 +430,7 @@ fn a_half_drained_table_still_takes_inserts_and_removals() {
 
 #[test]
 fn a_scan_sees_every_element_that_stays_exactly_once() {
-    for seed in seeds(scaled(100).max(4)) {
+    for seed in seeds(scaled(380).max(4)) {
         let _seed = Seed(seed);
         let mut random = Random(seed);
         let mut numbers = Numbers::new(mix);
@@ -494,7 +494,7 @@ fn any_cursor_from_outside_is_taken() {
 /// the walk yields the cut, each element once and as it was at the cut.
 #[test]
 fn a_walk_with_writers_handing_over_yields_exactly_the_cut() {
-    for seed in seeds(scaled(150).max(3)) {
+    for seed in seeds(scaled(300).max(3)) {
         let _seed = Seed(seed);
         let mut random = Random(seed);
         let mut numbers = Numbers::new(mix);

@@ -4,8 +4,8 @@ Each function of redis-cli --cluster, redis-cli -c and redis-benchmark --cluster
 nodes and `r` one of Redis's. Keys are checked at the end of each test by a client that knows what it wrote.
 """
 
+import re
 import subprocess
-import time
 
 import programs
 import pytest
@@ -59,15 +59,13 @@ def test_redis_cli_shows_and_configures_all_nodes(clusters, scratch, size):
 
 
 def test_redis_cli_mends_slots_that_a_move_left_open(clusters):
-    # The last repair sends DELSLOTS and ADDSLOTS to the target in one MULTI. Slotwise may process gossip between the two
-    # (docs/compatibility.md), so that target is Redis.
-    nodes = clusters.cluster("rss")
+    nodes = clusters.cluster("ssr", extra=("--enable-debug-command", "yes"))
     follower = filled(nodes)
     key, source = owner_of(nodes, 12182)
     follower.write(key, "kept")
     others = [node for node in nodes if node is not source]
     target, third = others
-    fix = ("--cluster", "fix", address(third), "--cluster-yes")
+    fix = ("--cluster", "fix", address(nodes[0]), "--cluster-yes")
 
     def is_mended(holder):
         wait_until(lambda: agree(nodes), 15, "everybody to agree")
@@ -78,7 +76,7 @@ def test_redis_cli_mends_slots_that_a_move_left_open(clusters):
     assert ask(source, "CLUSTER", "SETSLOT", 12182, "MIGRATING", node_id(target)) == b"OK"
     cli(*fix)
     is_mended(source)
-    assert ask(third, "CLUSTER", "SETSLOT", 12182, "IMPORTING", node_id(source)) == b"OK"
+    assert ask(target, "CLUSTER", "SETSLOT", 12182, "IMPORTING", node_id(source)) == b"OK"
     cli(*fix)
     is_mended(source)
     # Both know, and a key has gone already.
@@ -86,7 +84,13 @@ def test_redis_cli_mends_slots_that_a_move_left_open(clusters):
     ask(source, "CLUSTER", "SETSLOT", 12182, "MIGRATING", node_id(target))
     assert ask(source, "MIGRATE", "127.0.0.1", target.port, key, 0, 60000) == b"OK"
     assert ask(source, "GET", key).startswith(b"ASK 12182 "), "the key is asked for elsewhere"
+    # This repair sends DELSLOTS and ADDSLOTS in one MULTI, and Slotwise may process gossip between them (docs/compatibility.md).
+    # While both sides drop PINGs, the source's claim on the slot does not reach the target.
+    for node in (source, target):
+        assert ask(node, "DEBUG", "DROP-CLUSTER-PACKET-FILTER", 0) == b"OK"
     cli(*fix)
+    for node in (source, target):
+        assert ask(node, "DEBUG", "DROP-CLUSTER-PACKET-FILTER", -1) == b"OK"
     is_mended(target)
     follower.check()
 
@@ -257,7 +261,12 @@ def test_a_forgotten_node_stays_away_until_it_is_met_again(clusters):
         # Another node's gossip may have spread it already.
         assert ask(node, "CLUSTER", "FORGET", name) in (b"OK", b"ERR Unknown node " + name.encode()), "forgotten"
     assert ask(more, "CLUSTER", "RESET") == b"OK"
-    time.sleep(1.5)
+
+    def packets(node):
+        return int(re.search(rb"cluster_stats_messages_received:(\d+)", ask(node, "CLUSTER", "INFO"))[1])
+
+    for node, before in [(node, packets(node)) for node in nodes]:
+        wait_until(lambda: packets(node) >= before + 4, 10, "further gossip")
     assert all(name not in str(lines(node)) for node in nodes), "it stays away"
     for node in nodes:
         # Gossip does not bring it back for a minute; whoever is told to meet it does.
