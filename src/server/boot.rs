@@ -516,9 +516,12 @@ fn run(
     let terminate_all = terminate;
     let port = config.first_port();
     let choice = config.appendonly.then(|| logs::choose(&config));
-    // Where there is nothing to load nobody is told that it is being loaded: clients are let in when the files are there.
+    // With nothing to load, clients are accepted only after startup has finished and is logged, so none gets LOADING.
     let (lets_in, let_in) = std::sync::mpsc::channel::<()>();
-    let begins_empty = matches!(&choice, Some(Ok(choice)) if choice.is_nothing());
+    let begins_empty = match &choice {
+        Some(choice) => choice.as_ref().is_ok_and(|choice| choice.is_nothing()),
+        None => snapshot.is_empty(),
+    };
     let mut lets_in = begins_empty.then_some(lets_in);
     let (ready, started) = std::sync::mpsc::channel::<()>();
     let control = control.run(move |ring| {
