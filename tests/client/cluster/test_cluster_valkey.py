@@ -150,10 +150,13 @@ def test_a_killed_primary_of_theirs_is_replaced_by_ours_and_comes_back(clusters)
     killed_and_back(clusters.cluster("vvvsss", replicas=1), lambda node: node.kind == "v")
 
 
-@pytest.mark.parametrize("source_kind", "sv")
-def test_a_slot_under_way_survives_a_failover_of_either_side(clusters, source_kind):
-    """Valkey's primaries tell their replicas of open slots; ours learn it from the tool, which opens the slot anew."""
-    nodes = clusters.cluster("vsvsvs", replicas=1)
+@pytest.mark.parametrize(("source_kind", "replica_kind"), ["ss", "sv", "vs"])
+def test_a_slot_under_way_survives_a_failover_of_either_side(clusters, source_kind, replica_kind):
+    """All replicas are of one kind, because redis-cli assigns them at random.
+
+    A Valkey replica of an importing Slotwise primary is not covered: it loses the imported keys (docs/compatibility.md).
+    """
+    nodes = clusters.cluster("vsv" + 3 * replica_kind, replicas=1)
     ready(nodes, 3)
     first = next(node for node in nodes if is_primary(node) and node.kind == source_kind)
     second = next(node for node in nodes if is_primary(node) and node.kind != source_kind)
