@@ -8,6 +8,11 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use tikv_jemalloc_ctl::{arenas, raw, stats_print, thread};
 
+/// The simulator needs the allocation counters.
+#[cfg(all(test, not(asan), not(miri)))]
+#[global_allocator]
+static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
+
 /// Bytes in unused pages that the kernel may reclaim, as of the last statistics epoch.
 pub fn muzzy_bytes() -> u64 {
     // SAFETY: both entries below have the type `size_t`.

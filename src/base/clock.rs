@@ -56,6 +56,10 @@ pub fn steady_ms() -> i64 {
 
 #[inline]
 fn steady_us() -> i64 {
+    #[cfg(test)]
+    if let Some(us) = super::sim_scheduler::unix_us() {
+        return us;
+    }
     static START: OnceLock<(Instant, i64)> = OnceLock::new();
     let (start, unix_us) = START.get_or_init(|| (Instant::now(), system_us()));
     unix_us + start.elapsed().as_micros() as i64
@@ -98,6 +102,10 @@ pub fn follow_system() -> Option<i64> {
 /// A reading costs some eight nanoseconds where a system clock costs twenty-five, and each command is timed.
 #[inline]
 pub fn ticks() -> u64 {
+    #[cfg(test)]
+    if let Some(ns) = super::sim_scheduler::now_ns() {
+        return ns;
+    }
     #[cfg(target_arch = "x86_64")]
     {
         // SAFETY: RDTSC reads a register and has no precondition on any x86-64 CPU.
@@ -120,6 +128,12 @@ pub struct TickScale {
 impl TickScale {
     /// Measures the counter against the monotonic clock; takes two milliseconds, once a process.
     pub fn measured() -> Self {
+        #[cfg(test)]
+        if super::sim_scheduler::is_active() {
+            return TickScale {
+                ns_per_tick: 1 << 32,
+            };
+        }
         static SCALE: OnceLock<TickScale> = OnceLock::new();
         *SCALE.get_or_init(|| {
             let (start, start_ticks) = both_clocks();

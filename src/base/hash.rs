@@ -15,6 +15,10 @@ pub fn seed(seed: [u64; 4]) {
 /// The 64-bit hash of a key or a member. Stable for the life of the process, different in every process.
 #[inline]
 pub fn hash(bytes: &[u8]) -> u64 {
+    #[cfg(test)]
+    if super::sim_scheduler::is_active() {
+        return xxhash_rust::xxh3::xxh3_64(bytes);
+    }
     let mut hasher = STATE.get_or_init(ahash::RandomState::new).build_hasher();
     hasher.write(bytes);
     hasher.finish()

@@ -40,6 +40,10 @@ pub mod random;
 pub mod seeds;
 pub mod seldom;
 pub mod sha1;
+#[cfg(test)]
+pub mod sim_scheduler;
+#[cfg(test)]
+pub mod sim_sockets;
 pub mod slot;
 pub mod sys;
 pub mod system;

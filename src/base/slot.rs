@@ -78,6 +78,16 @@ pub fn key_slot(key: &[u8]) -> Slot {
     crc16(hash_tag(key)) & (SLOTS as u16 - 1)
 }
 
+/// The shard that owns a slot, out of `shards`.
+#[inline]
+pub fn shard_of(slot: Slot, shards: usize) -> usize {
+    // A division takes tens of cycles, and most servers have a power of two.
+    match shards.is_power_of_two() {
+        true => usize::from(slot) & (shards - 1),
+        false => (u32::from(slot) % shards as u32) as usize,
+    }
+}
+
 /// The part of the key that decides its slot.
 #[inline]
 fn hash_tag(key: &[u8]) -> &[u8] {

@@ -9,6 +9,10 @@ use std::time::Duration;
 
 /// Ends both directions of a socket; pending receives on it complete.
 pub fn shutdown_socket(fd: RawFd) {
+    #[cfg(test)]
+    if super::sim_sockets::end(fd, false).is_some() {
+        return;
+    }
     // SAFETY: takes no pointers; a stale descriptor only makes it fail.
     unsafe { libc::shutdown(fd, libc::SHUT_RDWR) };
 }
@@ -22,6 +26,10 @@ pub fn own(fd: RawFd) -> OwnedFd {
 
 /// Closes a descriptor that nobody else owns.
 pub fn close(fd: RawFd) {
+    #[cfg(test)]
+    if super::sim_sockets::end(fd, true).is_some() {
+        return;
+    }
     // SAFETY: takes no pointers; the caller owns the descriptor.
     unsafe { libc::close(fd) };
 }
@@ -67,6 +75,10 @@ pub fn receive_to(
     most: usize,
     behind: &mut [u8],
 ) -> io::Result<usize> {
+    #[cfg(test)]
+    if let Some(received) = super::sim_sockets::receive_to(fd, bytes, most, behind) {
+        return received;
+    }
     let room = &mut bytes.spare_capacity_mut()[..most];
     let mut parts = [
         libc::iovec {

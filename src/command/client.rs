@@ -8,12 +8,12 @@ use crate::acl::{ChannelNeed, User, Users};
 use crate::base::number::parse_i64;
 use crate::config::Config;
 use crate::keyspace::watch::WatchToken;
+use crate::mesh::fragment::ScriptClient;
 use crate::mesh::message::{Ask, ClientFilter, ClientKind, CoreAnswer};
-use crate::mesh::part::ScriptClient;
 use crate::observe::Observatory;
 use crate::pubsub::{Subscriptions, Topic, Whereabouts};
 use crate::replication::{PeerFacts, SyncRequest};
-use crate::resp::request::{Args, Caller, OwnedArgs};
+use crate::resp::request::{Args, Caller, KeyHash, OwnedArgs};
 use crate::resp::{ErrorReply, Reply};
 use crate::script::CoreScripts;
 use crate::shard::{Shard, Shards};
@@ -318,6 +318,19 @@ pub struct Queued {
     pub command: &'static Registered,
     /// Its arguments.
     pub args: OwnedArgs,
+    /// The argument index and the hash of its first key, if routing has computed that.
+    pub key: Option<(usize, KeyHash)>,
+}
+
+impl Queued {
+    /// Its arguments as a request by `caller`.
+    pub fn args(&self, caller: Caller) -> Args<'_> {
+        let args = self.args.args(caller);
+        match self.key {
+            Some((index, key)) => args.with_key(index, key.hash, key.slot),
+            None => args,
+        }
+    }
 }
 
 /// CLIENT TRACKING.
@@ -542,6 +555,12 @@ impl Client {
             && self.multi.is_none()
             && self.reply_mode == ReplyMode::On
             && !(self.monitor | self.special)
+    }
+
+    /// Whether its requests can be admitted without waiting for the results of earlier ones.
+    #[inline]
+    pub fn may_batch(&self) -> bool {
+        self.authenticated && self.reply_mode == ReplyMode::On && !(self.monitor | self.special)
     }
 
     /// Whether another core could serve it as well: it has begun nothing that its core or the shards know of.

@@ -38,89 +38,69 @@ pub fn merge(how: Merge, parts: &[Vec<u8>], reply: &mut Reply<'_>) {
     }
 }
 
-/// The replies of one shard to its parts of several requests, one after the other.
-pub struct PartReplies {
-    bytes: Vec<u8>,
-    at: usize,
-    /// It has an error in place of the reply that is being read.
-    failed: bool,
-    /// The last request for which a reply was read.
-    of: usize,
-}
-
-impl PartReplies {
-    /// Replies that have not been read.
-    pub fn new(bytes: Vec<u8>) -> Self {
-        PartReplies {
-            bytes,
-            at: 0,
-            failed: false,
-            of: usize::MAX,
-        }
-    }
-
-    /// Takes the next line, with its end.
-    fn line(&mut self) -> &[u8] {
-        let rest = &self.bytes[self.at..];
-        let length = memchr::memchr(b'\n', rest).map_or(rest.len(), |end| end + 1);
-        self.at += length;
-        &rest[..length]
-    }
-
-    /// Takes the next string or null.
-    fn element(&mut self) -> &[u8] {
-        let from = self.at;
-        let line = self.line();
-        let length = match line {
-            [b'$', number @ .., b'\r', b'\n'] => parse_i64(number).filter(|length| *length >= 0),
-            _ => None,
-        };
-        self.at += length.map_or(0, |length| length as usize + 2);
-        &self.bytes[from..self.at]
-    }
-}
-
-/// Merges the parts' replies to request number `request`, which has several keys. `places` says for each key, in their order,
-/// which of the parts has it.
-pub fn merge_by_key(
+/// Merges the shards' replies to their shares of one request. `owners` has, for each key in order, the index of its shard in
+/// `shares`, which is scratch space and all `None` between calls. `reply_of` is called once for each of these shards.
+#[inline]
+pub fn merge_by_key<'a>(
     how: Merge,
-    request: usize,
-    parts: &mut [PartReplies],
-    places: impl ExactSizeIterator<Item = usize>,
+    owners: &[u16],
+    shares: &mut [Option<&'a [u8]>],
+    mut reply_of: impl FnMut(usize) -> &'a [u8],
     reply: &mut Reply<'_>,
 ) {
     let start = reply.written();
-    let mut sum = 0;
-    let mut error = None;
+    let (mut sum, mut error) = (0, None);
     if how == Merge::Interleave {
-        reply.array(places.len());
+        reply.array(owners.len());
     }
-    for place in places {
-        let part = &mut parts[place];
-        if part.of != request {
-            part.of = request;
-            let line = part.line();
-            let failed = line.first() == Some(&b'-');
-            if failed {
-                error.get_or_insert_with(|| line.to_vec());
-            } else if how == Merge::Sum {
-                sum += header(line).map_or(0, |(count, _)| count);
+    for owner in owners.iter().map(|owner| usize::from(*owner)) {
+        let rest = shares[owner].get_or_insert_with(|| {
+            let share = reply_of(owner);
+            if share.first() == Some(&b'-') {
+                error.get_or_insert(share);
             }
-            part.failed = failed;
+            let (number, length) = line_number(share);
+            sum += number;
+            &share[length..]
+        });
+        if how == Merge::Interleave && error.is_none() {
+            let length = match line_number(rest) {
+                (bytes @ 0.., line) if rest[0] == b'$' => line + bytes as usize + 2,
+                (_, line) => line,
+            };
+            reply.buffer().extend_from_slice(&rest[..length]);
+            *rest = &rest[length..];
         }
-        if how == Merge::Interleave && !part.failed {
-            reply.buffer().extend_from_slice(part.element());
-        }
+    }
+    for owner in owners {
+        shares[usize::from(*owner)] = None;
     }
     match (error, how) {
         (Some(error), _) => {
             reply.buffer().truncate(start);
-            reply.buffer().extend_from_slice(&error);
+            reply.buffer().extend_from_slice(error);
         }
         (None, Merge::Sum) => reply.integer(sum),
         (None, Merge::Ok) => reply.ok(),
         (None, Merge::Interleave | Merge::Concat) => {}
     }
+}
+
+/// The count in the first line of a handler's reply, or -1 if it has none, and the length of that line.
+#[inline]
+fn line_number(reply: &[u8]) -> (i64, usize) {
+    let (mut number, mut at) = (0, 1);
+    while reply[at].is_ascii_digit() {
+        number = number * 10 + i64::from(reply[at] - b'0');
+        at += 1;
+    }
+    if reply[at] == b'\r' {
+        return (number, at + 2);
+    }
+    (
+        -1,
+        memchr::memchr(b'\n', reply).map_or(reply.len(), |end| end + 1),
+    )
 }
 
 /// The number in a reply's first line, and where the rest begins.
@@ -142,22 +122,25 @@ mod tests {
 
     #[test]
     fn replies_to_several_keys_come_in_the_order_of_the_keys() {
-        let first = "*2\r\n$2\r\n\r\n\r\n$-1\r\n:1\r\n+OK\r\n";
-        let second = "*1\r\n$1\r\nb\r\n:2\r\n-ERR x\r\n";
-        let mut parts = [first, second].map(|part| PartReplies::new(part.into()));
-        let mut merged = |how, request, places: &[usize]| {
-            let mut out = b"before".to_vec();
+        let merged = |how, owners: &[u16], replies: [&str; 2]| {
+            let (mut out, mut shares) = (b"before".to_vec(), [None; 2]);
+            let reply_of = |owner: usize| replies[owner].as_bytes();
             let mut reply = Reply::new(&mut out, false);
-            let places = places.iter().copied();
-            merge_by_key(how, request, &mut parts, places, &mut reply);
+            merge_by_key(how, owners, &mut shares, reply_of, &mut reply);
+            assert_eq!(shares, [None; 2]);
             String::from_utf8(out.split_off(6)).unwrap()
         };
+        let strings = ["*3\r\n$2\r\n\r\n\r\n$-1\r\n_\r\n", "*1\r\n$0\r\n\r\n"];
         assert_eq!(
-            merged(Merge::Interleave, 0, &[0, 1, 0]),
-            "*3\r\n$2\r\n\r\n\r\n$1\r\nb\r\n$-1\r\n"
+            merged(Merge::Interleave, &[0, 1, 0, 0], strings),
+            "*4\r\n$2\r\n\r\n\r\n$0\r\n\r\n$-1\r\n_\r\n"
         );
-        assert_eq!(merged(Merge::Sum, 1, &[1, 1, 0]), ":3\r\n");
-        assert_eq!(merged(Merge::Ok, 2, &[0, 1]), "-ERR x\r\n");
+        assert_eq!(
+            merged(Merge::Sum, &[1, 1, 0], [":1\r\n", ":12\r\n"]),
+            ":13\r\n"
+        );
+        let failed = ["*1\r\n_\r\n", "-ERR x\r\n"];
+        assert_eq!(merged(Merge::Interleave, &[0, 1], failed), "-ERR x\r\n");
     }
 
     #[test]

@@ -141,6 +141,10 @@ bits! {
         /// Changes nodes.conf. Requests of this kind that are read together are answered together, and the file is saved
         /// once for all of them.
         SAVED_TOGETHER = 32, "";
+        /// A client command that changes nothing that other requests of a pipeline batch depend on, so it need not wait for them.
+        BATCHABLE = 33, "";
+        /// It can allocate far more memory than its request has bytes.
+        EXPANDS = 34, "";
         /// Meant for the server's own use and for tests (COMMAND DOCS: `syscmd`).
         SYSTEM = 23, "";
     }

@@ -244,6 +244,12 @@ impl CommandTable {
 }
 
 impl Registered {
+    /// Whether it has exactly one key, at `first_key`.
+    #[inline]
+    pub fn has_one_key(&self) -> bool {
+        matches!(self.spec.run, Run::Shard(_))
+    }
+
     /// The container itself, where it does something without a subcommand (COMMAND).
     pub fn bare(&'static self) -> Option<&'static Registered> {
         (!matches!(self.spec.run, Run::Container)).then_some(self)

@@ -6,7 +6,7 @@ use std::io::Write;
 use smallvec::SmallVec;
 
 use crate::config::{self, Config};
-use crate::mesh::part::Cause;
+use crate::mesh::fragment::Cause;
 use crate::observe::Observatory;
 use crate::observe::slowlog::{REDACTED, shortened};
 use crate::resp::request::Args;

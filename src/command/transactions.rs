@@ -13,6 +13,7 @@ pub(super) const COMMANDS: &[Command] = &[
         name: "MULTI",
         arity: Arity::Exactly(1),
         flags: Flags::NOSCRIPT
+            .and(Flags::BATCHABLE)
             .and(Flags::LOADING)
             .and(Flags::STALE)
             .and(Flags::FAST)
@@ -35,6 +36,7 @@ pub(super) const COMMANDS: &[Command] = &[
         name: "EXEC",
         arity: Arity::Exactly(1),
         flags: Flags::NOSCRIPT
+            .and(Flags::BATCHABLE)
             .and(Flags::LOADING)
             .and(Flags::STALE)
             .and(Flags::SKIP_SLOWLOG)

@@ -26,9 +26,9 @@ const COMMANDS_MIN: u64 = 400;
 /// move to the other CPU's caches.
 const WAIT_NS: f64 = 50_000.0;
 /// A core serves clients as long as it lacks less than this part of a CPU.
-const LACK_MAX: f64 = 0.5;
+const LACK_MAX: f64 = 0.6;
 /// A core begins to serve clients when it lacks at most this part of a CPU.
-const LACK_TO_BEGIN: f64 = 0.35;
+const LACK_TO_BEGIN: f64 = 0.45;
 /// It does so only when the process uses this much of a CPU for each core that serves clients now: fewer cores disturb each other
 /// less.
 const NEED_MIN: f64 = 0.7;
@@ -50,7 +50,7 @@ struct Look {
 /// CPU time of some CPUs, in the unit in which the kernel counts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct CpuTimes {
-    /// Work of any process, and time that the hypervisor gave to others.
+    /// Work of any process. Steal time is not included: it hits every CPU, so moving clients does not avoid it.
     busy: u64,
     /// All time.
     total: u64,
@@ -194,8 +194,8 @@ fn cpu_times(text: &str, cpus: &[usize]) -> CpuTimes {
         for (field, word) in fields.iter_mut().zip(words) {
             *field = word.parse::<u64>().unwrap_or(0);
         }
-        let [user, nice, system, .., steal] = fields;
-        times.busy += user + nice + system + steal;
+        let [user, nice, system, ..] = fields;
+        times.busy += user + nice + system;
         times.total += fields.iter().sum::<u64>();
     }
     times
@@ -265,7 +265,7 @@ mod tests {
         assert_eq!(serving(2, 2, 1.0), 1, "a load generator takes a CPU");
         assert_eq!(serving(1, 2, 1.0), 1);
         assert_eq!(serving(1, 2, 1.9), 2, "it has ended");
-        assert_eq!((serving(2, 2, 1.6), serving(1, 2, 1.6)), (2, 1), "stays");
+        assert_eq!((serving(2, 2, 1.5), serving(1, 2, 1.5)), (2, 1), "stays");
         assert_eq!(serving(16, 16, 2.0), 2, "more shards than CPUs");
         assert_eq!(serving(4, 4, -0.3), 1);
     }
@@ -299,7 +299,7 @@ mod tests {
     fn only_the_cpus_of_the_server_count() {
         let text = "cpu  9 9 9 9 9 9 9 9 0 0\ncpu0 10 1 5 70 3 4 6 1 0 0\ncpu1 1 1 1 1 1 1 1 1 0 0\nintr 5\n";
         let times = cpu_times(text, &[0]);
-        assert_eq!((times.busy, times.total), (17, 100));
+        assert_eq!((times.busy, times.total), (16, 100));
         assert_eq!(cpu_times("", &[0]), CpuTimes::default());
     }
 

@@ -30,6 +30,9 @@ pub const TIME_MARK: &[u8] = b"#TS:";
 const MULTI: &[u8] = b"*1\r\n$5\r\nMULTI\r\n";
 const EXEC: &[u8] = b"*1\r\n$4\r\nEXEC\r\n";
 
+/// A count of commands that gets a unit framed with MULTI and EXEC.
+const EMPTY_TRANSACTION: usize = 2;
+
 /// Bytes that a stream keeps allocated while it is empty.
 const KEEP_BYTES: usize = 64 * 1024;
 
@@ -319,6 +322,27 @@ impl Effects {
         }
     }
 
+    /// Ends the unit of a fragment. The other shards' logs name this part of `step` without knowing whether it changed anything,
+    /// so an empty one is recorded as an empty transaction.
+    pub fn end_fragment(&mut self, step: Step<'_>) {
+        if self.wanted && !self.has_part() {
+            self.unit_commands = EMPTY_TRANSACTION;
+        }
+        self.end_unit(Some(step));
+    }
+
+    /// Appends an empty part of a step to the log, between units. Recovery keeps what follows it only if the logs of all `shards`
+    /// reach their part, which orders later writes after the earlier ones on all of them.
+    pub fn fence(&mut self, number: u64, shards: &[u16]) {
+        assert!(!self.in_unit, "a fence stands between units");
+        self.append_log_only(|bytes| {
+            annotate_part(bytes, number, shards);
+            bytes.extend_from_slice(MULTI);
+            bytes.extend_from_slice(EXEC);
+        });
+        self.has_step = true;
+    }
+
     /// Drops the current unit, whose changes have been undone. `changes` is the number of changes before it.
     pub fn take_back_unit(&mut self, changes: u64) {
         (self.changes, self.before) = (changes, changes);
@@ -486,11 +510,17 @@ impl Effects {
 
     /// Appends an annotation line, between units.
     pub fn annotate(&mut self, mark: &[u8], number: u64) {
+        self.append_log_only(|bytes| {
+            bytes.extend_from_slice(mark);
+            bytes.extend_from_slice(&format_i64(number as i64));
+            bytes.extend_from_slice(b"\r\n");
+        });
+    }
+
+    fn append_log_only(&mut self, write: impl FnOnce(&mut Vec<u8>)) {
         self.close_unit(None);
         let at = self.bytes.len();
-        self.bytes.extend_from_slice(mark);
-        self.bytes.extend_from_slice(&format_i64(number as i64));
-        self.bytes.extend_from_slice(b"\r\n");
+        write(&mut self.bytes);
         self.unit_from = self.bytes.len();
         if self.streamed {
             let length = self.bytes.len() - at;

@@ -270,7 +270,7 @@ impl Core {
             CoreAsk::Clients(ClientsAsk::List(filter)) => {
                 self.limit_clients();
                 let mut lines = Vec::new();
-                for connection in self.connections.iter().filter(|one| !one.closed) {
+                for connection in self.connections.iter().filter(|one| !one.state.is_closed()) {
                     let mut facts = connection.facts(self.index);
                     // The request that asks has left its input buffer; Redis counts it while it runs.
                     if let Some(Pending::Answers { request, .. }) =
@@ -295,7 +295,9 @@ impl Core {
                 let places: Vec<Place> = self
                     .connections
                     .iter()
-                    .filter(|connection| !connection.closed && connection.client.fits(&filter))
+                    .filter(|connection| {
+                        !connection.state.is_closed() && connection.client.fits(&filter)
+                    })
                     .map(|connection| connection.place)
                     .collect();
                 for &place in &places {
@@ -314,7 +316,7 @@ impl Core {
             }
             CoreAsk::FindClient(id) => {
                 let known = self.connections.iter_mut();
-                let mut living = known.filter(|connection| !connection.closed);
+                let mut living = known.filter(|connection| !connection.state.is_closed());
                 match living.find(|connection| connection.client.id == id) {
                     Some(found) => {
                         found.client.is_known = true;

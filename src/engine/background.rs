@@ -1,7 +1,9 @@
 //! What a core does between requests: expiry, freeing, time-outs, limits. All of it in small steps.
 
 use crate::base::clock::ticks;
+use crate::config::BufferLimits;
 use crate::mesh::message::ClientKind;
+use crate::net::Connection;
 use crate::observe::CoreCounters;
 use crate::pubsub::Topic;
 use crate::shard::{FORGET_STEP, Shard};
@@ -181,7 +183,6 @@ impl Core {
             self.end_pause();
         }
         if let Some(shard) = &mut self.shard {
-            shard.held_keys.forget_ended(); // a large one would keep its memory until the next request
             shard.blocked.signal_due(self.clock.unix_ms());
             let bytes = shard.weigh();
             self.observatory.core(self.index).key_bytes.set(bytes);
@@ -243,13 +244,16 @@ impl Core {
             if timeout > 0
                 && idle > timeout
                 && !connection.client.monitor
-                && !connection.waiting
+                && !connection.state.is_waiting()
                 && connection.client.kind() == ClientKind::Normal
             {
                 log::debug!("Closing idle client {}", connection.client.peer);
                 self.shut_down(&mut connection);
             }
-            if connection.at_end && idle > FAREWELL_MS && connection.output.is_sending() {
+            if connection.state.is_half_closed()
+                && idle > FAREWELL_MS
+                && connection.output.is_sending()
+            {
                 self.shut_down(&mut connection);
             }
             self.limit_output(&mut connection);
@@ -262,17 +266,22 @@ impl Core {
         }
     }
 
-    /// Closes a client whose unsent output exceeds `client-output-buffer-limit`.
-    pub(super) fn limit_output(&mut self, connection: &mut crate::net::Connection) {
+    /// The `client-output-buffer-limit` of a client.
+    pub(super) fn output_limits(&self, connection: &Connection) -> BufferLimits {
         let class = match connection.client.kind() {
             ClientKind::Normal => 0,
             ClientKind::Replica | ClientKind::Primary => 1,
             ClientKind::PubSub => 2,
         };
+        self.config.client_output_buffer_limit[class]
+    }
+
+    /// Closes a client whose unsent output exceeds `client-output-buffer-limit`.
+    pub(super) fn limit_output(&mut self, connection: &mut Connection) {
         if connection.client.primary {
             return; // it gets no replies, so its output stays small
         }
-        let limits = self.config.client_output_buffer_limit[class];
+        let limits = self.output_limits(connection);
         let owed = connection.output.owed() as u64;
         let hard = limits.hard_bytes > 0 && owed >= limits.hard_bytes;
         let soft = limits.soft_bytes > 0 && owed >= limits.soft_bytes;
@@ -283,7 +292,14 @@ impl Core {
         }
         let soft_for = self.clock.steady_ms() - connection.over_soft_since_ms;
         let too_long = soft && soft_for > limits.soft_seconds as i64 * 1000;
-        if (hard || too_long) && !connection.closed {
+        if hard || too_long {
+            self.close_for_output(connection, owed);
+        }
+    }
+
+    /// Closes a client because it has `owed` bytes of unsent output.
+    pub(super) fn close_for_output(&mut self, connection: &mut Connection, owed: u64) {
+        if !connection.state.is_closed() {
             log::warn!(
                 "Client {} ({}) closed for overcoming of output buffer limits: {owed} bytes are unread",
                 connection.client.id,

@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 
 use crate::mesh::Place;
-use crate::net::{Connection, Output, Sent, Wave};
+use crate::net::{Connection, Output, Sent};
 use crate::ring::Completion;
 
 use super::core::{Core, SPARE_MAX};
@@ -26,7 +26,6 @@ pub(super) struct Connections {
     /// More work follows as soon as a send that was queued in this turn has ended.
     follow_up: bool,
     spare_buffers: Vec<Vec<u8>>,
-    spare_waves: Vec<Box<Wave>>,
 }
 
 impl Connections {
@@ -131,7 +130,7 @@ impl Connections {
             if !change(&mut connection.output) {
                 continue;
             }
-            if connection.output.has_more() && !connection.dirty && !connection.closed {
+            if connection.output.has_more() && !connection.dirty && !connection.state.is_closed() {
                 connection.dirty = true;
                 self.dirty.push(connection.place);
             }
@@ -148,6 +147,14 @@ impl Connections {
         self.ready.push_back(index);
     }
 
+    /// Queues a connection for the execution of its kept input, unless it waits for something else.
+    pub(super) fn queue(&mut self, connection: &mut Connection) {
+        if !connection.has_work() && connection.state.is_open() && connection.pending_input() > 0 {
+            connection.ready = true;
+            self.ready.push_back(connection.place.index);
+        }
+    }
+
     /// Makes the core poll its ring again at once, since more work follows a send that it has queued.
     pub(super) fn follow_up(&mut self, follows: bool) {
         self.follow_up |= follows;
@@ -161,11 +168,6 @@ impl Connections {
     /// Empty buffers for reuse.
     pub(super) fn spare_buffers(&mut self) -> &mut Vec<Vec<u8>> {
         &mut self.spare_buffers
-    }
-
-    /// An empty wave.
-    pub(super) fn spare_wave(&mut self) -> Box<Wave> {
-        self.spare_waves.pop().unwrap_or_default()
     }
 }
 
@@ -182,6 +184,7 @@ impl Core {
 
     /// Puts a connection back after work on it; frees it when it has ended.
     pub(super) fn put_back(&mut self, mut connection: Box<Connection>) {
+        self.pushing.write_postponed(&mut connection);
         if self.telling.is_noted() {
             self.hold_for_noted(&mut connection);
         }
@@ -194,21 +197,25 @@ impl Core {
         if connection.output.blocks() > 0 {
             self.limit_output(&mut connection);
         }
-        if connection.at_end && connection.blocked.is_some() {
+        if connection.state.is_half_closed() && connection.blocked.is_some() {
             self.shut_down(&mut connection); // the client cannot be served any more
         }
-        if connection.at_end && !connection.has_work() {
-            connection.ending = true; // everything before the end of the input has been executed
+        if connection.state.is_half_closed() && !connection.has_work() {
+            connection.state.close_after_replies(); // everything before the end of the input has been executed
         }
         // A client that kills itself gets its reply first.
-        let answer_due = connection.client.closing && connection.waiting;
-        if connection.ending && !connection.closed && !answer_due && connection.output.is_done() {
+        let answer_due = connection.client.closing && connection.state.is_waiting();
+        if !connection.state.is_open()
+            && !connection.state.is_closed()
+            && !answer_due
+            && connection.output.is_done()
+        {
             self.shut_down(&mut connection);
         }
-        if connection.closed
+        if connection.state.is_closed()
             && !connection.receiving
             && !connection.output.is_sending()
-            && !connection.waiting
+            && !connection.state.is_waiting()
         {
             self.free(connection);
             return;
@@ -224,7 +231,7 @@ impl Core {
         } else {
             connection.output.can_send()
         };
-        if sends && !connection.dirty && !connection.closed {
+        if sends && !connection.dirty && !connection.state.is_closed() {
             connection.dirty = true;
             self.connections.dirty.push(connection.place);
         }
@@ -233,15 +240,11 @@ impl Core {
 
     /// Adds a connection to those whose kept input is executed next.
     pub(super) fn make_ready(&mut self, connection: &mut Connection) {
-        if !connection.ready
-            && !connection.waiting
-            && !connection.held.is_any()
-            && !connection.ending
-            && connection.pending_input() > 0
-        {
-            connection.ready = true;
-            self.connections.ready.push_back(connection.place.index);
-        }
+        (connection.barrier, connection.needs_shard) = (self.links.barrier(), false);
+        self.connections.queue(connection);
+        // Without its shard a core sleeps although connections are queued, but this one may not need the shard.
+        self.connections
+            .follow_up(connection.ready && self.shard.is_none());
     }
 
     pub(super) fn on_receive(&mut self, mut completion: Completion) {
@@ -256,7 +259,7 @@ impl Core {
                 self.counters().bytes_in.add(bytes.len() as u64);
                 self.counters().reads.add(1);
                 connection.bytes_in += bytes.len() as u64;
-                if !connection.ending && !connection.closed {
+                if connection.state.is_open() {
                     connection.client.active_ms = self.clock.steady_ms();
                     match connection.tls {
                         None => self.on_bytes(&mut connection, bytes),
@@ -270,12 +273,11 @@ impl Core {
                     libc::ECANCELED => {} // reading was stopped; it starts again below, or when the wait is over
                     0 => {
                         // The client sends no more, but may still read: `printf ... | nc` does.
-                        connection.at_end = true;
+                        connection.state.half_close();
                         connection.client.active_ms = self.clock.steady_ms();
                     }
                     _ => {
                         // The connection has failed, so unsent replies are dropped.
-                        connection.ending = true;
                         connection.output.clear();
                         self.shut_down(&mut connection);
                     }
@@ -302,18 +304,17 @@ impl Core {
         let before = block.len() - connection.output.in_flight();
         self.counters().bytes_out.add(sent as u64);
         connection.bytes_out += sent as u64;
-        if connection.at_end && sent > 0 {
+        if connection.state.is_half_closed() && sent > 0 {
             connection.client.active_ms = self.clock.steady_ms();
         }
         let retry = completion.result == -libc::EAGAIN || completion.result == -libc::EINTR;
         if completion.result <= 0 && !retry {
             connection.output.sent(0);
             connection.output.clear();
-            connection.ending = true;
             self.shut_down(&mut connection);
         } else if before + sent < block.len() {
             connection.output.sent(block.len() - before - sent);
-            if connection.closed {
+            if connection.state.is_closed() {
                 connection.output.sent(0);
             } else {
                 self.ring
@@ -347,15 +348,20 @@ impl Core {
                 }
                 continue;
             };
-            connection.dirty = false;
-            if connection.output.can_send() && !connection.closed {
+            // Output that was written after this round's gate has to pass the next one.
+            connection.dirty = connection.has_ungated_output();
+            if connection.dirty {
+                self.connections.dirty.push(place);
+                self.connections.follow_up = true;
+            }
+            if connection.output.can_send() && !connection.state.is_closed() {
                 let spare = &mut self.connections.spare_buffers;
                 let mut block = connection.output.take(|| spare.pop().unwrap_or_default());
                 if let Some(channel) = &mut connection.tls {
                     channel.seal(&mut block);
                     connection.output.sent(block.len());
                 }
-                let rests = !connection.waiting && connection.wave.is_none();
+                let rests = !connection.state.is_waiting() && connection.batch.is_none();
                 connection.sent = Sent {
                     stamp,
                     commands: if rests { connection.commands } else { 0 },
@@ -363,8 +369,9 @@ impl Core {
                 self.observatory.core(self.index).writes.add(1);
                 self.ring
                     .send(connection.fd, connection.place.token(), block, 0, false);
-                self.connections.follow_up |=
-                    connection.ending || connection.at_end || connection.output.has_more();
+                self.connections.follow_up |= !connection.state.is_open()
+                    || connection.state.is_half_closed()
+                    || connection.output.has_more();
                 if let Some(empty) = connection.output.release()
                     && self.connections.spare_buffers.len() < SPARE_MAX
                 {
@@ -381,6 +388,7 @@ impl Core {
     pub(super) fn run_ready(&mut self) {
         for _ in 0..self.connections.ready.len() {
             self.run_first_ready();
+            self.between_inputs();
         }
     }
 
@@ -393,7 +401,7 @@ impl Core {
             return;
         };
         connection.ready = false;
-        if !connection.waiting && !connection.held.is_any() {
+        if !connection.state.is_waiting() && !connection.held.is_any() {
             self.run_buffered(&mut connection);
         }
         self.put_back(connection);
@@ -402,7 +410,7 @@ impl Core {
     /// Executes the buffered input of a connection that has waited. One that was closed meanwhile has lost the input that its
     /// parser state refers to, and runs nothing.
     pub(super) fn run_buffered(&mut self, connection: &mut Connection) {
-        if connection.ending {
+        if !connection.state.is_open() {
             return;
         }
         match connection.client.primary {
@@ -413,11 +421,9 @@ impl Core {
 
     /// Ends a connection: no more input or output. It is freed when the ring has finished its operations.
     pub(super) fn shut_down(&mut self, connection: &mut Connection) {
-        if connection.closed {
+        if !connection.state.close() {
             return;
         }
-        connection.closed = true;
-        connection.ending = true;
         Core::say_farewell(connection);
         connection.output.clear();
         connection.input = Vec::new();
@@ -447,7 +453,11 @@ impl Core {
         self.forget_tracking(connection);
     }
 
-    fn free(&mut self, connection: Box<Connection>) {
+    fn free(&mut self, mut connection: Box<Connection>) {
+        // A request that was waiting for shards when the connection closed may have registered more.
+        self.forget_watches(&mut connection);
+        self.forget_subscriptions(&mut connection);
+        self.forget_tracking(&mut connection);
         crate::base::sys::close(connection.fd);
         self.vacate(connection.place);
         if connection.client.monitor {
@@ -464,13 +474,5 @@ impl Core {
     pub(super) fn vacate(&mut self, place: Place) {
         self.transactions.end_wait(place.index);
         self.connections.free_place(place);
-    }
-
-    /// Keeps a wave for reuse.
-    pub(super) fn reuse_wave(&mut self, mut wave: Box<Wave>) {
-        if self.connections.spare_waves.len() < SPARE_MAX {
-            wave.rest();
-            self.connections.spare_waves.push(wave);
-        }
     }
 }

@@ -14,7 +14,7 @@ use crate::command::admit::Gates;
 use crate::command::table::{CommandTable, commands};
 use crate::config::Config;
 use crate::mesh::message::Role;
-use crate::mesh::{Batch, CoreLink, Links, Place, Receiver, Sender};
+use crate::mesh::{CoreLink, Envelope, Links, Place, Receiver, Sender};
 use crate::observe::{CoreCounters, Observatory};
 use crate::ring::{Completion, Operation, Ring};
 use crate::shard::Shard;
@@ -41,7 +41,6 @@ use super::persistence::snapshot::Saving;
 use super::questions::Questions;
 use super::replication::apply::Following;
 use super::replication::cuts::StreamCuts;
-use super::request::away::Absence;
 use super::request::exchange::Exchange;
 use super::request::input::Reading;
 use super::request::long_reply::LongReplies;
@@ -62,7 +61,7 @@ pub(super) const TICK_MS: i64 = 100;
 pub(super) const IDLE_TICK_MS: i64 = 1000;
 /// Time without progress after which a client is closed that has ended its side and does not read its replies.
 pub(super) const FAREWELL_MS: i64 = 10_000;
-/// Spare buffers, parts and waves kept for reuse.
+/// Spare buffers kept for reuse.
 pub(super) const SPARE_MAX: usize = 256;
 
 /// What a core is built from.
@@ -74,9 +73,9 @@ pub struct CoreParts {
     /// Its links to the other cores.
     pub links: Arc<SharedLinks>,
     /// Queues to the other shards' cores (`None` for itself).
-    pub senders: Vec<Option<Sender<Batch>>>,
+    pub senders: Vec<Option<Sender<Envelope>>>,
     /// Queues from the other shards' cores (`None` for itself).
-    pub receivers: Vec<Option<Receiver<Batch>>>,
+    pub receivers: Vec<Option<Receiver<Envelope>>>,
     /// Counters.
     pub observatory: Arc<Observatory>,
     /// The configuration.
@@ -110,7 +109,6 @@ pub struct Core {
     pub(super) shard: Option<Box<Shard>>,
     pub(super) links: Arc<SharedLinks>,
     pub(super) exchange: Exchange,
-    pub(super) absence: Absence,
     pub(super) observatory: Arc<Observatory>,
     pub(super) config: Arc<Config>,
     pub(super) users: Arc<Users>,
@@ -165,8 +163,7 @@ impl Core {
             shard: Some(parts.shard),
             links: parts.links,
             exchange: Exchange::new(parts.senders, parts.receivers),
-            absence: Absence::default(),
-            scripting: Scripting::new(parts.observatory.scripts.clone()),
+            scripting: Scripting::new(parts.observatory.scripts.clone(), shards),
             observatory: parts.observatory,
             config: parts.config,
             users: parts.users,
@@ -253,18 +250,45 @@ impl Core {
         if self.has_mail() {
             self.take_mail();
         }
+        if self.shards > 1 {
+            self.exchange.last_ticks = self.clock.begun();
+            // Others wait for this work, while new input keeps only this core busy.
+            self.serve_queue(false);
+            self.receive_fragments();
+            self.run_inbound();
+        }
         self.take_completions();
         if self.shards > 1 {
             if self.shard.is_some() && self.link().has_scheduled() {
                 // Run the requests that waited for the shard before lending it again. Otherwise back-to-back transactions would
                 // starve them.
-                self.take_batches();
                 self.run_ready();
             }
-            self.take_scheduled();
-            self.take_batches();
-            self.take_complete();
+            self.take_from_cores();
         }
+    }
+
+    /// Runs the work that other cores have sent, and takes back this core's own.
+    fn take_from_cores(&mut self) {
+        self.receive_fragments();
+        self.serve_queue(false);
+        self.run_inbound();
+        self.take_scheduled();
+        self.take_complete();
+        self.finish_committed();
+    }
+
+    /// Sends, receives and runs work of other cores in the middle of a turn.
+    pub(super) fn exchange_now(&mut self) {
+        self.schedule();
+        self.take_from_cores();
+        self.log_changes();
+        self.flush_outgoing();
+        self.send_settled_mails();
+        self.answer_served();
+        self.flush_pushes();
+        self.send_replies();
+        self.ring.submit();
     }
 
     /// Runs what is due: time-outs, requests that have waited, background work, and the next transactions.
@@ -278,6 +302,8 @@ impl Core {
         if self.shards > 1 {
             self.return_kept_shards();
             self.schedule();
+            self.run_inbound(); // fragments for this core's own shard
+            self.finish_committed();
             self.send_settled_mails();
         } else if self.transactions.all().next().is_some() {
             self.run_put_off();
@@ -290,6 +316,7 @@ impl Core {
         self.flush_pushes();
         self.answer_served();
         self.settle_own();
+        self.end_round();
         if self.has_held_back() {
             self.flush_pushes();
             self.hold_back();
@@ -348,7 +375,7 @@ impl Core {
         }
     }
 
-    /// Handles the ring's completions in order. A long script calls this reentrantly; completions for the script's own
+    /// Handles the ring's completions in order. A script over its time limit calls this reentrantly; completions for the script's own
     /// connection then stay at the front of the queue.
     pub(super) fn take_completions(&mut self) {
         let mut fresh = std::mem::take(&mut self.completions.fresh);
@@ -365,11 +392,15 @@ impl Core {
                 break;
             };
             if self.scripting.runs() && self.is_away(&completion) {
+                self.limit_postponed(&completion, postponed.len());
                 postponed.push(completion);
                 continue;
             }
             match completion.operation {
-                Operation::Receive => self.on_receive(completion),
+                Operation::Receive => {
+                    self.on_receive(completion);
+                    self.between_inputs();
+                }
                 Operation::Send => self.on_sent(&completion),
                 Operation::Readable => self.on_readable(&completion),
                 Operation::Sync => self.on_synced(&completion),
@@ -378,6 +409,17 @@ impl Core {
         }
         for completion in postponed.into_iter().rev() {
             self.completions.queue.push_front(completion);
+        }
+    }
+
+    /// Stops reading from the connection whose script is running, once `count` of its completions wait.
+    #[cold]
+    fn limit_postponed(&mut self, completion: &Completion, count: usize) {
+        const POSTPONED_MAX: usize = 16;
+        if count == POSTPONED_MAX
+            && let Some(fd) = self.scripting.client_socket()
+        {
+            self.ring.cancel_receive(fd, completion.token);
         }
     }
 

@@ -7,6 +7,7 @@
 //! messages, permissions), `memory/` (expiry, eviction), `persistence/`, `replication/` and `cluster/`.
 //!
 //! - `clock.rs`: the time as a core knows it
+//! - `simulation.rs`: the deterministic simulator, compiled for tests only
 
 mod answers;
 mod background;
@@ -20,6 +21,8 @@ mod persistence;
 mod questions;
 mod replication;
 mod request;
+#[cfg(test)]
+mod simulation;
 mod sleep;
 mod transaction;
 

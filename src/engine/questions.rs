@@ -9,7 +9,7 @@ use crate::command::table::Registered;
 use crate::mesh::Place;
 use crate::mesh::control_message::{ControlAsk, ControlMessage, FailoverOrder};
 use crate::mesh::message::{Ask, CoreAnswer, CoreAsk, CoreMessage};
-use crate::net::Connection;
+use crate::net::{Awaited, Connection};
 use crate::resp::Reply;
 use crate::resp::request::{Args, OwnedArgs};
 
@@ -64,7 +64,7 @@ impl Core {
             }
             _ => None,
         };
-        connection.waiting = true;
+        connection.state.wait_for(Awaited::Task);
         let place = connection.place;
         // A client that waits for the server to stop counts as blocked, as in Redis.
         let blocks = matches!(ask, Ask::Control(ControlAsk::Shutdown { .. }));
@@ -118,7 +118,7 @@ impl Core {
         ask: ControlAsk,
         requests: Vec<Asked>,
     ) {
-        connection.waiting = true;
+        connection.state.wait_for(Awaited::Task);
         let pending = Pending::Each(requests, self.clock.last());
         self.transactions.wait(connection.place.index, pending);
         self.settle_own();
@@ -146,7 +146,7 @@ impl Core {
                 reply.buffer().extend_from_slice(&out)
             });
         }
-        connection.waiting = false;
+        connection.state.end_wait(Awaited::Task);
         self.resume(&mut connection);
         self.put_back(connection);
     }
@@ -214,7 +214,7 @@ impl Core {
         };
         // Several Sentinels send the same transaction at once. As in Redis, the first one kills the other senders,
         // whose commands are skipped.
-        exec.started |= connection.closed && matches!(answer, CoreAnswer::Count(1..));
+        exec.started |= connection.state.is_closed() && matches!(answer, CoreAnswer::Count(1..));
         if exec.started {
             self.await_barriers(&mut connection, exec);
         } else if let Some(held) = self.run_exec(&mut connection, exec) {
@@ -289,12 +289,12 @@ impl Core {
                 }
             }
             None => {
-                connection.waiting = false;
+                connection.state.end_wait(Awaited::Task);
                 self.write_reply(&mut connection, |reply| {
                     reply.buffer().extend_from_slice(&out)
                 });
                 self.await_confirmation(&mut connection);
-                if !connection.waiting {
+                if !connection.state.is_waiting() {
                     self.resume(&mut connection);
                 }
             }

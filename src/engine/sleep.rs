@@ -12,8 +12,7 @@ use crate::shard::Shard;
 
 use crate::engine::core::{Core, TICK_MS};
 
-/// How long a core sleeps while its clients wait for another core to free memory or read its messages, or until its shard has
-/// been away for so long that requests for other shards go on.
+/// How long a core sleeps while its clients wait for another core to free memory or read its messages.
 const NAP: Duration = Duration::from_millis(1);
 /// Longest sleep of a core with nothing to do.
 const SLEEP_MAX: Duration = Duration::from_millis(1000);
@@ -23,7 +22,7 @@ impl Core {
     pub(super) fn submit_and_collect(&mut self) {
         // Requests that wait for a lent shard do not keep the core awake: the shard's return wakes it.
         let busy = self.connections.take_follow_up()
-            || (self.exchange.is_stalled() && self.shard.is_some())
+            || (self.exchange.has_inbound() && self.shard.is_some() && !self.pushing.is_choked())
             || self.blocked.holds_shard()
             || (self.connections.ready() > 0
                 && (self.shard.is_some() || self.gates.busy)
@@ -33,11 +32,12 @@ impl Core {
             // The only shard may be lent for long, to a thread that reads files; its return wakes this core.
             || (self.transactions.has_new() && (self.shards > 1 || self.shard.is_some()))
             // This core may have been the last to arrive, after it looked for complete ones.
-            || self.transactions.has_complete()
+            || self.transactions.has_complete(&self.links.commits)
             || self.exchange.has_outgoing()
             || self.completions.has_queued()
             || self.mail.has_postponed()
-            || self.ring.has_completions();
+            || self.ring.has_completions()
+            || self.awaited_commit().is_some_and(|it| self.links.commits.includes_or_watch(it, self.index));
         if busy {
             self.ring.turn(None);
             self.begin_turn();
@@ -73,6 +73,16 @@ impl Core {
         self.begin_turn();
     }
 
+    /// The oldest transaction for whose commit a reply waits.
+    fn awaited_commit(&self) -> Option<u64> {
+        let awaited = [
+            self.exchange.awaited_commit(),
+            self.durable.awaited_commit(),
+            self.transactions.awaited_commit(),
+        ];
+        awaited.into_iter().flatten().min()
+    }
+
     /// How long the core may sleep if no event comes: until the first blocked client times out, or until the next tick.
     fn sleep_limit(&mut self) -> Duration {
         if self.cron.next_ms() - self.clock.steady_ms() > TICK_MS && !self.is_idle() {
@@ -86,11 +96,7 @@ impl Core {
             Duration::from_millis((until - self.clock.steady_ms()).max(0) as u64).min(SLEEP_MAX);
         // commands that need no data run, and the others are refused
         let refuses = self.gates.loading && self.connections.ready() > 0;
-        let goes_on = self.shard.is_none()
-            && self.shards > 1
-            && (self.connections.ready() > 0 || self.exchange.has_incoming())
-            && !self.lacks_shard_for_long();
-        let naps = refuses || goes_on || self.memory.has_waiting() || self.pushing.is_choked();
+        let naps = refuses || self.memory.has_waiting() || self.pushing.is_choked();
         let limit = match naps {
             true => limit.min(NAP),
             false => limit,
@@ -107,8 +113,8 @@ impl Core {
         if let Some(shard) = &mut shard {
             shard.core_rests = self.cron.next_ms() - self.clock.steady_ms() > TICK_MS;
         }
-        let stalled = self.exchange.is_stalled() || self.connections.ready() > 0;
-        let may_take_part = !self.transactions.waits_for_keys();
+        let stalled =
+            self.exchange.has_inbound() || self.connections.ready() > 0 || self.mail.has_deferred();
         let keeps_shard = !self.config.borrow && shard.is_some();
         let exchange = &mut self.exchange;
         let quiet =
@@ -117,15 +123,10 @@ impl Core {
                 &mut shard,
                 self.config.borrow,
                 |waiting| match waiting {
-                    // Replies behind requests wait until those have run, which takes the shard.
-                    Waiting::ForCore => link.has_mail() || exchange.has_replies(),
+                    Waiting::ForCore => link.has_mail() || exchange.has_incoming(),
                     // Another core that has the shard looks at the queue when it returns the shard.
                     Waiting::ForShard => {
-                        stalled
-                            || may_take_part
-                                && link.has_scheduled()
-                                && (keeps_shard || link.berth.is_filled())
-                            || exchange.has_incoming()
+                        stalled || link.has_scheduled() && (keeps_shard || link.berth.is_filled())
                     }
                 },
             );
@@ -147,7 +148,6 @@ impl Core {
 
     /// The core has its shard again: applies what has changed while it was lent.
     pub(super) fn on_shard_returned(&mut self, mut shard: Box<Shard>) {
-        self.absence.end();
         self.connections.follow_up(self.mail.has_deferred());
         if let Some(away) = self.transactions.end_lending() {
             let away_ns = self.observatory.scale.ns(away);
@@ -192,7 +192,6 @@ impl Core {
         if self.shard.is_none() {
             self.take_back_lent_shard();
             self.reclaim_shard();
-            self.note_absence();
         }
         let now = self.moment();
         if let Some(shard) = &mut self.shard {

@@ -11,9 +11,9 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
 use super::ring::{Receiver, Sender, channel};
+use super::sync::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use crate::effect::{Block, Effects};
 
 /// Most blocks in the ring; a turn makes one.

@@ -1,16 +1,30 @@
 //! Every core as seen by the others: its berth, its inbox, whether it sleeps and how to wake it.
 
 use std::collections::VecDeque;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering, fence};
-use std::sync::{Mutex, OnceLock, PoisonError};
+use std::sync::{Mutex, OnceLock};
 
 use crate::ring::WakeHandle;
 
 use super::berth::Berth;
+use super::commits::Commits;
 use super::control_message::ControlMessage;
 use super::flow::Stamps;
 use super::message::CoreMessage;
+use super::ring::{Receiver, Sender, channel};
 use super::sleep::Sleep;
+use super::sync::{AtomicBool, AtomicU64, AtomicUsize, Ordering, fence, lock};
+
+/// What the queues of the shards hold.
+pub trait Sequenced: Clone {
+    /// The shards in whose queues it stands.
+    fn participants(&self) -> &[u16];
+
+    /// Whether each participant runs its part without waiting for the others.
+    fn is_split(&self) -> bool;
+
+    /// Called once, in the global order and before any participant sees it, with its sequence number and the barrier before it.
+    fn on_sequenced(&self, sequence: u64, barrier: u64, commits: &Commits);
+}
 
 /// One core as seen by the others. `S` is what its berth holds, `T` what is scheduled on it, `M` what it gets as mail.
 #[repr(align(128))]
@@ -24,8 +38,9 @@ pub struct CoreLink<S, T, M = CoreMessage> {
     inbox: Mutex<VecDeque<M>>,
     has_mail: AtomicBool,
     /// Transactions on this core's shard, in the one order that all cores share.
-    scheduled: Mutex<VecDeque<T>>,
-    scheduled_len: AtomicUsize,
+    scheduled: Mutex<VecDeque<(u64, T)>>,
+    /// The sequence number of the first one; `u64::MAX` if there is none.
+    first_sequence: AtomicU64,
     /// Bytes in its inbox that are messages to its clients.
     pub push_backlog: AtomicUsize,
     /// Number of its connections, for the thread that assigns new ones.
@@ -45,7 +60,7 @@ impl<S, T, M> CoreLink<S, T, M> {
             inbox: Mutex::new(VecDeque::new()),
             has_mail: AtomicBool::new(false),
             scheduled: Mutex::new(VecDeque::new()),
-            scheduled_len: AtomicUsize::new(0),
+            first_sequence: AtomicU64::new(u64::MAX),
             push_backlog: AtomicUsize::new(0),
             connections: AtomicUsize::new(0),
             departures: AtomicUsize::new(0),
@@ -93,7 +108,13 @@ impl<S, T, M> CoreLink<S, T, M> {
     /// Whether transactions wait for this core's shard.
     #[inline]
     pub fn has_scheduled(&self) -> bool {
-        self.scheduled_len.load(Ordering::SeqCst) > 0
+        self.first_sequence.load(Ordering::SeqCst) != u64::MAX
+    }
+
+    /// Whether all transactions up to `barrier` have left the queue.
+    #[inline]
+    pub fn has_passed(&self, barrier: u64) -> bool {
+        self.first_sequence.load(Ordering::SeqCst) > barrier
     }
 
     /// The next transaction for this core's shard; it stays the first until `unschedule`.
@@ -101,20 +122,49 @@ impl<S, T, M> CoreLink<S, T, M> {
     where
         T: Clone,
     {
-        lock(&self.scheduled).front().cloned()
+        lock(&self.scheduled)
+            .front()
+            .map(|(_, first)| first.clone())
     }
 
     /// Removes the first transaction, which has run.
     pub fn unschedule(&self) {
         let mut queue = lock(&self.scheduled);
         queue.pop_front();
-        self.scheduled_len.store(queue.len(), Ordering::SeqCst);
+        let first = queue.front().map_or(u64::MAX, |(sequence, _)| *sequence);
+        self.first_sequence.store(first, Ordering::SeqCst);
     }
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
-    // A panic aborts the process, so a poisoned lock is never met; its content would be whole anyway.
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+/// One core's ends of the rings to and from each core; `None` for itself.
+pub type RingEnds<T> = (Vec<Option<Sender<T>>>, Vec<Option<Receiver<T>>>);
+
+/// A ring of this capacity for each ordered pair of cores.
+pub fn rings<T: Send>(cores: usize, capacity: usize) -> Vec<RingEnds<T>> {
+    let mut ends: Vec<RingEnds<T>> = (0..cores).map(|_| Default::default()).collect();
+    for from in 0..cores {
+        for to in 0..cores {
+            let (sender, receiver) = (from != to).then(|| channel(capacity)).unzip();
+            ends[from].0.push(sender);
+            ends[to].1.push(receiver);
+        }
+    }
+    ends
+}
+
+/// A value on a cache line of its own, because every core reads it for each batch.
+#[derive(Debug, Default)]
+#[repr(align(128))]
+struct Padded<T>(T);
+
+/// Counts the blocked clients that could observe the order in which the fragments of a split transaction run.
+#[derive(Debug, Default)]
+#[repr(align(128))]
+pub struct CrossShardWaiters {
+    /// Those that wait for the first of several keys.
+    pub selecting: AtomicUsize,
+    /// Those that move an element to another shard.
+    pub moving: AtomicUsize,
 }
 
 /// All cores and their links.
@@ -123,31 +173,38 @@ pub struct Links<S, T> {
     cores: Vec<CoreLink<S, T>>,
     /// The control core. It has no shard, so nothing is in its berth or scheduled on it.
     control: CoreLink<S, T, ControlMessage>,
-    /// Held while a transaction is put into the queues of its participants, so that all queues have the same order.
-    order: Mutex<()>,
+    /// Held while a transaction is put into the queues of its participants, so that all queues have the same order. It guards
+    /// the last sequence number.
+    order: Mutex<u64>,
+    /// See [`Links::barrier`].
+    barrier: Padded<AtomicU64>,
+    /// Which split transactions are committed.
+    pub commits: Commits,
+    /// Blocked clients whose keys are on several shards.
+    pub waiters: CrossShardWaiters,
     /// Transactions that the core which holds this latch, or gets it next, has to put into the queues.
     unscheduled: Mutex<Vec<T>>,
     /// How many transactions are not in all of their queues.
     scheduling: AtomicUsize,
     /// Held while a message to subscribers is put into several inboxes, so that all inboxes have the same order.
     messages: Mutex<()>,
-    /// Number of transactions so far.
-    pub transactions: AtomicUsize,
     /// The stamps for all effects that are forwarded for replicas, in any stream.
     pub stamps: Stamps,
 }
 
-impl<S, T: Clone> Links<S, T> {
+impl<S, T: Sequenced> Links<S, T> {
     /// Links of `shards` shards and the control core.
     pub fn new(shards: usize) -> Self {
         Links {
             cores: (0..shards).map(|_| CoreLink::new()).collect(),
             control: CoreLink::new(),
-            order: Mutex::new(()),
+            order: Mutex::new(0),
+            barrier: Padded::default(),
+            commits: Commits::default(),
+            waiters: CrossShardWaiters::default(),
             unscheduled: Mutex::new(Vec::new()),
             scheduling: AtomicUsize::new(0),
             messages: Mutex::new(()),
-            transactions: AtomicUsize::new(0),
             stamps: Stamps::default(),
         }
     }
@@ -187,6 +244,21 @@ impl<S, T: Clone> Links<S, T> {
         send();
     }
 
+    /// The sequence number of the last split transaction that is in all its queues. A split transaction may run from then on, and
+    /// counts as having happened: a request that arrives later runs on a shard only when that has passed this barrier.
+    #[inline]
+    pub fn barrier(&self) -> u64 {
+        self.barrier.0.load(Ordering::SeqCst)
+    }
+
+    /// Whether this address is of state that belongs to no single core.
+    #[cfg(test)]
+    pub fn is_global(&self, address: usize) -> bool {
+        let start = std::ptr::from_ref(self).addr();
+        (start..start + size_of::<Self>()).contains(&address)
+            || address == std::sync::Arc::as_ptr(&self.stamps).addr()
+    }
+
     /// Whether some transactions, perhaps of the core that asks, are not in all of their queues yet.
     pub fn is_scheduling(&self) -> bool {
         self.scheduling.load(Ordering::SeqCst) > 0
@@ -195,11 +267,7 @@ impl<S, T: Clone> Links<S, T> {
     /// Puts transactions into the queues of their participants, under one latch: any two shards see the transactions they share
     /// in the same order. If another core holds the latch, it does this too: a core never waits. Returns the participants of all
     /// transactions that this call has put into queues; the caller wakes them.
-    pub fn schedule(
-        &self,
-        new: impl Iterator<Item = T>,
-        participants: impl Fn(&T) -> &[u16],
-    ) -> Vec<u16> {
+    pub fn schedule(&self, new: impl Iterator<Item = T>) -> Vec<u16> {
         let mut scheduled = Vec::new();
         let mut unscheduled = lock(&self.unscheduled);
         let before = unscheduled.len();
@@ -210,23 +278,35 @@ impl<S, T: Clone> Links<S, T> {
         loop {
             // A core that finds the latch held has added its transactions before; the core that releases it looks afterwards.
             fence(Ordering::SeqCst);
-            let Ok(order) = self.order.try_lock() else {
+            let Ok(mut order) = self.order.try_lock() else {
                 return scheduled;
             };
             let all = std::mem::take(&mut *lock(&self.unscheduled));
+            let mut barrier = self.barrier();
             for transaction in &all {
-                for &core in participants(transaction) {
+                #[cfg(test)]
+                crate::base::sim_scheduler::count_serial(transaction.participants().len());
+                *order += 1;
+                transaction.on_sequenced(*order, barrier, &self.commits);
+                if transaction.is_split() {
+                    barrier = *order;
+                }
+                for &core in transaction.participants() {
                     let link = &self.cores[usize::from(core)];
                     let mut queue = lock(&link.scheduled);
-                    queue.push_back(transaction.clone());
-                    link.scheduled_len.store(queue.len(), Ordering::SeqCst);
+                    queue.push_back((*order, transaction.clone()));
+                    if queue.len() == 1 {
+                        link.first_sequence.store(*order, Ordering::SeqCst);
+                    }
                     if !scheduled.contains(&core) {
                         scheduled.push(core);
                     }
                 }
             }
-            self.transactions.fetch_add(all.len(), Ordering::Relaxed);
+            self.barrier.0.fetch_max(barrier, Ordering::SeqCst);
             self.scheduling.fetch_sub(all.len(), Ordering::SeqCst);
+            #[cfg(test)]
+            crate::base::sim_scheduler::count_serial(0);
             drop(order);
             fence(Ordering::SeqCst);
             if lock(&self.unscheduled).is_empty() {
@@ -243,6 +323,28 @@ mod tests {
     use super::*;
     use crate::base::random::Random;
 
+    impl Sequenced for (u64, [u16; 2]) {
+        fn participants(&self) -> &[u16] {
+            &self.1
+        }
+
+        fn is_split(&self) -> bool {
+            self.0.is_multiple_of(2)
+        }
+
+        fn on_sequenced(&self, _: u64, _: u64, _: &Commits) {}
+    }
+
+    #[test]
+    fn a_shard_passes_the_barrier_when_nothing_up_to_the_last_split_transaction_is_queued() {
+        let links: Links<(), (u64, [u16; 2])> = Links::new(3);
+        links.schedule([(1, [0, 1]), (2, [1, 2]), (3, [0, 1])].into_iter());
+        let passed = || [0, 1, 2].map(|core| links.core(core).has_passed(links.barrier()));
+        assert_eq!(passed(), [false; 3]);
+        (0..3).for_each(|core| links.core(core).unschedule());
+        assert_eq!(passed(), [true, false, true]);
+    }
+
     #[test]
     fn transactions_of_many_threads_are_all_scheduled_and_all_queues_agree_on_their_order() {
         const SHARDS: u64 = 4;
@@ -257,7 +359,7 @@ mod tests {
                     let first = random.below(SHARDS - 1);
                     let second = first + 1 + random.below(SHARDS - 1 - first);
                     let new = (thread * each + number, [first as u16, second as u16]);
-                    links.schedule([new].into_iter(), |(_, participants)| participants);
+                    links.schedule([new].into_iter());
                 }
             })
         });

@@ -24,7 +24,7 @@ use crate::replication::report::Report;
 use crate::tls::Peer;
 
 use super::control_message::ControlAsk;
-use super::part::Part;
+use super::fragment::Fragment;
 use super::place::Place;
 use super::primary::FeedMessage;
 
@@ -87,7 +87,7 @@ pub enum CoreMessage {
         /// The core that has run the request.
         from: u16,
         /// The request with its reply.
-        part: Box<Part>,
+        part: Box<Fragment>,
         /// Bytes of that reply, which count for its client from now on.
         bytes: u64,
     },

@@ -1,11 +1,12 @@
 //! The messages between cores, and how they travel: rings, berths for shards, and wake-ups.
 //!
 //! - `berth.rs`: where a shard is kept while no core works on it
+//! - `commits.rs`: which split transactions are in the logs of all their shards
 //! - `control_message.rs`: everything that other cores and threads can send to the control core
 //! - `flow.rs`: the effects of one shard on their way to the control core
+//! - `fragment.rs`: the requests of one connection for one shard, and their replies
 //! - `links.rs`: every core as the others see it: its berth, its inbox, whether it sleeps and how to wake it
 //! - `message.rs`: everything that is sent to a data core, but for requests and what belongs to them
-//! - `part.rs`: requests for another core's slots, as they travel over the rings in batches, and their replies
 //! - `place.rs`: where a connection is kept on its core, by which messages between cores refer to it
 //! - `primary.rs`: what the thread of a replica's link, the control core, and the core that applies the stream share
 //!   of one link
@@ -14,19 +15,23 @@
 //! - `sync.rs`: where the mesh's lock-free parts get their atomics
 
 mod berth;
+mod commits;
 pub mod control_message;
 pub mod flow;
+pub mod fragment;
 mod links;
 pub mod message;
-pub mod part;
 mod place;
 pub mod primary;
 mod ring;
 mod sleep;
-mod sync;
+pub mod sync;
 
-pub use links::{CoreLink, Links};
-pub use part::{Batch, Part};
+pub use commits::Commits;
+pub use fragment::{Envelope, Fragment};
+pub use links::{CoreLink, Links, Sequenced, rings};
 pub use place::Place;
-pub use ring::{Receiver, Sender, channel};
+#[cfg(test)]
+pub use ring::channel;
+pub use ring::{Receiver, Sender};
 pub use sleep::Waiting;

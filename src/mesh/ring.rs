@@ -119,25 +119,6 @@ impl<T> Receiver<T> {
         Some(value)
     }
 
-    /// Takes the oldest value if `wanted` returns true for it.
-    pub fn pop_if(&mut self, wanted: impl FnOnce(&T) -> bool) -> Option<T> {
-        if self.is_first(wanted) {
-            self.pop()
-        } else {
-            None
-        }
-    }
-
-    /// Whether there is a value, and `wanted` returns true for the oldest.
-    pub fn is_first(&mut self, wanted: impl FnOnce(&T) -> bool) -> bool {
-        if self.is_empty() {
-            return false;
-        }
-        let slot = self.shared.slot(self.head);
-        // SAFETY: as in `pop`; the value stays in its slot while it is looked at.
-        slot.with(|slot| wanted(unsafe { (*slot).assume_init_ref() }))
-    }
-
     /// Whether the ring is empty. Before going to sleep, check this after announcing the sleep (with sequentially consistent
     /// order).
     #[inline]

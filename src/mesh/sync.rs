@@ -1,4 +1,4 @@
-//! The atomics for the mesh's lock-free parts: the standard library's, or loom's when they are being modelled.
+//! The mesh's synchronization: the standard library's, loom's when it is being modeled, or the simulator's in unit tests.
 //!
 //! `ring.rs`, `berth.rs` and `sleep.rs` use no other synchronization, so that tests/loom can include these files unchanged and
 //! try every order in which threads may meet. In the server this module adds nothing.
@@ -12,8 +12,25 @@ pub use loom::sync::atomic::{AtomicBool, AtomicPtr, AtomicUsize, Ordering, fence
 
 #[cfg(not(loom))]
 pub use std::sync::Arc;
+#[cfg(not(any(loom, test)))]
+pub use std::sync::atomic::{AtomicBool, AtomicPtr, AtomicU64, AtomicUsize};
 #[cfg(not(loom))]
-pub use std::sync::atomic::{AtomicBool, AtomicPtr, AtomicUsize, Ordering, fence};
+pub use std::sync::atomic::{Ordering, fence};
+
+#[cfg(all(test, not(loom)))]
+pub use simulated::{AtomicBool, AtomicPtr, AtomicU64, AtomicUsize};
+
+/// Locks a mutex. A panic aborts the process, so a poisoned lock is never met.
+#[cfg(not(loom))]
+pub fn lock<T>(mutex: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {
+    #[cfg(test)]
+    if let Some(guard) = simulated::lock(mutex) {
+        return guard;
+    }
+    mutex
+        .lock()
+        .unwrap_or_else(std::sync::PoisonError::into_inner)
+}
 
 /// Called between two sequentially consistent accesses. It does nothing, since the standard has one total order for all of
 /// them. loom treats such accesses as acquire and release only, but supports the fence.
@@ -45,5 +62,73 @@ impl<T> UnsafeCell<T> {
     #[inline(always)]
     pub fn with_mut<R>(&self, write: impl FnOnce(*mut T) -> R) -> R {
         write(self.0.get())
+    }
+}
+
+/// Every access is a preemption point of the simulator.
+#[cfg(all(test, not(loom)))]
+mod simulated {
+    use std::sync::{Mutex, MutexGuard, atomic};
+
+    use crate::base::sim_scheduler;
+
+    pub type AtomicBool = Preempting<atomic::AtomicBool>;
+    pub type AtomicPtr<T> = Preempting<atomic::AtomicPtr<T>>;
+    pub type AtomicU64 = Preempting<atomic::AtomicU64>;
+    pub type AtomicUsize = Preempting<atomic::AtomicUsize>;
+
+    #[derive(Debug, Default)]
+    pub struct Preempting<A>(A);
+
+    impl<A> Preempting<A> {
+        pub fn new<T>(value: T) -> Self
+        where
+            A: Atomic<Value = T> + From<T>,
+        {
+            Preempting(value.into())
+        }
+    }
+
+    /// Names the type of an atomic's value, so that literals are inferred.
+    pub trait Atomic {
+        type Value;
+    }
+
+    impl Atomic for atomic::AtomicBool {
+        type Value = bool;
+    }
+
+    impl<T> Atomic for atomic::AtomicPtr<T> {
+        type Value = *mut T;
+    }
+
+    impl Atomic for atomic::AtomicU64 {
+        type Value = u64;
+    }
+
+    impl Atomic for atomic::AtomicUsize {
+        type Value = usize;
+    }
+
+    impl<A> std::ops::Deref for Preempting<A> {
+        type Target = A;
+
+        fn deref(&self) -> &A {
+            sim_scheduler::preempt(std::ptr::from_ref(self).addr());
+            &self.0
+        }
+    }
+
+    /// `None` outside of a simulation. The holder may have been preempted, so this lets it run instead of blocking.
+    pub fn lock<T>(mutex: &Mutex<T>) -> Option<MutexGuard<'_, T>> {
+        sim_scheduler::preempt(std::ptr::from_ref(mutex).addr());
+        while sim_scheduler::is_active() {
+            match mutex.try_lock() {
+                Ok(guard) => return Some(guard),
+                Err(std::sync::TryLockError::Poisoned(error)) => return Some(error.into_inner()),
+                Err(std::sync::TryLockError::WouldBlock) => sim_scheduler::give_way(100),
+            }
+        }
+        None
     }
 }

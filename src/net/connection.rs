@@ -16,9 +16,10 @@ use crate::replication::SyncRequest;
 use crate::resp::parser::Parser;
 use crate::tls::Channel;
 
+use super::batch::Batch;
 use super::long_input::{LONG_MIN, LongInput};
 use super::output::Output;
-use super::wave::Wave;
+use super::state::State;
 
 /// Kept input up to this size grows as vectors do; above it, only as far as the current request needs.
 const INPUT_EXACT: usize = 32 * 1024;
@@ -33,6 +34,8 @@ pub struct Connection {
     pub place: Place,
     /// The socket.
     pub fd: RawFd,
+    /// Its lifecycle, and what it waits for.
+    pub state: State,
     /// The state of the client.
     pub client: Client,
     /// The state of parsing an unfinished request.
@@ -50,9 +53,13 @@ pub struct Connection {
     /// Encrypts and decrypts its data, if it uses TLS.
     pub tls: Option<Box<Channel>>,
     /// Commands of the pipeline on other shards.
-    pub wave: Option<Box<Wave>>,
-    /// Something must end before the next command: a wave, a transaction, a question to other cores.
-    pub waiting: bool,
+    pub batch: Option<Box<Batch>>,
+    /// The barrier (`Links::barrier`) when its last input arrived or its last wait ended.
+    pub barrier: u64,
+    /// Its next request waits for the home shard.
+    pub needs_shard: bool,
+    /// Its last writes that did not go through a batch.
+    pub unlogged: Unlogged,
     /// Reasons why the connection's replies are held back. It runs no commands until they are sent.
     pub held: Held,
     /// The last output block that must be on disk before the connection runs commands again. Later messages from other clients
@@ -76,14 +83,10 @@ pub struct Connection {
     pub served: Option<(Arc<Waiter>, Vec<u8>)>,
     /// The shards know it as a client that tracks keys.
     pub tracks: bool,
-    /// The receivers of its PUBLISH are still being counted.
-    pub publishing: bool,
     /// Messages that arrived while a reply was being computed, which they follow.
     pub late: Vec<u8>,
     /// Its subscriptions have changed, and not all shards have been told.
     pub unconfirmed: bool,
-    /// It is `waiting` for all shards to confirm its subscriptions, and for nothing else.
-    pub awaits_confirmation: bool,
     /// The last announcement of its subscriptions for which its output is held back, and how many there were in a row.
     pub announced: (u64, u32),
     /// Number of cores that have still to tell their clients of this one's changes (`engine/clients/told.rs`).
@@ -97,12 +100,6 @@ pub struct Connection {
     pub ready: bool,
     /// A multishot receive is armed.
     pub receiving: bool,
-    /// The client has ended its side: what it sent before is executed and answered, then the connection ends.
-    pub at_end: bool,
-    /// No more input is read; the connection ends once its output is sent.
-    pub ending: bool,
-    /// The socket has been shut down; the connection is freed when the ring has finished its operations.
-    pub closed: bool,
     /// When the output exceeded its soft limit, Unix milliseconds; zero while it does not.
     pub over_soft_since_ms: i64,
     /// Bytes read and written, for CLIENT LIST.
@@ -119,6 +116,29 @@ pub struct Connection {
     pub written: Written,
     /// The memory that its core has counted for it, and the size class.
     pub counted: Counted,
+}
+
+/// Writes that a connection has made directly. They reach the log at the end of their round.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Unlogged {
+    /// The round of log writes in which they were made.
+    pub round: u64,
+    /// Later writes must not be logged before one of them.
+    pub is_ordered: bool,
+    /// The last round in which it has written with lent shards.
+    pub exclusive_round: u64,
+    /// They are lost in a crash unless this split transaction commits; zero for none.
+    pub commit: u64,
+}
+
+impl Unlogged {
+    /// Notes a write.
+    #[inline]
+    pub fn note(&mut self, round: u64, commit: u64, is_ordered: bool) {
+        self.commit = self.commit.max(commit);
+        self.is_ordered = is_ordered | self.is_ordered & (self.round == round);
+        self.round = round;
+    }
 }
 
 /// Reasons why a connection's replies are held back although its socket takes them.
@@ -257,6 +277,7 @@ impl Connection {
         Connection {
             place,
             fd,
+            state: State::default(),
             client,
             parser: Parser::default(),
             input: Vec::new(),
@@ -265,8 +286,10 @@ impl Connection {
             needs: 0,
             output: Output::default(),
             tls: None,
-            wave: None,
-            waiting: false,
+            batch: None,
+            barrier: 0,
+            needs_shard: false,
+            unlogged: Unlogged::default(),
             held: Held::default(),
             held_to: 0,
             gates: 0,
@@ -278,19 +301,14 @@ impl Connection {
             restoring: None,
             served: None,
             tracks: false,
-            publishing: false,
             late: Vec::new(),
             unconfirmed: false,
-            awaits_confirmation: false,
             untold: 0,
             announced: (0, 0),
             heard: 0,
             dirty: false,
             ready: false,
             receiving: false,
-            at_end: false,
-            ending: false,
-            closed: false,
             over_soft_since_ms: 0,
             bytes_in: 0,
             bytes_out: 0,
@@ -377,26 +395,28 @@ impl Connection {
         })
     }
 
-    /// Suspends its requests until all shards have confirmed its subscriptions.
-    pub fn wait_for_confirmation(&mut self) {
-        self.waiting = true;
-        self.awaits_confirmation = true;
+    /// Whether it has output that is neither released nor behind a gate.
+    #[inline]
+    pub fn has_ungated_output(&self) -> bool {
+        let gated = if self.gates > 0 { self.gated_to } else { 0 };
+        self.output.has_uncleared(gated)
     }
 
     /// Whether it waits for something or for its turn: then its kept input may hold whole requests.
     pub fn has_work(&self) -> bool {
-        self.waiting || self.ready || self.held.is_any()
+        self.state.is_waiting() || self.ready || self.held.is_any()
     }
 
     /// Whether another core could serve it from now on: it waits for nothing, and nothing on this core refers to it.
     pub fn can_move(&self) -> bool {
-        let is_idle = !(self.has_work() || self.at_end || self.ending || self.closed)
+        let is_idle = self.state.is_open()
+            && !(self.has_work() || self.state.is_half_closed())
             && self.pending_input() == 0
-            && self.wave.is_none()
+            && self.batch.is_none()
             && self.long.is_none()
             && self.restoring.is_none()
             && self.gates == 0;
-        let is_unknown = !(self.tracks || self.unconfirmed || self.publishing)
+        let is_unknown = !(self.tracks || self.unconfirmed)
             && self.leaving.is_none()
             && self.blocked.is_none()
             && self.served.is_none();
@@ -446,7 +466,7 @@ impl Connection {
             + self.input.capacity()
             + self.long.as_ref().map_or(0, |long| long.bytes())
             + self.output.memory()
-            + self.wave.as_ref().map_or(0, |wave| wave.memory())
+            + self.batch.as_ref().map_or(0, |batch| batch.memory())
             + self.parser.held_bytes()
             + self.client.memory()
             + self.tls.as_ref().map_or(0, |channel| channel.memory())
@@ -492,7 +512,7 @@ impl Connection {
             total_bytes: self.memory(),
             sending: self.output.is_sending(),
             blocked: self.blocked.is_some(),
-            closing: self.ending,
+            closing: !self.state.is_open(),
             core,
             bytes_in: self.bytes_in,
             bytes_out: self.bytes_out,

@@ -156,10 +156,11 @@ impl Output {
         self.taken + self.full.len() as u64
     }
 
-    /// Whether there are blocks that are not cleared.
-    pub fn has_uncleared(&self) -> bool {
+    /// Whether there are blocks that are not cleared, beside the first `ignored` ones.
+    pub fn has_uncleared(&self, ignored: u64) -> bool {
         let blocks = self.taken + (self.full.len() + usize::from(!self.current.is_empty())) as u64;
-        self.cleared.is_some_and(|cleared| cleared < blocks)
+        self.cleared
+            .is_some_and(|cleared| cleared.max(ignored) < blocks)
     }
 
     /// Clears the first `blocks` blocks, counted from the beginning of the connection.
@@ -327,13 +328,13 @@ mod tests {
         output.buffer().extend_from_slice(b"first");
         let first = output.close();
         output.buffer().extend_from_slice(b"second");
-        assert!(!output.can_send() && output.has_uncleared());
+        assert!(!output.can_send() && output.has_uncleared(0));
         output.clear_to(first);
         assert_eq!(output.take(Vec::new), b"first");
         output.sent(0);
         assert!(!output.can_send() && !output.is_done());
         output.end_gate();
-        assert!(!output.has_uncleared());
+        assert!(!output.has_uncleared(0));
         assert_eq!(output.take(Vec::new), b"second");
     }
 
@@ -383,7 +384,7 @@ mod tests {
         output.buffer().extend_from_slice(b"$600000\r\n\r\n");
         output.insert(&mut vec![Lent { at: 9, text }]);
         let all = output.close();
-        assert!(!output.can_send() && output.has_uncleared());
+        assert!(!output.can_send() && output.has_uncleared(0));
         output.clear_to(all);
         let mut sent = 0;
         while output.can_send() {

@@ -180,7 +180,7 @@ core_counters! {
     transactions,
     /// Commands begun here that had to wait for the shards of other cores.
     waits,
-    /// Commands, and batches of commands from other cores, that waited here for a held key.
+    /// Times that a request of a client of this core has waited for this core's shard.
     key_waits,
     /// Times that this core's shard was lent to a transaction.
     lends,

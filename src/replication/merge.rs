@@ -330,8 +330,13 @@ impl Merge {
             let input = &self.inputs[usize::from(shard)];
             input.is_one_command_everywhere(end)
         });
+        let is_empty = shards.iter().zip(&ends).all(|(&shard, end)| {
+            let input = &self.inputs[usize::from(shard)];
+            (input.at, input.mark) == (end.at, end.mark)
+        });
+        let is_framed = !everywhere && !is_empty;
         sink.begin_run(None, self.db());
-        if !everywhere {
+        if is_framed {
             sink.append(MULTI);
         }
         loop {
@@ -365,7 +370,7 @@ impl Merge {
                 }
             }
         }
-        if !everywhere {
+        if is_framed {
             sink.append(EXEC);
         }
         for (&shard, end) in shards.iter().zip(&ends) {

@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use crate::base::hash::hash;
 use crate::base::number::format_i64;
-use crate::base::slot::{Slot, key_slot};
+use crate::base::slot::{Slot, key_slot, shard_of};
 use crate::structures::entry::Text;
 
 /// From here on the start of a span is no offset but says which of the long arguments it is that lie apart.
@@ -42,6 +42,40 @@ impl<'a> Key<'a> {
             slot: key_slot(bytes),
         }
     }
+
+    /// The hash and the slot.
+    #[inline]
+    pub fn hashed(&self) -> KeyHash {
+        KeyHash {
+            hash: self.hash,
+            slot: self.slot,
+        }
+    }
+
+    /// The shard that owns the key, out of `shards`.
+    #[inline]
+    pub fn shard(&self, shards: usize) -> usize {
+        shard_of(self.slot, shards)
+    }
+}
+
+/// The hash and the slot of a key, without its name.
+#[derive(Clone, Copy, Debug)]
+pub struct KeyHash {
+    /// See [`Key::hash`].
+    pub hash: u64,
+    /// See [`Key::slot`].
+    pub slot: Slot,
+}
+
+/// The keys of a request that routing has hashed already.
+#[derive(Clone, Copy)]
+enum Hashed<'a> {
+    None,
+    /// The key at this argument index.
+    One(u32, u64, Slot),
+    /// All keys: they start at argument 1, and the number is the base-2 logarithm of their distance.
+    All(&'a [KeyHash], u32),
 }
 
 /// What a handler may know of the client behind a request.
@@ -92,8 +126,7 @@ pub struct Args<'a> {
     spans: &'a [Span],
     /// Long arguments, each in memory of its own, which can become the value of a key.
     apart: &'a [Text],
-    /// The first key, when routing has computed it already.
-    first: Option<(u32, u64, Slot)>,
+    hashed: Hashed<'a>,
     /// Who asks.
     pub caller: Caller,
 }
@@ -106,7 +139,7 @@ impl<'a> Args<'a> {
             bytes,
             spans,
             apart: &[],
-            first: None,
+            hashed: Hashed::None,
             caller,
         }
     }
@@ -121,8 +154,33 @@ impl<'a> Args<'a> {
     /// The same, with the hash and the slot of the key at `index` known.
     #[inline]
     pub fn with_key(mut self, index: usize, hash: u64, slot: Slot) -> Self {
-        self.first = Some((index as u32, hash, slot));
+        self.hashed = Hashed::One(index as u32, hash, slot);
         self
+    }
+
+    /// The same, with all keys hashed and prefetched. They start at argument 1 and are `step` arguments apart, 1 or 2.
+    #[inline]
+    pub fn with_keys(mut self, keys: &'a [KeyHash], step: u8) -> Self {
+        debug_assert!(step.is_power_of_two());
+        self.hashed = Hashed::All(keys, step.trailing_zeros());
+        self
+    }
+
+    /// The argument index and the hash of the key that was given to `with_key`.
+    #[inline]
+    pub fn hashed_key(&self) -> Option<(usize, KeyHash)> {
+        match self.hashed {
+            Hashed::One(index, hash, slot) if index > 0 => {
+                Some((index as usize, KeyHash { hash, slot }))
+            }
+            _ => None,
+        }
+    }
+
+    /// Whether the keys were given to `with_keys`.
+    #[inline]
+    pub fn are_keys_prefetched(&self) -> bool {
+        matches!(self.hashed, Hashed::All(..))
     }
 
     /// How many arguments there are, the name included.
@@ -160,6 +218,12 @@ impl<'a> Args<'a> {
         Some(&self.apart[place as usize])
     }
 
+    /// Whether one of these arguments has memory of its own.
+    #[inline]
+    pub fn has_long(&self) -> bool {
+        !self.apart.is_empty() && self.spans.iter().any(|span| span.start >= APART_FROM)
+    }
+
     /// All arguments that lie apart.
     #[inline]
     pub fn apart(&self) -> &'a [Text] {
@@ -175,13 +239,14 @@ impl<'a> Args<'a> {
     /// Argument `index` as a key.
     #[inline]
     pub fn key(&self, index: usize) -> Key<'a> {
-        match self.first {
-            Some((known, hash, slot)) if known as usize == index => Key {
-                bytes: self.get(index),
-                hash,
-                slot,
-            },
-            _ => Key::new(self.get(index)),
+        let bytes = self.get(index);
+        match self.hashed {
+            Hashed::One(known, hash, slot) if known as usize == index => Key { bytes, hash, slot },
+            Hashed::All(keys, shift) => {
+                let KeyHash { hash, slot } = keys[(index - 1) >> shift];
+                Key { bytes, hash, slot }
+            }
+            _ => Key::new(bytes),
         }
     }
 
@@ -236,7 +301,12 @@ pub struct OwnedArgs {
 impl OwnedArgs {
     /// Copies the arguments.
     pub fn copy_of(args: &Args<'_>) -> Self {
-        let mut owned = Self::default();
+        let lengths = args.spans.iter().filter(|span| span.start < APART_FROM);
+        let mut owned = OwnedArgs {
+            bytes: Vec::with_capacity(lengths.map(|span| span.length as usize).sum()),
+            spans: Vec::with_capacity(args.len()),
+            apart: Vec::new(),
+        };
         for index in 0..args.len() {
             match args.text(index) {
                 Some(text) => owned.push_apart(text),

@@ -38,6 +38,9 @@ pub enum Ring {
     Uring(uring::Ring),
     /// On epoll.
     Epoll(epoll::Ring),
+    /// In the simulator.
+    #[cfg(test)]
+    Simulated(super::simulated::Ring),
 }
 
 /// The same call to either.
@@ -46,6 +49,8 @@ macro_rules! either {
         match $self {
             Ring::Uring($ring) => $call,
             Ring::Epoll($ring) => $call,
+            #[cfg(test)]
+            Ring::Simulated($ring) => $call,
         }
     };
 }
@@ -58,6 +63,12 @@ impl Ring {
             Backend::SmallIoUring => uring::Ring::new(true).map(Ring::Uring),
             Backend::Epoll => epoll::Ring::new().map(Ring::Epoll),
         }
+    }
+
+    /// The ring of a simulated thread.
+    #[cfg(test)]
+    pub fn simulated() -> Self {
+        Ring::Simulated(super::simulated::Ring::new())
     }
 
     /// How other threads reach this ring.
@@ -113,6 +124,8 @@ impl Ring {
         match self {
             Ring::Uring(ring) => ring.cancel_accept(token),
             Ring::Epoll(ring) => ring.cancel_accept(fd, token),
+            #[cfg(test)]
+            Ring::Simulated(_) => {}
         }
     }
 
@@ -121,6 +134,8 @@ impl Ring {
         match self {
             Ring::Uring(ring) => ring.cancel_receive(token),
             Ring::Epoll(ring) => ring.cancel_receive(fd, token),
+            #[cfg(test)]
+            Ring::Simulated(ring) => ring.cancel_receive(token),
         }
     }
 
@@ -135,6 +150,16 @@ impl Ring {
     #[inline]
     pub fn turn(&mut self, wait: Option<Duration>) {
         either!(self, ring => ring.turn(wait));
+    }
+
+    /// Starts the queued sends and wake-ups before the next `turn`. Epoll starts them when they are queued.
+    pub fn submit(&mut self) {
+        match self {
+            Ring::Uring(ring) => ring.submit(),
+            Ring::Epoll(_) => {}
+            #[cfg(test)]
+            Ring::Simulated(ring) => ring.submit(),
+        }
     }
 
     /// Whether the kernel still has input that came before the last turn: it passes on a limited number of sockets in one call. The

@@ -16,7 +16,7 @@ use std::time::Duration;
 use super::arena::Arena;
 use super::completion::{Completion, Operation, Received};
 use super::syncs::Syncs;
-use super::wake::{self, Thread, WakeHandle};
+use super::wake::{self, WakeHandle};
 
 /// Sockets that one wait tells of at most; the kernel keeps the others for the next one.
 const EVENTS_MAX: usize = 256;
@@ -96,8 +96,9 @@ impl Ring {
         }
         let wake = WakeHandle {
             ring: None,
+            #[cfg(test)]
+            actor: None,
             event: wake::event()?,
-            thread: Thread::current(),
         };
         let ring = Ring {
             // SAFETY: the descriptor was just made and belongs to nobody else.

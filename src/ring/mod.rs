@@ -16,6 +16,8 @@ mod buffers;
 mod completion;
 mod epoll;
 mod probe;
+#[cfg(test)]
+mod simulated;
 mod syncs;
 mod uring;
 mod wake;

@@ -16,7 +16,7 @@ use crate::base::clock::{TickScale, ticks};
 
 use super::buffers::{Buffers, GROUP};
 use super::completion::{Completion, Operation, Received};
-use super::wake::{self, Thread, WakeHandle};
+use super::wake::{self, WakeHandle};
 
 /// Submission entries; a fuller turn submits in between.
 const SUBMISSIONS: u32 = 1024;
@@ -44,7 +44,6 @@ pub struct Ring {
     uring: IoUring,
     buffers: Buffers,
     event: Arc<OwnedFd>,
-    thread: Arc<Thread>,
     event_armed: bool,
     /// See `is_behind`.
     is_behind: bool,
@@ -84,7 +83,6 @@ impl Ring {
             uring,
             buffers,
             event,
-            thread: Thread::current(),
             event_armed: false,
             is_behind: false,
             enters: 0,
@@ -101,7 +99,8 @@ impl Ring {
         WakeHandle {
             ring: Some(self.uring.as_raw_fd()),
             event: self.event.clone(),
-            thread: self.thread.clone(),
+            #[cfg(test)]
+            actor: None,
         }
     }
 
@@ -228,6 +227,13 @@ impl Ring {
             if unsafe { self.uring.submission().push(&entry) }.is_ok() {
                 return;
             }
+            self.submit_now();
+        }
+    }
+
+    /// Hands queued operations to the kernel, if there are any.
+    pub fn submit(&mut self) {
+        if !self.uring.submission().is_empty() {
             self.submit_now();
         }
     }

@@ -1,11 +1,9 @@
 //! How threads wake a ring that waits: by a counter of the kernel's (eventfd) that the ring watches.
 #![allow(unsafe_code)]
 
-use std::fs::File;
 use std::io;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
-use std::os::unix::fs::FileExt;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use smallvec::SmallVec;
 
@@ -16,44 +14,19 @@ pub struct WakeHandle {
     pub(super) ring: Option<RawFd>,
     /// For all others.
     pub(super) event: Arc<OwnedFd>,
-    /// The thread that waits in the ring.
-    pub(super) thread: Arc<Thread>,
-}
-
-/// A thread as the kernel sees it.
-#[derive(Debug)]
-pub(super) struct Thread {
-    id: i32,
-    /// Its file in /proc, opened when it is first needed; none if it can't be opened.
-    stat: OnceLock<Option<File>>,
-}
-
-impl Thread {
-    /// The calling thread.
-    pub(super) fn current() -> Arc<Self> {
-        Arc::new(Thread {
-            // SAFETY: takes nothing and cannot fail.
-            id: unsafe { libc::gettid() },
-            stat: OnceLock::new(),
-        })
-    }
-
-    /// Whether it is blocked in a system call until an event comes: it neither runs nor waits for a CPU. False if unknown.
-    fn is_blocked(&self) -> bool {
-        let open = || File::open(format!("/proc/self/task/{}/stat", self.id)).ok();
-        let Some(stat) = self.stat.get_or_init(open) else {
-            return false;
-        };
-        let mut start = [0; 64]; // `id (name) state`, with at most 15 bytes of a name
-        let length = stat.read_at(&mut start, 0).unwrap_or(0);
-        let name_ends = start[..length].iter().rposition(|&byte| byte == b')');
-        name_ends.is_some_and(|at| start[at..].starts_with(b") S"))
-    }
+    /// The simulated thread.
+    #[cfg(test)]
+    pub(super) actor: Option<usize>,
 }
 
 impl WakeHandle {
     /// Wakes by a write to the event descriptor: a system call, for threads without a ring.
     pub fn wake(&self) {
+        #[cfg(test)]
+        if let Some(actor) = self.actor {
+            crate::base::sim_scheduler::with(|world, _| world.state().wake(actor));
+            return;
+        }
         let one = 1u64.to_ne_bytes();
         // SAFETY: eight bytes are written from a live array to a descriptor that the handle keeps open.
         let written = unsafe { libc::write(self.event.as_raw_fd(), one.as_ptr().cast(), 8) };
@@ -67,9 +40,8 @@ impl WakeHandle {
     ///
     /// Always one on epoll: what a wait has brought is the thread's before it says that it is awake. On io_uring the thread
     /// itself moves the bytes, within its system call; meanwhile they are neither in the socket nor in the ring. That takes
-    /// microseconds, unless the thread is interrupted there. Where threads share CPUs (`is_crowded`), only a ring whose thread
-    /// is blocked has nothing; elsewhere that is not worth a look at each thread.
-    pub fn look_at(rings: &[&WakeHandle], is_crowded: bool) -> SmallVec<[bool; 16]> {
+    /// microseconds, unless the thread is interrupted there. So the answer is reliable only if each thread has a CPU.
+    pub fn look_at(rings: &[&WakeHandle]) -> SmallVec<[bool; 16]> {
         let look = |handle: &&WakeHandle| libc::pollfd {
             fd: handle.ring.unwrap_or(-1), // the kernel passes over it
             events: libc::POLLIN,
@@ -79,10 +51,7 @@ impl WakeHandle {
         // SAFETY: the kernel writes to as many entries as there are, before the call returns.
         let found = unsafe { libc::poll(looks.as_mut_ptr(), looks.len() as libc::nfds_t, 0) };
         let has_some = |look: &libc::pollfd| found < 0 || look.fd < 0 || look.revents != 0;
-        let looks = looks.iter().zip(rings);
-        looks
-            .map(|(look, handle)| has_some(look) || is_crowded && !handle.thread.is_blocked())
-            .collect()
+        looks.iter().map(has_some).collect()
     }
 }
 

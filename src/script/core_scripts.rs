@@ -7,6 +7,7 @@ use std::sync::Arc;
 use crate::base::hash::hash;
 use crate::resp::ErrorReply;
 
+use super::analysis;
 use super::flags::{Flags, Shebang};
 use super::interpreter::{Interpreter, Kind};
 use super::libraries::{Libraries, Library, Metadata};
@@ -35,6 +36,8 @@ pub struct Known {
     pub is_wide: bool,
     /// Its last run was a long one.
     pub is_long: bool,
+    /// It provably accesses only its declared keys.
+    pub is_confined: bool,
 }
 
 impl Script {
@@ -44,6 +47,7 @@ impl Script {
             flags: self.flags,
             is_wide: self.reach.is_wide(),
             is_long: self.reach.is_long(),
+            is_confined: self.reach.is_confined(),
         }
     }
 }
@@ -117,8 +121,8 @@ impl CoreScripts {
         self.recent.borrow_mut()[place] = Some(Recent { sha, script });
     }
 
-    /// Compiles a new script for this core, adds it to those of all cores and returns its flags.
-    pub fn learn(&self, sha: Sha, text: &[u8]) -> Result<Flags, ErrorReply> {
+    /// Compiles a new script for this core, and adds it to those of all cores.
+    pub fn learn(&self, sha: Sha, text: &[u8]) -> Result<Known, ErrorReply> {
         let Shebang { flags, length } = Shebang::of_script(text)
             .map_err(|text| ErrorReply::text([b"ERR ", &text[..]].concat()))?;
         let script = Arc::new(Script {
@@ -128,17 +132,25 @@ impl CoreScripts {
             reach: Reach::default(),
         });
         self.compile(sha, &script)?;
+        let known = script.known();
         self.scripts.add(sha, script);
-        Ok(flags)
+        Ok(known)
     }
 
     /// Compiles a script for this core.
     pub fn compile(&self, sha: Sha, script: &Arc<Script>) -> Result<(), ErrorReply> {
         self.follow_flush();
         let mut interpreter = self.take(Kind::Eval)?;
-        let outcome = interpreter.define(sha.as_str(), &script.body[script.skip..]);
-        self.put_back(Kind::Eval, interpreter);
-        outcome.map_err(|text| ErrorReply::script_does_not_compile(&text))?;
+        let outcome = interpreter.compile(sha.as_str(), &script.body[script.skip..]);
+        // Not `put_back`: a flush by another core must not drop the script before its caller has run it.
+        *self.eval.borrow_mut() = Some(interpreter);
+        let function = outcome.map_err(|text| ErrorReply::script_does_not_compile(&text))?;
+        if let Some(check) = self.scripts.call_check()
+            && !script.reach.is_confined()
+            && analysis::is_confined(&function.dump(true), check)
+        {
+            script.reach.set_confined();
+        }
         self.compiled.borrow_mut().insert(sha, script.clone());
         Ok(())
     }
@@ -154,6 +166,7 @@ impl CoreScripts {
                 flags: function.flags,
                 is_wide: function.reach.is_wide(),
                 is_long: function.reach.is_long(),
+                is_confined: false,
             };
             (function.name.clone(), known)
         }))

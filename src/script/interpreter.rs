@@ -19,7 +19,7 @@ use super::lent::Lent;
 use super::raised::{self, raise};
 use super::register::Loading;
 use super::stack::{Outcome, Runner, Sandbox};
-use super::{bits, convert, json, msgpack, structs};
+use super::{analysis, bits, convert, json, msgpack, structs};
 
 /// Instructions between two checks of the time.
 const PULSE_INSTRUCTIONS: u32 = 10_000;
@@ -134,6 +134,11 @@ impl Interpreter {
 
     /// Compiles a script and keeps it under a name. `Err` is the text of Lua's error.
     pub fn define(&mut self, name: &str, code: &[u8]) -> Result<(), Vec<u8>> {
+        self.compile(name, code).map(drop)
+    }
+
+    /// The same, and returns the compiled function.
+    pub(super) fn compile(&mut self, name: &str, code: &[u8]) -> Result<Function, Vec<u8>> {
         let function = self
             .lua
             .load(code)
@@ -141,7 +146,8 @@ impl Interpreter {
             .set_mode(ChunkMode::Text)
             .set_environment(self.environment.clone())
             .into_function();
-        let defined = function.and_then(|function| self.define.call::<()>((name, function)));
+        let defined = function
+            .and_then(|function| self.define.call::<()>((name, &function)).and(Ok(function)));
         defined.map_err(|error| raised::shown(&error).into_bytes())
     }
 
@@ -160,7 +166,11 @@ impl Interpreter {
                 [b"Error compiling function: ", &text[..]].concat()
             })?;
         let failed = |text: &[u8]| [b"Error registering functions: ", text].concat();
+        let is_stateless = analysis::is_stateless(&chunk.dump(true));
         let loaded = self.load_chunk(chunk, keep);
+        if let (Ok(Ok(functions)), false) = (&loaded, is_stateless) {
+            functions.iter().for_each(|it| it.reach.set_stateful());
+        }
         self.shared.borrow_mut().loading = None;
         loaded
             .unwrap_or_else(|error| Err(raised::shown(&error).into_bytes()))

@@ -4,9 +4,11 @@
 //! `interpreter.rs` is a core's Lua, `stack.rs` the path through it of every run and call; `prelude.lua` the sandbox as
 //! scripts see it; `store.rs` what all cores share: the cached scripts, the function libraries and what is running.
 //!
+//! - `analysis.rs`: static analysis: which keys a script can access, and whether a library keeps state
 //! - `api.rs`: the table `redis` of scripts, and the functions that the prelude needs
 //! - `arguments.rs`: arguments of library functions, read and refused as Lua's own library does it
 //! - `bits.rs`: the library `bit`: operations on 32-bit integers, as LuaJIT's BitOp defines them
+//! - `bytecode.rs`: reads compiled Lua functions
 //! - `convert.rs`: what a script returns as a reply
 //! - `core_scripts.rs`: scripting as one core has it: its interpreters, and what they have compiled and loaded
 //! - `environments.rs`: getfenv and setfenv of scripts: Lua's, but for three things
@@ -23,9 +25,11 @@
 //! - `register.rs`: redis.register_function: how the code of a library registers its functions
 //! - `structs.rs`: the library `struct`
 
+mod analysis;
 mod api;
 mod arguments;
 mod bits;
+mod bytecode;
 mod convert;
 mod core_scripts;
 mod environments;
@@ -44,6 +48,7 @@ mod stack;
 mod store;
 mod structs;
 
+pub use analysis::{CallCheck, CallSite};
 pub use core_scripts::{CoreScripts, Known};
 pub use flags::{Flags, Shebang};
 pub use host::{Host, Pulse};

@@ -20,6 +20,10 @@ pub struct Reach {
     last: AtomicU32,
     /// Whether the last run was a long one.
     is_long: AtomicBool,
+    /// It provably accesses only its declared keys (`analysis.rs`).
+    is_confined: AtomicBool,
+    /// Its library keeps state in Lua variables, which a rollback could not restore. So it always starts with all shards.
+    is_stateful: AtomicBool,
 }
 
 impl Reach {
@@ -34,7 +38,22 @@ impl Reach {
 
     /// Whether the next run starts with all shards.
     pub fn is_wide(&self) -> bool {
-        self.left.load(Relaxed) > 0
+        self.left.load(Relaxed) > 0 || self.is_stateful.load(Relaxed)
+    }
+
+    /// Whether it provably accesses only its declared keys.
+    pub fn is_confined(&self) -> bool {
+        self.is_confined.load(Relaxed)
+    }
+
+    /// Notes that it provably accesses only its declared keys.
+    pub(super) fn set_confined(&self) {
+        self.is_confined.store(true, Relaxed);
+    }
+
+    /// Notes that it must never run twice for one request.
+    pub(super) fn set_stateful(&self) {
+        self.is_stateful.store(true, Relaxed);
     }
 
     /// Whether the last run was a long one.

@@ -11,6 +11,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use crate::base::sha1::sha1_hex;
 use crate::config::CompatVersion;
 
+use super::analysis::CallCheck;
 use super::flags::Flags;
 use super::libraries::Libraries;
 use super::reach::Reach;
@@ -89,6 +90,8 @@ pub struct Scripts {
     everything_allowed: AtomicBool,
     /// The version of Redis that scripts are told, from the start on.
     version: OnceLock<CompatVersion>,
+    /// Without it no script counts as confined.
+    call_check: OnceLock<CallCheck>,
 }
 
 impl Scripts {
@@ -101,6 +104,15 @@ impl Scripts {
     /// Sets the version of Redis that scripts are told (`compat-version`).
     pub fn tell_version(&self, version: CompatVersion) {
         self.version.get_or_init(|| version);
+    }
+
+    /// Enables the analysis of new scripts.
+    pub fn set_call_check(&self, check: CallCheck) {
+        self.call_check.get_or_init(|| check);
+    }
+
+    pub(super) fn call_check(&self) -> Option<CallCheck> {
+        self.call_check.get().copied()
     }
 
     pub(super) fn version(&self) -> CompatVersion {

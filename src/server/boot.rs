@@ -21,7 +21,7 @@ use crate::control::{
     Control, ControlParts, OomScore, ProcessTitle, all_channels, listen, load_users,
 };
 use crate::engine::{Core, CoreParts, SharedLinks};
-use crate::mesh::{Batch, Links, Receiver, Sender, channel};
+use crate::mesh::{Links, rings};
 use crate::observe::{About, Observatory};
 use crate::persistence::file;
 use crate::pubsub::Tracking;
@@ -444,22 +444,6 @@ fn run(
             .map_err(|error| format!("Can't handle signals: {error}"))?;
     }
 
-    let mut senders: Vec<Vec<Option<Sender<Batch>>>> = Vec::new();
-    let mut receivers: Vec<Vec<Option<Receiver<Batch>>>> = (0..shards)
-        .map(|_| (0..shards).map(|_| None).collect())
-        .collect();
-    for from in 0..shards {
-        let mut row = Vec::new();
-        for (to, of_core) in receivers.iter_mut().enumerate() {
-            row.push((from != to).then(|| {
-                let (sender, receiver) = channel(RING_BATCHES);
-                of_core[from] = Some(receiver);
-                sender
-            }));
-        }
-        senders.push(row);
-    }
-
     if config.http_port != 0 {
         // The data matter more than the view of them: another server of this machine may have the port.
         if let Err(error) = web::start(observatory.clone(), &config) {
@@ -470,9 +454,8 @@ fn run(
     let tracked_keys = Arc::default();
     let seed = sys::entropy();
     let cpus = std::thread::available_parallelism().map_or(1, usize::from);
-    for (index, ((senders, receivers), thread)) in
-        senders.into_iter().zip(receivers).zip(cores).enumerate()
-    {
+    let ring_ends = rings(shards, RING_BATCHES).into_iter();
+    for (index, ((senders, receivers), thread)) in ring_ends.zip(cores).enumerate() {
         let mut shard = Box::new(Shard::new(index, shards, config.clone(), seed));
         shard.snapshots = observatory.snapshots.clone();
         shard.scripts = observatory.scripts.clone();

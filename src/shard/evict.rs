@@ -142,10 +142,6 @@ impl Shard {
         };
         self.evictor.lot = 0;
         let (db, key) = (candidate.db as usize, Key::new(&candidate.key));
-        if self.holds(&key) {
-            self.evictor.pool.recycle(candidate);
-            return Eviction::Missed;
-        }
         let (keyspace, mut beside) = self.split();
         if let Some(entry) = keyspace.remove(db, &key) {
             if is_due(&entry, beside.now) {

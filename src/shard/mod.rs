@@ -8,7 +8,6 @@
 //! - `arrival.rs`: adds values from elsewhere
 //! - `evict.rs`: eviction on one shard
 //! - `fields.rs`: expired fields of hashes
-//! - `held_keys.rs`: the keys that a shard holds for a transaction until all other participants have run their parts
 //! - `keepers.rs`: keeps the old state of entries for the walk of a snapshot and for the undo log of a script
 //! - `own.rs`: the shard itself and what happens around a change: watches, effects, freeing
 //! - `saving.rs`: snapshots of all shards
@@ -27,7 +26,6 @@ mod access;
 mod arrival;
 mod evict;
 mod fields;
-mod held_keys;
 mod hot_keys;
 mod hottest;
 mod keepers;
@@ -44,9 +42,6 @@ mod weight;
 
 pub use access::{ExpiryChange, Ttl, usage};
 pub use evict::Eviction;
-#[cfg(test)]
-pub use held_keys::HeldKeys;
-pub use held_keys::{PartKey, Parts};
 pub use hot_keys::{Cost, HotKeys, HotKeysWanted};
 pub use hottest::{Hot, Hottest};
 pub use own::{Class, FORGET_STEP, Shard};

@@ -23,7 +23,6 @@ use crate::script::Scripts;
 use crate::structures::quicklist;
 
 use super::evict::Evictor;
-use super::held_keys::HeldKeys;
 use super::hot_keys::HotKeys;
 use super::hottest::Hottest;
 use super::keepers::Keepers;
@@ -113,8 +112,9 @@ pub struct Shard {
     pub watched: Watched,
     /// Keys that blocked clients wait for.
     pub blocked: Blocked,
-    /// Keys that it holds for transactions of which other participants have not run their parts.
-    pub held_keys: HeldKeys,
+    /// The sequence number of the last split transaction that its log depends on, until that is known to be committed
+    /// (`mesh/commits.rs`); zero for none.
+    pub uncommitted: u64,
     /// Messages and events for clients.
     pub news: News,
     /// Long strings that belong into the reply of the running command. The reply refers to them instead of copying them.
@@ -337,7 +337,7 @@ impl Shard {
             flow: None,
             watched: Watched::default(),
             blocked: Blocked::default(),
-            held_keys: HeldKeys::default(),
+            uncommitted: 0,
             news: News::default(),
             lent: Vec::new(),
             unfinished: None,

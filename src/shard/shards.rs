@@ -71,7 +71,7 @@ impl<'a> Shards<'a> {
     /// The shard that owns `key`, if it is at hand. For blocking commands, which skip keys of other shards: these were checked
     /// when the client blocked, and if one has changed since, its own shard serves the client.
     pub fn get(&mut self, key: &Key<'_>) -> Option<&mut Shard> {
-        let index = usize::from(key.slot) % self.total;
+        let index = key.shard(self.total);
         self.held
             .iter_mut()
             .find(|shard| shard.index == index)
@@ -81,11 +81,11 @@ impl<'a> Shards<'a> {
     /// The shard that owns `key`. Panics if it is not at hand, which means that routing has failed.
     #[inline]
     pub fn of(&mut self, key: &Key<'_>) -> &mut Shard {
-        let index = usize::from(key.slot) % self.total;
         if self.held.len() == 1 {
-            debug_assert_eq!(self.held[0].index, index, "the key's shard is at hand");
+            debug_assert_eq!(self.held[0].index, key.shard(self.total));
             return self.held[0];
         }
+        let index = key.shard(self.total);
         self.held
             .iter_mut()
             .find(|shard| shard.index == index)
@@ -94,7 +94,7 @@ impl<'a> Shards<'a> {
 
     /// The same for reading: several shards can be borrowed together.
     pub fn at(&self, key: &Key<'_>) -> &Shard {
-        let index = usize::from(key.slot) % self.total;
+        let index = key.shard(self.total);
         self.held
             .iter()
             .find(|shard| shard.index == index)

@@ -7,9 +7,9 @@
 //!
 //! **The cost of a note** does not grow with the value. A small value is copied. A replaced or deleted entry is kept. A big value
 //! keeps its own changes, as it does for a snapshot (`Value::begin_walk`); its note finds it by the address of its box, because
-//! RENAME and MOVE move the box. Of a long string only the bytes are copied that a command is about to change. One case would
-//! need a copy of a big value: a snapshot is walking it. The engine checks that before a command
-//! ([`Shard::is_dear_to_keep`]) and starts the script again with all shards instead.
+//! RENAME and MOVE move the box. Of a long string only the bytes are copied that a command is about to change. The engine
+//! checks for the exceptions before a command ([`Shard::is_dear_to_keep`], [`Shard::is_costly_to_undo`]) and starts the script
+//! again with all shards instead.
 //!
 //! **Until the script ends** watches are not broken, because other cores would see that at once, and replaced entries that a
 //! snapshot has not written stay in the log. When the script is undone, its effects for logs and replicas are cut off and the
@@ -253,6 +253,21 @@ impl Shard {
             };
             let value = entry.boxed().filter(|value| is_big(value));
             walk.would_keep(entry) && value.is_some_and(|value| !is_own(value))
+        })
+    }
+
+    /// Whether the cost of a note about this key grows with its value: for a stream with many consumers, and for a big value
+    /// that `may_move` to another shard.
+    pub fn is_costly_to_undo(&self, db: usize, key: &[u8], may_move: bool) -> bool {
+        let entry = self.keyspace.find(db, &Key::new(key));
+        let value = entry.and_then(KeyEntry::boxed);
+        value.is_some_and(|value| match value {
+            _ if may_move => is_big(value),
+            Value::Stream(stream) => {
+                let groups = stream.groups().take(COPIED_ELEMENTS + 1);
+                groups.map(|it| 1 + it.consumers_len()).sum::<usize>() > COPIED_ELEMENTS
+            }
+            _ => false,
         })
     }
 

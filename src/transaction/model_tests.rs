@@ -176,8 +176,7 @@ impl World {
             1 => {
                 let new = std::mem::take(&mut core.to_schedule);
                 let scheduled: Vec<_> = new.iter().map(|(one, _)| one.clone()).collect();
-                self.links
-                    .schedule(scheduled.iter().cloned(), |one| &one.participants);
+                self.links.schedule(scheduled.iter().cloned());
                 core.under_way.extend(new);
                 scheduled.iter().for_each(|one| self.fetch(index, one));
             }
@@ -200,7 +199,7 @@ impl World {
                     let outcomes = transaction.take_outcomes().into_iter();
                     let shards = outcomes.filter_map(|outcome| match outcome {
                         Outcome::Lent(shard) | Outcome::Fetched(shard) => Some(shard),
-                        Outcome::Reply(..) => None,
+                        Outcome::Reply(..) | Outcome::Fragment(_) => None,
                     });
                     core.running = Some((script, shards.collect(), 0));
                 }

@@ -1,14 +1,13 @@
 //! One step over several shards: the value that its participants share.
 
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock};
 
 use crate::base::clock::Moment;
-use crate::mesh::Place;
+use crate::effect::Step;
+use crate::mesh::sync::{AtomicBool, AtomicU64, AtomicUsize, Ordering, lock};
+use crate::mesh::{Commits, Fragment, Place, Sequenced};
 use crate::resp::request::{Caller, OwnedArgs};
 use crate::shard::Shard;
-
-use super::requests::Requests;
 
 /// What a participant does when the transaction is at the head of its queue.
 #[derive(Debug)]
@@ -24,8 +23,45 @@ pub enum Work {
         /// The client that asks.
         caller: Caller,
     },
-    /// Runs its part of these requests on its own shard, or lends the shard for that.
-    Keys(Requests),
+    /// Runs its fragment of a batch.
+    Split(Split),
+}
+
+/// What the fragments of a batch share.
+#[derive(Debug, Default)]
+pub struct Split {
+    /// Whether a fragment has begun, or none ever will: the first core to say so decides.
+    begun: OnceLock<bool>,
+    /// The shards whose fragments may write, if there are several. Their logs record the fragments as one step.
+    writers: Vec<u16>,
+    /// The number of that step.
+    number: u64,
+    /// The number of key accesses in the largest fragment.
+    weight: usize,
+    has_scripts: bool,
+}
+
+impl Split {
+    /// Called before a fragment runs. False if the home core has given up the transaction.
+    pub fn begin(&self) -> bool {
+        *self.begun.get_or_init(|| true)
+    }
+
+    /// The step in the log of this shard, if it has a part in one.
+    pub fn step_on(&self, shard: usize) -> Option<Step<'_>> {
+        let writes = self.writers.binary_search(&(shard as u16)).is_ok();
+        writes.then(|| Step::of(self.number, &self.writers))
+    }
+
+    /// Whether each fragment has at most `most` key accesses and no script.
+    pub fn is_quick(&self, most: usize) -> bool {
+        self.weight <= most && !self.has_scripts
+    }
+
+    /// The number of key accesses in the largest fragment.
+    pub fn weight(&self) -> usize {
+        self.weight
+    }
 }
 
 /// What a participant leaves for the home core.
@@ -36,6 +72,8 @@ pub enum Outcome {
     Fetched(Box<Shard>),
     /// Its part's reply, and the clock ticks that it took.
     Reply(Vec<u8>, u64),
+    /// Its fragment, with the replies.
+    Fragment(Box<Fragment>),
 }
 
 /// Set in the number of arrivals when the home core has given up the transaction.
@@ -56,6 +94,29 @@ pub struct Transaction {
     outcomes: Vec<Mutex<Option<Outcome>>>,
     arrived: AtomicUsize,
     taken: AtomicBool,
+    sequence: AtomicU64,
+    barrier: AtomicU64,
+    uncommitted: AtomicU64,
+}
+
+impl Sequenced for Arc<Transaction> {
+    fn participants(&self) -> &[u16] {
+        &self.participants
+    }
+
+    fn is_split(&self) -> bool {
+        !matches!(self.work, Work::Lend)
+    }
+
+    fn on_sequenced(&self, sequence: u64, barrier: u64, commits: &Commits) {
+        self.barrier.store(barrier, Ordering::Release);
+        self.sequence.store(sequence, Ordering::Release);
+        if let Work::Split(split) = &self.work
+            && !split.writers.is_empty()
+        {
+            commits.begin(sequence, split.writers.len());
+        }
+    }
 }
 
 impl Transaction {
@@ -75,15 +136,63 @@ impl Transaction {
             outcomes,
             arrived: AtomicUsize::new(0),
             taken: AtomicBool::new(false),
+            sequence: AtomicU64::new(u64::MAX),
+            barrier: AtomicU64::new(u64::MAX),
+            uncommitted: AtomicU64::new(0),
+        }
+    }
+
+    /// A split transaction of these fragments. `number` draws the number of a step for the logs.
+    pub fn split(
+        home: usize,
+        mut fragments: Vec<(u16, Box<Fragment>)>,
+        number: impl FnOnce() -> u64,
+        now: Moment,
+    ) -> Self {
+        fragments.sort_unstable_by_key(|(shard, _)| *shard);
+        let mut split = Split::default();
+        let writers = fragments.iter().filter(|(_, fragment)| fragment.writes);
+        if writers.clone().count() > 1 {
+            split.writers = writers.map(|(shard, _)| *shard).collect();
+            split.number = number();
+        }
+        let weights = fragments.iter().map(|(_, fragment)| fragment.weight());
+        split.weight = weights.max().unwrap_or(0);
+        split.has_scripts = fragments.iter().any(|(_, it)| it.script_client.is_some());
+        let participants = fragments.iter().map(|(shard, _)| *shard).collect();
+        let place = fragments[0].1.place;
+        let mut transaction = Transaction::new(home, place, participants, Work::Split(split), now);
+        for (outcome, (_, fragment)) in transaction.outcomes.iter_mut().zip(fragments) {
+            *outcome = Mutex::new(Some(Outcome::Fragment(fragment)));
+        }
+        transaction
+    }
+
+    /// Its position in the global order; `u64::MAX` until it is scheduled.
+    pub fn sequence(&self) -> u64 {
+        self.sequence.load(Ordering::Acquire)
+    }
+
+    /// The sequence number of the last split transaction before it; `u64::MAX` until it is scheduled.
+    pub fn barrier(&self) -> u64 {
+        self.barrier.load(Ordering::Acquire)
+    }
+
+    /// Takes a participant's fragment of a split transaction.
+    pub fn take_fragment(&self, shard: usize) -> Box<Fragment> {
+        match lock(self.outcome_of(shard)).take() {
+            Some(Outcome::Fragment(fragment)) => fragment,
+            _ => unreachable!("each participant has one fragment"),
         }
     }
 
     /// A participant leaves its outcome; true when it was the last one.
     pub fn arrive(&self, shard: usize, outcome: Outcome) -> bool {
-        *self
-            .outcome_of(shard)
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner) = Some(outcome);
+        if let Outcome::Lent(shard) | Outcome::Fetched(shard) = &outcome {
+            self.uncommitted
+                .fetch_max(shard.uncommitted, Ordering::SeqCst);
+        }
+        *lock(self.outcome_of(shard)) = Some(outcome);
         self.arrived.fetch_add(1, Ordering::SeqCst) + 1 == self.participants.len()
     }
 
@@ -107,8 +216,8 @@ impl Transaction {
     /// Gives up the transaction: the home core will not run it, participants skip it from now on, and those that have lent their
     /// shards take them back. False if all have arrived already, or if one has begun to run its part; then it has to run.
     pub fn give_up(&self) -> bool {
-        if let Work::Keys(requests) = &self.work
-            && !requests.parts().give_up()
+        if let Work::Split(split) = &self.work
+            && *split.begun.get_or_init(|| false)
         {
             return false;
         }
@@ -127,10 +236,7 @@ impl Transaction {
     /// Takes back what a participant has left with a transaction that was given up.
     pub fn take_back(&self, shard: usize) -> Option<Outcome> {
         assert!(self.is_given_up(), "the home core may take it");
-        self.outcome_of(shard)
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .take()
+        lock(self.outcome_of(shard)).take()
     }
 
     /// Takes back the shards that the home core has fetched for a transaction that it has given up.
@@ -138,7 +244,7 @@ impl Transaction {
         assert!(self.is_given_up(), "nobody else may take them");
         let mut fetched = Vec::new();
         for outcome in &self.outcomes {
-            let mut outcome = outcome.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut outcome = lock(outcome);
             match outcome.take() {
                 Some(Outcome::Fetched(shard)) => fetched.push(shard),
                 other => *outcome = other,
@@ -152,35 +258,15 @@ impl Transaction {
         self.arrived.load(Ordering::Acquire) == self.participants.len()
     }
 
-    /// Whether the home core can go on with it: all participants have arrived, and the transactions that it follows are over.
-    pub fn can_go_on(&self) -> bool {
-        self.is_complete()
-            && match &self.work {
-                Work::Keys(requests) => requests.parts().followed_are_over(),
-                _ => true,
-            }
+    /// The last split transaction on the lent shards that may not be committed; zero for none.
+    pub fn uncommitted(&self) -> u64 {
+        self.uncommitted.load(Ordering::SeqCst)
     }
 
-    /// Takes the shards that participants have lent. Each needs another outcome then: see `replace`.
-    pub fn take_lent(&self) -> Vec<Box<Shard>> {
-        assert!(self.is_complete(), "outcomes are taken when all are there");
-        let mut lent = Vec::new();
-        for outcome in &self.outcomes {
-            let mut outcome = outcome.lock().unwrap_or_else(PoisonError::into_inner);
-            match outcome.take() {
-                Some(Outcome::Lent(shard) | Outcome::Fetched(shard)) => lent.push(shard),
-                other => *outcome = other,
-            }
-        }
-        lent
-    }
-
-    /// Leaves the outcome of a part that the home core has run on a lent shard.
-    pub fn replace(&self, shard: usize, outcome: Outcome) {
-        *self
-            .outcome_of(shard)
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner) = Some(outcome);
+    /// Whether it is complete and its shards are committed. Otherwise a crash could preserve its writes on one shard without
+    /// what it has read or written on another.
+    pub fn may_run(&self, commits: &Commits) -> bool {
+        self.is_complete() && commits.includes(self.uncommitted())
     }
 
     /// Takes the outcomes, in the order of the participants.
@@ -188,12 +274,7 @@ impl Transaction {
         assert!(self.is_complete(), "outcomes are taken when all are there");
         self.outcomes
             .iter()
-            .filter_map(|outcome| {
-                outcome
-                    .lock()
-                    .unwrap_or_else(PoisonError::into_inner)
-                    .take()
-            })
+            .filter_map(|outcome| lock(outcome).take())
             .collect()
     }
 }

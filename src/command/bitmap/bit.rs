@@ -16,7 +16,7 @@ use super::{bit_offset, room_for};
 pub(super) const SETBIT: Command = Command {
     name: "SETBIT",
     arity: Arity::Exactly(4),
-    flags: Flags::WRITE.and(Flags::DENYOOM),
+    flags: Flags::WRITE.and(Flags::EXPANDS).and(Flags::DENYOOM),
     acl: Acl::BITMAP,
     keys: &[KeySpec::one(
         1,

@@ -18,7 +18,7 @@ use super::{check_bit_offset, room_for};
 pub(super) const BITFIELD: Command = Command {
     name: "BITFIELD",
     arity: Arity::AtLeast(2),
-    flags: Flags::WRITE.and(Flags::DENYOOM),
+    flags: Flags::WRITE.and(Flags::EXPANDS).and(Flags::DENYOOM),
     acl: Acl::BITMAP,
     keys: &[KeySpec {
         notes: "Reads the key, and changes it where an operation writes",

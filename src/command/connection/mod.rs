@@ -66,7 +66,10 @@ pub(super) const COMMANDS: &[Command] = &[
     Command {
         name: "ECHO",
         arity: Arity::Exactly(2),
-        flags: Flags::LOADING.and(Flags::STALE).and(Flags::FAST),
+        flags: Flags::LOADING
+            .and(Flags::BATCHABLE)
+            .and(Flags::STALE)
+            .and(Flags::FAST),
         acl: Acl::CONNECTION,
         keys: &[],
         docs: Docs {
@@ -123,6 +126,7 @@ pub(super) const COMMANDS: &[Command] = &[
         name: "PING",
         arity: Arity::AtLeast(1),
         flags: Flags::FAST
+            .and(Flags::BATCHABLE)
             .and(Flags::WHILE_SUBSCRIBED)
             .and(Flags::TELLS_TROUBLE),
         acl: Acl::CONNECTION,

@@ -67,7 +67,10 @@ const RESTORE_HISTORY: &[(&str, &str)] = &[
 pub(super) const RESTORE: Command = Command {
     name: "RESTORE",
     arity: Arity::AtLeast(4),
-    flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::DECODES),
+    flags: Flags::WRITE
+        .and(Flags::EXPANDS)
+        .and(Flags::DENYOOM)
+        .and(Flags::DECODES),
     acl: Acl::KEYSPACE.and(Acl::DANGEROUS),
     keys: &[KeySpec::one(1, Access::OW.and(Access::UPDATE))],
     docs: Docs {

@@ -3,10 +3,12 @@
 use smallvec::SmallVec;
 
 use crate::command::spec::{
-    Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run, Source,
+    Access, Acl, Argument, Arity, Begin, Command, Docs, Find, Flags, Group, KeySpec, Run, Source,
 };
+use crate::command::table::commands;
 use crate::resp::ErrorReply;
 use crate::resp::request::Args;
+use crate::script::CallSite;
 
 use crate::command::parse::integer;
 
@@ -166,10 +168,67 @@ pub fn split(args: &Args<'_>) -> Result<usize, ErrorReply> {
     Ok(3 + count as usize)
 }
 
+/// Whether a call in a script can access only keys that the script declares.
+pub fn is_confined_call(site: &CallSite<'_>) -> bool {
+    let Some(command) = commands().find(site.command) else {
+        return false;
+    };
+    let count = site.is_key.len();
+    let is_declared = |spec: &KeySpec| match (&spec.begin, &spec.find) {
+        (&Begin::Index(first), &Find::Range { last, step, .. }) => {
+            let first = usize::from(first);
+            let end = match usize::try_from(last) {
+                Ok(last) => first + last + 1,
+                Err(_) if site.is_variadic => return false,
+                Err(_) => count,
+            };
+            let mut keys = (first..end).step_by(step.max(1).into());
+            keys.all(|index| site.is_key.get(index) == Some(&true))
+        }
+        _ => false,
+    };
+    match command.spec.run {
+        Run::Shard(_) | Run::Keys { .. } | Run::Plan(_) => {
+            !command.spec.keys.is_empty() && command.spec.keys.iter().all(is_declared)
+        }
+        // TIME, PING and SELECT, for example.
+        Run::Client(_) => command.spec.flags.has(Flags::FAST) && command.spec.keys.is_empty(),
+        _ => false,
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::resp::request::{Caller, OwnedArgs};
+
+    #[test]
+    fn a_call_is_confined_if_every_key_of_its_command_is_declared() {
+        // K stands for an element of KEYS.
+        let confined = |line: &str| {
+            let words: Vec<&str> = line.split(' ').filter(|word| *word != "...").collect();
+            is_confined_call(&CallSite {
+                command: words[0].as_bytes(),
+                is_key: &words.iter().map(|word| *word == "K").collect::<Vec<_>>(),
+                is_variadic: line.ends_with("..."),
+            })
+        };
+        for line in [
+            "get K",
+            "hset K ...",
+            "mset K v K v",
+            "del K K",
+            "lmove K K ...",
+            "time",
+        ] {
+            assert!(confined(line), "{line}");
+        }
+        let others = "get k, get ..., mset K v k v, del K ..., lmove K ..., sort K, publish K K, keys K, \
+            zunionstore K 1 K, xread streams K 0, object encoding K, georadius K ..., info, nothing K";
+        for line in others.split(", ") {
+            assert!(!confined(line), "{line}");
+        }
+    }
 
     #[test]
     fn keys_are_counted_before_the_rest() {

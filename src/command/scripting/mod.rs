@@ -12,7 +12,7 @@ mod script;
 
 use super::spec::Command;
 
-pub use eval::{read, split};
+pub use eval::{is_confined_call, read, split};
 pub use function::change_functions;
 
 pub(super) const COMMANDS: &[Command] = &[

@@ -96,6 +96,10 @@ fn for_each_key<'a>(
     step: usize,
     mut each: impl FnMut(&mut Shards<'_>, usize, &Key<'a>),
 ) {
+    if args.are_keys_prefetched() {
+        let places = (1..args.len()).step_by(step);
+        return places.for_each(|at| each(shards, at, &args.key(at)));
+    }
     let mut at = 1;
     while at < args.len() {
         let end = args.len().min(at + AHEAD * step);

@@ -58,7 +58,7 @@ pub(super) const GETRANGE: Command = Command {
 pub(super) const SETRANGE: Command = Command {
     name: "SETRANGE",
     arity: Arity::Exactly(4),
-    flags: Flags::WRITE.and(Flags::DENYOOM),
+    flags: Flags::WRITE.and(Flags::EXPANDS).and(Flags::DENYOOM),
     acl: Acl::STRING,
     keys: &[KeySpec::one(1, Access::RW.and(Access::UPDATE))],
     docs: Docs {

@@ -12,6 +12,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use smallvec::SmallVec;
 
@@ -22,7 +23,8 @@ use crate::command::table::Registered;
 use crate::keyspace::blocked::{Awaits, Holds, Ready, Wait, Waiter};
 use crate::mesh::Place;
 use crate::mesh::message::CoreMessage;
-use crate::net::{Blocking, Connection};
+use crate::mesh::sync::AtomicUsize;
+use crate::net::{Awaited, Blocking, Connection};
 use crate::resp::request::{Args, Key, OwnedArgs};
 use crate::resp::{ErrorReply, Reply};
 use crate::shard::{Shard, Shards};
@@ -116,7 +118,7 @@ impl Core {
         connection: &mut Connection,
         waiter: Arc<Waiter>,
     ) {
-        if connection.closed {
+        if connection.state.is_closed() {
             if waiter.win() {
                 self.remove_waiter(&mut [], &waiter);
             }
@@ -138,8 +140,8 @@ impl Core {
     /// Blocks a connection.
     pub(in crate::engine) fn block(&mut self, connection: &mut Connection, blocking: Blocking) {
         assert!(connection.blocked.is_none(), "a client blocks once");
-        assert!(!connection.closed, "somebody reads the answer");
-        connection.waiting = true;
+        assert!(!connection.state.is_closed(), "somebody reads the answer");
+        connection.state.wait_for(Awaited::Blocked);
         self.counters().blocked.add(1);
         if let Some(until) = blocking.until {
             self.blocked
@@ -149,8 +151,29 @@ impl Core {
                 .timed
                 .set(self.blocked.deadlines.len() as u64);
         }
+        if let Some(count) = self.cross_shard_count(&blocking) {
+            count.fetch_add(1, Relaxed);
+        }
         connection.blocked = Some(Box::new(blocking));
         self.read_on(connection); // reading may have been stopped while the command was on another core
+    }
+
+    /// The server-wide count that includes a blocked client, if its keys are on several shards.
+    fn cross_shard_count(&self, blocking: &Blocking) -> Option<&AtomicUsize> {
+        let waiter = blocking.waiter.as_ref().filter(|_| self.shards > 1)?;
+        let mut owners = waiter.keys().map(|key| self.owner_of(key));
+        let first = owners.next()?;
+        let args = waiter.args.args(waiter.caller);
+        match waiter
+            .wait
+            .target
+            .map(|it| self.owner_of(args.get(it as usize)))
+        {
+            Some(target) if target != first => Some(&self.links.waiters.moving),
+            _ => owners
+                .any(|it| it != first)
+                .then_some(&self.links.waiters.selecting),
+        }
     }
 
     /// The client's command has blocked on another core, which has returned the part. The client may have been served already.
@@ -160,7 +183,8 @@ impl Core {
         waiter: Arc<Waiter>,
     ) {
         let served = connection.served.take();
-        let served = served.filter(|(whose, _)| !connection.closed && Arc::ptr_eq(whose, &waiter));
+        let served = served
+            .filter(|(whose, _)| !connection.state.is_closed() && Arc::ptr_eq(whose, &waiter));
         if let Some((_, reply)) = served {
             self.write_reply(connection, |out| out.buffer().extend_from_slice(&reply));
             self.resume(connection);
@@ -172,7 +196,10 @@ impl Core {
     /// Ends the blocking of a connection.
     fn unblock(&mut self, connection: &mut Connection) -> Option<Box<Blocking>> {
         let blocking = connection.blocked.take()?;
-        connection.waiting = false;
+        if let Some(count) = self.cross_shard_count(&blocking) {
+            count.fetch_sub(1, Relaxed);
+        }
+        connection.state.end_wait(Awaited::Blocked);
         let blocked = self.counters().blocked.get();
         self.counters().blocked.set(blocked.saturating_sub(1));
         if let Some(until) = blocking.until {
@@ -499,7 +526,8 @@ impl Core {
             unreachable!("only plans block, {} is none", command.name);
         };
         if self.is_short() && command.spec.flags.has(Flags::DENYOOM) {
-            held.iter_mut().for_each(|shard| self.make_room_on(shard));
+            held.iter_mut()
+                .for_each(|shard| _ = self.make_room_on(shard));
         }
         self.clock.restart(ticks());
         let is_mistyped = waiter.has_mistyped() && self.meets_other_type(held, waiter);
@@ -519,6 +547,7 @@ impl Core {
         };
         for shard in shards.iter_mut() {
             shard.effects.end(&args);
+            self.durable.depend_on_commit(shard.uncommitted);
             if shard.news.has_some() {
                 self.take_news(shard, args.caller.client);
             }
@@ -601,7 +630,7 @@ impl Core {
                 out.buffer().extend_from_slice(&reply)
             });
             self.resume(&mut connection);
-        } else if connection.wave.is_some() {
+        } else if connection.batch.is_some() {
             // The part that reports the blocking is still on its way.
             connection.served = Some((waiter, reply));
         }

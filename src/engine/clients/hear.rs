@@ -23,7 +23,7 @@ use crate::command::table::Registered;
 use crate::command::transactions;
 use crate::mesh::Place;
 use crate::mesh::message::CoreMessage;
-use crate::net::Connection;
+use crate::net::{Awaited, Connection};
 use crate::ring::WakeHandle;
 
 use crate::engine::core::Core;
@@ -34,7 +34,7 @@ const READ_MIN: u64 = 20;
 /// Questions of this core, and answers that it owes to others.
 #[derive(Default)]
 pub(in crate::engine) struct Hearing {
-    /// There are more shards than CPUs: a core may be interrupted anywhere.
+    /// There are more shards than CPUs: a core may be preempted while it reads input, so every core is asked.
     is_crowded: bool,
     /// Number of turns that have ended. (The counter of turns can be reset.)
     turn: u64,
@@ -116,7 +116,7 @@ impl Core {
         };
         question.connections.push(connection.place);
         self.hearing.fresh.push(connection.place);
-        connection.waiting = true;
+        connection.state.wait_for(Awaited::Subscribers);
         false
     }
 
@@ -134,7 +134,11 @@ impl Core {
             }
             let link = links.core(core);
             match link.wake_handle() {
-                Some(handle) if link.sleep.is_asleep() && link.berth.is_filled() => {
+                Some(handle)
+                    if !self.hearing.is_crowded
+                        && link.sleep.is_asleep()
+                        && link.berth.is_filled() =>
+                {
                     asleep.push(core);
                     rings.push(handle);
                 }
@@ -142,7 +146,7 @@ impl Core {
             }
         }
         if !asleep.is_empty() {
-            let busy = WakeHandle::look_at(&rings, self.hearing.is_crowded);
+            let busy = WakeHandle::look_at(&rings);
             // A core that has woken up since may have read the input that was looked for in the kernel.
             let wakes = |core: usize| !links.core(core).sleep.is_asleep();
             let looks = asleep.iter().zip(busy);
@@ -268,7 +272,7 @@ impl Core {
     fn publish_at_last(&mut self, question: Question) {
         for place in question.connections {
             if let Some(mut connection) = self.take_connection(place) {
-                connection.waiting = false;
+                connection.state.end_wait(Awaited::Subscribers);
                 self.resume(&mut connection);
                 self.put_back(connection);
             }

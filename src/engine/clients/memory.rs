@@ -72,7 +72,7 @@ impl Core {
 
     /// Counts what a connection takes now.
     pub(in crate::engine) fn count_client(&mut self, connection: &mut Connection) {
-        if connection.closed {
+        if connection.state.is_closed() {
             return;
         }
         let bytes = connection.memory() as u64;
@@ -154,18 +154,63 @@ impl Core {
             let Some(mut connection) = self.connections.take_at(index as usize) else {
                 return;
             };
-            let line = client_line(
-                &connection.client,
-                &connection.facts(self.index),
-                self.clock.steady_ms(),
-            );
-            log::info!(
-                "Evicting client: {}",
-                String::from_utf8_lossy(&line).trim_end()
-            );
-            self.counters().evicted_clients.add(1);
-            self.shut_down(&mut connection);
+            self.evict_client(&mut connection);
             self.put_back(connection);
+        }
+    }
+
+    fn evict_client(&mut self, connection: &mut Connection) {
+        let facts = connection.facts(self.index);
+        let line = client_line(&connection.client, &facts, self.clock.steady_ms());
+        log::info!(
+            "Evicting client: {}",
+            String::from_utf8_lossy(&line).trim_end()
+        );
+        self.counters().evicted_clients.add(1);
+        self.shut_down(connection);
+    }
+
+    /// The hard output limit of a client and `maxmemory-clients`; `u64::MAX` where one does not apply.
+    fn hard_limits(&self, connection: &Connection) -> [u64; 2] {
+        let client = &connection.client;
+        let memory = if client.no_evict {
+            0
+        } else {
+            self.clients.limit
+        };
+        let limits = [self.output_limits(connection).hard_bytes, memory];
+        limits.map(|limit| {
+            if limit == 0 || client.primary {
+                u64::MAX
+            } else {
+                limit
+            }
+        })
+    }
+
+    /// The bytes of further replies beyond which a client is closed.
+    pub(in crate::engine) fn reply_budget(&self, connection: &Connection) -> usize {
+        let [output, memory] = self.hard_limits(connection);
+        (output.min(memory) as usize).saturating_sub(connection.output.owed())
+    }
+
+    /// Applies the limits to a client whose requests are running and have produced large replies.
+    #[cold]
+    pub(in crate::engine) fn limit_replies(&mut self, connection: &mut Connection) {
+        self.limit_output(connection);
+        let pending = connection.batch.as_ref().map_or(0, |it| it.inline_bytes());
+        if pending >= self.reply_budget(connection) {
+            self.close_over_budget(connection);
+        }
+    }
+
+    /// Closes a client whose replies exceed its budget.
+    #[cold]
+    pub(in crate::engine) fn close_over_budget(&mut self, connection: &mut Connection) {
+        match self.hard_limits(connection) {
+            _ if connection.state.is_closed() => {}
+            [output, memory] if output <= memory => self.close_for_output(connection, output),
+            _ => self.evict_client(connection),
         }
     }
 

@@ -7,10 +7,10 @@ use crate::command::client::Client;
 use crate::command::table::Registered;
 use crate::command::trace;
 use crate::config::Config;
-use crate::mesh::Part;
+use crate::mesh::Fragment;
 use crate::mesh::control_message::{ControlAsk, ControlMessage};
+use crate::mesh::fragment::{Cause, SlowRun};
 use crate::mesh::message::CoreMessage;
-use crate::mesh::part::{Cause, SlowRun};
 use crate::net::Connection;
 use crate::resp::request::Args;
 
@@ -141,7 +141,7 @@ impl Core {
     /// Shows the commands of another core's connection that ran here, as one block if they are a transaction.
     ///
     /// `source` is the connection as MONITOR shows it; `ran` is false if a broken WATCH has kept the commands from running.
-    pub(in crate::engine) fn show_part(&mut self, part: &Part, source: &str, ran: bool) {
+    pub(in crate::engine) fn show_fragment(&mut self, part: &Fragment, source: &str, ran: bool) {
         let mut lines = Vec::new();
         let now_us = unix_us();
         for request in part.requests.iter().filter(|_| ran) {
@@ -151,7 +151,7 @@ impl Core {
                 lines.extend(trace::monitor_line(command, &args, source, now_us));
             }
         }
-        if let Some(exec) = &part.exec {
+        for exec in &part.execs {
             lines.extend_from_slice(&exec.shown);
         }
         self.send_to_monitors(lines);

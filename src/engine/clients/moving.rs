@@ -13,7 +13,7 @@ use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 
 use crate::mesh::Place;
 use crate::mesh::message::{ClientFilter, CoreMessage};
-use crate::net::{Connection, Counted, Leaving};
+use crate::net::{Awaited, Connection, Counted, Leaving};
 
 use crate::engine::core::Core;
 
@@ -105,7 +105,7 @@ impl Core {
         let turn = self.hearing.turn();
         self.moving.departures.push_back((turn, connection.place));
         self.publish_departures();
-        connection.waiting = true; // its input is kept for the other core
+        connection.state.wait_for(Awaited::Migration); // its input is kept for the other core
         connection.leaving = Some(Leaving::ToCore(to));
         if connection.receiving {
             self.ring
@@ -116,7 +116,7 @@ impl Core {
     /// Serves a client here after all, since it has ended its side or does not read its replies.
     pub(in crate::engine) fn stay(&mut self, connection: &mut Connection) {
         connection.leaving = None;
-        connection.waiting = false;
+        connection.state.end_wait(Awaited::Migration);
         connection.arrived = self.hearing.turn();
         self.owe(self.index as u16, CoreMessage::Settled(connection.place));
         self.read_on(connection);
@@ -180,7 +180,7 @@ impl Core {
         self.owe(from, CoreMessage::Settled(connection.place));
         connection.place = self.connections.new_place();
         connection.arrived = self.hearing.turn();
-        connection.waiting = false;
+        connection.state.end_wait(Awaited::Migration);
         connection.counted = Counted::default();
         match self.durable.is_gating() {
             true => connection.output.begin_gate(),

@@ -22,7 +22,7 @@ impl Core {
         let places: Vec<Place> = self
             .connections
             .iter()
-            .filter(|connection| !connection.closed)
+            .filter(|connection| !connection.state.is_closed())
             .map(|connection| connection.place)
             .collect();
         for place in places {
@@ -33,7 +33,7 @@ impl Core {
             if !connection.client.take_over(&self.users) {
                 if connection.client.id == asker {
                     connection.client.closing = true;
-                    connection.ending = true;
+                    connection.state.close_after_replies();
                 } else {
                     self.shut_down(&mut connection);
                 }
@@ -156,12 +156,7 @@ impl Core {
     }
 
     /// Whether the client may run all queued commands. Users may have changed since they were queued.
-    pub(in crate::engine) fn may_still_run(
-        &self,
-        connection: &Connection,
-        queue: &[Queued],
-    ) -> bool {
-        let client = &connection.client;
+    pub(in crate::engine) fn may_still_run(&self, client: &Client, queue: &[Queued]) -> bool {
         client.is_trusted()
             || queue.iter().all(|queued| {
                 let args = queued.args.args(client.caller());

@@ -19,7 +19,7 @@ use std::sync::atomic::Ordering;
 use crate::mesh::Place;
 use crate::mesh::control_message::ControlMessage;
 use crate::mesh::message::{BusMessage, CoreMessage, Push};
-use crate::net::Connection;
+use crate::net::{Awaited, Connection};
 use crate::pubsub::{
     Change, Form, Group, Invalidation, Message, Outgoing, Publication, Registry, Subscription,
     Subscriptions, Topic, Tracker, confirmation,
@@ -75,6 +75,8 @@ pub(in crate::engine) struct Pushing {
     choked: bool,
     /// Buffer for a list of receivers, reused.
     receivers: Vec<Place>,
+    /// Messages in RESP3 for the connection whose script is running.
+    postponed: Option<(Place, Vec<u8>)>,
 }
 
 impl Pushing {
@@ -87,6 +89,15 @@ impl Pushing {
     #[inline]
     pub fn is_choked(&self) -> bool {
         self.choked
+    }
+
+    /// Writes the messages that arrived for a connection during its script.
+    #[inline]
+    pub fn write_postponed(&mut self, connection: &mut Connection) {
+        if let Some((_, bytes)) = self.postponed.take_if(|it| it.0 == connection.place) {
+            // A RESP2 client that runs a script has no subscriptions, and gets no messages.
+            write(connection, |it| it.client.resp3.then_some(&bytes));
+        }
     }
 
     pub fn new(shards: usize) -> Self {
@@ -367,6 +378,9 @@ impl Core {
                 invalidation,
             } => {
                 let redirected = on_behalf_of.is_some();
+                if self.postpone(place, || invalidation.bytes(Form::Push)) {
+                    return;
+                }
                 let told = self.append_with(place, current, |connection| {
                     let client = &connection.client;
                     let form = if client.resp3 {
@@ -435,9 +449,21 @@ impl Core {
         message: &Message,
         current: &mut Option<&mut Connection>,
     ) -> bool {
-        self.append_with(place, current, |connection| {
-            Some(message.bytes(connection.client.resp3))
-        })
+        self.postpone(place, || message.bytes(true))
+            || self.append_with(place, current, |connection| {
+                Some(message.bytes(connection.client.resp3))
+            })
+    }
+
+    /// Keeps a message if it is for the connection whose script is running.
+    #[inline]
+    fn postpone<'a>(&mut self, place: Place, resp3: impl FnOnce() -> &'a [u8]) -> bool {
+        let is_running = self.scripting.runs() && self.connections.is_in_hand(place);
+        if is_running {
+            let (_, bytes) = self.pushing.postponed.get_or_insert((place, Vec::new()));
+            bytes.extend_from_slice(resp3());
+        }
+        is_running
     }
 
     /// The same with the bytes that `bytes` returns for the connection, if any.
@@ -466,8 +492,7 @@ impl Core {
         let Some(mut connection) = self.take_connection(place) else {
             return;
         };
-        connection.waiting = false;
-        connection.publishing = false;
+        connection.state.end_wait(Awaited::Receivers);
         self.write_reply(&mut connection, |reply| reply.count(receivers));
         write_late(&mut connection);
         self.resume(&mut connection);
@@ -721,8 +746,8 @@ impl Core {
     fn confirmed(&mut self, connection: &mut Connection) {
         connection.announced = (0, 0);
         // A later request may be waiting for something else, such as shards or the end of a pause.
-        if std::mem::take(&mut connection.awaits_confirmation) {
-            connection.waiting = false;
+        if connection.state.waits_for(Awaited::Confirmation) {
+            connection.state.end_wait(Awaited::Confirmation);
         }
         connection.output.hold(connection.untold > 0);
         if std::mem::take(&mut connection.client.announcing) {
@@ -734,7 +759,7 @@ impl Core {
     /// Holds back a connection whose subscriptions have changed, with its written reply, until all shards know them.
     pub(in crate::engine) fn await_confirmation(&mut self, connection: &mut Connection) {
         if self.hold_unconfirmed(connection) {
-            connection.wait_for_confirmation();
+            connection.state.wait_for(Awaited::Confirmation);
         }
     }
 
@@ -745,13 +770,13 @@ impl Core {
             connection.client.announcing = true;
             connection.client.refresh();
             if connection.announced.1 >= ANNOUNCEMENTS_MAX {
-                connection.wait_for_confirmation();
+                connection.state.wait_for(Awaited::Confirmation);
             }
         }
     }
 
     fn hold_unconfirmed(&mut self, connection: &mut Connection) -> bool {
-        if !std::mem::take(&mut connection.unconfirmed) || connection.closed {
+        if !std::mem::take(&mut connection.unconfirmed) || connection.state.is_closed() {
             return false;
         }
         if self.shards == 1 && self.pushing.own_changes.is_empty() {
@@ -774,11 +799,11 @@ pub(in crate::engine) fn write<'a>(
     connection: &mut Connection,
     bytes: impl FnOnce(&mut Connection) -> Option<&'a [u8]>,
 ) -> bool {
-    if connection.closed {
+    if connection.state.is_closed() {
         return false;
     }
     if let Some(bytes) = bytes(connection) {
-        if connection.wave.is_some() || connection.publishing {
+        if connection.batch.is_some() || connection.state.waits_for(Awaited::Receivers) {
             connection.late.extend_from_slice(bytes);
         } else {
             connection.output.buffer().extend_from_slice(bytes);

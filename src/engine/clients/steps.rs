@@ -62,7 +62,7 @@ impl Core {
             Step::Done
         });
         if connection.client.closing {
-            connection.ending = true; // CLIENT KILL of the client itself
+            connection.state.close_after_replies(); // CLIENT KILL of the client itself
         }
         self.note_tracking(connection);
         if let Some(user) = connection.client.denied.take() {
@@ -97,7 +97,7 @@ impl Core {
             }
             Step::Close => {
                 self.after_reply(connection, start);
-                connection.ending = true;
+                connection.state.close_after_replies();
             }
             Step::Ask { ask, then } => {
                 self.ask(connection, command, args, Question { ask, then }, None);
@@ -169,7 +169,7 @@ impl Core {
         step: Step,
     ) -> Option<Box<Exec>> {
         match step {
-            Step::Close => connection.ending = true,
+            Step::Close => connection.state.close_after_replies(),
             Step::Ask { ask, then } => {
                 let question = Question { ask, then };
                 self.settle_all(&mut exec.held); // the EXEC's unit stays open

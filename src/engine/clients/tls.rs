@@ -48,7 +48,7 @@ impl Core {
         };
         let opened = channel.open(bytes);
         for part in opened.parts() {
-            if !part.is_empty() && !connection.ending && !connection.closed {
+            if !part.is_empty() && connection.state.is_open() {
                 self.on_bytes(connection, part);
             }
         }
@@ -59,7 +59,7 @@ impl Core {
         match ending {
             None => {}
             // The client reads on: replies that are due, and why the connection ends.
-            Some(Ending::Closed | Ending::Broken) => connection.at_end = true,
+            Some(Ending::Closed | Ending::Broken) => connection.state.half_close(),
             Some(Ending::Refused(alert)) => {
                 log::debug!(
                     "Closing client {}: it has ended its TLS connection with alert {alert}",

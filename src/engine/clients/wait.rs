@@ -24,7 +24,7 @@ impl Core {
         command: &'static Registered,
         wanted: Await,
     ) {
-        if connection.closed {
+        if connection.state.is_closed() {
             return; // the client has disconnected while other cores ran its earlier commands
         }
         // The control core must find these writes in the streams when the message arrives.

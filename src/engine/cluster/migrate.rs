@@ -29,7 +29,7 @@ use crate::command::table::Registered;
 use crate::keyspace::watch::WatchToken;
 use crate::mesh::Place;
 use crate::mesh::message::CoreMessage;
-use crate::net::Connection;
+use crate::net::{Awaited, Connection};
 use crate::persistence::rdb::{self, Dialect, Dumping};
 use crate::resp::request::{Args, Caller, Key, OwnedArgs, write_parts};
 use crate::resp::{ErrorReply, write_command};
@@ -40,7 +40,8 @@ use crate::transaction::Work;
 
 use crate::engine::core::{Core, Held};
 use crate::engine::transaction::multi::Exec;
-use crate::engine::transaction::pending::{Owners, Pending, ShardsTask};
+use crate::engine::transaction::pending::{Pending, ShardsTask};
+use crate::transaction::Owners;
 
 /// Milliseconds after which an unused link is closed (Redis: MIGRATE_SOCKET_CACHE_TTL).
 const LINK_IDLE_MS: i64 = 10_000;
@@ -234,7 +235,7 @@ impl Core {
         match &mut migrating.exec {
             Some(exec) => {
                 let held = std::mem::take(&mut exec.held);
-                connection.waiting = true;
+                connection.state.wait_for(Awaited::Task);
                 self.migrate_held(connection, migrating, held);
             }
             None => self.gather_for(connection, migrating),
@@ -270,7 +271,7 @@ impl Core {
         if migrating.error.is_none() && has_keys {
             if !self.copy_keys(connection, &mut migrating, &mut held) {
                 // Other requests run before the next piece.
-                connection.waiting = true;
+                connection.state.wait_for(Awaited::Task);
                 self.migrations.copying.push(connection.place);
                 self.migrations
                     .under_way
@@ -279,7 +280,7 @@ impl Core {
             }
             if !migrating.sent.is_empty() {
                 migrating.tries += 1;
-                connection.waiting = true;
+                connection.state.wait_for(Awaited::Task);
                 let keeps = migrating.exec.is_some() || migrating.tries > TRIES_IN_PASSING;
                 self.send_keys(connection.place, &mut migrating);
                 let given = if keeps {
@@ -337,7 +338,7 @@ impl Core {
                 None
             }
             None => {
-                connection.waiting = false;
+                connection.state.end_wait(Awaited::Task);
                 self.write_reply(connection, |reply| reply.buffer().extend_from_slice(&out));
                 self.resume(connection);
                 Some(held)

@@ -73,7 +73,7 @@ impl Core {
             Pending::Lent(step),
             Work::Lend,
         );
-        Some(match connection.waiting {
+        Some(match connection.state.is_waiting() {
             true => Flow::Stop,
             false => Flow::Next,
         })

@@ -18,6 +18,7 @@ use crate::command::keys::routed_places;
 use crate::command::spec::{Flags, Run};
 use crate::command::table::Registered;
 use crate::command::transactions::is_exec;
+use crate::mesh::fragment::{Fragment, FragmentRequest};
 use crate::mesh::message::{BusMessage, CoreAnswer, CoreMessage};
 use crate::net::Connection;
 use crate::pubsub::{Topic, confirmation};
@@ -305,7 +306,7 @@ impl Core {
         let blocked: Vec<_> = self
             .connections
             .iter()
-            .filter(|connection| connection.blocked.is_some() && !connection.closed)
+            .filter(|connection| connection.blocked.is_some() && !connection.state.is_closed())
             .map(|connection| connection.place)
             .collect();
         for place in blocked {
@@ -433,7 +434,7 @@ impl Core {
                 .filter(|name| slots.contains(key_slot(name)))
                 .map(Box::from)
                 .collect();
-            if !lost.is_empty() && !connection.closed {
+            if !lost.is_empty() && !connection.state.is_closed() {
                 self.end_sharded(&mut connection, lost);
             }
             self.put_back(connection);
@@ -463,18 +464,19 @@ impl Core {
 }
 
 impl Core {
-    /// The error for a transaction that came to its shard as one part, if it may not run.
+    /// The error for an EXEC that came to its shard in one fragment, if it may not run.
     #[cold]
-    pub(in crate::engine) fn part_refused(
+    pub(in crate::engine) fn exec_refused(
         &self,
         shard: &Shard,
-        part: &crate::mesh::Part,
+        part: &Fragment,
+        requests: &[FragmentRequest],
     ) -> Option<ErrorReply> {
         if part.caller.primary {
             return None;
         }
         let (mut keys, mut is_write) = (Keys::new(), false);
-        for request in &part.requests {
+        for request in requests {
             let command = self.table.by_id(request.command);
             let args = part.args(request);
             keys_of(command, &args, &mut keys);

@@ -16,7 +16,7 @@ use crate::command::admit::needs_memory;
 use crate::command::client::Client;
 use crate::command::table::Registered;
 use crate::mesh::message::CoreMessage;
-use crate::net::Connection;
+use crate::net::{Awaited, Connection};
 use crate::shard::{Eviction, Shard};
 
 use crate::engine::core::Core;
@@ -90,6 +90,11 @@ impl Memory {
     #[inline]
     pub(in crate::engine) fn held(&self) -> u64 {
         self.allocation.balance().wrapping_sub(self.held_before)
+    }
+
+    /// Whether `maxmemory` applies.
+    pub(in crate::engine) fn is_limited(&self) -> bool {
+        self.limited
     }
 
     /// Whether this core has keys to evict before it may sleep.
@@ -168,11 +173,17 @@ impl Core {
         room
     }
 
-    /// Makes room on a shard at hand before a batch of other cores' commands. Their own cores have admitted them, so they run
-    /// in any case.
+    /// Makes room on a shard for a command that cannot wait for it. False if memory is used up and no key can be evicted.
     #[cold]
-    pub(in crate::engine) fn make_room_on(&mut self, shard: &mut Shard) {
-        self.make_room_with(Some(shard));
+    pub(in crate::engine) fn make_room_on(&mut self, shard: &mut Shard) -> bool {
+        loop {
+            let evicted = shard.stats.evicted;
+            let room = self.make_room_with(Some(shard));
+            // This ends soon: the excess beyond the tolerated one is what the last commands have allocated.
+            if room != Room::Later || shard.stats.evicted == evicted {
+                return room != Room::Nothing;
+            }
+        }
     }
 
     /// Makes room before a script runs, which holds all shards.
@@ -413,14 +424,14 @@ impl Core {
 
     /// Makes a connection's command wait for memory. It is tried again when some has been freed.
     pub(in crate::engine) fn wait_for_memory(&mut self, connection: &mut Connection) {
-        connection.waiting = true;
+        connection.state.wait_for(Awaited::Memory);
         self.memory.waiting.push(connection.place.index);
     }
 
     fn resume_waiting(&mut self) {
         for index in std::mem::take(&mut self.memory.waiting) {
             if let Some(mut connection) = self.connections.take_at(index as usize) {
-                connection.waiting = false;
+                connection.state.end_wait(Awaited::Memory);
                 self.resume(&mut connection);
                 self.put_back(connection);
             }

@@ -200,10 +200,7 @@ impl Expiry {
                 on_ttl(db, (ttl / (volatile - due.len()) as i128) as i64);
             }
             for name in due.drain(..) {
-                let key = Key::new(&name);
-                if !shard.holds(&key) {
-                    shard.expire(db, &key);
-                }
+                shard.expire(db, &Key::new(&name));
             }
             if self.cursor == 0 {
                 self.place += 1;

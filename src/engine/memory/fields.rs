@@ -22,8 +22,6 @@ pub(super) fn drop_due(shard: &mut Shard, more: &mut dyn FnMut() -> bool) -> boo
         {
             for name in due.drain(..) {
                 let key = Key::new(&name);
-                // With its last field the hash would go too. The next step comes when the transaction is over.
-                goes_on &= !shard.holds(&key);
                 while goes_on {
                     let is_through = shard.drop_some_due(db, &key, STEP_FIELDS);
                     goes_on = more();
@@ -49,7 +47,6 @@ mod tests {
     use super::*;
     use crate::config::Config;
     use crate::resp::request::Caller;
-    use crate::shard::{PartKey, Parts};
     use crate::structures::hash::{Hash, HashLimits};
 
     fn fill(shard: &mut Shard, name: &str, fields: usize, time: impl Fn(usize) -> Option<i64>) {
@@ -62,28 +59,6 @@ mod tests {
             hash.set_until(field.as_bytes(), b"v", time(n), HashLimits::default());
         }
         shard.expect_fields(0, &key);
-    }
-
-    #[test]
-    fn the_hashes_that_a_transaction_holds_stay_until_it_is_over() {
-        let mut shard = Shard::new(0, 1, Arc::new(Config::default()), 1);
-        fill(&mut shard, "held", 3, |_| Some(10));
-        let key = |shard| PartKey {
-            shard,
-            slot: 0,
-            request: 0,
-            place: 1,
-            hash: Key::new(b"held").hash,
-        };
-        let parts = Arc::new(Parts::new(vec![key(0), key(1)], false));
-        shard.held_keys.hold(&parts, 0, false);
-        parts.one_has_run();
-        shard.set_now(10);
-        assert!(drop_due(&mut shard, &mut || true), "more is to be done");
-        assert_eq!(shard.keyspace.db(0).keys(), 1);
-        parts.one_has_run();
-        assert!(!drop_due(&mut shard, &mut || true));
-        assert_eq!(shard.keyspace.db(0).keys(), 0);
     }
 
     #[test]

@@ -8,7 +8,10 @@
 //! Under `appendfsync always` a turn's replies depend on *log positions* that must be on disk first. The replies are put behind
 //! a gate, which opens when all its positions are reached. A core runs one sync of a file at a time, and whatever is written
 //! during a sync shares the next one. A connection behind a gate executes nothing more until the gate opens, which bounds the
-//! output that is held back.
+//! output that is held back. `log/release.rs` has the gates' logic, `log/epoch.rs` the regular syncs under the other policies.
+
+mod epoch;
+mod release;
 
 use std::ops::DerefMut;
 use std::os::fd::RawFd;
@@ -20,30 +23,26 @@ use smallvec::SmallVec;
 
 use crate::base::clock::ticks;
 use crate::base::sys;
-use crate::config::AppendFsync;
-use crate::effect::{EPOCH_MARK, Step};
+use crate::effect::Step;
 use crate::keyspace::blocked::Blocked;
 use crate::mesh::Place;
+use crate::mesh::fragment::Fragment;
 use crate::mesh::message::CoreMessage;
-use crate::mesh::part::Part;
-use crate::net::Held as Waits;
+use crate::net::Connection;
 use crate::persistence::aof::log::{LogFile, LogPosition, Need, Watch};
-use crate::persistence::aof::manifest::Durability;
 use crate::ring::Completion;
 use crate::shard::Shard;
-use crate::transaction::{Outcome, Transaction, Work};
+use crate::transaction::{Outcome, Transaction};
 
 use crate::engine::core::{Core, Held};
-use crate::engine::persistence::gates::{Gate, Gates, Opened};
+use crate::engine::persistence::gates::{Gate, Gates};
 use crate::engine::persistence::inline_sync::InlineSync;
-use crate::engine::persistence::slow_disk::{are_unaffected, take_unaffected};
 
-/// How often an epoch ends: one point in all logs, which is then synced.
-const EPOCH_MS: i64 = 1000;
-/// The same under `appendfsync no`: recovery after a power loss still needs a point that is complete in all logs.
-const EPOCH_UNPROMISED_MS: i64 = 30_000;
 /// Milliseconds before a failed write is tried again.
 const RETRY_MS: i64 = 100;
+
+/// A transaction, one of its shards, and the outcome there.
+type Arrival = (Arc<Transaction>, usize, Outcome);
 
 /// This core's view of the logs, and the replies that wait for them.
 #[derive(Default)]
@@ -64,13 +63,17 @@ pub(in crate::engine) struct Durable {
     positions: Vec<LogPosition>,
     /// The same in this core's own log, as of the last time that the core had its shard.
     own: Vec<LogPosition>,
+    /// The split transaction on whose commit this round's replies depend; zero for none.
+    commit: u64,
+    /// Counts the times that this core has logged its changes and released or gated its replies.
+    round: u64,
     /// Outcomes of transaction parts that have run, to be handed in at the end of the turn.
-    arrivals: Vec<(Arc<Transaction>, Outcome)>,
+    arrivals: Vec<Arrival>,
     /// Answers for clients of other cores, to be sent at the end of the turn.
     mails: Vec<(usize, CoreMessage)>,
     pub(super) gates: Gates<Behind>,
     /// Replies to other cores' requests that gates have released in this turn.
-    released: Vec<(usize, Vec<Box<Part>>)>,
+    released: Vec<(usize, Box<Fragment>)>,
     /// Syncs under way, by their number.
     syncs: Vec<Option<Sync>>,
     /// When the next epoch is due, Unix milliseconds.
@@ -104,6 +107,42 @@ impl Durable {
         self.ungated
     }
 
+    /// The number of the current round of log writes, from 1.
+    #[inline]
+    pub(in crate::engine) fn round(&self) -> u64 {
+        self.round + 1
+    }
+
+    /// Notes that a connection has made writes in this round which its later ones must follow.
+    #[inline]
+    pub(in crate::engine) fn note_writes(&self, connection: &mut Connection) {
+        connection.unlogged.note(self.round(), self.commit, true);
+    }
+
+    /// Makes this round's replies wait until a split transaction is committed.
+    #[inline]
+    pub(in crate::engine) fn depend_on_commit(&mut self, sequence: u64) {
+        self.commit = self.commit.max(sequence);
+    }
+
+    /// Takes that dependency, for replies that wait for it elsewhere.
+    #[inline]
+    pub(in crate::engine) fn take_commit(&mut self) -> u64 {
+        std::mem::take(&mut self.commit)
+    }
+
+    /// The oldest transaction for whose commit a gate waits.
+    pub(in crate::engine) fn awaited_commit(&self) -> Option<u64> {
+        let commits = self.gates.rests().map(|rest| rest.commit);
+        commits.filter(|commit| *commit > 0).min()
+    }
+
+    /// Gates replies from the end of this round on, until none has to wait any more.
+    pub(super) fn begin_gating(&mut self) {
+        self.slow = true;
+        self.ungated |= !std::mem::replace(&mut self.gating, true);
+    }
+
     /// Notes a client that waits for this server's disk.
     pub(in crate::engine) fn ask_for_logs(&mut self, place: Place) {
         self.asks_for_logs.push(place);
@@ -125,9 +164,11 @@ impl Durable {
 #[derive(Default)]
 pub(super) struct Behind {
     pub positions: Vec<LogPosition>,
+    /// A split transaction that must be committed too; zero for none.
+    commit: u64,
     /// Replies to the requests of other cores.
-    replies: Vec<(usize, Vec<Box<Part>>)>,
-    arrivals: Vec<(Arc<Transaction>, Outcome)>,
+    replies: Vec<(usize, Box<Fragment>)>,
+    arrivals: Vec<Arrival>,
     mails: Vec<(usize, CoreMessage)>,
     /// Clients that wait for the disk only (WAITAOF).
     waiting: Vec<Place>,
@@ -148,7 +189,10 @@ impl Durable {
     /// `self`, if nothing waits for a log position that is not reached.
     pub(in crate::engine) fn idle(&mut self) -> Option<&mut Self> {
         self.own.retain(|position| !position.is_reached());
-        let is_idle = self.gates.is_empty() && self.own.is_empty() && self.positions.is_empty();
+        let is_idle = self.gates.is_empty()
+            && self.arrivals.is_empty()
+            && self.own.is_empty()
+            && self.positions.is_empty();
         is_idle.then_some(self)
     }
 }
@@ -214,6 +258,10 @@ impl Core {
     pub(in crate::engine) fn settle_all(&mut self, held: &mut Held) {
         if held.iter().all(|shard| !shard.effects.wanted()) {
             return;
+        }
+        // Earlier writes of the same connection can only be on this core's own shard.
+        if let Some(own) = held.iter_mut().find(|shard| shard.index == self.index) {
+            self.hand_on(own);
         }
         let mut in_step: SmallVec<[usize; 16]> = SmallVec::new();
         for (at, shard) in held.iter_mut().enumerate() {
@@ -364,6 +412,7 @@ impl Core {
     /// Makes this turn's replies depend on what is in the shard's log.
     #[inline]
     fn depend_on(&mut self, shard: &mut Shard) {
+        self.uncommitted(shard);
         if let Some(log) = &shard.log
             && (self.durable.always | log.is_slow())
         {
@@ -394,256 +443,6 @@ impl Core {
         }
     }
 
-    // Answers that wait.
-
-    /// Hands in the outcome of a transaction's part, as soon as clients may see it.
-    pub(in crate::engine) fn hand_in(&mut self, transaction: Arc<Transaction>, outcome: Outcome) {
-        if self.durable.gating && matches!(outcome, Outcome::Reply(..)) {
-            self.durable.arrivals.push((transaction, outcome));
-        } else {
-            self.arrive(&transaction, outcome);
-        }
-    }
-
-    fn arrive(&mut self, transaction: &Transaction, outcome: Outcome) {
-        if let (Work::Keys(requests), Outcome::Reply(..)) = (&transaction.work, &outcome) {
-            self.part_has_run(requests.parts());
-        }
-        if transaction.arrive(self.index, outcome) && transaction.home != self.index {
-            let home = self.links.core(transaction.home);
-            home.mail(CoreMessage::Complete);
-            self.wake(transaction.home);
-        }
-    }
-
-    /// Sends an answer to a client of another core at the end of the turn, when the data it depends on is written.
-    pub(in crate::engine) fn mail_later(&mut self, to: usize, message: CoreMessage) {
-        self.durable.mails.push((to, message));
-    }
-
-    /// Sends such answers now, unless they have to wait for the disk: a blocked client must read its element before the
-    /// messages that tell of the change.
-    pub(in crate::engine) fn send_settled_mails(&mut self) {
-        if !self.durable.gating && !self.durable.mails.is_empty() {
-            self.settle_own();
-            if !self.durable.gating {
-                self.send_mails();
-            }
-        }
-    }
-
-    /// Whether anything waits to be sent or put behind a gate.
-    #[inline]
-    pub(in crate::engine) fn has_held_back(&self) -> bool {
-        self.durable.gating || !self.durable.mails.is_empty() || !self.durable.released.is_empty()
-    }
-
-    /// At the end of a turn: sends its replies, or puts them behind a gate until the data they depend on is written.
-    pub(in crate::engine) fn hold_back(&mut self) {
-        if !self.durable.gating {
-            self.send_mails();
-            self.release();
-            return;
-        }
-        if self.durable.ungated {
-            self.gate_connections();
-        }
-        let gates = &self.durable.gates;
-        if !gates.is_empty()
-            && (self.durable.slow || gates.rests().any(|rest| rest.positions.is_empty()))
-        {
-            self.open_gates();
-        }
-        let Durable { positions, own, .. } = &mut self.durable;
-        own.retain(|position| !position.is_reached());
-        positions.extend(own.iter().cloned());
-        let mut positions = std::mem::take(&mut self.durable.positions);
-        positions.retain(|position| !position.is_reached());
-        if self.shards == 1 && self.durable.inline_sync.is_on() && self.durable.gates.is_empty() {
-            self.sync_here(&mut positions);
-        }
-        let notes_reads = self.gates.notes_reads;
-        let shard = self.shard.as_deref().or(self.blocked.held_shard());
-        self.connections.for_each_dirty(|connection| {
-            let blocks = connection.output.close();
-            let is_unaffected = notes_reads && take_unaffected(connection, shard);
-            // Output of a connection that has a closed gate waits for that gate, even if this turn's does not depend on the
-            // disk.
-            if (positions.is_empty() || is_unaffected) && connection.gates == 0 {
-                connection.output.clear_to(blocks);
-            }
-        });
-        if positions.is_empty() {
-            self.send_mails();
-            for (transaction, outcome) in std::mem::take(&mut self.durable.arrivals) {
-                self.arrive(&transaction, outcome);
-            }
-            self.release();
-            self.start_syncs();
-            if self.durable.slow {
-                self.await_writes();
-            }
-            return;
-        }
-        let mut outputs = Vec::with_capacity(self.connections.dirty());
-        self.connections.for_each_dirty(|connection| {
-            if !connection.output.has_uncleared() {
-                return;
-            }
-            let blocks = connection.output.close();
-            if connection.gates > 0 && blocks == connection.gated_to {
-                return; // all of its output is behind a gate
-            }
-            if !connection.held.has(Waits::DISK) {
-                connection.held.add(Waits::DISK);
-                connection.held_to = blocks;
-            }
-            connection.gates += 1;
-            connection.gated_to = blocks;
-            outputs.push((connection.place, blocks));
-        });
-        let is_unaffected =
-            |parts: &mut Vec<Box<Part>>| notes_reads && are_unaffected(parts, shard, self.table);
-        let rest = Behind {
-            positions,
-            replies: self.exchange.take_replies(|parts| !is_unaffected(parts)),
-            arrivals: std::mem::take(&mut self.durable.arrivals),
-            mails: std::mem::take(&mut self.durable.mails),
-            waiting: Vec::new(),
-            followed: None,
-        };
-        let holds = !outputs.is_empty()
-            || !rest.replies.is_empty()
-            || !rest.arrivals.is_empty()
-            || !rest.mails.is_empty();
-        if holds {
-            self.durable.gates.push(Gate { outputs, rest });
-        }
-        self.start_syncs();
-        if self.durable.slow {
-            self.await_writes();
-        }
-        self.release();
-    }
-
-    /// Syncs the log on this core, since the disk is quick.
-    fn sync_here(&mut self, positions: &mut Vec<LogPosition>) {
-        let [position] = &positions[..] else {
-            return; // a file that was replaced is not synced either, perhaps with much data
-        };
-        if position.need != Need::Synced || position.file.written_of(position.to) < position.to {
-            return;
-        }
-        let began = ticks();
-        if let Err(error) = position.file.sync_now(position.to) {
-            self.sync_failed(error.raw_os_error().unwrap_or(libc::EIO));
-        }
-        let ns = self.observatory.scale.ns(ticks().wrapping_sub(began));
-        self.durable.inline_sync.note(ns);
-        positions.retain(|position| !position.is_reached());
-    }
-
-    /// Sends the replies to other cores that gates have released.
-    fn release(&mut self) {
-        for (to, parts) in self.durable.released.drain(..) {
-            self.exchange.reply(to, parts);
-        }
-    }
-
-    fn send_mails(&mut self) {
-        if !self.durable.mails.is_empty() {
-            for (to, message) in std::mem::take(&mut self.durable.mails) {
-                self.links.core(to).mail(message);
-                self.wake(to);
-            }
-        }
-    }
-
-    /// Opens the gates whose log positions are reached and sends what they held. A gate that holds output of the connection
-    /// whose script is running waits until the script has ended.
-    pub(in crate::engine) fn open_gates(&mut self) {
-        let connections = &self.connections;
-        let runs_script = self.scripting.runs();
-        let is_in_hand = |one: &(Place, u64)| connections.get(one.0.index as usize).is_none();
-        let Opened { outputs, rests } = self.durable.gates.open(|gate| {
-            gate.rest
-                .positions
-                .retain(|position| !position.is_reached());
-            gate.rest.positions.is_empty() && !(runs_script && gate.outputs.iter().any(is_in_hand))
-        });
-        for (place, may_leave) in outputs {
-            self.pass_gate(place, may_leave);
-        }
-        for rest in rests {
-            self.durable.released.extend(rest.replies);
-            for (transaction, outcome) in rest.arrivals {
-                self.arrive(&transaction, outcome);
-            }
-            for (to, message) in rest.mails {
-                self.links.core(to).mail(message);
-                self.wake(to);
-            }
-            if let Some((stream, offset)) = rest.followed {
-                self.feed_is_synced(stream, offset);
-            }
-            for place in rest.waiting {
-                self.log_is_synced(place);
-            }
-        }
-    }
-
-    /// A gate that held output of this connection has opened. Its output up to block `may_leave` is sent now.
-    fn pass_gate(&mut self, place: Place, may_leave: Option<u64>) {
-        let Some(mut connection) = self.take_connection(place) else {
-            return;
-        };
-        connection.gates -= 1;
-        if let Some(blocks) = may_leave {
-            connection.output.clear_to(blocks);
-            if blocks >= connection.held_to {
-                connection.held.remove(Waits::DISK);
-            }
-            self.resume(&mut connection);
-        }
-        self.put_back(connection);
-    }
-
-    /// Makes a client wait until all that the logs of `held` (all shards) contain is on disk.
-    pub(in crate::engine) fn await_sync(&mut self, place: Place, held: &mut Held) {
-        self.settle_all(held);
-        let mut positions = Vec::new();
-        for log in held.iter_mut().filter_map(|shard| shard.log.as_mut()) {
-            log.unsynced(&mut positions);
-        }
-        let waiting = vec![place];
-        self.durable.await_positions(Behind {
-            positions,
-            waiting,
-            ..Behind::default()
-        });
-        self.open_gates();
-        self.start_syncs();
-    }
-
-    /// Reports the applied part of the primary's stream as synced when the logs of `held` (all shards) are on disk.
-    pub(in crate::engine) fn await_feed_sync(&mut self, held: &mut Held) {
-        let Some(progress) = self.feed_progress() else {
-            return;
-        };
-        self.settle_all(held);
-        let mut positions = Vec::new();
-        for log in held.iter_mut().filter_map(|shard| shard.log.as_mut()) {
-            log.unsynced(&mut positions);
-        }
-        self.durable.await_positions(Behind {
-            positions,
-            followed: Some(progress),
-            ..Behind::default()
-        });
-        self.open_gates();
-        self.start_syncs();
-    }
-
     // Syncing.
 
     /// Starts the syncs that gates wait for, one for each file.
@@ -667,11 +466,13 @@ impl Core {
 
     /// Starts to sync what is written of a file, unless a sync of it is running.
     fn start_sync(&mut self, mut position: LogPosition) {
-        position.to = position.file.written_of(position.to);
+        let wanted = position.to;
+        position.to = position.file.written_of(wanted);
         let syncs = &mut self.durable.syncs;
         let same = |sync: &Sync| Arc::ptr_eq(&sync.file, &position.file);
         if position.is_synced() {
-            return;
+            // Another core has synced it, so no completion will open the gate.
+            return self.connections.follow_up(position.to == wanted);
         }
         if syncs.iter().flatten().any(same) {
             return;
@@ -731,200 +532,6 @@ impl Core {
         log::warn!("Fail to fsync the AOF file: {error}");
         let status = &self.observatory.snapshots.log;
         status.sync_error.store(errno, Relaxed);
-    }
-
-    /// Regular work for the logs. Unless `appendfsync` is `always`, the first core also ends an epoch each second.
-    pub(in crate::engine) fn logs_tick(&mut self) {
-        if !self.durable.asks_for_logs.is_empty() {
-            self.look_at_logs();
-        }
-        if self.durable.slow || !self.durable.gates.is_empty() {
-            self.gates_tick();
-        }
-        if !self.durable.epoch.is_empty() {
-            self.sync_epoch();
-        }
-        let status = &self.observatory.snapshots.log;
-        if self.index != 0
-            || self.durable.always
-            || self.gates.loading
-            || self.clock.steady_ms() < self.durable.next_epoch
-            || !status.on.load(Relaxed)
-        {
-            return;
-        }
-        let saves = &self.observatory.snapshots.saves;
-        let spared = self.config.no_appendfsync_on_rewrite && saves.under_way().is_some();
-        self.durable.next_epoch = self.clock.steady_ms()
-            + match self.config.appendfsync {
-                AppendFsync::No => EPOCH_UNPROMISED_MS,
-                _ => EPOCH_MS,
-            };
-        if spared {
-            return;
-        }
-        if !self.durable.epoch.is_empty() || self.durable.syncs.iter().any(Option::is_some) {
-            // An epoch begins when the one before it is on disk: recovery relies on that.
-            status.delayed_syncs.fetch_add(1, Relaxed);
-            log::warn!(
-                "Asynchronous AOF fsync is taking too long (disk is busy?). Writing the AOF buffer without waiting for \
-                 fsync to complete, this may slow down Redis."
-            );
-            return;
-        }
-        if self.durable.epoch_bytes != Some(self.log_bytes()) {
-            self.begin_all_shards_task(|core, held| core.end_epoch(held));
-        }
-    }
-
-    /// Syncs what is still missing of the last epoch, as it gets written.
-    #[cold]
-    fn sync_epoch(&mut self) {
-        let mut epoch = std::mem::take(&mut self.durable.epoch);
-        epoch.retain(|position| !position.is_synced());
-        for position in &epoch {
-            self.start_sync(position.clone());
-        }
-        if epoch.is_empty() && self.durable.relaxing && self.durable.epoch_is_cut {
-            self.durable.relaxing = false;
-            self.promise_less();
-        }
-        self.durable.epoch = epoch;
-    }
-
-    /// Notes in the manifest that recovery after a power loss may go back to an epoch. The writes that were acknowledged under
-    /// `always` are in an epoch that is on disk.
-    #[cold]
-    fn promise_less(&self) {
-        self.note_promise(Durability::Relaxed, Vec::new());
-    }
-
-    /// Notes in the manifest what recovery may rely on, once the logs are synced up to `positions`.
-    fn note_promise(&self, promise: Durability, positions: Vec<LogPosition>) {
-        let always = promise == Durability::Always;
-        let failed = move |error: std::io::Error| {
-            let what = if always { "always" } else { "not always" };
-            log::warn!("Can't note in the manifest that appendfsync is {what}: {error}");
-        };
-        let status = self.observatory.snapshots.clone();
-        let thread = std::thread::Builder::new().name("sync".to_owned());
-        let started = thread.spawn(move || {
-            let synced = positions.iter().try_for_each(|position| {
-                if !position.wait_until_written() {
-                    return Err(std::io::Error::other("they could not be written"));
-                }
-                position.file.sync_now(position.to)
-            });
-            let noted = synced.and_then(|()| match &mut *status.log.lock_set() {
-                // The setting may have changed again during the sync.
-                Some(set) if status.log.always.load(Relaxed) == always => {
-                    set.set_durability(promise)
-                }
-                _ => Ok(()),
-            });
-            noted.unwrap_or_else(failed);
-        });
-        if let Err(error) = started {
-            failed(error);
-        }
-    }
-
-    /// Whether the last epoch contains all that is in the logs. The primary's stream may have moved on without writing
-    /// anything, or its commands may have been counted as applied only after the epoch.
-    pub(in crate::engine) fn logs_are_covered(&self) -> bool {
-        let log = &self.observatory.snapshots.log;
-        log.on.load(Relaxed)
-            && log.complete.load(Relaxed)
-            && self.durable.epoch_bytes == Some(self.log_bytes())
-    }
-
-    /// Bytes of all logs.
-    pub(in crate::engine) fn log_bytes(&self) -> u64 {
-        (0..self.shards)
-            .map(|core| self.observatory.core(core).log_bytes.get())
-            .sum()
-    }
-
-    /// Ends the epoch: what the logs of `held` (all shards) contain now is one consistent point, and gets synced.
-    fn end_epoch(&mut self, held: &mut Held) {
-        self.defer_all(held);
-        self.settle_all(held);
-        let mut positions = Vec::new();
-        let mut old_files = false;
-        for log in held.iter_mut().filter_map(|shard| shard.log.as_mut()) {
-            log.unsynced(&mut positions);
-            old_files |= log.has_unsynced_dependencies();
-        }
-        // A new file has its first epoch after the file before it is on disk.
-        if !old_files {
-            let number = self.observatory.snapshots.log.number();
-            for shard in held.iter_mut() {
-                if let Some(log) = &mut shard.log {
-                    log.seal_next();
-                    shard.effects.annotate(EPOCH_MARK, number);
-                }
-            }
-            self.settle_all(held);
-            positions.clear();
-            for log in held.iter_mut().filter_map(|shard| shard.log.as_mut()) {
-                log.unsynced(&mut positions);
-            }
-        }
-        self.durable.epoch_bytes = (!old_files).then(|| self.log_bytes());
-        self.durable.epoch_is_cut = !old_files;
-        if let Some(progress) = self.feed_progress() {
-            self.durable.await_positions(Behind {
-                positions: positions.clone(),
-                followed: Some(progress),
-                ..Behind::default()
-            });
-        }
-        self.durable.epoch = positions;
-        self.sync_epoch();
-    }
-
-    /// Applies a change of `appendfsync`.
-    pub(in crate::engine) fn configure_logs(&mut self) {
-        let always = self.config.appendonly && self.config.appendfsync == AppendFsync::Always;
-        if always == self.durable.always {
-            return;
-        }
-        self.durable.always = always;
-        if self.index == 0 {
-            self.durable.relaxing = !always && self.observatory.snapshots.log.on.load(Relaxed);
-            self.durable.epoch_is_cut = false;
-            self.durable.epoch_bytes = None;
-        }
-        // Replies that wait for the disk now keep waiting. When none is left, replies are sent at once again.
-        self.durable.slow |= !always;
-        self.gates.notes_reads = !always;
-        if always && self.index == 0 && self.observatory.snapshots.log.on.load(Relaxed) {
-            self.begin_all_shards_task(|core, held| core.promise_always(held));
-        }
-        if self.durable.slow {
-            return; // replies wait behind gates already
-        }
-        self.durable.gating = true;
-        for connection in self.connections.iter_mut() {
-            connection.output.begin_gate();
-        }
-    }
-
-    /// Begins `appendfsync always` with all shards held: from now on nothing is answered before it is on disk. The manifest
-    /// says so as soon as everything written earlier is on disk too.
-    fn promise_always(&mut self, held: &mut Held) {
-        for shard in held.iter_mut() {
-            if let Some(log) = &mut shard.log {
-                log.seal_next(); // recovery ignores what is not sealed, and this covers the earlier writes
-            }
-            self.write_down(shard);
-        }
-        self.settle_all(held);
-        let positions: Vec<LogPosition> = held
-            .iter()
-            .filter_map(|shard| Some(shard.log.as_ref()?.position()))
-            .collect();
-        self.note_promise(Durability::Always, positions);
     }
 
     /// Writes and syncs all that a shard has recorded, and waits for it.

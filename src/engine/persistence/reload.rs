@@ -17,7 +17,7 @@ use crate::command::server::{prepare_reload, reload_snapshot};
 use crate::command::table::Registered;
 use crate::mesh::Place;
 use crate::mesh::message::CoreMessage;
-use crate::net::Connection;
+use crate::net::{Awaited, Connection};
 use crate::persistence::status::Purpose;
 use crate::recovery;
 use crate::resp::ErrorReply;
@@ -136,7 +136,7 @@ impl Core {
     }
 
     fn answer_reload(&mut self, connection: &mut Connection, outcome: Outcome) {
-        connection.waiting = false;
+        connection.state.end_wait(Awaited::Task);
         match outcome {
             Ok(()) => self.write_reply(connection, |reply| reply.ok()),
             Err(error) => self.write_error(connection, &error),

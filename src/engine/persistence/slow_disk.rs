@@ -14,7 +14,7 @@ use crate::base::slot::{Slot, key_slot};
 use crate::command::keys::key_places;
 use crate::command::spec::{Command, Flags, Group, Run};
 use crate::command::table::{CommandTable, Registered};
-use crate::mesh::part::Part;
+use crate::mesh::fragment::Fragment;
 use crate::net::Connection;
 use crate::persistence::aof::log::LogPosition;
 use crate::persistence::aof::writer::Writer;
@@ -129,11 +129,7 @@ impl Core {
     /// its output is sent.
     #[cold]
     pub(in crate::engine) fn begin_holding(&mut self) {
-        self.durable.slow = true;
-        if !self.durable.gating {
-            self.durable.gating = true;
-            self.durable.ungated = true;
-        }
+        self.durable.begin_gating();
         self.gates.notes_reads = !self.durable.always;
     }
 
@@ -191,7 +187,7 @@ impl Core {
         args: &Args<'_>,
         slot: Slot,
     ) {
-        if connection.wave.is_some() {
+        if connection.batch.is_some() {
             return;
         }
         let is_own = |slot: &Slot| usize::from(*slot) % self.shards == self.index;
@@ -244,7 +240,7 @@ impl Core {
             return true;
         }
         let client = &connection.client;
-        let is_owed = connection.output.has_uncleared()
+        let is_owed = connection.output.has_uncleared(0)
             || (self.durable.ungated && connection.output.has_more());
         if is_owed || client.subscriptions.is_some() || client.tracking.is_some() {
             return false;
@@ -266,28 +262,24 @@ pub(in crate::engine) fn take_unaffected(connection: &mut Connection, own: Optio
         && unaffected.slots.iter().all(|&slot| is_clean(own, slot))
 }
 
-/// The same for the requests of another core.
+/// The same for the requests of a fragment.
 pub(in crate::engine) fn are_unaffected(
-    parts: &[Box<Part>],
+    fragment: &Fragment,
     own: Option<&Shard>,
     table: &CommandTable,
 ) -> bool {
-    parts.iter().all(|part| {
-        part.exec.is_none()
-            && part.blocked.is_none()
-            && part.requests.iter().all(|request| {
-                let spec = table.by_id(request.command).spec;
-                match spec.run {
-                    Run::Shard(_) => {
-                        request.key > 0
-                            && spec.flags.has(Flags::READONLY)
-                            && is_clean(own, request.slot)
-                    }
-                    _ => read_slots(spec, &part.args(request))
-                        .is_some_and(|slots| slots.iter().all(|&slot| is_clean(own, slot))),
+    fragment.execs.is_empty()
+        && fragment.blocked.is_none()
+        && fragment.requests.iter().all(|request| {
+            let spec = table.by_id(request.command).spec;
+            match (spec.run, fragment.key(request)) {
+                (Run::Shard(_), Some(key)) => {
+                    spec.flags.has(Flags::READONLY) && is_clean(own, key.slot)
                 }
-            })
-    })
+                _ => read_slots(spec, &fragment.args(request))
+                    .is_some_and(|slots| slots.iter().all(|&slot| is_clean(own, slot))),
+            }
+        })
 }
 
 /// Whether a command's reply depends only on the state of clients and the server.
@@ -313,7 +305,9 @@ fn read_slots(spec: &Command, args: &Args<'_>) -> Slots {
 }
 
 fn is_clean(own: Option<&Shard>, slot: Slot) -> bool {
-    own.is_some_and(|shard| shard.log.as_ref().is_none_or(|log| log.is_clean(slot)))
+    own.is_some_and(|shard| {
+        shard.uncommitted == 0 && shard.log.as_ref().is_none_or(|log| log.is_clean(slot))
+    })
 }
 
 /// The slots of all keys that recorded commands name; `None` if one of the commands affects more than its keys.

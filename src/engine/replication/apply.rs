@@ -335,7 +335,7 @@ impl Core {
         };
         feed.base = feed.given;
         feed.given += bytes.len() as u64;
-        let free = !connection.waiting
+        let free = !connection.state.is_waiting()
             && !connection.held.is_any()
             && !connection.ready
             && connection.pending_input() == 0
@@ -345,7 +345,7 @@ impl Core {
             && self.gates.trouble != Some(Trouble::Behind)
             && !self.gates.snapshot_memory_full
             && (!self.pauses.is_on() || !feed.pauses(connection))
-            && !connection.ending
+            && connection.state.is_open()
             && !feed.holds(connection);
         if free {
             connection.client.active_ms = self.clock.steady_ms();
@@ -353,7 +353,7 @@ impl Core {
             self.on_bytes(connection, bytes);
             self.replay_here(false);
             connection.output.clear();
-        } else if !connection.ending {
+        } else if connection.state.is_open() {
             connection.keep_input(bytes);
             if connection.pending_input() >= connection.needs {
                 self.make_ready(connection);
@@ -369,7 +369,7 @@ impl Core {
             && let Some(first) = pieces.front()
         {
             let is_idle = !connection.has_work()
-                && connection.wave.is_none()
+                && connection.batch.is_none()
                 && connection.pending_input() == 0;
             if first.db.is_some() && !is_idle {
                 return;
@@ -560,7 +560,7 @@ impl Core {
         let Some(connection) = self.connections.get_mut(feed.place.index as usize) else {
             return;
         };
-        feed.broken |= connection.ending || connection.closed;
+        feed.broken |= !connection.state.is_open();
         if feed.ending && feed.pieces.is_none() || feed.broken || feed.cut {
             // Commands that have not begun are dropped; they will be requested again.
             feed.queue.clear();
@@ -570,7 +570,7 @@ impl Core {
             connection.input_at = 0;
         }
         let pending = connection.pending_input() as u64;
-        let is_idle = !connection.waiting && connection.wave.is_none();
+        let is_idle = !connection.state.is_waiting() && connection.batch.is_none();
         if is_idle && !feed.broken {
             let executed = match feed.multi_from {
                 Some(from) if connection.client.multi.is_some() => from,

@@ -5,7 +5,7 @@
 
 use crate::mesh::control_message::{Candidate, ControlMessage};
 use crate::mesh::message::Accepted;
-use crate::net::{Connection, Held, Leaving};
+use crate::net::{Awaited, Connection, Held, Leaving};
 use crate::replication::SyncRequest;
 use crate::resp::ErrorReply;
 use crate::tls::Peer;
@@ -23,7 +23,7 @@ impl Core {
             self.write_error(connection, &ErrorReply::SYNC_WITH_OUTPUT);
             return;
         }
-        connection.waiting = true; // no more of its input runs here
+        connection.state.wait_for(Awaited::Migration); // no more of its input runs here
         connection.leaving = Some(Leaving::ToControl(Box::new(request)));
         if connection.receiving {
             self.ring
@@ -38,16 +38,16 @@ impl Core {
         mut connection: Box<Connection>,
     ) -> Option<Box<Connection>> {
         let is_moving = matches!(connection.leaving, Some(Leaving::ToCore(_)));
-        if is_moving && (connection.at_end || connection.closed) {
+        if is_moving && (connection.state.is_half_closed() || connection.state.is_closed()) {
             self.stay(&mut connection);
             return Some(connection);
         }
-        if connection.at_end && !connection.closed {
+        if connection.state.is_half_closed() && !connection.state.is_closed() {
             self.shut_down(&mut connection); // its client has disconnected
         }
-        if connection.closed {
+        if connection.state.is_closed() {
             connection.leaving = None;
-            connection.waiting = false;
+            connection.state.end_wait(Awaited::Migration);
             return Some(connection);
         }
         // Other cores that have still to tell their clients of its changes answer here (`clients/told.rs`).

@@ -62,7 +62,7 @@ impl Core {
         let blocked: Vec<_> = self
             .connections
             .iter()
-            .filter(|connection| connection.blocked.is_some() && !connection.closed)
+            .filter(|connection| connection.blocked.is_some() && !connection.state.is_closed())
             .map(|connection| connection.place)
             .collect();
         for place in blocked {
@@ -81,5 +81,5 @@ impl Core {
 fn end_after_reply(connection: &mut Connection) {
     connection.input = Vec::new();
     connection.input_at = 0;
-    connection.ending = true;
+    connection.state.close_after_replies();
 }

@@ -8,7 +8,7 @@ use crate::command::permit::Refusal;
 use crate::command::spec::{Flags, Run};
 use crate::command::table::Registered;
 use crate::command::{admit, transactions};
-use crate::net::Connection;
+use crate::net::{Awaited, Connection};
 use crate::resp::ErrorReply;
 use crate::resp::request::{Args, OwnedArgs};
 
@@ -41,7 +41,7 @@ impl Core {
             || command.spec.flags.any(self.gates.refused)
         {
             if connection.client.primary {
-                if connection.wave.is_some() && self.monitoring.is_on() {
+                if connection.batch.is_some() && self.monitoring.is_on() {
                     return Err(Flow::Hold);
                 }
                 if self.gate_feed(connection, command, args) {
@@ -55,7 +55,7 @@ impl Core {
                     end_caching(&mut connection.client, previous);
                 }
                 if connection.client.asking {
-                    if connection.wave.is_some() {
+                    if connection.batch.is_some() {
                         return Err(Flow::Hold);
                     }
                     end_asking(&mut connection.client, previous);
@@ -99,9 +99,6 @@ impl Core {
             Judgement::Wait => return Some(Flow::Hold),
             Judgement::Refused(error) => error,
         };
-        if connection.wave.is_some() && connection.client.multi.is_some() {
-            return Some(Flow::Hold); // it is refused again after the wave, and only once
-        }
         self.counters().commands[usize::from(command.id)]
             .rejected
             .add(1);
@@ -109,7 +106,7 @@ impl Core {
             connection.client.multi = None;
             self.forget_watches(connection);
             self.write_error(connection, &error);
-            return Some(Flow::Next);
+            return Some(self.after_refusal());
         }
         Some(self.refuse(connection, &error))
     }
@@ -161,20 +158,26 @@ impl Core {
             && !self.gates.snapshot_memory_full
             && room == Room::Enough
         {
-            // Permissions do not depend on the running wave.
+            // Permissions do not depend on the open batch.
             let outcome = admit::admit(command, &connection.client, args, self.gates);
             return outcome
                 .err()
                 .map(|refusal| self.reject(connection, command, args, refusal));
         }
-        if connection.wave.is_some() {
+        // Neither does queueing a command.
+        let only_queues = connection.client.multi.is_some()
+            && self.may_batch(&connection.client)
+            && room == Room::Enough
+            && !self.gates.snapshot_memory_full
+            && !(self.gates.read_only && self.is_being_promoted());
+        if connection.batch.is_some() && !only_queues {
             return Some(Flow::Hold);
         }
         if connection.client.announcing
             && !(command.spec.flags.has(Flags::PUBSUB)
                 && matches!(command.spec.run, Run::Client(_)))
         {
-            connection.wait_for_confirmation();
+            connection.state.wait_for(Awaited::Confirmation);
             return Some(Flow::Hold);
         }
         connection.client.take_turn();
@@ -245,7 +248,7 @@ impl Core {
 
     /// Makes a request wait until [`Core::resume_paused`].
     fn keep_waiting(&mut self, connection: &mut Connection) -> Flow {
-        connection.waiting = true;
+        connection.state.wait_for(Awaited::Pause);
         self.pauses.hold(connection.place.index);
         self.counters().blocked.add(1);
         Flow::Hold
@@ -278,7 +281,7 @@ fn end_asking(client: &mut Client, previous: Option<&'static Registered>) {
 
 /// Queues a command between MULTI and EXEC.
 pub(in crate::engine) fn queue(multi: &mut Multi, command: &'static Registered, args: &Args<'_>) {
-    let args = OwnedArgs::copy_of(args);
+    let (key, args) = (args.hashed_key(), OwnedArgs::copy_of(args));
     multi.bytes += args.size();
-    multi.queue.push(Queued { command, args });
+    multi.queue.push(Queued { command, args, key });
 }

@@ -1,13 +1,11 @@
 //! What a core does while a script is over its time limit (`busy-reply-threshold`).
 //!
-//! The script's core calls this from within the script, which holds all shards: it reads, refuses what a busy server refuses,
-//! and sends. The other cores find their shards lent and refuse by the same gate.
+//! The script's core calls this from within the script: it reads, refuses what a busy server refuses, and sends. No data command
+//! runs meanwhile. The other cores refuse by the same admission check.
 
 use crate::command::table::Registered;
 use crate::command::transactions;
-use crate::mesh::Part;
-use crate::mesh::message::CoreMessage;
-use crate::mesh::part::Watch;
+use crate::mesh::Fragment;
 use crate::net::Connection;
 use crate::resp::{ErrorReply, Reply};
 
@@ -21,15 +19,17 @@ impl Core {
         self.read_clock();
         self.counters().turns.add(1);
         self.gates.busy = self.scripting.is_busy();
+        // The script's own reply depends on what it has read; refusals do not.
+        let commit = self.durable.take_commit();
         self.wait_no_longer();
         self.ring.turn(None);
         self.take_completions();
         if self.has_mail() {
             self.take_mail();
         }
-        if self.shards > 1 {
-            self.take_batches_while_busy();
-        }
+        self.receive_fragments();
+        self.run_inbound();
+        self.finish_splits();
         self.run_ready();
         if self.transactions.has_new() {
             self.watch_while_busy(held);
@@ -37,57 +37,64 @@ impl Core {
         if self.has_held_back() {
             self.hold_back();
         }
-        for to in 0..self.shards {
-            if self.push_replies(to) {
-                self.wake(to);
-            }
-        }
+        self.flush_outgoing();
         self.send_dirty();
+        self.durable.depend_on_commit(commit);
     }
 
-    /// Refuses requests in both directions while a script of this core is over its time limit: those about to be sent to other
-    /// cores, and those received from them. Replies that have come back are accepted.
-    fn take_batches_while_busy(&mut self) {
-        for to in 0..self.shards {
-            let mut requests = std::mem::take(&mut self.exchange.outgoing[to].requests);
-            requests.append(&mut self.exchange.outgoing[to].scripts);
-            let (kept, mut refused): (Vec<_>, Vec<_>) =
-                requests.into_iter().partition(|part| part.caller.primary);
-            self.exchange.outgoing[to].requests = kept;
-            if !refused.is_empty() {
-                self.refuse_parts(&mut refused);
-                self.on_replies(to, refused);
+    /// Refuses the fragments that wait for this core's shard. A primary's commands are never refused.
+    #[cold]
+    pub(super) fn refuse_inbound(&mut self) {
+        for (home, mut fragment) in std::mem::take(self.exchange.inbound()) {
+            if fragment.caller.primary {
+                self.exchange.inbound().push_back((home, fragment));
+            } else {
+                self.refuse_fragment(&mut fragment);
+                self.exchange.reply(home, fragment);
             }
         }
-        self.take_batches();
     }
 
-    /// Refuses the parts of a batch: a script over its time limit holds the shard, or the server loads its data.
+    /// The same for those that are about to be sent to core `to`.
     #[cold]
-    pub(in crate::engine) fn refuse_parts(&mut self, parts: &mut [Box<Part>]) {
-        let error = self.busy_error();
-        for part in parts {
-            let resp3 = part.caller.resp3;
-            let mut out = std::mem::take(&mut part.out);
-            part.shown = None;
-            if let Some(exec) = part.exec.take() {
-                if let Some(Watch { token, keys }) = exec.watch {
-                    self.on_message(CoreMessage::Forget { token, keys });
-                }
-                self.count_error(&error);
-                Reply::new(&mut out, resp3).error(&ErrorReply::exec_abort(&error));
-                part.ends.push(out.len());
+    pub(super) fn refuse_outgoing(&mut self, to: usize) {
+        for mut fragment in self.exchange.take_requests(to) {
+            if fragment.caller.primary {
+                self.exchange.put_back(to, fragment);
             } else {
-                for request in &part.requests[part.ends.len()..] {
-                    self.counters().commands[usize::from(request.command)]
-                        .rejected
-                        .add(1);
-                    self.count_error(&error);
-                    Reply::new(&mut out, resp3).error(&error);
-                    part.ends.push(out.len());
-                }
+                self.refuse_fragment(&mut fragment);
+                self.exchange.count_returned(to, 1);
+                self.on_fragment(to, fragment);
             }
-            part.out = out;
+        }
+    }
+
+    /// Refuses what has not run of a fragment: a script over its time limit holds the shard, or the server loads its data.
+    #[cold]
+    pub(in crate::engine) fn refuse_fragment(&mut self, fragment: &mut Fragment) {
+        let error = self.busy_error();
+        let mut execs = std::mem::take(&mut fragment.execs);
+        while let Some(request) = fragment.requests.get(fragment.ends.len()) {
+            let index = fragment.ends.len();
+            let mut reply = Reply::new(&mut fragment.out, false);
+            let mut units = execs.iter_mut();
+            let end = match units.find(|unit| unit.is_whole && unit.requests.start == index) {
+                Some(unit) => {
+                    if let Some(watch) = unit.watch.take() {
+                        self.forget_watch(watch.token, watch.keys);
+                    }
+                    reply.error(&ErrorReply::exec_abort(&error));
+                    unit.requests.end
+                }
+                None => {
+                    let counters = &self.counters().commands[usize::from(request.command)];
+                    counters.rejected.add(1);
+                    reply.error(&error);
+                    index + 1
+                }
+            };
+            self.count_error(&error);
+            fragment.ends.resize(end, fragment.out.len());
         }
     }
 
@@ -107,7 +114,7 @@ impl Core {
     }
 
     /// The error for all clients while a script is over its time limit, or the server loads its data.
-    fn busy_error(&self) -> ErrorReply {
+    pub(in crate::engine) fn busy_error(&self) -> ErrorReply {
         if self.gates.loading {
             return ErrorReply::LOADING;
         }

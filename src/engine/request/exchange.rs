@@ -1,129 +1,277 @@
-//! Requests for the shards of other cores, requests from them, and the replies.
+//! The queues of the forward path: fragments for the shards of other cores, fragments from them, and the replies.
+//!
+//! No core ever waits for a ring: what does not fit stays queued. Received requests leave their ring at once, so replies never
+//! wait behind them. Every queue is bounded by the number of connections, since each has one batch at most.
 
-use crate::mesh::{Batch, Part, Receiver, Sender};
+use std::cmp::Reverse;
+use std::collections::{BinaryHeap, VecDeque};
 
-use crate::engine::core::SPARE_MAX;
+use crate::mesh::{Commits, Envelope, Fragment, Place, Receiver, Sender};
+use crate::net::Pool;
 
-/// Empty lists of parts that are kept for reuse.
+/// Empty lists of fragments that are kept for reuse.
 const SPARE_LISTS_MAX: usize = 64;
 
-/// Everything to be sent to one other core.
+type Fragments = Vec<Box<Fragment>>;
+
+/// The traffic with one core.
 #[derive(Default)]
-pub(super) struct Outgoing {
-    pub requests: Vec<Box<Part>>,
-    /// Scripts, each of which travels as a batch of its own: it may run long, and requests beside it would have to wait.
-    pub scripts: Vec<Box<Part>>,
-    pub replies: Vec<Vec<Box<Part>>>,
-    /// Number of request batches that have not come back.
-    pub in_flight: usize,
-    /// Number of request batches sent so far.
-    pub sent: u64,
+struct Peer {
+    /// `None` for this core itself.
+    sender: Option<Sender<Envelope>>,
+    receiver: Option<Receiver<Envelope>>,
+    requests: Fragments,
+    replies: Fragments,
+    /// Number of fragments queued for it so far, and how many of them are back.
+    sent: u64,
+    returned: u64,
 }
 
-impl Outgoing {
-    pub(super) fn is_empty(&self) -> bool {
-        self.requests.is_empty() && self.scripts.is_empty() && self.replies.is_empty()
-    }
-}
-
-/// The rings to and from all other cores, and the batches that wait for room in them.
+/// See the module documentation.
 pub(in crate::engine) struct Exchange {
-    /// `None` for the core itself.
-    pub(super) senders: Vec<Option<Sender<Batch>>>,
-    pub(super) receivers: Vec<Option<Receiver<Batch>>>,
-    pub(super) outgoing: Vec<Outgoing>,
-    /// Requests of another core that were begun and continue when this core's shard is back.
-    pub(super) stalled: Option<(usize, Vec<Box<Part>>)>,
-    pub(super) spare_parts: Vec<Box<Part>>,
-    spare_lists: Vec<Vec<Box<Part>>>,
+    peers: Vec<Peer>,
+    /// The peers with something to send.
+    pending: Vec<usize>,
+    /// Fragments for this core's shard, each with the core of its connection.
+    inbound: VecDeque<(usize, Box<Fragment>)>,
+    /// Connections whose batch is back and waits for the commit of a transaction.
+    uncommitted: BinaryHeap<Reverse<(u64, u64)>>,
+    spare_lists: Vec<Fragments>,
+    /// Empty batches and fragments.
+    pub(super) pool: Pool,
+    /// Clock ticks at the last exchange with the other cores.
+    pub(in crate::engine) last_ticks: u64,
 }
 
 impl Exchange {
     pub(in crate::engine) fn new(
-        senders: Vec<Option<Sender<Batch>>>,
-        receivers: Vec<Option<Receiver<Batch>>>,
+        senders: Vec<Option<Sender<Envelope>>>,
+        receivers: Vec<Option<Receiver<Envelope>>>,
     ) -> Self {
+        let peer = |(sender, receiver)| Peer {
+            sender,
+            receiver,
+            ..Peer::default()
+        };
         Exchange {
-            outgoing: senders.iter().map(|_| Outgoing::default()).collect(),
-            senders,
-            receivers,
-            stalled: None,
-            spare_parts: Vec::new(),
+            peers: senders.into_iter().zip(receivers).map(peer).collect(),
+            pending: Vec::new(),
+            inbound: VecDeque::new(),
+            uncommitted: BinaryHeap::new(),
             spare_lists: Vec::new(),
+            pool: Pool::default(),
+            last_ticks: 0,
         }
     }
 
-    /// Whether a batch waits to be sent.
+    fn peer_to_send(&mut self, core: usize) -> &mut Peer {
+        let peer = &mut self.peers[core];
+        if peer.requests.is_empty() && peer.replies.is_empty() && !self.pending.contains(&core) {
+            self.pending.push(core);
+        }
+        peer
+    }
+
+    /// Queues a fragment for the shard of a core, which may be this one.
+    pub(super) fn request(&mut self, core: usize, fragment: Box<Fragment>) {
+        self.peers[core].sent += 1;
+        match self.peers[core].sender {
+            Some(_) => self.peer_to_send(core).requests.push(fragment),
+            None => self.inbound.push_back((core, fragment)),
+        }
+    }
+
+    /// Queues a fragment that has run for the core of its connection.
+    pub(in crate::engine) fn reply(&mut self, core: usize, fragment: Box<Fragment>) {
+        self.peer_to_send(core).replies.push(fragment);
+    }
+
+    /// Whether something waits to be sent.
     pub(in crate::engine) fn has_outgoing(&self) -> bool {
-        self.outgoing.iter().any(|out| !out.is_empty())
+        !self.pending.is_empty()
     }
 
-    /// Whether a batch of another core was begun and waits for the shard.
-    pub(in crate::engine) fn is_stalled(&self) -> bool {
-        self.stalled.is_some()
+    /// Takes the cores for which something waits. `send` must be called for each.
+    pub(super) fn take_pending(&mut self) -> Vec<usize> {
+        std::mem::take(&mut self.pending)
     }
 
-    /// Whether the next batch in some ring has replies, with no requests before them.
-    pub(in crate::engine) fn has_replies(&mut self) -> bool {
-        let mut receivers = self.receivers.iter_mut().flatten();
-        receivers.any(|receiver| receiver.is_first(|batch| matches!(batch, Batch::Replies(_))))
+    /// The requests that wait to be sent to a core.
+    pub(super) fn requests(&self, core: usize) -> &[Box<Fragment>] {
+        &self.peers[core].requests
     }
 
-    /// Whether another core has sent anything.
+    /// Takes them, to run them here after all.
+    pub(super) fn take_requests(&mut self, core: usize) -> Fragments {
+        let spare = self.spare_lists.pop().unwrap_or_default();
+        std::mem::replace(&mut self.peers[core].requests, spare)
+    }
+
+    /// Puts back a request that was taken.
+    pub(super) fn put_back(&mut self, core: usize, fragment: Box<Fragment>) {
+        self.peer_to_send(core).requests.push(fragment);
+    }
+
+    /// Whether replies wait to be sent to a core.
+    pub(super) fn has_replies_for(&self, core: usize) -> bool {
+        !self.peers[core].replies.is_empty()
+    }
+
+    /// Takes the replies for this core's own connections.
+    pub(super) fn take_replies_for(&mut self, core: usize) -> Fragments {
+        let spare = self.spare_lists.pop().unwrap_or_default();
+        std::mem::replace(&mut self.peers[core].replies, spare)
+    }
+
+    /// Sends what waits for another core. Returns whether anything was sent.
+    pub(super) fn send(&mut self, core: usize) -> bool {
+        let peer = &mut self.peers[core];
+        let sender = peer.sender.as_mut().expect("a core has no ring to itself");
+        let (mut has_sent, mut is_full) = (false, false);
+        let kinds: [(_, fn(Fragments) -> Envelope); 2] = [
+            (&mut peer.replies, Envelope::Replies),
+            (&mut peer.requests, Envelope::Requests),
+        ];
+        for (queue, envelope) in kinds.into_iter().filter(|(queue, _)| !queue.is_empty()) {
+            match sender.push(envelope(std::mem::take(queue))) {
+                Ok(()) => (*queue, has_sent) = (self.spare_lists.pop().unwrap_or_default(), true),
+                Err(Envelope::Requests(all) | Envelope::Replies(all)) => {
+                    (*queue, is_full) = (all, true)
+                }
+            }
+        }
+        if is_full && !self.pending.contains(&core) {
+            self.pending.push(core);
+        }
+        has_sent
+    }
+
+    /// Reads the ring from a core: queues its requests, and returns its next replies.
+    pub(super) fn receive(&mut self, core: usize) -> Option<Fragments> {
+        loop {
+            match self.peers[core].receiver.as_mut()?.pop()? {
+                Envelope::Replies(fragments) => return Some(fragments),
+                Envelope::Requests(mut fragments) => {
+                    fragments.iter().for_each(|fragment| fragment.prefetch());
+                    self.inbound
+                        .extend(fragments.drain(..).map(|it| (core, it)));
+                    self.reuse(fragments);
+                }
+            }
+        }
+    }
+
+    /// Whether another core has sent anything that is still in its ring.
     pub(in crate::engine) fn has_incoming(&mut self) -> bool {
-        let mut receivers = self.receivers.iter_mut().flatten();
+        let mut receivers = self.peers.iter_mut().flat_map(|peer| &mut peer.receiver);
         receivers.any(|receiver| !receiver.is_empty())
     }
 
-    /// Whether no requests for another core are waiting or running, so that its shard may be borrowed.
-    pub(in crate::engine) fn is_quiet(&self, core: usize) -> bool {
-        let outgoing = &self.outgoing[core];
-        outgoing.in_flight == 0 && outgoing.requests.is_empty() && outgoing.scripts.is_empty()
+    /// Whether fragments wait for this core's shard.
+    pub(in crate::engine) fn has_inbound(&self) -> bool {
+        !self.inbound.is_empty()
     }
 
-    /// Takes the replies that have to wait, with the core that each batch is for.
+    /// The fragments that wait for this core's shard, the oldest first.
+    pub(super) fn inbound(&mut self) -> &mut VecDeque<(usize, Box<Fragment>)> {
+        &mut self.inbound
+    }
+
+    /// Notes that this many fragments are back from a core.
+    pub(super) fn count_returned(&mut self, core: usize, count: usize) {
+        self.peers[core].returned += count as u64;
+    }
+
+    /// Number of fragments for a core that are queued or running.
+    pub(in crate::engine) fn outstanding(&self, core: usize) -> usize {
+        (self.peers[core].sent - self.peers[core].returned) as usize
+    }
+
+    /// The number of fragments queued for each core so far.
+    pub(super) fn sent(&self) -> Vec<u64> {
+        self.peers.iter().map(|peer| peer.sent).collect()
+    }
+
+    /// Whether as many fragments are back from each core.
+    pub(super) fn has_returned(&self, sent: &[u64]) -> bool {
+        let mut peers = self.peers.iter().zip(sent);
+        peers.all(|(peer, sent)| peer.returned >= *sent)
+    }
+
+    /// Takes the replies that have to wait, each with the core that it is for.
     pub(in crate::engine) fn take_replies(
         &mut self,
-        must_wait: impl Fn(&mut Vec<Box<Part>>) -> bool,
-    ) -> Vec<(usize, Vec<Box<Part>>)> {
+        must_wait: impl Fn(&Fragment) -> bool,
+    ) -> Vec<(usize, Box<Fragment>)> {
         let mut taken = Vec::new();
-        for (to, outgoing) in self.outgoing.iter_mut().enumerate() {
-            let waiting = outgoing.replies.extract_if(.., |parts| must_wait(parts));
-            taken.extend(waiting.map(|parts| (to, parts)));
+        for &core in &self.pending {
+            let waiting = self.peers[core].replies.extract_if(.., |it| must_wait(it));
+            taken.extend(waiting.map(|fragment| (core, fragment)));
         }
         taken
     }
 
-    /// Sends a batch of replies at the end of the turn.
-    pub(in crate::engine) fn reply(&mut self, to: usize, parts: Vec<Box<Part>>) {
-        self.outgoing[to].replies.push(parts);
+    /// Notes a connection whose replies wait for the commit of a transaction.
+    pub(super) fn await_commit(&mut self, sequence: u64, place: Place) {
+        self.uncommitted.push(Reverse((sequence, place.token())));
     }
 
-    /// Takes the requests for a core, and leaves an empty list in their place.
-    pub(super) fn take_requests(&mut self, to: usize) -> Vec<Box<Part>> {
-        let spare = self.spare_lists.pop().unwrap_or_default();
-        std::mem::replace(&mut self.outgoing[to].requests, spare)
+    /// The oldest transaction for which a connection waits.
+    pub(in crate::engine) fn awaited_commit(&self) -> Option<u64> {
+        self.uncommitted.peek().map(|Reverse(first)| first.0)
     }
 
-    /// Makes a batch of a single part.
-    pub(super) fn batch_of(&mut self, part: Box<Part>) -> Vec<Box<Part>> {
-        let mut parts = self.spare_lists.pop().unwrap_or_default();
-        parts.push(part);
-        parts
+    /// Takes a connection whose transaction is committed.
+    pub(super) fn take_committed(&mut self, commits: &Commits) -> Option<Place> {
+        self.awaited_commit().filter(|it| commits.includes(*it))?;
+        let Reverse((_, token)) = self.uncommitted.pop()?;
+        Some(Place::of_token(token))
     }
 
-    /// Keeps an empty part for reuse.
-    pub(super) fn reuse_part(&mut self, mut part: Box<Part>) {
-        if self.spare_parts.len() < SPARE_MAX {
-            part.reset();
-            self.spare_parts.push(part);
-        }
-    }
-
-    /// The same for an empty list.
-    pub(super) fn reuse_list(&mut self, parts: Vec<Box<Part>>) {
+    /// Keeps an empty list for reuse.
+    pub(super) fn reuse(&mut self, list: Fragments) {
         if self.spare_lists.len() < SPARE_LISTS_MAX {
-            self.spare_lists.push(parts);
+            self.spare_lists.push(list);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::mesh::channel;
+
+    /// Two cores, with rings for this many envelopes.
+    fn pair(capacity: usize) -> [Exchange; 2] {
+        let ((to_one, from_zero), (to_zero, from_one)) = (channel(capacity), channel(capacity));
+        [
+            Exchange::new(vec![None, Some(to_one)], vec![None, Some(from_one)]),
+            Exchange::new(vec![Some(to_zero), None], vec![Some(from_zero), None]),
+        ]
+    }
+
+    #[test]
+    fn replies_do_not_wait_behind_requests() {
+        let [mut zero, mut one] = pair(4);
+        zero.request(1, Box::default());
+        assert!(zero.send(1));
+        zero.reply(1, Box::default());
+        assert!(zero.send(1));
+        assert_eq!(one.receive(0).map(|replies| replies.len()), Some(1));
+        assert!(one.has_inbound() && !one.has_incoming());
+    }
+
+    #[test]
+    fn requests_stay_queued_while_the_ring_is_full() {
+        let [mut zero, mut one] = pair(2);
+        for has_room in [true, true, false] {
+            zero.request(1, Box::default());
+            assert_eq!(zero.take_pending(), [1]);
+            assert_eq!(zero.send(1), has_room);
+        }
+        assert!(one.receive(0).is_none());
+        assert_eq!(zero.take_pending(), [1]);
+        assert!(zero.send(1) && one.receive(0).is_none());
+        assert_eq!((one.inbound().len(), zero.outstanding(1)), (3, 3));
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use crate::base::clock::ticks;
 use crate::command::client::{PlanFn, ShardFn};
 use crate::command::keys::key_places;
-use crate::command::spec::Flags;
+use crate::command::spec::{Flags, Run};
 use crate::command::table::Registered;
 use crate::keyspace::blocked::Wait;
 use crate::observe::CommandCounters;
@@ -59,6 +59,7 @@ impl Core {
             | args.caller.remembers
             | shard.is_charging()
             | shard.walk().is_some()
+            | (shard.uncommitted != 0)
         {
             self.follow_up_on(shard, command, args, out.len() - start);
         }
@@ -73,6 +74,7 @@ impl Core {
         args: &Args<'_>,
         bytes: usize,
     ) {
+        self.durable.depend_on_commit(shard.uncommitted);
         if shard.is_charging() {
             self.charge([&mut *shard], command, args, bytes);
         }
@@ -135,6 +137,7 @@ impl Core {
         }
         for shard in shards.iter_mut() {
             shard.effects.end(args);
+            self.durable.depend_on_commit(shard.uncommitted);
         }
         if is_step {
             self.end_unit_on(shards.all());
@@ -159,6 +162,33 @@ impl Core {
             self.charge(shards.iter_mut(), command, args, out.len() - start);
         }
         None
+    }
+
+    /// Runs any command whose keys are all on one shard. Like `execute_plan` it may have to wait.
+    pub(in crate::engine) fn run_on(
+        &mut self,
+        shard: &mut Shard,
+        command: &'static Registered,
+        args: &Args<'_>,
+        out: &mut Vec<u8>,
+    ) -> Option<Wait> {
+        match command.spec.run {
+            Run::Shard(handler)
+            | Run::Cursor { part: handler, .. }
+            | Run::Any(handler)
+            | Run::Publish(handler)
+            | Run::Every { part: handler, .. } => {
+                self.execute(shard, command, handler, args, out);
+                None
+            }
+            Run::Keys { plan, .. }
+            | Run::Plan(plan)
+            | Run::Reach { plan, .. }
+            | Run::Whole(plan) => self.execute_plan(&mut [shard], command, plan, args, out),
+            Run::Client(_) | Run::Script { .. } | Run::Container => {
+                unreachable!("{} does not run on a shard", command.name)
+            }
+        }
     }
 
     /// The handler has failed: replaces its output by the error.
@@ -211,6 +241,18 @@ impl Core {
         let now = ticks();
         let spent = now.wrapping_sub(start);
         self.clock.restart(now);
+        self.count_run(command, args, spent, bytes);
+    }
+
+    /// Counts a run that took `spent` clock ticks.
+    #[inline]
+    pub(in crate::engine) fn count_run(
+        &mut self,
+        command: &'static Registered,
+        args: &Args<'_>,
+        spent: u64,
+        bytes: usize,
+    ) {
         let scale = self.observatory.scale;
         let counters = self.observatory.core(self.index);
         counters.processed.add(1);

@@ -1,17 +1,16 @@
 //! From received bytes to commands, and to the core that runs each of them.
 //!
 //! Some requests are parsed at a time, so that the buckets and entries they need can be prefetched together before the first
-//! one runs. Only `route` decides whether a command runs here or on another core.
+//! one runs, and so that the planner can choose one execution path for all of them (`plan.rs`).
 
 use crate::base::seldom::Seldom;
-use crate::base::slot::Slot;
+use crate::base::slot::{Slot, shard_of};
 use crate::command::client::{ReplyMode, ShardFn};
 use crate::command::spec::{Flags, Run};
 use crate::command::table::Registered;
-use crate::command::{admit, cursor_slot, trace, transactions};
-use crate::config::PipelineOrder;
+use crate::command::{admit, cursor_slot, transactions};
 use crate::keyspace::{Hint, Keyspace};
-use crate::net::{Connection, Wave};
+use crate::net::{Awaited, Connection};
 use crate::resp::parser::{self, Limits, Parsed};
 use crate::resp::request::{Args, Key, Span};
 use crate::resp::{ErrorReply, Reply};
@@ -21,7 +20,7 @@ use crate::structures::entry::Text;
 use crate::engine::cluster::restore::HEAVY;
 use crate::engine::core::{COMMANDS_MAX, Core};
 use crate::engine::request::long_reply::Home;
-use crate::engine::request::together::{Start, joins_others};
+use crate::engine::request::plan::Path;
 
 /// Requests that are parsed together.
 pub(in crate::engine) const LOOKAHEAD: usize = 32;
@@ -35,6 +34,9 @@ const INPUT_MAX: u64 = u32::MAX as u64 - (1 << 20);
 /// Received data of at most this length is parsed in advance for prefetching: a request or a few.
 const PEEK_MAX: usize = 512;
 
+/// The replies within a batch are compared with the client's limits from this size on.
+const LARGE_REPLIES: usize = 64 * 1024;
+
 /// A parsed request.
 #[derive(Clone, Copy)]
 pub(in crate::engine) struct Item {
@@ -43,12 +45,14 @@ pub(in crate::engine) struct Item {
     spans_to: u32,
     /// Offset of its end.
     end: u32,
+    /// Index of the argument that `slot` and `hash` belong to; zero for none.
+    key: u8,
     pub(super) slot: u16,
     hash: u64,
 }
 
 impl Item {
-    /// Whether it arrived alone, without requests that have to run together with it (`together.rs`).
+    /// Whether it arrived alone, without requests that have to run together with it.
     #[inline]
     fn is_alone(&self, args: &Args<'_>) -> bool {
         (self.spans_from == 0) & (self.end as usize == args.parts().0.len())
@@ -87,6 +91,8 @@ pub(in crate::engine) enum Flow {
     Hold,
     /// The request has begun, and the next one must wait for it.
     Stop,
+    /// The request was refused, so the plan for the next ones may no longer hold.
+    Replan,
 }
 
 /// The first bytes of a client that uses TLS: a handshake record.
@@ -103,6 +109,8 @@ pub(super) struct Found {
     /// The hash of its first key, if it has one.
     pub hash: u64,
     pub slot: Slot,
+    /// The argument index of that key; zero for none.
+    key: usize,
 }
 
 /// Buffers that are reused for each piece of input.
@@ -112,15 +120,19 @@ pub(in crate::engine) struct Reading {
     pub(super) items: Vec<Item>,
     /// Keys that will be looked up next.
     pub(in crate::engine) hints: Vec<Hint>,
-    /// A request waits for the next turn, in which more of its value is decoded.
+    /// A request waits for the next turn: more of its value is decoded then, or earlier writes are logged.
     pub(in crate::engine) waits: bool,
+    /// The path of the requests that are being dispatched.
+    pub(in crate::engine) path: Path,
+    /// The reply to a client command within a batch.
+    pub(super) reply: Vec<u8>,
 }
 
 impl Core {
     /// Handles received bytes: executes them in place, and copies only what is left.
     pub(in crate::engine) fn on_bytes(&mut self, connection: &mut Connection, bytes: &[u8]) {
         let away = self.lacks_shard(connection);
-        let waits = connection.waiting || connection.held.is_any();
+        let waits = connection.state.is_waiting() || connection.held.is_any();
         if waits || connection.pending_input() > 0 || away || self.pushing.is_choked() {
             match connection.take_long(bytes) {
                 Some(rest) => {
@@ -131,15 +143,13 @@ impl Core {
             }
             return;
         }
+        connection.barrier = self.links.barrier();
         let mut budget = COMMANDS_MAX;
         let used = self.process(connection, bytes, &mut budget);
-        if used < bytes.len() && !connection.ending {
+        if used < bytes.len() && connection.state.is_open() {
             connection.keep_input(&bytes[used..]);
             self.begin_long(connection);
-            if budget == 0 || self.shard.is_none() || self.reading.waits {
-                self.reading.waits = false;
-                self.make_ready(connection);
-            }
+            self.continue_later(connection, budget);
             self.limit_input(connection);
         }
     }
@@ -196,16 +206,16 @@ impl Core {
 
     /// Executes the kept input.
     pub(in crate::engine) fn run_kept_input(&mut self, connection: &mut Connection) {
-        if self.lacks_shard(connection) || self.pushing.is_choked() {
-            self.make_ready(connection);
-            return;
+        let still_waits = connection.needs_shard && self.shard.is_none() && !self.refuses();
+        if still_waits || self.lacks_shard(connection) || self.pushing.is_choked() {
+            return self.connections.queue(connection);
         }
         let input = std::mem::take(&mut connection.input);
         // Take both together: code that computes the pending input during this must not use an offset into a missing buffer.
         let at = std::mem::take(&mut connection.input_at);
         let mut budget = COMMANDS_MAX;
         let used = self.process(connection, &input[at..], &mut budget);
-        if connection.closed {
+        if connection.state.is_closed() {
             return;
         }
         (connection.input, connection.input_at) = (input, at);
@@ -215,12 +225,19 @@ impl Core {
             shard.discard_text(input);
         }
         self.begin_long(connection);
-        if budget == 0 || self.shard.is_none() || self.reading.waits {
-            self.reading.waits = false;
-            self.make_ready(connection);
-        }
+        self.continue_later(connection, budget);
         self.limit_input(connection);
         self.read_on(connection);
+    }
+
+    /// Queues a connection again if its input has stopped for a reason that no event reports.
+    fn continue_later(&mut self, connection: &mut Connection, budget: u32) {
+        if std::mem::take(&mut self.reading.waits) || budget == 0 {
+            self.make_ready(connection);
+        } else if connection.needs_shard {
+            self.counters().key_waits.add(1);
+            self.connections.queue(connection);
+        }
     }
 
     /// Executes requests in `bytes` until there are none left, one has to wait, or the budget is used up. Returns the number of
@@ -231,7 +248,7 @@ impl Core {
         let mut done = 0;
         // Long arguments of the first request.
         let mut long = connection.long.take_if(|long| !long.is_coming());
-        connection.needs = 0;
+        (connection.needs, connection.needs_shard) = (0, false);
         connection.output.lend(self.connections.spare_buffers());
         loop {
             spans.clear();
@@ -252,67 +269,49 @@ impl Core {
                 *budget = budget.saturating_sub(begun as u32);
             } else if items.len() > 1 {
                 self.prefetch();
-                if self.shards > 1 {
-                    let all =
-                        Args::new(bytes, &spans, connection.client.caller()).with_apart(apart);
-                    match self.keeps_together(connection, &all, &items) {
-                        Start::Now => {}
-                        Start::Later => (flow, runs) = (Flow::Hold, &[]),
-                        Start::Begun => {
-                            runs = &[];
-                            done = items.last().map_or(done, |item| item.end as usize);
-                            *budget = budget.saturating_sub(items.len() as u32);
-                            if connection.waiting {
-                                flow = Flow::Stop;
-                            } else if *budget == 0 {
-                                flow = Flow::Hold;
-                            }
-                        }
-                    }
-                }
             }
-            let mut waits = false;
-            if self.holds_keys() && !runs.is_empty() {
+            let mut ran = 0;
+            let mut planned = if self.shards == 1 { runs.len() } else { 0 };
+            while let Some(item) = runs.get(ran) {
+                let apart = long.as_ref().map_or(&[][..], |long| long.arguments());
                 let all = Args::new(bytes, &spans, connection.client.caller()).with_apart(apart);
-                let free = self.free_requests(connection, &all, runs);
-                waits = free < runs.len();
-                runs = &runs[..free];
-            }
-            let before = *budget;
-            for item in runs {
-                if *budget == 0 {
+                if ran >= planned && *budget > 0 {
+                    planned = ran + self.plan(connection, &all, &runs[ran..]).unwrap_or(0);
+                }
+                if ran >= planned || *budget == 0 {
                     flow = Flow::Hold;
                     break;
                 }
                 *budget -= 1;
-                let request = &spans[item.spans_from as usize..item.spans_to as usize];
-                let mut args = Args::new(bytes, request, connection.client.caller());
-                if let Some(long) = &long {
-                    args = args.with_apart(long.arguments());
-                }
-                flow = self.dispatch(connection, args, item);
-                if !matches!(flow, Flow::Hold) {
-                    done = item.end as usize;
-                    if let Some(long) = long.take() {
-                        self.free_long(*long); // before the next command changes the values that it has brought
-                    }
-                }
-                if !matches!(flow, Flow::Next) {
+                let was_pledged = self.transactions.is_pledged();
+                flow = self.dispatch(connection, item.args(&all), item);
+                if matches!(flow, Flow::Hold) {
+                    connection.needs_shard = self.shard.is_none();
                     break;
                 }
+                (ran, done) = (ran + 1, item.end as usize);
+                if let Some(long) = long.take() {
+                    self.free_long(*long); // before the next command changes the values that it has brought
+                }
+                if self.transactions.keeps_shards() {
+                    self.order_kept_writes();
+                }
+                if was_pledged && !self.transactions.is_pledged() {
+                    planned = ran; // the request has returned the shards on which the plan relied
+                }
+                if connection.output.blocks() > 0 {
+                    self.limit_replies(connection);
+                }
+                match flow {
+                    Flow::Next if connection.state.is_open() => {}
+                    Flow::Replan => (flow, planned) = (Flow::Next, ran),
+                    _ => break,
+                }
             }
-            if waits && matches!(flow, Flow::Next) && !connection.ending {
-                self.wait_for_keys(connection);
-                flow = Flow::Hold;
+            if !self.popular.pass(ran as u32) {
+                self.note_keys(connection, bytes, &spans, &items[..ran]);
             }
-            let ran = before - *budget;
-            if !self.popular.pass(ran) {
-                self.note_keys(connection, bytes, &spans, &items[..ran as usize]);
-            }
-            if connection.output.blocks() > 0 {
-                self.limit_output(connection);
-            }
-            if !matches!(flow, Flow::Next) || connection.ending {
+            if !matches!(flow, Flow::Next) || !connection.state.is_open() {
                 // Requests that were parsed but did not run are parsed again, before the incomplete one.
                 if let (Some(_), Some(first)) = (&long, items.first()) {
                     let request = &spans[..first.spans_to as usize];
@@ -330,25 +329,28 @@ impl Core {
                     break;
                 }
                 Cut::Failed(at, text) => {
-                    if connection.wave.is_some() {
+                    if connection.batch.is_some() {
                         connection.parser.restart();
                         break; // its replies come first; the error is found again after them
                     }
                     done = at;
                     self.write_error(connection, &ErrorReply::protocol(&text));
-                    connection.ending = true;
+                    connection.state.close_after_replies();
                     done = done.max(bytes.len());
                     break;
                 }
                 Cut::Quoted(at) => {
-                    if connection.wave.is_some() {
+                    if connection.batch.is_some() {
                         break;
                     }
                     match self.run_quoted(connection, bytes, at) {
                         Some(used) => done = at + used,
                         None => break,
                     }
-                    if connection.waiting || connection.ending {
+                    if connection.state.is_waiting()
+                        || !connection.state.is_open()
+                        || connection.batch.is_some()
+                    {
                         break;
                     }
                 }
@@ -359,7 +361,7 @@ impl Core {
         }
         self.reading.spans = spans;
         self.reading.items = items;
-        self.launch_wave(connection);
+        self.launch_batch(connection);
         self.input_ends();
         self.connections
             .spare_buffers()
@@ -425,14 +427,13 @@ impl Core {
                         .with_apart(apart);
                     let command = self.table.find(args.get(0));
                     let (mut slot, mut hash) = (0, 0);
-                    if let Some(command) = command
-                        && command.first_key > 0
-                        && let Some(key) = args.opt(usize::from(command.first_key))
-                    {
+                    let key = command.map_or(0, |command| routing_key(command, &args));
+                    if key > 0 {
+                        let key = args.get(key);
                         let key = Key::new(key);
                         (slot, hash) = (key.slot, key.hash);
                         if let Some(shard) = &self.shard
-                            && usize::from(slot) % self.shards == self.index
+                            && shard_of(slot, self.shards) == self.index
                         {
                             let db = connection.client.db;
                             self.reading.hints.push(shard.keyspace.hint(db, slot, hash));
@@ -443,6 +444,7 @@ impl Core {
                         spans_from: known as u32,
                         spans_to: spans.len() as u32,
                         end: at as u32,
+                        key: key as u8,
                         slot,
                         hash,
                     });
@@ -490,7 +492,7 @@ impl Core {
                 if place == 0 { None } else { args.opt(place) }
             });
             if let Some(key) = key.map(Key::new)
-                && usize::from(key.slot) % self.shards == self.index
+                && key.shard(self.shards) == self.index
             {
                 // The selected database hardly matters here: it is nearly always the first.
                 self.reading
@@ -527,6 +529,7 @@ impl Core {
             Err(error) => return self.refuse_unknown(connection, item.command, &args, &error),
         };
         let command = found.command;
+        args = args.with_key(found.key, found.hash, found.slot);
         let previous = connection.client.last_command.replace(command);
         let muted = match self.admit(connection, &found, &mut args, previous) {
             Ok(muted) => muted,
@@ -541,7 +544,6 @@ impl Core {
         connection.has_written |= command.spec.flags.any(Flags::CHANGES);
         match command.spec.run {
             Run::Shard(handler) => {
-                args = args.with_key(usize::from(command.first_key), found.hash, found.slot);
                 args.caller.borrows = !muted;
                 args.caller.waits = !muted & !args.caller.primary & item.is_alone(&args);
                 self.route(connection, &found, handler, &args, muted)
@@ -557,11 +559,11 @@ impl Core {
             && command.subcommands.is_empty()
             && command.spec.arity.accepts(args.len())
         {
-            let (hash, slot) = (item.hash, item.slot);
             return Ok(Found {
                 command,
-                hash,
-                slot,
+                hash: item.hash,
+                slot: item.slot,
+                key: item.key.into(),
             });
         }
         let command = admit::find(self.table, args)?;
@@ -575,6 +577,7 @@ impl Core {
             command,
             hash,
             slot,
+            key: command.first_key.into(),
         })
     }
 
@@ -605,7 +608,7 @@ impl Core {
         self.refuse_unread(connection, named, args, error)
     }
 
-    /// Runs a command with one key here, or sends it to the core that owns the key's shard.
+    /// Runs a command with one key here, or adds it to the connection's batch.
     #[inline]
     fn route(
         &mut self,
@@ -615,84 +618,66 @@ impl Core {
         args: &Args<'_>,
         muted: bool,
     ) -> Flow {
-        let Found {
-            command,
-            hash,
-            slot,
-        } = *found;
-        let owner = if self.shards == 1 {
-            0
-        } else {
-            usize::from(slot) % self.shards
-        };
-        if owner == self.index {
-            let Some(mut shard) = self.shard.take() else {
-                return Flow::Hold;
-            };
-            if let Some(wave) = &mut connection.wave {
-                let strict = command.spec.flags.has(Flags::WAKES)
-                    || self.config.pipeline_order == PipelineOrder::Strict;
-                if !wave.join(owner, strict) {
-                    self.shard = Some(shard);
-                    return Flow::Hold;
-                }
-                self.execute(&mut shard, command, handler, args, wave.local());
-                if !shard.lent.is_empty() {
-                    wave.lend_local(&mut shard.lent);
-                }
-                wave.end_local(self.index);
-            } else {
-                let start = connection.output.buffer().len();
-                self.execute(
-                    &mut shard,
-                    command,
-                    handler,
-                    args,
-                    connection.output.buffer(),
-                );
-                if shard.unfinished.is_some() {
-                    let first = connection.output.buffer().split_off(start);
-                    let home = Home::Here(connection.place);
-                    self.begin_long_reply(&mut shard, home, command, args, first);
-                    connection.waiting = true;
-                    self.end_unit(shard);
-                    return Flow::Stop;
-                }
-                if !shard.lent.is_empty() {
-                    connection.output.insert(&mut shard.lent);
-                }
-                if muted {
-                    self.after_reply(connection, start);
-                } else {
-                    connection.output.close_reply();
-                }
+        let (command, path) = (found.command, self.reading.path);
+        let owner = shard_of(found.slot, self.shards);
+        if owner != self.index || matches!(path, Path::Batch { .. }) {
+            if path == Path::Direct && self.run_at_hand(connection, owner, command, args) {
+                return Flow::Next;
             }
-            self.end_unit(shard);
-            return Flow::Next;
+            self.add_request(connection, owner, command, args);
+            return if path == Path::Direct {
+                Flow::Stop
+            } else {
+                Flow::Next
+            };
         }
-        if self.transactions.keeps_shards() && self.run_at_hand(connection, owner, command, args) {
-            return Flow::Next;
-        }
-        let strict = command.spec.flags.has(Flags::WAKES)
-            || self.config.pipeline_order == PipelineOrder::Strict;
-        if !self.wave_of(connection).join(owner, strict) {
+        let Some(mut shard) = self.shard.take() else {
             return Flow::Hold;
+        };
+        if command.spec.flags.any(Flags::CHANGES) {
+            let round = self.durable.round();
+            connection
+                .unlogged
+                .note(round, shard.uncommitted, path == Path::Direct);
         }
-        self.send_to(connection, owner, command, args, hash, slot);
+        if let Some(batch) = &mut connection.batch {
+            let commit = self.durable.take_commit();
+            self.execute(&mut shard, command, handler, args, batch.inline());
+            batch.depend_on_commit(self.durable.take_commit());
+            self.durable.depend_on_commit(commit);
+            let is_large = !shard.lent.is_empty() || batch.inline().len() > LARGE_REPLIES;
+            batch.end_inline(&mut shard.lent);
+            self.end_unit(shard);
+            if is_large {
+                self.limit_replies(connection);
+            }
+            return Flow::Next;
+        }
+        let out = connection.output.buffer();
+        let start = out.len();
+        self.execute(&mut shard, command, handler, args, out);
+        if shard.unfinished.is_some() {
+            let first = out.split_off(start);
+            let home = Home::Here(connection.place);
+            self.begin_long_reply(&mut shard, home, command, args, first);
+            connection.state.wait_for(Awaited::LongReply);
+            self.end_unit(shard);
+            return Flow::Stop;
+        }
+        if !shard.lent.is_empty() {
+            connection.output.insert(&mut shard.lent);
+        }
+        if muted {
+            self.after_reply(connection, start);
+        } else {
+            connection.output.close_reply();
+        }
+        self.end_unit(shard);
         Flow::Next
     }
 
-    /// The connection's wave, which begins if there is none.
-    fn wave_of<'a>(&mut self, connection: &'a mut Connection) -> &'a mut Wave {
-        connection.wave.get_or_insert_with(|| {
-            let mut wave = self.connections.spare_wave();
-            wave.reset(self.shards);
-            wave
-        })
-    }
-
     /// Runs a command that is not for a single key.
-    #[cold]
+    #[inline(never)]
     fn dispatch_wide(
         &mut self,
         connection: &mut Connection,
@@ -700,108 +685,55 @@ impl Core {
         args: &Args<'_>,
         end: u32,
     ) -> Flow {
-        if connection.wave.is_some() {
-            return match self.joins_wave(connection, command, args) {
-                true => Flow::Next,
-                false => Flow::Hold,
+        let is_batched = self.reading.path != Path::Direct;
+        if !is_batched && self.shard.is_none() {
+            // Of the commands that a busy or loading server runs, those about clients need no shard.
+            let waits = match command.spec.run {
+                Run::Client(_) if self.refuses() => false,
+                _ => self.refuses() || self.needs_home_shard(command, args),
             };
+            if waits {
+                return Flow::Hold;
+            }
         }
-        // Hardly any command that a busy or loading server runs needs a shard at once.
-        if self.shard.is_none()
-            && (self.lacks_shard(connection)
-                || !matches!(command.spec.run, Run::Client(_))
-                    && !self.goes_on_without_shard(connection))
-        {
-            return Flow::Hold;
-        }
-        if self.scripting.runs()
-            && !self.gates.busy
-            && !self.runs_within_script(connection, command)
-        {
-            self.wait_for_keys(connection);
-            return Flow::Hold;
-        }
-        if self.shards > 1 && !self.may_publish(connection, command, end) {
+        if !is_batched && self.shards > 1 && !self.may_publish(connection, command, end) {
             return Flow::Hold;
         }
         if connection.client.primary && self.feed_command(command, args, end.into()) {
             return Flow::Next;
         }
+        if is_batched {
+            self.add_to_batch(connection, command, args);
+            return Flow::Next;
+        }
         self.run_wide(connection, command, args);
-        if connection.waiting || connection.wave.is_some() || connection.ending {
+        if command.spec.flags.any(Flags::CHANGES) || transactions::is_exec(command) {
+            self.durable.note_writes(connection);
+        }
+        if connection.state.is_waiting()
+            || connection.batch.is_some()
+            || !connection.state.is_open()
+        {
             Flow::Stop
         } else {
             Flow::Next
         }
     }
 
-    /// Adds a command whose keys are all on one shard to the running wave. False if it must wait.
-    fn joins_wave(
-        &mut self,
-        connection: &mut Connection,
-        command: &'static Registered,
-        args: &Args<'_>,
-    ) -> bool {
-        if !joins_others(command) || connection.client.primary {
-            return false;
-        }
-        let [owner] = self.shards_of(command, args)[..] else {
-            return false;
-        };
-        let owner = usize::from(owner);
-        let wave = connection.wave.as_mut();
-        if owner == self.index || !wave.is_some_and(|wave| wave.join(owner, true)) {
-            return false;
-        }
-        let (hash, slot) = match usize::from(command.first_key) {
-            0 => (0, 0),
-            place => {
-                let key = args.key(place);
-                (key.hash, key.slot)
-            }
-        };
-        self.send_to(connection, owner, command, args, hash, slot);
-        true
+    /// Whether the server refuses most requests, whatever shard they need.
+    #[inline]
+    pub(in crate::engine) fn refuses(&self) -> bool {
+        self.gates.busy || self.gates.loading
     }
 
-    /// Adds a request to the part for another shard.
-    pub(in crate::engine) fn send_to(
-        &mut self,
-        connection: &mut Connection,
-        owner: usize,
-        command: &'static Registered,
-        args: &Args<'_>,
-        hash: u64,
-        slot: u16,
-    ) {
-        let place = connection.place;
-        let mut caller = connection.client.caller();
-        caller.borrows = connection.client.reply_mode == ReplyMode::On;
-        let shown = (self.monitoring.is_on() && !command.spec.flags.has(Flags::BLOCKING))
-            .then(|| trace::monitor_source(&connection.client));
-        let wave = self.wave_of(connection);
-        let spare = &mut self.exchange.spare_parts;
-        let part = wave.part(owner, || {
-            let mut part = spare.pop().unwrap_or_default();
-            part.shown = shown;
-            part.place = place;
-            part.caller = caller;
-            part
-        });
-        // Only a command with one key is sent with the key's hash; others compute it where they run.
-        let first_key = match command.spec.run {
-            Run::Shard(_) => usize::from(command.first_key),
-            _ => 0,
-        };
-        part.push(command.id, args, first_key, hash, slot);
-    }
-
-    /// Whether all requests have to wait for the shard. If most of them are refused anyway, they are handled without it. So are
-    /// those that do not need it, if it is away for long.
+    /// Whether all requests of a connection wait for this core's shard, which is away.
     #[inline]
     fn lacks_shard(&self, connection: &Connection) -> bool {
-        let refuses = self.gates.busy || self.gates.loading && !connection.client.primary;
-        self.shard.is_none() && !refuses && !self.goes_on_without_shard(connection)
+        self.shard.is_none()
+            && match connection.client.primary {
+                true => !self.gates.busy,
+                false => self.shards == 1 && !self.refuses(),
+            }
     }
 
     /// Writes an error to the connection's output.
@@ -825,6 +757,10 @@ impl Core {
         write: impl FnOnce(&mut Reply<'_>),
     ) {
         let resp3 = connection.client.resp3;
+        if let Some(batch) = connection.batch.as_mut().filter(|it| !it.is_launched()) {
+            write(&mut Reply::new(batch.inline(), resp3));
+            return batch.end_inline(&mut Vec::new());
+        }
         connection.output.lend(self.connections.spare_buffers()); // the reply may come long after the request was read
         let start = connection.output.buffer().len();
         write(&mut Reply::new(connection.output.buffer(), resp3));
@@ -856,7 +792,7 @@ impl Core {
         match parser::unquoted(input) {
             Err(text) => {
                 self.write_error(connection, &ErrorReply::protocol(&text));
-                connection.ending = true;
+                connection.state.close_after_replies();
                 Some(input.len())
             }
             Ok((request, used)) => {
@@ -869,13 +805,14 @@ impl Core {
                     let args = Args::new(&request, own, connection.client.caller());
                     let one = std::slice::from_ref(&*item);
                     let all = Args::new(&request, &spans, connection.client.caller());
-                    if self.holds_keys() && self.free_requests(connection, &all, one) == 0 {
-                        self.wait_for_keys(connection);
-                        return None;
+                    if self.shards > 1 {
+                        self.plan(connection, &all, one)?;
                     }
                     if let Flow::Hold = self.dispatch(connection, args, item) {
+                        connection.needs_shard = self.shard.is_none();
                         return None;
                     }
+                    self.order_kept_writes();
                 }
                 Some(used)
             }
@@ -898,6 +835,16 @@ pub(super) enum Cut {
     Failed(usize, Vec<u8>),
     /// To this offset; an inline request with quotes follows.
     Quoted(usize),
+}
+
+/// The index of the argument by which a request is routed and prefetched; zero for none.
+#[inline]
+fn routing_key(command: &Registered, args: &Args<'_>) -> usize {
+    let index = match command.spec.run {
+        Run::Script { .. } if args.len() > 3 && args.get(2) != b"0" => 3,
+        _ => usize::from(command.first_key),
+    };
+    if index < args.len() { index } else { 0 }
 }
 
 /// Whether the "command" was sent by a browser that was tricked into connecting to this server.

@@ -25,9 +25,9 @@ impl Core {
             return;
         };
         connection.receiving = false;
-        if !connection.ending && !connection.closed && connection.receives_apart() {
+        if connection.state.is_open() && connection.receives_apart() {
             match connection.receive_long() {
-                Ok((0, _)) => connection.at_end = true,
+                Ok((0, _)) => connection.state.half_close(),
                 Ok((received, is_whole)) => {
                     self.counters().bytes_in.add(received as u64);
                     self.counters().reads.add(1);
@@ -52,7 +52,7 @@ impl Core {
 
     /// Starts to receive from a connection, if it should be read and is not.
     pub(in crate::engine) fn read_on(&mut self, connection: &mut Connection) {
-        let over = connection.closed || connection.ending || connection.at_end;
+        let over = !connection.state.is_open() || connection.state.is_half_closed();
         if !connection.receiving
             && !over
             && connection.leaving.is_none()
@@ -78,7 +78,7 @@ impl Core {
     /// ends.
     pub(in crate::engine) fn free_orphans(&mut self, connection: &mut Connection) {
         self.free_texts(connection.output.take_orphans().into_iter());
-        if connection.closed
+        if connection.state.is_closed()
             && let Some(long) = connection.long.take()
         {
             self.free_long(*long);

@@ -5,7 +5,7 @@
 //! time on it is written at once, so that a busy key keeps no client waiting for ever.
 //!
 //! Other clients' requests run in between, so this is only for a request that arrives alone: requests that arrive together run
-//! together (`together.rs`).
+//! together.
 //!
 //! A change that is prepared in steps takes effect as one command, at its last step. A pause or a hand-over, which waits for
 //! running changes, waits for it too (`CoreLink::long_changes`).
@@ -19,7 +19,8 @@ use crate::command::spec::{Flags, Run};
 use crate::command::table::Registered;
 use crate::keyspace::watch::WatchToken;
 use crate::mesh::message::CoreMessage;
-use crate::mesh::{Part, Place};
+use crate::mesh::{Fragment, Place};
+use crate::net::Awaited;
 use crate::resp::request::{Args, Caller, OwnedArgs};
 use crate::resp::{ErrorReply, Lent, Reply};
 use crate::shard::{Shard, Shards, Steps};
@@ -27,7 +28,6 @@ use crate::structures::entry::Text;
 
 use crate::engine::core::Core;
 use crate::engine::request::execute::remember_reads;
-use crate::engine::request::held_keys::needs_held_key;
 
 /// Nanoseconds that a turn spends on long replies.
 const TURN_NS: u64 = 250_000;
@@ -59,7 +59,7 @@ pub(in crate::engine) enum Home {
     /// On this core.
     Here(Place),
     /// On another core, to which this part returns with the reply.
-    There(usize, Box<Part>),
+    There(usize, Box<Fragment>),
 }
 
 fn is_change(command: &Registered) -> bool {
@@ -95,13 +95,13 @@ impl LongReply {
 }
 
 impl Core {
-    /// Keeps a part of core `home` whose only reply is not finished; its batch returns without it.
+    /// Keeps a fragment of core `home` whose only reply is not finished. An empty one returns in its place.
     #[cold]
-    pub(in crate::engine) fn keep_part(
+    pub(in crate::engine) fn keep_fragment(
         &mut self,
         shard: &mut Shard,
         home: usize,
-        place: &mut Box<Part>,
+        place: &mut Box<Fragment>,
     ) {
         let mut part = std::mem::take(place);
         place.place = Place::NOWHERE;
@@ -110,7 +110,6 @@ impl Core {
         };
         let command = self.table.by_id(request.command);
         let first = std::mem::take(&mut part.out);
-        self.counters().remote.add(1);
         let args = OwnedArgs::copy_of(&part.args(request));
         let args = args.args(part.caller);
         let home = Home::There(home, part);
@@ -169,12 +168,6 @@ impl Core {
             return;
         };
         if let Some(mut long) = self.long_replies.pop_front() {
-            let args = long.args.args(long.caller);
-            if !shard.held_keys.is_empty() && needs_held_key(&mut shard, long.command, &args) {
-                self.long_replies.push_back(long);
-                self.shard = Some(shard);
-                return;
-            }
             let begun = ticks();
             let is_whole = self.write_steps(&mut shard, &mut long, begun);
             let now = ticks();
@@ -268,6 +261,7 @@ impl Core {
     /// Sends a complete reply.
     fn end_long_reply(&mut self, shard: &mut Shard, mut long: LongReply) {
         long.end_watch(shard);
+        self.durable.depend_on_commit(shard.uncommitted);
         let (command, bytes) = (long.command, long.bytes);
         let args = long.args.args(long.caller);
         if long.caller.remembers {
@@ -292,8 +286,8 @@ impl Core {
             Home::Here(place) => {
                 self.long_reply_ended(command);
                 if let Some(mut connection) = self.take_connection(place) {
-                    connection.waiting = false;
-                    if !connection.closed {
+                    connection.state.end_wait(Awaited::LongReply);
+                    if !connection.state.is_closed() {
                         connection.output.lend(self.connections.spare_buffers());
                         let mut lent = long.finish(connection.output.buffer());
                         connection.output.insert(&mut lent);
@@ -309,11 +303,16 @@ impl Core {
     }
 
     /// A part with a long reply is back from core `from`; `bytes` bytes of it are counted for its client from now on.
-    pub(in crate::engine) fn on_long_reply(&mut self, from: usize, part: Box<Part>, bytes: u64) {
+    pub(in crate::engine) fn on_long_reply(
+        &mut self,
+        from: usize,
+        part: Box<Fragment>,
+        bytes: u64,
+    ) {
         if let Some(request) = part.requests.last() {
             self.long_reply_ended(self.table.by_id(request.command));
         }
-        self.on_replies(from, vec![part]);
+        self.on_fragment(from, part);
         self.settle_replies(bytes);
     }
 

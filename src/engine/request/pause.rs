@@ -11,6 +11,7 @@ use crate::command::client::Client;
 use crate::command::spec::Flags;
 use crate::command::table::Registered;
 use crate::mesh::message::CoreAnswer;
+use crate::net::Awaited;
 use crate::resp::request::Args;
 use crate::transaction::Transaction;
 
@@ -27,8 +28,8 @@ pub(in crate::engine) struct Pause {
 /// A request for a pause, and what was running when it began.
 pub(in crate::engine) struct Pausing {
     asker: (u16, u64),
-    /// For each core: the number of batches sent to it, once all earlier requests are among them.
-    sent: Vec<Option<u64>>,
+    /// For each core: the number of fragments for it so far.
+    sent: Vec<u64>,
     steps: Vec<Arc<Transaction>>,
 }
 
@@ -89,7 +90,7 @@ impl Core {
         let steps = self.transactions.all();
         self.pauses.askers.push(Pausing {
             asker,
-            sent: vec![None; self.shards],
+            sent: self.exchange.sent(),
             steps: steps.cloned().collect(),
         });
         self.report_pauses();
@@ -117,15 +118,10 @@ impl Core {
             left.any(|other| same(step, other))
         });
         let long_changes = self.link().long_changes.load(Relaxed);
-        let mut has_run = pausing.steps.is_empty() && !self.scripting.runs() && long_changes == 0;
-        for (outgoing, sent) in self.exchange.outgoing.iter().zip(&mut pausing.sent) {
-            if sent.is_none() && outgoing.requests.is_empty() {
-                *sent = Some(outgoing.sent);
-            }
-            let returned = outgoing.sent - outgoing.in_flight as u64;
-            has_run &= sent.is_some_and(|sent| returned >= sent);
-        }
-        has_run
+        pausing.steps.is_empty()
+            && !self.scripting.runs()
+            && long_changes == 0
+            && self.exchange.has_returned(&pausing.sent)
     }
 
     /// Ends the pause and resumes the requests that it stopped.
@@ -144,7 +140,7 @@ impl Core {
             .set(blocked.saturating_sub(paused.len() as u64));
         for index in paused {
             if let Some(mut connection) = self.connections.take_at(index as usize) {
-                connection.waiting = false;
+                connection.state.end_wait(Awaited::Pause);
                 self.resume(&mut connection);
                 self.put_back(connection);
             }

@@ -1,15 +1,15 @@
 //! Answers requests that do not run: unknown commands, closed gates, an EXEC that ends without running its commands.
 
-use crate::command::client::ReplyMode;
 use crate::command::permit::Refusal;
 use crate::command::table::Registered;
 use crate::command::transactions;
 use crate::net::Connection;
+use crate::resp::ErrorReply;
 use crate::resp::request::Args;
-use crate::resp::{ErrorReply, Reply};
 
 use crate::engine::core::Core;
 use crate::engine::request::input::Flow;
+use crate::engine::request::plan::Path;
 
 impl Core {
     /// Answers a request that a gate has refused.
@@ -22,9 +22,6 @@ impl Core {
         refusal: Refusal,
     ) -> Flow {
         let is_exec = transactions::is_exec(command);
-        if connection.wave.is_some() && (is_exec || connection.client.multi.is_some()) {
-            return Flow::Hold; // it is refused again after the wave, and only once
-        }
         self.counters().commands[usize::from(command.id)]
             .rejected
             .add(1);
@@ -44,7 +41,7 @@ impl Core {
         connection.client.multi = None;
         self.forget_watches(connection);
         self.write_error(connection, &ErrorReply::exec_abort(reason));
-        Flow::Next
+        self.after_refusal()
     }
 
     /// Answers a request with an unknown command or a wrong number of arguments. It still counts as the next command for CLIENT
@@ -58,9 +55,6 @@ impl Core {
         error: &ErrorReply,
     ) -> Flow {
         let client = &mut connection.client;
-        if connection.wave.is_some() && client.reply_mode != ReplyMode::On {
-            return Flow::Hold;
-        }
         client.take_turn();
         // An unknown subcommand counts as an unknown command.
         let known = command.and_then(|_| self.table.resolve(args));
@@ -76,25 +70,19 @@ impl Core {
     /// Answers a request that does not run.
     #[cold]
     pub(super) fn refuse(&mut self, connection: &mut Connection, error: &ErrorReply) -> Flow {
-        if connection.wave.is_some() {
-            if connection.client.multi.is_some() {
-                return Flow::Hold;
-            }
-            self.count_error(error);
-            if connection.client.primary {
-                self.feed_failed("", error);
-            }
-            if let Some(wave) = &mut connection.wave {
-                Reply::new(wave.local(), false).error(error);
-                wave.end_local(self.index);
-            }
-            return Flow::Next;
-        }
         if let Some(multi) = &mut connection.client.multi {
             multi.refused = true;
         }
         self.write_error(connection, error);
-        Flow::Next
+        self.after_refusal()
+    }
+
+    /// The plan for a batch has assumed that a MULTI or EXEC succeeds.
+    pub(super) fn after_refusal(&self) -> Flow {
+        match self.reading.path {
+            Path::Batch { .. } => Flow::Replan,
+            Path::Direct | Path::Mixed => Flow::Next,
+        }
     }
 
     /// Answers an EXEC with arguments: it ends the transaction all the same, and gets this error even without one, as in Redis.
@@ -104,14 +92,11 @@ impl Core {
         connection: &mut Connection,
         exec: Option<&'static Registered>,
     ) -> Flow {
-        if connection.wave.is_some() {
-            return Flow::Hold;
-        }
         connection.client.take_turn();
         connection.client.last_command = exec;
         connection.client.multi = None;
         self.forget_watches(connection);
         self.write_error(connection, &ErrorReply::EXEC_WITH_ARGUMENTS);
-        Flow::Next
+        self.after_refusal()
     }
 }

@@ -36,7 +36,7 @@ impl Core {
         let is_usual = (client.is_plain() || client.is_plain_but_restricted()) && !client.primary;
         if !is_usual
             || self.has_gates()
-            || connection.wave.is_some()
+            || connection.batch.is_some()
             || self.shard.is_none()
             || self.scripting.runs()
             || !self.config.cluster_enabled

@@ -4,7 +4,8 @@
 use std::sync::Arc;
 
 use crate::mesh::message::CoreMessage;
-use crate::net::Connection;
+use crate::net::{Awaited, Connection};
+use crate::resp::ErrorReply;
 use crate::transaction::{Outcome, Transaction, Work};
 
 use crate::engine::core::{Core, Held};
@@ -34,7 +35,7 @@ impl Core {
             if let (Some(Pending::Lent(ShardsTask::Watch(keys))), Some(mut connection)) =
                 (pending, connection)
             {
-                connection.waiting = false;
+                connection.state.end_wait(Awaited::Task);
                 self.watch_held(&mut connection, &keys, held);
                 self.resume(&mut connection);
                 self.put_back(connection);
@@ -43,26 +44,24 @@ impl Core {
     }
 
     /// Answers the requests that wait for a shard of a script over its time limit, as if they arrived now: most are refused.
-    /// Requests that wait for other cores before they run, for shards to run together (`together.rs`) or to publish
+    /// Requests that wait for other cores before they run, for shards to run together or to publish
     /// (`clients/hear.rs`), continue without that.
     #[cold]
     pub(in crate::engine) fn wait_no_longer(&mut self) {
         self.hear_no_longer();
-        self.refuse_held_up();
         let running = self.scripting.scripts().scripts.busy_ones();
         let is_busy = |shard: &u16| running.iter().any(|one| one.shards.contains(shard));
         let runs_here = self.scripting.runs(); // so that nothing else runs here until it ends
         let transactions = &self.transactions;
         let waits = |transaction: &&Arc<Transaction>| {
             let pending = transactions.pending.get(&transaction.place.index);
+            let is_stuck = runs_here || transaction.participants.iter().any(is_busy);
             match pending {
+                _ if matches!(transaction.work, Work::Split(_)) => is_stuck,
                 Some(Pending::Lent(ShardsTask::Input(_))) => true,
-                Some(
-                    Pending::Keys
-                    | Pending::Lent(
-                        ShardsTask::Plan(..) | ShardsTask::Exec(_) | ShardsTask::Script(..),
-                    ),
-                ) => runs_here || transaction.participants.iter().any(is_busy),
+                Some(Pending::Lent(
+                    ShardsTask::Plan(..) | ShardsTask::Exec(_) | ShardsTask::Script(..),
+                )) => is_stuck,
                 _ => false,
             }
         };
@@ -75,7 +74,6 @@ impl Core {
     /// Answers the requests that wait for this core's shard while it is away, because the server refuses them now.
     #[cold]
     pub(in crate::engine) fn look_at_input_again(&mut self) {
-        self.refuse_held_up();
         let transactions = &self.transactions;
         let is_input = |transaction: &&Arc<Transaction>| {
             let pending = transactions.pending.get(&transaction.place.index);
@@ -84,6 +82,20 @@ impl Core {
         let waiting: Vec<_> = transactions.all().filter(is_input).cloned().collect();
         for transaction in waiting {
             self.answer_without(&transaction);
+        }
+    }
+
+    /// Refuses all requests of a split transaction that was given up.
+    fn refuse_split(&mut self, transaction: &Transaction) {
+        let error = ErrorReply::exec_abort(&self.busy_error());
+        let connection = self.connections.get_mut(transaction.place.index as usize);
+        if let Some(batch) = connection.and_then(|it| it.batch.as_mut()) {
+            batch.refuse_execs(error);
+        }
+        for &shard in &transaction.participants {
+            let mut fragment = transaction.take_fragment(shard.into());
+            self.refuse_fragment(&mut fragment);
+            self.on_fragment(shard.into(), fragment);
         }
     }
 
@@ -97,13 +109,13 @@ impl Core {
             return;
         }
         if !transaction.give_up() {
-            if !self.scripting.runs() || matches!(transaction.work, Work::Keys(_)) {
+            if !self.scripting.runs() || matches!(transaction.work, Work::Split(_)) {
                 return; // it runs in this turn, or has begun and ends after the script
             }
             let outcomes = transaction.take_outcomes().into_iter();
             let shards = outcomes.filter_map(|outcome| match outcome {
                 Outcome::Lent(shard) | Outcome::Fetched(shard) => Some(shard),
-                Outcome::Reply(..) => None,
+                Outcome::Reply(..) | Outcome::Fragment(_) => None,
             });
             self.give_back(shards.collect());
         }
@@ -122,11 +134,14 @@ impl Core {
             }
         }
         self.take_back_lent_shard();
+        if let Work::Split(_) = transaction.work {
+            return self.refuse_split(transaction);
+        }
         let pending = self.transactions.pending.remove(&place.index);
         let Some(mut connection) = self.take_connection(place) else {
             return;
         };
-        connection.waiting = false;
+        connection.state.end_wait(Awaited::Task);
         match pending {
             Some(Pending::Lent(ShardsTask::Exec(exec))) => {
                 connection.client.watching = exec.watching;
@@ -134,14 +149,6 @@ impl Core {
             }
             Some(Pending::Lent(ShardsTask::Plan(command, ..) | ShardsTask::Script(command, _))) => {
                 self.refuse_busy(&mut connection, command);
-            }
-            Some(Pending::Keys) => {
-                if let Work::Keys(requests) = &transaction.work {
-                    requests.for_each(|command, _, _| {
-                        let command = self.table.by_id(command);
-                        self.refuse_busy(&mut connection, command);
-                    });
-                }
             }
             _ => {}
         }

@@ -12,18 +12,24 @@ use crate::shard::Shard;
 use crate::transaction::{Outcome, Transaction, Work};
 
 use crate::engine::core::Core;
+use crate::engine::request::forward::BORROW_MAX;
 
 impl Core {
     /// Serves the queues of sleeping participants of a transaction that has just been scheduled.
     pub(super) fn fetch_shards(&mut self, transaction: &Arc<Transaction>) {
-        if !self.config.borrow || matches!(transaction.work, Work::Part { .. }) {
+        let is_worth_it = match &transaction.work {
+            Work::Lend => true,
+            Work::Split(split) => split.is_quick(BORROW_MAX),
+            Work::Part { .. } => false,
+        };
+        if !self.config.borrow || !is_worth_it {
             return;
         }
         for &participant in &transaction.participants {
             let core = usize::from(participant);
             if core != self.index
                 && self.links.core(core).has_scheduled()
-                && self.exchange.is_quiet(core)
+                && self.exchange.outstanding(core) == 0
                 && let Some(shard) = self.links.core(core).berth.borrow()
             {
                 self.serve_queue_of(shard);
@@ -34,25 +40,23 @@ impl Core {
     /// Runs the parts of this core's transactions that are next in the queue of a shard at hand, and returns the shard.
     fn serve_queue_of(&mut self, mut shard: Box<Shard>) {
         let owner = shard.index;
-        let mut ran = Vec::new();
+        let (mut ran, mut budget) = (Vec::new(), BORROW_MAX);
         while let Some(next) = self.links.core(owner).first_scheduled()
             && next.home == self.index
-            && let Work::Keys(requests) = &next.work
-            && !self.lends_for_part(&shard, requests)
+            && next.sequence() <= self.links.barrier()
+            && let Work::Split(split) = &next.work
+            && split.is_quick(budget)
+            && !shard.blocked.has_ready()
         {
             self.links.core(owner).unschedule();
-            if requests.parts().begin() {
-                shard.set_clock(next.now);
-                let outcome = self.run_own_part(&mut shard, requests);
-                ran.push((next, outcome));
-            }
+            budget -= split.weight();
+            let outcome;
+            (shard, outcome) = self.run_split(shard, &next, split);
+            ran.extend(outcome.map(|outcome| (next, outcome)));
         }
         self.give_back(vec![shard]);
         for (transaction, outcome) in ran {
-            if let Work::Keys(requests) = &transaction.work {
-                self.part_has_run(requests.parts());
-            }
-            transaction.arrive(owner, outcome);
+            self.hand_in(transaction, owner, outcome);
         }
     }
 
@@ -65,15 +69,12 @@ impl Core {
             || link.berth.is_wanted()
             || !self.config.borrow
             || shard.blocked.has_ready()
-            || !shard.held_keys.are_free()
         {
             return Some(shard);
         }
         while let Some(next) = link.first_scheduled()
             && matches!(next.work, Work::Lend)
-            && (next.home != self.index
-                || !self.scripting.runs()
-                || self.continues_within_script(&next))
+            && (next.home != self.index || !self.scripting.runs())
         {
             link.unschedule();
             if next.is_taken() || next.is_given_up() {

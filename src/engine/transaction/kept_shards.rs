@@ -5,23 +5,24 @@
 //! that are scheduled already, and later requests in the pipelines of all of them. Scripts depend on this, because they need
 //! every shard.
 //!
-//! **Why the order is the same everywhere.** A step with kept shards runs while all its shards are held, between its request
-//! and its reply. Nothing more is needed with respect to other steps of that kind. A transaction whose parts run separately
-//! (`Work::Part`) is in the queues of its participants. The first step came after the transactions before it in these queues,
-//! and before all later ones. The same is true for the steps that follow with the same shards, since no shard meets its queue
-//! in between: the other shards are here, and the core checks its own queue before and after, not in between.
+//! **Order.** A step with kept shards runs while all its shards are held, between its request and its reply, so it may pass other
+//! exclusive transactions in their queues. It must not pass a split transaction that was scheduled before it: that one has
+//! happened already, as far as other shards can tell (`Links::barrier`).
 //!
 //! **Bounds.** The other cores wait for their shards, so this ends after [`KEEP_NS`].
 
 use std::sync::Arc;
 
 use crate::base::clock::ticks;
-use crate::net::Connection;
+use crate::command::spec::Flags;
+use crate::command::table::Registered;
+use crate::net::{Awaited, Connection};
+use crate::resp::request::Args;
 use crate::shard::Shard;
 use crate::transaction::{Transaction, Work};
 
 use crate::engine::core::{Core, Held};
-use crate::engine::transaction::pending::{Pending, ShardsTask};
+use crate::engine::transaction::pending::{Pending, ShardsTask, Transactions};
 
 /// No step begins when the other cores' shards have been kept for this long: a few times what it takes to gather them.
 const KEEP_NS: u64 = 300_000;
@@ -33,8 +34,12 @@ pub(in crate::engine) struct KeptShards {
     until: u64,
     /// The present requests have begun with these shards and keep them, however long they take.
     pledged: bool,
-    /// Number of requests at the beginning of the present input that are known to need no other shards.
+    /// Number of requests at the beginning of the present input for which these shards were gathered.
     known: usize,
+    /// The sum of the shards' change counts at the last fence in their logs, or when they were acquired.
+    changes: u64,
+    /// Their logs have fences that are not written yet.
+    has_fences: bool,
     /// Other connections that are ready may use them too; otherwise they are returned at the end of the present input.
     stays: bool,
 }
@@ -112,7 +117,10 @@ impl Core {
             let is_here = connection.place == transaction.place;
             let wants =
                 matches!(transaction.work, Work::Lend) && transaction.participants == participants;
-            let may_run = !self.scripting.runs() || step.runs_within_script();
+            let mut queues = participants
+                .iter()
+                .map(|it| self.links.core(usize::from(*it)));
+            let may_run = queues.all(|queue| queue.has_passed(transaction.barrier()));
             (is_here && wants && may_run && Self::may_keep_shards(connection, step)).then_some(())
         };
         let at = self
@@ -132,9 +140,30 @@ impl Core {
             until,
             pledged: false,
             known: 0,
+            changes: changes(held.iter().chain(&self.shard)),
+            has_fences: false,
             stays,
         };
         self.keep_shards_again(kept, held);
+        self.stream_kept_writes();
+    }
+
+    /// Forwards what all shards at hand have recorded to the replicas, so that it precedes the next request's writes.
+    fn stream_kept_writes(&mut self) {
+        let others = self
+            .transactions
+            .kept
+            .iter_mut()
+            .flat_map(|it| &mut it.others);
+        let mut has_handed = false;
+        for shard in self.shard.iter_mut().chain(others) {
+            if let Some(flow) = &mut shard.flow {
+                has_handed |= flow.hand_on(&mut shard.effects);
+            }
+        }
+        if has_handed {
+            self.links.control().wake_by_event();
+        }
     }
 
     /// The same with the limits of `kept`, to which these shards belong.
@@ -158,6 +187,7 @@ impl Core {
             return Some(step);
         }
         let fits = Self::may_keep_shards(connection, &step) && self.has_at_hand(participants);
+        self.settle_kept();
         let mut kept = self.transactions.kept.take()?;
         if !fits {
             self.give_back(kept.others);
@@ -195,15 +225,15 @@ impl Core {
         let Some(kept) = &self.transactions.kept else {
             return false;
         };
+        let is_committed = |own: &Shard| self.links.commits.includes(own.uncommitted);
         let is_at_hand = |one: usize| match one == self.index {
-            true => self
-                .shard
-                .as_ref()
-                .is_some_and(|own| own.held_keys.is_empty()),
+            true => self.shard.as_deref().is_some_and(is_committed),
             false => kept.others.iter().any(|shard| shard.index == one),
         };
+        let may_pass = |one: usize| self.links.core(one).has_passed(self.links.barrier());
+        let mut shards = participants.iter().map(|one| usize::from(*one));
         (kept.pledged || ticks() < kept.until)
-            && participants.iter().all(|&one| is_at_hand(one.into()))
+            && shards.all(|one| is_at_hand(one) && (kept.pledged || may_pass(one)))
     }
 
     /// The same for several requests that run one after the other with these shards, which are kept until their input ends.
@@ -215,21 +245,118 @@ impl Core {
         has_all
     }
 
-    /// Notes how many requests at the beginning of the input that runs next need no other shards than the kept ones.
-    pub(in crate::engine) fn set_known(&mut self, known: usize) {
+    /// Runs the kept input of a connection with the shards that were gathered for its first `known` requests. Returns the shards,
+    /// unless they have been returned to their cores already.
+    pub(in crate::engine) fn run_input_held(
+        &mut self,
+        connection: &mut Connection,
+        held: Held,
+        known: usize,
+    ) -> Option<Held> {
+        connection.state.end_wait(Awaited::Task);
+        self.keep_shards(held, u64::MAX, true);
         if let Some(kept) = &mut self.transactions.kept {
             kept.known = known;
         }
+        self.run_buffered(connection);
+        self.settle_kept();
+        let mut held = self.transactions.kept.take()?.others;
+        let Some(own) = self.shard.take() else {
+            self.give_back(held);
+            return None;
+        };
+        put_among(&mut held, own);
+        Some(held)
     }
 
-    /// The same as `pledge_at_hand` for the first requests of the present input, if it is known what they need.
-    pub(in crate::engine) fn pledge_known(&mut self, requests: usize) -> bool {
-        let Some(kept) = &mut self.transactions.kept else {
+    /// Runs a command with one key of another shard at once, if that shard is at hand, and writes its reply.
+    #[inline(never)]
+    pub(in crate::engine) fn run_at_hand(
+        &mut self,
+        connection: &mut Connection,
+        owner: usize,
+        command: &'static Registered,
+        args: &Args<'_>,
+    ) -> bool {
+        if connection.client.primary || !self.has_at_hand(&[owner as u16]) {
+            return false;
+        }
+        let Some(mut shard) = self.take_at_hand(owner) else {
             return false;
         };
-        let is_known = std::mem::take(&mut kept.known) == requests;
-        kept.pledged |= is_known;
-        is_known
+        if self.monitoring.is_on() {
+            self.feed_monitors(&connection.client, command, args);
+        }
+        let out = connection.output.buffer();
+        let start = out.len();
+        let mut args = *args;
+        args.caller.waits = false; // only the shard's own core writes a reply incrementally
+        if self.is_short() && command.spec.flags.has(Flags::DENYOOM) {
+            self.make_room_on(&mut shard);
+        }
+        let refusal = shard
+            .slot_map
+            .is_some()
+            .then(|| self.refused_there(&shard, command, &args));
+        match refusal.flatten() {
+            Some(error) => self.failed(command, &error, out, start),
+            None => _ = self.run_on(&mut shard, command, &args, out),
+        }
+        if !shard.lent.is_empty() {
+            connection.output.insert(&mut shard.lent);
+        }
+        self.after_reply(connection, start);
+        self.return_to_hand(shard);
+        true
+    }
+
+    /// Called after each request that has run while shards are kept. If it has written, a fence in their logs keeps a crash from
+    /// preserving later writes without it.
+    #[cold]
+    pub(in crate::engine) fn order_kept_writes(&mut self) {
+        self.stream_kept_writes();
+        let Some(kept) = self
+            .transactions
+            .kept
+            .as_mut()
+            .filter(|it| !it.others.is_empty())
+        else {
+            return;
+        };
+        let all = || kept.others.iter().chain(&self.shard);
+        let changes = changes(all());
+        // What has been appended to a log survives the process, but a sync or a writer thread may still be outstanding.
+        let may_be_lost = |shard: &Shard| {
+            let log = shard.log.as_ref();
+            log.is_some_and(|log| {
+                self.durable.is_always() || log.is_slow() || !shard.effects.is_empty()
+            })
+        };
+        if kept.changes != changes && all().any(|it| may_be_lost(it)) {
+            (kept.changes, kept.has_fences) = (changes, true);
+            let mut shards: Vec<_> = kept.others.iter_mut().chain(&mut self.shard).collect();
+            fence(&mut shards, self.observatory.snapshots.log.number());
+        }
+    }
+
+    /// Writes the logs of all shards that share fences together, before any of them is used elsewhere.
+    fn settle_kept(&mut self) {
+        let Some(mut kept) = self.transactions.kept.take_if(|it| it.has_fences) else {
+            return;
+        };
+        let mut held = std::mem::take(&mut kept.others);
+        let is_blocked = self.blocked.holds_shard();
+        held.extend(self.shard.take().or_else(|| self.blocked.take_held_shard()));
+        // A log that was written in between has to wait for the others too.
+        let mut shards: Vec<_> = held.iter_mut().collect();
+        fence(&mut shards, self.observatory.snapshots.log.number());
+        self.settle_all(&mut held);
+        match held.pop_if(|shard| shard.index == self.index) {
+            Some(own) if is_blocked => self.blocked.put_held_shard(own),
+            own => self.shard = own,
+        }
+        (kept.others, kept.has_fences) = (held, false);
+        self.transactions.kept = Some(kept);
     }
 
     /// Takes one of the kept shards, for one command; `return_to_hand` must follow.
@@ -262,18 +389,6 @@ impl Core {
         }
     }
 
-    /// Takes all shards at hand, including the core's own, if others are kept and the core has its own. Otherwise the others
-    /// are returned.
-    pub(in crate::engine) fn take_all_at_hand(&mut self) -> Option<Held> {
-        let mut held = self.transactions.kept.take()?.others;
-        let Some(own) = self.shard.take() else {
-            self.give_back(held);
-            return None;
-        };
-        put_among(&mut held, own);
-        Some(held)
-    }
-
     /// Called at the end of the present input: returns shards that were borrowed for it.
     #[inline]
     pub(in crate::engine) fn input_ends(&mut self) {
@@ -297,21 +412,52 @@ impl Core {
         }
     }
 
-    /// Takes the kept shards away from the requests that run within a script.
-    pub(in crate::engine) fn set_shards_aside(&mut self) -> Option<KeptShards> {
-        self.transactions.kept.take()
-    }
-
-    /// Keeps them again.
-    pub(in crate::engine) fn take_shards_up(&mut self, kept: Option<KeptShards>) {
-        self.transactions.kept = kept;
-    }
-
     /// Returns the kept shards to their cores.
     pub(in crate::engine) fn return_kept_shards(&mut self) {
+        self.settle_kept();
         if let Some(kept) = self.transactions.kept.take() {
             self.give_back(kept.others);
         }
+    }
+}
+
+impl Transactions {
+    /// Called before the next requests are planned. Returns their number if the kept shards were gathered for them.
+    pub(in crate::engine) fn begin_run(&mut self) -> Option<usize> {
+        let kept = self.kept.as_mut()?;
+        let known = std::mem::take(&mut kept.known);
+        kept.pledged = known > 0;
+        kept.pledged.then_some(known)
+    }
+
+    /// Whether the current requests rely on kept shards.
+    #[inline]
+    pub(in crate::engine) fn is_pledged(&self) -> bool {
+        self.kept.as_ref().is_some_and(|kept| kept.pledged)
+    }
+
+    /// The next requests rely on the kept shards.
+    pub(in crate::engine) fn pledge(&mut self) {
+        if let Some(kept) = &mut self.kept {
+            kept.pledged = true;
+        }
+    }
+}
+
+/// The sum of the change counts of these shards.
+fn changes<'a>(shards: impl Iterator<Item = &'a Box<Shard>>) -> u64 {
+    shards.map(|shard| shard.effects.changes()).sum()
+}
+
+/// Appends a fence with this step number to the logs of these shards.
+fn fence(shards: &mut Vec<&mut Box<Shard>>, number: u64) {
+    shards.retain(|shard| shard.log.is_some());
+    let mut indexes: Vec<u16> = shards.iter().map(|shard| shard.index as u16).collect();
+    indexes.sort_unstable();
+    if indexes.len() > 1 {
+        shards
+            .iter_mut()
+            .for_each(|shard| shard.effects.fence(number, &indexes));
     }
 }
 

@@ -1,10 +1,12 @@
-//! Steps over several shards.
+//! Work that spans shards.
 //!
-//! `pending.rs` keeps what has begun and which connections wait for it; `schedule.rs` gathers the shards that a step needs,
-//! runs it and returns them; `kept_shards.rs` runs more steps with the same shards; `multi.rs` is MULTI, EXEC and WATCH;
-//! `fetch.rs` fetches the shards of sleeping cores; `side_by_side.rs` runs MGET, MSET and the like in parts, each on its shard;
-//! `script.rs` is EVAL and FCALL; `sent_scripts.rs` runs a script on the core that owns all its keys; `trial.rs` undoes a script
-//! that needs other shards than those of its keys; `busy.rs` handles transactions while a script is over its time limit.
+//! - `pending.rs`: the transactions that this core has begun, and the connections that wait for them
+//! - `split.rs`: the split path, on which the fragments of a batch run in parallel
+//! - `schedule.rs`: the shards' queues, and the exclusive path, which gathers shards on one core
+//! - `fetch.rs`: serves the queues of sleeping cores; `kept_shards.rs` runs several requests with the gathered shards
+//! - `multi.rs`: MULTI, EXEC and WATCH
+//! - `script.rs`: EVAL and FCALL; `trial.rs` rolls back a script that needs other shards than those of its keys
+//! - `busy.rs`: transactions while a script is over its time limit
 
 mod busy;
 mod fetch;
@@ -13,6 +15,5 @@ pub(in crate::engine) mod multi;
 pub(in crate::engine) mod pending;
 pub(in crate::engine) mod schedule;
 pub(in crate::engine) mod script;
-mod sent_scripts;
-mod side_by_side;
+mod split;
 pub(in crate::engine) mod trial;

@@ -1,7 +1,7 @@
 //! MULTI, EXEC and WATCH as a core runs them.
 //!
-//! EXEC finds out which shards its queue needs. If that is one other shard, the whole transaction is one message. Otherwise it
-//! is a step over all these shards (`transaction/schedule.rs`), which runs the queue. If a command has to ask other cores, the
+//! An EXEC without data flow between shards joins the connection's batch, and so does any EXEC for one other shard. Otherwise it
+//! is an exclusive transaction over the shards that its queue needs (`transaction/schedule.rs`), which runs the queue. If a command has to ask other cores, the
 //! queue continues after the answer, with the same shards.
 
 use std::sync::Arc;
@@ -14,15 +14,16 @@ use crate::command::table::Registered;
 use crate::keyspace::watch::WatchToken;
 use crate::mesh::control_message::ControlAsk;
 use crate::mesh::message::CoreMessage;
-use crate::mesh::part::{ExecUnit, Watch};
-use crate::net::Connection;
+use crate::net::{Awaited, Connection};
 use crate::resp::request::{Args, Key, Span};
 use crate::resp::{ErrorReply, Reply};
 use crate::transaction::Work;
 
 use crate::engine::core::{Core, Held};
 use crate::engine::memory::evict::Room;
-use crate::engine::transaction::pending::{Owners, Pending, ShardsTask};
+use crate::engine::request::plan::Path;
+use crate::engine::transaction::pending::{Pending, ShardsTask};
+use crate::transaction::{Owners, plan};
 
 /// Memory of a watched key beside its name: the client and the shard both keep it.
 const WATCH_BYTES: usize = 96;
@@ -123,6 +124,11 @@ impl Core {
             return;
         }
         let watching = connection.client.watching.take();
+        if self.reading.path != Path::Direct {
+            let only = self.only_shard(&multi.queue);
+            self.add_exec(connection, &multi.queue, only, watching, shown);
+            return self.ran_exec(connection, command, begun);
+        }
         let mut owners = Owners::new();
         let mut all = false;
         let mut travels = true;
@@ -144,7 +150,16 @@ impl Core {
                     keyless |= queued.command.spec.flags.has(Flags::PUBSUB);
                 }
                 Run::Any(_) | Run::Publish(_) => keyless = true,
-                Run::Script { .. } => (travels, all) = (false, true),
+                Run::Script { source, .. } => {
+                    let known = self.scripting.known(source, args.get(1));
+                    let is_confined = known.is_some_and(|it| it.is_confined);
+                    all |= !is_confined || connection.client.primary;
+                    travels = false;
+                    plan::merge(
+                        &mut owners,
+                        &self.first_shards(queued.command, &args, false),
+                    );
+                }
                 Run::Every { .. } | Run::Whole(_) | Run::Cursor { .. } => all = true,
                 Run::Reach { everything, .. } if everything(&args) => all = true,
                 Run::Shard(_) | Run::Keys { .. } | Run::Plan(_) | Run::Reach { .. } => {
@@ -177,9 +192,9 @@ impl Core {
             && !self.has_at_hand(&[one])
             && travels
             && !multi.queue.is_empty()
-            && self.may_still_run(connection, &multi.queue)
+            && self.may_still_run(&connection.client, &multi.queue)
         {
-            self.send_exec(connection, usize::from(one), &multi.queue, watching, shown);
+            self.add_exec(connection, &multi.queue, Some(one.into()), watching, shown);
             self.ran_exec(connection, command, begun);
             return;
         }
@@ -198,7 +213,7 @@ impl Core {
             shown,
         });
         if owners.is_empty() {
-            connection.waiting = true;
+            connection.state.wait_for(Awaited::Task);
             let changes_role =
                 |queued: &Queued| matches!(queued.command.spec.name, "REPLICAOF" | "SLAVEOF");
             if exec.queue.as_slice().iter().any(changes_role) && !connection.client.primary {
@@ -214,39 +229,6 @@ impl Core {
                 Pending::Lent(ShardsTask::Exec(exec)),
                 Work::Lend,
             );
-        }
-    }
-
-    /// Sends the whole transaction as one message: all its keys are on one other shard.
-    fn send_exec(
-        &mut self,
-        connection: &mut Connection,
-        owner: usize,
-        queue: &[Queued],
-        watching: Option<Box<Watching>>,
-        shown: Vec<u8>,
-    ) {
-        for queued in queue {
-            let args = queued.args.args(connection.client.caller());
-            let first = usize::from(queued.command.first_key);
-            let (hash, slot) = if first > 0 {
-                let key = args.key(first);
-                (key.hash, key.slot)
-            } else {
-                (0, 0)
-            };
-            self.send_to(connection, owner, queued.command, &args, hash, slot);
-        }
-        if let Some(wave) = &mut connection.wave {
-            wave.as_one_reply();
-            let watch = watching.map(|watching| Watch {
-                token: watching.token,
-                keys: watching.keys,
-            });
-            let part = wave.part_of(owner);
-            part.caller.deny_blocking = true;
-            part.caller.borrows = false;
-            part.exec = Some(ExecUnit { watch, shown });
         }
     }
 
@@ -294,7 +276,7 @@ impl Core {
         while let Some(queued) = exec.queue.next() {
             let mut caller = connection.client.caller();
             caller.deny_blocking = true;
-            let args = queued.args.args(caller);
+            let args = queued.args(caller);
             let start = exec.out.len();
             if let Some(error) = self.refused_at_exec(connection, queued.command, &args) {
                 self.failed(queued.command, &error, &mut exec.out, start);
@@ -314,7 +296,7 @@ impl Core {
                             &args,
                             &mut out,
                         );
-                        assert!(stays, "EXEC has all shards for a script");
+                        assert!(stays, "EXEC has all shards that a script can need");
                         exec.block.append(self.scripting.lines());
                     } else {
                         self.run_held(&mut exec.held, queued.command, &args, &mut out);
@@ -361,7 +343,7 @@ impl Core {
 
     /// Sends the reply of EXEC. The client may rely on all its effects then.
     pub(in crate::engine) fn answer_exec(&mut self, connection: &mut Connection, exec: Exec) {
-        connection.waiting = false;
+        connection.state.end_wait(Awaited::Task);
         // Replies that CLIENT REPLY suppresses have been removed.
         connection.output.buffer().extend_from_slice(&exec.out);
         if connection.client.reply_mode == ReplyMode::Skip {
@@ -370,7 +352,7 @@ impl Core {
         connection.output.close_reply();
         connection.output.buffer().extend_from_slice(&exec.messages);
         self.await_confirmation(connection);
-        if !connection.waiting {
+        if !connection.state.is_waiting() {
             self.resume(connection);
         }
     }
@@ -448,13 +430,16 @@ impl Core {
     /// Ends the watches of a connection.
     pub(in crate::engine) fn forget_watches(&mut self, connection: &mut Connection) {
         if let Some(watching) = connection.client.watching.take() {
-            self.forget(*watching);
+            self.forget_watch(watching.token, watching.keys);
         }
     }
 
     /// Tells the shards that own the keys to remove a watch.
-    fn forget(&mut self, watching: Watching) {
-        let Watching { token, keys, .. } = watching;
+    pub(in crate::engine) fn forget_watch(
+        &mut self,
+        token: Arc<WatchToken>,
+        keys: Vec<(u32, Box<[u8]>)>,
+    ) {
         let mut by_owner: Vec<Vec<(u32, Box<[u8]>)>> = vec![Vec::new(); self.shards];
         for (db, key) in keys {
             let owner = usize::from(key_slot(&key)) % self.shards;

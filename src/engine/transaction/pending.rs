@@ -3,13 +3,11 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use smallvec::SmallVec;
-
 use crate::base::clock::ticks;
 use crate::command::client::{PlanFn, Reload};
 use crate::command::spec::Merge;
 use crate::command::table::Registered;
-use crate::mesh::Part;
+use crate::mesh::Commits;
 use crate::mesh::control_message::ControlAsk;
 use crate::mesh::message::CoreAnswer;
 use crate::persistence::rdb::Restoring;
@@ -29,8 +27,6 @@ pub(in crate::engine) enum Pending {
     Lent(ShardsTask),
     /// The replies of parts that run on every shard.
     Parts(Merge),
-    /// The parts of requests with several keys.
-    Keys,
     /// Answers of other cores.
     Answers {
         answers: Vec<Option<CoreAnswer>>,
@@ -58,7 +54,7 @@ pub(in crate::engine) enum ShardsTask {
     Plan(&'static Registered, PlanFn, OwnedArgs),
     /// Run a queue of commands.
     Exec(Box<Exec>),
-    /// Run the connection's kept input. The number says how many of its first requests are known to need no other shards.
+    /// Run the connection's kept input. The number says how many of its first requests were planned for these shards.
     Input(usize),
     /// Begin to watch.
     Watch(Vec<Box<[u8]>>),
@@ -71,8 +67,6 @@ pub(in crate::engine) enum ShardsTask {
     /// RESTORE with a decoded value.
     Restore(&'static Registered, OwnedArgs, Box<Restoring>),
 }
-
-pub(in crate::engine) type Owners = SmallVec<[u16; 16]>;
 
 /// A task for the server itself, not for a connection, that needs all shards: such as a cut through all of them.
 pub(in crate::engine) type AllShardsTask = Box<dyn FnOnce(&mut Core, &mut Held)>;
@@ -90,10 +84,6 @@ pub(in crate::engine) struct Transactions {
     pub(super) lent_to: Option<Arc<Transaction>>,
     /// Clock ticks when this core's shard was lent, until it is back.
     lent_since: Option<u64>,
-    /// The first transaction in this core's queue waits until keys of the shard are free.
-    pub(super) waits_for_keys: bool,
-    /// Requests of other cores that wait for that too, each batch with the transaction that stands for it in the queue.
-    pub(super) held_up: Vec<(Arc<Transaction>, usize, Vec<Box<Part>>)>,
     /// Other cores' shards that are kept for the next step.
     pub(super) kept: Option<KeptShards>,
     /// Tasks that wait for all shards.
@@ -108,43 +98,6 @@ impl Transactions {
         self.to_schedule.push(Arc::new(transaction));
     }
 
-    /// Adds a transaction that stands in the queue for a batch of core `from`.
-    pub(in crate::engine) fn hold_up(
-        &mut self,
-        turn: Transaction,
-        from: usize,
-        parts: Vec<Box<Part>>,
-    ) {
-        let turn = Arc::new(turn);
-        self.held_up.push((turn.clone(), from, parts));
-        self.to_schedule.push(turn);
-    }
-
-    /// Takes the batch for which a transaction has stood in the queue, if there is one.
-    pub(super) fn take_held_up(
-        &mut self,
-        turn: &Arc<Transaction>,
-    ) -> Option<(usize, Vec<Box<Part>>)> {
-        let mut turns = self.held_up.iter();
-        let at = turns.position(|(one, ..)| Arc::ptr_eq(one, turn))?;
-        let (_, from, parts) = self.held_up.swap_remove(at);
-        Some((from, parts))
-    }
-
-    /// Takes all such batches but those with commands of a primary, unless it is their turn already.
-    pub(in crate::engine) fn give_up_held_up(&mut self) -> Vec<(usize, Vec<Box<Part>>)> {
-        let may_refuse = |parts: &[Box<Part>]| parts.iter().all(|part| !part.caller.primary);
-        let given_up = self
-            .held_up
-            .extract_if(.., |(turn, _, parts)| may_refuse(parts) && turn.give_up());
-        let given_up: Vec<_> = given_up.collect();
-        let is_left = |one: &Arc<Transaction>| !one.is_given_up();
-        self.under_way.retain(is_left);
-        self.to_schedule.retain(is_left);
-        let batches = given_up.into_iter();
-        batches.map(|(_, from, parts)| (from, parts)).collect()
-    }
-
     /// All transactions that have not ended.
     pub(in crate::engine) fn all(&self) -> impl Iterator<Item = &Arc<Transaction>> {
         self.under_way.iter().chain(&self.to_schedule)
@@ -156,13 +109,14 @@ impl Transactions {
     }
 
     /// Whether there is a transaction that has all its shards and can run.
-    pub(in crate::engine) fn has_complete(&self) -> bool {
-        self.under_way.iter().any(|one| one.can_go_on())
+    pub(in crate::engine) fn has_complete(&self, commits: &Commits) -> bool {
+        self.under_way.iter().any(|one| one.may_run(commits))
     }
 
-    /// Whether the first transaction in this core's queue waits until keys of the shard are free.
-    pub(in crate::engine) fn waits_for_keys(&self) -> bool {
-        self.waits_for_keys
+    /// The oldest split transaction for whose commit an exclusive one waits with all its shards.
+    pub(in crate::engine) fn awaited_commit(&self) -> Option<u64> {
+        let complete = self.under_way.iter().filter(|one| one.is_complete());
+        complete.map(|one| one.uncommitted()).min()
     }
 
     /// Notes that this core's shard is lent to a transaction from now on.

@@ -1,10 +1,9 @@
 //! Runs everything that is not for a single key: client commands, plans, transactions, questions to other cores.
 //!
-//! If all keys are on the home shard, the command runs now. If all are on one other shard, it travels as a wave of one. If they
+//! If all keys are on the home shard, the command runs now. If all are on one other shard, it is forwarded. If they
 //! are on several, it is a transaction, which runs at once if the other cores sleep and their shards can be borrowed, and
 //! otherwise takes its turn in the queues.
 
-use std::iter;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -17,14 +16,17 @@ use crate::command::spec::{Flags, Run};
 use crate::command::table::Registered;
 use crate::keyspace::blocked::Wait;
 use crate::mesh::Place;
-use crate::net::Connection;
+use crate::net::{Awaited, Connection};
 use crate::resp::Reply;
 use crate::resp::request::{Args, OwnedArgs};
 use crate::shard::Shard;
 use crate::transaction::{Outcome, Transaction, Work};
 
+use crate::base::slot::{key_slot, shard_of};
 use crate::engine::core::{Core, Held};
-use crate::engine::transaction::pending::{AllShardsTask, Owners, Pending, ShardsTask};
+use crate::engine::request::forward::BORROW_MAX;
+use crate::engine::transaction::pending::{AllShardsTask, Pending, ShardsTask};
+use crate::transaction::{Owners, plan};
 
 impl Core {
     /// Runs a command that is not for a single key. No other command of this connection is running, and the shard is at hand.
@@ -36,7 +38,9 @@ impl Core {
     ) {
         match command.spec.run {
             Run::Client(handler) => {
-                self.publish();
+                if !command.spec.flags.has(Flags::BATCHABLE) {
+                    self.publish(); // it may report counts
+                }
                 let mut out = std::mem::take(connection.output.buffer());
                 let start = out.len();
                 let step = self.call_client(connection, command, args, &mut out, handler);
@@ -56,11 +60,6 @@ impl Core {
             }
             Run::Keys { plan, .. } | Run::Plan(plan) | Run::Reach { plan, .. } => {
                 let owners = self.owners_of(command, args);
-                if owners.len() > 1
-                    && self.run_side_by_side(connection, args, iter::once((command, *args)))
-                {
-                    return;
-                }
                 match owners[..] {
                     [] => self.run_plan_here(connection, command, plan, args),
                     [one] if usize::from(one) == self.index => {
@@ -70,17 +69,7 @@ impl Core {
                         let step = ShardsTask::Plan(command, plan, OwnedArgs::copy_of(args));
                         self.begin(connection, vec![one], Pending::Lent(step), Work::Lend);
                     }
-                    [one] => {
-                        // The other core relies on the first key's hash and slot.
-                        let (hash, slot) = match usize::from(command.first_key) {
-                            0 => (0, 0),
-                            place => {
-                                let key = args.key(place);
-                                (key.hash, key.slot)
-                            }
-                        };
-                        self.send_to(connection, usize::from(one), command, args, hash, slot);
-                    }
+                    [one] => self.add_request(connection, one.into(), command, args),
                     _ => {
                         let step = ShardsTask::Plan(command, plan, OwnedArgs::copy_of(args));
                         self.begin(connection, owners.to_vec(), Pending::Lent(step), Work::Lend);
@@ -127,7 +116,7 @@ impl Core {
                 if owner == self.index {
                     self.run_here(connection, command, handler, args);
                 } else {
-                    self.send_to(connection, owner, command, args, 0, 0);
+                    self.add_request(connection, owner, command, args);
                 }
             }
             Run::Script { .. } => self.run_script_wide(connection, command, args),
@@ -163,8 +152,7 @@ impl Core {
             self.end_unit(shard);
             if self.publication_is_under_way() {
                 connection.output.buffer().truncate(start);
-                connection.waiting = true;
-                connection.publishing = true;
+                connection.state.wait_for(Awaited::Receivers);
                 return;
             }
             self.after_reply(connection, start);
@@ -220,15 +208,11 @@ impl Core {
                 self.add_owner(&mut owners, args.get(place as usize));
             }
         }
-        owners.sort_unstable();
         owners
     }
 
     pub(in crate::engine) fn add_owner(&self, owners: &mut Owners, key: &[u8]) {
-        let owner = (usize::from(crate::base::slot::key_slot(key)) % self.shards) as u16;
-        if !owners.contains(&owner) {
-            owners.push(owner);
-        }
+        plan::merge(owners, &[shard_of(key_slot(key), self.shards) as u16]);
     }
 
     /// Whether there are monitors, and the command is shown when its plan runs.
@@ -248,17 +232,34 @@ impl Core {
         pending: Pending,
         work: Work,
     ) {
-        self.counters().transactions.add(1);
-        connection.waiting = true;
-        let pending = match pending {
-            Pending::Lent(step) if !self.scripting.runs() || step.runs_within_script() => {
+        connection.state.wait_for(Awaited::Task);
+        if participants != [self.index as u16] && !self.transactions.keeps_shards() {
+            self.settle_earlier_writes(connection);
+        }
+        match pending {
+            // A script over its time limit admits only WATCH.
+            Pending::Lent(step)
+                if !self.scripting.runs() || matches!(step, ShardsTask::Watch(_)) =>
+            {
                 match self.run_at_once(connection, &participants, step) {
-                    Some(step) => Pending::Lent(step),
-                    None => return,
+                    Some(step) => self.enqueue(connection, participants, Pending::Lent(step), work),
+                    None => self.counters().transactions.add(1),
                 }
             }
-            _ => pending,
-        };
+            _ => self.enqueue(connection, participants, pending, work),
+        }
+    }
+
+    /// Makes a connection wait for a transaction, which is scheduled at the end of the turn.
+    pub(in crate::engine) fn enqueue(
+        &mut self,
+        connection: &mut Connection,
+        participants: Vec<u16>,
+        pending: Pending,
+        work: Work,
+    ) {
+        connection.state.wait_for(Awaited::Task);
+        self.counters().transactions.add(1);
         if matches!(pending, Pending::Lent(_)) {
             self.counters().waits.add(1);
         }
@@ -350,6 +351,9 @@ impl Core {
         let only_home = participants
             .iter()
             .all(|&one| usize::from(one) == self.index);
+        if only_home && self.shards > 1 && self.link().has_passed(self.links.barrier()) {
+            return self.shard.take().map(|shard| vec![shard]); // like any local command
+        }
         let is_scheduling = !self.transactions.to_schedule.is_empty() || self.links.is_scheduling();
         if (!self.config.borrow && !only_home) || is_scheduling {
             return None; // an earlier transaction of this core must not be passed
@@ -359,7 +363,7 @@ impl Core {
             let index = usize::from(participant);
             let shard = if index == self.index {
                 self.shard.take()
-            } else if self.exchange.is_quiet(index) {
+            } else if self.exchange.outstanding(index) == 0 {
                 self.links.core(index).berth.borrow()
             } else {
                 None
@@ -376,12 +380,14 @@ impl Core {
             }
         }
         // The queues are checked once all shards are held: a transaction that was scheduled before must run first, and so must
-        // serving blocked clients. Of a transaction for which a shard holds keys, other parts have not run.
+        // serving blocked clients.
         if participants
             .iter()
             .any(|&one| self.links.core(usize::from(one)).has_scheduled())
             || held.iter().any(|shard| shard.blocked.has_ready())
-            || !held.iter_mut().all(|shard| shard.held_keys.are_free())
+            || !held
+                .iter()
+                .all(|it| self.links.commits.includes(it.uncommitted))
         {
             self.give_back(held);
             return None;
@@ -394,29 +400,10 @@ impl Core {
         if self.transactions.to_schedule.is_empty() {
             return;
         }
+        self.settle_own(); // the connections' earlier writes
         let new = std::mem::take(&mut self.transactions.to_schedule);
-        self.put_in_queues(new);
-    }
-
-    /// The same from within a script of this core, for what need not wait for it or for the shards that it holds.
-    pub(in crate::engine) fn schedule_within_script(&mut self, held: &Held) {
-        let mut new = std::mem::take(&mut self.transactions.to_schedule);
-        let is_held = |one: &u16| held.iter().any(|shard| shard.index == usize::from(*one));
-        let waits = |one: &mut Arc<Transaction>| {
-            one.participants.iter().any(is_held) || !self.continues_within_script(one)
-        };
-        let waiting = new.extract_if(.., waits).collect();
-        self.transactions.to_schedule = waiting;
-        if !new.is_empty() {
-            self.put_in_queues(new);
-        }
-    }
-
-    fn put_in_queues(&mut self, new: Vec<Arc<Transaction>>) {
         self.transactions.under_way.extend(new.iter().cloned());
-        let scheduled = self
-            .links
-            .schedule(new.iter().cloned(), |transaction| &transaction.participants);
+        let scheduled = self.links.schedule(new.iter().cloned());
         for transaction in &new {
             self.fetch_shards(transaction);
         }
@@ -428,6 +415,10 @@ impl Core {
             if core != self.index && link.has_scheduled() && is_at_home {
                 self.wake(core);
             }
+        }
+        let is_large = |it: &Arc<Transaction>| matches!(&it.work, Work::Split(split) if !split.is_quick(BORROW_MAX));
+        if new.iter().any(is_large) {
+            self.ring.submit(); // the wake-ups, before this core runs its own fragments
         }
         self.take_scheduled();
         // This core may have been the last participant, and no other core will wake it.
@@ -449,63 +440,63 @@ impl Core {
 
     /// Takes part in the transactions at the head of this core's queue.
     pub(in crate::engine) fn take_scheduled(&mut self) {
-        let mut ran = Vec::new();
-        self.take_part(&mut ran);
-        self.hand_in_parts(&mut ran);
+        self.serve_queue(true);
     }
 
-    /// Hands in the outcomes of parts that have run, once what they have recorded is written.
-    fn hand_in_parts(&mut self, ran: &mut Vec<(Arc<Transaction>, Outcome)>) {
+    /// Hands in the outcomes of fragments that have run, once what they have recorded is written.
+    fn hand_in_fragments(&mut self, ran: &mut Vec<(Arc<Transaction>, Outcome)>) {
         if !ran.is_empty() {
             self.settle_own();
             for (transaction, outcome) in ran.drain(..) {
-                self.hand_in(transaction, outcome);
+                self.hand_in(transaction, self.index, outcome);
             }
         }
     }
 
-    /// The same, but leaves the outcomes of parts that run side by side with others in `ran`.
-    fn take_part(&mut self, ran: &mut Vec<(Arc<Transaction>, Outcome)>) {
-        self.transactions.waits_for_keys = false;
+    /// Serves this core's queue. Unless it `may_lend`, it stops at the first exclusive transaction.
+    pub(in crate::engine) fn serve_queue(&mut self, may_lend: bool) {
+        if !self.link().has_scheduled() {
+            return;
+        }
+        let (barrier, mut ran) = (self.links.barrier(), Vec::new());
         // Only who holds the shard changes its queue: another core may serve it.
-        while (self.shard.is_some() || self.blocked.holds_shard()) && self.link().has_scheduled() {
+        while (self.shard.is_some() || self.blocked.holds_shard())
+            && self.link().has_scheduled()
+            && !self.stopping
+        {
             let Some(transaction) = self.link().first_scheduled() else {
-                return;
+                break;
             };
-            let skips = match &transaction.work {
-                Work::Keys(requests) => !requests.parts().begin(),
-                _ => transaction.is_taken() || transaction.is_given_up(),
+            let is_due = match transaction.work {
+                Work::Lend => may_lend,
+                Work::Part { .. } | Work::Split(_) => transaction.sequence() <= barrier,
             };
-            if skips {
-                self.link().unschedule();
-                continue;
+            if !is_due {
+                break;
             }
-            let Some(mut shard) = self.shard.take().or_else(|| self.blocked.take_held_shard())
-            else {
-                return;
-            };
-            if let Work::Keys(requests) = &transaction.work
-                && !self.lends_for_part(&shard, requests)
+            let is_split = matches!(transaction.work, Work::Split(_));
+            // Its home core would get no reply before a long script has ended.
+            if !matches!(&transaction.work, Work::Split(split) if split.is_quick(BORROW_MAX))
+                && !ran.is_empty()
             {
-                self.link().unschedule();
-                shard.set_clock(transaction.now);
-                let outcome = self.run_own_part(&mut shard, requests);
-                self.end_unit(shard);
-                ran.push((transaction, outcome));
-                continue;
-            }
-            if !ran.is_empty() || !shard.held_keys.is_empty() {
-                self.end_unit(shard);
-                self.hand_in_parts(ran);
-                shard = match self.take_free_shard() {
-                    Some(shard) => shard,
-                    None => return,
-                };
+                self.hand_in_fragments(&mut ran);
+                self.ring.submit();
             }
             self.link().unschedule();
+            if !is_split && (transaction.is_taken() || transaction.is_given_up()) {
+                continue;
+            }
+            let shard = self.shard.take().or_else(|| self.blocked.take_held_shard());
+            let mut shard = shard.expect("the queue is served with the shard in hand");
             shard.set_clock(transaction.now);
             let outcome = match &transaction.work {
-                Work::Lend | Work::Keys(_) => {
+                Work::Split(split) => {
+                    let (shard, outcome) = self.run_split(shard, &transaction, split);
+                    self.end_unit(shard);
+                    ran.extend(outcome.map(|outcome| (transaction, outcome)));
+                    continue;
+                }
+                Work::Lend => {
                     self.counters().lends.add(1);
                     self.transactions.lends(transaction.clone());
                     self.settle(&mut shard);
@@ -541,22 +532,10 @@ impl Core {
                     Outcome::Reply(out, spent)
                 }
             };
-            self.hand_in(transaction, outcome);
+            self.hand_in(transaction, self.index, outcome);
             self.take_back_lent_shard();
         }
-    }
-
-    /// Takes this core's shard for a transaction that needs all of it. Not while it holds keys: then the transaction stays the
-    /// first in the queue, and this core is told when to ask again.
-    fn take_free_shard(&mut self) -> Option<Box<Shard>> {
-        let shard = self.shard.take();
-        let mut shard = shard.or_else(|| self.blocked.take_held_shard())?;
-        if shard.held_keys.are_free_or_tell(self.index) {
-            return Some(shard);
-        }
-        self.transactions.waits_for_keys = true;
-        self.end_unit(shard);
-        None
+        self.hand_in_fragments(&mut ran);
     }
 
     /// Takes back this core's shard if the transaction to which it was lent was given up.
@@ -580,32 +559,37 @@ impl Core {
                 return;
             }
             self.take_scheduled();
-            if !self.transactions.has_complete() {
+            if !self.transactions.has_complete(&self.links.commits) {
                 return;
             }
         }
     }
 
+    /// Finishes the split transactions of this core whose fragments have all run.
+    pub(in crate::engine) fn finish_splits(&mut self) {
+        let is_done =
+            |it: &mut Arc<Transaction>| matches!(it.work, Work::Split(_)) && it.is_complete();
+        let done: Vec<_> = self
+            .transactions
+            .under_way
+            .extract_if(.., is_done)
+            .collect();
+        for transaction in done {
+            self.finish_split(&transaction);
+        }
+    }
+
     fn run_complete(&mut self) {
+        self.finish_splits();
         let mut index = 0;
-        while index < self.transactions.under_way.len() {
-            let transaction = &self.transactions.under_way[index];
-            let must_wait = self.scripting.runs() && !self.continues_within_script(transaction);
-            if !transaction.is_complete() || must_wait {
-                index += 1;
-                continue;
-            }
-            if let Work::Keys(requests) = &self.transactions.under_way[index].work
-                && !requests.parts().followed_are_over_or_tell(self.index)
+        while let Some(transaction) = self.transactions.under_way.get(index) {
+            if matches!(transaction.work, Work::Split(_))
+                || !transaction.may_run(&self.links.commits)
             {
                 index += 1;
                 continue;
             }
             let transaction = self.transactions.under_way.swap_remove(index);
-            if let Work::Keys(requests) = &transaction.work {
-                self.end_side_by_side(&transaction, requests);
-                continue;
-            }
             let (mut held, mut replies) = (Held::new(), Vec::new());
             let mut longest = 0;
             for outcome in transaction.take_outcomes() {
@@ -615,6 +599,7 @@ impl Core {
                         replies.push(reply);
                         longest = spent.max(longest);
                     }
+                    Outcome::Fragment(_) => unreachable!("split transactions are finished above"),
                 }
             }
             if let Some(task) = self.task_of(&transaction) {
@@ -624,10 +609,7 @@ impl Core {
                 continue;
             }
             if transaction.place == Place::NOWHERE {
-                match self.transactions.take_held_up(&transaction) {
-                    Some((from, parts)) => self.run_held_up(held, from, parts),
-                    None => self.fetched(held),
-                }
+                self.fetched(held);
                 continue;
             }
             if !self.serve_held(&mut held) {
@@ -657,7 +639,7 @@ impl Core {
                     }
                 }
                 Pending::Parts(how) => {
-                    connection.waiting = false;
+                    connection.state.end_wait(Awaited::Task);
                     let mut bytes = 0;
                     self.write_reply(&mut connection, |reply| {
                         let start = reply.buffer().len();
@@ -680,8 +662,7 @@ impl Core {
                     }
                     self.resume(&mut connection);
                 }
-                Pending::Keys
-                | Pending::Answers { .. }
+                Pending::Answers { .. }
                 | Pending::Each(..)
                 | Pending::Barrier(_)
                 | Pending::Reloading(_) => {
@@ -702,9 +683,16 @@ impl Core {
         if connection.client.primary {
             Self::replay_held(&mut held, true);
         }
+        for shard in &held {
+            self.durable.depend_on_commit(shard.uncommitted);
+        }
+        if !matches!(step, ShardsTask::Input(_) | ShardsTask::Watch(_)) {
+            self.durable.note_writes(connection);
+            connection.unlogged.exclusive_round = self.durable.round();
+        }
         match step {
             ShardsTask::Plan(command, plan, args) => {
-                connection.waiting = false;
+                connection.state.end_wait(Awaited::Task);
                 let start = connection.output.buffer().len();
                 let args = args.args(connection.client.caller());
                 if self.is_shown_when_run(command) {
@@ -732,7 +720,7 @@ impl Core {
                 self.begin_reload(connection, held, what, command, args)
             }
             ShardsTask::Script(command, args) => {
-                connection.waiting = false;
+                connection.state.end_wait(Awaited::Task);
                 let start = connection.output.buffer().len();
                 let request = args.args(connection.client.caller());
                 let mut out = std::mem::take(connection.output.buffer());
@@ -751,14 +739,14 @@ impl Core {
             }
             ShardsTask::Input(known) => self.run_input_held(connection, held, known),
             ShardsTask::Watch(keys) => {
-                connection.waiting = false;
+                connection.state.end_wait(Awaited::Task);
                 self.watch_held(connection, &keys, &mut held);
                 self.resume(connection);
                 Some(held)
             }
             ShardsTask::Migrate(migrating) => self.migrate_held(connection, migrating, held),
             ShardsTask::Restore(command, args, decoded) => {
-                connection.waiting = false;
+                connection.state.end_wait(Awaited::Task);
                 let args = args.args(connection.client.caller());
                 self.restore_held(connection, &mut held, command, &args, decoded);
                 self.resume(connection);
@@ -782,10 +770,16 @@ impl Core {
     ) {
         match command.spec.run {
             Run::Shard(_) => {
-                let key = args.key(usize::from(command.first_key));
-                let owner = usize::from(key.slot) % self.shards;
+                let index = usize::from(command.first_key);
+                let key = args.key(index);
+                let owner = key.shard(self.shards);
                 if let Some(shard) = held.iter_mut().find(|shard| shard.index == owner) {
-                    self.run_on(shard, command, args, out);
+                    self.run_on(
+                        shard,
+                        command,
+                        &args.with_key(index, key.hash, key.slot),
+                        out,
+                    );
                 }
             }
             Run::Cursor { begin, .. } if cursor_begins(args.opt(1).unwrap_or_default()) => {

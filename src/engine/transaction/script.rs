@@ -1,9 +1,10 @@
 //! Runs scripts: the commands that a script calls run like those of EXEC, over shards at hand.
 //!
 //! A script starts with the shards of the keys that it declares, which are borrowed or lent like those of any transaction. If it
-//! needs others, its effects are undone and it starts again with all shards (`trial.rs`). No other client sees half of its
+//! needs others, its effects are undone and it starts again with all shards (`trial.rs`); a confined script never does. No other client sees half of its
 //! effects, and the time stands still during the script.
 
+use std::os::fd::RawFd;
 use std::sync::Arc;
 
 use crate::base::clock::{ticks, unix_us};
@@ -23,7 +24,8 @@ use crate::transaction::Work;
 
 use crate::engine::core::{Core, Held};
 use crate::engine::memory::evict::Room;
-use crate::engine::transaction::pending::{Owners, Pending, ShardsTask};
+use crate::engine::transaction::pending::{Pending, ShardsTask};
+use crate::transaction::Owners;
 
 mod host;
 
@@ -76,17 +78,20 @@ impl Found {
 /// What a core needs to run scripts.
 pub(in crate::engine) struct Scripting {
     scripts: CoreScripts,
-    /// A script is running on this core.
-    runs: bool,
+    /// While a script is running on this core: the socket of its client.
+    running: Option<RawFd>,
     /// What monitors will see of the script that has just run: itself and the commands it called.
     lines: Vec<u8>,
 }
 
 impl Scripting {
-    pub(in crate::engine) fn new(scripts: Arc<Scripts>) -> Self {
+    pub(in crate::engine) fn new(scripts: Arc<Scripts>, shards: usize) -> Self {
+        if shards > 1 {
+            scripts.set_call_check(scripting::is_confined_call);
+        }
         Scripting {
             scripts: CoreScripts::new(scripts),
-            runs: false,
+            running: None,
             lines: Vec::new(),
         }
     }
@@ -99,7 +104,31 @@ impl Scripting {
     /// Whether a script is running on this core.
     #[inline]
     pub(in crate::engine) fn runs(&self) -> bool {
-        self.runs
+        self.running.is_some()
+    }
+
+    /// The socket of the client whose script is running.
+    pub(in crate::engine) fn client_socket(&self) -> Option<RawFd> {
+        self.running
+    }
+
+    /// What is known of the script that a request names, without caching a new one: the request may yet be refused.
+    pub(in crate::engine) fn known(&self, source: Source, text: &[u8]) -> Option<Known> {
+        let scripts = &self.scripts;
+        let sha = match source {
+            Source::Function => return Some(scripts.function(text).ok()??.1),
+            Source::Sha => Sha::parse(text)?,
+            Source::Body => match scripts.find_recent(text) {
+                Some((_, known)) => return Some(known),
+                None => Sha::of(text),
+            },
+        };
+        let script = scripts.find(&sha).ok()??;
+        let known = script.known();
+        if source == Source::Body {
+            scripts.remember(sha, script);
+        }
+        Some(known)
     }
 
     /// Whether a script on any core is over its time limit.
@@ -138,9 +167,9 @@ impl Core {
         };
         let participants = self.shards_of_script(connection, command, args, &found);
         if let [owner] = participants[..]
-            && self.send_script(connection, owner, command, args, found.known.is_long)
+            && self.forwards_script(owner, found.known.is_long)
         {
-            return;
+            return self.add_request(connection, owner.into(), command, args);
         }
         let Some(shard) = self.take_for_script(connection, &participants) else {
             let task = ShardsTask::Script(command, OwnedArgs::copy_of(args));
@@ -172,12 +201,20 @@ impl Core {
         self.after_reply(connection, start);
         match held.pop() {
             Some(shard) if shard.index == self.index => self.end_unit(shard),
-            Some(mut shard) => {
-                self.hand_on(&mut shard);
-                self.return_to_hand(shard);
-            }
+            Some(shard) => self.return_to_hand(shard),
             None => {}
         }
+    }
+
+    /// Whether a script for one shard is forwarded to its core, because the shard is not at hand and cannot be borrowed. A long
+    /// script borrows none, since it would hold up the clients of this core.
+    fn forwards_script(&self, owner: u16, is_long: bool) -> bool {
+        let core = usize::from(owner);
+        let may_borrow = self.config.borrow
+            && !is_long
+            && self.exchange.outstanding(core) == 0
+            && self.links.core(core).berth.is_filled();
+        core != self.index && !may_borrow && !self.has_at_hand(&[owner])
     }
 
     /// Takes the only shard that a script needs, if it is this core's or is kept for the present requests.
@@ -213,35 +250,21 @@ impl Core {
             let scripts = &self.scripting.scripts;
             scripts.with_reach(found.kind(), found.name.as_str(), |reach| reach.takes_all());
         }
-        if found.known.is_wide || connection.client.primary {
-            return self.everyone().into();
-        }
-        let mut owners = self.owners_of(command, args);
-        if owners.is_empty() {
-            owners.push(self.index as u16);
-        }
-        owners
+        self.first_shards(
+            command,
+            args,
+            found.known.is_wide || connection.client.primary,
+        )
     }
 
-    /// The same before it is known whether the script exists and its request is right.
-    pub(in crate::engine) fn expected_shards(
+    /// The shards of a request's keys, or this core's if it has none, or all if it `is_wide`.
+    pub(in crate::engine) fn first_shards(
         &self,
-        source: Source,
         command: &'static Registered,
         args: &Args<'_>,
+        is_wide: bool,
     ) -> Owners {
-        let (scripts, text) = (&self.scripting.scripts, args.get(1));
-        let known = match source {
-            Source::Body => scripts.find_recent(text).map(|(_, known)| known),
-            Source::Sha => Sha::parse(text)
-                .and_then(|sha| scripts.find(&sha).ok().flatten())
-                .map(|script| script.known()),
-            Source::Function => {
-                let found = scripts.function(text).ok().flatten();
-                found.map(|(_, known)| known)
-            }
-        };
-        if known.is_some_and(|known| known.is_wide) {
+        if is_wide {
             return self.everyone().into();
         }
         let mut owners = self.owners_of(command, args);
@@ -367,12 +390,7 @@ impl Core {
         if source == Source::Sha {
             return Err(ErrorReply::NO_SCRIPT);
         }
-        let flags = self.scripting.scripts.learn(sha, text)?;
-        let known = Known {
-            flags,
-            is_wide: false,
-            is_long: false,
-        };
+        let known = self.scripting.scripts.learn(sha, text)?;
         Ok(Found { name, known })
     }
 
@@ -513,27 +531,15 @@ impl Core {
             0 => u64::MAX,
             _ => ticks().saturating_add(time.saturating_mul(per_ms)),
         };
-        let turn_ticks = self.turn_ticks();
-        let before_turn = match found.known.is_long {
-            true => turn_ticks,
-            false => self.long_ticks(),
-        };
-        let turn_at = match self.may_serve_beside(client, args) {
-            true => busy_at.min(ticks() + before_turn),
-            false => busy_at,
-        };
-        let outer = std::mem::replace(&mut self.scripting.runs, true);
+        let outer = self.scripting.running.replace(client.fd);
         let is_unit = Self::begin_unit_on(held);
-        let is_trial = held.len() < self.shards;
-        self.begin_trial(held);
+        let is_trial = held.len() < self.shards && !found.known.is_confined;
+        self.begin_trial(held, is_trial);
         let mut host = ScriptHost {
             now: self.clock.unix_ms(),
             time_us: None,
-            busy_at,
-            turn_at,
+            turn_at: busy_at,
             is_busy: false,
-            turn_ticks,
-            is_long: false,
             name,
             source,
             request: args,
@@ -559,15 +565,15 @@ impl Core {
             host.set_repl(REPL_AOF | REPL_REPLICAS);
         }
         let (left, logged) = (host.left, std::mem::take(&mut host.logged));
-        let is_long = ticks().saturating_sub(begun) > self.long_ticks();
+        let is_long = ticks().saturating_sub(begun) > per_ms;
         if is_long != found.known.is_long {
             let scripts = &self.scripting.scripts;
             scripts.with_reach(kind, name, |reach| reach.set_long(is_long));
         }
-        self.scripting.runs = outer;
+        self.scripting.running = outer;
         match left {
             Some(_) => self.take_back_trial(held),
-            None => self.end_trial(held),
+            None => self.end_trial(held, is_trial),
         }
         if is_unit {
             self.end_unit_on(held);
@@ -603,14 +609,6 @@ impl Core {
                 .add(1);
         }
         Ok(true)
-    }
-
-    /// Whether this core serves other requests while a script of this client runs for long. Not if messages for the client may
-    /// come meanwhile, nor from within EXEC, which has all shards.
-    fn may_serve_beside(&self, client: &Client, args: &Args<'_>) -> bool {
-        let gets_messages =
-            client.subscribed || client.tracking.is_some() || client.monitor || client.is_known;
-        self.shards > 1 && !client.primary && !gets_messages && !args.caller.deny_blocking
     }
 
     /// Whether memory is used up when a script begins.

@@ -14,6 +14,7 @@ use crate::resp::request::{Args, Key, OwnedArgs};
 use crate::shard;
 
 use crate::command::table::Registered;
+use crate::mesh::Fragment;
 use crate::net::Connection;
 use crate::transaction::Work;
 
@@ -54,17 +55,17 @@ impl Trial {
 }
 
 impl Core {
-    /// Called before a script runs: its messages are kept, and its changes can be undone, unless it has all shards.
-    pub(in crate::engine) fn begin_trial(&mut self, held: &mut Held) {
-        if held.len() < self.shards {
+    /// Called before a script runs: its messages are kept, and its changes can be undone if it `may_leave` its shards.
+    pub(in crate::engine) fn begin_trial(&mut self, held: &mut Held, may_leave: bool) {
+        if may_leave {
             held.iter_mut().for_each(|shard| shard.begin_undo());
         }
         self.trial.said = Some(Vec::new());
     }
 
     /// Called when the script has ended: its changes stay, and its messages are sent.
-    pub(in crate::engine) fn end_trial(&mut self, held: &mut Held) {
-        if held.len() < self.shards {
+    pub(in crate::engine) fn end_trial(&mut self, held: &mut Held, may_leave: bool) {
+        if may_leave {
             held.iter_mut().for_each(|shard| shard.end_undo());
         }
         for (outgoing, client) in self.trial.said.take().unwrap_or_default() {
@@ -101,6 +102,23 @@ impl Core {
         self.begin(connection, self.everyone(), Pending::Lent(task), Work::Lend);
     }
 
+    /// The same for a forwarded script, the only request of this fragment.
+    #[cold]
+    pub(in crate::engine) fn start_script_again(
+        &mut self,
+        connection: &mut Connection,
+        fragment: &Fragment,
+    ) {
+        let request = &fragment.requests[0];
+        let command = self.table.by_id(request.command);
+        if self.gates.busy {
+            self.refuse_busy(connection, command);
+            return self.resume(connection);
+        }
+        let args = OwnedArgs::copy_of(&fragment.args(request));
+        self.begin_again(connection, Held::new(), command, args);
+    }
+
     /// Whether a command needs shards that are not held.
     pub(in crate::engine) fn needs_others(
         &self,
@@ -113,7 +131,7 @@ impl Core {
         match command.spec.run {
             Run::Shard(_) => {
                 let key = args.key(usize::from(command.first_key));
-                !is_at_hand(usize::from(key.slot) % self.shards)
+                !is_at_hand(key.shard(self.shards))
             }
             Run::Reach { everything, .. } if everything(args) => true,
             Run::Keys { .. } | Run::Plan(_) | Run::Reach { .. } => {

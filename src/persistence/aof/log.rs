@@ -55,6 +55,10 @@ const SEAL_US: u64 = 100_000;
 
 /// Microseconds on a steady clock since the first call.
 fn steady_us() -> u64 {
+    #[cfg(test)]
+    if let Some(ns) = crate::base::sim_scheduler::now_ns() {
+        return ns / 1000;
+    }
     static START: OnceLock<Instant> = OnceLock::new();
     START.get_or_init(Instant::now).elapsed().as_micros() as u64
 }
@@ -96,6 +100,10 @@ impl Watch {
 
     #[cold]
     fn was_the_disk(&mut self, now_ms: i64, ns: u64) -> bool {
+        #[cfg(test)]
+        if crate::base::sim_scheduler::is_active() {
+            return false; // the writer thread of a slow disk is not simulated
+        }
         self.wary_until_ms = now_ms + WARY_MS;
         ns > SLOW_AT_ONCE_NS || self.waits.is_some_and(|waits| waits != voluntary_waits())
     }

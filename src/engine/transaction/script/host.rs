@@ -6,16 +6,20 @@ use crate::command::admit;
 use crate::command::client::{Client, Context, Step};
 use crate::command::keys::{key_places, routed_places};
 use crate::command::permit::{self, Refusal};
-use crate::command::spec::{Flags, Run, Source};
+use crate::command::spec::{Flags, Group, Run, Source};
 use crate::command::table::Registered;
 use crate::command::trace;
 use crate::effect::Audience;
 use crate::resp::request::{Args, Caller, OwnedArgs};
 use crate::resp::{ErrorReply, Reply};
 use crate::script::{Host, Pulse, Running};
+use crate::shard::Shard;
 
 use super::{REPL_AOF, REPL_REPLICAS, Rights};
 use crate::engine::core::{Core, Held};
+
+/// A script over its time limit runs for this long between two turns of its core.
+const TURN_NS: u64 = 250_000;
 
 /// The client name that MONITOR shows for the commands of scripts.
 const SHOWN_AS: &str = "lua";
@@ -59,15 +63,9 @@ pub(super) struct ScriptHost<'a> {
     pub(super) writes: u32,
     /// Lines for the server's log, which are written when the script has ended.
     pub(super) logged: Vec<(u8, String)>,
-    /// Clock ticks at which the script exceeds its time limit.
-    pub(super) busy_at: u64,
-    /// Clock ticks at which the core runs its next turn from within the script.
+    /// Clock ticks at which the script exceeds its time limit, and from then on, at which the core next answers its clients.
     pub(super) turn_at: u64,
     pub(super) is_busy: bool,
-    /// The script runs for so long between two turns, at least.
-    pub(super) turn_ticks: u64,
-    /// The script has met `turn_at` once.
-    pub(super) is_long: bool,
     /// The script's name, and the request that began it.
     pub(super) name: &'a str,
     pub(super) source: Source,
@@ -102,31 +100,14 @@ impl ScriptHost<'_> {
         }
     }
 
-    /// Lets the core serve other requests. The script gets at least half of the time.
-    ///
-    /// The first time it only notes that the script is a long one, and lets it go on for a little. A short script that meets
-    /// `turn_at`, because another process has had this core's CPU meanwhile, ends before others wait for it.
-    #[cold]
-    fn serve_others(&mut self) {
-        let begun = ticks();
-        if !std::mem::replace(&mut self.is_long, true) {
-            self.turn_at = self.busy_at.min(begun + self.core.brief_ticks());
-            return;
-        }
-        self.run_turn(|core, held| core.turn_within_script(held));
-        let ended = ticks();
-        let next = ended + self.turn_ticks.max(ended.saturating_sub(begun));
-        self.turn_at = next.min(self.busy_at);
-    }
-
     /// Runs a turn of the core, in which no client sees anything of the script.
-    fn run_turn(&mut self, turn: impl FnOnce(&mut Core, &mut Held)) {
+    fn run_turn(&mut self) {
         self.core.settle_all(self.held);
         let trial = self.core.trial.pause();
         if !self.request.caller.deny_blocking {
             self.core.flush_pushes(); // those of earlier requests, which get their replies now; not those of a half EXEC
         }
-        turn(self.core, self.held);
+        self.core.busy_turn(self.held);
         self.core.trial.resume(trial);
     }
 
@@ -228,27 +209,39 @@ impl ScriptHost<'_> {
     }
 
     /// Whether the script has to start again with all shards before it runs this command.
-    fn leaves(&mut self, command: &'static Registered, args: &Args<'_>) -> bool {
+    fn leaves(
+        &mut self,
+        command: &'static Registered,
+        args: &Args<'_>,
+        is_elsewhere: bool,
+    ) -> bool {
         /// The size of the undo log is checked after this many write commands.
         const WRITES: u32 = 32;
-        if self.core.needs_others(self.held, command, args) {
+        if is_elsewhere {
             self.left = Some(Leaving::ForGood);
         } else if command.spec.flags.any(Flags::CHANGES) {
             self.writes += 1;
             let is_full = self.writes.is_multiple_of(WRITES)
                 && self.held.iter().any(|shard| shard.keeps_too_much());
-            if is_full {
-                self.left = Some(Leaving::ForGood);
-            } else if self.held.iter().any(|shard| shard.walk().is_some()) {
-                let db = self.db as usize;
+            let db = self.db as usize;
+            let has_key = |test: &dyn Fn(&Shard, &[u8]) -> bool| {
                 let places = key_places(command.spec, args).unwrap_or_default();
                 let mut keys = places.iter().map(|(place, _)| args.get(*place as usize));
-                let is_dear = keys.any(|key| {
-                    let mut held = self.held.iter();
+                keys.any(|key| {
                     let owner = usize::from(key_slot(key)) % self.core.shards;
-                    held.any(|shard| shard.index == owner && shard.is_dear_to_keep(db, key))
-                });
-                self.left = is_dear.then_some(Leaving::ForOnce);
+                    let mut held = self.held.iter();
+                    held.any(|shard| shard.index == owner && test(shard, key))
+                })
+            };
+            let may_move = self.held.len() > 1 && command.spec.name.starts_with("RENAME");
+            let is_costly = (may_move || command.spec.docs.group == Group::Stream)
+                && has_key(&|shard, key| shard.is_costly_to_undo(db, key, may_move));
+            if is_full || is_costly {
+                self.left = Some(Leaving::ForGood);
+            } else if self.held.iter().any(|shard| shard.walk().is_some())
+                && has_key(&|shard, key| shard.is_dear_to_keep(db, key))
+            {
+                self.left = Some(Leaving::ForOnce);
             }
         }
         self.left.is_some()
@@ -311,7 +304,7 @@ impl ScriptHost<'_> {
 
 impl Host for ScriptHost<'_> {
     fn call(&mut self, args: &OwnedArgs, resp3: bool, out: &mut Vec<u8>) -> Result<(), Vec<u8>> {
-        let args = args.args(Caller {
+        let mut args = args.args(Caller {
             db: self.db,
             deny_blocking: true,
             from_script: true,
@@ -321,11 +314,21 @@ impl Host for ScriptHost<'_> {
             ..self.request.caller
         });
         let found = self.find(&args);
+        if let Ok(command) = found
+            && command.has_one_key()
+        {
+            let key = args.key(command.first_key.into());
+            args = args.with_key(command.first_key.into(), key.hash, key.slot);
+        }
+        let is_elsewhere = self.held.len() < self.core.shards
+            && found.is_ok_and(|command| self.core.needs_others(self.held, command, &args));
         let refusal = match found {
-            // Its slots are checked when the script runs again with all shards.
-            Ok(command) if self.is_trial && self.core.needs_others(self.held, command, &args) => {
-                self.refusal(command, &args)
+            // The analysis has excluded this, so it is only a safety net.
+            Ok(_) if is_elsewhere && !self.is_trial => {
+                Some(b"Script attempted to access an undeclared key".to_vec())
             }
+            // Its slots are checked when the script runs again with all shards.
+            Ok(command) if is_elsewhere => self.refusal(command, &args),
             Ok(command) if self.core.slots.map().is_some() => {
                 let refusal = self.refusal(command, &args);
                 refusal.or_else(|| self.refusal_by_slot(command, &args))
@@ -347,7 +350,7 @@ impl Host for ScriptHost<'_> {
             return Err(text);
         }
         let command = found.expect("what was not found has been refused");
-        if self.is_trial && self.leaves(command, &args) {
+        if self.is_trial && self.leaves(command, &args, is_elsewhere) {
             return Err(Vec::new());
         }
         self.has_written |= command.spec.flags.has(Flags::WRITE);
@@ -360,10 +363,6 @@ impl Host for ScriptHost<'_> {
             Run::Client(handler) => self.call_client(command, handler, &args, out),
             _ => self.core.run_held(self.held, command, &args, out),
         }
-        let now = self.core.clock.last();
-        if now >= self.turn_at && now < self.busy_at && self.left.is_none() {
-            self.serve_others();
-        }
         match self.left {
             Some(_) => Err(Vec::new()),
             None => Ok(()),
@@ -375,20 +374,18 @@ impl Host for ScriptHost<'_> {
     }
 
     fn pulse(&mut self) -> Pulse {
+        #[cfg(test)]
+        crate::base::sim_scheduler::give_way(1_000_000);
         let now = ticks();
         if now < self.turn_at {
-            return Pulse::Continue;
-        }
-        if now < self.busy_at {
-            self.serve_others();
             return Pulse::Continue;
         }
         if !self.is_busy {
             self.is_busy = true;
             self.begin_busy();
         }
-        self.turn_at = now.wrapping_add(self.turn_ticks);
-        self.run_turn(|core, held| core.busy_turn(held));
+        self.turn_at = now.wrapping_add(self.core.observatory.scale.ticks(TURN_NS));
+        self.run_turn();
         if self.core.stopping {
             self.core.forsake_step(self.held, self.client.fd);
             return Pulse::Kill;

@@ -1,0 +1,252 @@
+//! A deterministic simulation of the real engine: cores, mesh, connections, transactions, scripts, eviction, the append-only
+//! files and the replication stream. A seed fixes the configuration, the clients, the schedule, the clock and the disk.
+//!
+//! - `server.rs`: starts the cores, and stands in for the control core and the disks
+//! - `workload.rs`: the operations that clients send, and what their replies mean
+//! - `client.rs`: a connection as its client sees it
+//! - `history.rs`: checks the order of operations, also in recovered and replicated data
+//! - `profile.rs`: counts cross-core work per request
+//!
+//! `SLOTWISE_SIM_SEEDS=100-200` chooses other seeds; `SLOTWISE_SIM_SEED=7` runs one and prints its history if it fails.
+//! docs/testing.md has the commands.
+
+#[cfg(test)]
+mod client;
+#[cfg(test)]
+mod history;
+#[cfg(test)]
+mod profile;
+#[cfg(test)]
+mod server;
+#[cfg(test)]
+mod workload;
+
+use crate::base::random::Random;
+use crate::base::seeds::seeds;
+use crate::base::sim_scheduler::{self, World};
+use crate::config::{AppendFsync, Config, MaxmemoryPolicy, PipelineOrder};
+
+use client::Client;
+use history::History;
+use server::Server;
+use workload::{Op, Role, Workload};
+
+/// Preemption points after which a run counts as a livelock.
+const STEPS_MAX: u64 = 30_000_000;
+/// The longest sleep of all cores during which a request may wait. Cores poll for memory every millisecond.
+const NAP_MAX_NS: u64 = 2_000_000;
+
+type Verdict<T = ()> = Result<T, String>;
+
+fn one_in(random: &mut Random, count: u64) -> bool {
+    random.below(count) == 0
+}
+
+fn pick<T: Copy>(random: &mut Random, choices: &[T]) -> T {
+    choices[random.below(choices.len() as u64) as usize]
+}
+
+fn draw_config(random: &mut Random) -> Config {
+    let mut config = Config::default();
+    config.shards = match one_in(random, 50) {
+        true => pick(random, &[16, 64]),
+        false => pick(random, &[1, 2, 2, 2, 3, 3, 4, 4, 8]),
+    };
+    config.borrow = !one_in(random, 3);
+    config.pipeline_order = pick(random, &[PipelineOrder::Relaxed, PipelineOrder::Strict]);
+    config.appendonly = !one_in(random, 3);
+    config.appendfsync = pick(random, &[AppendFsync::EverySec, AppendFsync::Always]);
+    config.busy_reply_threshold_ms = pick(random, &[5000, 5000, 5000, 3]);
+    if one_in(random, 5) {
+        config.maxmemory = (1 + u64::from(config.shards)) * 400_000;
+        config.maxmemory_policy = MaxmemoryPolicy::VolatileLru;
+    }
+    config
+}
+
+/// One run.
+struct Simulation {
+    server: Server,
+    workload: Workload,
+    history: History,
+    clients: Vec<Client>,
+    random: Random,
+}
+
+impl Simulation {
+    fn start(seed: u64, config: Config, quantum: u64, has_replica: bool) -> Self {
+        let mut random = Random::new(seed);
+        let workload = Workload::draw(&mut random, &config);
+        let history = History::new(&config);
+        Simulation {
+            server: Server::start(seed, config, quantum, has_replica),
+            workload,
+            history,
+            clients: Vec::new(),
+            random,
+        }
+    }
+
+    /// Connects a client that sends these pipelines. One that `is_reliable` reads all its replies.
+    fn connect(&mut self, pipelines: Vec<Vec<Op>>, is_reliable: bool) {
+        let core = self.random.below(self.server.shards() as u64) as usize;
+        let id = self.clients.len();
+        let client = Client::connect(
+            &self.server,
+            id,
+            core,
+            pipelines,
+            is_reliable,
+            &mut self.random,
+        );
+        self.clients.push(client);
+    }
+
+    /// Runs until all clients have their replies and the cores sleep. `has_faults` adds crashes, migrations and slow cores.
+    fn settle(&mut self, has_faults: bool) -> Verdict {
+        let mut last_kill = usize::MAX;
+        loop {
+            let mut has_acted = self.server.merge_stream(&mut self.history)?;
+            for client in &mut self.clients {
+                has_acted |= client.act(&self.server, &mut self.history, &mut self.random)?;
+            }
+            has_acted |= self.server.advance_disks(&mut self.random);
+            if has_faults && has_acted {
+                self.inject_faults()?;
+            }
+            let is_killing = self.clients.get(last_kill).is_some_and(Client::is_waiting);
+            if self.server.observatory.scripts.is_busy()
+                && !is_killing
+                && one_in(&mut self.random, 8)
+            {
+                last_kill = self.clients.len();
+                self.connect(vec![vec![Op::kill_script()]], true);
+                has_acted = true;
+            }
+            let mut state = self.server.world.state();
+            if let Some(failure) = state.failure.clone() {
+                return Err(failure);
+            }
+            let waiting = || self.clients.iter().filter_map(Client::waits_for);
+            if state.steps > STEPS_MAX {
+                return Err(format!("livelock: {:?}", waiting().collect::<Vec<_>>()));
+            }
+            if let Some(until) = state.idle_until().filter(|_| !has_acted) {
+                if waiting().next().is_none() {
+                    return Ok(());
+                }
+                let stalled = waiting().find(|op| !op.may_block);
+                if let Some(op) = stalled.filter(|_| until > state.now_ns + NAP_MAX_NS) {
+                    return Err(format!("all cores sleep, but {op:?} has no reply"));
+                }
+                state.now_ns = until;
+            }
+            drop(state);
+            sim_scheduler::give_way(1000);
+        }
+    }
+
+    fn inject_faults(&mut self) -> Verdict {
+        match self.random.below(200) {
+            0..4 => self.server.world.state().shuffle_speeds(),
+            4..8 => self.server.move_clients(&mut self.random),
+            8..12 => self.server.crash(&mut self.random, &mut self.history)?,
+            // The next tick is due: epochs of the logs, expiry, timeouts.
+            12 => {
+                self.server.world.state().now_ns +=
+                    pick(&mut self.random, &[1_000_000, 1_000_000_000])
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Prints what the clients have seen, and the logs.
+    fn print(&self) {
+        for (id, client) in self.clients.iter().enumerate() {
+            for record in &client.records {
+                let (sent, answered, reply) = (record.sent, record.answered, record.replies.last());
+                eprintln!(
+                    "client {id} from {sent} to {answered:?}: {:?} {reply:?}",
+                    record.op
+                );
+            }
+            eprintln!("client {id} pushes: {:?}", client.pushes);
+        }
+        for file in &self.server.world.state().sockets.files {
+            let text = String::from_utf8_lossy(&file.bytes);
+            let words = text.lines().filter(|line| !line.starts_with(['*', '$']));
+            let words: Vec<_> = words.map(|word| &word[..word.len().min(24)]).collect();
+            eprintln!("log: {}", words.join(" "));
+        }
+    }
+
+    fn run(&mut self) -> Verdict<u64> {
+        for _ in 0..3 + self.random.below(5) {
+            let role = pick(
+                &mut self.random,
+                &[
+                    Role::Writer,
+                    Role::Writer,
+                    Role::Writer,
+                    Role::Subscriber,
+                    Role::Tracker,
+                ],
+            );
+            let pipelines = self.workload.pipelines(role, &mut self.random);
+            let is_reliable = !one_in(&mut self.random, 3);
+            self.connect(pipelines, is_reliable);
+        }
+        self.settle(true)?;
+        self.connect(vec![self.workload.read_everything()], true);
+        self.settle(false)?;
+        self.server.crash(&mut self.random, &mut self.history)?;
+        self.history.check(&self.clients)?;
+        self.clients
+            .iter_mut()
+            .for_each(|client| client.close(&self.server));
+        self.settle(false)?;
+        self.server.check_released()?;
+        Ok(self.server.stop())
+    }
+}
+
+/// Runs one seed, and returns a hash of its schedule.
+fn simulate(seed: u64) -> Verdict<u64> {
+    let mut random = Random::new(!seed);
+    let config = draw_config(&mut random);
+    let setup = format!(
+        "{} shards, borrow {}, {:?}, appendonly {} {:?}, maxmemory {}, busy after {} ms",
+        config.shards,
+        config.borrow,
+        config.pipeline_order,
+        config.appendonly,
+        config.appendfsync,
+        config.maxmemory,
+        config.busy_reply_threshold_ms
+    );
+    let (quantum, has_replica) = (pick(&mut random, &[15, 50, 200]), !one_in(&mut random, 3));
+    let mut simulation = Simulation::start(seed, config, quantum, has_replica);
+    let outcome = simulation.run();
+    if outcome.is_err() && seeds(2).count() == 1 {
+        simulation.print();
+    }
+    World::end();
+    outcome.map_err(|problem| format!("seed {seed} ({setup}): {problem}"))
+}
+
+#[test]
+#[cfg_attr(miri, ignore = "calls Lua")]
+fn clients_that_mix_all_features_see_one_legal_history() {
+    let failures = seeds(300).filter_map(|seed| simulate(seed).err());
+    let failures: Vec<String> = failures.take(10).collect();
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
+}
+
+#[test]
+#[cfg_attr(miri, ignore = "calls Lua")]
+fn a_seed_replays_exactly() {
+    for seed in 0..20 {
+        assert_eq!(simulate(seed), simulate(seed), "seed {seed}");
+    }
+}

@@ -1,0 +1,567 @@
+//! Checks what the clients of a simulation have seen.
+//!
+//! The final values give the order of the writes to each key. From that follows a graph of which operation precedes which: by
+//! their data, by real time, and by the documented pipeline order. The history is linearizable if and only if the graph has no
+//! cycle (the method of Adya's dependency graphs). The state after a crash, and every prefix of the replication stream, must be
+//! closed under these edges.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::config::{Config, PipelineOrder};
+
+use super::Verdict;
+use super::client::{Client, Record, Value};
+use super::workload::{GROUP, Meaning, QUEUES, TOKEN};
+
+/// The arguments of a request.
+pub(super) type Command = Vec<Vec<u8>>;
+
+/// What the driver notes during a run.
+pub(super) struct History {
+    now: u64,
+    is_strict: bool,
+    /// The server may refuse requests, or interrupt a pipeline to evict keys.
+    may_refuse: bool,
+    /// The time of each crash, and the commands that recovery has kept.
+    crashes: Vec<(u64, Vec<Command>)>,
+    stream: Vec<Command>,
+}
+
+/// An operation with what its reply says.
+struct Node<'a> {
+    client: usize,
+    record: &'a Record,
+    /// Keys with the tokens that it has seen.
+    reads: Vec<(&'static str, Vec<u8>)>,
+    /// Keys with a token and, if the reply says so, the length after it.
+    writes: Vec<(&'static str, &'a [u8], Option<usize>)>,
+    /// The server has said that it did not run.
+    is_refused: bool,
+    pushed: Vec<&'a [u8]>,
+    popped: Vec<Vec<u8>>,
+}
+
+fn text(value: &Value) -> Verdict<Vec<u8>> {
+    match value {
+        Value::Null => Ok(Vec::new()),
+        Value::Text(text) => Ok(text.clone()),
+        Value::Array(items) => Ok(items
+            .iter()
+            .map(text)
+            .collect::<Verdict<Vec<_>>>()?
+            .concat()),
+        other => Err(format!("{other:?} is not a value")),
+    }
+}
+
+impl<'a> Node<'a> {
+    fn interpret(&mut self, meaning: &'a Meaning, reply: Option<&Value>) -> Verdict {
+        match (meaning, reply) {
+            (Meaning::Each(meanings), None) => {
+                meanings
+                    .iter()
+                    .try_for_each(|it| self.interpret(it, None))?;
+            }
+            (Meaning::Each(meanings), Some(Value::Array(items)))
+                if items.len() == meanings.len() =>
+            {
+                let mut pairs = meanings.iter().zip(items);
+                pairs.try_for_each(|(meaning, item)| self.interpret(meaning, Some(item)))?;
+            }
+            (Meaning::Appended(key, token), None) => self.writes.push((key, token, None)),
+            (Meaning::Appended(key, token), Some(Value::Integer(length))) => {
+                let unit = if key.starts_with('s') { TOKEN } else { 1 };
+                self.writes
+                    .push((key, token, Some(*length as usize / unit)));
+            }
+            (Meaning::Read(key), Some(value)) => self.reads.push((key, text(value)?)),
+            (Meaning::ReadAll(keys), Some(Value::Array(items))) if items.len() == keys.len() => {
+                for (key, item) in keys.iter().zip(items) {
+                    self.reads.push((key, text(item)?));
+                }
+            }
+            (Meaning::Group, Some(Value::Array(items))) if items.len() == GROUP.len() => {
+                if items.iter().any(|item| *item != items[0]) {
+                    return Err("the MGET is torn".to_owned());
+                }
+            }
+            (Meaning::Pushed(token), Some(Value::Integer(_))) => self.pushed.push(token),
+            (Meaning::Popped, Some(Value::Array(items))) if items.len() == 2 => {
+                self.popped.push(text(&items[1])?)
+            }
+            (Meaning::Popped, Some(Value::Text(token))) => self.popped.push(token.clone()),
+            (Meaning::Equals(expected), Some(Value::Text(text))) if text == expected => {}
+            (Meaning::Popped, Some(Value::Null)) | (Meaning::Nothing, _) | (_, None) => {}
+            // A script within an EXEC was refused or killed.
+            (_, Some(Value::Error(error))) if is_refusal(error) => {}
+            (_, Some(reply)) => {
+                return Err(format!("unexpected reply {:.200}", format!("{reply:?}")));
+            }
+        }
+        Ok(())
+    }
+
+    fn name(&self) -> String {
+        format!("client {} {:?}", self.client, self.record.op)
+    }
+}
+
+fn is_refusal(error: &str) -> bool {
+    let refusals = [
+        "BUSY",
+        "OOM",
+        "EXECABORT",
+        "ERR Script killed",
+        "NOTBUSY",
+        "UNKILLABLE",
+    ];
+    refusals.iter().any(|start| error.starts_with(start))
+}
+
+/// Edges between operations. Nodes beyond the operations stand for points in time.
+struct Graph<'a> {
+    nodes: Vec<Node<'a>>,
+    successors: Vec<Vec<(usize, &'static str)>>,
+    /// For each token in the final state: its writer.
+    writers: BTreeMap<&'a [u8], usize>,
+}
+
+impl Graph<'_> {
+    fn add(&mut self, from: usize, to: usize, reason: &'static str) {
+        if from != to {
+            self.successors[from].push((to, reason));
+        }
+    }
+
+    /// The nodes in an order that respects all edges.
+    fn sort(&self) -> Verdict<Vec<usize>> {
+        let mut predecessors = vec![Vec::new(); self.successors.len()];
+        for (from, successors) in self.successors.iter().enumerate() {
+            successors
+                .iter()
+                .for_each(|(to, reason)| predecessors[*to].push((from, *reason)));
+        }
+        let mut missing: Vec<usize> = predecessors.iter().map(Vec::len).collect();
+        let mut order: Vec<usize> = (0..missing.len()).filter(|it| missing[*it] == 0).collect();
+        let mut next = 0;
+        while let Some(&node) = order.get(next) {
+            next += 1;
+            for &(to, _) in &self.successors[node] {
+                missing[to] -= 1;
+                order.extend((missing[to] == 0).then_some(to));
+            }
+        }
+        let Some(mut node) = missing.iter().position(|count| *count > 0) else {
+            return Ok(order);
+        };
+        let mut path: Vec<(usize, &str)> = Vec::new();
+        while !path.iter().any(|(known, _)| *known == node) {
+            let &(from, reason) = predecessors[node]
+                .iter()
+                .find(|it| missing[it.0] > 0)
+                .expect("a cycle");
+            path.push((node, reason));
+            node = from;
+        }
+        let cycle = path.iter().skip_while(|(known, _)| *known != node);
+        let steps = cycle.filter_map(|(node, reason)| {
+            Some(format!(
+                "{} follows by {reason}",
+                self.nodes.get(*node)?.name()
+            ))
+        });
+        Err(format!(
+            "not linearizable:\n  {}",
+            steps.collect::<Vec<_>>().join("\n  ")
+        ))
+    }
+
+    /// Checks that positions never decrease along the edges for which `follows` is true. `position` has one for each token.
+    fn check_positions(
+        &self,
+        order: &[usize],
+        position: impl Fn(&[u8]) -> usize,
+        follows: impl Fn(&str) -> bool,
+    ) -> Verdict<Vec<(usize, usize)>> {
+        // For each node: the greatest position among its predecessors and itself, and whose that is.
+        let mut least = vec![(0, 0); self.successors.len()];
+        for &index in order {
+            if let Some(node) = self.nodes.get(index) {
+                let tokens = node
+                    .writes
+                    .iter()
+                    .filter(|it| self.writers.contains_key(it.1));
+                let own: BTreeSet<usize> = tokens.map(|it| position(it.1)).collect();
+                let (earlier, writer) = least[index];
+                match own.first() {
+                    Some(_) if own.len() > 1 => return Err(format!("{} is torn", node.name())),
+                    Some(&own) if own < earlier => {
+                        return Err(format!(
+                            "{} is there without {}",
+                            node.name(),
+                            self.nodes[writer].name()
+                        ));
+                    }
+                    Some(&own) => least[index] = (own, index),
+                    None => {}
+                }
+            }
+            for &(to, reason) in &self.successors[index] {
+                if follows(reason) {
+                    least[to] = least[to].max(least[index]);
+                }
+            }
+        }
+        Ok(least)
+    }
+}
+
+/// The tokens that commands append.
+fn tokens(command: &Command) -> Option<&[u8]> {
+    matches!(&command[0][..], b"APPEND" | b"RPUSH").then(|| &command[2][..])
+}
+
+/// Applies a command to the values of the group.
+fn apply_to_group<'a>(group: &mut BTreeMap<&'a [u8], &'a [u8]>, command: &'a Command) {
+    match &command[0][..] {
+        b"MSET" => group.extend(
+            command[1..]
+                .chunks(2)
+                .map(|pair| (&pair[0][..], &pair[1][..])),
+        ),
+        b"DEL" => command[1..]
+            .iter()
+            .for_each(|key| _ = group.remove(&key[..])),
+        _ => {}
+    }
+}
+
+fn is_whole(group: &BTreeMap<&[u8], &[u8]>) -> bool {
+    let value = |key: &str| group.get(key.as_bytes());
+    GROUP.iter().all(|key| value(key) == value(GROUP[0]))
+}
+
+impl History {
+    pub fn new(config: &Config) -> Self {
+        History {
+            now: 0,
+            is_strict: config.pipeline_order == PipelineOrder::Strict,
+            may_refuse: config.maxmemory > 0 || config.busy_reply_threshold_ms < 100,
+            crashes: Vec::new(),
+            stream: Vec::new(),
+        }
+    }
+
+    /// A time later than all earlier ones.
+    pub fn now(&mut self) -> u64 {
+        self.now += 1;
+        self.now
+    }
+
+    pub fn recover(&mut self, commands: Vec<Command>) {
+        let now = self.now();
+        self.crashes.push((now, commands));
+    }
+
+    pub fn replicate(&mut self, mut commands: Vec<Command>) {
+        self.stream.append(&mut commands);
+    }
+
+    /// Checks everything. The last client has read the final state.
+    pub fn check(&self, clients: &[Client]) -> Verdict {
+        let nodes = self.interpret(clients)?;
+        let last = nodes.iter().filter(|node| node.client == clients.len() - 1);
+        let values: BTreeMap<&str, Vec<u8>> = last.flat_map(|node| node.reads.clone()).collect();
+        check_queues(&nodes, &values)?;
+        check_pushes(clients, &nodes, &values)?;
+        let mut graph = Graph {
+            successors: vec![Vec::new(); nodes.len() + self.now as usize + 1],
+            nodes,
+            writers: BTreeMap::new(),
+        };
+        self.add_data_edges(&mut graph, &values)?;
+        self.add_order_edges(&mut graph);
+        let order = graph.sort()?;
+        for (time, commands) in &self.crashes {
+            let check = check_crash(&graph, &order, *time, commands);
+            check.map_err(|problem| format!("after a crash, {problem}"))?;
+        }
+        let check = self.check_stream(&graph, &order);
+        check.map_err(|problem| format!("on a replica, {problem}"))
+    }
+
+    fn interpret<'a>(&self, clients: &'a [Client]) -> Verdict<Vec<Node<'a>>> {
+        let mut nodes = Vec::new();
+        for (client, records) in clients.iter().map(|client| &client.records).enumerate() {
+            for record in records {
+                let reply = record.replies.last().filter(|_| record.answered.is_some());
+                let is_aborted = record.op.is_watched && reply == Some(&Value::Null);
+                let mut node = Node {
+                    client,
+                    record,
+                    reads: Vec::new(),
+                    writes: Vec::new(),
+                    is_refused: is_aborted || matches!(reply, Some(Value::Error(_))),
+                    pushed: Vec::new(),
+                    popped: Vec::new(),
+                };
+                let outcome = match reply {
+                    Some(Value::Error(error)) if !(self.may_refuse && is_refusal(error)) => {
+                        Err(error.clone())
+                    }
+                    _ => node.interpret(&record.op.meaning, reply.filter(|_| !node.is_refused)),
+                };
+                outcome.map_err(|problem| format!("{}: {problem}", node.name()))?;
+                nodes.push(node);
+            }
+        }
+        Ok(nodes)
+    }
+
+    fn add_data_edges(&self, graph: &mut Graph<'_>, values: &BTreeMap<&str, Vec<u8>>) -> Verdict {
+        let mut versions: BTreeMap<&str, Vec<Option<usize>>> = BTreeMap::new();
+        let mut places: BTreeMap<&[u8], usize> = BTreeMap::new();
+        for (key, value) in values.iter().filter(|(key, _)| !QUEUES.contains(key)) {
+            versions.insert(key, vec![None; value.len() / TOKEN]);
+            places.extend(value.chunks(TOKEN).zip(0..));
+        }
+        for (index, node) in graph.nodes.iter().enumerate() {
+            let applied = node
+                .writes
+                .iter()
+                .filter(|it| places.contains_key(it.1))
+                .count();
+            if applied > 0 && (node.is_refused || applied < node.writes.len() && !self.may_refuse) {
+                return Err(format!("{} has left {applied} writes", node.name()));
+            }
+            for &(key, token, length) in &node.writes {
+                let place = places.get(token).copied();
+                if length.is_some_and(|length| place.map(|it| it + 1) != Some(length)) {
+                    return Err(format!(
+                        "{} got length {length:?} for position {place:?}",
+                        node.name()
+                    ));
+                }
+                if let Some(place) = place {
+                    versions.get_mut(key).expect("all keys were read")[place] = Some(index);
+                    graph.writers.insert(token, index);
+                }
+            }
+        }
+        let (mut edges, time) = (Vec::new(), graph.nodes.len());
+        for (key, writers) in &versions {
+            let writers: Option<Vec<usize>> = writers.iter().copied().collect();
+            let writers = writers.ok_or(format!("a write to {key} was applied twice"))?;
+            edges.extend(writers.windows(2).map(|two| (two[0], two[1], "data")));
+            for (index, node) in graph.nodes.iter().enumerate() {
+                for (_, seen) in node.reads.iter().filter(|(read, _)| read == key) {
+                    if !values[key].starts_with(seen) {
+                        return Err(format!(
+                            "{} has read a value that never existed",
+                            node.name()
+                        ));
+                    }
+                    let count = seen.len() / TOKEN;
+                    if let Some(writer) = count.checked_sub(1).map(|last| writers[last]) {
+                        let is_script = node.record.op.requests[0][0] == b"EVAL";
+                        edges.push((writer, index, if is_script { "data" } else { "reading" }));
+                        let answered = node.record.answered;
+                        edges.extend(answered.map(|it| (writer, time + it as usize, "time")));
+                    }
+                    edges.extend(writers.get(count).map(|next| (index, *next, "overwriting")));
+                    let exec = graph
+                        .nodes
+                        .get(index + 1)
+                        .filter(|it| it.record.op.is_watched);
+                    let has_committed =
+                        exec.is_some_and(|it| it.writes.first().is_some_and(|it| it.2.is_some()));
+                    if has_committed && writers.get(count) != Some(&(index + 1)) {
+                        return Err(format!("{}: the watch has missed a write", node.name()));
+                    }
+                }
+            }
+            self.check_adjacency(&graph.nodes, &writers)?;
+        }
+        edges
+            .into_iter()
+            .for_each(|(from, to, reason)| graph.add(from, to, reason));
+        Ok(())
+    }
+
+    /// No other client writes to a key between the requests of one read.
+    fn check_adjacency(&self, nodes: &[Node<'_>], writers: &[usize]) -> Verdict {
+        let pipeline = |node: &Node<'_>| Some((node.client, node.record.whole_pipeline?));
+        let mut ended = BTreeSet::new();
+        for two in writers.windows(2).filter(|_| !self.may_refuse) {
+            let (before, after) = (pipeline(&nodes[two[0]]), pipeline(&nodes[two[1]]));
+            if before != after {
+                ended.extend(before);
+                let yields = || {
+                    nodes
+                        .iter()
+                        .any(|it| pipeline(it) == after && it.record.op.yields)
+                };
+                if after.is_some_and(|after| ended.contains(&after)) && !yields() {
+                    return Err(format!(
+                        "another client ran before {}",
+                        nodes[two[1]].name()
+                    ));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn add_order_edges(&self, graph: &mut Graph<'_>) {
+        let time = graph.nodes.len();
+        (time..time + self.now as usize).for_each(|point| graph.add(point, point + 1, "time"));
+        // The last ordered operation of the current client, and the plain ones since then.
+        let (mut ordered, mut plain) = (None, Vec::new());
+        for index in 0..time {
+            let Node { client, record, .. } = graph.nodes[index];
+            if index == 0 || graph.nodes[index - 1].client != client {
+                (ordered, plain) = (None, Vec::new());
+            }
+            graph.add(time + record.sent as usize, index, "time");
+            record
+                .answered
+                .inspect(|it| graph.add(index, time + *it as usize, "time"));
+            ordered.inspect(|it| graph.add(*it, index, "pipeline order"));
+            let is_plain = record.op.is_plain && !self.is_strict;
+            for &earlier in &plain {
+                let key = |index: usize| &graph.nodes[index].record.op.requests[0][1];
+                if !is_plain || key(earlier) == key(index) {
+                    graph.add(earlier, index, "pipeline order");
+                }
+            }
+            match is_plain {
+                true => plain.push(index),
+                false => (ordered, plain) = (Some(index), Vec::new()),
+            }
+        }
+    }
+
+    fn check_stream(&self, graph: &Graph<'_>, order: &[usize]) -> Verdict {
+        if self.stream.is_empty() {
+            return Ok(());
+        }
+        let (mut units, mut group) = (BTreeMap::new(), BTreeMap::new());
+        let (mut unit, mut is_in_multi) = (1, false);
+        for command in &self.stream {
+            is_in_multi = command[0] == b"MULTI" || is_in_multi && command[0] != b"EXEC";
+            units.extend(tokens(command).map(|token| (token, unit)));
+            apply_to_group(&mut group, command);
+            if !is_in_multi && !is_whole(&group) {
+                return Err("an MSET or DEL is torn".to_owned());
+            }
+            unit += usize::from(!is_in_multi);
+        }
+        if let Some((_, writer)) = graph.writers.iter().find(|it| !units.contains_key(it.0)) {
+            return Err(format!("{} is missing", graph.nodes[*writer].name()));
+        }
+        graph
+            .check_positions(order, |token| units[token], is_durable)
+            .map(drop)
+    }
+}
+
+/// Whether recovered and replicated data must respect an edge. What a read has returned matters only to a script, or once the
+/// client has received it.
+fn is_durable(reason: &str) -> bool {
+    !matches!(reason, "overwriting" | "reading")
+}
+
+/// Checks the commands that were recovered from a crash at `time`.
+fn check_crash(graph: &Graph<'_>, order: &[usize], time: u64, commands: &[Command]) -> Verdict {
+    let mut group = BTreeMap::new();
+    commands
+        .iter()
+        .for_each(|command| apply_to_group(&mut group, command));
+    if !is_whole(&group) {
+        return Err("an MSET or DEL is torn".to_owned());
+    }
+    let kept: BTreeSet<&[u8]> = commands.iter().filter_map(tokens).collect();
+    let least = graph.check_positions(
+        order,
+        |token| usize::from(!kept.contains(token)),
+        is_durable,
+    )?;
+    match least[graph.nodes.len() + time as usize] {
+        (0, _) => Ok(()),
+        (_, writer) => Err(format!(
+            "{} is lost, although a client has seen it",
+            graph.nodes[writer].name()
+        )),
+    }
+}
+
+/// Every element of a queue is popped once or is still there, unless a client has disconnected during a pop.
+fn check_queues(nodes: &[Node<'_>], values: &BTreeMap<&str, Vec<u8>>) -> Verdict {
+    let left = QUEUES.iter().flat_map(|key| values[key].chunks(TOKEN));
+    let popped = nodes
+        .iter()
+        .flat_map(|node| &node.popped)
+        .map(Vec::as_slice);
+    let mut found = BTreeSet::new();
+    if let Some(token) = left.chain(popped).find(|token| !found.insert(*token)) {
+        return Err(format!("{} was delivered twice", token.escape_ascii()));
+    }
+    let is_open_pop = |it: &&Node<'_>| {
+        matches!(it.record.op.meaning, Meaning::Popped) && it.record.answered.is_none()
+    };
+    let lost = nodes
+        .iter()
+        .flat_map(|node| &node.pushed)
+        .filter(|it| !found.contains(*it));
+    match lost.count() > nodes.iter().filter(is_open_pop).count() {
+        true => Err("an element of a queue is lost".to_owned()),
+        false => Ok(()),
+    }
+}
+
+/// Subscribers get each publisher's messages in order, and no tracking client is left with a stale value.
+fn check_pushes(
+    clients: &[Client],
+    nodes: &[Node<'_>],
+    values: &BTreeMap<&str, Vec<u8>>,
+) -> Verdict {
+    let senders: BTreeMap<&[u8], usize> = nodes
+        .iter()
+        .filter_map(|node| Some((&node.record.op.requests[0].last()?[..], node.client)))
+        .collect();
+    for (index, client) in clients.iter().enumerate() {
+        let mut last: BTreeMap<usize, Vec<u8>> = BTreeMap::new();
+        for (_, items) in client.pushes.iter().filter(|(_, items)| items.len() == 3) {
+            let token = text(&items[2])?;
+            let sender = senders[&token[..]];
+            if last
+                .insert(sender, token.clone())
+                .is_some_and(|earlier| earlier >= token)
+            {
+                return Err(format!(
+                    "message {} of client {sender} was overtaken",
+                    token.escape_ascii()
+                ));
+            }
+        }
+        let tracks = client.records.get(1).is_some_and(|it| {
+            it.op.requests[0][0] == b"CLIENT" && it.replies == [Value::Text(b"OK".to_vec())]
+        });
+        let own = nodes.iter().filter(|node| node.client == index).enumerate();
+        for (position, node) in own.filter(|_| tracks && client.is_connected()) {
+            for (key, _) in node.reads.iter().filter(|(key, seen)| values[key] != *seen) {
+                // An operation that writes a key after reading it may get the invalidation before its reply.
+                let mut later = client
+                    .pushes
+                    .iter()
+                    .filter(|(answered, _)| *answered >= position);
+                if !later.any(|(_, items)| {
+                    items.len() == 2 && text(&items[1]).is_ok_and(|it| it == key.as_bytes())
+                }) {
+                    return Err(format!("{} got no invalidation of {key}", node.name()));
+                }
+            }
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,308 @@
+//! The simulated server: real cores, with the driver in the place of the control core and the disks.
+
+use std::io;
+use std::os::fd::RawFd;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use crate::acl::Users;
+use crate::base::random::Random;
+use crate::base::sim_scheduler::{self, World};
+use crate::base::sim_sockets::File;
+use crate::command::table;
+use crate::config::{AppendFsync, Config};
+use crate::effect::Block;
+use crate::mesh::flow::{FlowEnd, flow};
+use crate::mesh::message::CoreMessage;
+use crate::mesh::{Links, rings};
+use crate::observe::Observatory;
+use crate::persistence::aof::log::{Growing, Log};
+use crate::persistence::aof::reader::{Item, LogReader};
+use crate::persistence::aof::recovery::{self, CutTo, Reading, Survey};
+use crate::pubsub::Tracking;
+use crate::replication::{Merge, Sink};
+use crate::ring::Ring;
+use crate::shard::Shard;
+
+use crate::engine::{Core, CoreParts, SharedLinks};
+
+use super::history::{Command, History};
+use super::{Verdict, one_in};
+
+/// A running server.
+pub(super) struct Server {
+    pub world: Arc<World>,
+    pub links: Arc<SharedLinks>,
+    pub observatory: Arc<Observatory>,
+    /// Number of blocks and transaction parts that the merge has taken.
+    pub merged: usize,
+    config: Arc<Config>,
+    flows: Vec<FlowEnd>,
+    merge: Merge,
+}
+
+/// The log of the shard with this index.
+struct LogFile(Arc<World>, usize);
+
+impl Growing for LogFile {
+    fn append(&self, bytes: &[u8]) -> io::Result<usize> {
+        // A crash is likeliest to do harm between the writes to two logs.
+        sim_scheduler::give_way(2000);
+        self.0.state().sockets.files[self.1]
+            .bytes
+            .extend_from_slice(bytes);
+        Ok(bytes.len())
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        let file = &mut self.0.state().sockets.files[self.1];
+        file.synced = file.bytes.len();
+        Ok(())
+    }
+
+    fn truncate(&self, _: u64) -> io::Result<()> {
+        unreachable!("no write fails")
+    }
+
+    fn fd(&self) -> Option<RawFd> {
+        Some(self.1 as RawFd)
+    }
+}
+
+/// Collects the replication stream.
+#[derive(Default)]
+struct Stream(Vec<u8>);
+
+impl Sink for Stream {
+    fn append(&mut self, bytes: &[u8]) {
+        self.0.extend_from_slice(bytes);
+    }
+
+    fn on_barrier(&mut self, _: u64, _: u32) {}
+
+    fn on_done(&mut self, _: usize, _: Block) {}
+}
+
+/// The commands in a log or a stream.
+fn commands(bytes: &[u8]) -> Verdict<Vec<Command>> {
+    let (mut reader, mut commands) = (LogReader::new(bytes, 0), Vec::new());
+    while let Some(item) = reader
+        .next_item()
+        .map_err(|problem| format!("{problem:?}"))?
+    {
+        if let Item::Command(args) = item {
+            let mut command: Command = args.iter_from(0).map(<[u8]>::to_vec).collect();
+            command[0].make_ascii_uppercase();
+            commands.push(command);
+        }
+    }
+    Ok(commands)
+}
+
+impl Server {
+    pub fn start(seed: u64, mut config: Config, quantum: u64, has_replica: bool) -> Self {
+        (config.save, config.auto_aof_rewrite_percentage) = (Vec::new(), 0);
+        let (shards, config) = (config.shards as usize, Arc::new(config));
+        let (count, users) = (
+            table::commands().all().len(),
+            Users::new(b"", table::catalog()),
+        );
+        let world = World::begin(seed, shards, quantum);
+        let now = crate::base::clock::unix_ms();
+        let observatory = Arc::new(Observatory::new(shards, count, 16, now, String::new()));
+        observatory.snapshots.loading.store(true, Relaxed);
+        let (links, users) = (Arc::new(Links::new(shards)), Arc::new(users));
+        let (tracked_keys, mut flows) = (Arc::default(), Vec::new());
+        // Small rings are full now and then.
+        for (index, (senders, receivers)) in rings(shards, 2).into_iter().enumerate() {
+            let mut shard = Box::new(Shard::new(index, shards, config.clone(), seed));
+            shard.snapshots = observatory.snapshots.clone();
+            shard.scripts = observatory.scripts.clone();
+            shard.news.tracking = Tracking::new(Arc::clone(&tracked_keys));
+            if config.appendonly {
+                // Reserved here, so that the file does not count as the memory of a core.
+                let bytes = Vec::with_capacity(if config.maxmemory > 0 { 16 << 20 } else { 0 });
+                world.state().sockets.files.push(File { bytes, synced: 0 });
+                let file = Box::new(LogFile(world.clone(), index));
+                shard.log = Some(Box::new(Log::new(file, 0, 0)));
+                shard.effects.set_logged(true);
+            }
+            if has_replica {
+                let (producer, end) = flow(usize::MAX / 2, links.stamps.clone());
+                shard.flow = Some(Box::new(producer));
+                shard.effects.set_streamed(true);
+                flows.push(end);
+            }
+            let parts = CoreParts {
+                index,
+                shard,
+                links: links.clone(),
+                senders,
+                receivers,
+                observatory: observatory.clone(),
+                config: config.clone(),
+                users: users.clone(),
+                is_crowded: false,
+            };
+            world.spawn(index, move || Core::new(parts, Ring::simulated()).run());
+        }
+        let server = Server {
+            world,
+            links,
+            observatory,
+            merged: 0,
+            config,
+            flows,
+            merge: Merge::new(shards),
+        };
+        server.wait_until_idle();
+        let status = &server.observatory.snapshots;
+        status.log.on.store(server.config.appendonly, Relaxed);
+        status.log.complete.store(true, Relaxed);
+        status.loading.store(false, Relaxed);
+        (0..shards).for_each(|core| server.mail(core, CoreMessage::Loaded));
+        server.wait_until_idle();
+        server
+    }
+
+    pub fn shards(&self) -> usize {
+        self.links.shards()
+    }
+
+    pub fn mail(&self, core: usize, message: CoreMessage) {
+        self.links.core(core).mail(message);
+        self.links.core(core).wake_by_event();
+    }
+
+    fn wait_until_idle(&self) {
+        let is_idle =
+            |state: &sim_scheduler::State| state.idle_until().is_some() || state.failure.is_some();
+        while !is_idle(&self.world.state()) {
+            sim_scheduler::give_way(1000);
+        }
+    }
+
+    /// Asks a core to pass its clients on to another one.
+    pub fn move_clients(&self, random: &mut Random) {
+        let shards = self.shards() as u64;
+        let (from, to) = (random.below(shards) as usize, random.below(shards) as u16);
+        if from != usize::from(to) {
+            self.mail(from, CoreMessage::MoveClients { to, count: 4 });
+        }
+    }
+
+    /// Completes some of the running syncs. Returns whether there are any.
+    pub fn advance_disks(&self, random: &mut Random) -> bool {
+        let state = &mut *self.world.state();
+        let mut running = state
+            .sockets
+            .syncs
+            .iter_mut()
+            .filter(|sync| !sync.is_done)
+            .peekable();
+        let has_some = running.peek().is_some();
+        if let Some(sync) = running.find(|_| one_in(random, 4)) {
+            sync.is_done = true;
+            let (file, actor) = (&mut state.sockets.files[sync.file], sync.actor);
+            file.synced = file.synced.max(sync.length);
+            state.wake(actor);
+        }
+        has_some
+    }
+
+    /// Merges what the shards have forwarded, as the control core does. Returns whether the stream has grown.
+    pub fn merge_stream(&mut self, history: &mut History) -> Verdict<bool> {
+        let Some(first) = self.flows.first() else {
+            return Ok(false);
+        };
+        let mut below = first.stamps();
+        for (shard, flow) in self.flows.iter_mut().enumerate() {
+            while let Some(block) = flow.take() {
+                self.merged += 1 + block.marks.len();
+                self.merge.take(shard, block);
+            }
+            below = flow.complete_below(below);
+        }
+        let mut stream = Stream::default();
+        self.merge.run(below, usize::MAX, &mut stream);
+        history.replicate(commands(&stream.0)?);
+        Ok(!stream.0.is_empty())
+    }
+
+    /// Recovers what a crash at this moment would leave, and notes it in the history. The server goes on.
+    pub fn crash(&self, random: &mut Random, history: &mut History) -> Verdict {
+        if !self.config.appendonly {
+            return Ok(());
+        }
+        let loses_power = self.config.appendfsync == AppendFsync::Always && one_in(random, 2);
+        let state = self.world.state();
+        let mut survivors: Vec<&[u8]> = Vec::new();
+        let mut surveys = Vec::new();
+        for file in &state.sockets.files {
+            let unsynced = (file.bytes.len() - file.synced) as u64;
+            let length = match loses_power {
+                true => file.synced + (random.below(2) * random.below(unsynced + 1)) as usize,
+                false => file.bytes.len(),
+            };
+            let mut survey = Survey::new(Reading::default());
+            let read = survey.read(0, &file.bytes[..length]);
+            read.map_err(|problem| format!("{problem:?}"))?;
+            survivors.push(&file.bytes[..length]);
+            surveys.push(survey);
+        }
+        let cut = if loses_power {
+            CutTo::Seals
+        } else {
+            CutTo::Ends
+        };
+        let mut recovered = Vec::new();
+        for (bytes, keep) in survivors.iter().zip(recovery::decide(&surveys, cut).keep) {
+            recovered.append(&mut commands(&bytes[..keep.offset as usize])?);
+        }
+        history.recover(recovered);
+        Ok(())
+    }
+
+    /// Checks that nothing is left of the clients, which have all disconnected, and that memory is within its limit.
+    pub fn check_released(&self) -> Verdict {
+        let sum = |of: fn(&crate::observe::CoreCounters) -> u64| self.observatory.sum(of);
+        let waiters = &self.links.waiters;
+        let sockets = self.world.state().sockets.open() as u64;
+        let left = [
+            ("sockets", sockets),
+            ("connections", sum(|core| core.connected.get())),
+            ("blocked clients", sum(|core| core.blocked.get())),
+            ("keys with waiters", sum(|core| core.blocking_keys.get())),
+            ("watched keys", sum(|core| core.watched.get())),
+            ("channels", sum(|core| core.pubsub_channels.get())),
+            ("trackers", sum(|core| core.tracking_clients.get())),
+            ("reply bytes", self.observatory.replies_under_way()),
+            (
+                "waiters",
+                (waiters.moving.load(Relaxed) + waiters.selecting.load(Relaxed)) as u64,
+            ),
+            (
+                "open commits",
+                u64::from(!self.links.commits.includes(u64::MAX - 1)),
+            ),
+        ];
+        if let Some((what, count)) = left.into_iter().find(|(_, count)| *count > 0) {
+            return Err(format!("{count} {what} are left"));
+        }
+        let (used, limit) = (self.observatory.used_memory(), self.config.maxmemory);
+        match limit > 0 && used > limit && sum(|core| core.evictable.get()) > 0 {
+            true => Err(format!("{used} bytes are used, but keys could be evicted")),
+            false => Ok(()),
+        }
+    }
+
+    /// Stops the cores. Returns a hash of the schedule.
+    pub fn stop(&self) -> u64 {
+        let trace = self.world.state().trace;
+        (0..self.shards()).for_each(|core| self.mail(core, CoreMessage::Stop));
+        self.wait_until_idle();
+        let state = self.world.state();
+        assert!(state.have_cores_ended(), "{:?}", state.failure);
+        trace
+    }
+}

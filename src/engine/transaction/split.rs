@@ -1,0 +1,77 @@
+//! The split path: the fragments of an ordered batch run in parallel, each on its shard, and no shard waits for another.
+//!
+//! The batch is one transaction in the global order. It counts as having happened when it is in all its queues, because every
+//! later request lets it run first (`Links::barrier`). So it is atomic although nothing is locked. The logs record its fragments
+//! as one step, and replies wait until that is complete (`mesh/commits.rs`).
+
+use std::sync::Arc;
+
+use crate::mesh::message::CoreMessage;
+use crate::shard::Shard;
+use crate::transaction::{Outcome, Split, Transaction, Work};
+
+use crate::engine::background::publish_shard;
+use crate::engine::core::Core;
+
+impl Core {
+    /// Runs the fragment for a shard whose queue has reached the transaction. `None` if the transaction was given up.
+    pub(super) fn run_split(
+        &mut self,
+        mut shard: Box<Shard>,
+        transaction: &Transaction,
+        split: &Split,
+    ) -> (Box<Shard>, Option<Outcome>) {
+        let index = shard.index;
+        if !split.begin() {
+            self.note_logged(transaction, index);
+            return (shard, None);
+        }
+        shard.set_clock(transaction.now);
+        let step = split.step_on(index).filter(|_| shard.effects.begin_unit());
+        if step.is_some() {
+            shard.uncommitted = transaction.sequence();
+        }
+        let mut fragment = transaction.take_fragment(index);
+        let mut held = vec![shard];
+        let is_done = self.run_fragment(&mut held, transaction.home, &mut fragment, true);
+        let mut shard = held.remove(0);
+        if let Some(step) = step {
+            shard.effects.end_fragment(step);
+        }
+        match (transaction.home == self.index, index == self.index) {
+            (false, _) => self.counters().remote.add(fragment.requests.len() as u64),
+            (true, false) => self.counters().borrowed.add(fragment.requests.len() as u64),
+            (true, true) => {}
+        }
+        publish_shard(self.observatory.core(index), &shard);
+        // It stops early only if the server stops within a script. Then the transaction never commits.
+        let is_done = is_done && !self.stopping;
+        (shard, is_done.then_some(Outcome::Fragment(fragment)))
+    }
+
+    /// Notes that a shard's fragment of a transaction is in its log.
+    pub(in crate::engine) fn note_logged(&mut self, transaction: &Transaction, shard: usize) {
+        if matches!(&transaction.work, Work::Split(split) if split.step_on(shard).is_some()) {
+            for core in self.links.commits.logged(transaction.sequence()) {
+                self.links.core(core).mail(CoreMessage::Complete);
+                self.wake(core);
+            }
+        }
+    }
+
+    /// All fragments of a transaction of this core have run.
+    pub(super) fn finish_split(&mut self, transaction: &Arc<Transaction>) {
+        for &shard in &transaction.participants {
+            self.on_fragment(shard.into(), transaction.take_fragment(shard.into()));
+        }
+    }
+
+    /// The transaction that must be committed before a reply that depends on this shard is sent; zero for none.
+    #[inline]
+    pub(in crate::engine) fn uncommitted(&self, shard: &mut Shard) -> u64 {
+        if self.links.commits.includes(shard.uncommitted) {
+            shard.uncommitted = 0;
+        }
+        shard.uncommitted
+    }
+}
