@@ -293,20 +293,20 @@ def keys_by_shard(shards, count=3):
 
 
 @pytest.mark.min_shards(2)
-def test_a_script_that_never_ends_holds_up_only_requests_for_its_own_shard(servers, shards, size):
+def test_a_script_that_never_ends_holds_up_only_its_own_core_and_shard(servers, shards, size):
     rounds = size(1, 3)
     keys = keys_by_shard(shards)
     for own in range(min(shards, 3)):
         others = [names for shard, names in enumerate(keys) if shard != own]
-        with servers.slotwise("--busy-reply-threshold", "0") as server:
-            clients = [server.client() for _ in range(4 * shards)]
-            runner = clients.pop()
+        with servers.slotwise("--busy-reply-threshold", "0", "--move-clients", "no") as server:
+            cores = {client: b" io-thread=%d " % own in client.call("CLIENT", "INFO") for client in (server.client() for _ in range(4 * shards))}
+            runner = next(client for client, is_on_own in cores.items() if is_on_own)
+            clients = [client for client, is_on_own in cores.items() if not is_on_own]
             before = cpu_seconds(server.pid)
             runner.send("EVAL", "redis.call('SET', KEYS[1], 'half') while true do end", 1, keys[own][0])
             wait_until(lambda: cpu_seconds(server.pid) > before + 0.05, 10, "the script to spin")
             waiting = clients.pop()
             waiting.send("GET", keys[own][0])
-            clients.append(server.client())
             for round_ in range(rounds):
                 for client in clients:
                     assert client.call("PING") == b"PONG"
@@ -451,11 +451,11 @@ def test_what_is_on_its_way_when_a_script_begins_is_answered_before_it_ends(serv
                 turn = answered[number] + 1
                 for key in range(8):
                     client.send("GET" if key % 3 else "INCR", f"key:{(number * 31 + turn * 7 + key) % 1000}")
-                if turn % 5 == 0:
-                    for word in (("MULTI",), ("INCR", f"t{turn}"), ("EXEC",)):
-                        client.send(*word)
-                for _ in range(8 + 3 * (turn % 5 == 0)):
+                for _ in range(8):
                     client.read()
+                # Sent separately: an ordered batch that has begun on another shard would wait for the script to end.
+                if turn % 5 == 0:
+                    client.transaction([("INCR", f"t{turn}")])
                 answered[number] = turn
 
     def wait_for_answers(turns, what):
