@@ -1,0 +1,258 @@
+"""The manual's links and source paths exist, and its procedures work as written.
+
+A procedure is the `sh` blocks under one heading, run line by line. Only ports and directories are substituted. Servers listen on loopback,
+and the server under test stands in for the build of tools/run.sh.
+"""
+
+import functools
+import os
+import re
+import shlex
+import subprocess
+from pathlib import Path
+from urllib.parse import unquote
+
+import ports
+import programs
+import pytest
+import support
+from support import ROOT, wait_until
+
+PAGES = ["README.md", *sorted(str(page.relative_to(ROOT)) for page in (ROOT / "docs").rglob("*.md"))]
+SOURCE_FOLDERS = (".ci", "bench", "config", "deploy", "docs", "src", "tests", "tools")
+FOREIGN_PATHS = ("target/", "src/redis-server")  # build output, and a path in Redis's checkout
+FENCE = re.compile(r"^ *```(\w*)\n(.*?)^ *```$", re.M | re.S)
+HEADING = re.compile(r"^#+ +(.+)$", re.M)
+LINK = re.compile(r"""\]\(([^)\s]+)[^)]*\)|^\[[^]]+\]: +(\S+)|\b(?:href|src|srcset)="([^"]+)\"""", re.M)
+
+
+def prose(page):
+    """The text of a page, with code blocks blanked out so that offsets stay valid."""
+    return FENCE.sub(lambda block: " " * len(block[0]), page.read_text())
+
+
+def anchors(page):
+    """The anchors that GitHub generates for the headings of a page."""
+    found = set()
+    for heading in HEADING.findall(prose(page)):
+        name = re.sub(r"[^\w -]", "", re.sub(r"\]\([^)]*\)", "", heading).strip().lower()).replace(" ", "-")
+        anchor, repeats = name, 0
+        while anchor in found:
+            repeats += 1
+            anchor = f"{name}-{repeats}"
+        found.add(anchor)
+    return found
+
+
+def broken_links(page):
+    broken = []
+    for groups in LINK.findall(re.sub(r"`[^`\n]*`", "", prose(page))):
+        link = "".join(groups)
+        if re.match(r"[a-z]+:", link):
+            continue
+        path, _, anchor = unquote(link).partition("#")
+        target = page.parent / path if path else page
+        if not target.exists() or (anchor and target.suffix == ".md" and anchor not in anchors(target)):
+            broken.append(link)
+    return broken
+
+
+@functools.cache
+def source_tree():
+    """Every source file and folder, as "/src/lib.rs" or "/src/engine"."""
+    paths = [*ROOT.iterdir(), *(path for folder in SOURCE_FOLDERS for path in (ROOT / folder).rglob("*"))]
+    return [f"/{path.relative_to(ROOT)}" for path in paths]
+
+
+def missing_sources(page):
+    """Source paths in a page that do not exist. A path may omit leading folders, as in `engine/core.rs` or `core.rs`.
+
+    A word is a source path if it ends in .rs, .py or .sh, or if it is code that starts with a top-level folder or a module of src/.
+    """
+    text = re.sub(r"\]\([^)]*\)|\w+://\S+", " ", page.read_text())
+    code = [block for _, block in FENCE.findall(text)] + re.findall(r"`([^`\n]+)`", FENCE.sub("", text))
+    folders = "|".join(re.escape(name) for name in (*SOURCE_FOLDERS, *(path.name for path in (ROOT / "src").iterdir() if path.is_dir())))
+    start = r"(?<![\w./*$~>-])"
+    named = re.findall(start + r"[\w.*][\w./*-]*\.(?:rs|py|sh)\b", text) + re.findall(start + rf"(?:{folders})/[\w./*-]*", "\n".join(code))
+
+    def exists(name):
+        pattern = re.compile("/" + re.escape(name.rstrip("/.").removeprefix("./")).replace(r"\*", "[^/]*") + "$")
+        return any(pattern.search(path) for path in source_tree())
+
+    return sorted({name for name in named if not name.startswith(FOREIGN_PATHS) and not exists(name)})
+
+
+@pytest.mark.parametrize("page", PAGES)
+def test_links_and_anchors_exist(page):
+    assert broken_links(ROOT / page) == []
+
+
+@pytest.mark.parametrize("page", PAGES)
+def test_source_paths_exist(page):
+    assert missing_sources(ROOT / page) == []
+
+
+def test_the_checks_report_what_is_broken(scratch):
+    page = scratch / "page.md"
+    page.write_text(
+        "# The `I/O` backend\n[a](#the-io-backend) [b](page.md#comment) [c](gone.md) ![d](gone.png) [e](https://example.com/gone.rs)\n"
+        "`src/lib.rs`, `lib.rs`, `tests/client/*_kit.py`, `gone.rs`, `src/gone/`\n```sh\n# comment\ntools/gone.sh\n```\n"
+    )
+    assert broken_links(page) == ["page.md#comment", "gone.md", "gone.png"]
+    assert missing_sources(page) == ["gone.rs", "src/gone/", "tools/gone.sh"]
+
+
+def commands(page, heading=None):
+    """The command lines between a heading and the next one; without a heading, those of the page's first `sh` block."""
+    text = (ROOT / page).read_text()
+    if heading:
+        headings = list(HEADING.finditer(prose(ROOT / page)))
+        begin = next((one.end() for one in headings if one[1] == heading), None)
+        assert begin, f"{page} has no heading {heading!r}"
+        text = text[begin:next((one.start() for one in headings if one.start() > begin), None)]
+    blocks = [block for language, block in FENCE.findall(text) if language == "sh"]
+    script = "".join(blocks if heading else blocks[:1]).replace("\\\n", " ")
+    lines = [line.strip() for line in script.splitlines() if shlex.split(line, comments=True)]
+    assert lines, f"{page} has no commands under {heading!r}"
+    return lines
+
+
+class Machine:
+    """Runs the manual's commands with /etc and /var below a scratch directory, and with free ports."""
+
+    SERVERS = ("slotwise", "redis-server", "tools/run.sh")
+    # Anything else fails the test, so that an edit of the manual cannot install packages or stop the machine's services.
+    TOOLS = ("redis-cli", "slotwise-dump", "cp", "find", "mkdir", "until")
+
+    def __init__(self, root):
+        self.root = root
+        self.ports = {port: ports.free_port() for port in (6379, 6380, 9121)}
+        self.servers = {}
+        for folder in ("bin", "etc/redis", "etc/slotwise", "var/backups", "var/lib/redis"):
+            (root / folder).mkdir(parents=True)
+        (root / "bin/slotwise-dump").symlink_to(programs.require(str(Path(support.default_slotwise()).with_name("slotwise-dump"))))
+        cli = root / "bin/redis-cli"  # -e turns an error reply into an exit status; a later -p overrides the default port
+        cli.write_text(f'#!/bin/sh\nexec {shlex.quote(programs.require("redis-cli"))} -e -p {self.ports[6379]} "$@"\n')
+        cli.chmod(0o755)
+
+    def run(self, lines):
+        """Runs command lines and returns the output of each."""
+        return [self.run_line(line) for line in lines]
+
+    def run_line(self, line):
+        line = re.sub(r"\b(6379|6380|9121)\b", lambda port: str(self.ports[int(port[0])]), line)
+        line = re.sub(r"""(?<=[ =>"'])(?=/)""", lambda _: shlex.quote(str(self.root)), line)
+        program, *arguments = shlex.split(line, comments=True)
+        assert "-h" not in arguments and set(re.findall(r"\d+(?:\.\d+){3}", " ".join(arguments).replace(str(self.root), ""))) <= {"127.0.0.1"}, (
+            f"this test runs commands only against loopback: {line}"
+        )
+        if program in self.SERVERS:
+            return self.start(program, arguments)
+        assert program in self.TOOLS, f"this test cannot run: {line}"
+        environment = dict(os.environ, PATH=f"{self.root / 'bin'}:{os.environ['PATH']}")
+        # timeout(1) ends the whole process group, including the children of a loop.
+        shell = ["timeout", str(support.WAIT_SECONDS_MIN), "sh", "-c", line]
+        done = subprocess.run(shell, cwd=self.root, env=environment, stdin=subprocess.DEVNULL, capture_output=True, text=True)
+        assert done.returncode == 0, f"{line}\n{done.stdout}{done.stderr}"
+        if "SHUTDOWN" in arguments:
+            assert self.servers[self.ports[6379]].process.wait(support.STOP_SECONDS_MAX) == 0
+        return done.stdout.strip()
+
+    def start(self, program, arguments):
+        """Starts a server as if in another terminal, and waits until it is ready."""
+        if program == "tools/run.sh":
+            arguments = [str(ROOT / "config/slotwise.conf"), *arguments]
+        if "--port" not in arguments:
+            arguments = [*arguments, "--port", str(self.ports[6379])]
+        binary = programs.peer("r") if program == "redis-server" else support.default_slotwise()
+        server = support.Server(Path(binary).name, [binary, *arguments, "--bind", "127.0.0.1"])
+        server.port = int(arguments[arguments.index("--port") + 1])
+        self.servers[server.port] = server.start()
+        return ""
+
+    def configure(self, name, appendonly):
+        """Writes /etc/NAME/NAME.conf and starts that server."""
+        data = self.root / "var/lib" / name
+        data.mkdir(exist_ok=True)
+        (self.root / f"etc/{name}/{name}.conf").write_text(f'dir "{data}"\nappendonly {appendonly}\nrepl-diskless-sync-delay 0\n')
+        self.run_line(f"{'redis-server' if name == 'redis' else name} /etc/{name}/{name}.conf")
+
+    def call(self, *command, port=6379):
+        with self.servers[self.ports[port]].client() as client:
+            return client.must(*command)
+
+    def is_slotwise(self, port=6379):
+        return b"slotwise_version:" in self.call("INFO", "server", port=port)
+
+    def fill(self):
+        """Writes keys on all shards and returns the contents."""
+        self.call("MSET", *(word for number in range(100) for word in (f"key:{number}", number)))
+        self.call("HSET", "hash", "field", "value")
+        self.call("RPUSH", "list", "a", "b")
+        return self.contents()
+
+    def contents(self, port=6379):
+        read = {b"string": ("GET",), b"hash": ("HGETALL",), b"list": ("LRANGE", 0, -1)}
+        with self.servers[self.ports[port]].client() as client:
+            kinds = {key: read[client.must("TYPE", key)] for key in client.must("KEYS", "*")}
+            return {key: client.must(command, key, *rest) for key, (command, *rest) in kinds.items()}
+
+
+@pytest.fixture
+def machine(scratch):
+    machine = Machine(scratch)
+    yield machine
+    for server in machine.servers.values():  # before their directories are removed
+        if server.alive():
+            server.process.kill()
+            server.process.wait()
+
+
+def test_the_quick_start_stores_and_reads_a_key(machine):
+    lines = [line for line in commands("README.md") if not line.startswith("tools/test.sh")]
+    output = machine.run(lines)
+    assert machine.is_slotwise()
+    stored = [value.decode() for value in machine.contents().values()]
+    assert stored and set(stored) <= set(output)
+
+
+@pytest.mark.parametrize("appendonly", ["no", "yes"])
+def test_the_offline_migration_and_the_way_back_keep_the_data(machine, appendonly):
+    machine.configure("redis", appendonly)
+    expected = machine.fill()
+    (machine.root / "var/lib/slotwise").mkdir()  # as after installing the package
+    machine.run(commands("docs/from-redis.md", "Offline migration"))
+    assert machine.is_slotwise()
+    assert machine.contents() == expected
+
+    machine.call("SET", "later", "write")
+    machine.run(commands("docs/from-redis.md", "Back to Redis"))
+    assert not machine.is_slotwise()
+    assert machine.contents() == {**expected, b"later": b"write"}
+
+
+def test_the_online_migration_swaps_the_roles(machine):
+    machine.configure("redis", "no")
+    expected = machine.fill()
+    machine.run(commands("docs/from-redis.md", "Online migration"))
+    assert machine.is_slotwise(6380)
+    assert machine.contents(6380) == expected
+
+    machine.call("SET", "later", "write", port=6380)
+    with machine.servers[machine.ports[6379]].client() as redis:
+        assert redis.call("SET", "stale", "write").startswith(b"READONLY")
+        wait_until(lambda: redis.call("GET", "later") == b"write", 15, "Redis to replicate from Slotwise")
+
+
+@pytest.mark.parametrize("appendonly", ["no", "yes"])
+def test_a_restore_returns_to_the_backup(machine, appendonly):
+    machine.configure("slotwise", appendonly)
+    expected = machine.fill()
+    machine.run(commands("docs/backup.md", "Creating a backup"))
+    machine.call("DEL", "hash")
+    machine.call("SET", "later", "write")
+
+    machine.run(commands("docs/backup.md", "Restoring a backup"))
+    assert machine.contents() == expected
+    machine.run(["redis-cli SHUTDOWN", "slotwise /etc/slotwise/slotwise.conf"])
+    assert machine.contents() == expected, "the restored data must survive a restart"
