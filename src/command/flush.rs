@@ -53,7 +53,7 @@ pub(super) const FLUSHALL: Command = Command {
             ],
         )
         .optional()],
-        history: &[("4.0.0", "Learned `ASYNC`."), ("6.2.0", "Learned `SYNC`.")],
+        history: &[("4.0.0", "Added `ASYNC`."), ("6.2.0", "Added `SYNC`.")],
         tips: &["request_policy:all_shards", "response_policy:all_succeeded"],
         ..Docs::PLAIN
     },
@@ -80,7 +80,7 @@ pub(super) const FLUSHDB: Command = Command {
             ],
         )
         .optional()],
-        history: &[("4.0.0", "Learned `ASYNC`."), ("6.2.0", "Learned `SYNC`.")],
+        history: &[("4.0.0", "Added `ASYNC`."), ("6.2.0", "Added `SYNC`.")],
         tips: &["request_policy:all_shards", "response_policy:all_succeeded"],
         ..Docs::PLAIN
     },

@@ -27,8 +27,8 @@ pub(super) const COMMANDS: &[Command] = &[
         docs: Docs {
             group: Group::Pubsub,
             since: "2.0.0",
-            complexity: "O(N), N being the patterns",
-            summary: "Begins to receive what is published on channels whose names fit patterns.",
+            complexity: "O(N) in the number of patterns",
+            summary: "Subscribes to the channels that match patterns.",
             arguments: &[Argument::new("pattern", ArgumentKind::Pattern).multiple()],
             ..Docs::PLAIN
         },
@@ -48,7 +48,7 @@ pub(super) const COMMANDS: &[Command] = &[
         docs: Docs {
             group: Group::Pubsub,
             since: "2.0.0",
-            complexity: "O(N+M), N being the subscribers of the channel and M all patterns with subscribers",
+            complexity: "O(N+M) for N subscribers of the channel and M subscribed patterns in total",
             summary: "Sends a message to the subscribers of a channel.",
             arguments: &[Argument::string("channel"), Argument::string("message")],
             ..Docs::PLAIN
@@ -65,8 +65,8 @@ pub(super) const COMMANDS: &[Command] = &[
         docs: Docs {
             group: Group::Pubsub,
             since: "2.8.0",
-            complexity: "That of the subcommand",
-            summary: "Container of the commands that tell who has subscribed.",
+            complexity: "Varies by subcommand",
+            summary: "Groups the subcommands that inspect Pub/Sub subscriptions.",
             arguments: &[],
             ..Docs::PLAIN
         },
@@ -86,8 +86,8 @@ pub(super) const COMMANDS: &[Command] = &[
         docs: Docs {
             group: Group::Pubsub,
             since: "2.0.0",
-            complexity: "O(N), N being the patterns",
-            summary: "Ends subscriptions to patterns, or to all of them.",
+            complexity: "O(N) in the number of patterns",
+            summary: "Unsubscribes from the given patterns, or from all.",
             arguments: &[Argument::new("pattern", ArgumentKind::Pattern)
                 .optional()
                 .multiple()],
@@ -110,7 +110,7 @@ pub(super) const COMMANDS: &[Command] = &[
         docs: Docs {
             group: Group::Pubsub,
             since: "7.0.0",
-            complexity: "O(N), N being the subscribers of the shard channel",
+            complexity: "O(N) in the number of subscribers of the shard channel",
             summary: "Sends a message to the subscribers of a shard channel.",
             arguments: &[
                 Argument::string("shardchannel"),
@@ -135,8 +135,8 @@ pub(super) const COMMANDS: &[Command] = &[
         docs: Docs {
             group: Group::Pubsub,
             since: "7.0.0",
-            complexity: "O(N), N being the shard channels",
-            summary: "Begins to receive what is published on shard channels.",
+            complexity: "O(N) in the number of shard channels",
+            summary: "Subscribes to shard channels.",
             arguments: &[Argument::string("shardchannel").multiple()],
             ..Docs::PLAIN
         },
@@ -156,8 +156,8 @@ pub(super) const COMMANDS: &[Command] = &[
         docs: Docs {
             group: Group::Pubsub,
             since: "2.0.0",
-            complexity: "O(N), N being the channels",
-            summary: "Begins to receive what is published on channels.",
+            complexity: "O(N) in the number of channels",
+            summary: "Subscribes to channels.",
             arguments: &[Argument::string("channel").multiple()],
             ..Docs::PLAIN
         },
@@ -178,8 +178,8 @@ pub(super) const COMMANDS: &[Command] = &[
         docs: Docs {
             group: Group::Pubsub,
             since: "7.0.0",
-            complexity: "O(N), N being the shard channels",
-            summary: "Ends subscriptions to shard channels, or to all of them.",
+            complexity: "O(N) in the number of shard channels",
+            summary: "Unsubscribes from the given shard channels, or from all.",
             arguments: &[Argument::string("shardchannel").optional().multiple()],
             ..Docs::PLAIN
         },
@@ -199,8 +199,8 @@ pub(super) const COMMANDS: &[Command] = &[
         docs: Docs {
             group: Group::Pubsub,
             since: "2.0.0",
-            complexity: "O(N), N being the channels",
-            summary: "Ends subscriptions to channels, or to all of them.",
+            complexity: "O(N) in the number of channels",
+            summary: "Unsubscribes from the given channels, or from all.",
             arguments: &[Argument::string("channel").optional().multiple()],
             ..Docs::PLAIN
         },
@@ -219,8 +219,8 @@ const SUBCOMMANDS: &[Command] = &[
         docs: Docs {
             group: Group::Pubsub,
             since: "2.8.0",
-            complexity: "O(N), N being the channels with subscribers",
-            summary: "Names the channels that have subscribers.",
+            complexity: "O(N) in the number of channels with subscribers",
+            summary: "Lists the channels that have subscribers.",
             arguments: &[Argument::new("pattern", ArgumentKind::Pattern).optional()],
             ..Docs::PLAIN
         },
@@ -270,8 +270,8 @@ const SUBCOMMANDS: &[Command] = &[
         docs: Docs {
             group: Group::Pubsub,
             since: "2.8.0",
-            complexity: "O(N), N being the channels asked about",
-            summary: "Counts the subscribers of channels, those by pattern left out.",
+            complexity: "O(N) in the number of channels requested",
+            summary: "Counts the subscribers of channels, excluding pattern subscribers.",
             arguments: &[Argument::string("channel").optional().multiple()],
             ..Docs::PLAIN
         },
@@ -287,8 +287,8 @@ const SUBCOMMANDS: &[Command] = &[
         docs: Docs {
             group: Group::Pubsub,
             since: "7.0.0",
-            complexity: "O(N), N being the shard channels with subscribers",
-            summary: "Names the shard channels that have subscribers.",
+            complexity: "O(N) in the number of shard channels with subscribers",
+            summary: "Lists the shard channels that have subscribers.",
             arguments: &[Argument::new("pattern", ArgumentKind::Pattern).optional()],
             ..Docs::PLAIN
         },
@@ -304,7 +304,7 @@ const SUBCOMMANDS: &[Command] = &[
         docs: Docs {
             group: Group::Pubsub,
             since: "7.0.0",
-            complexity: "O(N), N being the shard channels asked about",
+            complexity: "O(N) in the number of shard channels requested",
             summary: "Counts the subscribers of shard channels.",
             arguments: &[Argument::string("shardchannel").optional().multiple()],
             ..Docs::PLAIN
@@ -410,20 +410,20 @@ fn pubsub_help(_: &mut Shard, _: &Args<'_>, reply: &mut Reply<'_>) -> Outcome {
         &[
             (
                 "CHANNELS [<pattern>]",
-                &["The channels with subscribers whose names fit (default: all)."],
+                &["Lists the active channels that match the pattern (default: all)."],
             ),
-            ("NUMPAT", &["How many patterns have subscribers."]),
+            ("NUMPAT", &["Counts the patterns that have subscribers."]),
             (
                 "NUMSUB [<channel> ...]",
-                &["How many subscribers the channels have, those by pattern left out."],
+                &["Counts the subscribers of each channel, excluding pattern subscribers."],
             ),
             (
                 "SHARDCHANNELS [<pattern>]",
-                &["The shard channels with subscribers whose names fit (default: all)."],
+                &["Lists the active shard channels that match the pattern (default: all)."],
             ),
             (
                 "SHARDNUMSUB [<shardchannel> ...]",
-                &["How many subscribers the shard channels have."],
+                &["Counts the subscribers of each shard channel."],
             ),
         ],
     );

@@ -50,8 +50,8 @@ pub(super) const COMMANDS: &[Command] = &[Command {
     ..subcommand(
         "SENTINEL",
         Arity::AtLeast(2),
-        ("2.8.4", "That of the subcommand"),
-        "Container of the commands of a Sentinel.",
+        ("2.8.4", "Varies by subcommand"),
+        "Groups the Sentinel subcommands.",
         &[],
     )
 }];
@@ -63,7 +63,7 @@ const SETTINGS: &[Argument] = &[Argument::string("parameter"), Argument::string(
 const SLAVES: Command = subcommand(
     "SLAVES",
     Arity::Exactly(3),
-    ("2.8.0", "O(N), N being the replicas"),
+    ("2.8.0", "O(N) in the number of replicas"),
     "Shows the replicas of a primary.",
     PRIMARY,
 );
@@ -71,7 +71,7 @@ const SLAVES: Command = subcommand(
 const MASTERS: Command = subcommand(
     "MASTERS",
     Arity::Exactly(2),
-    ("2.8.4", "O(N), N being the primaries"),
+    ("2.8.4", "O(N) in the number of primaries"),
     "Shows all primaries.",
     &[],
 );
@@ -80,7 +80,7 @@ const MASTER: Command = subcommand(
     "MASTER",
     Arity::Exactly(3),
     ("2.8.4", "O(1)"),
-    "Shows what is known of a primary.",
+    "Shows the state of a monitored primary.",
     PRIMARY,
 );
 
@@ -88,7 +88,7 @@ const GET_MASTER_ADDR_BY_NAME: Command = subcommand(
     "GET-MASTER-ADDR-BY-NAME",
     Arity::Exactly(3),
     ("2.8.4", "O(1)"),
-    "Says where the primary of that name is.",
+    "Reports the current address of a named primary.",
     PRIMARY,
 );
 
@@ -96,7 +96,7 @@ const IS_MASTER_DOWN_BY_ADDR: Command = subcommand(
     "IS-MASTER-DOWN-BY-ADDR",
     Arity::Exactly(6),
     ("2.8.4", "O(1)"),
-    "Asks whether a primary is down, and for a vote.",
+    "Asks whether a primary is down, and optionally requests a vote.",
     &[
         Argument::string("ip"),
         Argument::integer("port"),
@@ -149,14 +149,14 @@ const SUBCOMMANDS: &[Command] = &[
     subcommand(
         "CKQUORUM",
         Arity::Exactly(3),
-        ("2.8.4", "O(N), N being the other Sentinels"),
-        "Says whether enough Sentinels can be reached to fail over.",
+        ("2.8.4", "O(N) in the number of other Sentinels"),
+        "Checks whether enough Sentinels are reachable for a failover.",
         PRIMARY,
     ),
     subcommand(
         "CONFIG",
         Arity::AtLeast(4),
-        ("6.2.0", "O(N), N being the settings"),
+        ("6.2.0", "O(N) in the number of settings"),
         "Shows or changes settings of the Sentinel.",
         &[Argument::one_of(
             "action",
@@ -169,8 +169,8 @@ const SUBCOMMANDS: &[Command] = &[
     subcommand(
         "DEBUG",
         Arity::AtLeast(2),
-        ("7.0.0", "O(N), N being the settings"),
-        "Shows or changes the times of the Sentinel.",
+        ("7.0.0", "O(N) in the number of settings"),
+        "Shows or changes the Sentinel's timing parameters.",
         &[Argument::block("data", SETTINGS).optional().multiple()],
     ),
     subcommand(
@@ -187,7 +187,7 @@ const SUBCOMMANDS: &[Command] = &[
         "FLUSHCONFIG",
         Arity::Exactly(2),
         ("2.8.4", "O(1)"),
-        "Writes the configuration file anew.",
+        "Saves the Sentinel state to its configuration file.",
         &[],
     ),
     GET_MASTER_ADDR_BY_NAME,
@@ -205,7 +205,7 @@ const SUBCOMMANDS: &[Command] = &[
     subcommand(
         "INFO-CACHE",
         Arity::AtLeast(3),
-        ("3.2.0", "O(N), N being the servers"),
+        ("3.2.0", "O(N) in the number of servers"),
         "Shows the last INFO of primaries and their replicas.",
         &[Argument::string("nodename").multiple()],
     ),
@@ -219,7 +219,7 @@ const SUBCOMMANDS: &[Command] = &[
         "MONITOR",
         Arity::Exactly(6),
         ("2.8.4", "O(1)"),
-        "Begins to watch a primary.",
+        "Starts monitoring a primary.",
         &[
             Argument::string("name"),
             Argument::string("ip"),
@@ -231,49 +231,49 @@ const SUBCOMMANDS: &[Command] = &[
         "MYID",
         Arity::Exactly(2),
         ("6.2.0", "O(1)"),
-        "Says the id of this Sentinel.",
+        "Reports this Sentinel's ID.",
         &[],
     ),
     subcommand(
         "PENDING-SCRIPTS",
         Arity::Exactly(2),
-        ("2.8.4", "O(N), N being the scripts"),
-        "Shows the scripts that run or wait.",
+        ("2.8.4", "O(N) in the number of scripts"),
+        "Lists the running and queued scripts.",
         &[],
     ),
     subcommand(
         "REMOVE",
         Arity::Exactly(3),
         ("2.8.4", "O(1)"),
-        "Stops watching a primary.",
+        "Stops monitoring a primary.",
         PRIMARY,
     ),
     subcommand(
         "REPLICAS",
         Arity::Exactly(3),
-        ("5.0.0", "O(N), N being the replicas"),
+        ("5.0.0", "O(N) in the number of replicas"),
         "Shows the replicas of a primary.",
         PRIMARY,
     ),
     subcommand(
         "RESET",
         Arity::Exactly(3),
-        ("2.8.4", "O(N), N being the primaries"),
-        "Forgets what was learnt of the primaries whose names match.",
+        ("2.8.4", "O(N) in the number of primaries"),
+        "Resets the state of the primaries whose names match a pattern.",
         &[Argument::new("pattern", super::spec::ArgumentKind::Pattern)],
     ),
     subcommand(
         "SENTINELS",
         Arity::Exactly(3),
-        ("2.8.4", "O(N), N being the Sentinels"),
-        "Shows the other Sentinels that watch a primary.",
+        ("2.8.4", "O(N) in the number of Sentinels"),
+        "Lists the other Sentinels that monitor a primary.",
         PRIMARY,
     ),
     subcommand(
         "SET",
         Arity::AtLeast(5),
         ("2.8.4", "O(1)"),
-        "Changes how a primary is watched.",
+        "Changes the monitoring settings of a primary.",
         &[
             NAME,
             Argument::block(
@@ -287,7 +287,7 @@ const SUBCOMMANDS: &[Command] = &[
         "SIMULATE-FAILURE",
         Arity::AtLeast(3),
         ("3.2.0", "O(1)"),
-        "Has this Sentinel end at a bad moment.",
+        "Makes this Sentinel crash during a failover. For testing.",
         &[Argument::one_of(
             "mode",
             &[

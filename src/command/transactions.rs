@@ -47,7 +47,7 @@ pub(super) const COMMANDS: &[Command] = &[
             group: Group::Transactions,
             since: "1.2.0",
             complexity: "That of the queued commands",
-            summary: "Runs the commands queued since MULTI as one step.",
+            summary: "Runs the commands queued since MULTI atomically.",
             arguments: &[],
             ..Docs::PLAIN
         },
@@ -68,7 +68,7 @@ pub(super) const COMMANDS: &[Command] = &[
         docs: Docs {
             group: Group::Transactions,
             since: "2.0.0",
-            complexity: "O(N), N being the queued commands",
+            complexity: "O(N) in the number of queued commands",
             summary: "Drops the commands queued since MULTI.",
             arguments: &[],
             ..Docs::PLAIN
@@ -91,7 +91,7 @@ pub(super) const COMMANDS: &[Command] = &[
             group: Group::Transactions,
             since: "2.2.0",
             complexity: "O(1) per key",
-            summary: "Makes the next EXEC depend on keys that stay unchanged.",
+            summary: "Makes the next EXEC fail if any of the given keys changes.",
             arguments: &[Argument::key("key").multiple()],
             ..Docs::PLAIN
         },
@@ -112,7 +112,7 @@ pub(super) const COMMANDS: &[Command] = &[
             group: Group::Transactions,
             since: "2.2.0",
             complexity: "O(1)",
-            summary: "Forgets all watched keys.",
+            summary: "Stops watching all keys.",
             arguments: &[],
             ..Docs::PLAIN
         },

@@ -13,8 +13,7 @@ use super::spec::Access;
 /// What these commands do with a key.
 pub(super) const TAKES: Access = Access::RW.and(Access::ACCESS).and(Access::DELETE);
 /// History of commands that are older than time-outs with fractions.
-pub(super) const TIMEOUT_HISTORY: &[(&str, &str)] =
-    &[("6.0.0", "The timeout may have a fraction.")];
+pub(super) const TIMEOUT_HISTORY: &[(&str, &str)] = &[("6.0.0", "The timeout may be fractional.")];
 
 /// Runs `take` on the first key of `keys` (places among the arguments) that holds a `T`. Where none does, the command has
 /// to wait until the time `until`, in Unix milliseconds, and the reply is what it reads if that comes.

@@ -31,8 +31,8 @@ pub(super) const COMMANDS: &[Command] = &[Command {
     docs: Docs {
         group: Group::Server,
         since: "6.0.0",
-        complexity: "That of the subcommand",
-        summary: "Container of the commands about users and their permissions.",
+        complexity: "Varies by subcommand",
+        summary: "Groups the subcommands that manage ACL users and permissions.",
         arguments: &[],
         ..Docs::PLAIN
     },
@@ -50,8 +50,8 @@ const SUBCOMMANDS: &[Command] = &[
         docs: Docs {
             group: Group::Server,
             since: "6.0.0",
-            complexity: "O(1): there are only so many categories and commands",
-            summary: "Lists the categories of commands, or the commands of one.",
+            complexity: "O(1): the numbers of categories and commands are fixed",
+            summary: "Shows which ACL categories exist, or which commands one contains.",
             arguments: &[Argument::string("category").optional()],
             ..Docs::PLAIN
         },
@@ -92,7 +92,7 @@ const SUBCOMMANDS: &[Command] = &[
             group: Group::Server,
             since: "7.0.0",
             complexity: "O(1)",
-            summary: "Tells whether a user may run a command, without running it.",
+            summary: "Checks whether a user may run a command, without running it.",
             arguments: &[
                 Argument::string("username"),
                 Argument::string("command"),
@@ -113,7 +113,7 @@ const SUBCOMMANDS: &[Command] = &[
             group: Group::Server,
             since: "6.0.0",
             complexity: "O(1)",
-            summary: "Makes a random password of hexadecimal digits.",
+            summary: "Generates a random hexadecimal password.",
             arguments: &[Argument::integer("bits").optional()],
             ..Docs::PLAIN
         },
@@ -132,14 +132,14 @@ const SUBCOMMANDS: &[Command] = &[
         docs: Docs {
             group: Group::Server,
             since: "6.0.0",
-            complexity: "O(N), N being the passwords and rules of the user",
-            summary: "Describes a user by its passwords and rules.",
+            complexity: "O(N) in the number of the user's passwords and rules",
+            summary: "Shows a user's flags, password hashes and rules.",
             arguments: &[Argument::string("username")],
             history: &[
-                ("6.2.0", "Channel patterns."),
+                ("6.2.0", "Added channel patterns."),
                 (
                     "7.0.0",
-                    "Selectors; patterns of keys and channels as rules instead of lists.",
+                    "Added selectors. Key and channel patterns are reported as rules instead of lists.",
                 ),
             ],
             ..Docs::PLAIN
@@ -176,8 +176,8 @@ const SUBCOMMANDS: &[Command] = &[
         docs: Docs {
             group: Group::Server,
             since: "6.0.0",
-            complexity: "O(N), N being the users",
-            summary: "Shows all users as the lines of an ACL file.",
+            complexity: "O(N) in the number of users",
+            summary: "Lists all users in ACL file format.",
             arguments: &[],
             ..Docs::PLAIN
         },
@@ -196,8 +196,8 @@ const SUBCOMMANDS: &[Command] = &[
         docs: Docs {
             group: Group::Server,
             since: "6.0.0",
-            complexity: "O(N), N being the users",
-            summary: "Reads the ACL file anew: all of it, or nothing if it has an error.",
+            complexity: "O(N) in the number of users",
+            summary: "Reloads the ACL file atomically; an error leaves all users unchanged.",
             arguments: &[],
             ..Docs::PLAIN
         },
@@ -216,8 +216,8 @@ const SUBCOMMANDS: &[Command] = &[
         docs: Docs {
             group: Group::Server,
             since: "6.0.0",
-            complexity: "O(N), N being the entries shown",
-            summary: "Shows whom what was denied of late, or forgets it.",
+            complexity: "O(N) in the number of entries shown",
+            summary: "Shows or clears the log of recent ACL denials.",
             arguments: &[Argument::one_of(
                 "operation",
                 &[Argument::integer("count"), Argument::word("reset", "RESET")],
@@ -225,7 +225,7 @@ const SUBCOMMANDS: &[Command] = &[
             .optional()],
             history: &[(
                 "7.2.0",
-                "The id of an entry, and when it was made and last changed.",
+                "Added each entry's ID and its creation and update times.",
             )],
             ..Docs::PLAIN
         },
@@ -244,8 +244,8 @@ const SUBCOMMANDS: &[Command] = &[
         docs: Docs {
             group: Group::Server,
             since: "6.0.0",
-            complexity: "O(N), N being the users",
-            summary: "Writes all users into the ACL file.",
+            complexity: "O(N) in the number of users",
+            summary: "Saves all users to the ACL file.",
             arguments: &[],
             tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
             ..Docs::PLAIN
@@ -265,17 +265,17 @@ const SUBCOMMANDS: &[Command] = &[
         docs: Docs {
             group: Group::Server,
             since: "6.0.0",
-            complexity: "O(N), N being the rules given",
-            summary: "Makes or changes a user by rules: all of them, or none.",
+            complexity: "O(N) in the number of rules given",
+            summary: "Creates or modifies a user, applying the rules atomically.",
             arguments: &[
                 Argument::string("username"),
                 Argument::string("rule").optional().multiple(),
             ],
             history: &[
-                ("6.2.0", "Channel patterns."),
+                ("6.2.0", "Added channel patterns."),
                 (
                     "7.0.0",
-                    "Selectors, and permissions to read or to write keys.",
+                    "Added selectors and separate read and write key permissions.",
                 ),
             ],
             tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
@@ -296,7 +296,7 @@ const SUBCOMMANDS: &[Command] = &[
         docs: Docs {
             group: Group::Server,
             since: "6.0.0",
-            complexity: "O(N), N being the users",
+            complexity: "O(N) in the number of users",
             summary: "Lists the names of all users.",
             arguments: &[],
             ..Docs::PLAIN
@@ -314,7 +314,7 @@ const SUBCOMMANDS: &[Command] = &[
             group: Group::Server,
             since: "6.0.0",
             complexity: "O(1)",
-            summary: "Tells which user the connection is.",
+            summary: "Returns the user that the connection is authenticated as.",
             arguments: &[],
             ..Docs::PLAIN
         },
@@ -591,7 +591,7 @@ fn acl_help(_: &mut Context<'_>, _: &Args<'_>, reply: &mut Reply<'_>) -> Outcome
         &[
             (
                 "CAT [<category>]",
-                &["The categories of commands, or the commands of one."],
+                &["Shows which ACL categories exist, or which commands one contains."],
             ),
             (
                 "DELUSER <username> [<username> ...]",
@@ -599,29 +599,29 @@ fn acl_help(_: &mut Context<'_>, _: &Args<'_>, reply: &mut Reply<'_>) -> Outcome
             ),
             (
                 "DRYRUN <username> <command> [<arg> ...]",
-                &["Whether the user may run the command, which is not run."],
+                &["Checks whether the user may run the command, without running it."],
             ),
             (
                 "GETUSER <username>",
-                &["The passwords and rules of a user."],
+                &["Shows a user's flags, password hashes and rules."],
             ),
             (
                 "GENPASS [<bits>]",
-                &["A random password, of 256 bits unless it is told otherwise."],
+                &["Generates a random password (default: 256 bits)."],
             ),
-            ("LIST", &["All users as the lines of an ACL file."]),
-            ("LOAD", &["Reads the ACL file anew."]),
+            ("LIST", &["Lists all users in ACL file format."]),
+            ("LOAD", &["Reloads the ACL file."]),
             (
                 "LOG [<count> | RESET]",
-                &["Whom what was denied of late; RESET forgets it."],
+                &["Shows recent ACL denials. RESET clears the log."],
             ),
-            ("SAVE", &["Writes all users into the ACL file."]),
+            ("SAVE", &["Saves all users to the ACL file."]),
             (
                 "SETUSER <username> <rule> [<rule> ...]",
-                &["Makes a user or changes one."],
+                &["Creates or modifies a user."],
             ),
-            ("USERS", &["The names of all users."]),
-            ("WHOAMI", &["Which user this connection is."]),
+            ("USERS", &["Lists all user names."]),
+            ("WHOAMI", &["Returns the user of this connection."]),
         ],
     );
     Ok(Step::Done)

@@ -26,7 +26,7 @@ pub(super) const SETBIT: Command = Command {
         group: Group::Bitmap,
         since: "2.2.0",
         complexity: "O(1)",
-        summary: "Sets or clears one bit of a string, which grows as far as needed.",
+        summary: "Sets or clears one bit of a string, extending the string if needed.",
         arguments: &[
             Argument::key("key"),
             Argument::integer("offset"),
@@ -84,7 +84,7 @@ pub(super) const BITCOUNT: Command = Command {
             )
             .optional(),
         ],
-        history: &[("7.0.0", "Has the option `BYTE|BIT`.")],
+        history: &[("7.0.0", "Added the option `BYTE|BIT`.")],
         ..Docs::PLAIN
     },
     run: Run::Shard(bitcount),
@@ -126,7 +126,7 @@ pub(super) const BITPOS: Command = Command {
             )
             .optional(),
         ],
-        history: &[("7.0.0", "Has the option `BYTE|BIT`.")],
+        history: &[("7.0.0", "Added the option `BYTE|BIT`.")],
         ..Docs::PLAIN
     },
     run: Run::Shard(bitpos),

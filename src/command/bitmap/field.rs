@@ -21,7 +21,7 @@ pub(super) const BITFIELD: Command = Command {
     flags: Flags::WRITE.and(Flags::EXPANDS).and(Flags::DENYOOM),
     acl: Acl::BITMAP,
     keys: &[KeySpec {
-        notes: "Reads the key, and changes it where an operation writes",
+        notes: "Reads the key; SET and INCRBY also modify it",
         ..KeySpec::one(
             1,
             Access::RW

@@ -28,7 +28,7 @@ pub(super) const BITOP: Command = Command {
         group: Group::Bitmap,
         since: "2.6.0",
         complexity: "O(N)",
-        summary: "Combines strings bit by bit and stores the result under a key.",
+        summary: "Stores the result of a bitwise operation on strings.",
         arguments: &[
             Argument::one_of(
                 "operation",

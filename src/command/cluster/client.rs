@@ -17,7 +17,7 @@ pub(super) const ASKING: Command = Command {
         group: Group::Cluster,
         since: "3.0.0",
         complexity: "O(1)",
-        summary: "The next command follows an ASK redirection.",
+        summary: "Marks the next command as following an ASK redirection.",
         arguments: &[],
         ..Docs::PLAIN
     },
@@ -53,7 +53,7 @@ pub(super) const READWRITE: Command = Command {
         group: Group::Cluster,
         since: "3.0.0",
         complexity: "O(1)",
-        summary: "Ends READONLY.",
+        summary: "Turns READONLY mode off for this connection.",
         arguments: &[],
         ..Docs::PLAIN
     },

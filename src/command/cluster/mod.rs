@@ -148,11 +148,11 @@ fn get_keys_in_slot(
 const HELP: &[(&str, &[&str])] = &[
     (
         "ADDSLOTS <slot> [<slot> ...]",
-        &["Make this node the owner of slots that nobody owns."],
+        &["Assign unassigned slots to this node."],
     ),
     (
         "ADDSLOTSRANGE <first slot> <last slot> [<first slot> <last slot> ...]",
-        &["The same for ranges."],
+        &["Like the previous subcommand, for slot ranges."],
     ),
     (
         "BUMPEPOCH",
@@ -160,62 +160,62 @@ const HELP: &[(&str, &[&str])] = &[
     ),
     (
         "COUNT-FAILURE-REPORTS <node-id>",
-        &["Count the nodes that report another one as failing."],
+        &["Count the failure reports about a node."],
     ),
     ("COUNTKEYSINSLOT <slot>", &["Count the keys of a slot."]),
-    ("DELSLOTS <slot> [<slot> ...]", &["Forget who owns slots."]),
+    (
+        "DELSLOTS <slot> [<slot> ...]",
+        &["Mark slots as unassigned in this node's view."],
+    ),
     (
         "DELSLOTSRANGE <first slot> <last slot> [<first slot> <last slot> ...]",
-        &["The same for ranges."],
+        &["Like the previous subcommand, for slot ranges."],
     ),
     (
         "FAILOVER [FORCE|TAKEOVER]",
-        &["Make this replica take the place of its primary."],
+        &["Start a manual failover that promotes this replica."],
     ),
-    ("FLUSHSLOTS", &["Give up all slots of this node."]),
-    (
-        "FORGET <node-id>",
-        &["Take a node out of the table of nodes."],
-    ),
+    ("FLUSHSLOTS", &["Unassign all slots of this node."]),
+    ("FORGET <node-id>", &["Make this node forget another node."]),
     (
         "GETKEYSINSLOT <slot> <count>",
-        &["Name some keys of a slot."],
+        &["List up to <count> keys of a slot."],
     ),
-    ("INFO", &["Tell whether the cluster works."]),
+    ("INFO", &["Show the cluster state and statistics."]),
     ("KEYSLOT <key>", &["Compute the slot of a key."]),
-    ("LINKS", &["List the connections to and from other nodes."]),
+    ("LINKS", &["List the cluster bus links."]),
     (
         "MEET <ip> <port> [<bus-port>]",
-        &["Introduce this node to another one."],
+        &["Start a handshake with another node to join its cluster."],
     ),
-    ("MYID", &["Name this node."]),
+    ("MYID", &["Return this node's ID."]),
     (
         "MYSHARDID",
-        &["Name this node's group of primary and replicas."],
+        &["Return the ID of this node's cluster shard (a primary and its replicas)."],
     ),
-    ("NODES", &["List all nodes, a line for each."]),
+    ("NODES", &["List all nodes, one per line."]),
     ("REPLICAS <node-id>", &["List the replicas of a primary."]),
     ("REPLICATE <node-id>", &["Make this node a replica."]),
     (
         "RESET [HARD|SOFT]",
-        &["Forget the cluster. SOFT keeps the node's name and epochs."],
+        &["Reset this node's cluster state. SOFT keeps the node ID and epochs."],
     ),
-    ("SAVECONFIG", &["Write the node's file."]),
+    ("SAVECONFIG", &["Save the cluster configuration file."]),
     (
         "SET-CONFIG-EPOCH <epoch>",
-        &["Give a new node its first config epoch."],
+        &["Set the initial config epoch of a new node."],
     ),
     (
         "SETSLOT <slot> (IMPORTING <node-id>|MIGRATING <node-id>|STABLE|NODE <node-id>)",
-        &["Say who owns a slot, or where its keys go or come from."],
+        &["Set a slot's owner, or its migrating or importing state."],
     ),
     (
         "SHARDS",
-        &["List groups of primary and replicas with their slots."],
+        &["List the cluster shards with their slots and nodes."],
     ),
     (
         "SLOT-STATS (SLOTSRANGE <first slot> <last slot>|ORDERBY <metric> [LIMIT <limit>] [ASC|DESC])",
-        &["Tell what each slot of this node holds and costs."],
+        &["Show key counts and resource usage per slot."],
     ),
     ("SLOTS", &["List ranges of slots with their nodes."]),
 ];

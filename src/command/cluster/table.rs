@@ -31,7 +31,7 @@ pub(super) const CLUSTER: Command = Command {
         group: Group::Cluster,
         since: "3.0.0",
         complexity: "Depends on subcommand.",
-        summary: "The cluster as this node sees it, and its part in it.",
+        summary: "Groups the subcommands that inspect and manage the cluster.",
         arguments: &[],
         ..Docs::PLAIN
     },
@@ -47,7 +47,7 @@ pub(super) const CLUSTER: Command = Command {
                 group: Group::Cluster,
                 since: "3.0.0",
                 complexity: "O(N) where N is the total number of hash slot arguments",
-                summary: "Makes this node the owner of slots that nobody owns.",
+                summary: "Assigns unassigned slots to this node.",
                 arguments: &[Argument::integer("slot").multiple()],
                 ..Docs::PLAIN
             },
@@ -64,7 +64,7 @@ pub(super) const CLUSTER: Command = Command {
                 group: Group::Cluster,
                 since: "7.0.0",
                 complexity: "O(N) where N is the total number of the slots between the start slot and end slot arguments.",
-                summary: "Makes this node the owner of ranges of slots that nobody owns.",
+                summary: "Assigns unassigned slot ranges to this node.",
                 arguments: RANGES,
                 ..Docs::PLAIN
             },
@@ -99,7 +99,7 @@ pub(super) const CLUSTER: Command = Command {
                 group: Group::Cluster,
                 since: "3.0.0",
                 complexity: "O(N) where N is the number of failure reports",
-                summary: "Counts the nodes that report another one as failing.",
+                summary: "Counts the failure reports about a node.",
                 arguments: &[Argument::string("node-id")],
                 tips: &["nondeterministic_output"],
                 ..Docs::PLAIN
@@ -137,7 +137,7 @@ pub(super) const CLUSTER: Command = Command {
                 group: Group::Cluster,
                 since: "3.0.0",
                 complexity: "O(N) where N is the total number of hash slot arguments",
-                summary: "Forgets who owns slots.",
+                summary: "Marks slots as unassigned in this node's view.",
                 arguments: &[Argument::integer("slot").multiple()],
                 ..Docs::PLAIN
             },
@@ -154,7 +154,7 @@ pub(super) const CLUSTER: Command = Command {
                 group: Group::Cluster,
                 since: "7.0.0",
                 complexity: "O(N) where N is the total number of the slots between the start slot and end slot arguments.",
-                summary: "Forgets who owns ranges of slots.",
+                summary: "Marks slot ranges as unassigned in this node's view.",
                 arguments: RANGES,
                 ..Docs::PLAIN
             },
@@ -171,7 +171,7 @@ pub(super) const CLUSTER: Command = Command {
                 group: Group::Cluster,
                 since: "3.0.0",
                 complexity: "O(1)",
-                summary: "Makes a replica take the place of its primary.",
+                summary: "Starts a manual failover that promotes this replica.",
                 arguments: &[Argument::one_of(
                     "options",
                     &[
@@ -196,7 +196,7 @@ pub(super) const CLUSTER: Command = Command {
                 group: Group::Cluster,
                 since: "3.0.0",
                 complexity: "O(1)",
-                summary: "Gives up all slots of this node.",
+                summary: "Unassigns all slots of this node.",
                 arguments: &[],
                 ..Docs::PLAIN
             },
@@ -213,7 +213,7 @@ pub(super) const CLUSTER: Command = Command {
                 group: Group::Cluster,
                 since: "3.0.0",
                 complexity: "O(1)",
-                summary: "Takes a node out of the table of nodes.",
+                summary: "Makes this node forget another node.",
                 arguments: &[Argument::string("node-id")],
                 ..Docs::PLAIN
             },
@@ -230,7 +230,7 @@ pub(super) const CLUSTER: Command = Command {
                 group: Group::Cluster,
                 since: "3.0.0",
                 complexity: "O(N) where N is the number of requested keys",
-                summary: "Names some keys of a slot.",
+                summary: "Lists keys of a slot, up to a count.",
                 arguments: &[Argument::integer("slot"), Argument::integer("count")],
                 tips: &["nondeterministic_output"],
                 ..Docs::PLAIN
@@ -268,7 +268,7 @@ pub(super) const CLUSTER: Command = Command {
                 group: Group::Cluster,
                 since: "3.0.0",
                 complexity: "O(1)",
-                summary: "Tells whether the cluster works and what this node has sent and received.",
+                summary: "Shows the cluster state and cluster bus statistics.",
                 arguments: &[],
                 tips: &["nondeterministic_output"],
                 ..Docs::PLAIN
@@ -303,7 +303,7 @@ pub(super) const CLUSTER: Command = Command {
                 group: Group::Cluster,
                 since: "7.0.0",
                 complexity: "O(N) where N is the total number of Cluster nodes",
-                summary: "Lists the connections to and from other nodes.",
+                summary: "Lists this node's cluster bus links.",
                 arguments: &[],
                 tips: &["nondeterministic_output"],
                 ..Docs::PLAIN
@@ -321,7 +321,7 @@ pub(super) const CLUSTER: Command = Command {
                 group: Group::Cluster,
                 since: "3.0.0",
                 complexity: "O(1)",
-                summary: "Introduces this node to another one, and so to its cluster.",
+                summary: "Starts a handshake with another node to join its cluster.",
                 arguments: &[
                     Argument::string("ip"),
                     Argument::integer("port"),
@@ -329,7 +329,7 @@ pub(super) const CLUSTER: Command = Command {
                         .optional()
                         .since("4.0.0"),
                 ],
-                history: &[("4.0.0", "The port of the bus may be given.")],
+                history: &[("4.0.0", "Added the optional cluster bus port.")],
                 ..Docs::PLAIN
             },
             run: Run::Client(ask),
@@ -345,7 +345,7 @@ pub(super) const CLUSTER: Command = Command {
                 group: Group::Cluster,
                 since: "3.0.0",
                 complexity: "O(1)",
-                summary: "Names this node.",
+                summary: "Reports this node's ID.",
                 arguments: &[],
                 ..Docs::PLAIN
             },
@@ -362,7 +362,7 @@ pub(super) const CLUSTER: Command = Command {
                 group: Group::Cluster,
                 since: "7.2.0",
                 complexity: "O(1)",
-                summary: "Names the group of a primary and its replicas that this node is in.",
+                summary: "Reports the ID of this node's cluster shard (a primary and its replicas).",
                 arguments: &[],
                 tips: &["nondeterministic_output"],
                 ..Docs::PLAIN
@@ -380,7 +380,7 @@ pub(super) const CLUSTER: Command = Command {
                 group: Group::Cluster,
                 since: "3.0.0",
                 complexity: "O(N) where N is the total number of Cluster nodes",
-                summary: "Lists all nodes in the form of the node's own file.",
+                summary: "Lists all known nodes in nodes.conf format.",
                 arguments: &[],
                 tips: &["nondeterministic_output"],
                 ..Docs::PLAIN
@@ -433,7 +433,7 @@ pub(super) const CLUSTER: Command = Command {
                 group: Group::Cluster,
                 since: "3.0.0",
                 complexity: "O(N) where N is the number of known nodes. The command may execute a FLUSHALL as a side effect.",
-                summary: "Forgets the cluster.",
+                summary: "Resets this node's cluster state.",
                 arguments: &[Argument::one_of(
                     "reset-type",
                     &[
@@ -457,7 +457,7 @@ pub(super) const CLUSTER: Command = Command {
                 group: Group::Cluster,
                 since: "3.0.0",
                 complexity: "O(1)",
-                summary: "Writes the node's file.",
+                summary: "Saves the cluster configuration file.",
                 arguments: &[],
                 ..Docs::PLAIN
             },
@@ -474,7 +474,7 @@ pub(super) const CLUSTER: Command = Command {
                 group: Group::Cluster,
                 since: "3.0.0",
                 complexity: "O(1)",
-                summary: "Gives a new node its first config epoch.",
+                summary: "Sets the initial config epoch of a new node.",
                 arguments: &[Argument::integer("config-epoch")],
                 ..Docs::PLAIN
             },
@@ -491,7 +491,7 @@ pub(super) const CLUSTER: Command = Command {
                 group: Group::Cluster,
                 since: "3.0.0",
                 complexity: "O(1)",
-                summary: "Says who owns a slot, or where its keys go or come from.",
+                summary: "Sets a slot's owner, or its migrating or importing state.",
                 arguments: &[
                     Argument::integer("slot"),
                     Argument::one_of(
@@ -523,7 +523,7 @@ pub(super) const CLUSTER: Command = Command {
                 group: Group::Cluster,
                 since: "7.0.0",
                 complexity: "O(N) where N is the total number of cluster nodes",
-                summary: "Lists groups of primary and replicas with their slots.",
+                summary: "Lists the cluster shards with their slots and nodes.",
                 arguments: &[],
                 tips: &["nondeterministic_output"],
                 ..Docs::PLAIN
@@ -541,7 +541,7 @@ pub(super) const CLUSTER: Command = Command {
                 group: Group::Cluster,
                 since: "3.0.0",
                 complexity: "O(N) where N is the number of replicas.",
-                summary: "The older name of CLUSTER REPLICAS.",
+                summary: "Deprecated alias of CLUSTER REPLICAS.",
                 arguments: &[Argument::string("node-id")],
                 tips: &["nondeterministic_output"],
                 deprecated: Some(("5.0.0", "`CLUSTER REPLICAS`")),
@@ -560,7 +560,7 @@ pub(super) const CLUSTER: Command = Command {
                 group: Group::Cluster,
                 since: "8.0.0",
                 complexity: "O(N) where N is the number of slots, O(N*log(N)) with ORDERBY",
-                summary: "Tells what each slot of this node holds and costs.",
+                summary: "Shows key counts and resource usage for this node's slots.",
                 arguments: &[Argument::one_of(
                     "filter",
                     &[
@@ -606,8 +606,8 @@ pub(super) const CLUSTER: Command = Command {
                 summary: "Lists ranges of slots with their nodes.",
                 arguments: &[],
                 history: &[
-                    ("4.0.0", "Nodes' names came."),
-                    ("7.0.0", "What else is known of an address came."),
+                    ("4.0.0", "Added node IDs."),
+                    ("7.0.0", "Added network metadata for each node."),
                 ],
                 tips: &["nondeterministic_output"],
                 deprecated: Some(("7.0.0", "`CLUSTER SHARDS`")),

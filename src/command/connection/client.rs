@@ -27,7 +27,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
             group: Group::Connection,
             since: "8.0.0",
             complexity: "O(1)",
-            summary: "Tells what the client understands: REDIRECT, a replica's answer that its primary serves the request.",
+            summary: "Declares client capabilities. With REDIRECT, a replica redirects requests to its primary.",
             arguments: &[Argument::string("capability").multiple()],
             ..Docs::PLAIN
         },
@@ -79,7 +79,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
             group: Group::Connection,
             since: "5.0.0",
             complexity: "O(1)",
-            summary: "Reads the connection's id.",
+            summary: "Reads the connection's ID.",
             arguments: &[],
             ..Docs::PLAIN
         },
@@ -116,8 +116,8 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         docs: Docs {
             group: Group::Connection,
             since: "2.4.0",
-            complexity: "O(N), N being the connections",
-            summary: "Closes connections that fit a filter.",
+            complexity: "O(N) in the number of connections",
+            summary: "Closes the connections that match a filter.",
             arguments: &[Argument::one_of(
                 "filter",
                 &[
@@ -170,11 +170,14 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
                 ],
             )],
             history: &[
-                ("2.8.12", "Filters by several properties."),
-                ("2.8.12", "The `ID` filter."),
-                ("3.2.0", "The type `master`."),
-                ("5.0.0", "The type is `replica`; `slave` still works."),
-                ("6.2.0", "The `LADDR` filter."),
+                ("2.8.12", "Added the filter syntax."),
+                ("2.8.12", "Added the `ID` filter."),
+                ("3.2.0", "Added the type `master`."),
+                (
+                    "5.0.0",
+                    "Added the type `replica`; `slave` remains an alias.",
+                ),
+                ("6.2.0", "Added the `LADDR` filter."),
             ],
             ..Docs::PLAIN
         },
@@ -193,7 +196,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         docs: Docs {
             group: Group::Connection,
             since: "2.4.0",
-            complexity: "O(N), N being the connections",
+            complexity: "O(N) in the number of connections",
             summary: "Describes all connections, one line each.",
             arguments: &[
                 Argument::one_of(
@@ -215,15 +218,18 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
                     .since("6.2.0"),
             ],
             history: &[
-                ("2.8.12", "The field `id`."),
-                ("5.0.0", "The filter `TYPE`."),
-                ("6.0.0", "The field `user`."),
+                ("2.8.12", "Added the `id` field."),
+                ("5.0.0", "Added the `TYPE` filter."),
+                ("6.0.0", "Added the `user` field."),
                 (
                     "6.2.0",
-                    "The fields `argv-mem`, `tot-mem`, `laddr` and `redir`, and the filter `ID`.",
+                    "Added the fields `argv-mem`, `tot-mem`, `laddr` and `redir`, and the `ID` filter.",
                 ),
-                ("7.0.0", "The fields `resp`, `multi-mem`, `rbs` and `rbp`."),
-                ("7.0.3", "The field `ssub`."),
+                (
+                    "7.0.0",
+                    "Added the fields `resp`, `multi-mem`, `rbs` and `rbp`.",
+                ),
+                ("7.0.3", "Added the `ssub` field."),
             ],
             tips: &["nondeterministic_output"],
             ..Docs::PLAIN
@@ -244,7 +250,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
             group: Group::Connection,
             since: "7.0.0",
             complexity: "O(1)",
-            summary: "Exempts the connection from being closed when clients use too much memory.",
+            summary: "Exempts the connection from client eviction, or ends the exemption.",
             arguments: &[Argument::one_of(
                 "enabled",
                 &[Argument::word("on", "ON"), Argument::word("off", "OFF")],
@@ -264,7 +270,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
             group: Group::Connection,
             since: "7.2.0",
             complexity: "O(1)",
-            summary: "Lets the connection read keys without refreshing their access clocks.",
+            summary: "Lets the connection read keys without updating their LRU or LFU data.",
             arguments: &[Argument::one_of(
                 "enabled",
                 &[Argument::word("on", "ON"), Argument::word("off", "OFF")],
@@ -287,7 +293,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
             group: Group::Connection,
             since: "3.0.0",
             complexity: "O(1)",
-            summary: "Holds back the commands of all clients for some time.",
+            summary: "Pauses all commands, or only writes, for a given time.",
             arguments: &[
                 Argument::integer("timeout"),
                 Argument::one_of(
@@ -300,7 +306,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
                 .optional()
                 .since("6.2.0"),
             ],
-            history: &[("6.2.0", "The mode, and with it pauses of writes alone.")],
+            history: &[("6.2.0", "Added the modes `WRITE` and `ALL`.")],
             ..Docs::PLAIN
         },
         run: Run::Client(client_pause),
@@ -340,7 +346,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
             group: Group::Connection,
             since: "7.2.0",
             complexity: "O(1)",
-            summary: "Tells the server about the client library behind the connection.",
+            summary: "Records the name or version of the connection's client library.",
             arguments: &[Argument::one_of(
                 "attr",
                 &[
@@ -386,8 +392,8 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         docs: Docs {
             group: Group::Connection,
             since: "5.0.0",
-            complexity: "O(log N), N being the connections",
-            summary: "Wakes a client that waits in a blocking command.",
+            complexity: "O(log N) in the number of connections",
+            summary: "Unblocks a client that is waiting in a blocking command.",
             arguments: &[
                 Argument::integer("client-id"),
                 Argument::one_of(
@@ -416,8 +422,8 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         docs: Docs {
             group: Group::Connection,
             since: "6.2.0",
-            complexity: "O(N), N being the paused clients",
-            summary: "Ends a pause of the clients.",
+            complexity: "O(N) in the number of paused clients",
+            summary: "Ends a CLIENT PAUSE.",
             arguments: &[],
             ..Docs::PLAIN
         },
@@ -738,44 +744,44 @@ fn client_help(_: &mut Context<'_>, _: &Args<'_>, reply: &mut Reply<'_>) -> Outc
     reply.help(
         "CLIENT",
         &[
-            ("CACHING (YES|NO)", &["Whether the keys that the next command reads are tracked, with OPTIN or OPTOUT."]),
-            ("GETNAME", &["The name of this connection."]),
-            ("GETREDIR", &["The client that is told of changes instead of this one."]),
-            ("ID", &["The id of this connection."]),
-            ("INFO", &["This connection in one line."]),
+            ("CACHING (YES|NO)", &["Turns tracking on or off for the next command, in OPTIN or OPTOUT mode."]),
+            ("GETNAME", &["Returns the name of this connection."]),
+            ("GETREDIR", &["Returns the ID of the client that receives this connection's invalidation messages."]),
+            ("ID", &["Returns the ID of this connection."]),
+            ("INFO", &["Describes this connection in one line."]),
             ("KILL <ip:port>", &["Closes the connection from that address."]),
             (
                 "KILL <option> <value> [<option> <value> [...]]",
                 &[
-                    "Closes the connections that fit all options:",
-                    "* ADDR (<ip:port>|<unixsocket>:0), LADDR: the address at its end, at ours",
+                    "Closes the connections that match all filters:",
+                    "* ADDR (<ip:port>|<unixsocket>:0), LADDR: the client's address, the local address",
                     "* ID <client-id>",
                     "* TYPE (NORMAL|MASTER|REPLICA|PUBSUB)",
                     "* USER <username>",
-                    "* MAXAGE <seconds>: connected for so long or longer",
-                    "* SKIPME (YES|NO): spares this connection (default: yes)",
+                    "* MAXAGE <seconds>: connected for at least this long",
+                    "* SKIPME (YES|NO): skips this connection (default: yes)",
                 ],
             ),
             (
                 "LIST [TYPE (NORMAL|MASTER|REPLICA|PUBSUB) | ID <client-id> [...]]",
-                &["All connections, or those of a type or with an id, one line each."],
+                &["Lists connections, one per line, optionally filtered by type or ID."],
             ),
             ("NO-EVICT (ON|OFF)", &["Exempts this connection from eviction."]),
-            ("NO-TOUCH (ON|OFF)", &["Reads by this connection leave access clocks alone."]),
+            ("NO-TOUCH (ON|OFF)", &["Stops this connection's reads from updating LRU or LFU data."]),
             (
                 "PAUSE <timeout> [WRITE|ALL]",
-                &["Holds back the commands of all clients, or writes only, for so many milliseconds."],
+                &["Pauses all commands, or only writes, for the given number of milliseconds."],
             ),
-            ("REPLY (ON|OFF|SKIP)", &["Switches the replies to this connection."]),
-            ("SETINFO (LIB-NAME|LIB-VER) <value>", &["Says which library speaks."]),
+            ("REPLY (ON|OFF|SKIP)", &["Turns replies to this connection on or off, or skips the next one."]),
+            ("SETINFO (LIB-NAME|LIB-VER) <value>", &["Records the name or version of the client library."]),
             ("SETNAME <name>", &["Names this connection."]),
             (
                 "TRACKING (ON|OFF) [REDIRECT <id>] [BCAST] [PREFIX <prefix> [...]] [OPTIN] [OPTOUT] [NOLOOP]",
-                &["Switches on or off that this connection hears of changes to keys that it has read."],
+                &["Turns client-side caching invalidation messages on or off."],
             ),
-            ("TRACKINGINFO", &["How this connection tracks keys."]),
-            ("UNBLOCK <client-id> [TIMEOUT|ERROR]", &["Wakes a blocked client."]),
-            ("UNPAUSE", &["Ends the pause."]),
+            ("TRACKINGINFO", &["Shows this connection's tracking settings."]),
+            ("UNBLOCK <client-id> [TIMEOUT|ERROR]", &["Unblocks a blocked client."]),
+            ("UNPAUSE", &["Ends a CLIENT PAUSE."]),
         ],
     );
     Ok(Step::Done)

@@ -34,13 +34,13 @@ pub(super) const COMMANDS: &[Command] = &[
         docs: Docs {
             group: Group::Connection,
             since: "1.0.0",
-            complexity: "O(N), N being the passwords of the user",
-            summary: "Proves who the client is with a password, or a user name and a password.",
+            complexity: "O(N) in the number of passwords of the user",
+            summary: "Authenticates with a password, or with a user name and a password.",
             arguments: &[
                 Argument::string("username").optional().since("6.0.0"),
                 Argument::string("password"),
             ],
-            history: &[("6.0.0", "A user name may come before the password.")],
+            history: &[("6.0.0", "Added the optional user name.")],
             ..Docs::PLAIN
         },
         run: Run::Client(auth),
@@ -55,8 +55,8 @@ pub(super) const COMMANDS: &[Command] = &[
         docs: Docs {
             group: Group::Connection,
             since: "2.4.0",
-            complexity: "That of the subcommand",
-            summary: "Container of the commands about client connections.",
+            complexity: "Varies by subcommand",
+            summary: "Groups the subcommands that manage client connections.",
             arguments: &[],
             ..Docs::PLAIN
         },
@@ -76,7 +76,7 @@ pub(super) const COMMANDS: &[Command] = &[
             group: Group::Connection,
             since: "1.0.0",
             complexity: "O(1)",
-            summary: "Gives back what it is given.",
+            summary: "Replies with its argument.",
             arguments: &[Argument::string("message")],
             ..Docs::PLAIN
         },
@@ -98,7 +98,7 @@ pub(super) const COMMANDS: &[Command] = &[
             group: Group::Connection,
             since: "6.0.0",
             complexity: "O(1)",
-            summary: "Agrees on the protocol version, and may authenticate and name the connection.",
+            summary: "Negotiates the protocol version, and optionally authenticates and names the connection.",
             arguments: &[Argument::block(
                 "arguments",
                 &[
@@ -135,7 +135,7 @@ pub(super) const COMMANDS: &[Command] = &[
             group: Group::Connection,
             since: "1.0.0",
             complexity: "O(1)",
-            summary: "Answers, to show that the server is there.",
+            summary: "Checks that the server is responding.",
             arguments: &[Argument::string("message").optional()],
             tips: &["request_policy:all_shards", "response_policy:all_succeeded"],
             ..Docs::PLAIN
@@ -185,7 +185,7 @@ pub(super) const COMMANDS: &[Command] = &[
             group: Group::Connection,
             since: "6.2.0",
             complexity: "O(1)",
-            summary: "Brings the connection back to the state of a new one.",
+            summary: "Restores the connection to its initial state.",
             arguments: &[],
             ..Docs::PLAIN
         },
@@ -202,7 +202,7 @@ pub(super) const COMMANDS: &[Command] = &[
             group: Group::Connection,
             since: "1.0.0",
             complexity: "O(1)",
-            summary: "Chooses the database that later commands work on.",
+            summary: "Selects the database for later commands.",
             arguments: &[Argument::integer("index")],
             ..Docs::PLAIN
         },

@@ -20,7 +20,7 @@ pub(super) const CACHING: Command = Command {
         group: Group::Connection,
         since: "6.0.0",
         complexity: "O(1)",
-        summary: "Says whether the keys that the next command reads are tracked.",
+        summary: "Turns tracking on or off for the keys that the next command reads.",
         arguments: &[Argument::one_of(
             "mode",
             &[Argument::word("yes", "YES"), Argument::word("no", "NO")],
@@ -41,7 +41,7 @@ pub(super) const GETREDIR: Command = Command {
         group: Group::Connection,
         since: "6.0.0",
         complexity: "O(1)",
-        summary: "Reads the id of the client that is told of changes instead of this one.",
+        summary: "Reads the ID of the client that receives this connection's invalidation messages.",
         arguments: &[],
         ..Docs::PLAIN
     },
@@ -59,7 +59,7 @@ pub(super) const TRACKING: Command = Command {
         group: Group::Connection,
         since: "6.0.0",
         complexity: "O(1), and more for prefixes",
-        summary: "Switches on or off that the client is told when keys change that it has cached.",
+        summary: "Turns invalidation messages for client-side caching on or off.",
         arguments: &[
             Argument::one_of(
                 "status",
@@ -92,7 +92,7 @@ pub(super) const TRACKINGINFO: Command = Command {
         group: Group::Connection,
         since: "6.2.0",
         complexity: "O(1)",
-        summary: "Describes how the connection tracks keys.",
+        summary: "Shows the connection's tracking settings.",
         arguments: &[],
         ..Docs::PLAIN
     },

@@ -27,8 +27,8 @@ pub(super) const DUMP: Command = Command {
     docs: Docs {
         group: Group::Generic,
         since: "2.6.0",
-        complexity: "O(1) to find the key and O(N*M) to serialize it, N being its elements and M their average size",
-        summary: "Reads a value in a serialized form that RESTORE takes.",
+        complexity: "O(1) to find the key and O(N*M) to serialize N elements of average size M",
+        summary: "Serializes a value in the format that RESTORE accepts.",
         arguments: &[Argument::key("key")],
         tips: &["nondeterministic_output"],
         ..Docs::PLAIN
@@ -37,8 +37,8 @@ pub(super) const DUMP: Command = Command {
     ..Command::PLAIN
 };
 
-const RESTORE_COMPLEXITY: &str = "O(1) to make the key and O(N*M) to build the value, N being its elements and M their \
-                                  average size; O(N*M*log(N)) for sorted sets";
+const RESTORE_COMPLEXITY: &str = "O(1) to create the key and O(N*M) to build a value of N elements of average size M; \
+ O(N*M*log(N)) for sorted sets";
 
 const RESTORE_ARGUMENTS: &[Argument] = &[
     Argument::key("key"),
@@ -77,7 +77,7 @@ pub(super) const RESTORE: Command = Command {
         group: Group::Generic,
         since: "2.6.0",
         complexity: RESTORE_COMPLEXITY,
-        summary: "Makes a key of a value in the serialized form of DUMP.",
+        summary: "Creates a key from a DUMP payload.",
         arguments: RESTORE_ARGUMENTS,
         history: RESTORE_HISTORY,
         ..Docs::PLAIN
@@ -93,7 +93,7 @@ pub(super) const RESTORE_ASKING: Command = Command {
         group: Group::Server,
         since: "3.0.0",
         complexity: RESTORE_COMPLEXITY,
-        summary: "RESTORE as nodes send it to one another while a slot moves.",
+        summary: "Variant of RESTORE that nodes use during slot migration.",
         arguments: RESTORE_ARGUMENTS,
         history: RESTORE_HISTORY,
         ..Docs::PLAIN

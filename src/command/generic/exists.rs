@@ -43,7 +43,7 @@ pub(super) const UNLINK: Command = Command {
         group: Group::Generic,
         since: "4.0.0",
         complexity: "O(1) for each key removed regardless of its size. Then the command does O(N) work in a different thread in order to reclaim memory, where N is the number of allocations the deleted objects where composed of.",
-        summary: "Removes keys and frees big values later, in steps.",
+        summary: "Removes keys and frees large values incrementally in the background.",
         arguments: &[Argument::key("key").multiple()],
         tips: &["request_policy:multi_shard", "response_policy:agg_sum"],
         ..Docs::PLAIN
@@ -68,7 +68,7 @@ pub(super) const EXISTS: Command = Command {
         complexity: "O(N) where N is the number of keys to check.",
         summary: "Counts how many of the named keys exist.",
         arguments: &[Argument::key("key").multiple()],
-        history: &[("3.0.3", "Takes several keys.")],
+        history: &[("3.0.3", "Accepts multiple keys.")],
         tips: &["request_policy:multi_shard", "response_policy:agg_sum"],
         ..Docs::PLAIN
     },
@@ -90,7 +90,7 @@ pub(super) const TOUCH: Command = Command {
         group: Group::Generic,
         since: "3.2.1",
         complexity: "O(N) where N is the number of keys that will be touched.",
-        summary: "Marks keys as used just now and counts those that exist.",
+        summary: "Updates the access time of keys and counts those that exist.",
         arguments: &[Argument::key("key").multiple()],
         tips: &["request_policy:multi_shard", "response_policy:agg_sum"],
         ..Docs::PLAIN

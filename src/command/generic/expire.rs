@@ -33,7 +33,7 @@ const fn setter(
             complexity: "O(1)",
             summary,
             arguments,
-            history: &[("7.0.0", "Learned the conditions `NX`, `XX`, `GT` and `LT`.")],
+            history: &[("7.0.0", "Added the conditions `NX`, `XX`, `GT` and `LT`.")],
             ..Docs::PLAIN
         },
         run,
@@ -44,7 +44,7 @@ const fn setter(
 pub(super) const EXPIRE: Command = setter(
     "EXPIRE",
     "1.0.0",
-    "Lets a key expire after so many seconds.",
+    "Sets a key's TTL in seconds.",
     &[
         Argument::key("key"),
         Argument::integer("seconds"),
@@ -56,7 +56,7 @@ pub(super) const EXPIRE: Command = setter(
 pub(super) const PEXPIRE: Command = setter(
     "PEXPIRE",
     "2.6.0",
-    "Lets a key expire after so many milliseconds.",
+    "Sets a key's TTL in milliseconds.",
     &[
         Argument::key("key"),
         Argument::integer("milliseconds"),
@@ -68,7 +68,7 @@ pub(super) const PEXPIRE: Command = setter(
 pub(super) const EXPIREAT: Command = setter(
     "EXPIREAT",
     "1.2.0",
-    "Lets a key expire at a Unix time in seconds.",
+    "Makes a key expire at a Unix time in seconds.",
     &[
         Argument::key("key"),
         Argument::new("unix-time-seconds", ArgumentKind::UnixTime),
@@ -80,7 +80,7 @@ pub(super) const EXPIREAT: Command = setter(
 pub(super) const PEXPIREAT: Command = setter(
     "PEXPIREAT",
     "2.6.0",
-    "Lets a key expire at a Unix time in milliseconds.",
+    "Makes a key expire at a Unix time in milliseconds.",
     &[
         Argument::key("key"),
         Argument::new("unix-time-milliseconds", ArgumentKind::UnixTime),
@@ -99,7 +99,7 @@ pub(super) const EXPIRETIME: Command = Command {
         group: Group::Generic,
         since: "7.0.0",
         complexity: "O(1)",
-        summary: "Tells at which Unix time, in seconds, a key expires.",
+        summary: "Reads a key's expiry as a Unix time in seconds.",
         arguments: &[Argument::key("key")],
         ..Docs::PLAIN
     },
@@ -117,7 +117,7 @@ pub(super) const PEXPIRETIME: Command = Command {
         group: Group::Generic,
         since: "7.0.0",
         complexity: "O(1)",
-        summary: "Tells at which Unix time, in milliseconds, a key expires.",
+        summary: "Reads a key's expiry as a Unix time in milliseconds.",
         arguments: &[Argument::key("key")],
         ..Docs::PLAIN
     },
@@ -135,9 +135,9 @@ pub(super) const TTL: Command = Command {
         group: Group::Generic,
         since: "1.0.0",
         complexity: "O(1)",
-        summary: "Tells for how many more seconds a key lives.",
+        summary: "Reads a key's remaining TTL in seconds.",
         arguments: &[Argument::key("key")],
-        history: &[("2.8.0", "Answers -2 for a missing key.")],
+        history: &[("2.8.0", "Returns -2 for a missing key.")],
         tips: &["nondeterministic_output"],
         ..Docs::PLAIN
     },
@@ -155,9 +155,9 @@ pub(super) const PTTL: Command = Command {
         group: Group::Generic,
         since: "2.6.0",
         complexity: "O(1)",
-        summary: "Tells for how many more milliseconds a key lives.",
+        summary: "Reads a key's remaining TTL in milliseconds.",
         arguments: &[Argument::key("key")],
-        history: &[("2.8.0", "Answers -2 for a missing key.")],
+        history: &[("2.8.0", "Returns -2 for a missing key.")],
         tips: &["nondeterministic_output"],
         ..Docs::PLAIN
     },
@@ -175,7 +175,7 @@ pub(super) const PERSIST: Command = Command {
         group: Group::Generic,
         since: "2.2.0",
         complexity: "O(1)",
-        summary: "Takes the expiry from a key.",
+        summary: "Removes a key's TTL.",
         arguments: &[Argument::key("key")],
         ..Docs::PLAIN
     },

@@ -42,7 +42,7 @@ pub(super) const MIGRATE: Command = Command {
     docs: Docs {
         group: Group::Generic,
         since: "2.6.0",
-        complexity: "That of DUMP, DEL and, on the other server, RESTORE for each key, and O(N) to transfer N bytes",
+        complexity: "DUMP and DEL here plus RESTORE on the target for each key, and O(N) to transfer N bytes",
         summary: "Moves keys to another server.",
         arguments: &[
             Argument::string("host"),

@@ -24,7 +24,7 @@ pub(super) const COPY: Command = Command {
         group: Group::Generic,
         since: "6.2.0",
         complexity: "O(N) worst case for collections, where N is the number of nested items. O(1) for string values.",
-        summary: "Stores a second, independent instance of a value under another key.",
+        summary: "Duplicates a value under another key.",
         arguments: &[
             Argument::key("source"),
             Argument::key_of("destination", 1),
@@ -50,7 +50,7 @@ pub(super) const MOVE: Command = Command {
         group: Group::Generic,
         since: "1.0.0",
         complexity: "O(1)",
-        summary: "Takes a key to another database.",
+        summary: "Transfers a key to another database.",
         arguments: &[Argument::key("key"), Argument::integer("db")],
         ..Docs::PLAIN
     },
@@ -71,7 +71,7 @@ pub(super) const RENAME: Command = Command {
         group: Group::Generic,
         since: "1.0.0",
         complexity: "O(1)",
-        summary: "Gives a key another name, replacing what had it.",
+        summary: "Renames a key, replacing any key that has the new name.",
         arguments: &[Argument::key("key"), Argument::key_of("newkey", 1)],
         ..Docs::PLAIN
     },
@@ -92,9 +92,12 @@ pub(super) const RENAMENX: Command = Command {
         group: Group::Generic,
         since: "1.0.0",
         complexity: "O(1)",
-        summary: "Gives a key another name if that is free.",
+        summary: "Renames a key unless the new name exists.",
         arguments: &[Argument::key("key"), Argument::key_of("newkey", 1)],
-        history: &[("3.2.0", "Equal names are no error any more.")],
+        history: &[(
+            "3.2.0",
+            "Identical source and destination names are no longer an error.",
+        )],
         ..Docs::PLAIN
     },
     run: Run::Plan(renamenx),

@@ -31,7 +31,7 @@ pub(super) const SCAN: Command = Command {
         group: Group::Generic,
         since: "2.8.0",
         complexity: "O(1) for every call. O(N) for a complete iteration, including enough command calls for the cursor to return back to 0. N is the number of elements inside the collection.",
-        summary: "Walks through the keys, some at a time.",
+        summary: "Iterates incrementally over the keys, using a cursor.",
         arguments: &[
             Argument::integer("cursor"),
             Argument::new("pattern", ArgumentKind::Pattern)
@@ -43,7 +43,7 @@ pub(super) const SCAN: Command = Command {
                 .optional()
                 .since("6.0.0"),
         ],
-        history: &[("6.0.0", "Learned `TYPE`.")],
+        history: &[("6.0.0", "Added `TYPE`.")],
         tips: &[
             "nondeterministic_output",
             "request_policy:special",
@@ -90,7 +90,7 @@ pub(super) const RANDOMKEY: Command = Command {
         group: Group::Generic,
         since: "1.0.0",
         complexity: "O(1)",
-        summary: "Draws a key at random.",
+        summary: "Picks a key at random.",
         arguments: &[],
         tips: &[
             "request_policy:all_shards",

@@ -33,7 +33,7 @@ const BY_PATTERNS: KeySpec = KeySpec {
     begin: Begin::Unknown,
     find: Find::Unknown,
     access: Access::RO.and(Access::ACCESS),
-    notes: "Keys of BY and GET follow from the elements, so they are not known beforehand",
+    notes: "The keys of BY and GET depend on the elements, so they are not known in advance",
 };
 /// The arguments of both; SORT has one more.
 const ARGUMENTS: [Argument; 6] = [
@@ -85,7 +85,7 @@ pub(super) const SORT: Command = Command {
                 limit: 0,
             },
             access: Access::OW.and(Access::UPDATE),
-            notes: "STORE may stand anywhere among the options, so its key is not at a known place",
+            notes: "STORE can appear anywhere among the options, so its key has no fixed position",
         },
     ],
     docs: Docs {

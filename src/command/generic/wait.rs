@@ -22,7 +22,7 @@ pub(super) const WAIT: Command = Command {
         group: Group::Generic,
         since: "3.0.0",
         complexity: "O(1)",
-        summary: "Waits until so many replicas have what the connection has written.",
+        summary: "Waits until a number of replicas have acknowledged the connection's writes.",
         arguments: &[
             Argument::integer("numreplicas"),
             Argument::integer("timeout"),
@@ -102,7 +102,7 @@ pub(super) const WAITAOF: Command = Command {
         group: Group::Generic,
         since: "7.2.0",
         complexity: "O(1)",
-        summary: "Waits until the logs of this server and of so many replicas have what the connection has written.",
+        summary: "Waits until the connection's writes are fsynced to the AOF locally and on a number of replicas.",
         arguments: &[
             Argument::integer("numlocal"),
             Argument::integer("numreplicas"),

@@ -26,7 +26,7 @@ pub(super) const GEOADD: Command = Command {
         group: Group::Geo,
         since: "3.2.0",
         complexity: "O(log(N)) for each item added, where N is the number of elements in the sorted set.",
-        summary: "Adds members with their coordinates to a geo index, or moves those that are there.",
+        summary: "Adds members to a geo index, or updates their coordinates.",
         arguments: &[
             Argument::key("key"),
             Argument::one_of(
@@ -46,7 +46,7 @@ pub(super) const GEOADD: Command = Command {
             )
             .multiple(),
         ],
-        history: &[("6.2.0", "Has the options `CH`, `NX` and `XX`.")],
+        history: &[("6.2.0", "Added the options `CH`, `NX` and `XX`.")],
         ..Docs::PLAIN
     },
     run: Run::Shard(geoadd),
@@ -63,7 +63,7 @@ pub(super) const GEODIST: Command = Command {
         group: Group::Geo,
         since: "3.2.0",
         complexity: "O(1)",
-        summary: "Gives the distance between two members of a geo index.",
+        summary: "Computes the distance between two members of a geo index.",
         arguments: &[
             Argument::key("key"),
             Argument::string("member1"),
@@ -86,7 +86,7 @@ pub(super) const GEOHASH: Command = Command {
         group: Group::Geo,
         since: "3.2.0",
         complexity: "O(1) for each member requested.",
-        summary: "Gives the geohash strings of members of a geo index.",
+        summary: "Reads the geohash strings of members of a geo index.",
         arguments: &[
             Argument::key("key"),
             Argument::string("member").optional().multiple(),
@@ -107,7 +107,7 @@ pub(super) const GEOPOS: Command = Command {
         group: Group::Geo,
         since: "3.2.0",
         complexity: "O(1) for each member requested.",
-        summary: "Gives the coordinates of members of a geo index.",
+        summary: "Reads the coordinates of members of a geo index.",
         arguments: &[
             Argument::key("key"),
             Argument::string("member").optional().multiple(),

@@ -54,8 +54,8 @@ pub(super) const GEORADIUS: Command = Command {
             STORE,
         ],
         history: &[
-            ("6.2.0", "Has the option `ANY` for `COUNT`."),
-            ("7.0.0", "Takes names of units in upper case."),
+            ("6.2.0", "Added the option `ANY` for `COUNT`."),
+            ("7.0.0", "Unit names are accepted in upper case."),
         ],
         deprecated: Some((
             "6.2.0",
@@ -90,7 +90,7 @@ pub(super) const GEORADIUS_RO: Command = Command {
             Argument::block("count-block", &[COUNT, ANY.since("6.2.0")]).optional(),
             ORDER,
         ],
-        history: &[("6.2.0", "Has the option `ANY` for `COUNT`.")],
+        history: &[("6.2.0", "Added the option `ANY` for `COUNT`.")],
         deprecated: Some(("6.2.0", "`GEOSEARCH` with the `BYRADIUS` argument")),
         ..Docs::PLAIN
     },
@@ -125,7 +125,7 @@ pub(super) const GEORADIUSBYMEMBER: Command = Command {
             ORDER,
             STORE,
         ],
-        history: &[("7.0.0", "Takes names of units in upper case.")],
+        history: &[("7.0.0", "Unit names are accepted in upper case.")],
         deprecated: Some((
             "6.2.0",
             "`GEOSEARCH` and `GEOSEARCHSTORE` with the `BYRADIUS` and `FROMMEMBER` arguments",

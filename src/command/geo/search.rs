@@ -69,7 +69,7 @@ pub(super) const GEOSEARCH: Command = Command {
             Argument::word("withdist", "WITHDIST").optional(),
             Argument::word("withhash", "WITHHASH").optional(),
         ],
-        history: &[("7.0.0", "Takes names of units in upper case.")],
+        history: &[("7.0.0", "Unit names are accepted in upper case.")],
         ..Docs::PLAIN
     },
     run: Run::Shard(geosearch),
@@ -125,7 +125,7 @@ pub(super) const GEOSEARCHSTORE: Command = Command {
             Argument::block("count-block", &[COUNT, ANY]).optional(),
             Argument::word("storedist", "STOREDIST").optional(),
         ],
-        history: &[("7.0.0", "Takes names of units in upper case.")],
+        history: &[("7.0.0", "Unit names are accepted in upper case.")],
         ..Docs::PLAIN
     },
     run: Run::Plan(geosearchstore),

@@ -37,7 +37,7 @@ const FIELDS: Argument = Argument::block(
 const UPDATED: &[KeySpec] = &[KeySpec::one(1, Access::RW.and(Access::UPDATE))];
 const READ: &[KeySpec] = &[KeySpec::one(1, Access::RO.and(Access::ACCESS))];
 const KEY_AND_FIELDS: &[Argument] = &[Argument::key("key"), FIELDS];
-const PER_FIELD: &str = "O(N), N being the fields given";
+const PER_FIELD: &str = "O(N) in the number of fields given";
 
 /// A command that gives fields a time.
 const fn setter(
@@ -94,7 +94,7 @@ const fn teller(
 
 pub(super) const HEXPIRE: Command = setter(
     "HEXPIRE",
-    "Lets fields of a hash expire after so many seconds.",
+    "Sets the TTL of hash fields in seconds.",
     &[
         Argument::key("key"),
         Argument::integer("seconds"),
@@ -106,7 +106,7 @@ pub(super) const HEXPIRE: Command = setter(
 
 pub(super) const HPEXPIRE: Command = setter(
     "HPEXPIRE",
-    "Lets fields of a hash expire after so many milliseconds.",
+    "Sets the TTL of hash fields in milliseconds.",
     &[
         Argument::key("key"),
         Argument::integer("milliseconds"),
@@ -118,7 +118,7 @@ pub(super) const HPEXPIRE: Command = setter(
 
 pub(super) const HEXPIREAT: Command = setter(
     "HEXPIREAT",
-    "Lets fields of a hash expire at a Unix time in seconds.",
+    "Makes hash fields expire at a Unix time in seconds.",
     &[
         Argument::key("key"),
         Argument::new("unix-time-seconds", ArgumentKind::UnixTime),
@@ -130,7 +130,7 @@ pub(super) const HEXPIREAT: Command = setter(
 
 pub(super) const HPEXPIREAT: Command = setter(
     "HPEXPIREAT",
-    "Lets fields of a hash expire at a Unix time in milliseconds.",
+    "Makes hash fields expire at a Unix time in milliseconds.",
     &[
         Argument::key("key"),
         Argument::new("unix-time-milliseconds", ArgumentKind::UnixTime),
@@ -142,28 +142,28 @@ pub(super) const HPEXPIREAT: Command = setter(
 
 pub(super) const HTTL: Command = teller(
     "HTTL",
-    "Tells for how many more seconds fields of a hash live.",
+    "Reads the remaining TTL of hash fields in seconds.",
     &["nondeterministic_output"],
     Run::Shard(httl),
 );
 
 pub(super) const HPTTL: Command = teller(
     "HPTTL",
-    "Tells for how many more milliseconds fields of a hash live.",
+    "Reads the remaining TTL of hash fields in milliseconds.",
     &["nondeterministic_output"],
     Run::Shard(hpttl),
 );
 
 pub(super) const HEXPIRETIME: Command = teller(
     "HEXPIRETIME",
-    "Tells at which Unix time, in seconds, fields of a hash expire.",
+    "Reads the expiry of hash fields as a Unix time in seconds.",
     &[],
     Run::Shard(hexpiretime),
 );
 
 pub(super) const HPEXPIRETIME: Command = teller(
     "HPEXPIRETIME",
-    "Tells at which Unix time, in milliseconds, fields of a hash expire.",
+    "Reads the expiry of hash fields as a Unix time in milliseconds.",
     &[],
     Run::Shard(hpexpiretime),
 );
@@ -178,7 +178,7 @@ pub(super) const HPERSIST: Command = Command {
         group: Group::Hash,
         since: "7.4.0",
         complexity: PER_FIELD,
-        summary: "Takes the expiry from fields of a hash.",
+        summary: "Removes the TTL of hash fields.",
         arguments: KEY_AND_FIELDS,
         ..Docs::PLAIN
     },
@@ -199,7 +199,7 @@ pub(super) const HGETEX: Command = Command {
         group: Group::Hash,
         since: "8.0.0",
         complexity: PER_FIELD,
-        summary: "Reads fields of a hash and may set or drop their expiry.",
+        summary: "Reads hash fields and optionally sets or removes their TTL.",
         arguments: &[
             Argument::key("key"),
             Argument::one_of(
@@ -231,7 +231,7 @@ pub(super) const HSETEX: Command = Command {
         group: Group::Hash,
         since: "8.0.0",
         complexity: PER_FIELD,
-        summary: "Gives fields of a hash their values, and perhaps an expiry.",
+        summary: "Sets hash fields, optionally with a TTL.",
         arguments: &[
             Argument::key("key"),
             Argument::one_of(

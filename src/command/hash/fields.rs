@@ -22,7 +22,7 @@ pub(super) const HSET: Command = Command {
         group: Group::Hash,
         since: "2.0.0",
         complexity: "O(1) per field, O(N) for N fields",
-        summary: "Gives fields of a hash their values; the hash is created if needed.",
+        summary: "Sets hash fields, creating the hash if needed.",
         arguments: &[
             Argument::key("key"),
             Argument::block(
@@ -31,7 +31,7 @@ pub(super) const HSET: Command = Command {
             )
             .multiple(),
         ],
-        history: &[("4.0.0", "Takes several fields with their values at once.")],
+        history: &[("4.0.0", "Accepts multiple field-value pairs.")],
         ..Docs::PLAIN
     },
     run: Run::Shard(hset),
@@ -53,8 +53,8 @@ pub(super) const HMSET: Command = Command {
     docs: Docs {
         group: Group::Hash,
         since: "2.0.0",
-        complexity: "O(N), N being the fields given",
-        summary: "Gives several fields of a hash their values.",
+        complexity: "O(N) in the number of fields given",
+        summary: "Sets several hash fields.",
         arguments: &[
             Argument::key("key"),
             Argument::block(
@@ -107,7 +107,7 @@ pub(super) const HSETNX: Command = Command {
         group: Group::Hash,
         since: "2.0.0",
         complexity: "O(1)",
-        summary: "Gives a field of a hash a value if it has none yet.",
+        summary: "Sets a hash field unless it exists.",
         arguments: &[
             Argument::key("key"),
             Argument::string("field"),
@@ -172,7 +172,7 @@ pub(super) const HMGET: Command = Command {
     docs: Docs {
         group: Group::Hash,
         since: "2.0.0",
-        complexity: "O(N), N being the fields asked for",
+        complexity: "O(N) in the number of fields requested",
         summary: "Reads the values of several fields.",
         arguments: &[Argument::key("key"), Argument::string("field").multiple()],
         ..Docs::PLAIN
@@ -204,10 +204,10 @@ pub(super) const HDEL: Command = Command {
     docs: Docs {
         group: Group::Hash,
         since: "2.0.0",
-        complexity: "O(N), N being the fields to remove",
+        complexity: "O(N) in the number of fields to remove",
         summary: "Removes fields from a hash.",
         arguments: &[Argument::key("key"), Argument::string("field").multiple()],
-        history: &[("2.4.0", "Takes several fields at once.")],
+        history: &[("2.4.0", "Accepts multiple fields.")],
         ..Docs::PLAIN
     },
     run: Run::Shard(hdel),
@@ -271,7 +271,7 @@ pub(super) const HEXISTS: Command = Command {
         group: Group::Hash,
         since: "2.0.0",
         complexity: "O(1)",
-        summary: "Tells whether a hash has a field.",
+        summary: "Checks whether a hash has a field.",
         arguments: &[Argument::key("key"), Argument::string("field")],
         ..Docs::PLAIN
     },

@@ -25,7 +25,7 @@ pub(super) const HGETALL: Command = Command {
     docs: Docs {
         group: Group::Hash,
         since: "2.0.0",
-        complexity: "O(N), N being the fields of the hash",
+        complexity: "O(N) in the number of fields of the hash",
         summary: "Reads all fields of a hash with their values.",
         arguments: &[Argument::key("key")],
         tips: &["nondeterministic_output_order"],
@@ -121,7 +121,7 @@ pub(super) const HKEYS: Command = Command {
     docs: Docs {
         group: Group::Hash,
         since: "2.0.0",
-        complexity: "O(N), N being the fields of the hash",
+        complexity: "O(N) in the number of fields of the hash",
         summary: "Reads the names of all fields of a hash.",
         arguments: &[Argument::key("key")],
         tips: &["nondeterministic_output_order"],
@@ -144,7 +144,7 @@ pub(super) const HVALS: Command = Command {
     docs: Docs {
         group: Group::Hash,
         since: "2.0.0",
-        complexity: "O(N), N being the fields of the hash",
+        complexity: "O(N) in the number of fields of the hash",
         summary: "Reads the values of all fields of a hash.",
         arguments: &[Argument::key("key")],
         tips: &["nondeterministic_output_order"],
@@ -223,8 +223,8 @@ pub(super) const HRANDFIELD: Command = Command {
     docs: Docs {
         group: Group::Hash,
         since: "6.2.0",
-        complexity: "O(N), N being the fields returned",
-        summary: "Draws fields of a hash at random.",
+        complexity: "O(N) in the number of fields returned",
+        summary: "Picks fields of a hash at random.",
         arguments: &[
             Argument::key("key"),
             Argument::block(

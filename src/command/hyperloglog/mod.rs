@@ -28,7 +28,7 @@ pub(super) const PFADD: Command = Command {
         group: Group::Hyperloglog,
         since: "2.8.9",
         complexity: "O(1) to add every element.",
-        summary: "Adds elements to a HyperLogLog, which is made if it is missing.",
+        summary: "Adds elements to a HyperLogLog, which is created if needed.",
         arguments: &[
             Argument::key("key"),
             Argument::string("element").optional().multiple(),
@@ -45,14 +45,14 @@ pub(super) const PFCOUNT: Command = Command {
     flags: Flags::READONLY.and(Flags::MAY_REPLICATE),
     acl: Acl::HYPERLOGLOG,
     keys: &[KeySpec {
-        notes: "RW since the estimate is kept in the value, which the replicas then learn",
+        notes: "RW because the estimate is cached in the value, and that change is replicated",
         ..KeySpec::range(1, -1, 1, Access::RW.and(Access::ACCESS))
     }],
     docs: Docs {
         group: Group::Hyperloglog,
         since: "2.8.9",
         complexity: "O(1) with a very small average constant time when called with a single key. O(N) with N being the number of keys, and much bigger constant times, when called with multiple keys.",
-        summary: "Estimates how many different elements were added to HyperLogLogs.",
+        summary: "Estimates the number of distinct elements in the union of HyperLogLogs.",
         arguments: &[Argument::key("key").multiple()],
         ..Docs::PLAIN
     },
@@ -73,7 +73,7 @@ pub(super) const PFMERGE: Command = Command {
         group: Group::Hyperloglog,
         since: "2.8.9",
         complexity: "O(N) to merge N HyperLogLogs, but with high constant times.",
-        summary: "Makes a HyperLogLog of all elements that others have seen.",
+        summary: "Stores the union of HyperLogLogs.",
         arguments: &[
             Argument::key("destkey"),
             Argument::key_of("sourcekey", 1).optional().multiple(),
@@ -97,7 +97,7 @@ pub(super) const PFDEBUG: Command = Command {
         group: Group::Hyperloglog,
         since: "2.8.9",
         complexity: "N/A",
-        summary: "Shows the inside of a HyperLogLog, for the tests of the server.",
+        summary: "Inspects the internals of a HyperLogLog. For testing.",
         arguments: &[Argument::string("subcommand"), Argument::key("key")],
         ..Docs::PLAIN
     },
@@ -115,7 +115,7 @@ pub(super) const PFSELFTEST: Command = Command {
         group: Group::Hyperloglog,
         since: "2.8.9",
         complexity: "N/A",
-        summary: "Checks the HyperLogLog code, for the tests of the server.",
+        summary: "Runs the HyperLogLog self-test. For testing.",
         arguments: &[],
         ..Docs::PLAIN
     },

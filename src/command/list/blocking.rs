@@ -33,7 +33,7 @@ pub(super) const BLPOP: Command = Command {
         group: Group::List,
         since: "2.0.0",
         complexity: "O(N) where N is the number of provided keys.",
-        summary: "Takes the first element of the first list that has one, waiting for it if need be.",
+        summary: "Pops the head of the first non-empty list, blocking while all are empty.",
         arguments: &[Argument::key("key").multiple(), Argument::double("timeout")],
         history: TIMEOUT_HISTORY,
         ..Docs::PLAIN
@@ -52,7 +52,7 @@ pub(super) const BRPOP: Command = Command {
         group: Group::List,
         since: "2.0.0",
         complexity: "O(N) where N is the number of provided keys.",
-        summary: "Takes the last element of the first list that has one, waiting for it if need be.",
+        summary: "Pops the tail of the first non-empty list, blocking while all are empty.",
         arguments: &[Argument::key("key").multiple(), Argument::double("timeout")],
         history: TIMEOUT_HISTORY,
         ..Docs::PLAIN
@@ -113,7 +113,7 @@ pub(super) const BLMPOP: Command = Command {
         group: Group::List,
         since: "7.0.0",
         complexity: "O(N+M) where N is the number of provided keys and M is the number of elements returned.",
-        summary: "Takes elements from the first of several lists that has any, waiting for one if need be.",
+        summary: "Pops elements from the first non-empty list, blocking while all are empty.",
         arguments: &[
             Argument::double("timeout"),
             Argument::integer("numkeys"),
@@ -153,7 +153,7 @@ pub(super) const BLMOVE: Command = Command {
         group: Group::List,
         since: "6.2.0",
         complexity: "O(1)",
-        summary: "Takes an element from one list, waiting for it if need be, and puts it to another, which is created if needed.",
+        summary: "Moves an element from one list to another, blocking while the source is empty.",
         arguments: &[
             Argument::key("source"),
             Argument::key_of("destination", 1),
@@ -197,7 +197,7 @@ pub(super) const BRPOPLPUSH: Command = Command {
         group: Group::List,
         since: "2.2.0",
         complexity: "O(1)",
-        summary: "Takes the last element of a list, waiting for it if need be, and puts it before the head of another, which is created if needed.",
+        summary: "Moves the tail of one list to the head of another, blocking while the source is empty.",
         arguments: &[
             Argument::key("source"),
             Argument::key_of("destination", 1),

@@ -69,9 +69,9 @@ pub(super) const LPUSH: Command = Command {
         group: Group::List,
         since: "1.0.0",
         complexity: "O(1) per element, O(N) for N elements",
-        summary: "Puts elements before the head of a list, which is created if needed.",
+        summary: "Pushes elements onto the head of a list, which is created if needed.",
         arguments: &[Argument::key("key"), Argument::string("element").multiple()],
-        history: &[("2.4.0", "Takes several elements at once.")],
+        history: &[("2.4.0", "Accepts multiple elements.")],
         ..Docs::PLAIN
     },
     run: Run::Shard(lpush),
@@ -95,9 +95,9 @@ pub(super) const RPUSH: Command = Command {
         group: Group::List,
         since: "1.0.0",
         complexity: "O(1) per element, O(N) for N elements",
-        summary: "Puts elements after the tail of a list, which is created if needed.",
+        summary: "Pushes elements onto the tail of a list, which is created if needed.",
         arguments: &[Argument::key("key"), Argument::string("element").multiple()],
-        history: &[("2.4.0", "Takes several elements at once.")],
+        history: &[("2.4.0", "Accepts multiple elements.")],
         ..Docs::PLAIN
     },
     run: Run::Shard(rpush),
@@ -121,9 +121,9 @@ pub(super) const LPUSHX: Command = Command {
         group: Group::List,
         since: "2.2.0",
         complexity: "O(1) per element, O(N) for N elements",
-        summary: "Puts elements before the head of a list that exists.",
+        summary: "Pushes elements onto the head of an existing list.",
         arguments: &[Argument::key("key"), Argument::string("element").multiple()],
-        history: &[("4.0.0", "Takes several elements at once.")],
+        history: &[("4.0.0", "Accepts multiple elements.")],
         ..Docs::PLAIN
     },
     run: Run::Shard(lpushx),
@@ -147,9 +147,9 @@ pub(super) const RPUSHX: Command = Command {
         group: Group::List,
         since: "2.2.0",
         complexity: "O(1) per element, O(N) for N elements",
-        summary: "Puts elements after the tail of a list that exists.",
+        summary: "Pushes elements onto the tail of an existing list.",
         arguments: &[Argument::key("key"), Argument::string("element").multiple()],
-        history: &[("4.0.0", "Takes several elements at once.")],
+        history: &[("4.0.0", "Accepts multiple elements.")],
         ..Docs::PLAIN
     },
     run: Run::Shard(rpushx),
@@ -210,13 +210,13 @@ pub(super) const LPOP: Command = Command {
     docs: Docs {
         group: Group::List,
         since: "1.0.0",
-        complexity: "O(N), N being the elements taken",
-        summary: "Takes elements from the head of a list.",
+        complexity: "O(N) in the number of elements popped",
+        summary: "Pops elements from the head of a list.",
         arguments: &[
             Argument::key("key"),
             Argument::integer("count").optional().since("6.2.0"),
         ],
-        history: &[("6.2.0", "Takes a count.")],
+        history: &[("6.2.0", "Added the optional count.")],
         ..Docs::PLAIN
     },
     run: Run::Shard(lpop),
@@ -239,13 +239,13 @@ pub(super) const RPOP: Command = Command {
     docs: Docs {
         group: Group::List,
         since: "1.0.0",
-        complexity: "O(N), N being the elements taken",
-        summary: "Takes elements from the tail of a list.",
+        complexity: "O(N) in the number of elements popped",
+        summary: "Pops elements from the tail of a list.",
         arguments: &[
             Argument::key("key"),
             Argument::integer("count").optional().since("6.2.0"),
         ],
-        history: &[("6.2.0", "Takes a count.")],
+        history: &[("6.2.0", "Added the optional count.")],
         ..Docs::PLAIN
     },
     run: Run::Shard(rpop),
@@ -345,7 +345,7 @@ pub(super) const LMOVE: Command = Command {
         group: Group::List,
         since: "6.2.0",
         complexity: "O(1)",
-        summary: "Takes an element from one list and puts it to another, which is created if needed.",
+        summary: "Moves an element from one list to another, which is created if needed.",
         arguments: &[
             Argument::key("source"),
             Argument::key_of("destination", 1),
@@ -392,7 +392,7 @@ pub(super) const RPOPLPUSH: Command = Command {
         group: Group::List,
         since: "1.2.0",
         complexity: "O(1)",
-        summary: "Takes the last element of a list and puts it before the head of another, which is created if needed.",
+        summary: "Moves the tail of one list to the head of another, which is created if needed.",
         arguments: &[Argument::key("source"), Argument::key_of("destination", 1)],
         deprecated: Some(("6.2.0", "`LMOVE` with the `RIGHT` and `LEFT` arguments")),
         ..Docs::PLAIN
@@ -482,8 +482,8 @@ pub(super) const LMPOP: Command = Command {
     docs: Docs {
         group: Group::List,
         since: "7.0.0",
-        complexity: "O(N+M), N being the keys given and M the elements taken",
-        summary: "Takes elements from the first of several lists that has any.",
+        complexity: "O(N+M) for N keys and M popped elements",
+        summary: "Pops elements from the first non-empty list among several.",
         arguments: &[
             Argument::integer("numkeys"),
             Argument::key("key").multiple(),

@@ -52,7 +52,7 @@ pub(super) const LRANGE: Command = Command {
     docs: Docs {
         group: Group::List,
         since: "1.0.0",
-        complexity: "O(S+N), S being the way from the nearer end to the first element and N the elements read",
+        complexity: "O(S+N) to read N elements starting at distance S from the nearer end",
         summary: "Reads the elements between two indexes of a list.",
         arguments: &[
             Argument::key("key"),
@@ -117,7 +117,7 @@ pub(super) const LINDEX: Command = Command {
     docs: Docs {
         group: Group::List,
         since: "1.0.0",
-        complexity: "O(N), N being the way from the nearer end; O(1) at either end",
+        complexity: "O(N) in the distance from the nearer end; O(1) at either end",
         summary: "Reads the element at an index of a list.",
         arguments: &[Argument::key("key"), Argument::integer("index")],
         ..Docs::PLAIN
@@ -148,7 +148,7 @@ pub(super) const LSET: Command = Command {
     docs: Docs {
         group: Group::List,
         since: "1.0.0",
-        complexity: "O(N), N being the length of the list; O(1) at either end",
+        complexity: "O(N) in the length of the list; O(1) at either end",
         summary: "Replaces the element at an index of a list.",
         arguments: &[
             Argument::key("key"),
@@ -186,7 +186,7 @@ pub(super) const LREM: Command = Command {
     docs: Docs {
         group: Group::List,
         since: "1.0.0",
-        complexity: "O(N+M), N being the length of the list and M the elements removed",
+        complexity: "O(N+M) to remove M elements from a list of length N",
         summary: "Removes elements equal to a value from a list.",
         arguments: &[
             Argument::key("key"),
@@ -227,7 +227,7 @@ pub(super) const LTRIM: Command = Command {
     docs: Docs {
         group: Group::List,
         since: "1.0.0",
-        complexity: "O(N), N being the elements removed",
+        complexity: "O(N) in the number of elements removed",
         summary: "Keeps the elements between two indexes of a list and removes the others.",
         arguments: &[
             Argument::key("key"),
@@ -273,8 +273,8 @@ pub(super) const LINSERT: Command = Command {
     docs: Docs {
         group: Group::List,
         since: "2.2.0",
-        complexity: "O(N), N being the elements looked at before the pivot is met",
-        summary: "Puts an element before or after another one of a list.",
+        complexity: "O(N) in the number of elements before the pivot",
+        summary: "Inserts a list element before or after a pivot.",
         arguments: &[
             Argument::key("key"),
             Argument::one_of(
@@ -325,7 +325,7 @@ pub(super) const LPOS: Command = Command {
     docs: Docs {
         group: Group::List,
         since: "6.0.6",
-        complexity: "O(N), N being the elements looked at, which MAXLEN bounds",
+        complexity: "O(N) in the number of elements scanned, at most MAXLEN",
         summary: "Finds the indexes of elements equal to a value.",
         arguments: &[
             Argument::key("key"),

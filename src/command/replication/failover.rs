@@ -22,7 +22,7 @@ pub(super) const FAILOVER: Command = Command {
         group: Group::Server,
         since: "6.2.0",
         complexity: "O(1)",
-        summary: "Has this primary and one of its replicas change places.",
+        summary: "Swaps the roles of this primary and one of its replicas.",
         arguments: &[
             Argument::block(
                 "target",

@@ -26,7 +26,7 @@ pub(super) const PSYNC: Command = Command {
         group: Group::Server,
         since: "2.8.0",
         complexity: "",
-        summary: "Asks for the stream of changes from an offset on; replicas say it to their primary.",
+        summary: "Requests the replication stream from an offset. Sent by replicas.",
         arguments: &[
             Argument::string("replicationid"),
             Argument::integer("offset"),
@@ -50,7 +50,7 @@ pub(super) const SYNC: Command = Command {
         group: Group::Server,
         since: "1.0.0",
         complexity: "",
-        summary: "Asks for a copy of all data and the stream of changes after it, as old replicas do.",
+        summary: "Requests a full sync followed by the replication stream. Sent by old replicas.",
         arguments: &[],
         ..Docs::PLAIN
     },

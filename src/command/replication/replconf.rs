@@ -33,7 +33,7 @@ pub(super) const REPLCONF: Command = Command {
         group: Group::Server,
         since: "3.0.0",
         complexity: "O(1)",
-        summary: "Tells a primary about the replica that speaks; servers say it to each other.",
+        summary: "Exchanges replication settings and acknowledgments between a replica and its primary.",
         arguments: &[],
         ..Docs::PLAIN
     },

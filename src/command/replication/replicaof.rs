@@ -35,7 +35,7 @@ pub(super) const REPLICAOF: Command = Command {
         group: Group::Server,
         since: "5.0.0",
         complexity: "O(1)",
-        summary: "Makes this server follow another one, or follow none any more.",
+        summary: "Makes this server a replica of another, or a primary with NO ONE.",
         arguments: ARGUMENTS,
         ..Docs::PLAIN
     },
@@ -47,7 +47,7 @@ pub(super) const SLAVEOF: Command = Command {
     name: "SLAVEOF",
     docs: Docs {
         since: "1.0.0",
-        summary: "The older name of REPLICAOF.",
+        summary: "Deprecated alias of REPLICAOF.",
         deprecated: Some(("5.0.0", "`REPLICAOF`")),
         ..REPLICAOF.docs
     },

@@ -23,7 +23,7 @@ pub(super) const ROLE: Command = Command {
         group: Group::Server,
         since: "2.8.12",
         complexity: "O(1)",
-        summary: "Tells whether this is a primary or a replica, and of whom.",
+        summary: "Reports the server's role and replication state.",
         arguments: &[],
         ..Docs::PLAIN
     },

@@ -13,9 +13,9 @@ use crate::script::CallSite;
 use crate::command::parse::integer;
 
 const WORST_RW: &str =
-    "What a script does with its keys is not known before: the most is assumed, RW and UPDATE";
+    "A script's key access is not known in advance, so RW and UPDATE are assumed";
 const WORST_RO: &str =
-    "What a script does with its keys is not known before: the most is assumed, RO and ACCESS";
+    "A script's key access is not known in advance, so RO and ACCESS are assumed";
 
 const WRITES: &[KeySpec] = &[KeySpec::counted(
     2,
@@ -107,7 +107,7 @@ pub(super) const EVALSHA: Command = command(
 );
 
 pub(super) const EVAL_RO: Command = command(
-    ("EVAL_RO", "7.0.0", "Runs a Lua script that may only read."),
+    ("EVAL_RO", "7.0.0", "Runs a Lua script in read-only mode."),
     Source::Body,
     true,
 );
@@ -116,7 +116,7 @@ pub(super) const EVALSHA_RO: Command = command(
     (
         "EVALSHA_RO",
         "7.0.0",
-        "Runs a cached Lua script that may only read, named by its SHA1 digest.",
+        "Runs a cached Lua script in read-only mode, named by its SHA1 digest.",
     ),
     Source::Sha,
     true,
@@ -132,7 +132,7 @@ pub(super) const FCALL_RO: Command = command(
     (
         "FCALL_RO",
         "7.0.0",
-        "Calls a function of a library that may only read.",
+        "Calls a library function in read-only mode.",
     ),
     Source::Function,
     true,

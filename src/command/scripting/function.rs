@@ -29,7 +29,7 @@ pub(super) const FUNCTION: Command = Command {
         group: Group::Scripting,
         since: "7.0.0",
         complexity: "Depends on subcommand.",
-        summary: "Commands about libraries of functions.",
+        summary: "Groups the subcommands that manage function libraries.",
         arguments: &[],
         ..Docs::PLAIN
     },
@@ -63,7 +63,7 @@ pub(super) const FUNCTION: Command = Command {
                 group: Group::Scripting,
                 since: "7.0.0",
                 complexity: "O(N) where N is the number of functions",
-                summary: "Gives all libraries as one payload for FUNCTION RESTORE.",
+                summary: "Serializes all libraries into a payload for FUNCTION RESTORE.",
                 arguments: &[],
                 ..Docs::PLAIN
             },
@@ -122,7 +122,7 @@ pub(super) const FUNCTION: Command = Command {
                 group: Group::Scripting,
                 since: "7.0.0",
                 complexity: "O(1)",
-                summary: "Ends a running function that has not written yet.",
+                summary: "Kills the running function if it has not written yet.",
                 arguments: &[],
                 tips: &["request_policy:all_shards", "response_policy:one_succeeded"],
                 ..Docs::PLAIN
@@ -184,7 +184,7 @@ pub(super) const FUNCTION: Command = Command {
                 group: Group::Scripting,
                 since: "7.0.0",
                 complexity: "O(N) where N is the number of functions on the payload",
-                summary: "Adds the libraries of a payload that FUNCTION DUMP made.",
+                summary: "Loads the libraries in a FUNCTION DUMP payload.",
                 arguments: &[
                     Argument::string("serialized-value"),
                     Argument::one_of(
@@ -213,7 +213,7 @@ pub(super) const FUNCTION: Command = Command {
                 group: Group::Scripting,
                 since: "7.0.0",
                 complexity: "O(1)",
-                summary: "Tells which function runs and how many there are.",
+                summary: "Shows the running function and the numbers of libraries and functions.",
                 arguments: &[],
                 tips: &[
                     "nondeterministic_output",
@@ -512,32 +512,32 @@ fn function_help(_: &mut Context<'_>, _: &Args<'_>, reply: &mut Reply<'_>) -> Ou
             (
                 "LIST [LIBRARYNAME PATTERN] [WITHCODE]",
                 &[
-                    "List libraries with their functions, those whose name fits the pattern.",
+                    "List libraries and their functions, optionally filtered by a name pattern.",
                     "WITHCODE shows their code as well.",
                 ],
             ),
             (
                 "STATS",
-                &["Tell which function is over its time, if any, and how many there are."],
+                &["Show the function that is over its time limit, if any, and the function count."],
             ),
             (
                 "KILL",
-                &["End a function that runs too long and has not written."],
+                &["Kill a function that is over its time limit and has not written."],
             ),
             (
                 "FLUSH [ASYNC|SYNC]",
-                &["Delete all libraries. Both modes do it at once, on every core."],
+                &["Delete all libraries. Both modes are synchronous."],
             ),
             (
                 "DUMP",
-                &["Give all libraries as one payload for FUNCTION RESTORE."],
+                &["Serialize all libraries into a payload for FUNCTION RESTORE."],
             ),
             (
                 "RESTORE <PAYLOAD> [FLUSH|APPEND|REPLACE]",
                 &[
                     "Add the libraries of a payload.",
-                    "FLUSH deletes all others first, REPLACE those of the same name;",
-                    "APPEND (the default) adds nothing when one is there already.",
+                    "FLUSH first deletes all libraries, REPLACE overwrites those with the same name;",
+                    "APPEND (the default) fails if a library already exists.",
                 ],
             ),
         ],

@@ -18,7 +18,7 @@ pub(super) const SCRIPT: Command = Command {
         group: Group::Scripting,
         since: "2.6.0",
         complexity: "Depends on subcommand.",
-        summary: "Commands about cached Lua scripts.",
+        summary: "Groups the subcommands that manage the Lua script cache.",
         arguments: &[],
         ..Docs::PLAIN
     },
@@ -34,7 +34,7 @@ pub(super) const SCRIPT: Command = Command {
                 group: Group::Scripting,
                 since: "3.2.0",
                 complexity: "O(1)",
-                summary: "Would begin or end debugging sessions of Lua scripts.",
+                summary: "Accepts a debug mode. The Lua debugger itself is not supported.",
                 arguments: &[Argument::one_of(
                     "mode",
                     &[
@@ -58,7 +58,7 @@ pub(super) const SCRIPT: Command = Command {
                 group: Group::Scripting,
                 since: "2.6.0",
                 complexity: "O(N) with N being the number of scripts to check (so checking a single script is an O(1) operation).",
-                summary: "Tells which Lua scripts are cached.",
+                summary: "Checks which Lua scripts are cached.",
                 arguments: &[Argument::string("sha1").multiple()],
                 tips: &[
                     "request_policy:all_shards",
@@ -89,7 +89,7 @@ pub(super) const SCRIPT: Command = Command {
                 )
                 .optional()
                 .since("6.2.0")],
-                history: &[("6.2.0", "`ASYNC` and `SYNC` say how the memory is freed.")],
+                history: &[("6.2.0", "Added `ASYNC` and `SYNC`.")],
                 tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
                 ..Docs::PLAIN
             },
@@ -123,7 +123,7 @@ pub(super) const SCRIPT: Command = Command {
                 group: Group::Scripting,
                 since: "2.6.0",
                 complexity: "O(1)",
-                summary: "Ends a running Lua script that has not written yet.",
+                summary: "Kills the running Lua script if it has not written yet.",
                 arguments: &[],
                 tips: &["request_policy:all_shards", "response_policy:one_succeeded"],
                 ..Docs::PLAIN
@@ -196,21 +196,21 @@ fn script_help(_: &mut Context<'_>, _: &Args<'_>, reply: &mut Reply<'_>) -> Outc
             (
                 "DEBUG (YES|SYNC|NO)",
                 &[
-                    "Turn debugging off. This server has no debugger to turn on: the next EVAL",
-                    "of a client that has asked for it is refused.",
+                    "Turn debugging off. The Lua debugger is not supported: after YES or SYNC,",
+                    "the client's next EVAL is refused.",
                 ],
             ),
             (
                 "EXISTS <sha1> [<sha1> ...]",
-                &["Tell for each digest whether its script is cached."],
+                &["Report for each digest whether its script is cached."],
             ),
             (
                 "FLUSH [ASYNC|SYNC]",
-                &["Drop all cached scripts. Both modes do it at once, on every core."],
+                &["Delete all cached scripts. Both modes are synchronous."],
             ),
             (
                 "KILL",
-                &["End a script that runs too long and has not written."],
+                &["Kill a script that is over its time limit and has not written."],
             ),
             ("LOAD <script>", &["Cache a script without running it."]),
         ],

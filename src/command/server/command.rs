@@ -40,8 +40,8 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         docs: Docs {
             group: Group::Server,
             since: "7.0.0",
-            complexity: "O(N), N being the commands asked for",
-            summary: "Documents commands.",
+            complexity: "O(N) in the number of commands requested",
+            summary: "Shows the documentation of commands.",
             arguments: &[Argument::string("command-name").optional().multiple()],
             tips: &["nondeterministic_output_order"],
             ..Docs::PLAIN
@@ -58,8 +58,8 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         docs: Docs {
             group: Group::Server,
             since: "2.8.13",
-            complexity: "O(N), N being the arguments of the command",
-            summary: "Finds the keys in a whole command.",
+            complexity: "O(N) in the number of arguments of the command",
+            summary: "Finds the keys in a full command line.",
             arguments: &[
                 Argument::string("command"),
                 Argument::string("arg").optional().multiple(),
@@ -78,8 +78,8 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         docs: Docs {
             group: Group::Server,
             since: "7.0.0",
-            complexity: "O(N), N being the arguments of the command",
-            summary: "Finds the keys in a whole command, and what is done with each.",
+            complexity: "O(N) in the number of arguments of the command",
+            summary: "Finds the keys in a full command line, with their access flags.",
             arguments: &[
                 Argument::string("command"),
                 Argument::string("arg").optional().multiple(),
@@ -115,7 +115,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         docs: Docs {
             group: Group::Server,
             since: "2.8.13",
-            complexity: "O(N), N being the commands asked for",
+            complexity: "O(N) in the number of commands requested",
             summary: "Describes some commands, or all.",
             arguments: &[Argument::string("command-name").optional().multiple()],
             history: &[("7.0.0", "Without names it describes all commands.")],
@@ -134,7 +134,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         docs: Docs {
             group: Group::Server,
             since: "7.0.0",
-            complexity: "O(N), N being the commands there are",
+            complexity: "O(N) in the total number of commands",
             summary: "Lists the names of commands.",
             arguments: &[Argument::one_of(
                 "filterby",
@@ -562,27 +562,27 @@ fn command_help(_: &mut Context<'_>, _: &Args<'_>, reply: &mut Reply<'_>) -> Out
     reply.help(
         "COMMAND",
         &[
-            (
-                "(no subcommand)",
-                &["All commands with what tools need to know of them."],
-            ),
+            ("(no subcommand)", &["Shows the metadata of all commands."]),
             ("COUNT", &["How many commands there are."]),
             (
                 "DOCS [<command-name> ...]",
-                &["Documentation of some commands, or of all."],
+                &["Shows the documentation of the given commands, or of all."],
             ),
-            ("GETKEYS <full-command>", &["The keys in a whole command."]),
+            (
+                "GETKEYS <full-command>",
+                &["Lists the keys in a full command line."],
+            ),
             (
                 "GETKEYSANDFLAGS <full-command>",
-                &["The keys in a whole command, and what it does with each."],
+                &["Lists the keys in a full command line, with their access flags."],
             ),
             (
                 "INFO [<command-name> ...]",
-                &["What tools need to know of some commands, or of all."],
+                &["Shows the metadata of the given commands, or of all."],
             ),
             (
                 "LIST [FILTERBY (MODULE <module-name>|ACLCAT <category>|PATTERN <pattern>)]",
-                &["The names of all commands, or of those that fit."],
+                &["Lists the names of all commands, or of those that match the filter."],
             ),
         ],
     );

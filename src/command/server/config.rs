@@ -23,10 +23,10 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         docs: Docs {
             group: Group::Server,
             since: "2.0.0",
-            complexity: "O(N), N being the directives given",
+            complexity: "O(N) in the number of directives given",
             summary: "Reads directives by name or pattern.",
             arguments: &[Argument::string("parameter").multiple()],
-            history: &[("7.0.0", "Several names or patterns in one call.")],
+            history: &[("7.0.0", "Accepts multiple names or patterns.")],
             ..Docs::PLAIN
         },
         run: Run::Client(config_get),
@@ -62,7 +62,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
             group: Group::Server,
             since: "2.0.0",
             complexity: "O(1)",
-            summary: "Sets the counters of INFO to zero.",
+            summary: "Resets the INFO counters.",
             arguments: &[],
             tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
             ..Docs::PLAIN
@@ -83,7 +83,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
             group: Group::Server,
             since: "2.8.0",
             complexity: "O(1)",
-            summary: "Brings the configuration file up to date.",
+            summary: "Saves the running configuration to the configuration file.",
             arguments: &[],
             tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
             ..Docs::PLAIN
@@ -103,14 +103,14 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         docs: Docs {
             group: Group::Server,
             since: "2.0.0",
-            complexity: "O(N), N being the directives given",
-            summary: "Changes directives, all of them or none.",
+            complexity: "O(N) in the number of directives given",
+            summary: "Changes one or more directives atomically.",
             arguments: &[Argument::block(
                 "data",
                 &[Argument::string("parameter"), Argument::string("value")],
             )
             .multiple()],
-            history: &[("7.0.0", "Several directives in one call.")],
+            history: &[("7.0.0", "Accepts multiple directives.")],
             tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
             ..Docs::PLAIN
         },
@@ -171,16 +171,16 @@ fn config_help(_: &mut Context<'_>, _: &Args<'_>, reply: &mut Reply<'_>) -> Outc
         &[
             (
                 "GET <pattern> [...]",
-                &["The directives that a name or pattern fits, with their values."],
+                &["Returns the directives that match a name or pattern, with their values."],
             ),
             (
                 "SET <directive> <value> [...]",
-                &["Changes directives: all of them, or none if one cannot be changed."],
+                &["Changes directives atomically: if one fails, none is changed."],
             ),
-            ("RESETSTAT", &["Sets the counters of INFO to zero."]),
+            ("RESETSTAT", &["Resets the INFO counters."]),
             (
                 "REWRITE",
-                &["Writes what was changed into the configuration file."],
+                &["Saves the running configuration to the configuration file."],
             ),
         ],
     );

@@ -294,32 +294,32 @@ fn help(reply: &mut Reply<'_>) {
         &[
             (
                 "AOF-FLUSH-SLEEP <microseconds>",
-                &["Each write to an append-only file is preceded by so long a wait."],
+                &["Delays each AOF write by the given time."],
             ),
-            ("ASSERT", &["Ends the server by a failed assertion."]),
+            ("ASSERT", &["Crashes the server with a failed assertion."]),
             (
                 "CHANGE-REPL-ID",
-                &["Gives the stream of changes another name, which nobody can go on with."],
+                &["Changes the replication ID, forcing replicas into a full sync."],
             ),
             (
                 "CLIENT-EVICTION",
-                &["Clients that maxmemory-clients may close, by size class."],
+                &["Shows the clients that maxmemory-clients may evict, by size class."],
             ),
             (
                 "CLUSTERLINK KILL <to|from|all> <node-id>",
-                &["Breaks the links that this node opened to another one, accepted from it, or both."],
+                &["Closes the outbound, inbound or both cluster bus links with a node."],
             ),
             (
                 "CONFIG-REWRITE-FORCE-ALL",
-                &["Like CONFIG REWRITE, with the directives at their defaults as well."],
+                &["Like CONFIG REWRITE, but also writes directives that have their default values."],
             ),
             (
                 "DIGEST",
-                &["A number in hexadecimal that is the same for equal data sets."],
+                &["Returns a hexadecimal digest of the data set."],
             ),
             (
                 "DIGEST-VALUE <key> [<key> ...]",
-                &["The same of the values of keys."],
+                &["Returns a digest of the value of each key."],
             ),
             (
                 "DICT-RESIZING <0|1>",
@@ -327,89 +327,89 @@ fn help(reply: &mut Reply<'_>) {
             ),
             (
                 "DROP-CLUSTER-PACKET-FILTER <packet-type>",
-                &["Passes over arriving packets of the bus of that type; -1 for none."],
+                &["Drops incoming cluster bus packets of this type; -1 turns the filter off."],
             ),
-            ("ERROR <string>", &["Answers with this error."]),
+            ("ERROR <string>", &["Replies with this error."]),
             (
                 "HTSTATS <dbid>",
-                &["The tables of a database, shard by shard."],
+                &["Shows hash table statistics of a database, per shard."],
             ),
-            ("HTSTATS-KEY <key>", &["The table behind a key."]),
+            ("HTSTATS-KEY <key>", &["Shows hash table statistics of a key's value."]),
             (
                 "JMAP",
-                &["Gives memory that nothing uses back to the system."],
+                &["Returns unused memory to the operating system."],
             ),
-            ("LEAK <string>", &["Forgets a copy of the string."]),
-            ("LISTPACK <key>", &["The listpack behind a key."]),
+            ("LEAK <string>", &["Leaks a copy of the string."]),
+            ("LISTPACK <key>", &["Shows the listpack of a key."]),
             ("LOG <message>", &["Writes a line to the server's log."]),
             (
                 "MOVE-CLIENTS <0|1>",
-                &["Whether clients move from core to core all the time."],
+                &["Turns continuous migration of clients between cores on or off."],
             ),
             (
                 "OBJECT <key>",
-                &["Address, encoding and access clock of a key."],
+                &["Shows the address, encoding and LRU clock of a key."],
             ),
-            ("PANIC", &["Ends the server by a panic."]),
+            ("PANIC", &["Crashes the server with a panic."]),
             (
                 "PAUSE-CRON <0|1>",
-                &["Whether signals wait. Nothing else stops: there is no cron job."],
+                &["Defers signal handling. Nothing else pauses: there is no server cron."],
             ),
             (
                 "POPULATE <count> [<prefix>] [<size>]",
-                &["Adds string keys called <prefix>:<number> where there are none yet."],
+                &["Creates string keys named <prefix>:<number>, skipping those that exist."],
             ),
             (
                 "PROTOCOL <type>",
                 &[
-                    "Answers with a value of a type: string, integer, double, bignum, null, array,",
+                    "Replies with a value of a type: string, integer, double, bignum, null, array,",
                     "set, map, attrib, push, verbatim, true, false.",
                 ],
             ),
             (
                 "QUICKLIST-PACKED-THRESHOLD <size>",
-                &["Accepted for tests; large elements have a node of their own anyway."],
+                &["Accepted for tests; large elements always get their own node."],
             ),
             (
                 "RELOAD [MERGE] [NOFLUSH] [NOSAVE]",
                 &[
-                    "Writes a snapshot and loads it again. MERGE replaces keys that are there, NOFLUSH",
-                    "keeps what is in memory, NOSAVE loads the file as it is.",
+                    "Saves a snapshot and reloads it. MERGE replaces existing keys, NOFLUSH",
+                    "keeps the data in memory, NOSAVE loads the existing file.",
                 ],
             ),
             (
                 "REPLICATE <command> [<argument> ...]",
-                &["Sends replicas a command that is not executed here."],
+                &["Sends a command to the replicas without executing it."],
             ),
             (
                 "REPLYBUFFER <what> <value>",
-                &["Accepted for tests; buffers follow what is in them."],
+                &["Accepted for tests; reply buffers are sized automatically."],
             ),
-            ("SEGFAULT", &["Ends the server by a memory fault."]),
+            ("SEGFAULT", &["Crashes the server with a segmentation fault."]),
             (
                 "SET-ACTIVE-EXPIRE <0|1>",
-                &["Whether keys expire when nobody meets them."],
+                &["Turns active expiry on or off."],
             ),
             (
                 "SET-DISABLE-DENY-SCRIPTS <0|1>",
-                &["Whether scripts may call what is not for scripts."],
+                &["Allows or denies noscript commands in scripts."],
             ),
             (
                 "SET-SKIP-CHECKSUM-VALIDATION <0|1>",
-                &["Whether snapshots and payloads are taken without a look at their checksums."],
+                &["Turns checksum validation of snapshots and RESTORE payloads off (1) or on (0)."],
             ),
             (
                 "SLEEP <seconds>",
-                &["Serves nobody for so long. Decimals allowed."],
+                &["Blocks the server for the given time. Decimals are allowed."],
             ),
             (
                 "STALL-SHARD <shard> <seconds>",
-                &["The core of one shard, counted from zero, serves nobody for so long. Others go on."],
+                &["Blocks one shard's core (numbered from 0) for the given time. Other cores keep running."],
             ),
-            ("STRUCTSIZE", &["Sizes of some structures, in bytes."]),
+            ("STRUCTSIZE", &["Shows the sizes of internal structures, in bytes."]),
             (
                 "STRINGMATCH-LEN <length> <pattern>",
-                &["Whether a pattern fits a string of so many letters a."],
+                &["Matches a pattern against a string of <length> letters 'a'."],
             ),
         ],
     );

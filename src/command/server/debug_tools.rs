@@ -69,7 +69,7 @@ pub(super) fn run(
         let one = args.len();
         assert_eq!(one, 1, "called by the DEBUG ASSERT command");
     } else if is("SEGFAULT", 2) {
-        log::warn!("DEBUG SEGFAULT: the process faults now");
+        log::warn!("DEBUG SEGFAULT: crashing the process");
         sys::fault();
     } else {
         return None;

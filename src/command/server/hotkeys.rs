@@ -59,7 +59,7 @@ pub(super) const HOTKEYS: Command = Command {
         group: Group::Server,
         since: "8.6.0",
         complexity: "Depends on subcommand.",
-        summary: "A container for commands that find the most expensive keys.",
+        summary: "Groups the subcommands that track hot keys.",
         arguments: &[],
         history: &[],
         tips: &[],
@@ -71,7 +71,7 @@ pub(super) const HOTKEYS: Command = Command {
             "GET",
             Arity::Exactly(2),
             (
-                "O(K), K being the keys returned",
+                "O(K) in the number of keys returned",
                 "Returns the results of the last session.",
             ),
             &[],
@@ -99,7 +99,7 @@ pub(super) const HOTKEYS: Command = Command {
         subcommand(
             "START",
             Arity::AtLeast(2),
-            ("O(1)", "Begins a session."),
+            ("O(1)", "Starts a hot key tracking session."),
             &[
                 Argument::block(
                     "metrics",
@@ -142,8 +142,8 @@ fn help(_: &mut Context<'_>, _: &Args<'_>, reply: &mut Reply<'_>) -> Outcome {
             (
                 "START METRICS <count> [CPU] [NET] [COUNT <k>] [DURATION <seconds>] [SAMPLE <ratio>]",
                 &[
-                    "Begins a session that finds the <k> keys (10) whose commands take most time of the",
-                    "processor, or most bytes of the network. One command in <ratio> is counted (all).",
+                    "Starts tracking the <k> keys (default: 10) that use the most CPU time or network",
+                    "bytes. One in <ratio> commands is sampled (default: all).",
                     "In a cluster, SLOTS <count> <slot> ... limits it to some slots.",
                 ],
             ),

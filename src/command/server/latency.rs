@@ -48,7 +48,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
             group: Group::Server,
             since: "2.8.13",
             complexity: "O(1)",
-            summary: "Draws the latency of an event over time.",
+            summary: "Draws a text graph of an event's latency.",
             arguments: &[Argument::string("event")],
             tips: &[
                 "nondeterministic_output",
@@ -89,8 +89,8 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         docs: Docs {
             group: Group::Server,
             since: "7.0.0",
-            complexity: "O(N), N being the commands asked for that ran",
-            summary: "Shows how long commands took, cumulated over powers of two.",
+            complexity: "O(N) in the number of commands reported",
+            summary: "Shows cumulative latency histograms of commands, in power-of-two buckets.",
             arguments: &[Argument::string("command").optional().multiple()],
             tips: &[
                 "nondeterministic_output",
@@ -165,7 +165,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
             group: Group::Server,
             since: "2.8.13",
             complexity: "O(1)",
-            summary: "Forgets the latency samples of some events, or all.",
+            summary: "Clears the latency samples of the given events, or of all.",
             arguments: &[Argument::string("event").optional().multiple()],
             tips: &["request_policy:all_nodes", "response_policy:agg_sum"],
             ..Docs::PLAIN
@@ -277,14 +277,14 @@ fn latency_help(_: &mut Context<'_>, _: &Args<'_>, reply: &mut Reply<'_>) -> Out
     reply.help(
         "LATENCY",
         &[
-            ("DOCTOR", &["What the events recorded so far mean."]),
-            ("GRAPH <event>", &["The latency of an event over time, drawn in characters."]),
-            ("HISTORY <event>", &["The samples of an event: time and milliseconds."]),
-            ("LATEST", &["The newest sample of each event, and the worst ever."]),
-            ("RESET [<event> ...]", &["Forgets some events, or all."]),
+            ("DOCTOR", &["Analyzes the recorded latency events."]),
+            ("GRAPH <event>", &["Draws a text graph of an event's latency."]),
+            ("HISTORY <event>", &["Lists an event's samples: timestamp and milliseconds."]),
+            ("LATEST", &["Shows the latest and the maximum latency of each event."]),
+            ("RESET [<event> ...]", &["Clears the samples of the given events, or of all."]),
             (
                 "HISTOGRAM [<command> ...]",
-                &["How many calls took at most so many microseconds, of some commands or of all that ran."],
+                &["Shows cumulative latency histograms, in microseconds, of the given commands or of all."],
             ),
         ],
     );

@@ -28,7 +28,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
             group: Group::Server,
             since: "4.0.0",
             complexity: "O(1)",
-            summary: "Looks for trouble with memory.",
+            summary: "Diagnoses memory problems.",
             arguments: &[],
             tips: &[
                 "nondeterministic_output",
@@ -67,7 +67,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
             group: Group::Server,
             since: "4.0.0",
             complexity: "Grows with the memory in use, may be slow",
-            summary: "Shows what the allocator counts.",
+            summary: "Shows jemalloc's statistics.",
             arguments: &[],
             tips: &[
                 "nondeterministic_output",
@@ -89,7 +89,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
             group: Group::Server,
             since: "4.0.0",
             complexity: "Grows with the memory in use, may be slow",
-            summary: "Gives unused memory back to the system.",
+            summary: "Returns unused memory to the operating system.",
             arguments: &[],
             tips: &["request_policy:all_shards", "response_policy:all_succeeded"],
             ..Docs::PLAIN
@@ -107,7 +107,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
             group: Group::Server,
             since: "4.0.0",
             complexity: "O(1)",
-            summary: "Shows what memory is used for.",
+            summary: "Shows a breakdown of memory usage.",
             arguments: &[],
             tips: &[
                 "nondeterministic_output",
@@ -128,8 +128,8 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         docs: Docs {
             group: Group::Server,
             since: "4.0.0",
-            complexity: "O(N), N being the samples",
-            summary: "Estimates the bytes of memory behind a key.",
+            complexity: "O(N) in the number of samples",
+            summary: "Estimates the memory that a key and its value use, in bytes.",
             arguments: &[
                 Argument::key("key"),
                 Argument::integer("count").token("SAMPLES").optional(),
@@ -247,27 +247,30 @@ fn memory_doctor(context: &mut Context<'_>, _: &Args<'_>, reply: &mut Reply<'_>)
     let memory = MemoryFacts::now(context.core.observatory);
     let mut report = String::new();
     if memory.used < WORTH_A_LOOK_BYTES {
-        report.push_str("There is so little data that nothing can be said about memory.\n");
+        report.push_str("There is too little data to diagnose memory usage.\n");
     } else {
         if memory.peak as f64 / memory.used as f64 > 1.5 {
             report.push_str(
-                "- The peak was far above what is used now; the system may not have all of it back. MEMORY PURGE gives \
-                 back what the allocator holds.\n",
+                "- High peak: memory usage was far above its current level, and the allocator may still hold those \
+                 pages. Run MEMORY PURGE to release them.\n",
             );
         }
         let fragmentation = ratio(memory.allocator.active, memory.allocator.allocated);
         if fragmentation.0 > 1.1 && fragmentation.1 > 10 << 20 {
-            report.push_str("- Pages are only partly used: values of many sizes came and went.\n");
+            report.push_str("- High fragmentation: allocator pages are only partly used, typically after many values of \
+             different sizes were deleted.\n");
         }
         let overhead = ratio(memory.resident, memory.allocator.resident);
         if overhead.0 > 1.1 && overhead.1 > 10 << 20 {
-            report.push_str("- Memory beyond the allocator's is in use: large buffers of the kernel or of threads.\n");
+            report.push_str("- High RSS overhead: much memory is in use outside the allocator, such as kernel or thread buffers.\n");
         }
         if memory.clients > memory.used / 4 {
-            report.push_str("- Connections take much of the memory: look for large output buffers in CLIENT LIST.\n");
+            report.push_str(
+                "- Large client buffers: look for large output buffers in CLIENT LIST.\n",
+            );
         }
         if report.is_empty() {
-            report.push_str("Nothing about memory looks wrong.\n");
+            report.push_str("No memory problems were found.\n");
         }
     }
     reply.verbatim("txt", report.as_bytes());
@@ -289,17 +292,14 @@ fn memory_help(_: &mut Context<'_>, _: &Args<'_>, reply: &mut Reply<'_>) -> Outc
     reply.help(
         "MEMORY",
         &[
-            ("DOCTOR", &["What looks wrong about memory."]),
-            ("MALLOC-STATS", &["What the allocator counts."]),
-            (
-                "PURGE",
-                &["Gives memory that nothing uses back to the system."],
-            ),
-            ("STATS", &["What memory is used for."]),
+            ("DOCTOR", &["Diagnoses memory problems."]),
+            ("MALLOC-STATS", &["Shows jemalloc's statistics."]),
+            ("PURGE", &["Returns unused memory to the operating system."]),
+            ("STATS", &["Shows a breakdown of memory usage."]),
             (
                 "USAGE <key> [SAMPLES <count>]",
                 &[
-                    "Bytes of memory behind a key. Of a big value so many elements are looked at",
+                    "Estimates a key's memory in bytes, sampling <count> elements of a large value",
                     "(default: 5, 0 means all).",
                 ],
             ),

@@ -60,7 +60,7 @@ pub(super) const COMMANDS: &[Command] = &[
         docs: Docs {
             group: Group::Server,
             since: "2.8.13",
-            complexity: "O(N), N being the commands there are",
+            complexity: "O(N) in the total number of commands",
             summary: "Describes all commands.",
             arguments: &[],
             tips: &["nondeterministic_output_order"],
@@ -78,8 +78,8 @@ pub(super) const COMMANDS: &[Command] = &[
         docs: Docs {
             group: Group::Server,
             since: "2.0.0",
-            complexity: "That of the subcommand",
-            summary: "Container of the commands about the configuration.",
+            complexity: "Varies by subcommand",
+            summary: "Groups the subcommands that read and change the configuration.",
             arguments: &[],
             ..Docs::PLAIN
         },
@@ -96,9 +96,9 @@ pub(super) const COMMANDS: &[Command] = &[
             group: Group::Server,
             since: "1.0.0",
             complexity: "O(1)",
-            summary: "Describes the server and what it has counted.",
+            summary: "Reports server status and statistics by section.",
             arguments: &[Argument::string("section").optional().multiple()],
-            history: &[("7.0.0", "Several sections in one call.")],
+            history: &[("7.0.0", "Accepts multiple sections.")],
             tips: &[
                 "nondeterministic_output",
                 "request_policy:all_shards",
@@ -119,7 +119,7 @@ pub(super) const COMMANDS: &[Command] = &[
             group: Group::Server,
             since: "5.0.0",
             complexity: "",
-            summary: "Draws something, and tells the version.",
+            summary: "Draws a picture and shows the version.",
             arguments: &[Argument::integer("version").token("VERSION").optional()],
             ..Docs::PLAIN
         },
@@ -135,8 +135,8 @@ pub(super) const COMMANDS: &[Command] = &[
         docs: Docs {
             group: Group::Server,
             since: "4.0.0",
-            complexity: "That of the subcommand",
-            summary: "Container of the commands about memory.",
+            complexity: "Varies by subcommand",
+            summary: "Groups the subcommands that inspect memory usage.",
             arguments: &[],
             ..Docs::PLAIN
         },
@@ -152,8 +152,8 @@ pub(super) const COMMANDS: &[Command] = &[
         docs: Docs {
             group: Group::Server,
             since: "4.0.0",
-            complexity: "That of the subcommand",
-            summary: "Container of the commands about modules.",
+            complexity: "Varies by subcommand",
+            summary: "Groups the module subcommands. Modules are not supported.",
             arguments: &[],
             ..Docs::PLAIN
         },
@@ -169,8 +169,8 @@ pub(super) const COMMANDS: &[Command] = &[
         docs: Docs {
             group: Group::Server,
             since: "8.1.0",
-            complexity: "That of the subcommand",
-            summary: "Container of the commands about the logs of slow and large commands.",
+            complexity: "Varies by subcommand",
+            summary: "Groups the subcommands for the logs of slow and large commands.",
             arguments: &[],
             ..Docs::PLAIN
         },
@@ -186,8 +186,8 @@ pub(super) const COMMANDS: &[Command] = &[
         docs: Docs {
             group: Group::Server,
             since: "2.2.12",
-            complexity: "That of the subcommand",
-            summary: "Container of the commands about the slow log.",
+            complexity: "Varies by subcommand",
+            summary: "Groups the slow log subcommands.",
             arguments: &[],
             ..Docs::PLAIN
         },
@@ -203,8 +203,8 @@ pub(super) const COMMANDS: &[Command] = &[
         docs: Docs {
             group: Group::Server,
             since: "2.8.13",
-            complexity: "That of the subcommand",
-            summary: "Container of the commands about latency.",
+            complexity: "Varies by subcommand",
+            summary: "Groups the latency monitoring subcommands.",
             arguments: &[],
             ..Docs::PLAIN
         },
@@ -263,7 +263,7 @@ pub(super) const COMMANDS: &[Command] = &[
         docs: Docs {
             group: Group::Server,
             since: "1.0.0",
-            complexity: "O(N) when it saves, N being the keys in all databases, otherwise O(1)",
+            complexity: "O(N) in the total number of keys if it saves, otherwise O(1)",
             summary: "Stops the server.",
             arguments: &[
                 Argument::one_of(
@@ -278,7 +278,7 @@ pub(super) const COMMANDS: &[Command] = &[
                 Argument::word("force", "FORCE").optional().since("7.0.0"),
                 Argument::word("abort", "ABORT").optional().since("7.0.0"),
             ],
-            history: &[("7.0.0", "The modifiers `NOW`, `FORCE` and `ABORT`.")],
+            history: &[("7.0.0", "Added `NOW`, `FORCE` and `ABORT`.")],
             ..Docs::PLAIN
         },
         run: Run::Client(shutdown),
@@ -302,8 +302,8 @@ pub(super) const COMMANDS: &[Command] = &[
         docs: Docs {
             group: Group::Server,
             since: "1.0.0",
-            complexity: "That of the subcommand",
-            summary: "Things that help to test and debug the server.",
+            complexity: "Varies by subcommand",
+            summary: "Groups the subcommands for testing and debugging the server.",
             arguments: &[],
             ..Docs::PLAIN
         },

@@ -34,7 +34,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         docs: Docs {
             group: Group::Server,
             since: "4.0.0",
-            complexity: "O(N), N being the modules",
+            complexity: "O(N) in the number of modules",
             summary: "Lists the modules that are loaded.",
             arguments: &[],
             tips: &["nondeterministic_output_order"],
@@ -55,7 +55,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
             group: Group::Server,
             since: "4.0.0",
             complexity: "O(1)",
-            summary: "Loads a module.",
+            summary: "Loads a module. Not supported.",
             arguments: &[
                 Argument::string("path"),
                 Argument::string("arg").optional().multiple(),
@@ -77,7 +77,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
             group: Group::Server,
             since: "7.0.0",
             complexity: "O(1)",
-            summary: "Loads a module with directives of its own.",
+            summary: "Loads a module with configuration directives. Not supported.",
             arguments: &[
                 Argument::string("path"),
                 Argument::block(
@@ -149,14 +149,14 @@ fn module_help(_: &mut Context<'_>, _: &Args<'_>, reply: &mut Reply<'_>) -> Outc
     reply.help(
         "MODULE",
         &[
-            ("LIST", &["The modules that are loaded: none."]),
+            ("LIST", &["Lists the loaded modules (always none)."]),
             (
                 "LOAD <path> [<arg> ...]",
-                &["Loads a module; not in this build."],
+                &["Loads a module. Not supported."],
             ),
             (
                 "LOADEX <path> [[CONFIG NAME VALUE] [CONFIG NAME VALUE]] [ARGS ...]",
-                &["Loads a module with directives of its own; not in this build."],
+                &["Loads a module with configuration directives. Not supported."],
             ),
             ("UNLOAD <name>", &["Unloads a module."]),
         ],

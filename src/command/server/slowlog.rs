@@ -23,10 +23,13 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         docs: Docs {
             group: Group::Server,
             since: "2.2.12",
-            complexity: "O(N), N being the entries returned",
+            complexity: "O(N) in the number of entries returned",
             summary: "Reads entries of the slow log, the newest first.",
             arguments: &[Argument::integer("count").optional()],
-            history: &[("4.0.0", "The client's address and name in each entry.")],
+            history: &[(
+                "4.0.0",
+                "Added the client's address and name to each entry.",
+            )],
             tips: &["request_policy:all_nodes", "nondeterministic_output"],
             ..Docs::PLAIN
         },
@@ -81,7 +84,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         docs: Docs {
             group: Group::Server,
             since: "2.2.12",
-            complexity: "O(N), N being the entries in the log",
+            complexity: "O(N) in the number of entries in the log",
             summary: "Empties the slow log.",
             arguments: &[],
             tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
@@ -111,7 +114,7 @@ pub(super) const COMMANDLOG_SUBCOMMANDS: &[Command] = &[
         docs: Docs {
             group: Group::Server,
             since: "8.1.0",
-            complexity: "O(N), N being the entries returned",
+            complexity: "O(N) in the number of entries returned",
             summary: "Reads entries of a command log, the newest first.",
             arguments: &[Argument::integer("count"), LOGS],
             tips: &["request_policy:all_nodes", "nondeterministic_output"],
@@ -168,7 +171,7 @@ pub(super) const COMMANDLOG_SUBCOMMANDS: &[Command] = &[
         docs: Docs {
             group: Group::Server,
             since: "8.1.0",
-            complexity: "O(N), N being the entries in the log",
+            complexity: "O(N) in the number of entries in the log",
             summary: "Empties a command log.",
             arguments: &[LOGS],
             tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
@@ -234,8 +237,8 @@ fn commandlog_help(_: &mut Context<'_>, _: &Args<'_>, reply: &mut Reply<'_>) -> 
                     "arguments, and the client's address and name.",
                 ],
             ),
-            ("LEN <type>", &["How many entries a log has."]),
-            ("RESET <type>", &["Forgets all entries of a log."]),
+            ("LEN <type>", &["Counts the entries of a log."]),
+            ("RESET <type>", &["Clears a log."]),
         ],
     );
     Ok(Step::Done)
@@ -292,7 +295,7 @@ fn slowlog_help(_: &mut Context<'_>, _: &Args<'_>, reply: &mut Reply<'_>) -> Out
                 ],
             ),
             ("LEN", &["How many entries there are."]),
-            ("RESET", &["Forgets all entries."]),
+            ("RESET", &["Clears the slow log."]),
         ],
     );
     Ok(Step::Done)

@@ -32,8 +32,8 @@ pub(super) const SAVE: Command = Command {
     docs: Docs {
         group: Group::Server,
         since: "1.0.0",
-        complexity: "O(N), N being the keys in all databases",
-        summary: "Writes a snapshot to the disk while everything waits.",
+        complexity: "O(N) in the number of keys in all databases",
+        summary: "Saves a snapshot in the foreground, blocking all clients.",
         arguments: &[],
         ..Docs::PLAIN
     },
@@ -53,11 +53,11 @@ pub(super) const BGSAVE: Command = Command {
         group: Group::Server,
         since: "1.0.0",
         complexity: "O(1)",
-        summary: "Begins to write a snapshot while the server goes on.",
+        summary: "Starts saving a snapshot in the background.",
         arguments: &[Argument::word("schedule", "SCHEDULE")
             .optional()
             .since("3.2.2")],
-        history: &[("3.2.2", "The option `SCHEDULE`.")],
+        history: &[("3.2.2", "Added `SCHEDULE`.")],
         ..Docs::PLAIN
     },
     run: Run::Client(bgsave),
@@ -76,7 +76,7 @@ pub(super) const BGREWRITEAOF: Command = Command {
         group: Group::Server,
         since: "1.0.0",
         complexity: "O(1)",
-        summary: "Begins to write the append-only files anew while the server goes on.",
+        summary: "Starts an AOF rewrite in the background.",
         arguments: &[],
         ..Docs::PLAIN
     },
@@ -114,7 +114,7 @@ pub(super) const LASTSAVE: Command = Command {
         group: Group::Server,
         since: "1.0.0",
         complexity: "O(1)",
-        summary: "Says when the last snapshot was written, as a Unix time.",
+        summary: "Reports the Unix time of the last saved snapshot.",
         arguments: &[],
         tips: &["nondeterministic_output"],
         ..Docs::PLAIN

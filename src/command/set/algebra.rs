@@ -170,8 +170,8 @@ pub(super) const SINTER: Command = Command {
     docs: Docs {
         group: Group::Set,
         since: "1.0.0",
-        complexity: "O(N*M) at worst, N being the members of the smallest set and M the number of sets",
-        summary: "Reads the members that all of several sets have.",
+        complexity: "O(N*M) at worst, for M sets of which the smallest has N members",
+        summary: "Computes the intersection of sets.",
         arguments: &[Argument::key("key").multiple()],
         tips: &["nondeterministic_output_order"],
         ..Docs::PLAIN
@@ -211,8 +211,8 @@ pub(super) const SINTERCARD: Command = Command {
     docs: Docs {
         group: Group::Set,
         since: "7.0.0",
-        complexity: "O(N*M) at worst, N being the members of the smallest set and M the number of sets",
-        summary: "Counts the members that all of several sets have, up to a limit.",
+        complexity: "O(N*M) at worst, for M sets of which the smallest has N members",
+        summary: "Counts the members in the intersection of sets, up to a limit.",
         arguments: &[
             Argument::integer("numkeys"),
             Argument::key("key").multiple(),
@@ -267,8 +267,8 @@ pub(super) const SINTERSTORE: Command = Command {
     docs: Docs {
         group: Group::Set,
         since: "1.0.0",
-        complexity: "O(N*M) at worst, N being the members of the smallest set and M the number of sets",
-        summary: "Stores the members that all of several sets have as a new set.",
+        complexity: "O(N*M) at worst, for M sets of which the smallest has N members",
+        summary: "Stores the intersection of sets under a key.",
         arguments: &[
             Argument::key("destination"),
             Argument::key_of("key", 1).multiple(),
@@ -309,8 +309,8 @@ pub(super) const SUNION: Command = Command {
     docs: Docs {
         group: Group::Set,
         since: "1.0.0",
-        complexity: "O(N), N being the members of all sets together",
-        summary: "Reads the members that any of several sets has.",
+        complexity: "O(N) in the total number of members",
+        summary: "Computes the union of sets.",
         arguments: &[Argument::key("key").multiple()],
         tips: &["nondeterministic_output_order"],
         ..Docs::PLAIN
@@ -351,8 +351,8 @@ pub(super) const SUNIONSTORE: Command = Command {
     docs: Docs {
         group: Group::Set,
         since: "1.0.0",
-        complexity: "O(N), N being the members of all sets together",
-        summary: "Stores the members that any of several sets has as a new set.",
+        complexity: "O(N) in the total number of members",
+        summary: "Stores the union of sets under a key.",
         arguments: &[
             Argument::key("destination"),
             Argument::key_of("key", 1).multiple(),
@@ -384,8 +384,8 @@ pub(super) const SDIFF: Command = Command {
     docs: Docs {
         group: Group::Set,
         since: "1.0.0",
-        complexity: "O(N), N being the members of all sets together",
-        summary: "Reads the members of the first set that no other one has.",
+        complexity: "O(N) in the total number of members",
+        summary: "Computes the difference between the first set and the others.",
         arguments: &[Argument::key("key").multiple()],
         tips: &["nondeterministic_output_order"],
         ..Docs::PLAIN
@@ -426,8 +426,8 @@ pub(super) const SDIFFSTORE: Command = Command {
     docs: Docs {
         group: Group::Set,
         since: "1.0.0",
-        complexity: "O(N), N being the members of all sets together",
-        summary: "Stores the members of the first set that no other one has as a new set.",
+        complexity: "O(N) in the total number of members",
+        summary: "Stores the difference between the first set and the others under a key.",
         arguments: &[
             Argument::key("destination"),
             Argument::key_of("key", 1).multiple(),

@@ -26,7 +26,7 @@ pub(super) const SADD: Command = Command {
         complexity: "O(1) per member, O(N) for N members",
         summary: "Adds members to a set, which is created if needed.",
         arguments: &[Argument::key("key"), Argument::string("member").multiple()],
-        history: &[("2.4.0", "Takes several members at once.")],
+        history: &[("2.4.0", "Accepts multiple members.")],
         ..Docs::PLAIN
     },
     run: Run::Shard(sadd),
@@ -60,10 +60,10 @@ pub(super) const SREM: Command = Command {
     docs: Docs {
         group: Group::Set,
         since: "1.0.0",
-        complexity: "O(N), N being the members to remove",
+        complexity: "O(N) in the number of members to remove",
         summary: "Removes members from a set.",
         arguments: &[Argument::key("key"), Argument::string("member").multiple()],
-        history: &[("2.4.0", "Takes several members at once.")],
+        history: &[("2.4.0", "Accepts multiple members.")],
         ..Docs::PLAIN
     },
     run: Run::Shard(srem),
@@ -125,7 +125,7 @@ pub(super) const SISMEMBER: Command = Command {
         group: Group::Set,
         since: "1.0.0",
         complexity: "O(1)",
-        summary: "Tells whether a value is a member of a set.",
+        summary: "Checks whether a value is a member of a set.",
         arguments: &[Argument::key("key"), Argument::string("member")],
         ..Docs::PLAIN
     },
@@ -148,8 +148,8 @@ pub(super) const SMISMEMBER: Command = Command {
     docs: Docs {
         group: Group::Set,
         since: "6.2.0",
-        complexity: "O(N), N being the values asked for",
-        summary: "Tells of several values whether each is a member of a set.",
+        complexity: "O(N) in the number of values requested",
+        summary: "Checks each of several values for membership in a set.",
         arguments: &[Argument::key("key"), Argument::string("member").multiple()],
         ..Docs::PLAIN
     },
@@ -176,7 +176,7 @@ pub(super) const SMEMBERS: Command = Command {
     docs: Docs {
         group: Group::Set,
         since: "1.0.0",
-        complexity: "O(N), N being the members of the set",
+        complexity: "O(N) in the number of members of the set",
         summary: "Reads all members of a set.",
         arguments: &[Argument::key("key")],
         tips: &["nondeterministic_output_order"],

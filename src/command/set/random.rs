@@ -27,13 +27,13 @@ pub(super) const SRANDMEMBER: Command = Command {
     docs: Docs {
         group: Group::Set,
         since: "1.0.0",
-        complexity: "O(1) without a count, otherwise O(N), N being the count without its sign",
-        summary: "Draws members of a set at random.",
+        complexity: "O(1) without a count, otherwise O(N) in the absolute value of the count",
+        summary: "Picks members of a set at random.",
         arguments: &[
             Argument::key("key"),
             Argument::integer("count").optional().since("2.6.0"),
         ],
-        history: &[("2.6.0", "Takes a count.")],
+        history: &[("2.6.0", "Added the optional count.")],
         tips: &["nondeterministic_output"],
         ..Docs::PLAIN
     },
@@ -99,13 +99,13 @@ pub(super) const SPOP: Command = Command {
     docs: Docs {
         group: Group::Set,
         since: "1.0.0",
-        complexity: "O(1) without a count, otherwise O(N), N being the count",
-        summary: "Removes members drawn at random and replies them.",
+        complexity: "O(1) without a count, otherwise O(N) in the count",
+        summary: "Pops random members from a set.",
         arguments: &[
             Argument::key("key"),
             Argument::integer("count").optional().since("3.2.0"),
         ],
-        history: &[("3.2.0", "Takes a count.")],
+        history: &[("3.2.0", "Added the optional count.")],
         tips: &["nondeterministic_output"],
         ..Docs::PLAIN
     },

@@ -21,7 +21,7 @@ pub(super) const BZPOPMIN: Command = Command {
         group: Group::SortedSet,
         since: "5.0.0",
         complexity: "O(log(N)) with N being the number of elements in the sorted set.",
-        summary: "Removes the member with the lowest score of the first sorted set that has one, waiting for it if need be.",
+        summary: "Pops the lowest-scoring member of the first non-empty sorted set, blocking while all are empty.",
         arguments: &[Argument::key("key").multiple(), Argument::double("timeout")],
         history: TIMEOUT_HISTORY,
         ..Docs::PLAIN
@@ -40,7 +40,7 @@ pub(super) const BZPOPMAX: Command = Command {
         group: Group::SortedSet,
         since: "5.0.0",
         complexity: "O(log(N)) with N being the number of elements in the sorted set.",
-        summary: "Removes the member with the highest score of the first sorted set that has one, waiting for it if need be.",
+        summary: "Pops the highest-scoring member of the first non-empty sorted set, blocking while all are empty.",
         arguments: &[Argument::key("key").multiple(), Argument::double("timeout")],
         history: TIMEOUT_HISTORY,
         ..Docs::PLAIN
@@ -99,7 +99,7 @@ pub(super) const BZMPOP: Command = Command {
         group: Group::SortedSet,
         since: "7.0.0",
         complexity: "O(K) + O(M*log(N)) where K is the number of provided keys, N being the number of elements in the sorted set, and M being the number of elements popped.",
-        summary: "Removes members with the lowest or highest scores from the first of several sorted sets that has any, waiting for one if need be.",
+        summary: "Pops the lowest- or highest-scoring members of the first non-empty sorted set, blocking while all are empty.",
         arguments: &[
             Argument::double("timeout"),
             Argument::integer("numkeys"),

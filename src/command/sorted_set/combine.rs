@@ -35,7 +35,7 @@ pub(super) const ZUNION: Command = Command {
         group: Group::SortedSet,
         since: "6.2.0",
         complexity: "O(N)+O(M*log(M)) with N being the sum of the sizes of the input sorted sets, and M being the number of elements in the resulting sorted set.",
-        summary: "Replies the union of sorted sets.",
+        summary: "Computes the union of sorted sets.",
         arguments: &[
             Argument::integer("numkeys"),
             Argument::key("key").multiple(),
@@ -72,7 +72,7 @@ pub(super) const ZINTER: Command = Command {
         group: Group::SortedSet,
         since: "6.2.0",
         complexity: "O(N*K)+O(M*log(M)) worst case with N being the smallest input sorted set, K being the number of input sorted sets and M being the number of elements in the resulting sorted set.",
-        summary: "Replies the intersection of sorted sets.",
+        summary: "Computes the intersection of sorted sets.",
         arguments: &[
             Argument::integer("numkeys"),
             Argument::key("key").multiple(),
@@ -109,7 +109,7 @@ pub(super) const ZDIFF: Command = Command {
         group: Group::SortedSet,
         since: "6.2.0",
         complexity: "O(L + (N-K)log(N)) worst case where L is the total number of elements in all the sets, N is the size of the first set, and K is the size of the result set.",
-        summary: "Replies the members of the first sorted set that are in none of the others.",
+        summary: "Computes the difference between the first sorted set and the others.",
         arguments: &[
             Argument::integer("numkeys"),
             Argument::key("key").multiple(),

@@ -25,7 +25,7 @@ pub(super) const ZPOPMIN: Command = Command {
         group: Group::SortedSet,
         since: "5.0.0",
         complexity: "O(log(N)*M) with N being the number of elements in the sorted set, and M being the number of elements popped.",
-        summary: "Removes the members with the lowest scores and replies them.",
+        summary: "Pops the members with the lowest scores.",
         arguments: &[Argument::key("key"), Argument::integer("count").optional()],
         ..Docs::PLAIN
     },
@@ -46,7 +46,7 @@ pub(super) const ZPOPMAX: Command = Command {
         group: Group::SortedSet,
         since: "5.0.0",
         complexity: "O(log(N)*M) with N being the number of elements in the sorted set, and M being the number of elements popped.",
-        summary: "Removes the members with the highest scores and replies them.",
+        summary: "Pops the members with the highest scores.",
         arguments: &[Argument::key("key"), Argument::integer("count").optional()],
         ..Docs::PLAIN
     },
@@ -67,7 +67,7 @@ pub(super) const ZMPOP: Command = Command {
         group: Group::SortedSet,
         since: "7.0.0",
         complexity: "O(K) + O(M*log(N)) where K is the number of provided keys, N being the number of elements in the sorted set, and M being the number of elements popped.",
-        summary: "Removes members with the lowest or highest scores from the first of several sorted sets that is not empty.",
+        summary: "Pops the lowest- or highest-scoring members of the first non-empty sorted set.",
         arguments: &[
             Argument::integer("numkeys"),
             Argument::key("key").multiple(),

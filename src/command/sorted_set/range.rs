@@ -27,7 +27,7 @@ pub(super) const ZRANGE: Command = Command {
         group: Group::SortedSet,
         since: "1.2.0",
         complexity: "O(log(N)+M) with N being the number of elements in the sorted set and M the number of elements returned.",
-        summary: "Reads the members of a range of ranks, scores or names.",
+        summary: "Reads the members in a rank, score or lexicographic range.",
         arguments: &[
             Argument::key("key"),
             Argument::string("start"),
@@ -53,7 +53,7 @@ pub(super) const ZRANGE: Command = Command {
         ],
         history: &[(
             "6.2.0",
-            "Has the options `REV`, `BYSCORE`, `BYLEX` and `LIMIT`.",
+            "Added the options `REV`, `BYSCORE`, `BYLEX` and `LIMIT`.",
         )],
         ..Docs::PLAIN
     },
@@ -95,7 +95,7 @@ pub(super) const ZRANGEBYSCORE: Command = Command {
         group: Group::SortedSet,
         since: "1.0.5",
         complexity: "O(log(N)+M) with N being the number of elements in the sorted set and M the number of elements being returned. If M is constant (e.g. always asking for the first 10 elements with LIMIT), you can consider it O(log(N)).",
-        summary: "Reads the members with scores in a range, in rising order.",
+        summary: "Reads the members in a score range, in ascending order.",
         arguments: &[
             Argument::key("key"),
             Argument::double("min"),
@@ -110,7 +110,7 @@ pub(super) const ZRANGEBYSCORE: Command = Command {
             .token("LIMIT")
             .optional(),
         ],
-        history: &[("2.0.0", "Has the option `WITHSCORES`.")],
+        history: &[("2.0.0", "Added the option `WITHSCORES`.")],
         deprecated: Some(("6.2.0", "`ZRANGE` with the `BYSCORE` argument")),
         ..Docs::PLAIN
     },
@@ -128,7 +128,7 @@ pub(super) const ZREVRANGEBYSCORE: Command = Command {
         group: Group::SortedSet,
         since: "2.2.0",
         complexity: "O(log(N)+M) with N being the number of elements in the sorted set and M the number of elements being returned. If M is constant (e.g. always asking for the first 10 elements with LIMIT), you can consider it O(log(N)).",
-        summary: "Reads the members with scores in a range, in falling order.",
+        summary: "Reads the members in a score range, in descending order.",
         arguments: &[
             Argument::key("key"),
             Argument::double("max"),
@@ -141,7 +141,7 @@ pub(super) const ZREVRANGEBYSCORE: Command = Command {
             .token("LIMIT")
             .optional(),
         ],
-        history: &[("2.1.6", "Takes exclusive bounds.")],
+        history: &[("2.1.6", "Accepts exclusive bounds.")],
         deprecated: Some(("6.2.0", "`ZRANGE` with the `REV` and `BYSCORE` arguments")),
         ..Docs::PLAIN
     },
@@ -159,7 +159,7 @@ pub(super) const ZRANGEBYLEX: Command = Command {
         group: Group::SortedSet,
         since: "2.8.9",
         complexity: "O(log(N)+M) with N being the number of elements in the sorted set and M the number of elements being returned. If M is constant (e.g. always asking for the first 10 elements with LIMIT), you can consider it O(log(N)).",
-        summary: "Reads the members with names in a range, in rising order.",
+        summary: "Reads the members in a lexicographic range, in ascending order.",
         arguments: &[
             Argument::key("key"),
             Argument::string("min"),
@@ -188,7 +188,7 @@ pub(super) const ZREVRANGEBYLEX: Command = Command {
         group: Group::SortedSet,
         since: "2.8.9",
         complexity: "O(log(N)+M) with N being the number of elements in the sorted set and M the number of elements being returned. If M is constant (e.g. always asking for the first 10 elements with LIMIT), you can consider it O(log(N)).",
-        summary: "Reads the members with names in a range, in falling order.",
+        summary: "Reads the members in a lexicographic range, in descending order.",
         arguments: &[
             Argument::key("key"),
             Argument::string("max"),
@@ -220,7 +220,7 @@ pub(super) const ZRANGESTORE: Command = Command {
         group: Group::SortedSet,
         since: "6.2.0",
         complexity: "O(log(N)+M) with N being the number of elements in the sorted set and M the number of elements stored into the destination key.",
-        summary: "Stores the members of a range of ranks, scores or names under another key.",
+        summary: "Stores the members in a rank, score or lexicographic range under another key.",
         arguments: &[
             Argument::key("dst"),
             Argument::key_of("src", 1),

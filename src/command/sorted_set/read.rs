@@ -38,7 +38,7 @@ pub(super) const ZSCORE: Command = Command {
         group: Group::SortedSet,
         since: "1.2.0",
         complexity: "O(1)",
-        summary: "Replies the score of a member.",
+        summary: "Reads the score of a member.",
         arguments: &[Argument::key("key"), Argument::string("member")],
         ..Docs::PLAIN
     },
@@ -56,7 +56,7 @@ pub(super) const ZMSCORE: Command = Command {
         group: Group::SortedSet,
         since: "6.2.0",
         complexity: "O(N) where N is the number of members being requested.",
-        summary: "Replies the scores of several members.",
+        summary: "Reads the scores of several members.",
         arguments: &[Argument::key("key"), Argument::string("member").multiple()],
         ..Docs::PLAIN
     },
@@ -74,13 +74,13 @@ pub(super) const ZRANK: Command = Command {
         group: Group::SortedSet,
         since: "2.0.0",
         complexity: "O(log(N))",
-        summary: "Replies the place of a member in rising order of scores.",
+        summary: "Reads a member's rank, counted from the lowest score.",
         arguments: &[
             Argument::key("key"),
             Argument::string("member"),
             Argument::word("withscore", "WITHSCORE").optional(),
         ],
-        history: &[("7.2.0", "Has the option `WITHSCORE`.")],
+        history: &[("7.2.0", "Added the option `WITHSCORE`.")],
         ..Docs::PLAIN
     },
     run: Run::Shard(zrank),
@@ -97,13 +97,13 @@ pub(super) const ZREVRANK: Command = Command {
         group: Group::SortedSet,
         since: "2.0.0",
         complexity: "O(log(N))",
-        summary: "Replies the place of a member in falling order of scores.",
+        summary: "Reads a member's rank, counted from the highest score.",
         arguments: &[
             Argument::key("key"),
             Argument::string("member"),
             Argument::word("withscore", "WITHSCORE").optional(),
         ],
-        history: &[("7.2.0", "Has the option `WITHSCORE`.")],
+        history: &[("7.2.0", "Added the option `WITHSCORE`.")],
         ..Docs::PLAIN
     },
     run: Run::Shard(zrevrank),
@@ -142,7 +142,7 @@ pub(super) const ZLEXCOUNT: Command = Command {
         group: Group::SortedSet,
         since: "2.8.9",
         complexity: "O(log(N)) with N being the number of elements in the sorted set.",
-        summary: "Counts the members with names in a range, all scores being equal.",
+        summary: "Counts the members in a lexicographic range. All scores must be equal.",
         arguments: &[
             Argument::key("key"),
             Argument::string("min"),

@@ -25,7 +25,7 @@ pub(super) const ZSCAN: Command = Command {
         group: Group::SortedSet,
         since: "2.8.0",
         complexity: "O(1) for every call. O(N) for a complete iteration, including enough command calls for the cursor to return back to 0. N is the number of elements inside the collection..",
-        summary: "Walks over the members of a sorted set in steps.",
+        summary: "Iterates incrementally over a sorted set, using a cursor.",
         arguments: &[
             Argument::key("key"),
             Argument::integer("cursor"),
@@ -51,7 +51,7 @@ pub(super) const ZRANDMEMBER: Command = Command {
         group: Group::SortedSet,
         since: "6.2.0",
         complexity: "O(N) where N is the number of elements returned",
-        summary: "Replies members of a sorted set drawn at random.",
+        summary: "Picks members of a sorted set at random.",
         arguments: &[
             Argument::key("key"),
             Argument::block(

@@ -28,7 +28,7 @@ pub(super) const ZADD: Command = Command {
         group: Group::SortedSet,
         since: "1.2.0",
         complexity: "O(log(N)) for each item added, where N is the number of elements in the sorted set.",
-        summary: "Adds members to a sorted set, or gives members that are there new scores.",
+        summary: "Adds members to a sorted set, or updates their scores.",
         arguments: &[
             Argument::key("key"),
             Argument::one_of(
@@ -54,9 +54,9 @@ pub(super) const ZADD: Command = Command {
             .multiple(),
         ],
         history: &[
-            ("2.4.0", "Takes several members at once."),
-            ("3.0.2", "Has the options `XX`, `NX`, `CH` and `INCR`."),
-            ("6.2.0", "Has the options `GT` and `LT`."),
+            ("2.4.0", "Accepts multiple members."),
+            ("3.0.2", "Added the options `XX`, `NX`, `CH` and `INCR`."),
+            ("6.2.0", "Added the options `GT` and `LT`."),
         ],
         ..Docs::PLAIN
     },
@@ -80,7 +80,7 @@ pub(super) const ZINCRBY: Command = Command {
         group: Group::SortedSet,
         since: "1.2.0",
         complexity: "O(log(N)) where N is the number of elements in the sorted set.",
-        summary: "Adds to the score of a member, which is made with score 0 if it is missing.",
+        summary: "Increments a member's score, which starts at 0 if the member is missing.",
         arguments: &[
             Argument::key("key"),
             Argument::integer("increment"),
@@ -104,7 +104,7 @@ pub(super) const ZREM: Command = Command {
         complexity: "O(M*log(N)) with N being the number of elements in the sorted set and M the number of elements to be removed.",
         summary: "Removes members from a sorted set.",
         arguments: &[Argument::key("key"), Argument::string("member").multiple()],
-        history: &[("2.4.0", "Takes several members at once.")],
+        history: &[("2.4.0", "Accepts multiple members.")],
         ..Docs::PLAIN
     },
     run: Run::Shard(zrem),
@@ -165,7 +165,7 @@ pub(super) const ZREMRANGEBYLEX: Command = Command {
         group: Group::SortedSet,
         since: "2.8.9",
         complexity: "O(log(N)+M) with N being the number of elements in the sorted set and M the number of elements removed by the operation.",
-        summary: "Removes the members with names in a range, all scores being equal.",
+        summary: "Removes the members in a lexicographic range. All scores must be equal.",
         arguments: &[
             Argument::key("key"),
             Argument::string("min"),

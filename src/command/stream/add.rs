@@ -23,7 +23,7 @@ pub(super) const XADD: Command = Command {
         .and(Flags::WAKES),
     acl: Acl::STREAM,
     keys: &[KeySpec {
-        notes: "It updates, for it may trim what is there",
+        notes: "UPDATE because it may trim existing entries",
         ..KeySpec::one(1, Access::RW.and(Access::UPDATE))
     }],
     docs: Docs {
@@ -50,10 +50,10 @@ pub(super) const XADD: Command = Command {
             .multiple(),
         ],
         history: &[
-            ("6.2.0", "Takes `NOMKSTREAM`, `MINID` and `LIMIT`."),
-            ("7.0.0", "Takes ids of the form `<ms>-*`."),
-            ("8.2.0", "Takes `KEEPREF`, `DELREF` and `ACKED`."),
-            ("8.6.0", "Takes `IDMP` and `IDMPAUTO`."),
+            ("6.2.0", "Added `NOMKSTREAM`, `MINID` and `LIMIT`."),
+            ("7.0.0", "Accepts IDs of the form `<ms>-*`."),
+            ("8.2.0", "Added `KEEPREF`, `DELREF` and `ACKED`."),
+            ("8.6.0", "Added `IDMP` and `IDMPAUTO`."),
         ],
         tips: &["nondeterministic_output"],
         ..Docs::PLAIN
@@ -180,7 +180,7 @@ pub(super) const XSETID: Command = Command {
         group: Group::Stream,
         since: "5.0.0",
         complexity: "O(1)",
-        summary: "Sets a stream's last id and counters: for replication.",
+        summary: "Sets a stream's last ID and counters. Used by replication.",
         arguments: &[
             Argument::key("key"),
             Argument::string("last-id"),
@@ -193,7 +193,7 @@ pub(super) const XSETID: Command = Command {
                 .optional()
                 .since("7.0.0"),
         ],
-        history: &[("7.0.0", "Takes `ENTRIESADDED` and `MAXDELETEDID`.")],
+        history: &[("7.0.0", "Added `ENTRIESADDED` and `MAXDELETEDID`.")],
         ..Docs::PLAIN
     },
     run: Run::Shard(xsetid),

@@ -165,8 +165,8 @@ pub(super) const XCLAIM: Command = Command {
     docs: Docs {
         group: Group::Stream,
         since: "5.0.0",
-        complexity: "O(log N), N being the pending entries of the group.",
-        summary: "Hands pending entries to another consumer.",
+        complexity: "O(log N) in the number of pending entries of the group.",
+        summary: "Transfers pending entries to another consumer.",
         arguments: &[
             Argument::key("key"),
             Argument::string("group"),
@@ -335,7 +335,7 @@ pub(super) const XAUTOCLAIM: Command = Command {
         group: Group::Stream,
         since: "6.2.0",
         complexity: "O(1) if COUNT is small.",
-        summary: "Hands entries that have been pending for long to another consumer.",
+        summary: "Scans for idle pending entries and transfers them to another consumer.",
         arguments: &[
             Argument::key("key"),
             Argument::string("group"),
@@ -347,7 +347,7 @@ pub(super) const XAUTOCLAIM: Command = Command {
         ],
         history: &[(
             "7.0.0",
-            "Also replies the ids it dropped because their entries are gone.",
+            "Also returns the IDs of pending entries that were deleted from the stream.",
         )],
         tips: &["nondeterministic_output"],
         ..Docs::PLAIN

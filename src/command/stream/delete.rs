@@ -200,7 +200,7 @@ pub(super) const XDEL: Command = Command {
         group: Group::Stream,
         since: "5.0.0",
         complexity: "O(1) for each entry to delete.",
-        summary: "Deletes entries of a stream by their ids.",
+        summary: "Deletes stream entries by ID.",
         arguments: &[Argument::key("key"), Argument::string("id").multiple()],
         ..Docs::PLAIN
     },
@@ -277,7 +277,7 @@ pub(super) const XDELEX: Command = Command {
         group: Group::Stream,
         since: "8.2.0",
         complexity: "O(1) for each entry to delete and each group.",
-        summary: "Deletes entries of a stream, and says what becomes of those that are pending.",
+        summary: "Deletes stream entries, with a policy for their consumer group references.",
         arguments: &[Argument::key("key"), REFERENCES, IDS],
         ..Docs::PLAIN
     },

@@ -50,7 +50,7 @@ pub(super) const XGROUP: Command = Command {
                         .token("ENTRIESREAD")
                         .optional(),
                 ],
-                history: &[("7.0.0", "Takes `ENTRIESREAD`.")],
+                history: &[("7.0.0", "Added `ENTRIESREAD`.")],
                 ..Docs::PLAIN
             },
             run: Run::Shard(xgroup_create),
@@ -107,7 +107,7 @@ pub(super) const XGROUP: Command = Command {
             docs: Docs {
                 group: Group::Stream,
                 since: "5.0.0",
-                complexity: "O(N), N being the pending entries of the group.",
+                complexity: "O(N) in the number of pending entries of the group.",
                 summary: "Removes a group from a stream.",
                 arguments: &[Argument::key("key"), Argument::string("group")],
                 ..Docs::PLAIN
@@ -142,7 +142,7 @@ pub(super) const XGROUP: Command = Command {
                 group: Group::Stream,
                 since: "5.0.0",
                 complexity: "O(1)",
-                summary: "Sets how far a group has read.",
+                summary: "Sets a group's last delivered ID.",
                 arguments: &[
                     Argument::key("key"),
                     Argument::string("group"),
@@ -155,7 +155,7 @@ pub(super) const XGROUP: Command = Command {
                         .token("ENTRIESREAD")
                         .optional(),
                 ],
-                history: &[("7.0.0", "Takes `ENTRIESREAD`.")],
+                history: &[("7.0.0", "Added `ENTRIESREAD`.")],
                 ..Docs::PLAIN
             },
             run: Run::Shard(xgroup_setid),
@@ -329,11 +329,11 @@ fn xgroup_help(
             (
                 "CREATE <key> <groupname> <id|$> [option]",
                 &[
-                    "Add a group that reads from behind <id> on, or from now on. Options:",
+                    "Create a group that reads the entries after <id>, or only new ones with $. Options:",
                     "* MKSTREAM",
-                    "  Make an empty stream if there is none.",
+                    "  Create an empty stream if the key does not exist.",
                     "* ENTRIESREAD entries_read",
-                    "  Say how many entries the group has read so far (for replication).",
+                    "  Set the group's entries-read counter (used by replication).",
                 ],
             ),
             (
@@ -342,12 +342,12 @@ fn xgroup_help(
             ),
             (
                 "DELCONSUMER <key> <groupname> <consumer>",
-                &["Remove a consumer and what is pending for it."],
+                &["Remove a consumer and its pending entries."],
             ),
             ("DESTROY <key> <groupname>", &["Remove a group."]),
             (
                 "SETID <key> <groupname> <id|$> [ENTRIESREAD entries_read]",
-                &["Set how far a group has read, and how many entries that were."],
+                &["Set a group's last delivered ID and entries-read counter."],
             ),
         ],
     );

@@ -27,7 +27,7 @@ pub(super) const XINFO: Command = Command {
         group: Group::Stream,
         since: "5.0.0",
         complexity: "Depends on subcommand.",
-        summary: "Subcommands that show what a stream and its groups look like.",
+        summary: "Groups the subcommands that inspect streams and consumer groups.",
         arguments: &[],
         ..Docs::PLAIN
     },
@@ -45,7 +45,7 @@ pub(super) const XINFO: Command = Command {
                 complexity: "O(1)",
                 summary: "Lists the consumers of a group.",
                 arguments: &[Argument::key("key"), Argument::string("group")],
-                history: &[("7.2.0", "Shows `inactive`.")],
+                history: &[("7.2.0", "Added `inactive`.")],
                 tips: &["nondeterministic_output"],
                 ..Docs::PLAIN
             },
@@ -64,7 +64,7 @@ pub(super) const XINFO: Command = Command {
                 complexity: "O(1)",
                 summary: "Lists the groups of a stream.",
                 arguments: &[Argument::key("key")],
-                history: &[("7.0.0", "Shows `entries-read` and `lag`.")],
+                history: &[("7.0.0", "Added `entries-read` and `lag`.")],
                 ..Docs::PLAIN
             },
             run: Run::Shard(xinfo_groups),
@@ -97,7 +97,7 @@ pub(super) const XINFO: Command = Command {
                 group: Group::Stream,
                 since: "5.0.0",
                 complexity: "O(1)",
-                summary: "Describes a stream, in full if asked to.",
+                summary: "Describes a stream, optionally in full.",
                 arguments: &[
                     Argument::key("key"),
                     Argument::block(
@@ -110,12 +110,12 @@ pub(super) const XINFO: Command = Command {
                     .optional(),
                 ],
                 history: &[
-                    ("6.0.0", "Takes `FULL`."),
+                    ("6.0.0", "Added `FULL`."),
                     (
                         "7.0.0",
-                        "Shows `max-deleted-entry-id`, `entries-added`, `recorded-first-entry-id`, `entries-read` and `lag`.",
+                        "Added `max-deleted-entry-id`, `entries-added`, `recorded-first-entry-id`, `entries-read` and `lag`.",
                     ),
-                    ("7.2.0", "Shows `active-time`; `seen-time` counts attempts."),
+                    ("7.2.0", "Added `active-time`; `seen-time` counts attempts."),
                 ],
                 ..Docs::PLAIN
             },
@@ -359,7 +359,7 @@ fn xinfo_help(
             ("GROUPS <key>", &["List the groups of a stream."]),
             (
                 "STREAM <key> [FULL [COUNT <count>]",
-                &["Describe a stream; FULL shows entries, groups and what is pending."],
+                &["Describe a stream. FULL includes its entries, groups and pending entries."],
             ),
         ],
     );

@@ -24,7 +24,7 @@ pub(super) const XACK: Command = Command {
         group: Group::Stream,
         since: "5.0.0",
         complexity: "O(1) for each message ID processed.",
-        summary: "Tells a group that entries have been dealt with.",
+        summary: "Acknowledges pending entries of a consumer group.",
         arguments: &[
             Argument::key("key"),
             Argument::string("group"),
@@ -64,7 +64,7 @@ pub(super) const XNACK: Command = Command {
         group: Group::Stream,
         since: "8.8.0",
         complexity: "O(1) for each entry.",
-        summary: "Gives pending entries back to their group, for others to claim.",
+        summary: "NACKs pending entries, releasing them for other consumers to claim.",
         arguments: &[
             Argument::key("key"),
             Argument::string("group"),
@@ -201,8 +201,8 @@ pub(super) const XPENDING: Command = Command {
     docs: Docs {
         group: Group::Stream,
         since: "5.0.0",
-        complexity: "O(N), N being the entries returned, or scanned with IDLE; the summary takes O(N) over the consumers.",
-        summary: "Shows what a group has delivered and not seen acknowledged.",
+        complexity: "O(N) in the number of entries returned, or scanned with IDLE. The summary form is O(N) in the number of consumers.",
+        summary: "Shows a group's pending (delivered but unacknowledged) entries.",
         arguments: &[
             Argument::key("key"),
             Argument::string("group"),
@@ -221,10 +221,7 @@ pub(super) const XPENDING: Command = Command {
             )
             .optional(),
         ],
-        history: &[(
-            "6.2.0",
-            "Takes `IDLE`, and ids that are not part of the range themselves.",
-        )],
+        history: &[("6.2.0", "Added `IDLE` and exclusive ranges.")],
         tips: &["nondeterministic_output"],
         ..Docs::PLAIN
     },

@@ -219,7 +219,7 @@ pub(super) const XCFGSET: Command = Command {
         group: Group::Stream,
         since: "8.6.0",
         complexity: "O(1)",
-        summary: "Sets for how long a stream remembers what producers have added, and how much of it.",
+        summary: "Sets the duration and size limits of a stream's idempotency records.",
         arguments: &[
             Argument::key("key"),
             Argument::integer("idmp-duration")
@@ -293,7 +293,7 @@ pub(super) const XIDMPRECORD: Command = Command {
         group: Group::Stream,
         since: "8.6.2",
         complexity: "O(1)",
-        summary: "Tells a stream which producer has added an entry, under which id of its own: for replication.",
+        summary: "Records the producer ID and idempotent ID of an entry. Used by replication.",
         arguments: &[
             Argument::key("key"),
             Argument::string("pid"),

@@ -42,7 +42,7 @@ pub(super) const XRANGE: Command = Command {
     docs: Docs {
         group: Group::Stream,
         since: "5.0.0",
-        complexity: "O(N), N being the entries returned.",
+        complexity: "O(N) in the number of entries returned.",
         summary: "Reads a range of a stream.",
         arguments: &[
             Argument::key("key"),
@@ -50,10 +50,7 @@ pub(super) const XRANGE: Command = Command {
             Argument::string("end"),
             Argument::integer("count").token("COUNT").optional(),
         ],
-        history: &[(
-            "6.2.0",
-            "Takes ids that are not part of the range themselves.",
-        )],
+        history: &[("6.2.0", "Added exclusive ranges.")],
         ..Docs::PLAIN
     },
     run: Run::Shard(xrange),
@@ -73,18 +70,15 @@ pub(super) const XREVRANGE: Command = Command {
     docs: Docs {
         group: Group::Stream,
         since: "5.0.0",
-        complexity: "O(N), N being the entries returned.",
-        summary: "Reads a range of a stream from its newest entry back.",
+        complexity: "O(N) in the number of entries returned.",
+        summary: "Reads a range of a stream in reverse order.",
         arguments: &[
             Argument::key("key"),
             Argument::string("end"),
             Argument::string("start"),
             Argument::integer("count").token("COUNT").optional(),
         ],
-        history: &[(
-            "6.2.0",
-            "Takes ids that are not part of the range themselves.",
-        )],
+        history: &[("6.2.0", "Added exclusive ranges.")],
         ..Docs::PLAIN
     },
     run: Run::Shard(xrevrange),

@@ -50,7 +50,7 @@ pub(super) const XREAD: Command = Command {
         group: Group::Stream,
         since: "5.0.0",
         complexity: "",
-        summary: "Reads what came after given ids from several streams, and waits for something if asked to.",
+        summary: "Reads the entries after given IDs from streams, optionally blocking.",
         arguments: &[
             Argument::integer("count").token("COUNT").optional(),
             Argument::integer("milliseconds").token("BLOCK").optional(),
@@ -92,8 +92,8 @@ pub(super) const XREADGROUP: Command = Command {
     docs: Docs {
         group: Group::Stream,
         since: "5.0.0",
-        complexity: "O(M) for each stream, M being the entries returned; an XADD pays O(N) to serve N blocked clients.",
-        summary: "Reads for a consumer of a group: new entries, for which it can wait, or its pending ones.",
+        complexity: "O(M) per stream for M entries returned. XADD takes O(N) to serve N blocked clients.",
+        summary: "Reads new or pending entries as a consumer of a group, optionally blocking.",
         arguments: &[
             Argument::block(
                 "group-block",

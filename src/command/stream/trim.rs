@@ -257,12 +257,12 @@ pub(super) const XTRIM: Command = Command {
     docs: Docs {
         group: Group::Stream,
         since: "5.0.0",
-        complexity: "O(N), N being the entries removed; whole nodes go at once.",
-        summary: "Shortens a stream from its oldest entries on.",
+        complexity: "O(N) in the number of entries removed; whole nodes are removed at once.",
+        summary: "Trims the oldest entries of a stream.",
         arguments: &[Argument::key("key"), TRIM, REFERENCES],
         history: &[
-            ("6.2.0", "Takes `MINID` and `LIMIT`."),
-            ("8.2.0", "Takes `KEEPREF`, `DELREF` and `ACKED`."),
+            ("6.2.0", "Added `MINID` and `LIMIT`."),
+            ("8.2.0", "Added `KEEPREF`, `DELREF` and `ACKED`."),
         ],
         tips: &["nondeterministic_output"],
         ..Docs::PLAIN

@@ -37,8 +37,8 @@ pub(super) const DELEX: Command = Command {
     docs: Docs {
         group: Group::String,
         since: "8.4.0",
-        complexity: "O(1) for IFEQ and IFNE, O(N) for IFDEQ and IFDNE, N being the length of the string",
-        summary: "Deletes a key if its string is, or is not, what the client says.",
+        complexity: "O(1) for IFEQ and IFNE, O(N) in the string's length for IFDEQ and IFDNE",
+        summary: "Deletes a key, optionally depending on a comparison of its value or digest.",
         arguments: &[
             Argument::key("key"),
             Argument::one_of("condition", &CONDITIONS).optional(),
@@ -76,8 +76,8 @@ pub(super) const DIGEST: Command = Command {
     docs: Docs {
         group: Group::String,
         since: "8.4.0",
-        complexity: "O(N), N being the length of the string",
-        summary: "Gives the XXH3 digest of a string, for conditions that compare it.",
+        complexity: "O(N) in the length of the string",
+        summary: "Computes the XXH3 digest of a string, for use with IFDEQ and IFDNE.",
         arguments: &[Argument::key("key")],
         ..Docs::PLAIN
     },

@@ -63,7 +63,7 @@ pub(super) const GETEX: Command = Command {
         group: Group::String,
         since: "6.2.0",
         complexity: "O(1)",
-        summary: "Reads a string and may set or drop its expiry.",
+        summary: "Reads a string and optionally sets or removes its TTL.",
         arguments: &[
             Argument::key("key"),
             Argument::one_of(

@@ -30,7 +30,7 @@ pub(super) const INCREX: Command = Command {
         group: Group::String,
         since: "8.8.0",
         complexity: "O(1)",
-        summary: "Adds to a number within bounds, and may set or drop its expiry.",
+        summary: "Increments a number within bounds, and optionally sets or removes its TTL.",
         arguments: &[
             Argument::key("key"),
             Argument::one_of(

@@ -48,7 +48,7 @@ pub(super) const MSET: Command = Command {
         group: Group::String,
         since: "1.0.1",
         complexity: "O(N) where N is the number of keys to set.",
-        summary: "Stores several strings in one step.",
+        summary: "Sets several keys atomically.",
         arguments: &[
             Argument::block("data", &[Argument::key("key"), Argument::string("value")]).multiple(),
         ],
@@ -76,7 +76,7 @@ pub(super) const MSETNX: Command = Command {
         group: Group::String,
         since: "1.0.1",
         complexity: "O(N) where N is the number of keys to set.",
-        summary: "Stores several strings in one step if all keys are free.",
+        summary: "Sets several keys atomically if none of them exists.",
         arguments: &[
             Argument::block("data", &[Argument::key("key"), Argument::string("value")]).multiple(),
         ],
@@ -154,8 +154,8 @@ pub(super) const MSETEX: Command = Command {
     docs: Docs {
         group: Group::String,
         since: "8.4.0",
-        complexity: "O(N), N being the keys to set",
-        summary: "Stores several strings at once, all with the same expiry.",
+        complexity: "O(N) in the number of keys to set",
+        summary: "Sets several keys atomically, with a common TTL.",
         arguments: &[
             Argument::integer("numkeys"),
             Argument::block("data", &[Argument::key("key"), Argument::string("value")]).multiple(),

@@ -24,7 +24,7 @@ pub(super) const DECR: Command = Command {
         group: Group::String,
         since: "1.0.0",
         complexity: "O(1)",
-        summary: "Takes one from an integer.",
+        summary: "Decrements an integer by one.",
         arguments: &[Argument::key("key")],
         ..Docs::PLAIN
     },
@@ -45,7 +45,7 @@ pub(super) const DECRBY: Command = Command {
         group: Group::String,
         since: "1.0.0",
         complexity: "O(1)",
-        summary: "Subtracts from an integer.",
+        summary: "Decrements an integer by a given amount.",
         arguments: &[Argument::key("key"), Argument::integer("decrement")],
         ..Docs::PLAIN
     },
@@ -66,7 +66,7 @@ pub(super) const INCR: Command = Command {
         group: Group::String,
         since: "1.0.0",
         complexity: "O(1)",
-        summary: "Adds one to an integer.",
+        summary: "Increments an integer by one.",
         arguments: &[Argument::key("key")],
         ..Docs::PLAIN
     },
@@ -87,7 +87,7 @@ pub(super) const INCRBY: Command = Command {
         group: Group::String,
         since: "1.0.0",
         complexity: "O(1)",
-        summary: "Adds to an integer.",
+        summary: "Increments an integer by a given amount.",
         arguments: &[Argument::key("key"), Argument::integer("increment")],
         ..Docs::PLAIN
     },
@@ -108,7 +108,7 @@ pub(super) const INCRBYFLOAT: Command = Command {
         group: Group::String,
         since: "2.6.0",
         complexity: "O(1)",
-        summary: "Adds to a floating-point number.",
+        summary: "Increments a floating-point number by a given amount.",
         arguments: &[Argument::key("key"), Argument::double("increment")],
         ..Docs::PLAIN
     },

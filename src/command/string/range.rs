@@ -24,7 +24,7 @@ pub(super) const APPEND: Command = Command {
     docs: Docs {
         group: Group::String,
         since: "2.0.0",
-        complexity: "O(1). The amortized time complexity is O(1) assuming the appended value is small and the already present value is of any size, since the dynamic string library used by Redis will double the free space available on every reallocation.",
+        complexity: "Amortized O(1) for a small appended value",
         summary: "Adds bytes to the end of a string.",
         arguments: &[Argument::key("key"), Argument::string("value")],
         ..Docs::PLAIN
@@ -65,7 +65,7 @@ pub(super) const SETRANGE: Command = Command {
         group: Group::String,
         since: "2.2.0",
         complexity: "O(1), not counting the time taken to copy the new string in place. Usually, this string is very small so the amortized complexity is O(1). Otherwise, complexity is O(M) with M being the length of the value argument.",
-        summary: "Overwrites a part of a string, from an offset on.",
+        summary: "Overwrites part of a string, starting at an offset.",
         arguments: &[
             Argument::key("key"),
             Argument::integer("offset"),
@@ -87,7 +87,7 @@ pub(super) const STRLEN: Command = Command {
         group: Group::String,
         since: "2.2.0",
         complexity: "O(1)",
-        summary: "Gives the length of a string.",
+        summary: "Reports the length of a string in bytes.",
         arguments: &[Argument::key("key")],
         ..Docs::PLAIN
     },
@@ -105,7 +105,7 @@ pub(super) const SUBSTR: Command = Command {
         group: Group::String,
         since: "1.0.0",
         complexity: "O(N) where N is the length of the returned string. The complexity is ultimately determined by the returned length, but because creating a substring from an existing string is very cheap, it can be considered O(1) for small strings.",
-        summary: "Reads a part of a string; the older name of GETRANGE.",
+        summary: "Deprecated alias of GETRANGE.",
         arguments: &[
             Argument::key("key"),
             Argument::integer("start"),

@@ -34,7 +34,7 @@ pub(super) const SET: Command = Command {
         group: Group::String,
         since: "1.0.0",
         complexity: "O(1)",
-        summary: "Stores a string, whatever the key held before.",
+        summary: "Stores a string, replacing any existing value.",
         arguments: &[
             Argument::key("key"),
             Argument::string("value"),
@@ -102,7 +102,7 @@ pub(super) const GETSET: Command = Command {
         group: Group::String,
         since: "1.0.0",
         complexity: "O(1)",
-        summary: "Stores a string and gives the one it replaces.",
+        summary: "Stores a string and returns the previous value.",
         arguments: &[Argument::key("key"), Argument::string("value")],
         deprecated: Some(("6.2.0", "`SET` with the `GET` argument")),
         ..Docs::PLAIN
@@ -121,7 +121,7 @@ pub(super) const SETNX: Command = Command {
         group: Group::String,
         since: "1.0.0",
         complexity: "O(1)",
-        summary: "Stores a string if the key is free.",
+        summary: "Stores a string unless the key exists.",
         arguments: &[Argument::key("key"), Argument::string("value")],
         deprecated: Some(("2.6.12", "`SET` with the `NX` argument")),
         ..Docs::PLAIN
@@ -140,7 +140,7 @@ pub(super) const SETEX: Command = Command {
         group: Group::String,
         since: "2.0.0",
         complexity: "O(1)",
-        summary: "Stores a string that expires after so many seconds.",
+        summary: "Stores a string with a TTL in seconds.",
         arguments: &[
             Argument::key("key"),
             Argument::integer("seconds"),
@@ -163,7 +163,7 @@ pub(super) const PSETEX: Command = Command {
         group: Group::String,
         since: "2.6.0",
         complexity: "O(1)",
-        summary: "Stores a string that expires after so many milliseconds.",
+        summary: "Stores a string with a TTL in milliseconds.",
         arguments: &[
             Argument::key("key"),
             Argument::integer("milliseconds"),
