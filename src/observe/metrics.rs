@@ -329,12 +329,12 @@ pub fn render(
     ];
     if !info.text("master_host").is_empty() {
         plain(OF_PRIMARY, "redis_", &of_primary[..2]);
-        let help = "Whom this replica follows, as labels";
+        let help = "The primary of this replica, as labels";
         metrics.put("redis_slave_info", Gauge, help, &of_primary, Count(1));
     }
-    metrics.put("redis_up", Gauge, "The server answers", &[], Count(1));
+    metrics.put("redis_up", Gauge, "Whether the server is up", &[], Count(1));
     let uptime: f64 = info.text("uptime_in_seconds").parse().unwrap_or(0.0);
-    let help = "When the server was started, Unix seconds";
+    let help = "Server start time in Unix seconds";
     let started = Number((now_s - uptime).floor());
     metrics.put("redis_start_time_seconds", Gauge, help, &[], started);
     let names = [
@@ -349,20 +349,20 @@ pub fn render(
         "tcp_port",
     ];
     let labels = names.map(|name| (name, info.text(name)));
-    let help = "What this server is, as labels";
+    let help = "Server information, as labels";
     metrics.put("redis_instance_info", Gauge, help, &labels, Count(1));
-    let help = "Threads of its own that clients are served by; here cores do that";
+    let help = "Always 1: each shard does its own network I/O";
     metrics.put("redis_config_io_threads", Gauge, help, &[], Count(1));
     let (name, help) = (
         "redis_exporter_last_scrape_error",
-        "Whether the last look at the server failed",
+        "Whether the last scrape failed",
     );
     metrics.put(name, Gauge, help, &[("err", "")], Count(0));
     let maxmemory = value("maxmemory", "", info.text("maxmemory")).unwrap_or(Count(0));
     metrics.put("redis_config_maxmemory", Gauge, "maxmemory", &[], maxmemory);
     slow_log(&mut metrics, beside);
     keyspace(&mut metrics, &info, beside.databases);
-    let help = "Errors by their code";
+    let help = "Error replies by error code";
     metrics.begin(["redis_errors_total", ""], Counter.word(), [help, ""]);
     for (code, value) in info.errors.iter().take(ERRORS_MAX) {
         metrics.line("", &[("err", code)], Text(part(value, "count")));
@@ -382,12 +382,12 @@ fn slow_log(metrics: &mut Metrics, beside: &Beside) {
         ),
         (
             "redis_slowlog_last_id",
-            "Id of the newest entry in the slow log",
+            "ID of the newest slow log entry",
             Count(beside.slow_last_id),
         ),
         (
             "redis_last_slow_execution_duration_seconds",
-            "How long the newest entry took",
+            "Duration of the newest slow log entry",
             Number(beside.slow_last_us as f64 / 1e6),
         ),
     ] {
@@ -405,7 +405,7 @@ fn commands(metrics: &mut Metrics, info: &Info<'_>, durations: impl Fn(&str) -> 
     let histograms = (room / 4 / HISTOGRAM_SERIES).min(HISTOGRAMS_MAX);
     let (name, help) = (
         "redis_commands_latencies_usec",
-        "How long the calls of a command took",
+        "Latency histogram per command",
     );
     metrics.begin([name, ""], "histogram", [help, ""]);
     for (command, value) in stats.iter().take(histograms) {
@@ -415,20 +415,20 @@ fn commands(metrics: &mut Metrics, info: &Info<'_>, durations: impl Fn(&str) -> 
     stats.truncate(room.min(COMMANDS_MAX));
     stats.sort_unstable();
     for (name, help, field) in [
-        ("commands_total", "Calls of a command", "calls"),
+        ("commands_total", "Calls per command", "calls"),
         (
             "commands_duration_seconds_total",
-            "Time that a command took",
+            "Total execution time per command",
             "usec",
         ),
         (
             "commands_rejected_calls_total",
-            "Calls that were refused before they ran",
+            "Calls rejected before execution",
             "rejected_calls",
         ),
         (
             "commands_failed_calls_total",
-            "Calls that ended in an error",
+            "Calls that failed during execution",
             "failed_calls",
         ),
     ] {
@@ -441,7 +441,7 @@ fn commands(metrics: &mut Metrics, info: &Info<'_>, durations: impl Fn(&str) -> 
     }
     let (name, help) = (
         "redis_latency_percentiles_usec",
-        "How long a command took, microseconds",
+        "Latency percentiles per command, in microseconds",
     );
     metrics.begin([name, ""], "summary", [help, ""]);
     for (command, value) in stats {
@@ -490,7 +490,7 @@ fn keyspace(metrics: &mut Metrics, info: &Info<'_>, databases: u32) {
         }
     }
     for (name, help, field, unit) in [
-        ("redis_db_keys", "Keys of a database", "keys", 1.0),
+        ("redis_db_keys", "Keys per database", "keys", 1.0),
         (
             "redis_db_keys_expiring",
             "Keys that will expire",
@@ -499,7 +499,7 @@ fn keyspace(metrics: &mut Metrics, info: &Info<'_>, databases: u32) {
         ),
         (
             "redis_db_avg_ttl_seconds",
-            "Mean time until such keys expire",
+            "Average TTL of the keys that have one",
             "avg_ttl",
             1e3,
         ),
@@ -518,12 +518,12 @@ fn replicas(metrics: &mut Metrics, info: &Info<'_>) {
     for (name, help, field) in [
         (
             "redis_connected_slave_lag_seconds",
-            "Seconds since a replica said how much it has",
+            "Seconds since the replica's last acknowledgment",
             "lag",
         ),
         (
             "redis_connected_slave_offset_bytes",
-            "How much of the stream a replica has",
+            "Replication offset acknowledged by the replica",
             "offset",
         ),
     ] {
