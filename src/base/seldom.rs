@@ -43,7 +43,7 @@ impl Seldom {
         }
         Some(match self.left_out.swap(0, Relaxed) {
             0 => String::new(),
-            more => format!(" (and {more} times more since this was last written)"),
+            more => format!(" ({more} similar messages suppressed)"),
         })
     }
 }
@@ -60,7 +60,7 @@ mod tests {
             assert_eq!(line.due_at(1_000_000 + ms), None);
         }
         let later = line.due_at(1_000_000 + REST_MS).unwrap();
-        assert!(later.contains("10 times more"), "{later}");
+        assert!(later.contains("10 similar messages"), "{later}");
         // A clock that was set back far does not silence it for as long.
         assert_eq!(line.due_at(5).as_deref(), Some(""));
     }

@@ -183,7 +183,7 @@ pub fn sync_directory(directory: &std::path::Path) -> std::io::Result<()> {
 /// The number of a group, by its name. To be called while there is one thread.
 pub fn group_id(name: &str) -> std::io::Result<u32> {
     let unknown = || {
-        let text = format!("there is no group '{name}'");
+        let text = format!("no such group '{name}'");
         std::io::Error::new(std::io::ErrorKind::InvalidInput, text)
     };
     let name = std::ffi::CString::new(name).map_err(|_| unknown())?;

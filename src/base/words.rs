@@ -33,7 +33,7 @@ fn from_wide(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<Vec<u8>, &'static
     let text: Result<String, _> = char::decode_utf16(pairs.iter().copied().map(unit)).collect();
     match text {
         Ok(text) if rest.is_empty() => Ok(text.into_bytes()),
-        _ => Err("The file is in UTF-16 and damaged: save it as UTF-8"),
+        _ => Err("The file is corrupt UTF-16: save it as UTF-8"),
     }
 }
 

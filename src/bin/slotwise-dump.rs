@@ -27,49 +27,49 @@ fn command_line() -> Command {
             .action(ArgAction::SetTrue)
     };
     let name = |name: &'static str, help: &'static str| Arg::new(name).long(name).help(help);
-    let where_ = "Append-only files of Slotwise or Redis, a server's directory, or a file";
+    let where_ = "A server's data directory, a Slotwise or Redis AOF directory, or a single file";
     Command::new("slotwise-dump")
         .version(env!("CARGO_PKG_VERSION"))
-        .about("Looks at persistence files without a server")
+        .about("Inspects, repairs and converts RDB and AOF files offline")
         .subcommand_required(true)
         .arg_required_else_help(true)
         .subcommand(
             Command::new("merge")
-                .about("Writes all that the files hold into one snapshot (RDB)")
+                .about("Merges the files into one RDB snapshot")
                 .arg(path("DIR", where_))
                 .arg(path("OUT.rdb", "The snapshot to write"))
-                .arg(flag("force", "Replace OUT.rdb if it is there")),
+                .arg(flag("force", "Overwrite OUT.rdb if it exists")),
         )
         .subcommand(
             Command::new("export")
-                .about("Makes a directory that redis-server starts from, with 'appendonly yes' and with 'no'")
+                .about("Creates a data directory that redis-server loads with either 'appendonly yes' or 'no'")
                 .arg(path("DIR|FILE", where_))
-                .arg(path("OUT", "The directory to write to; it is made if it is not there"))
+                .arg(path("OUT", "The output directory, created if missing"))
                 .arg(name(
                     "appendfilename",
-                    "What Redis calls its append-only files [default: appendonly.aof]",
+                    "Redis's AOF file name [default: appendonly.aof]",
                 ))
                 .arg(name(
                     "appenddirname",
-                    "Where it keeps them [default: appendonlydir]",
+                    "Redis's AOF directory name [default: appendonlydir]",
                 ))
-                .arg(name("dbfilename", "What it calls its snapshot [default: dump.rdb]"))
-                .arg(flag("force", "Take the place of what Redis has there")),
+                .arg(name("dbfilename", "Redis's snapshot file name [default: dump.rdb]"))
+                .arg(flag("force", "Overwrite existing Redis files in OUT")),
         )
         .subcommand(
             Command::new("info")
-                .about("Tells what the files are and what they hold")
+                .about("Shows the format and contents of the files")
                 .arg(path("DIR|FILE", where_)),
         )
         .subcommand(
             Command::new("check")
-                .about("Tells what is wrong with the files and what a start would drop")
+                .about("Checks for corruption and reports what startup would discard")
                 .arg(path("DIR", where_))
                 .arg(flag(
                     "fix",
-                    "Drop it, keeping copies of the files as they were",
+                    "Repair by discarding that data, after backing up each changed file",
                 ))
-                .arg(flag("yes", "Do not ask before")),
+                .arg(flag("yes", "Do not ask for confirmation")),
         )
 }
 
@@ -111,8 +111,7 @@ fn merge(matches: &ArgMatches) -> Result<bool, String> {
     let beside = out.parent().unwrap_or(Path::new("."));
     if let Some(file) = export::passed_over(beside) {
         println!(
-            "A Redis that is started there with 'appendonly yes' loads '{}' instead; 'slotwise-dump export' makes files that \
-             it starts from.",
+            "With 'appendonly yes', Redis loads '{}' instead of this snapshot. Use 'slotwise-dump export' to create files that it loads.",
             file.display()
         );
     }
@@ -136,7 +135,7 @@ fn run_export(matches: &ArgMatches) -> Result<bool, String> {
         matches.get_flag("force"),
     )?;
     println!(
-        "{}: {} keys. redis-server --dir {0} starts with them.",
+        "{}: {} keys. Load them with redis-server --dir {0}",
         out.display(),
         written.keys
     );
@@ -186,7 +185,7 @@ fn run_check(matches: &ArgMatches) -> Result<bool, String> {
         } else {
             " else"
         };
-        println!("Everything{rest} is as it should be.");
+        println!("Everything{rest} is OK.");
         return Ok(true);
     }
     for line in &findings.lines {
@@ -195,14 +194,14 @@ fn run_check(matches: &ArgMatches) -> Result<bool, String> {
     println!(
         "{}",
         match findings.stops_start {
-            true => "A server does not start with these files.",
-            false => "A server starts with these files, and drops what is said above.",
+            true => "A server cannot start with these files.",
+            false => "A server can start with these files, but discards the data listed above.",
         }
     );
     let Some(mend) = findings.mend else {
         return Ok(!findings.stops_start);
     };
-    println!("--fix would, after copying each file that changes:");
+    println!("--fix would back up each affected file, then:");
     for line in mend.describe() {
         println!("  {line}");
     }
@@ -210,7 +209,7 @@ fn run_check(matches: &ArgMatches) -> Result<bool, String> {
         return Ok(!findings.stops_start);
     }
     if !matches.get_flag("yes") {
-        print!("No server may be using the files. Continue? [y/N]: ");
+        print!("Make sure that no server is using the files. Continue? [y/N]: ");
         let mut answer = String::new();
         let read = std::io::stdout()
             .flush()
@@ -224,12 +223,12 @@ fn run_check(matches: &ArgMatches) -> Result<bool, String> {
         .apply()
         .map_err(|error| format!("Repair failed: {error}"))?;
     for copy in copies {
-        println!("Kept as it was: {}", copy.display());
+        println!("Backup: {}", copy.display());
     }
     let after = check_quietly(path)?;
     if after.stops_start {
         return Err(format!(
-            "{}\nA server still does not start with these files.",
+            "{}\nA server still cannot start with these files.",
             after.lines.join("\n")
         ));
     }

@@ -227,10 +227,10 @@ impl Reading {
         if words::trim(line).is_empty() {
             return Ok(());
         }
-        let words = words::split(line).ok_or("a quote is not closed")?;
+        let words = words::split(line).ok_or("unbalanced quotes")?;
         let words: Vec<&str> = words
             .iter()
-            .map(|word| std::str::from_utf8(word).map_err(|_| "not a text"))
+            .map(|word| std::str::from_utf8(word).map_err(|_| "invalid UTF-8"))
             .collect::<Result<_, _>>()?;
         if words[0].eq_ignore_ascii_case("vars") {
             return self.vars(&words[1..], conf);
@@ -330,17 +330,18 @@ impl Reading {
             None => (ports, None),
         };
         let port = self::port(port)?;
-        node.address.ip = IpText::new(ip).ok_or_else(|| format!("\"{ip}\" is no address"))?;
+        node.address.ip =
+            IpText::new(ip).ok_or_else(|| format!("\"{ip}\" is not a valid address"))?;
         node.address.bus_port = match bus_port {
             Some(bus_port) => self::port(bus_port)?,
             None => port
                 .checked_add(BUS_PORT_OFFSET)
-                .ok_or_else(|| format!("no room for a bus port above port {port}"))?,
+                .ok_or_else(|| format!("port {port} is too high to derive a bus port"))?,
         };
         let (mut plain_port, mut tls_port) = (None, None);
         let hostname = fields.next().unwrap_or_default();
         if !is_hostname(hostname.as_bytes()) {
-            return Err(format!("\"{hostname}\" is no host name"));
+            return Err(format!("\"{hostname}\" is not a valid hostname"));
         }
         node.hostname = hostname.to_owned();
         for field in fields {
@@ -350,7 +351,7 @@ impl Reading {
             match field {
                 "shard-id" => node.shard_id = Some(name(value)?),
                 "nodename" if is_node_name(value.as_bytes()) => node.node_name = value.to_owned(),
-                "nodename" => return Err(format!("\"{value}\" is no node name")),
+                "nodename" => return Err(format!("\"{value}\" is not a valid node name")),
                 "tcp-port" => plain_port = Some(self::port(value)?),
                 "tls-port" => tls_port = Some(self::port(value)?),
                 _ => self.passed.push(format!("field \"{field}\"")),
@@ -371,12 +372,16 @@ impl Reading {
             let (slot, other) = open
                 .strip_suffix(']')
                 .and_then(|open| open.split_once('-'))
-                .ok_or_else(|| format!("\"{item}\" is no slot under way"))?;
+                .ok_or_else(|| format!("\"{item}\" is not a valid migrating or importing slot"))?;
             let slot = self::slot(slot)?;
             let open = match (other.strip_prefix(">-"), other.strip_prefix("<-")) {
                 (Some(to), _) => Open::MigratingTo(name(to)?),
                 (_, Some(from)) => Open::ImportingFrom(name(from)?),
-                _ => return Err(format!("\"{item}\" is no slot under way")),
+                _ => {
+                    return Err(format!(
+                        "\"{item}\" is not a valid migrating or importing slot"
+                    ));
+                }
             };
             node.open.push((slot, open));
             return Ok(());
@@ -393,7 +398,7 @@ impl Reading {
 }
 
 fn name(text: &str) -> Result<NodeId, String> {
-    NodeId::parse(text.as_bytes()).ok_or_else(|| format!("\"{text}\" is no node id"))
+    NodeId::parse(text.as_bytes()).ok_or_else(|| format!("\"{text}\" is not a valid node ID"))
 }
 
 fn port(text: &str) -> Result<u16, String> {
@@ -493,7 +498,7 @@ mod tests {
             ("short - line", "3 fields, at least 8 are needed"),
             (
                 "x 1.1.1.1:1@2 master - 0 0 0 connected",
-                "\"x\" is no node id",
+                "\"x\" is not a valid node ID",
             ),
             (
                 &format!("{B} 1.1.1.1 master - 0 0 0 connected"),
@@ -509,7 +514,7 @@ mod tests {
             ),
             (
                 &format!("{B} 1.1.1.1:1@2 slave {B}x 0 0 0 connected"),
-                &format!("\"{B}x\" is no node id"),
+                &format!("\"{B}x\" is not a valid node ID"),
             ),
             (
                 &format!("{B} 1.1.1.1:1@2 master - 0 0 0 connected 16384"),
@@ -521,11 +526,11 @@ mod tests {
             ),
             (
                 &format!("{B} 1.1.1.1:1@2 master - 0 0 0 connected [5=x]"),
-                "\"[5=x]\" is no slot under way",
+                "\"[5=x]\" is not a valid migrating or importing slot",
             ),
             (
                 &format!("{B} 1.1.1.1:1@2,a_b master - 0 0 0 connected"),
-                "\"a_b\" is no host name",
+                "\"a_b\" is not a valid hostname",
             ),
             (
                 &format!("{B} 1.1.1.1:1@2,,shard-id master - 0 0 0 connected"),
@@ -537,7 +542,7 @@ mod tests {
                 "vars currentEpoch -1",
                 "currentEpoch \"-1\" is not a number from 0 to 18446744073709551615",
             ),
-            ("\"", "a quote is not closed"),
+            ("\"", "unbalanced quotes"),
         ] {
             let bad = NodesConf::parse(format!("{me}\n\n{line}\n").as_bytes(), false).unwrap_err();
             assert_eq!((bad.line, &*bad.reason), (3, reason));

@@ -141,7 +141,7 @@ pub(super) fn refusal_text(feature: &str, instead: Option<&str>) -> String {
         Some(value) => format!(" or set it to {value}"),
         None => String::new(),
     };
-    format!("this build of Slotwise does not have {feature} yet; remove the line{instead}")
+    format!("this build of Slotwise does not support {feature}; remove the line{instead}")
 }
 
 /// A directive that stands in files only: it is an act (`include`) or a list kept elsewhere, and CONFIG GET and SET do

@@ -180,9 +180,8 @@ impl Loader<'_> {
             match self.read_line(line).map_err(at_this_line)? {
                 Next::Line => {}
                 Next::Include(_) if depth == INCLUDE_DEPTH_MAX => {
-                    let reason = format!(
-                        "files include one another more than {INCLUDE_DEPTH_MAX} levels deep"
-                    );
+                    let reason =
+                        format!("includes are nested more than {INCLUDE_DEPTH_MAX} levels deep");
                     return Err(at_this_line(reason));
                 }
                 Next::Include(pattern) => {
@@ -212,7 +211,7 @@ impl Loader<'_> {
 
     fn read_line(&mut self, line: &[u8]) -> Result<Next, String> {
         if line.contains(&0) {
-            return Err("The line holds a NUL byte".to_string());
+            return Err("The line contains a NUL byte".to_string());
         }
         let all_words = words::split(line).ok_or("Unbalanced quotes in configuration line")?;
         let Some((name, rest)) = all_words.split_first() else {
@@ -295,7 +294,7 @@ impl Loader<'_> {
                 return Err(match known.and_then(|one| one.lacks) {
                     Some(feature) if !rest.is_empty() => refusal_text(feature, None),
                     _ if !name.is_ascii() => format!(
-                        "Bad directive or wrong number of arguments: the name holds more than plain letters, '{}'",
+                        "Bad directive or wrong number of arguments: the name contains non-ASCII characters, '{}'",
                         name.escape_debug()
                     ),
                     _ => "Bad directive or wrong number of arguments".to_string(),

@@ -407,11 +407,11 @@ fn each_bad_line_is_refused_with_its_reason() {
             "requirepass \"open",
             "Unbalanced quotes in configuration line",
         ),
-        ("requirepass a\0b", "The line holds a NUL byte"),
+        ("requirepass a\0b", "The line contains a NUL byte"),
         ("nonsense 1", "Bad directive or wrong number of arguments"),
         (
             "maxmemory\u{a0}100mb",
-            "Bad directive or wrong number of arguments: the name holds more than plain letters, 'maxmemory\\u{a0}100mb'",
+            "Bad directive or wrong number of arguments: the name contains non-ASCII characters, 'maxmemory\\u{a0}100mb'",
         ),
         ("include", "Bad directive or wrong number of arguments"),
         ("include a b", "Bad directive or wrong number of arguments"),
@@ -447,7 +447,7 @@ fn each_bad_line_is_refused_with_its_reason() {
 #[test]
 fn what_this_build_cannot_promise_is_refused() {
     let text = |feature: &str, instead: &str| {
-        format!("this build of Slotwise does not have {feature} yet; remove the line{instead}")
+        format!("this build of Slotwise does not support {feature}; remove the line{instead}")
     };
     for (line, feature, instead) in [
         ("rdma-port 6380", "RDMA", " or set it to 0"),
@@ -521,10 +521,7 @@ fn included_files_are_read_in_their_place() {
 #[test]
 fn files_that_include_themselves_are_refused() {
     let error = load_with(b"include a", Around(vec![("/srv/a", "include a")])).unwrap_err();
-    assert_eq!(
-        error.reason,
-        "files include one another more than 16 levels deep"
-    );
+    assert_eq!(error.reason, "includes are nested more than 16 levels deep");
 }
 
 #[test]

@@ -156,7 +156,7 @@ impl Control {
         let moved = set.move_to(&place).map(|()| true);
         moved.map_err(|error| {
             let text = format!(
-                "The append-only files stay in '{}', where a start from '{}' does not find them: {error}",
+                "Can't move the append-only files from '{}', so a restart in '{}' will not find them: {error}",
                 set.directory().display(),
                 self.config.dir.display()
             );
@@ -177,7 +177,7 @@ impl Control {
             && let Some(set) = &mut *log.lock_set()
             && let Err(error) = set.set_durability(Durability::Relaxed)
         {
-            log::warn!("Can't note in the manifest that appendfsync is less than always: {error}");
+            log::warn!("Can't record the appendfsync change in the AOF manifest: {error}");
         }
     }
 }

@@ -329,7 +329,7 @@ impl Control {
             && ms.abs() >= CLOCK_SET_LOGGED_MS
         {
             log::warn!(
-                "The system's clock has been set by {ms} ms. Keys expire by the new time; time-outs are not affected."
+                "The system clock jumped by {ms} ms. Key expiry follows the new time; timeouts are not affected."
             );
         }
     }

@@ -92,7 +92,9 @@ impl Control {
                 Found::Quiet => self.links.core(core).wake_by_event(),
                 Found::Hangs => {
                     let then = match self.bus.is_some() {
-                        true => " This node keeps silent on the cluster bus until it does.",
+                        true => {
+                            " This node suspends its cluster bus traffic until the shard responds."
+                        }
                         false => "",
                     };
                     log::warn!(

@@ -58,11 +58,11 @@ impl fmt::Display for ListenError {
         if self.port.is_none() {
             let advice = match self.error.kind() {
                 io::ErrorKind::NotFound => {
-                    "Its directory is not there: make it, or correct 'unixsocket'."
+                    "Its directory does not exist: create it, or correct 'unixsocket'."
                 }
-                io::ErrorKind::PermissionDenied => "It needs a directory this user may write to.",
+                io::ErrorKind::PermissionDenied => "Its directory must be writable by this user.",
                 io::ErrorKind::AddrInUse => {
-                    "Something else has this name: remove it, or correct 'unixsocket'."
+                    "Another file exists at this path: remove it, or correct 'unixsocket'."
                 }
                 _ => "Correct 'unixsocket'.",
             };
@@ -80,13 +80,12 @@ impl fmt::Display for ListenError {
         match self.error.kind() {
             io::ErrorKind::AddrInUse => write!(
                 f,
-                "bind: Address already in use. Another server has this port: stop it, or choose another one with \
-                 'port' or --port."
+                "bind: Address already in use. Another process is using this port: stop it, or choose another one with 'port' or --port."
             ),
             io::ErrorKind::AddrNotAvailable => write!(
                 f,
-                "bind: Cannot assign requested address. No interface of this machine has it: correct 'bind', or put \
-                 a '-' before the address if it may be missing."
+                "bind: Cannot assign requested address. No local interface has this address: correct 'bind', or prefix \
+                 the address with '-' to make it optional."
             ),
             io::ErrorKind::PermissionDenied => write!(
                 f,

@@ -307,7 +307,7 @@ impl Control {
             .stopping
             .store(true, Ordering::Relaxed);
         let uptime = steady_ms() - self.observatory.started_ms;
-        log::info!("Server stops after {} seconds", uptime / 1000);
+        log::info!("Shutting down after {} seconds of uptime", uptime / 1000);
         for core in self.links.shard_cores() {
             core.mail(CoreMessage::Stop);
             core.wake_by_event();

@@ -161,14 +161,14 @@ fn ago(seconds: i64) -> String {
 /// The text of LATENCY DOCTOR.
 pub fn doctor(events: &[(&str, Series)], threshold_ms: u64) -> String {
     if threshold_ms == 0 {
-        return "Latency events are not recorded. Set latency-monitor-threshold to a number of milliseconds with CONFIG \
-                SET, wait until the trouble shows, and ask again.\n"
+        return "Latency monitoring is disabled. Enable it with CONFIG SET latency-monitor-threshold <milliseconds>, \
+         wait for the problem to recur, and run LATENCY DOCTOR again.\n"
             .into();
     }
     if events.is_empty() {
         return format!("No event took {threshold_ms} milliseconds or more.\n");
     }
-    let mut text = String::from("Events that took longer than they should:\n\n");
+    let mut text = String::from("Latency spikes by event:\n\n");
     for (place, (event, series)) in events.iter().enumerate() {
         let count = series.samples.len().max(1) as u64;
         let sum: u64 = series.samples.iter().map(|sample| sample.latency_ms).sum();
@@ -189,23 +189,20 @@ pub fn doctor(events: &[(&str, Series)], threshold_ms: u64) -> String {
             series.worst_ms
         );
     }
-    text += "\nWhat may help:\n\n";
+    text += "\nAdvice:\n\n";
     if events.iter().any(|(event, _)| event.ends_with("command")) {
-        text += "- SLOWLOG GET shows which commands are slow; commands over big values take time in proportion to \
-                 their size.\n";
+        text += "- Use SLOWLOG GET to find slow commands. Commands on large values take time proportional to their size.\n";
     }
     if events.iter().any(|(event, _)| event.starts_with("expire")) {
-        text += "- Many keys expire at once; spread their times, or lower active-expire-effort.\n";
+        text += "- Many keys expire at the same time: spread their TTLs, or lower active-expire-effort.\n";
     }
     if events
         .iter()
         .any(|(event, _)| event.starts_with("eviction"))
     {
-        text += "- Memory is used up and keys must go for each write; raise maxmemory or lower \
-                 maxmemory-eviction-tenacity.\n";
+        text += "- Writes are evicting keys at the memory limit: raise maxmemory or lower maxmemory-eviction-tenacity.\n";
     }
-    text += "- Compare with redis-cli --intrinsic-latency on this machine: what the system itself delays, no server \
-             can make good.\n";
+    text += "- Run redis-cli --intrinsic-latency on this machine to measure the latency that the system itself adds.\n";
     text
 }
 

@@ -567,7 +567,7 @@ impl<'a> Writing<'a> {
         let committing = self.feed.commit_lock();
         let ending = match written {
             _ if self.feed.was_outrun() => Ending::Failed(io::Error::other(
-                "what was written meanwhile came faster than it was taken (client-output-buffer-limit)",
+                "concurrent writes exceeded the buffer limit (client-output-buffer-limit)",
             )),
             _ if self.feed.is_over() => Ending::Cancelled,
             Err(error) => Ending::Failed(error),

@@ -55,7 +55,7 @@ impl fmt::Display for LoadError {
                 write!(f, "Can't read '{}': {error}", path.display())
             }
             LoadError::Content(path, problem) => {
-                write!(f, "'{}' is no valid snapshot: {problem}", path.display())
+                write!(f, "'{}' is not a valid snapshot: {problem}", path.display())
             }
             LoadError::Databases(databases) => write!(
                 f,
@@ -73,7 +73,7 @@ impl fmt::Display for LoadError {
                     "Failed loading a function library of the snapshot: {text}"
                 )
             }
-            LoadError::Stopped => f.write_str("the server stops while it loads"),
+            LoadError::Stopped => f.write_str("loading was interrupted by shutdown"),
         }
     }
 }
@@ -199,8 +199,7 @@ pub fn load_from(
             Event::Function(source) => report.functions.push(source),
             Event::ModuleAux(name) => {
                 log::warn!(
-                    "The snapshot has data of the module type '{name}' beside its keys, which is left out: there are no \
-                     modules here"
+                    "Skipping auxiliary data of the module type '{name}' in the snapshot: modules are not supported"
                 );
             }
             Event::Sizes(..) => {}
@@ -282,12 +281,10 @@ fn aux(name: &[u8], value: &[u8], plan: &Plan, status: &Status, stream: &mut Str
     } else if name.starts_with(b"%") {
         log::info!("RDB '{}': {text}", String::from_utf8_lossy(name));
     } else if is("lua") {
-        log::warn!(
-            "The snapshot has a script, which is left out: scripts are not kept since Redis 7.0"
-        );
+        log::warn!("Skipping a script in the snapshot: scripts are not persisted since Redis 7.0");
     } else {
         log::debug!(
-            "The snapshot's fact '{}' is not used",
+            "Ignoring the snapshot's AUX field '{}'",
             String::from_utf8_lossy(name)
         );
     }

@@ -316,13 +316,14 @@ impl fmt::Display for Unclear {
         match self {
             Unclear::Both(one, other) => write!(
                 f,
-                "There is a snapshot '{}', and one of several files with '{}': move away the one that is not to be loaded",
+                "Found both a single-file snapshot '{}' and a multi-file snapshot including '{}': move away the one \
+                 that should not be loaded",
                 one.display(),
                 other.display()
             ),
             Unclear::Incomplete(missing) => write!(
                 f,
-                "The snapshot is incomplete: '{}' is missing. Put it back, or move the other files of the set away",
+                "The snapshot is incomplete: '{}' is missing. Restore it, or move the snapshot's other files away",
                 missing.display()
             ),
             Unclear::Io(directory, error) => {

@@ -65,14 +65,14 @@ impl Mend {
             .map(|(path, keep)| {
                 let size = fs::metadata(path).map_or(0, |facts| facts.len());
                 format!(
-                    "cut {} from {size} to {keep} bytes ({} dropped)",
+                    "truncate {} from {size} to {keep} bytes ({} dropped)",
                     path.display(),
                     size.saturating_sub(*keep)
                 )
             })
             .collect();
         if self.manifest.is_some() {
-            lines.push("take the generations after the damage out of the manifest".to_owned());
+            lines.push("remove the generations after the corruption from the manifest".to_owned());
         }
         lines
     }
@@ -165,7 +165,7 @@ fn lost_writes(data: &Recovered) -> Vec<String> {
     let mut lines = Vec::new();
     if let Some((path, offset)) = &data.truncated {
         lines.push(format!(
-            "{}: it ends within a command or transaction; the complete part ends at offset {offset}",
+            "{}: truncated in a command or transaction; the complete part ends at offset {offset}",
             path.display()
         ));
     }
@@ -233,7 +233,7 @@ fn explain(path: &Path, manifest: &Manifest, starts: bool) -> Result<Findings, H
         for file in missing {
             findings.stops_start = true;
             findings.lines.push(format!(
-                "{}: the manifest lists it, and it is not there. Restore it from a backup",
+                "{}: listed in the manifest but missing. Restore it from a backup",
                 file.name
             ));
         }
@@ -243,7 +243,7 @@ fn explain(path: &Path, manifest: &Manifest, starts: bool) -> Result<Findings, H
             {
                 findings.stops_start = true;
                 findings.lines.push(format!(
-                    "{}: {text}. A base cannot be mended: restore it from a backup",
+                    "{}: {text}. A base file cannot be repaired: restore it from a backup",
                     base.display()
                 ));
             }
@@ -271,7 +271,7 @@ fn explain(path: &Path, manifest: &Manifest, starts: bool) -> Result<Findings, H
         for (_, path, reason) in &judged.damaged {
             findings
                 .lines
-                .push(format!("{}: damaged {reason}", path.display()));
+                .push(format!("{}: corrupt {reason}", path.display()));
         }
         for (shard, (end, is_whole)) in judged.ends.iter().enumerate() {
             let damaged = judged.damaged.iter().any(|(other, ..)| *other == shard);
@@ -280,7 +280,7 @@ fn explain(path: &Path, manifest: &Manifest, starts: bool) -> Result<Findings, H
             }
             let path = &set.incrementals(shard)[end.file];
             findings.lines.push(format!(
-                "{}: it breaks off within a unit; what is whole ends at offset {}",
+                "{}: truncated in a command or transaction; the complete part ends at offset {}",
                 path.display(),
                 end.offset
             ));
@@ -290,14 +290,16 @@ fn explain(path: &Path, manifest: &Manifest, starts: bool) -> Result<Findings, H
         }
         if judged.verdict.steps_dropped > 0 {
             findings.lines.push(format!(
-                "{} parts of steps over several shards are without their other parts; nothing from there on was acknowledged",
+                "{} parts of cross-shard transactions are incomplete; no write from that point on was acknowledged",
                 judged.verdict.steps_dropped
             ));
         }
         if let Some(epoch) = judged.verdict.cut_to_epoch {
             let why = match is_broken {
-                true => "for one moment on all shards, they are cut to",
-                false => "the machine went down; what is on disk everywhere ends with",
+                true => "to keep the shards consistent, their logs are truncated to",
+                false => {
+                    "the machine crashed or lost power; the data on disk for all shards ends at"
+                }
             };
             findings.lines.push(format!("{why} epoch {epoch}"));
         }
@@ -307,12 +309,13 @@ fn explain(path: &Path, manifest: &Manifest, starts: bool) -> Result<Findings, H
             && is_broken
             && cuts.iter().any(|(path, _)| !is_damaged(path))
         {
-            let line = "the other logs are cut to the same moment, so that all shards fit together";
+            let line =
+                "the other logs are truncated to the same point to keep the shards consistent";
             findings.lines.push(line.to_owned());
         }
         if is_broken && !set.is_last {
             findings.lines.push(format!(
-                "the generations after {} were built on what is damaged, so they go with it",
+                "the generations after {} depend on the corrupt data, so they are dropped too",
                 generation.number
             ));
         }

@@ -218,8 +218,8 @@ pub fn own_manifest(path: &Path) -> Result<Option<Manifest>, String> {
     match Manifest::parse(&text) {
         Ok(manifest) => Ok(Some(manifest)),
         Err(problem) => Err(format!(
-            "The manifest '{}' cannot be relied on: {problem}. It names the files that together are the data set; restore \
-             it from a backup of the directory, or move the directory away to start from something else.",
+            "The manifest '{}' is invalid: {problem}. It lists the files of the data set: restore it from a backup, or \
+             move the directory away to start without the AOF.",
             path.display()
         )),
     }
@@ -265,7 +265,7 @@ pub(super) fn redis_set(places: &Places) -> Result<Option<Foreign>, String> {
         if !is_file(file) {
             let name = file.file_name().unwrap_or_default().to_string_lossy();
             let error = fs::metadata(file).err().map_or_else(
-                || "it is no file".to_owned(),
+                || "not a regular file".to_owned(),
                 |error| error_text(error.raw_os_error().unwrap_or(0)),
             );
             return Err(format!(
@@ -294,8 +294,8 @@ pub(super) fn orphans(places: &Places) -> Result<(), String> {
         if is_log_of(&places.log_name, &name) && entry.metadata().is_ok_and(|facts| facts.len() > 0)
         {
             return Err(format!(
-                "There are append-only files in '{}' ({name} for one) and no manifest that says which of them are the data \
-                 set. Restore {} (or Redis's {}.manifest) from a backup, or move the directory away to start without them.",
+                "There are append-only files in '{}' (such as {name}) but no manifest. Restore {} (or Redis's \
+                 {}.manifest) from a backup, or move the directory away to start without them.",
                 logs.display(),
                 manifest::name_of(&places.log_name),
                 places.log_name
@@ -334,8 +334,7 @@ fn tell_of_other_sets(places: &Places) {
             && !is_held(&logs, prefix)
         {
             log::warn!(
-                "'{}' has append-only files under the name '{prefix}', which are not read: this server's are called '{}' \
-                 (appendfilename)",
+                "'{}' has append-only files named '{prefix}', which are not loaded because this server uses '{}' (appendfilename)",
                 logs.display(),
                 places.log_name
             );
@@ -366,9 +365,9 @@ pub(super) fn ask_about_strangers(
         |path: &Path| taken::is_known(&manifest.taken, path, &taken::name_below(&places.dir, path));
     let question = |stranger: &Path| {
         Err(format!(
-            "There are two data sets, and it is not clear which one is to be served: the append-only files of '{own}' and \
-             '{stranger}', which they were not made from. To serve '{stranger}', move '{own}' away; to go on with the \
-             append-only files, move '{stranger}' away. Then start again.",
+            "There are two data sets: the append-only files of '{own}', and '{stranger}', which they were not created \
+             from. To load '{stranger}', move '{own}' away; to load the append-only files, move '{stranger}' away. Then \
+             restart.",
             own = places.manifest().display(),
             stranger = stranger.display()
         ))

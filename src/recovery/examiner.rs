@@ -41,7 +41,7 @@ impl Examiner {
     pub fn examine(&mut self, args: &Args<'_>) -> Result<(), String> {
         let command = match self.executor.find(args) {
             Ok(command) => command,
-            Err(Fault::Unknown(name)) => return Err(format!("there is no command '{name}'")),
+            Err(Fault::Unknown(name)) => return Err(format!("unknown command '{name}'")),
             Err(Fault::Request(error)) => return Err(error),
             Err(_) => return Err("the command cannot be replayed".to_owned()),
         };
@@ -58,7 +58,7 @@ impl Examiner {
             let key = args.key(place as usize);
             if usize::from(key.slot) % self.shards != self.shard {
                 return Err(format!(
-                    "the key '{}' belongs into the log of another shard",
+                    "the key '{}' belongs in the log of another shard",
                     String::from_utf8_lossy(key.bytes)
                 ));
             }

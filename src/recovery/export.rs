@@ -141,7 +141,7 @@ fn check_output(out: &Path, others: &[PathBuf], replace: bool) -> Result<(), Str
     existing.extend(out.exists().then(|| out.to_owned()));
     match existing.first().or(others.first()).filter(|_| !replace) {
         Some(file) => Err(format!(
-            "'{}' is there already; --force replaces it",
+            "'{}' already exists; use --force to overwrite it",
             file.display()
         )),
         None => Ok(()),
@@ -207,13 +207,13 @@ pub fn warning(config: &Config) -> Option<String> {
     let is_kept_up = config.appendonly && config.snapshot_files == SnapshotFiles::One;
     Some(match is_kept_up {
         true => format!(
-            "'{file}' is Redis's. Each snapshot of this server takes its place there: SAVE before you go back to Redis, which does \
-             not see what is written later. 'slotwise-dump export {dir} DIRECTORY' makes files with everything."
+            "'{file}' belongs to Redis and is updated with each snapshot. Run SAVE before you go back to Redis, which \
+             does not see later writes, or use 'slotwise-dump export {dir} DIRECTORY' to export all data."
         ),
         false => format!(
-            "'{file}' is Redis's and stays as it is: a Redis that is started here with 'appendonly yes' loads that, not what this \
-             server writes, and then overwrites {snapshot}. To go back to Redis, have 'slotwise-dump export {dir} DIRECTORY' make \
-             files that it starts from."
+            "'{file}' belongs to Redis and is not updated: Redis started here with 'appendonly yes' loads it instead of \
+             this server's data, and then overwrites {snapshot}. To go back to Redis, use 'slotwise-dump export {dir} \
+             DIRECTORY'."
         ),
     })
 }

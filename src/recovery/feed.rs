@@ -56,7 +56,7 @@ impl<'a> Counted<'a> {
 impl Read for Counted<'_> {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
         if self.status.stopping.load(Relaxed) {
-            return Err(io::Error::other("the server stops"));
+            return Err(io::Error::other("the server is shutting down"));
         }
         let got = self.file.read(into)?;
         if self.counts {
@@ -131,7 +131,7 @@ impl<'a> Feed<'a> {
         loop {
             let event = reader.next_event().map_err(|problem| {
                 Halt::Fatal(format!(
-                    "'{}' is no valid snapshot: {problem}",
+                    "'{}' is not a valid snapshot: {problem}",
                     path.display()
                 ))
             })?;
@@ -162,8 +162,7 @@ impl<'a> Feed<'a> {
                     self.executor.functions.push(FunctionChange::Source(source));
                 }
                 Event::ModuleAux(name) => log::warn!(
-                    "The snapshot has data of the module type '{name}' beside its keys, which is left out: there are no \
-                     modules here"
+                    "Skipping auxiliary data of the module type '{name}' in the snapshot: modules are not supported"
                 ),
                 Event::Sizes(..) => {}
                 Event::Key(loaded) => {
@@ -282,20 +281,19 @@ impl Fault {
                 "Unknown command '{name}' reading the append only file {file}, at offset {offset}"
             ),
             Fault::Request(error) => format!(
-                "Bad file format reading the append only file {file}: at offset {offset} is a request that fits no command: \
-                 {error}"
+                "Bad file format reading the append only file {file}: invalid command at offset {offset}: {error}"
             ),
             Fault::Script(name) => format!(
-                "The append only file {file} has a script at offset {offset} ({name}) where only what scripts did is written \
-                 down: it is damaged, or nobody's log"
+                "The append only file {file} has a script at offset {offset} ({name}), but only the effects of scripts \
+                 are logged: the file is corrupt or is not a Slotwise AOF"
             ),
             Fault::Foreign(key, slot) => format!(
                 "The file {file} has at offset {offset} the key '{}' of slot {slot}, which belongs to another shard's file",
                 String::from_utf8_lossy(key)
             ),
             Fault::Database(number) => format!(
-                "The append only file {file} selects database '{}' at offset {offset}, and there is no such database: is \
-                 'databases' lower than it was?",
+                "The append only file {file} selects database '{}' at offset {offset}, which does not exist. If \
+                 'databases' was lowered, raise it again.",
                 String::from_utf8_lossy(number)
             ),
         }

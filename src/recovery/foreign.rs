@@ -101,14 +101,14 @@ pub(super) fn truncated(
     let name = name_of(path);
     if !config.aof_load_truncated {
         return Err(Halt::Fatal(format!(
-            "Unexpected end of file reading the append only file {name}: what is whole ends at offset {offset}. Make a \
-             backup of it and cut it there (redis-check-aof --fix does, or slotwise-dump check --fix for the files of this \
-             server), or set aof-load-truncated to yes and start again."
+            "Unexpected end of file reading the append only file {name}: the complete part ends at offset {offset}. \
+             Back it up and truncate it there (redis-check-aof --fix, or slotwise-dump check --fix for Slotwise's \
+             files), or set aof-load-truncated to yes and restart."
         )));
     }
     if !is_last {
         return Err(Halt::Fatal(format!(
-            "Fatal error: the truncated file is not the last file: {name} breaks off at offset {offset}"
+            "Fatal error: the truncated file is not the last file: {name} is truncated at offset {offset}"
         )));
     }
     log::warn!("!!! Warning: short read while loading the AOF file {name}!!!");

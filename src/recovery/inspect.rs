@@ -74,7 +74,7 @@ fn own_info(text: &mut String, directory: &Path, manifest: &Manifest) {
     for generation in &manifest.generations {
         let _ = writeln!(
             text,
-            "  generation {}, written under {} shards",
+            "  generation {}, written with {} shards",
             generation.number, generation.shards
         );
         for file in &generation.files {
@@ -211,7 +211,7 @@ fn look_at_log(input: impl Read, offset: u64, lines: &mut Vec<String>) -> Option
         }
     };
     lines.push(format!(
-        "log: {commands} commands, parts of {steps} steps over several shards, {epochs} epochs"
+        "log: {commands} commands, parts of {steps} cross-shard transactions, {epochs} epochs"
     ));
     if let (Some(first), Some(last)) = (first_second, last_second) {
         lines.push(format!("written from Unix time {first} to {last}"));

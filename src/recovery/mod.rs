@@ -108,7 +108,7 @@ impl Halt {
                 let advice = if own {
                     let directory = path.parent().unwrap_or(Path::new("."));
                     format!(
-                        "'slotwise-dump check {}' tells what can be kept, with --fix it keeps that.",
+                        "Run 'slotwise-dump check {}' to see what can be recovered, and add --fix to repair the files.",
                         directory.display()
                     )
                 } else {
@@ -250,7 +250,7 @@ fn in_parallel<T: Send, R: Send>(
             .map(|thread| {
                 thread?
                     .join()
-                    .map_err(|_| Halt::Fatal("A thread that loads has failed".to_owned()))?
+                    .map_err(|_| Halt::Fatal("A loader thread failed".to_owned()))?
             })
             .collect()
     })

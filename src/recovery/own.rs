@@ -143,7 +143,7 @@ fn note_whole(directory: &Path, manifest: &mut Manifest) -> Result<(), Halt> {
     if let Err(error) = written {
         // What the manifest says is still true, and the server has to write it anyway before it continues.
         log::warn!(
-            "Can't note in '{}' that the files are complete: {error}",
+            "Can't record in '{}' that the files are complete: {error}",
             path.display()
         );
     }
@@ -310,8 +310,8 @@ impl<'a> Logs<'a> {
                 let end = feed.log(&path, u64::MAX)?;
                 if !end.is_whole || bytes == 0 {
                     return Err(Halt::Fatal(format!(
-                        "The base '{}' breaks off at offset {}: it was whole when the manifest came to list it, so the disk \
-                         has lost it. Restore it from a backup.",
+                        "The base file '{}' is truncated at offset {}. It was complete when it was added to the \
+                         manifest, so data was lost on disk. Restore it from a backup.",
                         path.display(),
                         end.offset
                     )));
@@ -552,7 +552,7 @@ fn survey(
         // last file can be incomplete.
         if !is_last && tolerance == Tolerance::End {
             return Err(Halt::Fatal(format!(
-                "Fatal error: the truncated file is not the last file: {} breaks off at offset {}",
+                "Fatal error: the truncated file is not the last file: {} is truncated at offset {}",
                 path.display(),
                 survey.end().offset
             )));
@@ -613,8 +613,8 @@ fn cut_after_loss(set: &Logs<'_>, surveys: &[Survey]) -> Result<CutTo, Halt> {
     }
     if let Some(shard) = surveys.iter().position(Survey::has_forgotten) {
         return Err(Halt::Fatal(format!(
-            "The logs in '{}' have no epoch in common, though that of shard {shard} holds many: one of them is not what it \
-             was. Restore the directory from a backup, or have 'slotwise-dump check' tell what each file holds.",
+            "The logs in '{}' have no epoch in common, although the log of shard {shard} has many: one of them is \
+             corrupt or was replaced. Restore the directory from a backup, or inspect it with 'slotwise-dump check'.",
             set.directory.display()
         )));
     }

@@ -204,7 +204,9 @@ impl Host for Replay<'_> {
     fn pulse(&mut self) -> Pulse {
         if self.slow_at.is_some_and(|at| Instant::now() >= at) {
             self.slow_at = None;
-            log::warn!("Slow script detected: one of an append-only file is still in execution");
+            log::warn!(
+                "Slow script detected: a script replayed from the AOF is still in execution"
+            );
         }
         if self.fault.is_some() {
             Pulse::Kill

@@ -155,7 +155,7 @@ impl Found {
         };
         let source = source.ok_or_else(|| {
             format!(
-                "There is nothing in '{}' that a server would start from: no manifest and no snapshot",
+                "Nothing to load in '{}': no manifest and no snapshot",
                 path.display()
             )
         })?;
@@ -335,7 +335,7 @@ pub(super) fn of_file(path: &Path) -> Result<Source, String> {
     if has_extension(path, "manifest") {
         let empty = || {
             format!(
-                "'{}' lists nothing: the first files were not complete",
+                "'{}' lists no files: the initial AOF was never completed",
                 path.display()
             )
         };

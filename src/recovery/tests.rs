@@ -368,7 +368,7 @@ fn damage_in_the_middle_stops_the_start_and_mending_keeps_one_moment_of_all_shar
             "{text}"
         );
         let found = check::check(&scratch.path).unwrap();
-        assert!(found.stops_start && found.lines.iter().any(|line| line.contains("damaged")));
+        assert!(found.stops_start && found.lines.iter().any(|line| line.contains("corrupt")));
         let copies = found.mend.expect("it can be mended").apply().unwrap();
         assert!(!copies.is_empty());
         let recovered = start(&scratch.path, 3).unwrap();
@@ -568,7 +568,7 @@ fn what_redis_would_refuse_in_a_log_is_refused_with_file_and_offset() {
             "*1\r\n$3\r\nFOO\r\n",
             "Unknown command 'FOO' reading the append only file",
         ),
-        ("*1\r\n$3\r\nSET\r\n", "fits no command"),
+        ("*1\r\n$3\r\nSET\r\n", "invalid command"),
         (
             "*2\r\n$6\r\nSELECT\r\n$2\r\n99\r\n",
             "selects database '99'",

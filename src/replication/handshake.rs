@@ -266,7 +266,7 @@ impl Handshake {
                 let from = from.to_string();
                 let mut parts: Vec<&[u8]> = vec![b"PSYNC", id.as_bytes(), from.as_bytes()];
                 if self.settings.failover {
-                    log::info!("Failover to the new primary is asked for with this PSYNC");
+                    log::info!("Requesting a failover with PSYNC FAILOVER");
                     parts.push(b"FAILOVER");
                 }
                 command(&parts)
@@ -290,7 +290,7 @@ impl Handshake {
         }
         if self.settings.failover && line[0] == b'-' {
             return Err(Refused {
-                text: format!("The failover target has answered PSYNC by {shown}"),
+                text: format!("The failover target rejected PSYNC: {shown}"),
                 is_passing: false,
             });
         }
@@ -315,7 +315,9 @@ impl Handshake {
         if let Some(rest) = line.strip_prefix(b"+CONTINUE") {
             if self.settings.position.is_none() {
                 return Err(Refused {
-                    text: "Master wants to continue a history that was not asked for".to_owned(),
+                    text:
+                        "Master replied +CONTINUE, but no partial resynchronization was requested"
+                            .to_owned(),
                     is_passing: false,
                 });
             }

@@ -18,7 +18,7 @@ pub(super) type Outcome = Result<(), ErrorReply>;
 const HELP: &[(&str, &[&str])] = &[
     (
         "CKQUORUM <master-name>",
-        &["Says whether enough Sentinels can be reached to fail over."],
+        &["Checks whether enough Sentinels are reachable for a failover."],
     ),
     (
         "CONFIG GET <param> [<param> ...]",
@@ -30,16 +30,19 @@ const HELP: &[(&str, &[&str])] = &[
     ),
     (
         "DEBUG [<param> <value> ...]",
-        &["Shows or changes its times, in milliseconds."],
+        &["Shows or changes timing parameters, in milliseconds."],
     ),
     (
         "FAILOVER <master-name> [COORDINATED]",
         &["Fails over now, without asking other Sentinels."],
     ),
-    ("FLUSHCONFIG", &["Writes the configuration file anew."]),
+    (
+        "FLUSHCONFIG",
+        &["Saves the Sentinel state to its configuration file."],
+    ),
     (
         "GET-MASTER-ADDR-BY-NAME <master-name>",
-        &["Says where the primary of that name is."],
+        &["Reports the current address of a named primary."],
     ),
     (
         "INFO-CACHE <master-name> [<master-name> ...]",
@@ -47,43 +50,46 @@ const HELP: &[(&str, &[&str])] = &[
     ),
     (
         "IS-MASTER-DOWN-BY-ADDR <ip> <port> <current-epoch> <runid>",
-        &["Asks whether a primary is down, and for a vote."],
+        &["Asks whether a primary is down, and optionally requests a vote."],
     ),
     (
         "MASTER <master-name>",
-        &["Shows what is known of a primary."],
+        &["Shows the state of a monitored primary."],
     ),
     ("MASTERS", &["Shows all primaries."]),
     (
         "MONITOR <name> <ip> <port> <quorum>",
-        &["Begins to watch a primary."],
+        &["Starts monitoring a primary."],
     ),
-    ("MYID", &["Says the id of this Sentinel."]),
-    ("PENDING-SCRIPTS", &["Shows the scripts that run or wait."]),
+    ("MYID", &["Reports this Sentinel's ID."]),
+    (
+        "PENDING-SCRIPTS",
+        &["Lists the running and queued scripts."],
+    ),
     (
         "PRIMARY, PRIMARIES, GET-PRIMARY-ADDR-BY-NAME, IS-PRIMARY-DOWN-BY-ADDR",
         &["Aliases of the MASTER subcommands."],
     ),
-    ("REMOVE <master-name>", &["Stops watching a primary."]),
+    ("REMOVE <master-name>", &["Stops monitoring a primary."]),
     (
         "REPLICAS <master-name>",
         &["Shows the replicas of a primary."],
     ),
     (
         "RESET <pattern>",
-        &["Forgets what was learnt of the primaries whose names match."],
+        &["Resets the state of the primaries whose names match a pattern."],
     ),
     (
         "SENTINELS <master-name>",
-        &["Shows the other Sentinels that watch a primary."],
+        &["Lists the other Sentinels that monitor a primary."],
     ),
     (
         "SET <master-name> <option> <value> [<option> <value> ...]",
-        &["Changes how a primary is watched."],
+        &["Changes the monitoring settings of a primary."],
     ),
     (
         "SIMULATE-FAILURE [CRASH-AFTER-ELECTION] [CRASH-AFTER-PROMOTION] [HELP]",
-        &["Has this Sentinel end at a bad moment."],
+        &["Makes this Sentinel crash during a failover. For testing."],
     ),
 ];
 

@@ -28,8 +28,8 @@ Usage: redis-cli [-h HOST] [-p PORT] [-s SOCKET] [-u URI] [-n DB] [--user NAME] 
                  [--no-auth-warning] [--tls --cacert FILE | --cacertdir DIR [--cert FILE --key FILE] [--sni HOST]]
                  COMMAND [ARGUMENT ...] | --stat
 
-Sends one command and prints the reply, or shows what the server does, a line each second. REDISCLI_AUTH may hold the password.
-This is the small client of Slotwise; for a prompt and everything else install redis-tools.
+Sends one command and prints the reply, or with --stat prints statistics every second. REDISCLI_AUTH may hold the password.
+This is the built-in CLI of Slotwise. For interactive mode and other options, install redis-tools.
 ";
 
 /// For how long a server may be silent.
@@ -83,7 +83,7 @@ fn read_uri(options: &mut Options, uri: &str) -> Result<(), String> {
     let rest = uri
         .strip_prefix("redis://")
         .or_else(|| uri.strip_prefix("rediss://"))
-        .ok_or_else(|| format!("'{uri}' is no redis:// address"))?;
+        .ok_or_else(|| format!("'{uri}' is not a redis:// URI"))?;
     let (login, place) = rest.split_once('@').unwrap_or(("", rest));
     let (place, db) = place.split_once('/').unwrap_or((place, ""));
     if !login.is_empty() {
@@ -103,7 +103,9 @@ fn read_uri(options: &mut Options, uri: &str) -> Result<(), String> {
     if !host.is_empty() {
         options.host = host.to_owned();
     }
-    options.port = port.parse().map_err(|_| format!("'{port}' is no port"))?;
+    options.port = port
+        .parse()
+        .map_err(|_| format!("'{port}' is not a valid port"))?;
     options.db = (!db.is_empty()).then(|| db.to_owned());
     Ok(())
 }
@@ -136,7 +138,7 @@ fn read(words: Vec<Vec<u8>>) -> Result<Option<Options>, String> {
         let mut value = |name: &str| {
             let value = words
                 .next()
-                .ok_or_else(|| format!("{name} wants a value"))?;
+                .ok_or_else(|| format!("{name} requires a value"))?;
             Ok::<_, String>(String::from_utf8_lossy(&value).into_owned())
         };
         match &word[..] {
@@ -170,7 +172,7 @@ fn read(words: Vec<Vec<u8>>) -> Result<Option<Options>, String> {
             word if word.starts_with(b"-") => {
                 let word = String::from_utf8_lossy(word).into_owned();
                 return Err(format!(
-                    "This small client does not know {word}; install redis-tools for the whole redis-cli."
+                    "The built-in CLI does not support {word}; install redis-tools for the full redis-cli."
                 ));
             }
             _ => {
@@ -251,7 +253,7 @@ impl Write for Secured {
 fn secure(stream: TcpStream, options: &Options) -> Result<Box<dyn Stream>, String> {
     let files = &options.files;
     if files.tls_ca_cert_file.is_none() && files.tls_ca_cert_dir.is_none() {
-        return Err("--tls wants --cacert or --cacertdir here".to_owned());
+        return Err("--tls requires --cacert or --cacertdir".to_owned());
     }
     let config = tls::of_client(files).map_err(|error| error.to_string())?;
     let host = options.sni.as_ref().unwrap_or(&options.host);
@@ -268,8 +270,9 @@ fn ask(stream: &mut dyn Stream, words: &[&[u8]]) -> Result<Value, String> {
     stream.write_all(&request).map_err(ended)?;
     let (mut reply, mut piece) = (Vec::new(), vec![0; 64 << 10]);
     loop {
-        let read = Value::read(&reply)
-            .map_err(|_| "Error: the reply is longer than this client takes".to_owned())?;
+        let read = Value::read(&reply).map_err(|_| {
+            "Error: the reply is too large for the built-in CLI; use the full redis-cli".to_owned()
+        })?;
         if let Some((value, _)) = read {
             return Ok(value);
         }

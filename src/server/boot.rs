@@ -195,7 +195,7 @@ fn read_config(line: &CommandLine, defaults: &[u8]) -> Result<(Loaded, Option<Pa
         .map(|path| path.display().to_string())
         .unwrap_or_default();
     let mut sources = vec![Source {
-        origin: Origin::File("the defaults of the image"),
+        origin: Origin::File("the container image defaults"),
         text: defaults,
     }];
     sources.extend(line.sources(
@@ -230,7 +230,7 @@ fn serve(line: &CommandLine, defaults: &[u8]) -> Result<(), String> {
     if config.syslog_enabled
         && let Err(error) = logging::start_syslog(&config.syslog_ident, config.syslog_facility)
     {
-        log::warn!("The system's log cannot be reached, lines go to our own only: {error}");
+        log::warn!("Can't connect to syslog, continuing without it: {error}");
     }
     let mut oom_score = OomScore::default();
     if let Err(error) = oom_score.apply(&config, config.replicaof.is_some()) {
@@ -313,9 +313,9 @@ fn serve(line: &CommandLine, defaults: &[u8]) -> Result<(), String> {
 fn warn_of_memory_limit(config: &Config, limit: u64) {
     if limit > 0 && config.maxmemory > limit {
         log::warn!(
-            "maxmemory is {} bytes, but the control group of this process (a container's memory limit, or MemoryMax= of its \
-             service) allows {limit}. The kernel ends the server when it needs more. Set maxmemory to some three quarters of \
-             the limit, or raise the limit.",
+            "maxmemory is {} bytes, but the cgroup memory limit of this process (set by a container or systemd's \
+             MemoryMax=) is {limit}. The kernel's OOM killer ends the server above that limit. Set maxmemory to about \
+             three quarters of the limit, or raise the limit.",
             config.maxmemory
         );
     }
@@ -333,8 +333,7 @@ pub(super) fn tls_context(config: &Config) -> Result<Option<crate::tls::Context>
 pub(super) fn initial_users(config: &Config, lines: &[Vec<Vec<u8>>]) -> Result<Users, String> {
     if config.aclfile.is_some() && !lines.is_empty() {
         return Err(
-            "Users stand in the configuration and in an ACL file ('aclfile') as well, so it is not clear which hold. \
-             Keep either the 'user' lines or the ACL file."
+            "Users are defined both in the configuration and in an ACL file ('aclfile'). Keep either the 'user' lines or the ACL file."
                 .to_owned(),
         );
     }

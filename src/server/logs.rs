@@ -54,11 +54,9 @@ pub(super) fn choose(config: &Config) -> Result<Chosen, String> {
 fn cannot_open(directory: &Path, error: &io::Error) -> String {
     let advice = match error.kind() {
         io::ErrorKind::ResourceBusy => {
-            "Servers share a directory when each has an 'appendfilename' of its own, and a 'dbfilename'"
+            "To share a directory, give each server its own 'appendfilename' and 'dbfilename'"
         }
-        _ => {
-            "Look at the directory's owner and the room on its disk, or start with 'appendonly no'"
-        }
+        _ => "Check the directory's permissions and free disk space, or start with 'appendonly no'",
     };
     format!(
         "Can't open the append-only files in '{}': {error}. {advice}.",
@@ -130,8 +128,7 @@ pub(super) fn start(
         Ok(files) => files,
         Err(error) if is_full => {
             log::warn!(
-                "There is no room for append-only files in '{}' ({error}): data are served, and writes are refused until \
-                 there is",
+                "No disk space for append-only files in '{}' ({error}): reads are served, and writes are refused until space is freed",
                 directory.display()
             );
             match needs_base {
@@ -186,12 +183,12 @@ fn await_room(status: Arc<Status>) -> Result<(), String> {
         }
         if status.log.lacks_room.swap(false, Relaxed) {
             status.log.write_error.store(0, Relaxed);
-            log::info!("There is room for append-only files again: writes are taken");
+            log::info!("Disk space for append-only files is available again: accepting writes");
         }
     });
     waits
         .map(drop)
-        .map_err(|error| format!("Can't start a thread that waits for room on the disk: {error}"))
+        .map_err(|error| format!("Can't start the thread that waits for disk space: {error}"))
 }
 
 /// Says what keeps a Redis from finding the data of this server in its directory, if anything does.
@@ -210,7 +207,7 @@ pub(super) fn end(observatory: &Observatory) {
     if let Some(set) = &mut *log.lock_set()
         && let Err(error) = set.end()
     {
-        log::warn!("Can't note in the manifest that the files are complete: {error}");
+        log::warn!("Can't record in the manifest that the files are complete: {error}");
     }
 }
 

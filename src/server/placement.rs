@@ -84,7 +84,7 @@ fn affinity() -> Vec<usize> {
 /// A list such as `0-3,6` or `0-11:2`, as taskset and Redis write it.
 fn parse_list(text: &str) -> Result<Vec<usize>, String> {
     let mut cpus = Vec::new();
-    let bad = || format!("'{text}' is no list of CPUs such as 0-3,6");
+    let bad = || format!("'{text}' is not a CPU list such as 0-3,6");
     for word in text
         .split(',')
         .map(str::trim)

@@ -79,7 +79,7 @@ pub(super) fn write_bases(
             })
             .collect();
         threads.into_iter().try_for_each(|thread| {
-            let failed = |_| Err(io::Error::other("a thread that writes has failed"));
+            let failed = |_| Err(io::Error::other("a writer thread failed"));
             thread.join().unwrap_or_else(failed)
         })
     })

@@ -128,7 +128,7 @@ fn read(line: &CommandLine) -> Result<Read, String> {
         })?;
     let sources = [
         Source {
-            origin: Origin::File("the defaults of a Sentinel"),
+            origin: Origin::File("the Sentinel defaults"),
             text: DEFAULTS,
         },
         Source {
@@ -194,7 +194,7 @@ pub(super) fn serve(line: &CommandLine) -> Result<(), String> {
     if config.syslog_enabled
         && let Err(error) = logging::start_syslog(&config.syslog_ident, config.syslog_facility)
     {
-        log::warn!("The system's log cannot be reached, lines go to our own only: {error}");
+        log::warn!("Can't connect to syslog, continuing without it: {error}");
     }
     for warning in &read.warnings {
         log::warn!("{warning}");

@@ -118,7 +118,7 @@ fn load_one(
         Err(error) => {
             log::error!("{}", error.of_file(path));
             Err(format!(
-                "Terminating server after rdb file reading failure. 'slotwise-dump check {}' tells more about the file.",
+                "Terminating server after rdb file reading failure. Run 'slotwise-dump check {}' for details.",
                 path.display()
             ))
         }

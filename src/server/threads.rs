@@ -68,8 +68,7 @@ pub(super) fn ways(wanted: IoBackend) -> Result<&'static [Way], String> {
 }
 
 /// What the log says where io_uring was wanted and is not there.
-const WITH_EPOLL: &str =
-    "Clients are served through epoll, which takes more processor time than io_uring would";
+const WITH_EPOLL: &str = "Clients are served through epoll instead of io_uring";
 
 enum Handle {
     Glommio(ExecutorJoinHandle<()>),
@@ -107,7 +106,7 @@ impl CoreThread {
             handle,
         } = self;
         if to.send(Box::new(work)).is_err() {
-            return Err(format!("The thread of {name} has ended before it served"));
+            return Err(format!("The thread of {name} exited during startup"));
         }
         Ok(Serving { name, handle })
     }
@@ -141,7 +140,7 @@ pub(super) fn start(place: &Placement, ways: &[Way]) -> Result<(Vec<CoreThread>,
         }
         let failed = started.err().filter(|error| !error.is_empty());
         if let Some(error) = &failed {
-            log::debug!("Trying to start with {way:?}, since: {error}");
+            log::debug!("Retrying startup with {way:?} after: {error}");
             std::thread::sleep(RELEASE_PAUSE);
         }
         started = start_by(way, place);
@@ -149,7 +148,7 @@ pub(super) fn start(place: &Placement, ways: &[Way]) -> Result<(Vec<CoreThread>,
             match (failed, way.1) {
                 (Some(error), Backend::Epoll) => log::warn!("{WITH_EPOLL}: {error}"),
                 (Some(error), Backend::SmallIoUring) => {
-                    log::warn!("The rings are smaller than usual: {error}");
+                    log::warn!("Using smaller io_uring rings than usual: {error}");
                 }
                 _ => {}
             }
@@ -229,9 +228,7 @@ fn start_one(
         if !cpus.is_empty()
             && let Err(error) = sys::run_on(&cpus)
         {
-            log::warn!(
-                "Can't run on the CPUs {cpus:?}, so it runs where the system puts it: {error}"
-            );
+            log::warn!("Can't set the CPU affinity to {cpus:?}, continuing unpinned: {error}");
         }
         match Ring::new(backend) {
             Ok(ring) => {

@@ -247,11 +247,11 @@ pub fn begin_snapshot(shards: &mut Shards<'_>) -> bool {
             log::warn!("Background saving error");
             report.saves.set_failed(true);
         }
-        Ending::Cancelled => log::warn!("Background saving was given up"),
+        Ending::Cancelled => log::warn!("Background saving was aborted"),
     });
     match begun {
         Ok(_) => {
-            log::info!("Background saving started by a thread of its own");
+            log::info!("Background saving started by a background thread");
             true
         }
         Err(error) => {
@@ -274,7 +274,7 @@ fn keep_up_for_redis(config: &Config, status: &crate::persistence::Status) {
     if let Some(taken) = taken
         && let Err(error) = redis_set::keep_up(config, &taken)
     {
-        log::warn!("Can't bring the append-only files of Redis up to date: {error}");
+        log::warn!("Can't update Redis's append-only files: {error}");
     }
 }
 

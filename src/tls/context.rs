@@ -140,7 +140,7 @@ impl Context {
             } else if now_s < facts.from_s {
                 let from = moment(facts.from_s);
                 log::warn!(
-                    "The TLS {whose} certificate (serial {serial}) is not valid yet, but from {from} on."
+                    "The TLS {whose} certificate (serial {serial}) is not valid until {from}."
                 );
             } else if left_s < WARNED_AHEAD_S {
                 let (days, until) = (left_s / 86_400, moment(facts.until_s));
@@ -242,7 +242,7 @@ impl Watcher {
         match Context::new(&context.config) {
             Ok(fresh) => {
                 log::info!(
-                    "TLS certificates have changed and are in use; the server's has the serial number {}.",
+                    "TLS certificates reloaded; the server certificate has the serial number {}.",
                     fresh.server.serial
                 );
                 self.context.replace(&context, fresh);
@@ -250,7 +250,7 @@ impl Watcher {
             }
             Err(error) => {
                 log::warn!(
-                    "TLS certificates have changed and cannot be used, so the old ones stay in force: {error}"
+                    "Can't reload the changed TLS certificates, so the old ones remain in use: {error}"
                 );
                 self.seen = Some(now);
             }

@@ -96,14 +96,14 @@ impl fmt::Display for Failure {
         match self {
             Failure::Plain(bytes) => {
                 let shown = bytes.escape_ascii();
-                write!(f, "it does not speak TLS but begins with '{shown}'")
+                write!(f, "the peer does not speak TLS: it sent '{shown}'")
             }
             Failure::NoCertificate => f.write_str("peer sent no certificates"),
             Failure::Certificate(result) => write!(f, "invalid peer certificate: {result}"),
             Failure::Alert(errors) => write!(f, "received fatal alert: {}", reasons(errors)),
             Failure::Protocol(errors) => f.write_str(&reasons(errors)),
-            Failure::Ended => f.write_str("it ended the connection within the handshake"),
-            Failure::Late => f.write_str("it took too long"),
+            Failure::Ended => f.write_str("the peer closed the connection during the handshake"),
+            Failure::Late => f.write_str("the handshake timed out"),
         }
     }
 }

@@ -153,7 +153,7 @@ pub fn start(observatory: Arc<Observatory>, config: &Config) -> Result<(), Strin
             Err(_) if optional => {}
             Err(error) => {
                 return Err(format!(
-                    "The page and the metrics are not served: {word}:{} cannot be bound ({error}). See http-bind and http-port.",
+                    "The dashboard and metrics are disabled: {word}:{} cannot be bound ({error}). Check http-bind and http-port.",
                     config.http_port
                 ));
             }
@@ -267,7 +267,9 @@ impl Site {
                     tokio::time::timeout(HEAD_TIMEOUT, secure(stream, &context.clients)).await;
                 match secured {
                     Ok(Ok(stream)) => self.converse(stream, (peer, true)).await,
-                    Ok(Err(error)) => log::debug!("No TLS with {peer} on http-port: {error}"),
+                    Ok(Err(error)) => {
+                        log::debug!("TLS handshake with {peer} failed on http-port: {error}")
+                    }
                     Err(_) => {}
                 }
             }
@@ -349,7 +351,7 @@ impl Site {
 
     async fn answer(&self, request: Request<Incoming>, (peer, is_tls): Origin) -> Reply {
         if request.method() != Method::GET && request.method() != Method::HEAD {
-            return plain(StatusCode::METHOD_NOT_ALLOWED, "Only GET is served here.\n");
+            return plain(StatusCode::METHOD_NOT_ALLOWED, "Only GET is supported.\n");
         }
         let path = request.uri().path();
         match path {
@@ -364,13 +366,14 @@ impl Site {
         if !is_tls && needs_tls(ports, peer) {
             return plain(
                 StatusCode::FORBIDDEN,
-                "This server speaks TLS only (port 0): ask for https. Plain text is for this machine, /health and /ready.\n",
+                "This server requires TLS (port 0): use https. Plain HTTP is allowed only from this machine, and for \
+                 /health and /ready.\n",
             );
         }
         if !is_meant(&request, peer) {
             return plain(
                 StatusCode::FORBIDDEN,
-                "From this machine, ask for localhost or an address: another name may be a trick of a page elsewhere.\n",
+                "Use localhost or an IP address from this machine. Other host names are refused to prevent DNS rebinding.\n",
             );
         }
         let who = credentials(&request);
@@ -399,7 +402,7 @@ impl Site {
             },
             _ => plain(
                 StatusCode::NOT_FOUND,
-                "There are /, /metrics, /health and /ready.\n",
+                "Not found. Try /, /metrics, /health or /ready.\n",
             ),
         }
     }
@@ -419,7 +422,7 @@ impl Site {
         let no = |why: &'static str| plain(StatusCode::SERVICE_UNAVAILABLE, why);
         let loading = &self.observatory.snapshots.loading;
         if loading.load(std::sync::atomic::Ordering::Relaxed) {
-            return no("The data are being loaded.\n");
+            return no("The data set is loading.\n");
         }
         let Some(shown) = self.observatory.window.look() else {
             return no("The server is starting.\n");
@@ -541,11 +544,11 @@ fn turned_away(why: Refused) -> Reply {
         }
         Refused::Permission => plain(
             StatusCode::FORBIDDEN,
-            "This user may not run the command behind it (ACL).\n",
+            "This user lacks the ACL permission for the command that this endpoint runs.\n",
         ),
         Refused::Later => plain(
             StatusCode::SERVICE_UNAVAILABLE,
-            "The server does not answer this while it loads data, runs a script over its time limit, or has reached maxclients.\n",
+            "Unavailable while the server is loading data, running a script over its time limit, or at maxclients.\n",
         ),
         Refused::Silence => plain(
             StatusCode::SERVICE_UNAVAILABLE,

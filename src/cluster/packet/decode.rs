@@ -132,11 +132,15 @@ impl fmt::Display for Ignored {
             ),
             Ignored::Length { kind, found, .. } => write!(
                 to,
-                "invalid {} packet of length {found} with extensions that do not fit",
+                "invalid {} packet of length {found}: its extensions do not match that length",
                 name(kind)
             ),
             Ignored::LightKind(kind) => {
-                write!(to, "{} packet under a light header", name(kind & !LIGHT))
+                write!(
+                    to,
+                    "unexpected light header on a {} packet",
+                    name(kind & !LIGHT)
+                )
             }
         }
     }

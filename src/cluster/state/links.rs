@@ -92,7 +92,10 @@ impl Cluster {
         let way = if of.is_inbound { "from" } else { "to" };
         self.note(
             log::Level::Warn,
-            format!("Closing the cluster link {way} node {whose}: {queued_bytes} bytes wait to be sent, more than cluster-link-sendbuf-limit. It is opened again"),
+            format!(
+                "Closing the cluster link {way} node {whose}: {queued_bytes} queued bytes exceed \
+             cluster-link-sendbuf-limit. The link will be reopened"
+            ),
         );
         self.counters.links_over_limit += 1;
         self.close_link(link);

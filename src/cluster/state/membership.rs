@@ -35,7 +35,7 @@ impl Cluster {
         if count >= HANDSHAKES_MAX || self.nodes.len() >= NODES_MAX {
             let ip = address.ip;
             self.note_stranger(&format!(
-                "No handshake with {ip}: {count} others are under way"
+                "Skipping the handshake with {ip}: {count} handshakes are already in progress"
             ));
             return;
         }
@@ -146,7 +146,10 @@ impl Cluster {
         let node = &mut self.nodes[key];
         node.flags.put(NodeFlags::NO_ADDRESS, true);
         node.address = Address::NONE;
-        let text = format!("Another node answers at the address of node {}", node.id);
+        let text = format!(
+            "A different node replied at the address of node {}",
+            node.id
+        );
         self.note(log::Level::Debug, text);
         self.close_link(link);
         self.save_soon();

@@ -198,7 +198,7 @@ impl Cluster {
         if !packet::publish_fits(channel, message) {
             self.note(
                 log::Level::Warn,
-                format!("A message of {} bytes is not published to other nodes: it does not fit into a packet of the bus", message.len()),
+                format!("A message of {} bytes was not published to other nodes: it exceeds the cluster bus packet limit", message.len()),
             );
             return false;
         }

@@ -459,9 +459,7 @@ impl Control {
             Ok(peer) => Some(peer),
             Err(failure) => {
                 if let Some(more) = TLS_FAILED.due() {
-                    log::warn!(
-                        "A TLS handshake with another node of the cluster has failed: {failure}{more}"
-                    );
+                    log::warn!("TLS handshake with a cluster node failed: {failure}{more}");
                 }
                 None
             }
@@ -583,7 +581,9 @@ impl Control {
                     let packet = &input[at..at + length];
                     let kind = layout::u16_at(packet, layout::TYPE);
                     if bus.dropped_kind == Some(kind) {
-                        log::warn!("Dropping a packet of type {kind}, as DEBUG says");
+                        log::warn!(
+                            "Dropping a packet of type {kind} (DEBUG DROP-CLUSTER-PACKET-FILTER)"
+                        );
                     } else if bus.asks_for_pause(link, packet) {
                         self.begin_handover(bus, link, packet);
                     } else {

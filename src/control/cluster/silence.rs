@@ -45,7 +45,8 @@ impl Control {
         log::warn!(
             "The cluster bus {}.",
             match silent {
-                true => "is silent: a shard hangs, so this node behaves like one that has failed",
+                true =>
+                    "is suspended: a shard is unresponsive, so other nodes will see this node as failed",
                 false => "is active again: all shards respond",
             }
         );

@@ -479,7 +479,7 @@ impl Control {
             port,
         };
         if let Err(error) = thread.start() {
-            log::warn!("Can't begin the thread of the link to the primary: {error}");
+            log::warn!("Can't start the thread for the link to the primary: {error}");
             self.replication.following.link = None; // `link_cron` tries again
         }
     }

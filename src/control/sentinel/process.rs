@@ -124,7 +124,7 @@ impl SentinelProcess {
         process.sentinel.begin();
         if !process.save() {
             return Err(
-                "The configuration file can't be written, and a Sentinel keeps its votes there."
+                "The configuration file is not writable. Sentinel stores its votes there: check the permissions and free disk space."
                     .to_owned(),
             );
         }

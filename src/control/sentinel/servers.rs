@@ -124,7 +124,7 @@ impl Servers {
 /// A handshake has gone wrong: the log says why, since the Sentinel only sees that the server does not answer.
 fn failed(failure: Failure) -> io::Error {
     if let Some(more) = TLS_FAILED.due() {
-        log::warn!("A server can't be reached over TLS: {failure}{more}");
+        log::warn!("Can't connect to a server over TLS: {failure}{more}");
     }
     io::Error::other(failure.to_string())
 }

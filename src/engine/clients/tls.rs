@@ -62,7 +62,7 @@ impl Core {
             Some(Ending::Closed | Ending::Broken) => connection.state.half_close(),
             Some(Ending::Refused(alert)) => {
                 log::debug!(
-                    "Closing client {}: it has ended its TLS connection with alert {alert}",
+                    "Closing client {}: it ended its TLS connection with alert {alert}",
                     connection.client.peer
                 );
                 self.shut_down(connection);

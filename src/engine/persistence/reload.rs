@@ -68,7 +68,7 @@ impl Core {
         });
         let begins = started
             .map_err(|error| {
-                log::warn!("Can't start a thread that reads the files again: {error}");
+                log::warn!("Can't start the thread that reloads the files: {error}");
                 ErrorReply::FAILED
             })
             .and_then(|thread| Ok((thread, self.prepare_to_reload(&mut held, what)?)));
@@ -191,7 +191,10 @@ impl Core {
             status.saves.wait_for_writers(Duration::from_secs(1));
         }
         if status.saves.under_way().is_some() {
-            return Err("A snapshot or a rewrite is under way, and reads what would go".to_owned());
+            return Err(
+                "Cannot reload during a snapshot or AOF rewrite. Retry when it has finished"
+                    .to_owned(),
+            );
         }
         let set = status.log.lock_set();
         let manifest = set.as_ref().map(|set| set.manifest().clone());

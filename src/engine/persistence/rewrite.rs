@@ -75,7 +75,7 @@ impl Core {
             return self.config.appendonly; // they could not be created when `appendonly` was switched on
         }
         if log.sync_error.load(Relaxed) != 0 {
-            log::info!("Writing the append-only files anew, since they could not be synced");
+            log::info!("Rewriting the AOF because fsync failed");
             return true;
         }
         let percent = self.config.auto_aof_rewrite_percentage;
@@ -107,7 +107,7 @@ impl Core {
                 first.wake_by_event();
             }
             Err(error) => {
-                log::warn!("Can't make new append-only files: {error}");
+                log::warn!("Can't create new append-only files: {error}");
                 prepares.log.rewrites.end(steady_ms(), false);
             }
         });
@@ -133,7 +133,7 @@ impl Core {
             return;
         }
         if self.rewriting.of_logs && !self.config.appendonly {
-            log::info!("Killing AOF child: the append-only files have ended");
+            log::info!("Killing AOF child: appendonly was turned off");
             status.log.rewrites.end(self.clock.steady_ms(), false);
             return;
         }
@@ -180,12 +180,12 @@ impl Core {
                 Ending::Failed(error) => {
                     log::warn!("Background AOF rewrite terminated with error: {error}");
                 }
-                Ending::Cancelled => log::warn!("Background AOF rewrite was given up"),
+                Ending::Cancelled => log::warn!("Background AOF rewrite was aborted"),
             }
         });
         match begun {
             Ok(_) => {
-                log::info!("Background append only file rewriting started by a thread of its own");
+                log::info!("Background append only file rewriting started by a background thread");
             }
             Err(error) => {
                 log::warn!("Can't rewrite append only file in background: {error}");
@@ -251,7 +251,7 @@ impl Core {
             status.log.rewrites.want(status.saves.under_way().is_some());
         } else if !self.config.appendonly && is_on {
             if status.saves.cancel(Purpose::Rewrite) {
-                log::info!("Killing AOF child: the append-only files end");
+                log::info!("Killing AOF child: appendonly was turned off");
             }
             if self.rewriting.cut_due.take().is_some() {
                 status.log.rewrites.end(self.clock.steady_ms(), false);

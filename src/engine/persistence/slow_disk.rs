@@ -48,7 +48,7 @@ impl Core {
                     );
                 }
             }
-            Err(error) => log::warn!("Can't start a thread that writes to a slow disk: {error}"),
+            Err(error) => log::warn!("Can't start the background AOF writer thread: {error}"),
         }
     }
 

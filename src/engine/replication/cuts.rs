@@ -104,7 +104,7 @@ impl Core {
         let mut shards: Vec<&mut Shard> = held.iter_mut().map(|shard| &mut **shard).collect();
         let mut shards = Shards::new(&mut shards, self.shards);
         if let Err(error) = saving::cut(&mut shards, what, consumer, on_end) {
-            log::warn!("Can't begin a full copy for replicas: {error}");
+            log::warn!("Can't start a full sync for replicas: {error}");
             let control = self.links.control();
             control.mail(ControlMessage::CopyRefused(number));
         }

@@ -39,7 +39,7 @@ fn share_directory(directory: &Path) -> io::Result<File> {
     let shared = opened(|| File::open(directory))?;
     if let Err(TryLockError::WouldBlock) = shared.try_lock_shared() {
         return Err(busy(
-            "slotwise-dump or a server of an earlier version writes there, which shares its directory with no other"
+            "the directory is locked exclusively by slotwise-dump or by a server of an earlier version"
                 .to_owned(),
         ));
     }
@@ -74,7 +74,7 @@ fn hold_set(directory: &Path, prefix: &str) -> io::Result<Option<File>> {
                 false => format!(" (process {holder})"),
             };
             Err(busy(format!(
-                "another server{holder} writes the files '{prefix}.*' there"
+                "another server{holder} is writing the files '{prefix}.*' there"
             )))
         }
         Err(TryLockError::Error(_)) => Ok(None), // a file system without locks

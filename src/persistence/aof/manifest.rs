@@ -254,16 +254,16 @@ impl Manifest {
         let expected = format!("end {:016x}\n", crc64(&text.as_bytes()[..body_bytes]));
         if *last != expected {
             let reason = if last.starts_with("end ") {
-                "the checksum does not fit the lines before it"
+                "checksum mismatch"
             } else {
-                "the file breaks off: its last line must be `end` and a checksum"
+                "the file is truncated: its last line must be `end` and a checksum"
             };
             return Err(wrong(body.len(), reason));
         }
         let is_version_1 = match body.first().map(|line| line.trim_end()) {
             Some(HEADER) => false,
             Some(HEADER_OF_VERSION_1) => true,
-            _ => return Err(wrong(0, "this is no manifest of a version known here")),
+            _ => return Err(wrong(0, "not a manifest, or an unsupported version")),
         };
         let mut manifest = Manifest {
             is_version_1,
@@ -273,14 +273,16 @@ impl Manifest {
             let quoted_name = line
                 .strip_prefix("file ")
                 .filter(|rest| rest.starts_with('"'))
-                .map(|_| words::split(line.as_bytes()).ok_or_else(|| wrong(at, "an open quote")))
+                .map(|_| {
+                    words::split(line.as_bytes()).ok_or_else(|| wrong(at, "unbalanced quotes"))
+                })
                 .transpose()?;
             let owned: Vec<String> = match quoted_name {
                 Some(words) => words
                     .into_iter()
                     .map(String::from_utf8)
                     .collect::<Result<_, _>>()
-                    .map_err(|_| wrong(at, "a name that is no text"))?,
+                    .map_err(|_| wrong(at, "a name is not valid UTF-8"))?,
                 None => line.split_ascii_whitespace().map(str::to_owned).collect(),
             };
             let words: Vec<&str> = owned.iter().map(String::as_str).collect();
@@ -292,7 +294,7 @@ impl Manifest {
                 ["transaction", number] => {
                     manifest.next_number = number
                         .parse()
-                        .map_err(|_| wrong(at, "the transaction is no number"))?;
+                        .map_err(|_| wrong(at, "the transaction ID is not a number"))?;
                 }
                 ["taken", ..] => {
                     let taken = taken_of(line, is_version_1);
@@ -302,7 +304,7 @@ impl Manifest {
                 ["generation", number, "shards", shards] => {
                     let number = number
                         .parse()
-                        .map_err(|_| wrong(at, "the generation is no number"))?;
+                        .map_err(|_| wrong(at, "the generation is not a number"))?;
                     let shards = shards
                         .parse()
                         .ok()
@@ -313,7 +315,7 @@ impl Manifest {
                         .last()
                         .is_some_and(|before| before.number >= number)
                     {
-                        return Err(wrong(at, "generations must rise"));
+                        return Err(wrong(at, "generation numbers must increase"));
                     }
                     manifest.generations.push(Generation {
                         number,
@@ -328,10 +330,10 @@ impl Manifest {
                     let kind = match kind {
                         "b" => FileKind::Base,
                         "i" => FileKind::Incremental,
-                        _ => return Err(wrong(at, "a file is of type b or i")),
+                        _ => return Err(wrong(at, "the file type must be b or i")),
                     };
                     if name.contains('/') && !name.starts_with('/') {
-                        return Err(wrong(at, "a file is named, or its whole path"));
+                        return Err(wrong(at, "a file must be a plain name or an absolute path"));
                     }
                     let shard = shard
                         .parse()
@@ -347,7 +349,7 @@ impl Manifest {
                         kind,
                     });
                 }
-                _ => return Err(wrong(at, "the line is not understood")),
+                _ => return Err(wrong(at, "unrecognized line")),
             }
         }
         Ok(manifest)
@@ -476,7 +478,7 @@ mod tests {
             ("file a shard 0 type b", "before the first generation"),
             (
                 "generation 1 shards 1\nfile a/b shard 0 type b",
-                "whole path",
+                "absolute path",
             ),
             (
                 "generation 1 shards 1\nfile a shard 1 type b",
@@ -484,16 +486,16 @@ mod tests {
             ),
             (
                 "generation 1 shards 1\nfile a shard 0 type x",
-                "type b or i",
+                "must be b or i",
             ),
             (
                 "generation 1 shards 1\nfile a shard 0 type i\nfile b shard 0 type b",
                 "first file",
             ),
-            ("generation 2 shards 1\ngeneration 2 shards 1", "rise"),
-            ("taken 1 2 z a", "no number"),
-            ("taken 1 2 dump.rdb", "no number"),
-            ("nonsense", "not understood"),
+            ("generation 2 shards 1\ngeneration 2 shards 1", "increase"),
+            ("taken 1 2 z a", "not a number"),
+            ("taken 1 2 dump.rdb", "not a number"),
+            ("nonsense", "unrecognized line"),
         ] {
             let mut text = format!("{HEADER}\n{line}\n");
             let _ = writeln!(text, "end {:016x}", crc64(text.as_bytes()));

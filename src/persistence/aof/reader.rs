@@ -36,7 +36,7 @@ impl std::fmt::Display for LogProblem {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             LogProblem::Truncated { offset } => {
-                write!(f, "it ends within the command at offset {offset}")
+                write!(f, "truncated in the command at offset {offset}")
             }
             LogProblem::Malformed { offset, reason } => write!(f, "at offset {offset}: {reason}"),
             LogProblem::Disk(error) => write!(f, "it cannot be read: {error}"),
@@ -141,7 +141,7 @@ impl<R: Read> LogReader<R> {
                         {
                             return Err(LogProblem::Malformed {
                                 offset,
-                                reason: "an argument without a line end".to_owned(),
+                                reason: "an argument without a terminating CRLF".to_owned(),
                             });
                         }
                         Parsed::Request(length) => {
@@ -180,7 +180,9 @@ impl<R: Read> LogReader<R> {
                 Some(byte) => {
                     return Err(LogProblem::Malformed {
                         offset,
-                        reason: format!("a command begins with *, found byte {byte:#04x}"),
+                        reason: format!(
+                            "expected * at the start of a command, found byte {byte:#04x}"
+                        ),
                     });
                 }
             }
@@ -198,7 +200,7 @@ impl<R: Read> LogReader<R> {
                     return Err(LogProblem::Malformed {
                         offset: self.sealed_to,
                         reason: format!(
-                            "the {} bytes from there on are not those that were written, says their checksum",
+                            "checksum mismatch in the next {} bytes",
                             unsealed.length()
                         ),
                     });

@@ -221,7 +221,7 @@ impl Consumer for Bases {
         // Taken, so that `abandon` removes nothing: if replacing the manifest has failed, it may name these files all the same.
         match (&mut *self.status.log.lock_set(), self.rewrite.take()) {
             (Some(set), Some(rewrite)) => set.finish(rewrite),
-            _ => Err(io::Error::other("there are no append-only files any more")),
+            _ => Err(io::Error::other("the AOF was turned off")),
         }
     }
 

@@ -165,7 +165,7 @@ impl Set {
     /// Files were removed by mistake: creates a new set, as the files that the shards write to can no longer be found.
     fn replace_lost(&mut self) -> io::Result<Rewrite> {
         log::warn!(
-            "Append-only files in '{}' were removed while in use: writing all of them again",
+            "Append-only files in '{}' were removed while in use: rewriting the AOF",
             self.directory.display()
         );
         let shards = self

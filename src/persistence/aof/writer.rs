@@ -183,7 +183,7 @@ impl Writer {
         let errno = error.raw_os_error().unwrap_or(libc::EIO);
         let mut queue = self.queue();
         if queue.ended {
-            log::warn!("Error writing to the AOF file, which has ended: {error}");
+            log::warn!("Error writing to the AOF file while closing it: {error}");
             queue.chunks.iter().for_each(|chunk| chunk.file.ends_here());
             chunk.file.ends_here();
         } else {

@@ -26,13 +26,13 @@ fn u32_at(bytes: &[u8], at: usize) -> Option<u32> {
 /// The elements of a ziplist.
 pub(super) fn ziplist(bytes: &[u8]) -> Result<Listpack, &'static str> {
     let [body @ .., END] = bytes else {
-        return Err("no end mark");
+        return Err("no end marker");
     };
     if body.len() < ZIPLIST_HEADER {
         return Err("too short");
     }
     if u32_at(body, 0) != u32::try_from(bytes.len()).ok() {
-        return Err("a wrong size");
+        return Err("wrong size");
     }
     let last = u32_at(body, 4).expect("the header is there") as usize;
     let count = u16::from_le_bytes([body[8], body[9]]);
@@ -43,20 +43,20 @@ pub(super) fn ziplist(bytes: &[u8]) -> Result<Listpack, &'static str> {
         let previous = match body[at] {
             LONG => {
                 at += 5;
-                u32_at(body, at - 4).ok_or("an entry beyond the end")? as usize
+                u32_at(body, at - 4).ok_or("an entry extends past the end")? as usize
             }
-            END => return Err("an end mark before the end"),
+            END => return Err("premature end marker"),
             short => {
                 at += 1;
                 short.into()
             }
         };
         if previous != before {
-            return Err("a wrong length of the entry before");
+            return Err("wrong previous-entry length");
         }
         let (item, next) = ziplist_entry(body, at)?;
         if !pack.has_room(item.text_len()) {
-            return Err("more than a listpack can hold");
+            return Err("too large for a listpack");
         }
         match item {
             Item::Bytes(text) => pack.push_back(text),
@@ -67,17 +67,17 @@ pub(super) fn ziplist(bytes: &[u8]) -> Result<Listpack, &'static str> {
         found += 1;
     }
     if last != begin {
-        return Err("a wrong offset of the last entry");
+        return Err("wrong tail offset");
     }
     if count != COUNT_UNKNOWN && usize::from(count) != found {
-        return Err("a wrong count");
+        return Err("wrong entry count");
     }
     Ok(pack)
 }
 
 /// The element whose encoding is at `at`, and where the next entry begins.
 fn ziplist_entry(body: &[u8], at: usize) -> Result<(Item<'_>, usize), &'static str> {
-    const BEYOND: &str = "an entry beyond the end";
+    const BEYOND: &str = "an entry extends past the end";
     let first = *body.get(at).ok_or(BEYOND)?;
     let after = |count: usize| body.get(at + 1..at + 1 + count).ok_or(BEYOND);
     let integer = |count: usize| -> Result<(Item<'_>, usize), &'static str> {
@@ -103,7 +103,7 @@ fn ziplist_entry(body: &[u8], at: usize) -> Result<(Item<'_>, usize), &'static s
             let word = after(4)?.try_into().expect("four bytes");
             (u32::from_be_bytes(word) as usize, at + 5)
         }
-        _ => return Err("an unknown encoding"),
+        _ => return Err("unknown encoding"),
     };
     let text = body.get(start..start + length).ok_or(BEYOND)?;
     Ok((Item::Bytes(text), start + length))
@@ -112,7 +112,7 @@ fn ziplist_entry(body: &[u8], at: usize) -> Result<(Item<'_>, usize), &'static s
 /// Fields and values of a zipmap, one after the other.
 pub(super) fn zipmap(bytes: &[u8]) -> Result<Listpack, &'static str> {
     let [count, body @ .., END] = bytes else {
-        return Err("no end mark");
+        return Err("no end marker");
     };
     let (mut at, mut found) = (0, 0usize);
     let mut pack = Listpack::new();
@@ -120,16 +120,16 @@ pub(super) fn zipmap(bytes: &[u8]) -> Result<Listpack, &'static str> {
         for is_value in [false, true] {
             let (length, start) = zipmap_length(body, at)?;
             let (free, start) = if is_value {
-                let free = *body.get(start).ok_or("an entry beyond the end")?;
+                let free = *body.get(start).ok_or("an entry extends past the end")?;
                 (usize::from(free), start + 1)
             } else {
                 (0, start)
             };
             let text = body
                 .get(start..start + length)
-                .ok_or("an entry beyond the end")?;
+                .ok_or("an entry extends past the end")?;
             if !pack.has_room(length) {
-                return Err("more than a listpack can hold");
+                return Err("too large for a listpack");
             }
             pack.push_back(text);
             at = start + length + free;
@@ -137,10 +137,10 @@ pub(super) fn zipmap(bytes: &[u8]) -> Result<Listpack, &'static str> {
         found += 1;
     }
     if at != body.len() {
-        return Err("an entry beyond the end");
+        return Err("an entry extends past the end");
     }
     if *count < LONG && usize::from(*count) != found {
-        return Err("a wrong count");
+        return Err("wrong entry count");
     }
     Ok(pack)
 }
@@ -148,10 +148,10 @@ pub(super) fn zipmap(bytes: &[u8]) -> Result<Listpack, &'static str> {
 fn zipmap_length(body: &[u8], at: usize) -> Result<(usize, usize), &'static str> {
     match body.get(at) {
         Some(&LONG) => {
-            let length = u32_at(body, at + 1).ok_or("an entry beyond the end")?;
+            let length = u32_at(body, at + 1).ok_or("an entry extends past the end")?;
             Ok((length as usize, at + 5))
         }
-        Some(&END) => Err("an end mark before the end"),
+        Some(&END) => Err("premature end marker"),
         Some(&short) => Ok((short.into(), at + 1)),
         None => Err("a field without a value"),
     }

@@ -69,19 +69,16 @@ impl fmt::Display for What {
             What::Truncated => f.write_str("unexpected end"),
             What::Magic => f.write_str("wrong signature"),
             What::Version(version) => write!(f, "can't handle RDB format version {version}"),
-            What::Length(byte) => write!(f, "byte {byte:#04x} begins no length"),
-            What::TooLong => f.write_str("longer than can be held"),
+            What::Length(byte) => write!(f, "invalid length encoding {byte:#04x}"),
+            What::TooLong => f.write_str("length too large"),
             What::Lzf(error) => write!(f, "compressed string: {error:?}"),
             What::Type(byte) => write!(f, "unknown value type {byte}"),
-            What::Opcode(byte) => write!(f, "opcode {byte} cannot stand here"),
-            What::Foreign(name) => write!(
-                f,
-                "a value of the type '{name}', which this server does not have"
-            ),
+            What::Opcode(byte) => write!(f, "unexpected opcode {byte}"),
+            What::Foreign(name) => write!(f, "a value of the unsupported type '{name}'"),
             What::Row => {
-                f.write_str("fields that expire, of which one occurs twice or lacks its time")
+                f.write_str("a hash with field TTLs has a duplicate field or a missing expiry time")
             }
-            What::Time => f.write_str("a time at which no field can expire"),
+            What::Time => f.write_str("invalid expiry time of a hash field"),
             What::Module(name, version) => write!(
                 f,
                 "a value of the module type '{name}' (version {version}); modules are not supported"
@@ -90,10 +87,10 @@ impl fmt::Display for What {
             What::Intset(error) => write!(f, "intset integrity check failed: {error}"),
             What::Ziplist(error) => write!(f, "ziplist integrity check failed: {error}"),
             What::Zipmap(error) => write!(f, "Zipmap integrity check failed: {error}"),
-            What::Container(kind) => write!(f, "unknown kind {kind} of list node"),
-            What::Duplicate => f.write_str("an element occurs twice"),
-            What::Odd => f.write_str("an element without its partner"),
-            What::Score => f.write_str("a score that is no number"),
+            What::Container(kind) => write!(f, "unknown quicklist container type {kind}"),
+            What::Duplicate => f.write_str("duplicate element"),
+            What::Odd => f.write_str("odd number of elements where pairs are expected"),
+            What::Score => f.write_str("a score that is not a number"),
             What::Stream(
                 error @ (StreamError::Listpack(_) | StreamError::Frame | StreamError::Counts),
             ) => write!(f, "Stream listpack integrity check failed: {error}"),
@@ -101,7 +98,7 @@ impl fmt::Display for What {
                 f.write_str("Duplicate stream consumer detected")
             }
             What::Stream(error) => write!(f, "{error}"),
-            What::StreamKey => f.write_str("a stream's node without an id"),
+            What::StreamKey => f.write_str("a stream node without a valid ID"),
             What::Checksum { expected, found } => write!(
                 f,
                 "RDB CRC error: the checksum should be ({expected:x}) but is ({found:x})"

@@ -352,17 +352,17 @@ fn types_that_only_other_servers_have_are_refused_by_name() {
             other => format!("{:?}", other.map(|content| show(&content))),
         }
     };
-    let array = "a value of the type 'array', which this server does not have at offset 1";
+    let array = "a value of the unsupported type 'array' at offset 1";
     assert_eq!(refused("1c 01 0161", 14), array);
     assert!(refused("1d 00 0161", 15).contains("'hash template'"));
     assert_eq!(
         refused("17 01 0161", 80),
         "unknown value type 23 at offset 1"
     );
-    assert!(refused("16 01 8180000000000000 00 0161 0162", 12).contains("a time at which"));
+    assert!(refused("16 01 8180000000000000 00 0161 0162", 12).contains("invalid expiry time"));
     let row = refused("17 0d 0d0000000300 0101 0201 8161 02ff", 12);
     assert!(
-        row.contains("integrity") || row.contains("lacks its time"),
+        row.contains("integrity") || row.contains("missing expiry time"),
         "{row}"
     );
     for (head, reads) in [

@@ -55,12 +55,12 @@ impl fmt::Display for ListpackError {
             Self::WrongTotal { declared, len } => {
                 write!(f, "a listpack of {len} bytes that declares {declared}")
             }
-            Self::NotTerminated { offset } => write!(f, "no end mark at offset {offset}"),
+            Self::NotTerminated { offset } => write!(f, "no end marker at offset {offset}"),
             Self::BadEncoding { offset, byte } => {
-                write!(f, "byte {byte:#04x} at offset {offset} begins no entry")
+                write!(f, "invalid entry encoding {byte:#04x} at offset {offset}")
             }
             Self::Overrun { offset } => {
-                write!(f, "the entry at offset {offset} reaches beyond the end")
+                write!(f, "the entry at offset {offset} extends past the end")
             }
             Self::BadBackLength { offset } => {
                 write!(f, "the entry at offset {offset} has a wrong back length")

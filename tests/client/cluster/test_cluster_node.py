@@ -56,7 +56,7 @@ def test_a_node_with_a_shard_that_hangs_is_replaced(replicated, shards):
         client.send("DEBUG", "STALL-SHARD", shards - 1, FOREVER)
         wait_for_takeover(replica, rest)
         assert time.monotonic() - start > NODE_TIMEOUT_MS / 1000, "no sooner than the time-out"
-    assert f"Shard {shards - 1} hangs" in log_of(victim) and "cluster bus is silent" in log_of(victim)
+    assert f"Shard {shards - 1} hangs" in log_of(victim) and "cluster bus is suspended" in log_of(victim)
 
 
 def test_a_node_whose_shard_hung_follows_its_successor(replicated, shards):
@@ -65,7 +65,7 @@ def test_a_node_whose_shard_hung_follows_its_successor(replicated, shards):
     detect_failures([victim], timeout_ms=1000)
     with victim.client() as client:
         client.send("DEBUG", "STALL-SHARD", shards - 1, 5)
-        wait_until(lambda: "cluster bus is silent" in log_of(victim), 5, "the hang to be detected")
+        wait_until(lambda: "cluster bus is suspended" in log_of(victim), 5, "the hang to be detected")
         with suspended(victim):  # so that the stall cannot end before the election
             wait_for_takeover(replica, rest)
     wait_until(lambda: "is back" in log_of(victim), 20, "the shard to be back")

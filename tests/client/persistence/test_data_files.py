@@ -167,7 +167,7 @@ def test_a_kill_at_each_stage_of_a_rewrite_loses_nothing(servers, shards, fsync)
             last = listed(place)[-1]
             append(current if current in listed(place) and not last.stat().st_size else last, TORN)
             done = tool("check", place.path)
-            assert done.returncode == 0 and "A server starts" in done.stdout, f"{name}: {done}"
+            assert done.returncode == 0 and "A server can start" in done.stdout, f"{name}: {done}"
             server = start(servers, place, *arguments)
             assert server.client().must("DEBUG", "DIGEST") == digest, f"{name}, {shards} shards, {fsync}: the data differ"
         killed(server)
@@ -303,13 +303,13 @@ def test_limits_for_clients_drop_no_logged_write(servers):
 
 @pytest.mark.parametrize("tail, text", [
     pytest.param(encode("INCR", "k"), "1 commands fail", id="failing-command"),
-    pytest.param(encode("MULTI") + encode("DEL", "k"), "ends within", id="open-transaction"),
+    pytest.param(encode("MULTI") + encode("DEL", "k"), "truncated in a command", id="open-transaction"),
 ])
 def test_check_reports_the_writes_that_replay_drops(tail, text):
     with Place() as place:
         Path(place.path, "appendonly.aof").write_bytes(encode("SET", "k", "text") + tail)
         done = tool("check", place.path)
-        assert done.returncode == 0 and text in done.stdout and "A server starts" in done.stdout, str(done)
+        assert done.returncode == 0 and text in done.stdout and "A server can start" in done.stdout, str(done)
 
 
 def test_export_names_the_redis_version_that_reads_it(servers):

@@ -244,7 +244,7 @@ def test_a_corrupt_aof_of_redis_stops_startup(servers, seed, keys):
             copied(source, place)
             os.remove(os.path.join(place.path, "appendonlydir", "appendonly.aof.manifest"))
             said = refused(servers, place)
-            assert "no manifest that says which of them" in said, said
+            assert "but no manifest" in said, said
 
 
 def test_a_corrupt_log_or_manifest_stops_startup(servers):
@@ -268,7 +268,7 @@ def test_a_corrupt_log_or_manifest_stops_startup(servers):
         text = open(manifest, "rb").read()
         open(manifest, "wb").write(text.replace(b"relaxed", b"always"))
         said = refused(servers, place)
-        assert "cannot be relied on: line" in said and "checksum" in said, said
+        assert "is invalid: line" in said and "checksum" in said, said
         open(manifest, "wb").write(text)
         with running(servers, place, *AOF) as ours:
             assert ours.client().must("DBSIZE") == 200, "the files were changed by refusals"
@@ -353,7 +353,7 @@ def test_servers_with_their_own_file_names_share_a_directory(servers):
         first.client().must("SET", "a", "1")
         second.client().must("MSET", "b", "1", "c", "1")
         said = refused(servers, place, *named("b")[2:])
-        assert "another server (process" in said and "'b.aof.*'" in said and "of its own" in said, said
+        assert "another server (process" in said and "'b.aof.*'" in said and "its own" in said, said
         second.client().must("BGREWRITEAOF")
         rewritten(second.client())
         killed(first)
@@ -543,9 +543,9 @@ def test_slotwise_dump_checks_describes_and_merges_an_aof(servers, seed, keys):
         directory = os.path.join(place.path, "appendonlydir")
         before = {n: open(os.path.join(directory, n), "rb").read() for n in os.listdir(directory)}
         done = tool("check", place.path)
-        assert done.returncode == 0 and "as it should be" in done.stdout, str(done)
+        assert done.returncode == 0 and "is OK" in done.stdout, str(done)
         done = tool("info", directory)
-        assert "written under" in done.stdout and "commands" in done.stdout, str(done)
+        assert "written with" in done.stdout and "commands" in done.stdout, str(done)
         for source in (place.path, directory, os.path.join(directory, "slotwise.manifest")):
             done = tool("merge", source, other.file, "--force")
             assert done.returncode == 0, str(done)
@@ -586,15 +586,15 @@ def test_slotwise_dump_repairs_a_corrupt_log_and_keeps_a_copy(servers):
         whole = open(path, "rb").read()
         open(path, "wb").write(whole[:-5])
         done = tool("check", directory)
-        assert done.returncode == 0 and "breaks off" in done.stdout and "A server starts" in done.stdout, str(done)
+        assert done.returncode == 0 and "truncated in" in done.stdout and "A server can start" in done.stdout, str(done)
         middle = whole.index(b"\r\n*", len(whole) * 2 // 3) + 2
         open(path, "wb").write(whole[:middle] + b"?" + whole[middle + 1:])
         done = tool("check", directory)
-        assert done.returncode == 1 and f"offset {middle}" in done.stdout and "does not start" in done.stdout, str(done)
+        assert done.returncode == 1 and f"offset {middle}" in done.stdout and "cannot start" in done.stdout, str(done)
         done = tool("check", directory, "--fix", answer="n\n")
         assert "Nothing was changed" in done.stdout and done.returncode == 1, str(done)
         done = tool("check", directory, "--fix", "--yes")
-        assert done.returncode == 0 and "Kept as it was" in done.stdout, str(done)
+        assert done.returncode == 0 and "Backup: " in done.stdout, str(done)
         copies = [n for n in os.listdir(directory) if ".before-fix-" in n]
         kept = next(n for n in copies if n.startswith(log))
         assert open(os.path.join(directory, kept), "rb").read()[middle:middle + 1] == b"?", "the copy is another"

@@ -323,7 +323,7 @@ def test_per_shard_snapshots_load_completely_or_not_at_all(servers):
         # One that this server has not written: an empty snapshot without its facts. Of its own it takes the newer.
         with open(place.file, "wb") as file:
             file.write(b"REDIS0010\xff" + bytes(8))
-        assert "move away the one that is not to be loaded" in refusal(servers.slotwise(*place.args()))
+        assert "move away the one that should not be loaded" in refusal(servers.slotwise(*place.args()))
         os.remove(place.file)
         if servers.shards > 1:
             os.remove(glob.glob(os.path.join(place.path, "dump.*.1-of-*.rdb"))[0])

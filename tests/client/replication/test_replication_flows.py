@@ -250,7 +250,7 @@ def test_flows_that_cannot_be_made_or_break_leave_the_main_connection(topology, 
         proxy.refusing = True
         proxy.release()
         replica.wait_up()
-        replica.logged("can't be made")
+        replica.logged("Can't open parallel flow")
         bank.advance(size(4, 40))
         bank.stop()
     wait_same_offset(primary, replica)

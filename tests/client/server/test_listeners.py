@@ -124,7 +124,7 @@ def test_data_are_saved_when_clients_have_all_descriptors(servers):
                     wait_until(lambda begun=begun: begun not in client.call("INFO", "persistence"), 10, command)
                     assert ended in client.call("INFO", "persistence"), server.log_tail(5)
                     wait_until(lambda: descriptors() >= set(range(few)), 5, "the descriptors of the save to be reserved again")
-            assert "Can't bring" not in server.log_tail(1000)
+            assert "Can't update Redis's" not in server.log_tail(1000)
             assert server.log_tail(1000).count("Accepting client connection") < 3, "the log does not fill up"
             resource.prlimit(server.pid, resource.RLIMIT_NOFILE, (soft, hard))
             wait_until(lambda: answers(server.port), 10, "new clients are let in again")

@@ -63,7 +63,7 @@ def test_every_directive_and_enum_value_is_accepted(servers, kind):
                 tried += 1
                 reply = client.call("CONFIG", "SET", name, value)
                 if reply != b"OK":
-                    assert b"does not have" in reply, reply
+                    assert b"does not support" in reply, reply
                     refused.add((name, value))
                 client.must("CONFIG", "SET", name, current)
         assert tried > 50, tried
@@ -84,8 +84,8 @@ def test_newer_values_survive_a_rewrite(servers):
 @pytest.mark.parametrize(("config", "message"), [
     ("repl-rdb-chanel no", "Bad directive"),
     ("cluster-slot-stats-enabled cpu nett", "must be one of"),
-    ("notify-keyspace-events KS", "does not have subkey notifications"),
-    ("cluster-enabled yes\nshutdown-on-sigterm failover", "does not have the shutdown options"),
+    ("notify-keyspace-events KS", "does not support subkey notifications"),
+    ("cluster-enabled yes\nshutdown-on-sigterm failover", "does not support the shutdown options"),
     ("shutdown-on-sigterm safe\ncluster-enabled yes", "'shutdown-on-sigterm' in cluster mode"),
     ("user app -json.sett", "Unknown command"),
 ])

@@ -307,7 +307,7 @@ def test_the_log_names_who_speaks_the_wrong_protocol_and_they_are_told(tls_serve
     with tls_server() as one:
         with support.Client(("127.0.0.1", one.tls_port)) as client:
             assert b"TLS" in client.call("PING"), "a plain client is told"
-        log_says(one, "does not speak TLS but begins with '*1\\r\\n$4\\r\\nPING")
+        log_says(one, "does not speak TLS: it sent '*1\\r\\n$4\\r\\nPING")
         refused(one.port, context(certificates))
         log_says(one, "speaks TLS to a port for plain text")
 
@@ -493,7 +493,7 @@ def test_files_that_are_renewed_are_read_again(tls_server, certificates):
         assert shown() == "server"
         (certificates / "new.crt").write_bytes((certificates / "rsa.crt").read_bytes())
         os.replace(certificates / "new.crt", certificates / "renewed.crt")
-        log_says(one, "the old ones stay in force")
+        log_says(one, "the old ones remain in use")
         assert shown() == "server"
         (certificates / "new.key").write_bytes((certificates / "rsa.key").read_bytes())
         os.replace(certificates / "new.key", certificates / "renewed.key")

@@ -101,7 +101,7 @@ def test_who_speaks_plain_text_or_is_of_another_ca_gets_no_stream(node):
     with node("s") as one, one.client():
         for words, port, said in [
                 (["--tls-replication", "no"], one.tls_port, "this port speaks TLS only"),
-                ([], one.port, "TLS handshake: it does not speak TLS"),
+                ([], one.port, "TLS handshake: the peer does not speak TLS"),
         ]:
             with node("s", *words) as two, two.client() as replica:
                 replica.must("REPLICAOF", "127.0.0.1", port)

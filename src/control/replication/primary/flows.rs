@@ -259,7 +259,7 @@ impl Thread {
             let builder = std::thread::Builder::new().name("primary-flow".to_owned());
             let run = move || thread.follow_flow(&attempt, address, offer, number, connection);
             if let Err(error) = builder.spawn(run) {
-                log::warn!("Can't begin the thread of a flow: {error}");
+                log::warn!("Can't start the thread for a replication flow: {error}");
             }
         }
     }
@@ -282,7 +282,7 @@ impl Thread {
             Ok(incoming) => incoming,
             Err(_) if self.is_past(connection) => return,
             Err(failure) => {
-                log::warn!("Parallel flow {number} to the primary can't be made: {failure:?}");
+                log::warn!("Can't open parallel flow {number} to the primary: {failure:?}");
                 return;
             }
         };
@@ -294,7 +294,7 @@ impl Thread {
         if !self.link.has_ended() {
             let why = outcome
                 .err()
-                .map_or("its end has come".to_owned(), |error| error.to_string());
+                .map_or("connection closed".to_owned(), |error| error.to_string());
             log::warn!("Parallel flow {number} from the primary is lost: {why}");
             let has_failed = begun.elapsed() < SOON;
             self.link.flows_failed.store(has_failed, Relaxed);

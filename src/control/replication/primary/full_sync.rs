@@ -89,7 +89,7 @@ impl Read for Source<'_> {
             }
             Err(failure) => {
                 self.failure = Some(failure);
-                Err(io::Error::other("the link has ended"))
+                Err(io::Error::other("the replication link was closed"))
             }
         }
     }
@@ -107,8 +107,7 @@ impl Received {
         };
         if let Err(error) = kept {
             log::warn!(
-                "The copy of the primary could not take the place of the snapshot {}: {error}. A start would read what \
-                 is there",
+                "Can't replace the snapshot {} with the RDB received from the primary: {error}. A restart would load the old snapshot",
                 path.display()
             );
         }
@@ -320,8 +319,8 @@ impl Thread {
         let databases = outline.databases();
         if databases > config.databases as u64 {
             return Err(Failure::Unusable(format!(
-                "The primary uses database {}, and this replica has {} databases. The data and files of this server stay as \
-                 they are. Set 'databases' as on the primary and start again",
+                "The primary uses database {}, but this replica has {} databases. This server's data and files are \
+                 unchanged. Set 'databases' to the primary's value and restart",
                 databases - 1,
                 config.databases
             )));
@@ -484,7 +483,7 @@ impl Thread {
         status.keys_loaded.store(report.keys, Relaxed);
         report.log();
         log::debug!(
-            "The copy was loaded in {:.3} seconds",
+            "Full sync: RDB loaded in {:.3} seconds",
             started.elapsed().as_secs_f64()
         );
         Ok((report, rest))
@@ -498,7 +497,7 @@ fn check_end(source: &mut Source<'_>, form: &Form, rest: Vec<u8>) -> Result<(), 
             let left = source.left.unwrap_or(0);
             if left > 0 || !rest.is_empty() {
                 return Err(Failure::Told(
-                    "The copy of the primary ends before its length".to_owned(),
+                    "The RDB from the primary ends before its announced length".to_owned(),
                 ));
             }
             Ok(())
@@ -533,20 +532,19 @@ fn not_written(error: io::Error) -> Failure {
 fn unreadable(thread: &Thread, problem: &Problem) -> Failure {
     let advice = match &problem.what {
         What::Version(version) if *version > VERSION_MAX.into() => format!(
-            "It comes from a newer server than this one can follow: versions up to {VERSION_MAX} are read, which Redis 8.10 \
-             writes, and {VERSION_VALKEY}, which Valkey 9.0 and 9.1 do. Follow a primary of such a version, or end this with \
+            "The primary's RDB version is too new: this server reads versions up to {VERSION_MAX} (Redis 8.10) and \
+             {VERSION_VALKEY} (Valkey 9.0 and 9.1). Use a primary of a supported version, or stop replication with \
              REPLICAOF NO ONE"
         ),
         What::Type(_) | What::Foreign(_) | What::Module(..) => {
-            "The primary has a key of a type that there is not here. Delete such keys there, follow another primary, or end \
-             this with REPLICAOF NO ONE"
+            "The primary has a key of an unsupported type. Delete such keys there, use another primary, or stop \
+             replication with REPLICAOF NO ONE"
                 .to_owned()
         }
-        _ => "It was damaged, or does not come from a Redis-compatible server".to_owned(),
+        _ => "It is corrupt, or does not come from a Redis-compatible server".to_owned(),
     };
     Failure::Unusable(format!(
-        "The copy of the primary {}:{} cannot be read: {problem}. The data and files of this server stay as they are. \
-         {advice}",
+        "The RDB from the primary {}:{} cannot be read: {problem}. This server's data and files are unchanged. {advice}",
         thread.host, thread.port
     ))
 }

@@ -187,7 +187,9 @@ impl Incoming {
                 None => line.extend_from_slice(&chunk[..count]),
             }
             if line.len() > LINE_MAX {
-                return Err(Failure::Told("a line of the primary has no end".to_owned()));
+                return Err(Failure::Told(
+                    "a reply line from the primary is too long".to_owned(),
+                ));
             }
         }
     }
@@ -220,7 +222,7 @@ impl Thread {
                 Ended::Failed => (begun, SECOND),
                 Ended::Unusable => {
                     unusable_pause_s = (unusable_pause_s * 2).min(UNUSABLE_PAUSE_MAX_S);
-                    log::info!("The next copy is asked for in {unusable_pause_s} seconds");
+                    log::info!("Retrying the full sync in {unusable_pause_s} seconds");
                     (Instant::now(), SECOND * unusable_pause_s)
                 }
             };
@@ -323,7 +325,7 @@ impl Thread {
         let (beginning, offer) = self.converse(attempt, &mut incoming)?;
         let flows = offer.map_or(0, |offer| offer.flows);
         if usize::from(flows) > self.links.shards() {
-            let text = format!("The primary offers {flows} flows, more than were asked for");
+            let text = format!("The primary offers {flows} flows, more than requested");
             return Err(Failure::Told(text));
         }
         self.link.flows.store(flows, Relaxed);

@@ -144,7 +144,7 @@ impl Alive {
                 written.is_ok()
             });
             match targets.is_empty() {
-                true => Err(io::Error::other("no replica is left that wants the copy")),
+                true => Err(io::Error::other("all replicas have left the full sync")),
                 false => Ok(()),
             }
         })
@@ -166,7 +166,7 @@ fn release(targets: &mut Vec<Target>) {
 fn wait(start: &Receiver<Start>) -> io::Result<Start> {
     start
         .recv()
-        .map_err(|_| io::Error::other("no replica wants the copy any more"))
+        .map_err(|_| io::Error::other("no replica needs the full sync any more"))
 }
 
 /// Writes the copy straight to the sockets.

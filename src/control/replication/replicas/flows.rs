@@ -187,7 +187,7 @@ impl Control {
         });
         let in_use = flows.in_use();
         if in_use > 0 {
-            log::info!("Replica {replica_name} follows over {in_use} parallel flows");
+            log::info!("Replica {replica_name} replicates over {in_use} parallel flows");
         }
     }
 

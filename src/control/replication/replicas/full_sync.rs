@@ -223,7 +223,7 @@ impl Control {
                     preamble,
                 }),
                 Err(error) => {
-                    log::warn!("Can't send a full copy: {error}");
+                    log::warn!("Can't send a full sync: {error}");
                     self.close_replica(place);
                 }
             }
@@ -360,7 +360,7 @@ impl Control {
                 copy::send_file(own, place, socket, reporter)
             });
             if let Err(error) = sent {
-                log::warn!("Can't send a full copy: {error}");
+                log::warn!("Can't send a full sync: {error}");
                 self.close_replica(place);
             }
         }
@@ -461,7 +461,7 @@ impl Control {
     /// This core could not keep up, and an unknown part of the stream is missing. All replicas need a full copy.
     pub(in crate::control::replication) fn on_stream_lost(&mut self) {
         log::warn!(
-            "The stream of changes has outrun the control core: all replicas need a full synchronization"
+            "The control thread fell behind the replication stream: all replicas need a full sync"
         );
         let id = self.new_replid();
         self.replication.history.break_off(id);

@@ -851,7 +851,7 @@ impl Control {
             return;
         };
         replica.stage = Stage::Follows;
-        log::info!("Streaming replica {} begins", replica.name());
+        log::info!("Started streaming to replica {}", replica.name());
         self.send_more(place);
         self.publish_replicas();
     }

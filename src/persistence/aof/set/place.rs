@@ -203,7 +203,7 @@ fn name_from(place: &Path, home: &Path, name: &str) -> io::Result<String> {
     let no_text = || {
         io::Error::new(
             io::ErrorKind::InvalidInput,
-            "the directory's name is no UTF-8",
+            "the directory name is not valid UTF-8",
         )
     };
     name.to_str().map(str::to_owned).ok_or_else(no_text)
