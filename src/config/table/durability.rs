@@ -10,7 +10,7 @@ use crate::config::value::Kind;
 const LONG_MAX: u64 = i64::MAX as u64;
 
 const NO_CHOICE: Role =
-    Accepted("the base of a log is always a snapshot, and it always goes to the disk bit by bit");
+    Accepted("the AOF base is always an RDB snapshot, and is always synced incrementally");
 
 const SNAPSHOT_NAME: Kind = Kind::Text {
     unset_when_empty: false,
@@ -311,7 +311,7 @@ pub(super) const DIRECTIVES: &[Directive] = &[
         Kind::YesNo,
         "no",
         AtRunTime,
-        Accepted("old data of a replica are always freed in the background"),
+        Accepted("a replica's old data set is always freed in the background"),
     ),
     Directive::new(
         "replica-ignore-disk-write-errors",

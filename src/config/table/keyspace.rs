@@ -8,11 +8,11 @@ use crate::config::directive::Role::{self, Accepted, Honoured};
 use crate::config::value::Kind;
 
 const FREED_AND_TOLD: Role = Accepted(
-    "large values are always freed in small steps; replicas and logs read UNLINK instead of DEL",
+    "large values are always freed incrementally; replicas and the AOF receive UNLINK instead of DEL",
 );
 const FREED_IN_STEPS: Role =
-    Accepted("large values are always freed in small steps, whichever command removed them");
-const NO_DEFRAGMENTATION: Role = Accepted("memory is not compacted");
+    Accepted("large values are always freed incrementally, whichever command removed them");
+const NO_DEFRAGMENTATION: Role = Accepted("there is no active defragmentation");
 
 pub(super) const DIRECTIVES: &[Directive] = &[
     Directive::new(
@@ -112,7 +112,7 @@ pub(super) const DIRECTIVES: &[Directive] = &[
         Kind::YesNo,
         "yes",
         AtRunTime,
-        Accepted("tables grow in small steps as they are used, never in a second copy"),
+        Accepted("hash tables always grow incrementally, without a second table"),
     ),
     Directive::new(
         "activedefrag",

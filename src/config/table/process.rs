@@ -101,7 +101,7 @@ pub(super) const DIRECTIVES: &[Directive] = &[
         Kind::YesNo,
         "yes",
         AtStart,
-        Accepted("no process is forked, which is what makes huge pages costly"),
+        Accepted("the server never forks, so huge pages cause no copy-on-write cost"),
     ),
     Directive::new(
         "locale-collate",

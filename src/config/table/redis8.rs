@@ -10,8 +10,9 @@ const LOGGED_WORDS: Role =
     Accepted("SLOWLOG keeps 32 arguments of a command and 128 bytes of each");
 const NO_ARRAYS: Role = Accepted("there are no arrays");
 pub(super) const ONE_CONNECTION: Role =
-    Accepted("a full copy and what is written meanwhile always go over one connection");
-pub(super) const BY_KEYS: Role = Accepted("slots move by their keys (CLUSTER SETSLOT and MIGRATE)");
+    Accepted("a full sync and the writes made during it always use one connection");
+pub(super) const BY_KEYS: Role =
+    Accepted("slots are migrated key by key (CLUSTER SETSLOT and MIGRATE)");
 
 pub(super) const DIRECTIVES: &[Directive] = &[
     Directive::new(
@@ -47,7 +48,7 @@ pub(super) const DIRECTIVES: &[Directive] = &[
         Kind::Number(1, INT_MAX),
         "16",
         AtRunTime,
-        Accepted("each core fetches ahead what the requests at hand will read"),
+        Accepted("each core prefetches the data for its pending requests"),
     )
     .hidden(),
     Directive::new(
@@ -110,7 +111,7 @@ pub(super) const DIRECTIVES: &[Directive] = &[
         Kind::Memory(0, LONG_MAX),
         "0",
         AtRunTime,
-        Accepted("a log that is damaged, and not only cut short, always stops the start"),
+        Accepted("a corrupt AOF, unlike a truncated one, always fails startup"),
     )
     .hidden(),
     Directive::new(
@@ -128,7 +129,7 @@ pub(super) const DIRECTIVES: &[Directive] = &[
         Kind::Number(0, 100),
         "0",
         AtRunTime,
-        Accepted("no samples are taken of what a cluster would refuse"),
+        Accepted("cluster compatibility is not sampled"),
     )
     .hidden(),
     Directive::new(

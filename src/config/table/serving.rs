@@ -54,7 +54,7 @@ pub(super) const DIRECTIVES: &[Directive] = &[
         Kind::Number(0, UINT_MAX),
         "0",
         AtStart,
-        refused("marks on listening sockets", "0"),
+        refused("socket marks on listening sockets", "0"),
     ),
     Directive::new(
         "bind-source-addr",
@@ -144,7 +144,7 @@ pub(super) const DIRECTIVES: &[Directive] = &[
         Kind::OPTIONAL_TEXT,
         "",
         AtStart,
-        Accepted("no child process rewrites logs"),
+        Accepted("no child process rewrites the AOF"),
     ),
     Directive::new(
         "bgsave_cpulist",

@@ -11,12 +11,12 @@ use crate::config::value::{Kind, Value};
 const TEXT: Kind = Kind::OPTIONAL_TEXT;
 
 const OWN_CORE: Role =
-    Accepted("a core of its own accepts connections, so that many new ones hold up no client");
+    Accepted("a dedicated thread accepts connections, so a burst of them delays no client");
 const FOR_DEBUGGING: Role = Accepted("it exists to debug Valkey itself");
 const PLAIN_TCP: Role = Accepted("connections are plain TCP, which Multipath TCP falls back to");
 const WHOLE_REPLIES: Role = Accepted("each core sends the replies of its own connections");
 const OTHER_PORTS: Role = refused(
-    "other ports for clients than for the nodes of a cluster",
+    "separate announced ports for clients and cluster nodes",
     "0",
 );
 const NO_RDMA: Role = Accepted("it only matters with an rdma-port, which is refused");
@@ -49,7 +49,7 @@ pub(super) const DIRECTIVES: &[Directive] = &[
         Settled,
         only(
             |value| matches!(value, Value::Number(3)),
-            "RESP3 for clients that have not asked for it",
+            "RESP3 as the default protocol",
             "2",
         ),
     )
@@ -97,7 +97,7 @@ pub(super) const DIRECTIVES: &[Directive] = &[
         Kind::Number(0, 128),
         "16",
         AtRunTime,
-        Accepted("each core fetches ahead what the requests at hand will read"),
+        Accepted("each core prefetches the data for its pending requests"),
     )
     .hidden(),
     Directive::new(
@@ -106,7 +106,7 @@ pub(super) const DIRECTIVES: &[Directive] = &[
         Kind::YesNo,
         "no",
         AtRunTime,
-        Accepted("clients are always told that this is Redis"),
+        Accepted("the server always identifies itself as Redis"),
     )
     .hidden(),
     Directive::new(
@@ -188,11 +188,19 @@ pub(super) const DIRECTIVES: &[Directive] = &[
         Kind::Number(0, 100_000),
         "500",
         AtRunTime,
-        Accepted("memory is not compacted"),
+        Accepted("there is no active defragmentation"),
     )
     .hidden(),
     // Replication and cluster.
-    Directive::new("cluster-message-gossip-perc", None, Kind::Number(1, 100), "10", AtRunTime, Accepted("each packet gossips about a tenth of the nodes")).hidden(),
+    Directive::new(
+        "cluster-message-gossip-perc",
+        None,
+        Kind::Number(1, 100),
+        "10",
+        AtRunTime,
+        Accepted("each packet gossips about a tenth of the nodes"),
+    )
+    .hidden(),
     Directive::new(
         "dual-channel-replication-enabled",
         None,
@@ -219,11 +227,12 @@ pub(super) const DIRECTIVES: &[Directive] = &[
         AtRunTime,
         only(
             |value| !matches!(value, Value::Number(60)),
-            "another time than a minute for which CLUSTER FORGET keeps a node out",
+            "a CLUSTER FORGET ban other than 60 seconds",
             "60",
         ),
     )
-    .refused_in_cluster_only().hidden(),
+    .refused_in_cluster_only()
+    .hidden(),
     Directive::new(
         "cluster-manual-failover-timeout",
         None,
@@ -232,11 +241,12 @@ pub(super) const DIRECTIVES: &[Directive] = &[
         AtRunTime,
         only(
             |value| !matches!(value, Value::Number(5000)),
-            "another limit for a manual failover than five seconds",
+            "a manual failover timeout other than 5 seconds",
             "5000",
         ),
     )
-    .refused_in_cluster_only().hidden(),
+    .refused_in_cluster_only()
+    .hidden(),
     Directive::new(
         "cluster-announce-client-ipv4",
         None,
@@ -244,11 +254,12 @@ pub(super) const DIRECTIVES: &[Directive] = &[
         "",
         AtRunTime,
         refused(
-            "other addresses for clients than for the nodes of a cluster",
+            "separate announced addresses for clients and cluster nodes",
             "",
         ),
     )
-    .refused_in_cluster_only().hidden(),
+    .refused_in_cluster_only()
+    .hidden(),
     Directive::new(
         "cluster-announce-client-ipv6",
         None,
@@ -256,11 +267,12 @@ pub(super) const DIRECTIVES: &[Directive] = &[
         "",
         AtRunTime,
         refused(
-            "other addresses for clients than for the nodes of a cluster",
+            "separate announced addresses for clients and cluster nodes",
             "",
         ),
     )
-    .refused_in_cluster_only().hidden(),
+    .refused_in_cluster_only()
+    .hidden(),
     Directive::new(
         "cluster-announce-client-port",
         None,
@@ -269,7 +281,8 @@ pub(super) const DIRECTIVES: &[Directive] = &[
         AtRunTime,
         OTHER_PORTS,
     )
-    .refused_in_cluster_only().hidden(),
+    .refused_in_cluster_only()
+    .hidden(),
     Directive::new(
         "cluster-announce-client-tls-port",
         None,
@@ -278,7 +291,8 @@ pub(super) const DIRECTIVES: &[Directive] = &[
         AtRunTime,
         OTHER_PORTS,
     )
-    .refused_in_cluster_only().hidden(),
+    .refused_in_cluster_only()
+    .hidden(),
     Directive::new(
         "cluster-databases",
         None,
@@ -291,7 +305,8 @@ pub(super) const DIRECTIVES: &[Directive] = &[
             "1",
         ),
     )
-    .refused_in_cluster_only().hidden(),
+    .refused_in_cluster_only()
+    .hidden(),
     Directive::new(
         "cluster-slot-migration-log-max-len",
         None,
@@ -316,7 +331,7 @@ pub(super) const DIRECTIVES: &[Directive] = &[
         Kind::Choice(&[("sync", 0), ("best-effort", 1)]),
         "sync",
         AtRunTime,
-        Accepted("nodes.conf is always on disk before what it says takes effect"),
+        Accepted("nodes.conf is always synced to disk before a change takes effect"),
     )
     .hidden(),
     Directive::new(
@@ -325,7 +340,7 @@ pub(super) const DIRECTIVES: &[Directive] = &[
         TEXT,
         "",
         Settled,
-        Accepted("keys are hashed with a seed of each start, and the order of SCAN does not depend on it"),
+        Accepted("the hash seed is chosen at startup, and the order of SCAN does not depend on it"),
     )
     .hidden(),
     Directive::new(
@@ -334,7 +349,7 @@ pub(super) const DIRECTIVES: &[Directive] = &[
         COUNT,
         "0",
         AtRunTime,
-        Accepted("certificates are read again within a second after their files have changed"),
+        Accepted("certificates are reloaded within a second after their files change"),
     )
     .hidden(),
     Directive::new("mptcp", None, Kind::YesNo, "no", Settled, PLAIN_TCP).hidden(),
@@ -343,7 +358,13 @@ pub(super) const DIRECTIVES: &[Directive] = &[
         "tls-auth-clients-user",
         None,
         Kind::Choice(TlsAuthClientsUser::NAMES),
-        "off", AtRunTime, only(|value| *value == Value::Choice(TlsAuthClientsUser::Uri as u8), "authentication by the URI of a certificate", "CN"),
+        "off",
+        AtRunTime,
+        only(
+            |value| *value == Value::Choice(TlsAuthClientsUser::Uri as u8),
+            "authentication by the URI of a certificate",
+            "CN",
+        ),
     )
     .hidden(),
     // Snapshots and replies.
@@ -384,7 +405,15 @@ pub(super) const DIRECTIVES: &[Directive] = &[
     )
     .hidden(),
     // For tests of Valkey itself.
-    Directive::new("io-threads-always-active", None, Kind::YesNo, "no", AtRunTime, FOR_DEBUGGING).hidden(),
+    Directive::new(
+        "io-threads-always-active",
+        None,
+        Kind::YesNo,
+        "no",
+        AtRunTime,
+        FOR_DEBUGGING,
+    )
+    .hidden(),
     Directive::new(
         "debug-context",
         None,
