@@ -88,14 +88,14 @@ impl Core {
         let always = promise == Durability::Always;
         let failed = move |error: std::io::Error| {
             let what = if always { "always" } else { "not always" };
-            log::warn!("Can't note in the manifest that appendfsync is {what}: {error}");
+            log::warn!("Can't record in the AOF manifest that appendfsync is {what}: {error}");
         };
         let status = self.observatory.snapshots.clone();
         let thread = std::thread::Builder::new().name("sync".to_owned());
         let started = thread.spawn(move || {
             let synced = positions.iter().try_for_each(|position| {
                 if !position.wait_until_written() {
-                    return Err(std::io::Error::other("they could not be written"));
+                    return Err(std::io::Error::other("the AOF could not be written"));
                 }
                 position.file.sync_now(position.to)
             });
