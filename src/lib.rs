@@ -1,84 +1,84 @@
-//! Slotwise: a Redis-compatible in-memory data server in which every core owns a share of the hash slots.
+//! Slotwise: a thread-per-core, Redis-compatible in-memory server.
 //!
-//! The library is the server's own: its binaries, benches and tests use it, and it changes with them. It is no interface
-//! for other programs, which speak to the server over its port.
+//! This library is internal. Its binaries, benchmarks and tests use it, and it has no stable interface.
 //!
-//! The rooms below stand in the order of dependency: a room uses those above it and never those below it
-//! (`tests/tidy.rs` holds them to that). docs/architecture.md is the map.
+//! The modules are listed in dependency order: each may use only those above it (`tests/tidy.rs` checks that).
+//! docs/architecture.md describes how they work together.
 
-/// Hash slots, hashing, random numbers, glob patterns, numbers as text: the ground floor, which knows no commands.
+/// Hash slots, hashing, random numbers, glob patterns, number formatting and system calls.
 pub mod base;
 
-/// One core's way to its sockets, over io_uring or epoll: accept, receive, send, wake. It knows no protocol.
+/// Socket I/O and wakeups for one core, over io_uring or epoll.
 pub(crate) mod ring;
 
-/// Hash table, listpack, intset, quicklist, ordered set: data structures in memory and nothing else.
+/// In-memory data structures: hash table, listpack, intset, quicklist, sorted set, stream.
 pub mod structures;
 
-/// RESP2, RESP3 and inline requests: bytes to requests, replies to bytes, every error text a client can read.
+/// The protocol: parsing requests, writing RESP2 and RESP3 replies, and all error messages.
 pub mod resp;
 
-/// Every directive, how it gets its value, and the `Config` that the server reads.
+/// Directives, their parsing, and the resulting `Config`.
 pub mod config;
 
-/// TLS without a socket: certificates and whom to trust, handshakes, records.
+/// TLS without I/O: certificates, handshakes and records.
 pub mod tls;
 
-/// What a write did, as a command that reproduces it; the ordered stream of one shard.
+/// Effects: the commands that reproduce a shard's writes in the AOF and on replicas.
 pub(crate) mod effect;
 
-/// Databases by slot: values and their encodings, expiry, eviction, watched keys.
+/// Databases: values and their encodings, expiry, eviction, watched keys.
 pub mod keyspace;
 
-/// Users and what they may do: categories, selectors, key and channel patterns, the log of denials.
+/// ACL users, their permissions, and the ACL log.
 pub(crate) mod acl;
 
-/// What outlives the process: the snapshot format, and the files it goes into.
+/// The RDB and AOF formats and their files.
 pub mod persistence;
 
-/// The cluster bus, who owns which slot, failover: it decides and never acts.
+/// The cluster bus, slot ownership and failover, as a state machine without I/O.
 pub mod cluster;
 
-/// Other servers as a Sentinel sees them, the election among Sentinels, failover: it decides and never acts.
+/// Sentinel's monitoring, leader election and failover, as a state machine without I/O.
 pub mod sentinel;
 
-/// Histories and offsets, the backlog, the merge of the shards' effect streams: decisions, no sockets.
+/// Replication IDs, the backlog, and the merge of the shards' effects into one stream.
 pub(crate) mod replication;
 
-/// Channels, patterns, subscribers: who hears what, and what a message looks like.
+/// Channels, patterns, client-side caching, and their messages.
 pub(crate) mod pubsub;
-/// Lua scripts and function libraries: the sandbox, what a script may call, values to replies and back.
+
+/// Lua scripts and function libraries: the sandbox, the scripting API, and bytecode analysis.
 pub mod script;
 
-/// All that one core may ask of another, and the channels, berths and wake-ups that carry it.
+/// Communication between cores: messages, rings, transaction queues, parked shards and wakeups.
 pub(crate) mod mesh;
 
-/// What one core owns, as one value: the argument of every handler.
+/// `Shard`, the state that one core owns and every command handler receives.
 pub(crate) mod shard;
 
-/// What the server counts: per core, by its owner alone, read by whoever reports.
+/// Per-core counters, INFO and metrics.
 pub(crate) mod observe;
 
-/// Several shards as one step: who takes part, in which order, lent and given back.
+/// The planner, and cross-shard transactions.
 pub(crate) mod transaction;
 
-/// What a command is, all of them, may it run, what is remembered of a client; then one file per group.
+/// The command table, admission checks, client state, and the handlers by group.
 pub mod command;
 
-/// Data sets brought back from files: which files, how much of them counts, replayed into shards of their own.
+/// Loading at startup: choosing the files, finding a consistent state, and replaying it.
 pub mod recovery;
 
-/// The client side of a data core: connections, reply order, output buffers.
+/// A connection: its state machine, pipeline batch and buffers.
 pub(crate) mod net;
 
-/// A data core at work: the loop turn, execution, batches in and out, background steps.
+/// A data core: the event loop, request execution and background work.
 pub(crate) mod engine;
 
-/// Metrics and the page that shows the server at work, over HTTP, on a thread of their own.
+/// The HTTP server for metrics, probes and the dashboard.
 pub(crate) mod web;
 
-/// The control core at work: accepting, configuration changes, signals.
+/// The control core: accepting connections, configuration changes, saves, replication and signals.
 pub(crate) mod control;
 
-/// Boot, core placement, shutdown.
+/// Startup, CPU placement and shutdown.
 pub mod server;
