@@ -758,7 +758,7 @@ def whole_list(bench, server, arguments, unix):
 
 WORKLOADS = {function.__name__: function for function in
              (get_set, mget, types, groups, publish, big, conns5000, default_list, two_shards, shards.shards,
-              shards.long_scripts, memory, memory_types, grow, bgsave, aof, startup, replica, sync, apply, flows, idle_link,
+              memory, memory_types, grow, bgsave, aof, startup, replica, sync, apply, flows, idle_link,
               cluster_on, cluster3, reshard, first.first, first.backends, first.idle)}
 
 
