@@ -462,6 +462,23 @@ impl Observatory {
         self.cores.iter().map(of).fold(0, u64::wrapping_add)
     }
 
+    /// Bytes received and sent. As in Redis, replication is included and the cluster bus is not.
+    pub fn net_bytes(&self) -> (u64, u64) {
+        let (repl_in, repl_out) = self.repl_net_bytes();
+        (
+            self.sum(|core| core.bytes_in.get()).wrapping_add(repl_in),
+            self.sum(|core| core.bytes_out.get()).wrapping_add(repl_out),
+        )
+    }
+
+    /// Bytes received from the primary and sent to replicas.
+    pub fn repl_net_bytes(&self) -> (u64, u64) {
+        (
+            self.replication.bytes_in.load(Ordering::Relaxed),
+            self.replication.bytes_out.load(Ordering::Relaxed),
+        )
+    }
+
     /// Keys in all databases, as the cores last said.
     pub fn keys(&self) -> u64 {
         self.sum(|core| core.keys.iter().map(|keys| keys.get()).sum())
@@ -509,11 +526,15 @@ impl Observatory {
     /// Records what rates and peaks are made of. The control core calls it every 100 milliseconds.
     pub fn look(&self, now_ms: i64) {
         self.memory_peak();
+        let (bytes_in, bytes_out) = self.net_bytes();
+        let (repl_bytes_in, repl_bytes_out) = self.repl_net_bytes();
         self.rates.record(Look {
             time_ms: now_ms,
             commands: self.sum(|core| core.processed.get()),
-            bytes_in: self.sum(|core| core.bytes_in.get()),
-            bytes_out: self.sum(|core| core.bytes_out.get()),
+            bytes_in,
+            bytes_out,
+            repl_bytes_in,
+            repl_bytes_out,
             turns: self.sum(|core| core.turns.get()),
             busy_us: self.sum(|core| core.busy_ns.get()) / 1000,
         });

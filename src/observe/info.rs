@@ -570,23 +570,20 @@ fn stats(lines: &mut Lines, facts: &Facts<'_>) {
         observatory.sum(|core| core.processed.get()),
     );
     lines.put("instantaneous_ops_per_sec", rate.commands);
-    lines.put(
-        "total_net_input_bytes",
-        observatory.sum(|core| core.bytes_in.get()),
-    );
-    lines.put(
-        "total_net_output_bytes",
-        observatory.sum(|core| core.bytes_out.get()),
-    );
+    let (bytes_in, bytes_out) = observatory.net_bytes();
+    lines.put("total_net_input_bytes", bytes_in);
+    lines.put("total_net_output_bytes", bytes_out);
     let links = &observatory.replication;
     lines.put("total_net_repl_input_bytes", links.bytes_in.load(Relaxed));
     lines.put("total_net_repl_output_bytes", links.bytes_out.load(Relaxed));
-    lines.put("instantaneous_input_kbps", format!("{:.2}", rate.kb_in));
-    lines.put("instantaneous_output_kbps", format!("{:.2}", rate.kb_out));
-    lines.all(&[
-        ("instantaneous_input_repl_kbps", "0.00"),
-        ("instantaneous_output_repl_kbps", "0.00"),
-    ]);
+    for (name, kb) in [
+        ("instantaneous_input_kbps", rate.kb_in),
+        ("instantaneous_output_kbps", rate.kb_out),
+        ("instantaneous_input_repl_kbps", rate.repl_kb_in),
+        ("instantaneous_output_repl_kbps", rate.repl_kb_out),
+    ] {
+        lines.put(name, format_args!("{kb:.2}"));
+    }
     lines.put(
         "rejected_connections",
         observatory.sum(|core| core.refused.get()),

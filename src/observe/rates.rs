@@ -16,6 +16,10 @@ pub struct Look {
     pub bytes_in: u64,
     /// Bytes written.
     pub bytes_out: u64,
+    /// The part of `bytes_in` that came from the primary.
+    pub repl_bytes_in: u64,
+    /// The part of `bytes_out` that went to replicas.
+    pub repl_bytes_out: u64,
     /// Loop turns.
     pub turns: u64,
     /// Microseconds in loop turns.
@@ -31,6 +35,10 @@ pub struct Rate {
     pub kb_in: f64,
     /// Kilobytes written.
     pub kb_out: f64,
+    /// Kilobytes read from the primary.
+    pub repl_kb_in: f64,
+    /// Kilobytes written to replicas.
+    pub repl_kb_out: f64,
     /// Loop turns.
     pub turns: u64,
     /// Microseconds of a loop turn.
@@ -78,6 +86,8 @@ impl Rates {
             commands: each_second(first.commands, last.commands) as u64,
             kb_in: each_second(first.bytes_in, last.bytes_in) / 1024.0,
             kb_out: each_second(first.bytes_out, last.bytes_out) / 1024.0,
+            repl_kb_in: each_second(first.repl_bytes_in, last.repl_bytes_in) / 1024.0,
+            repl_kb_out: each_second(first.repl_bytes_out, last.repl_bytes_out) / 1024.0,
             turns: each_second(first.turns, last.turns) as u64,
             turn_us: last.busy_us.saturating_sub(first.busy_us) / turns.max(1),
         }

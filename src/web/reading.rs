@@ -75,10 +75,11 @@ impl Reading {
         }
         let shards = observatory.cores().len().saturating_sub(1);
         let cores = observatory.cores()[..shards].iter();
+        let (bytes_in, bytes_out) = observatory.net_bytes();
         Reading {
             at_ms: now_ms,
-            bytes_in: observatory.sum(|core| core.bytes_in.get()),
-            bytes_out: observatory.sum(|core| core.bytes_out.get()),
+            bytes_in,
+            bytes_out,
             hits: observatory.sum(|core| core.hits.get()),
             misses: observatory.sum(|core| core.misses.get()),
             expired: observatory.sum(|core| core.expired.get()),
