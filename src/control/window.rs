@@ -17,9 +17,10 @@ impl Control {
         let shown = Shown {
             config: self.config.clone(),
             users: self.users.clone(),
-            replication: self.report(),
+            replication: Some(self.report()),
             cluster_is_up: self.bus.as_ref().map(|bus| !bus.is_down()),
             cluster_info: self.bus.as_ref().map(|bus| bus.info()),
+            sentinel: None,
         };
         self.observatory.window.show(shown);
     }

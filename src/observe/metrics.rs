@@ -4,12 +4,16 @@
 //! As in that exporter they are made from the text of INFO, so both show the same numbers. The bounds below limit how
 //! many series user data can add.
 
+use std::borrow::Cow;
 use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::fmt::Write;
 
+use crate::sentinel;
+
 use super::metric_names::Kind::{Counter, Gauge};
 use super::metric_names::{FIELDS, Field, Kind, NEWER_FIELDS, OF_PRIMARY, OF_SHARD, OWN_FIELDS};
+use super::sentinel_metrics;
 
 /// Series at most.
 const SERIES_MAX: usize = 2000;
@@ -37,7 +41,7 @@ const TEXT_BYTES: usize = 160 << 10;
 
 /// Values that INFO does not have.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Beside {
+pub struct Beside<'a> {
     /// Entries in the slow log.
     pub slow_commands: u64,
     /// The id of the newest entry.
@@ -46,20 +50,22 @@ pub struct Beside {
     pub slow_last_us: u64,
     /// `databases`.
     pub databases: u32,
+    /// The state of a Sentinel.
+    pub sentinel: Option<&'a sentinel::Status>,
 }
 
-/// The two formats, which differ in how metrics are declared.
+/// The two exposition formats.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Form {
-    /// The text format that all versions of Prometheus read.
+    /// The text format that all versions of Prometheus read. As in the exporter, `quantile` labels are percentages.
     Plain,
-    /// OpenMetrics: counters are declared without their ending, and the last line marks the end.
+    /// OpenMetrics: counters are declared without `_total`, quantiles are between 0 and 1, and `# EOF` is the last line.
     Open,
 }
 
 /// A value as it goes into the text.
 #[derive(Clone, Copy)]
-enum Value<'a> {
+pub(super) enum Value<'a> {
     /// Already a number in text.
     Text(&'a str),
     Count(u64),
@@ -69,7 +75,7 @@ enum Value<'a> {
 use Value::{Count, Number, Text};
 
 /// The text of all metrics, written from front to back: the lines of one name follow each other.
-struct Metrics {
+pub(super) struct Metrics {
     form: Form,
     text: String,
     series: usize,
@@ -95,7 +101,7 @@ impl Metrics {
     }
 
     /// Goes on to another metric. Its name and its help text come in two parts, which are joined.
-    fn begin(&mut self, name: [&str; 2], kind: &'static str, help: [&str; 2]) {
+    pub fn begin(&mut self, name: [&str; 2], kind: &'static str, help: [&str; 2]) {
         self.name.clear();
         self.name.extend(name);
         self.help.clear();
@@ -127,7 +133,7 @@ impl Metrics {
     }
 
     /// A line of the present metric.
-    fn line(&mut self, suffix: &str, labels: &[(&str, &str)], value: Value<'_>) {
+    pub fn line(&mut self, suffix: &str, labels: &[(&str, &str)], value: Value<'_>) {
         if self.is_new {
             self.declare();
         }
@@ -159,7 +165,7 @@ impl Metrics {
     }
 
     /// A metric of one line.
-    fn put(
+    pub fn put(
         &mut self,
         name: &str,
         kind: Kind,
@@ -303,7 +309,7 @@ impl<'a> Info<'a> {
 /// calls took at most so many microseconds, in ascending order.
 pub fn render(
     info: &str,
-    beside: &Beside,
+    beside: &Beside<'_>,
     now_s: f64,
     form: Form,
     durations: impl Fn(&str) -> Vec<(u64, u64)>,
@@ -351,13 +357,17 @@ pub fn render(
     let labels = names.map(|name| (name, info.text(name)));
     let help = "Server information, as labels";
     metrics.put("redis_instance_info", Gauge, help, &labels, Count(1));
-    let help = "Always 1: each shard does its own network I/O";
-    metrics.put("redis_config_io_threads", Gauge, help, &[], Count(1));
     let (name, help) = (
         "redis_exporter_last_scrape_error",
         "Whether the last scrape failed",
     );
     metrics.put(name, Gauge, help, &[("err", "")], Count(0));
+    if let Some(status) = beside.sentinel {
+        sentinel_metrics::write(&mut metrics, status);
+        return metrics.finish();
+    }
+    let help = "Always 1: each shard does its own network I/O";
+    metrics.put("redis_config_io_threads", Gauge, help, &[], Count(1));
     let maxmemory = value("maxmemory", "", info.text("maxmemory")).unwrap_or(Count(0));
     metrics.put("redis_config_maxmemory", Gauge, "maxmemory", &[], maxmemory);
     slow_log(&mut metrics, beside);
@@ -373,7 +383,7 @@ pub fn render(
     metrics.finish()
 }
 
-fn slow_log(metrics: &mut Metrics, beside: &Beside) {
+fn slow_log(metrics: &mut Metrics, beside: &Beside<'_>) {
     for (name, help, value) in [
         (
             "redis_slowlog_length",
@@ -449,13 +459,23 @@ fn commands(metrics: &mut Metrics, info: &Info<'_>, durations: impl Fn(&str) -> 
             continue;
         };
         for (percentile, value) in pairs(percentiles) {
-            let quantile = percentile.trim_start_matches('p');
-            let labels = [("cmd", command), ("quantile", quantile)];
+            let quantile = quantile(percentile.trim_start_matches('p'), metrics.form);
+            let labels = [("cmd", command), ("quantile", &quantile)];
             metrics.line("", &labels, Text(value));
         }
         metrics.line("_sum", &[("cmd", command)], Text(part(value, "usec")));
         metrics.line("_count", &[("cmd", command)], Text(part(value, "calls")));
     }
+}
+
+/// The `quantile` label for a percentile such as `99.9`.
+fn quantile(percentile: &str, form: Form) -> Cow<'_, str> {
+    if form == Form::Plain {
+        return percentile.into();
+    }
+    // Dividing by 100 would give 0.9990000000000001.
+    let quantile: f64 = format!("{percentile}e-2").parse().unwrap_or(0.0);
+    format!("{quantile:?}").into()
 }
 
 /// How long the calls of one command took.
@@ -622,6 +642,7 @@ mod tests {
         assert_eq!(text.matches("# TYPE redis_db_keys gauge").count(), 1);
         let open = rendered(Form::Open);
         assert!(open.contains("# TYPE redis_commands counter\nredis_commands_total{"));
+        assert!(open.contains("{cmd=\"get\",quantile=\"0.999\"} 9.023\n"));
         assert!(open.ends_with("\n# EOF\n"));
     }
 

@@ -13,6 +13,7 @@
 //! - `primary_link.rs`: statistics of a replica's link to its primary
 //! - `rates.rs`: rates: how much happens each second now
 //! - `replication.rs`: INFO's section on replication, from the report of the control core
+//! - `sentinel_metrics.rs`: the metrics that only a Sentinel has
 //! - `slowlog.rs`: the command logs: the last commands that took long, or whose request or reply was large
 //! - `window.rs`: what the control core publishes for the thread that serves metrics and the web page
 //! - `latencies.rs`: INFO's section on latencies: percentiles of the durations of each command
@@ -31,6 +32,7 @@ pub mod metrics;
 mod primary_link;
 mod rates;
 mod replication;
+mod sentinel_metrics;
 pub mod slowlog;
 mod window;
 

@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use crate::acl::Users;
 use crate::config::Config;
 use crate::replication::report::Report;
+use crate::sentinel;
 
 /// The server's settings and its role, less than a second old.
 #[derive(Clone, Debug)]
@@ -15,12 +16,14 @@ pub struct Shown {
     pub config: Arc<Config>,
     /// The ACL users. A change is published before its command replies.
     pub users: Arc<Users>,
-    /// INFO's part on replication.
-    pub replication: Report,
+    /// INFO's part on replication. A Sentinel has none.
+    pub replication: Option<Report>,
     /// For a node of a cluster: whether the cluster is up.
     pub cluster_is_up: Option<bool>,
     /// For a node of a cluster: the text of CLUSTER INFO.
     pub cluster_info: Option<String>,
+    /// For a Sentinel: what it knows of the monitored primaries.
+    pub sentinel: Option<sentinel::Status>,
 }
 
 /// Passes data between the control core and the thread that serves metrics.

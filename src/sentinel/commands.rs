@@ -208,17 +208,7 @@ impl Sentinel {
 
     fn check_quorum(&mut self, args: &Args<'_>, reply: &mut Reply<'_>) -> Outcome {
         let name = self.named(args.get(2))?;
-        let primary = &self.primaries[&name];
-        let others = primary.peers.values().filter(|peer| !peer.it.is_down);
-        let usable = others.count() + 1;
-        let lacks_quorum = usable < primary.quorum as usize;
-        let lacks_majority = usable < primary.peers.len().div_ceil(2) + 1;
-        if lacks_quorum || lacks_majority {
-            return Err(ErrorReply::no_quorum(usable, lacks_quorum, lacks_majority));
-        }
-        reply.simple(&format!(
-            "OK {usable} usable Sentinels. Quorum and failover authorization can be reached"
-        ));
+        reply.simple(&self.primaries[&name].check_quorum()?);
         Ok(())
     }
 
@@ -381,11 +371,7 @@ impl Sentinel {
             own.scripts.all().len(),
         );
         for (place, primary) in self.primaries.values().enumerate() {
-            let status = match (primary.is_agreed_down, primary.it.is_down) {
-                (true, _) => "odown",
-                (_, true) => "sdown",
-                _ => "ok",
-            };
+            let status = primary.state();
             let address = &primary.it.address;
             // Writing to a String cannot fail.
             let _ = write!(

@@ -12,6 +12,7 @@
 //! reads and writes the `sentinel` lines of the configuration file, `commands.rs` answers SENTINEL, `change.rs` changes
 //! its settings, `show.rs` writes instances for it. `scripts.rs` is the queue of the operator's scripts, `address.rs`
 //! where a server is, `value.rs` a reply of a server, `text.rs` how bytes are kept in strings.
+//! `status.rs` copies the state for the metrics and the dashboard.
 
 mod address;
 mod change;
@@ -30,6 +31,7 @@ mod show;
 #[cfg(test)]
 mod simulation;
 mod state;
+mod status;
 mod text;
 mod value;
 mod vote;
@@ -40,5 +42,6 @@ pub use own::{Action, Level, Surroundings, Turn};
 pub use scripts::Ending;
 pub use settings::{SettingError, declare_the_same, is_sentinel_line, rewrite};
 pub use state::Sentinel;
+pub use status::{PrimaryStatus, Status};
 pub use text::text;
 pub use value::{Value, ValueError};

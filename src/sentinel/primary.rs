@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use crate::resp::ErrorReply;
+
 use super::address::Address;
 use super::handover::Handover;
 use super::instance::{Instance, Peer, Replica};
@@ -142,6 +144,33 @@ impl Primary {
     /// Whether a failover is under way.
     pub fn fails_over(&self) -> bool {
         self.failover.step != Step::None
+    }
+
+    /// `ok`, `sdown` or `odown`, as INFO reports it.
+    pub fn state(&self) -> &'static str {
+        match (self.is_agreed_down, self.it.is_down) {
+            (true, _) => "odown",
+            (_, true) => "sdown",
+            _ => "ok",
+        }
+    }
+
+    /// Sentinels that are not down, including this one.
+    pub fn usable_sentinels(&self) -> usize {
+        self.peers.values().filter(|peer| !peer.it.is_down).count() + 1
+    }
+
+    /// The reply to SENTINEL CKQUORUM.
+    pub fn check_quorum(&self) -> Result<String, ErrorReply> {
+        let usable = self.usable_sentinels();
+        let lacks_quorum = usable < self.quorum as usize;
+        let lacks_majority = usable < self.peers.len().div_ceil(2) + 1;
+        if lacks_quorum || lacks_majority {
+            return Err(ErrorReply::no_quorum(usable, lacks_quorum, lacks_majority));
+        }
+        Ok(format!(
+            "OK {usable} usable Sentinels. Quorum and failover authorization can be reached"
+        ))
     }
 
     /// The replica that takes over, if it is still known.

@@ -4,6 +4,7 @@
 use serde_json::{Map, Value as Json, json};
 
 use crate::observe::slowlog::SlowEntry;
+use crate::sentinel::Status;
 use crate::shard::Hot;
 
 /// Clients and nodes that are shown at most.
@@ -47,6 +48,19 @@ pub(super) fn nodes(text: &[u8]) -> Json {
         }))
     });
     nodes.collect()
+}
+
+/// The primaries that a Sentinel monitors.
+pub(super) fn primaries(status: &Status) -> Json {
+    let primaries = status.primaries.iter().map(|primary| {
+        json!({
+            "name": primary.name, "address": primary.address, "state": primary.state,
+            "failover": primary.is_failing_over, "quorum": primary.quorum,
+            "replicas": [primary.replicas_up, primary.replicas],
+            "sentinels": [primary.sentinels_up, primary.sentinels],
+        })
+    });
+    primaries.collect()
 }
 
 /// Keys with their requests per second.

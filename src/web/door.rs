@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
+use tokio::sync::Mutex;
 
 use crate::acl::Users;
 use crate::command::permit;
@@ -45,8 +46,16 @@ struct Visitor {
     used: Instant,
 }
 
-/// The connections, by user.
+/// Checks credentials and runs commands as their user.
 pub(super) struct Door {
+    observatory: Arc<Observatory>,
+    /// Locked while a command runs, which can take `PATIENCE` on a paused server. A permitted request that runs no command must
+    /// not wait for this lock.
+    connections: Mutex<Connections>,
+}
+
+/// The connections, by user.
+struct Connections {
     observatory: Arc<Observatory>,
     visitors: HashMap<Credentials, Visitor>,
 }
@@ -54,35 +63,48 @@ pub(super) struct Door {
 impl Door {
     pub fn new(observatory: Arc<Observatory>) -> Door {
         Door {
+            connections: Mutex::new(Connections {
+                observatory: observatory.clone(),
+                visitors: HashMap::new(),
+            }),
             observatory,
-            visitors: HashMap::new(),
         }
     }
 
     /// Checks that the credentials are valid and allow `command`.
-    pub async fn authorize(&mut self, who: &Credentials, command: &[&str]) -> Result<(), Refused> {
-        let shown = self.observatory.window.look().ok_or(Refused::Silence)?;
-        let verdict = check(&shown.users, who, command);
-        if verdict == Err(Refused::Password) {
-            self.visitors.remove(who);
+    pub async fn authorize(&self, who: &Credentials, command: &[&str]) -> Result<(), Refused> {
+        let Err(refusal) = self.check(who, command) else {
+            return Ok(());
+        };
+        let mut connections = self.connections.lock().await;
+        if refusal == Refused::Password {
+            connections.visitors.remove(who);
             if who.is_none() {
-                return verdict; // not a login attempt
+                return Err(refusal); // not a login attempt
             }
         }
-        if verdict.is_err() {
-            // Repeat the attempt as a client, so that ACL LOG and INFO count it.
-            let _ = tokio::time::timeout(DENIAL_TIMEOUT, self.run(who, command)).await;
-        }
-        verdict
+        // Repeat the attempt as a client, so that ACL LOG and INFO count it.
+        let _ = tokio::time::timeout(DENIAL_TIMEOUT, connections.run(who, command)).await;
+        Err(refusal)
     }
 
     /// The reply to a command of that user.
-    pub async fn ask(&mut self, who: &Credentials, command: &[&str]) -> Result<Value, Refused> {
-        // An open connection stays logged in after `off` or a password change.
+    pub async fn ask(&self, who: &Credentials, command: &[&str]) -> Result<Value, Refused> {
         self.authorize(who, command).await?;
-        self.run(who, command).await
+        let mut connections = self.connections.lock().await;
+        // The users may have changed during the wait, and an open connection stays logged in after `off` or a password change.
+        self.check(who, command)?;
+        connections.run(who, command).await
     }
 
+    /// Like `authorize`, but a refusal is not logged as a denial.
+    pub fn check(&self, who: &Credentials, command: &[&str]) -> Result<(), Refused> {
+        let shown = self.observatory.window.look().ok_or(Refused::Silence)?;
+        check(&shown.users, who, command)
+    }
+}
+
+impl Connections {
     async fn run(&mut self, who: &Credentials, words: &[&str]) -> Result<Value, Refused> {
         // A connection that was closed meanwhile (CLIENT KILL, another password) is made anew once.
         for _ in 0..2 {

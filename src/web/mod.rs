@@ -8,11 +8,13 @@
 //! - `history.rs`: the last hour
 //! - `door.rs`: who may look, and commands asked as a client
 //! - `details.rs`: replies of such commands for the page
+//! - `problems.rs`: the status banner: what is wrong, and the remedy
 //! - `serve.rs`: requests and what they get
 
 mod details;
 mod door;
 mod history;
+mod problems;
 mod reading;
 mod serve;
 

@@ -56,6 +56,8 @@ pub(super) struct Second {
     pub evicted: f64,
     /// Error replies each second.
     pub errors: f64,
+    /// Utilization from 0 to 1: the mean of the cores, and that of the busiest one.
+    pub load: [f64; 2],
 }
 
 impl Reading {
@@ -115,6 +117,8 @@ impl Reading {
             true => 0.0,
             false => Histogram::percentile(&durations, percentile) as f64 / 1000.0,
         };
+        let loads = self.loads_since(before);
+        let mean_load = loads.iter().sum::<f64>() / loads.len().max(1) as f64;
         Second {
             at_s: self.at_ms / 1000,
             requests: rate(requests(self), requests(before)),
@@ -127,18 +131,30 @@ impl Reading {
             expired: rate(self.expired, before.expired),
             evicted: rate(self.evicted, before.evicted),
             errors: rate(self.errors, before.errors),
+            load: [mean_load, loads.into_iter().fold(0.0, f64::max)],
         }
+    }
+
+    /// The share of the time since `before` that each core worked.
+    fn loads_since(&self, before: &Reading) -> Vec<f64> {
+        let elapsed_ns = self.seconds_since(before) * 1e9;
+        let cores = self.cores.iter().zip(&before.cores);
+        let busy_ns = cores.map(|((_, now), (_, then))| now.saturating_sub(*then));
+        busy_ns
+            .map(|ns| (ns as f64 / elapsed_ns).min(1.0))
+            .collect()
     }
 
     /// Each core's requests a second, and the share of its time that it worked.
     pub fn cores_since(&self, before: &Reading, observatory: &Observatory) -> Value {
         let seconds = self.seconds_since(before);
-        let cores = self.cores.iter().enumerate().map(|(index, (count, ns))| {
-            let (count_before, ns_before) = before.cores.get(index).copied().unwrap_or_default();
+        let loads = self.loads_since(before).into_iter();
+        let cores = loads.enumerate().map(|(index, load)| {
+            let (count, count_before) = (self.cores[index].0, before.cores[index].0);
             let keys = observatory.core(index).keys.iter();
             json!({
                 "requests": (count.saturating_sub(count_before) as f64 / seconds).round(),
-                "busy": (ns.saturating_sub(ns_before) as f64 / 1e9 / seconds).min(1.0),
+                "busy": load,
                 "keys": keys.map(|keys| keys.get()).sum::<u64>(),
             })
         });
@@ -187,6 +203,8 @@ impl Second {
             self.expired.round(),
             self.evicted.round(),
             self.errors.round(),
+            (self.load[0] * 1000.0).round() / 1000.0,
+            (self.load[1] * 1000.0).round() / 1000.0,
         ])
     }
 }
@@ -202,6 +220,7 @@ mod tests {
         observatory.core(0).processed.add(300);
         observatory.core(1).processed.add(100);
         observatory.core(1).hits.add(3);
+        observatory.core(1).busy_ns.add(1_000_000_000);
         observatory.core(0).misses.add(1);
         let get = commands().find(b"get").expect("there is GET").id;
         let command = &observatory.core(0).commands[usize::from(get)];
@@ -212,6 +231,7 @@ mod tests {
         let second = after.since(&before, &observatory);
         assert_eq!((second.at_s, second.requests), (12, 200.0));
         assert_eq!(second.hit_rate, Some(0.75));
+        assert_eq!(second.load, [0.25, 0.5]);
         assert!((4.0..6.0).contains(&second.latency_us[1]), "{second:?}");
         let cores = after.cores_since(&before, &observatory);
         assert_eq!(cores[0]["requests"], 150.0);

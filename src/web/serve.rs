@@ -28,7 +28,7 @@ use crate::config::Config;
 use crate::observe::info::{Facts, Section, every_section, render};
 use crate::observe::latencies::Durations;
 use crate::observe::metrics::{self, Beside, Form};
-use crate::observe::{Histogram, Observatory, Shown};
+use crate::observe::{Histogram, MemoryFacts, Observatory, Shown};
 use crate::replication::report::LinkState;
 use crate::sentinel::Value;
 use crate::tls::Serving;
@@ -36,6 +36,7 @@ use crate::tls::Serving;
 use super::details;
 use super::door::{self, Credentials, Door, Refused};
 use super::history::History;
+use super::problems;
 use super::reading::Reading;
 
 const PAGE: &str = include_str!("page.html");
@@ -51,6 +52,16 @@ const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
 const HANDSHAKE: [u8; 1] = [22];
 /// The command whose permission every route needs, except the probes.
 const INFO: &[&str] = &["INFO", "everything"];
+/// The commands whose permission `/keys` and `/nodes` need.
+const HOT_KEYS: &[&str] = &["HOTKEYS", "GET"];
+const NODES: &[&str] = &["CLUSTER", "NODES"];
+/// The sections of INFO that apply to a Sentinel.
+const OF_SENTINEL: &[Section] = &[
+    Section::Server,
+    Section::Clients,
+    Section::Stats,
+    Section::Cpu,
+];
 /// What the page shows of INFO.
 const SHOWN: &[Section] = &[
     Section::Server,
@@ -124,7 +135,7 @@ struct Subscriber {
 
 struct Site {
     observatory: Arc<Observatory>,
-    door: tokio::sync::Mutex<Door>,
+    door: Door,
     watched: Mutex<Watched>,
 }
 
@@ -160,10 +171,11 @@ pub fn start(observatory: Arc<Observatory>, config: &Config) -> Result<(), Strin
         }
     }
     let site = Arc::new(Site {
-        door: tokio::sync::Mutex::new(Door::new(observatory.clone())),
+        door: Door::new(observatory.clone()),
         observatory,
         watched: Mutex::default(),
     });
+    log_url(&listeners, config);
     std::thread::Builder::new()
         .name("web".to_owned())
         .spawn(move || {
@@ -220,6 +232,30 @@ async fn accept(
             drop(place);
         });
     }
+}
+
+/// Logs where the dashboard is. Of several addresses, the first is named.
+fn log_url(listeners: &[std::net::TcpListener], config: &Config) {
+    let first = listeners.first();
+    let Some(mut address) = first.and_then(|listener| listener.local_addr().ok()) else {
+        log::warn!("The dashboard and metrics are disabled: no address of http-bind can be bound.");
+        return;
+    };
+    let mut note = "";
+    if address.ip().is_unspecified() {
+        note = " (listening on all interfaces)";
+        address.set_ip(match address {
+            SocketAddr::V4(_) => std::net::Ipv4Addr::LOCALHOST.into(),
+            SocketAddr::V6(_) => std::net::Ipv6Addr::LOCALHOST.into(),
+        });
+    }
+    let scheme = match needs_tls((config.port, config.tls_port), address) {
+        true => "https",
+        false => "http",
+    };
+    log::info!(
+        "Dashboard at {scheme}://{address}/ and metrics at {scheme}://{address}/metrics{note}"
+    );
 }
 
 /// Performs the server's side of a TLS handshake.
@@ -312,8 +348,8 @@ impl Site {
                 "commands": reading.commands_since(&last, &self.observatory),
             });
             if !watched.pages.is_empty() {
-                let now =
-                    json!({ "second": second.json(), "work": work, "info": self.info_fields() });
+                let mut now = self.state(&work);
+                now["second"] = second.json();
                 let event = Bytes::from(format!("data: {now}\n\n"));
                 // A page that does not keep up comes back by itself.
                 watched
@@ -325,7 +361,13 @@ impl Site {
         watched.last = Some(reading);
     }
 
-    fn info(&self, sections: &[Section], shown: &Shown, durations: Option<&Durations>) -> String {
+    /// The text of INFO, and the memory statistics that it was made from.
+    fn info(
+        &self,
+        sections: &[Section],
+        shown: &Shown,
+        durations: Option<&Durations>,
+    ) -> (String, MemoryFacts) {
         let names: Vec<&str> = commands()
             .all()
             .iter()
@@ -334,19 +376,29 @@ impl Site {
         let now = Moment::now();
         let times = (now.unix_ms * 1000, now.steady_ms);
         let mut facts = Facts::now(&self.observatory, &shown.config, &names, times);
-        facts.replication = Some(&shown.replication);
+        facts.replication = shown.replication.as_ref();
         facts.durations = durations;
-        render(sections, &facts)
+        let sections = match shown.sentinel {
+            Some(_) => OF_SENTINEL,
+            None => sections,
+        };
+        (render(sections, &facts), facts.memory)
     }
 
-    fn info_fields(&self) -> Json {
+    /// The part of an event that describes the present.
+    fn state(&self, work: &Json) -> Json {
         let Some(shown) = self.observatory.window.look() else {
-            return Json::Null;
+            return json!({ "work": work });
         };
-        let text = self.info(SHOWN, &shown, None);
+        let (text, memory) = self.info(SHOWN, &shown, None);
         let fields = text.lines().filter_map(|line| line.split_once(':'));
         let fields = fields.map(|(name, value)| (name.to_owned(), Json::from(value)));
-        Json::Object(fields.collect::<Map<_, _>>())
+        json!({
+            "work": work,
+            "info": fields.collect::<Map<_, _>>(),
+            "problems": problems::find(&self.observatory, &shown, &memory),
+            "primaries": shown.sentinel.as_ref().map(details::primaries),
+        })
     }
 
     async fn answer(&self, request: Request<Incoming>, (peer, is_tls): Origin) -> Reply {
@@ -382,9 +434,12 @@ impl Site {
         }
         match path {
             "/" => whole(StatusCode::OK, "text/html; charset=utf-8", PAGE),
-            "/metrics" => self.metrics(wants_open_metrics(&request)),
+            "/metrics" => self.metrics(needs_open_metrics(&request)),
             "/events" => self.events(who, peer),
-            "/keys" => match self.authorize(&who, &["HOTKEYS", "GET"]).await {
+            "/keys" | "/slowlog" | "/nodes" if shown.sentinel.is_some() => {
+                plain(StatusCode::NOT_FOUND, "Not available on a Sentinel.\n")
+            }
+            "/keys" => match self.authorize(&who, HOT_KEYS).await {
                 Ok(()) => json_reply(&details::keys(&self.observatory.hottest.of_all(KEYS_SHOWN))),
                 Err(reply) => reply,
             },
@@ -396,7 +451,7 @@ impl Site {
                 Ok(value) => json_reply(&details::clients(value.bulk().unwrap_or_default())),
                 Err(reply) => reply,
             },
-            "/nodes" => match self.ask(&who, &["CLUSTER", "NODES"]).await {
+            "/nodes" => match self.ask(&who, NODES).await {
                 Ok(value) => json_reply(&details::nodes(value.bulk().unwrap_or_default())),
                 Err(reply) => reply,
             },
@@ -427,7 +482,8 @@ impl Site {
         let Some(shown) = self.observatory.window.look() else {
             return no("The server is starting.\n");
         };
-        let link = shown.replication.link.as_ref();
+        let replication = shown.replication.as_ref();
+        let link = replication.and_then(|report| report.link.as_ref());
         if link.is_some_and(|link| link.state != LinkState::Connected) {
             return no("This replica has no link to its primary.\n");
         }
@@ -455,13 +511,11 @@ impl Site {
     }
 
     async fn authorize(&self, who: &Credentials, command: &[&str]) -> Result<(), Reply> {
-        let mut door = self.door.lock().await;
-        door.authorize(who, command).await.map_err(turned_away)
+        self.door.authorize(who, command).await.map_err(turned_away)
     }
 
     async fn ask(&self, who: &Credentials, words: &[&str]) -> Result<Value, Reply> {
-        let mut door = self.door.lock().await;
-        door.ask(who, words).await.map_err(turned_away)
+        self.door.ask(who, words).await.map_err(turned_away)
     }
 
     fn metrics(&self, open: bool) -> Reply {
@@ -475,6 +529,7 @@ impl Site {
             slow_last_id: newest.first().map_or(0, |entry| entry.id),
             slow_last_us: newest.first().map_or(0, |entry| entry.amount),
             databases: shown.config.databases,
+            sentinel: shown.sentinel.as_ref(),
         };
         let last = self
             .watched()
@@ -482,7 +537,7 @@ impl Site {
             .as_ref()
             .map(|last| last.of_commands.clone());
         let known = last.unwrap_or_default();
-        let mut info = self.info(&every_section(), &shown, Some(&known));
+        let (mut info, _) = self.info(&every_section(), &shown, Some(&known));
         info.extend(shown.cluster_info.as_deref());
         let now_s = Moment::now().unix_ms as f64 / 1000.0;
         let (form, kind) = match open {
@@ -509,10 +564,12 @@ impl Site {
     fn events(&self, who: Credentials, peer: SocketAddr) -> Reply {
         let (page, live) = channel(BEHIND_MAX);
         let mut watched = self.watched();
-        let history = json!({
-            "history": watched.history.json(), "work": watched.work, "info": self.info_fields(),
-        });
-        let _ = page.try_send(Bytes::from(format!("data: {history}\n\n")));
+        let mut first = self.state(&watched.work);
+        first["history"] = watched.history.json();
+        // The dashboard polls these two routes, and each refused request would add to ACL LOG.
+        let may = |command| self.door.check(&who, command).is_ok();
+        first["permitted"] = json!({ "keys": may(HOT_KEYS), "nodes": may(NODES) });
+        let _ = page.try_send(Bytes::from(format!("data: {first}\n\n")));
         watched.pages.push(Subscriber {
             events: page,
             who,
@@ -524,11 +581,21 @@ impl Site {
     }
 }
 
-/// Whether a client asks for metrics in the OpenMetrics format, as Prometheus does.
-fn wants_open_metrics(request: &Request<Incoming>) -> bool {
-    let accepted = request.headers().get_all(ACCEPT).iter();
-    let mut accepted = accepted.filter_map(|value| value.to_str().ok());
-    accepted.any(|value| value.contains("application/openmetrics-text"))
+/// Whether a client accepts OpenMetrics but not the Prometheus text format. Prometheus accepts both and gets the latter: dashboards
+/// written for the exporter select `quantile="99.9"`, which OpenMetrics forbids.
+fn needs_open_metrics<T>(request: &Request<T>) -> bool {
+    let headers = request.headers().get_all(ACCEPT).iter();
+    let ranges = headers.flat_map(|value| value.to_str().unwrap_or_default().split(','));
+    let accepted: Vec<&str> = ranges
+        .filter_map(|range| {
+            let mut parts = range.split(';').map(str::trim);
+            let media_type = parts.next()?;
+            let weight = parts.find_map(|part| part.strip_prefix("q=")?.parse::<f32>().ok());
+            (weight != Some(0.0)).then_some(media_type)
+        })
+        .collect();
+    let accepts = |wanted: &str| accepted.iter().any(|one| one.eq_ignore_ascii_case(wanted));
+    accepts("application/openmetrics-text") && !accepts("text/plain")
 }
 
 fn turned_away(why: Refused) -> Reply {

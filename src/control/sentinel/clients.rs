@@ -101,6 +101,14 @@ impl Clients {
         }
     }
 
+    /// Updates the gauges of clients and subscribers.
+    pub fn count(&self, counters: &CoreCounters) {
+        let clients = self.open.values();
+        counters.connected.set(clients.len() as u64);
+        let subscribers = clients.filter(|served| served.client.subscribed);
+        counters.pubsub_clients.set(subscribers.count() as u64);
+    }
+
     /// Sends an event to all its subscribers.
     pub fn publish(&mut self, channel: &str, text: &str) {
         let publication = Publication::new(Topic::Channel, channel.as_bytes(), text.as_bytes());

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use mio::unix::SourceFd;
 use mio::{Events, Interest, Poll, Token};
-use socket2::SockRef;
+use socket2::{SockRef, Socket};
 
 use crate::acl::Users;
 use crate::base::clock::Moment;
@@ -20,10 +20,11 @@ use crate::config::Config;
 use crate::control::accept::{keep_alive, names, refusal, refuse};
 use crate::control::listen::Listener;
 use crate::control::logging;
-use crate::observe::Observatory;
+use crate::observe::{Observatory, Shown};
 use crate::script::CoreScripts;
 use crate::sentinel::{Action, Ending, Level, Sentinel, Turn};
 use crate::tls::{Session, Watcher};
+use crate::web;
 
 use super::clients::{Clients, Input};
 use super::file::SentinelFile;
@@ -59,7 +60,7 @@ pub struct SentinelProcess {
     pub(super) sentinel: Sentinel,
     pub(super) config: Arc<Config>,
     pub(super) users: Arc<Users>,
-    pub(super) observatory: Observatory,
+    pub(super) observatory: Arc<Observatory>,
     pub(super) scripting: CoreScripts,
     pub(super) clients: Clients,
     /// Unix milliseconds of this turn.
@@ -105,7 +106,7 @@ impl SentinelProcess {
             users: Arc::new(parts.users),
             scripting: CoreScripts::new(parts.observatory.scripts.clone()),
             certificates: Watcher::new(&parts.observatory.tls),
-            observatory: parts.observatory,
+            observatory: Arc::new(parts.observatory),
             clients: Clients::default(),
             now: moment.unix_ms,
             steady_ms: moment.steady_ms,
@@ -129,6 +130,12 @@ impl SentinelProcess {
             );
         }
         process.carry_out();
+        // Failover matters more than metrics: another process on this machine may have the port.
+        if process.config.http_port != 0
+            && let Err(error) = web::start(process.observatory.clone(), &process.config)
+        {
+            log::warn!("{error}");
+        }
         Ok(process)
     }
 
@@ -172,6 +179,10 @@ impl SentinelProcess {
                 }
                 self.observatory.look(self.steady_ms);
                 self.certificates.look();
+                for connection in self.observatory.window.take_connections() {
+                    self.add_client(Socket::from(connection), true, false);
+                }
+                self.update_window();
                 next_tick = Instant::now() + Duration::from_millis(self.sentinel.pause_ms());
             }
             self.carry_out();
@@ -213,56 +224,76 @@ impl SentinelProcess {
             return;
         };
         let (unix, tls) = (listener.unix, listener.tls);
-        let listener = SockRef::from(&listener.fd);
-        if listener.set_nonblocking(true).is_err() {
+        if SockRef::from(&listener.fd).set_nonblocking(true).is_err() {
             return; // the next accept would block the whole loop
         }
-        while let Ok((socket, _)) = listener.accept() {
-            let connected = self.clients.open.len() as u64;
-            if let Some(text) = refusal(&self.config, &self.users, connected, &socket, unix) {
-                if !tls {
-                    refuse(&socket, text);
-                }
-                self.observatory.core(0).refused.add(1);
-                continue;
-            }
-            self.observatory.core(0).accepted.add(1);
-            if !unix {
-                let _ = socket.set_tcp_nodelay(true);
-                keep_alive(&self.config, socket.as_raw_fd());
-            }
-            let (peer, local) = names(&socket, unix);
-            self.last_client += 1;
-            let fd = socket.as_raw_fd();
-            let client = Client::new(
-                self.last_client,
-                peer,
-                local,
-                unix,
-                fd,
-                self.steady_ms,
-                &self.users,
-            );
-            self.next_token += 1;
-            let registry = self.poll.registry();
-            let session = match self.observatory.tls.get().filter(|_| tls) {
-                None => Session::Plain,
-                Some(context) => match Session::of_server(context.clients.clone()) {
-                    Ok(session) => session,
-                    Err(failure) => {
-                        log::warn!("Accepting client connection: {failure}");
-                        continue;
-                    }
-                },
-            };
-            let connection = (socket, session);
-            if let Err(error) = self
-                .clients
-                .add(self.next_token, connection, client, registry)
-            {
-                log::warn!("Accepting client connection: {error}");
-            }
+        while let Ok((socket, _)) = SockRef::from(&self.listeners[token].fd).accept() {
+            self.add_client(socket, unix, tls);
         }
+    }
+
+    /// Serves a new connection, unless `maxclients` or protected mode refuses it.
+    fn add_client(&mut self, socket: Socket, unix: bool, tls: bool) {
+        let connected = self.clients.open.len() as u64;
+        if let Some(text) = refusal(&self.config, &self.users, connected, &socket, unix) {
+            if !tls {
+                refuse(&socket, text);
+            }
+            self.observatory.core(0).refused.add(1);
+            return;
+        }
+        self.observatory.core(0).accepted.add(1);
+        if !unix {
+            let _ = socket.set_tcp_nodelay(true);
+            keep_alive(&self.config, socket.as_raw_fd());
+        }
+        let (peer, local) = names(&socket, unix);
+        self.last_client += 1;
+        let fd = socket.as_raw_fd();
+        let client = Client::new(
+            self.last_client,
+            peer,
+            local,
+            unix,
+            fd,
+            self.steady_ms,
+            &self.users,
+        );
+        self.next_token += 1;
+        let registry = self.poll.registry();
+        let session = match self.observatory.tls.get().filter(|_| tls) {
+            None => Session::Plain,
+            Some(context) => match Session::of_server(context.clients.clone()) {
+                Ok(session) => session,
+                Err(failure) => {
+                    log::warn!("Accepting client connection: {failure}");
+                    return;
+                }
+            },
+        };
+        let connection = (socket, session);
+        if let Err(error) = self
+            .clients
+            .add(self.next_token, connection, client, registry)
+        {
+            log::warn!("Accepting client connection: {error}");
+        }
+    }
+
+    /// Publishes the state for the HTTP thread. Called with each tick, and when the ACL users change.
+    pub(super) fn update_window(&self) {
+        if self.config.http_port == 0 {
+            return;
+        }
+        self.clients.count(self.observatory.core(0));
+        self.observatory.window.show(Shown {
+            config: self.config.clone(),
+            users: self.users.clone(),
+            replication: None,
+            cluster_is_up: None,
+            cluster_info: None,
+            sentinel: Some(self.sentinel.status(self.unsaved)),
+        });
     }
 
     /// Writes the file. False when that fails; then it is tried again with each turn.

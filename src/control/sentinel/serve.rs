@@ -190,10 +190,9 @@ impl SentinelProcess {
         let every = asked(b"all") || asked(b"everything") || asked(b"default") || words.is_empty();
         let mut wanted = sections(args.iter_from(1));
         wanted.retain(|section| SECTIONS.contains(section));
-        let (counters, others) = (self.observatory.core(0), self.clients.open.values());
-        counters.connected.set(others.len() as u64 + 1); // the caller is not in the map while its command runs
-        let subscribers = others.filter(|served| served.client.subscribed);
-        counters.pubsub_clients.set(subscribers.count() as u64);
+        let counters = self.observatory.core(0);
+        self.clients.count(counters);
+        counters.connected.add(1); // the caller is not in the map while its command runs
         let names: Vec<&str> = Vec::new();
         let facts = Facts::now(
             &self.observatory,
@@ -333,6 +332,7 @@ impl SentinelProcess {
         };
         self.users = Arc::new(users);
         self.clients.take_over(&self.users, asker);
+        self.update_window();
         answer
     }
 }

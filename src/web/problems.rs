@@ -1,0 +1,383 @@
+//! The dashboard's status banner: what is wrong at the moment, and what the operator can do about it.
+//!
+//! Every check reads the present state only, so a problem disappears as soon as its cause does. The banner needs only the
+//! permission for INFO, so it names no keys, users or paths.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use serde_json::{Value as Json, json};
+
+use crate::base::sys;
+use crate::config::Config;
+use crate::observe::info::human;
+use crate::observe::{MemoryFacts, Observatory, Shown};
+use crate::replication::report::{LinkState, Report};
+use crate::sentinel::Status;
+
+use Severity::{Critical, Notice, Warning};
+
+/// The share of `maxmemory` or `maxclients` from which the limit is near.
+const NEAR_PERCENT: u64 = 90;
+/// Fragmentation is reported from this many unused bytes in the allocator's pages, if they also exceed half of the allocated
+/// bytes. The ratio alone is always high on a small server.
+const FRAGMENTED_BYTES_MIN: u64 = 64 << 20;
+const SLOTS: u64 = 16384;
+
+/// How urgent a problem is, the most urgent first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Severity {
+    /// Requests fail, or data is at risk.
+    Critical,
+    /// That may happen soon.
+    Warning,
+    /// It may be intended.
+    Notice,
+}
+
+#[derive(Debug)]
+struct Problem {
+    severity: Severity,
+    summary: String,
+    remedy: &'static str,
+}
+
+#[derive(Debug, Default)]
+struct Problems(Vec<Problem>);
+
+/// The present problems for the dashboard, the most urgent first.
+pub(super) fn find(observatory: &Observatory, shown: &Shown, memory: &MemoryFacts) -> Json {
+    let mut problems = Problems::default();
+    let config = &*shown.config;
+    let mut clients = observatory.sum(|core| core.connected.get());
+    if let Some(info) = &shown.cluster_info {
+        problems.check_cluster(info);
+    }
+    if let Some(report) = &shown.replication {
+        problems.check_replication(report, config);
+        clients += report.replicas.len() as u64; // they count for maxclients
+    }
+    match &shown.sentinel {
+        Some(status) => problems.check_sentinel(status),
+        None => {
+            problems.check_availability(observatory);
+            problems.check_persistence(observatory, config);
+            let uncounted = observatory.replication.uncounted_bytes();
+            problems.check_maxmemory(memory.used.saturating_sub(uncounted), config);
+            problems.check_fragmentation(memory.allocator.allocated, memory.allocator.active);
+        }
+    }
+    problems.check_maxclients(clients, u64::from(config.maxclients));
+    problems.0.sort_by_key(|problem| problem.severity);
+    problems.0.iter().map(Problem::json).collect()
+}
+
+impl Problem {
+    fn json(&self) -> Json {
+        let severity = match self.severity {
+            Critical => "critical",
+            Warning => "warning",
+            Notice => "notice",
+        };
+        json!({ "severity": severity, "summary": self.summary, "remedy": self.remedy })
+    }
+}
+
+impl Problems {
+    fn add(&mut self, severity: Severity, summary: impl Into<String>, remedy: &'static str) {
+        self.0.push(Problem {
+            severity,
+            summary: summary.into(),
+            remedy,
+        });
+    }
+
+    /// `info` is the text of CLUSTER INFO.
+    fn check_cluster(&mut self, info: &str) {
+        let field = |name: &str| {
+            let mut lines = info.lines();
+            lines.find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))
+        };
+        let count = |name| field(name).and_then(|text| text.parse().ok()).unwrap_or(0);
+        let is_down = field("cluster_state") == Some("fail");
+        let failed: u64 = count("cluster_slots_fail");
+        let unassigned = SLOTS.saturating_sub(count("cluster_slots_assigned"));
+        let (cause, remedy) = if failed > 0 {
+            (
+                format!("{failed} slots belong to a failed primary"),
+                "Restart that primary, or run CLUSTER FAILOVER FORCE on one of its replicas.",
+            )
+        } else if is_down && count("cluster_slots_pfail") > 0 {
+            (
+                "this node cannot reach a majority of the primaries".to_owned(),
+                "Check the other nodes and the network, including the cluster bus port. If the majority is lost for good, \
+                 run CLUSTER FAILOVER TAKEOVER on the replicas of the lost primaries.",
+            )
+        } else if unassigned > 0 {
+            (
+                format!("{unassigned} of {SLOTS} slots are not assigned"),
+                "Assign them with redis-cli --cluster create for a new cluster, or redis-cli --cluster fix for an existing one.",
+            )
+        } else if is_down {
+            (
+                "this node is waiting to hear from the other nodes".to_owned(),
+                "This takes a few seconds after a restart or a network partition. If it lasts, check CLUSTER NODES and the log.",
+            )
+        } else {
+            return;
+        };
+        match is_down {
+            true => self.add(Critical, format!("The cluster is down: {cause}."), remedy),
+            false => self.add(
+                Warning,
+                format!("The cluster serves only some keys: {cause}."),
+                remedy,
+            ),
+        }
+    }
+
+    fn check_replication(&mut self, report: &Report, config: &Config) {
+        let Some(link) = &report.link else {
+            let needed = config.min_replicas_to_write;
+            if let Some(good) = report.good_replicas.filter(|good| *good < needed) {
+                self.add(
+                    Critical,
+                    format!(
+                        "Writes are refused: {good} of the {needed} required replicas are in sync."
+                    ),
+                    "Check the replicas and their links, or lower min-replicas-to-write.",
+                );
+            }
+            return;
+        };
+        let primary = format!("{}:{}", link.host, link.port);
+        match link.state {
+            LinkState::Connected => {}
+            LinkState::Sync => self.add(
+                Warning,
+                format!("A full sync from the primary {primary} is in progress."),
+                "Wait for it to finish. If it keeps restarting, check the logs of both servers.",
+            ),
+            _ => self.add(
+                Critical,
+                format!("The link to the primary {primary} is down."),
+                "Check that the primary is running and reachable, and that masterauth is correct. The log has the last error.",
+            ),
+        }
+        if report.diverged {
+            self.add(
+                Critical,
+                "This replica has diverged: it failed to apply a write from its primary.",
+                "Find the command in the log (== CRITICAL ==) and remove the cause. Then run CLIENT KILL TYPE master here to \
+                 start a full sync.",
+            );
+        }
+    }
+
+    fn check_availability(&mut self, observatory: &Observatory) {
+        if observatory.snapshots.loading.load(Relaxed) {
+            self.add(
+                Warning,
+                "The data set is loading.",
+                "Wait for it to finish. Until then, commands fail with LOADING.",
+            );
+        }
+        if observatory.scripts.is_busy() {
+            self.add(
+                Critical,
+                "A script is running past busy-reply-threshold. Commands fail with BUSY.",
+                "Run SCRIPT KILL or FUNCTION KILL. If the script has written, only SHUTDOWN NOSAVE stops it.",
+            );
+        }
+    }
+
+    fn check_persistence(&mut self, observatory: &Observatory, config: &Config) {
+        let (saves, log) = (&observatory.snapshots.saves, &observatory.snapshots.log);
+        if saves.has_failed() {
+            let summary = match config.stop_writes_on_bgsave_error && !config.save.is_empty() {
+                true => "The last snapshot failed. Writes are refused.",
+                false => "The last snapshot failed.",
+            };
+            self.add(
+                Critical,
+                summary,
+                "Check the free space and permissions of the data directory, then run BGSAVE. The log has the error.",
+            );
+        }
+        if let Some(errno) = log.trouble() {
+            let error = sys::error_text(errno);
+            self.add(
+                Critical,
+                format!("The AOF cannot be written: {error}. Writes are refused."),
+                "Free space or repair the disk. Writes resume automatically.",
+            );
+        } else if log.behind.load(Relaxed) > 0 {
+            self.add(
+                Critical,
+                "The disk is too slow for the AOF. Writes are refused.",
+                "Check the disk and LATENCY HISTORY aof-write, or raise aof-buffer-limit. Writes resume automatically.",
+            );
+        }
+        if config.appendonly && log.rewrites.has_failed() {
+            self.add(
+                Warning,
+                "The last AOF rewrite failed.",
+                "Check the free space and permissions of the data directory, then run BGREWRITEAOF. The log has the error.",
+            );
+        }
+    }
+
+    fn check_maxmemory(&mut self, used: u64, config: &Config) {
+        let limit = config.maxmemory;
+        let Some(percent) = percent_if_near(used, limit) else {
+            return;
+        };
+        let policy = config.maxmemory_policy.name();
+        let (severity, consequence, remedy) = if policy.starts_with("allkeys") {
+            (
+                Notice,
+                "Keys are evicted at the limit.",
+                "This is normal for a cache. Raise maxmemory if the hit rate is too low.",
+            )
+        } else if policy.starts_with("volatile") {
+            (
+                Warning,
+                "At the limit, keys with a TTL are evicted. When none are left, writes fail with OOM.",
+                "Raise maxmemory, delete keys, or give more keys a TTL.",
+            )
+        } else {
+            (
+                if used >= limit { Critical } else { Warning },
+                "At the limit, writes fail with OOM.",
+                "Raise maxmemory, delete keys, or set a maxmemory-policy that evicts.",
+            )
+        };
+        let limit = human(limit);
+        let summary = format!("Memory use is {percent} % of maxmemory ({limit}). {consequence}");
+        self.add(severity, summary, remedy);
+    }
+
+    fn check_fragmentation(&mut self, allocated: u64, active: u64) {
+        let unused = active.saturating_sub(allocated);
+        if unused >= FRAGMENTED_BYTES_MIN && unused > allocated / 2 {
+            let (unused, active) = (human(unused), human(active));
+            self.add(
+                Warning,
+                format!("Memory fragmentation is high: {unused} of the {active} in the allocator's pages is unused."),
+                "New values of similar sizes will reuse the space. To return it to the system, save the data or fail over to a \
+                 replica, then restart.",
+            );
+        }
+    }
+
+    fn check_maxclients(&mut self, clients: u64, limit: u64) {
+        if percent_if_near(clients, limit).is_none() {
+            return;
+        }
+        let (severity, consequence) = match clients >= limit {
+            true => (Critical, "New connections are refused."),
+            false => (Warning, "At the limit, new connections are refused."),
+        };
+        self.add(
+            severity,
+            format!("Connections: {clients}, with maxclients {limit}. {consequence}"),
+            "Look for a connection leak with CLIENT LIST, set timeout to close idle clients, or raise maxclients.",
+        );
+    }
+
+    fn check_sentinel(&mut self, status: &Status) {
+        if status.is_unsaved {
+            self.add(
+                Critical,
+                "The configuration file cannot be saved. This Sentinel takes no part in elections.",
+                "Check the free space and permissions of the file and its directory.",
+            );
+        }
+        if status.is_tilted {
+            self.add(
+                Warning,
+                "This Sentinel is in TILT mode: it monitors but does not act.",
+                "The clock jumped or the process stalled. TILT ends after 30 seconds; if it recurs, check the machine's load.",
+            );
+        }
+        for primary in &status.primaries {
+            let (name, address) = (&primary.name, &primary.address);
+            if primary.state != "ok" {
+                self.add(
+                    Critical,
+                    format!("The primary {name} ({address}) is down."),
+                    "If no failover follows, look for -failover-abort in the logs of the Sentinels, or restart the primary.",
+                );
+            }
+            if !primary.has_quorum {
+                let up = primary.sentinels_up;
+                let needed = (primary.sentinels / 2 + 1).max(primary.quorum as usize);
+                self.add(
+                    Critical,
+                    format!("{name} cannot fail over: {up} of the {needed} required Sentinels are reachable."),
+                    "Start the missing Sentinels and check the network between them. SENTINEL RESET forgets removed ones.",
+                );
+            }
+            if primary.replicas_up == 0 {
+                self.add(
+                    Warning,
+                    format!("{name} has no reachable replica to promote."),
+                    "Start a replica of this primary. Sentinel discovers it within ten seconds.",
+                );
+            }
+        }
+    }
+}
+
+/// `used` as a percentage of `limit`, if that is near. A limit of zero means none.
+fn percent_if_near(used: u64, limit: u64) -> Option<u64> {
+    let percent = used.saturating_mul(100).checked_div(limit)?;
+    (percent >= NEAR_PERCENT).then_some(percent)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn found(check: impl FnOnce(&mut Problems)) -> Option<(Severity, String)> {
+        let mut problems = Problems::default();
+        check(&mut problems);
+        let problem = problems.0.pop()?;
+        Some((problem.severity, problem.summary))
+    }
+
+    #[test]
+    fn a_cluster_problem_names_its_cause() {
+        let of = |state, assigned, pfail, fail| {
+            let info = format!(
+                "cluster_state:{state}\r\ncluster_slots_assigned:{assigned}\r\ncluster_slots_pfail:{pfail}\r\n\
+                 cluster_slots_fail:{fail}\r\n"
+            );
+            found(|problems| problems.check_cluster(&info))
+        };
+        assert_eq!(of("ok", SLOTS, 0, 0), None);
+        assert_eq!(of("ok", SLOTS, 5461, 0), None, "a suspicion is no failure");
+        for (problem, severity, cause) in [
+            (of("fail", 16000, 0, 0), Critical, "384 of 16384 slots"),
+            (of("fail", SLOTS, 0, 5461), Critical, "5461 slots belong"),
+            (of("fail", SLOTS, 10922, 0), Critical, "a majority"),
+            (of("fail", SLOTS, 0, 0), Critical, "is waiting"),
+            (of("ok", SLOTS, 0, 5461), Warning, "only some keys"),
+        ] {
+            let problem = problem.expect(cause);
+            assert!(
+                problem.0 == severity && problem.1.contains(cause),
+                "{problem:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn fragmentation_must_be_high_both_in_bytes_and_as_a_ratio() {
+        let is_high = |allocated_mb: u64, active_mb: u64| {
+            found(|problems| problems.check_fragmentation(allocated_mb << 20, active_mb << 20))
+                .is_some()
+        };
+        assert!(is_high(100, 200));
+        assert!(!is_high(5, 50) && !is_high(10_000, 11_000) && !is_high(0, 0));
+    }
+}
