@@ -1,5 +1,5 @@
-"""Enables pytest's detailed assertion messages in this folder's shared module."""
+"""Enables pytest's detailed assertion messages in this folder's shared modules."""
 
 import pytest
 
-pytest.register_assert_rewrite("packaging_kit")
+pytest.register_assert_rewrite("packaging_kit", "web_kit")

@@ -10,6 +10,7 @@ import http.client
 import http.server
 import json
 import os
+import re
 import shutil
 import socket
 import subprocess
@@ -22,6 +23,7 @@ import programs
 import pytest
 import support
 from support import wait_until
+from web_kit import SentinelSite
 
 WIDE, PHONE = (1280, 900), (390, 844)
 HOSTILE = '<img src=x onerror="document.title=1">'
@@ -105,6 +107,14 @@ class Browser:
 
     def text(self):
         return self.value("document.body.innerText")
+
+    def texts(self, selector):
+        return self.value(f"[...document.querySelectorAll({json.dumps(selector)})].map(node => node.textContent)")
+
+    def hover(self, selector, share):
+        """Moves the mouse to a share of an element's width."""
+        box = self.value(f"document.querySelector({json.dumps(selector)}).getBoundingClientRect().toJSON()")
+        self.ask("Input.dispatchMouseEvent", type="mouseMoved", x=box["left"] + share * box["width"], y=box["top"] + box["height"] / 2)
 
     def wait_for(self, word, meanwhile=lambda: None):
         """Waits until the page shows a word, and does something again and again until then."""
@@ -200,6 +210,7 @@ def test_an_empty_server_has_a_readable_dashboard(servers, browser):
     with site(servers) as (_, port):
         browser.show(port)
         browser.wait_for("core 0")
+        assert browser.texts("#banner > div") == ["OK No problems detected."]
         browser.picture("empty")
         browser.show(port, PHONE, dark=True)
         browser.picture("empty-phone-dark")
@@ -298,3 +309,70 @@ def test_loading_shows_how_far_it_is(servers, browser, port):
         assert "s left" in browser.value("document.getElementById('loading').innerText")
         wait_until(lambda: browser.value("document.querySelector('#loading progress').value") > 0, 30, "the progress bar to move")
         browser.picture("loading")
+
+
+def test_the_banner_follows_the_state_of_a_cluster_and_of_the_connection(servers, browser):
+    with site(servers, "--cluster-enabled", "yes") as (server, port), server.client() as client:
+        browser.show(port)
+        browser.wait_for("The cluster is down: 16384 of 16384 slots are not assigned")
+        assert "redis-cli --cluster create" in browser.texts("#banner .critical p")[0]
+        assert browser.value("document.title") == "Critical · Slotwise"
+        browser.picture("cluster-down")
+        client.must("CLUSTER", "ADDSLOTSRANGE", 0, 16383)
+        browser.wait_for("No problems detected")
+        assert browser.value("document.title") == "Slotwise"
+        server.process.kill()
+        browser.wait_for("The values below are out of date")
+        browser.picture("disconnected")
+
+
+def test_charts_have_axes_hover_values_and_a_time_range(servers, browser):
+    def label_distance():
+        first, second = (sum(int(part) * unit for part, unit in zip(label.split(":"), (3600, 60, 1), strict=False))
+                         for label in browser.texts(f"{clients} .x text")[:2])
+        return (second - first) % 86400
+
+    clients, core_load = "svg[aria-label=Clients]", "svg[aria-label='Core load']"
+    with site(servers) as (server, port), contextlib.ExitStack() as stack:
+        for _ in range(7):
+            stack.enter_context(server.client()).must("PING")
+        browser.show(port)
+        wait_until(lambda: browser.texts(f"{clients} .y text") == ["0", "2", "4", "6", "8"], 20, "an axis that fits 7 clients")
+
+        assert browser.texts(f"{core_load} .y text") == ["0 %", "25 %", "50 %", "75 %", "100 %"], "even on an idle server"
+        bars = browser.value("[...document.querySelectorAll('#cores > div')].map(core => [core.title, core.querySelector('b').style.height])")
+        assert len(bars) == servers.shards
+        for title, height in bars:
+            assert float(height.rstrip("%")) == pytest.approx(float(re.search(r"([\d.]+) % busy", title)[1]), abs=0.1)
+
+        browser.hover(clients, 0.99)
+        wait_until(lambda: browser.texts(".tooltip:not([hidden]) > span") == ["7"], 20, "the value under the pointer")
+        assert re.fullmatch(r"\d\d:\d\d:\d\d", browser.texts(".tooltip:not([hidden]) > small")[0])
+        assert len(browser.texts(".cursor line")) == len(browser.texts(".chart")), "all charts mark the same moment"
+        browser.hover("h1", 0.5)
+        wait_until(lambda: not browser.texts(".tooltip:not([hidden]), .cursor line"), 20, "the values to disappear")
+
+        for index, name, distance in ((4, "1h", 900), (1, "1m", 15)):
+            browser.value(f"document.getElementById('ranges').children[{index}].click()")
+            assert (browser.texts("#ranges [aria-pressed=true]"), label_distance()) == ([name], distance)
+            assert browser.value("location.hash") == f"#{name}"
+
+
+def test_a_dashboard_does_not_poll_what_its_user_may_not_see(servers, browser):
+    with site(servers, "--cluster-enabled", "yes") as (server, port), server.client() as client:
+        client.must("ACL", "SETUSER", "default", "-hotkeys", "-cluster|nodes")
+        browser.show(port)
+        browser.wait_for("needs the ACL permission +hotkeys|get")
+        browser.wait_for("needs the ACL permission +cluster|nodes")
+        browser.value("Promise.all([hottest(), nodes()])")  # what the timers call
+        assert client.must("ACL", "LOG") == []
+
+
+def test_a_sentinel_shows_its_primaries(servers, browser):
+    with servers.slotwise() as primary, SentinelSite(f"sentinel monitor <img/src=x> 127.0.0.1 {primary.port} 2\n") as sentinel:
+        browser.show(sentinel.port)
+        browser.wait_for("<img/src=x> cannot fail over")
+        assert browser.texts("#primaries td") == ["<img/src=x>", f"127.0.0.1:{primary.port}", "up", "0 of 0", "1 of 1", "2"]
+        assert browser.texts("img") == []
+        assert "Persistence" not in browser.text()
+        browser.picture("sentinel")

@@ -18,6 +18,7 @@ from pathlib import Path
 import programs
 import pytest
 import support
+from sentinel_kit import new_sentinel
 from support import WAIT_SECONDS_MIN, wait_until
 
 UNPACKED = Path(os.environ.get("MONITORS", support.ROOT / "target" / "monitors"))
@@ -172,6 +173,17 @@ def test_primaries_and_replicas_look_the_same_to_the_usual_exporter(servers):
                 from_redis, from_here = scrape(there), scrape(here)
                 compare(from_here, from_redis, f"{what} through the exporter")
                 compare(metrics_with_client(here, http_port), from_redis, what)
+
+
+def test_a_sentinel_has_the_metrics_that_the_exporter_reads_from_it(servers, port):
+    with exporter() as scrape, servers.slotwise() as primary:
+        lines = f"sentinel monitor enough 127.0.0.1 {primary.port} 1\nsentinel monitor short 127.0.0.1 {primary.port} 2\n"
+        with new_sentinel("s", f"http-port {port}\n{lines}") as sentinel:
+            direct = metrics(port)
+            # The last of these is a debugging aid.
+            expected = {name: value for name, value in scrape(sentinel).items() if re.match("redis_sentinel_(?!simulate)", name)}
+            assert len(expected) >= 16, expected
+            assert {name: direct.get(name) for name in expected} == expected
 
 
 def test_promtool_finds_nothing_but_names_that_are_the_exporters(servers):

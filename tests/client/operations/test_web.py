@@ -3,12 +3,13 @@
 test_monitors.py compares the metrics with those of Redis's exporter.
 """
 
-import base64
 import http.client
 import json
+import os
 import re
 import ssl
 import tempfile
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import programs
@@ -16,51 +17,7 @@ import pytest
 import support
 import tls_kit
 from support import WAIT_SECONDS_MIN, wait_until
-
-
-class Site:
-    """A server with a page."""
-
-    def __init__(self, servers, *extra):
-        self.port = support.free_port()
-        self.server = servers.slotwise("--http-port", str(self.port), *extra)
-
-    def __enter__(self):
-        self.server.start()
-        return self
-
-    def __exit__(self, *_):
-        self.server.__exit__()
-
-    def get(self, path, user=None, headers=None, timeout=WAIT_SECONDS_MIN, context=None):
-        """Status, headers and text."""
-        headers = dict(headers or {})
-        if user:
-            headers["Authorization"] = "Basic " + base64.b64encode(user.encode()).decode()
-        if context:
-            connection = http.client.HTTPSConnection("127.0.0.1", self.port, timeout=timeout, context=context)
-        else:
-            connection = http.client.HTTPConnection("127.0.0.1", self.port, timeout=timeout)
-        try:
-            connection.request("GET", path, headers=headers)
-            reply = connection.getresponse()
-            return reply.status, reply.headers, reply.read().decode()
-        finally:
-            connection.close()
-
-    def events(self, user):
-        """An open event stream."""
-        connection = http.client.HTTPConnection("127.0.0.1", self.port, timeout=WAIT_SECONDS_MIN)
-        login = {"Authorization": "Basic " + base64.b64encode(user.encode()).decode()} if user else {}
-        connection.request("GET", "/events", headers={"Connection": "close", **login})
-        reply = connection.getresponse()
-        assert reply.status == 200
-        return reply
-
-    def metrics(self, **options):
-        status, _, text = self.get("/metrics", **options)
-        assert status == 200, text[:200]
-        return dict(line.rsplit(" ", 1) for line in text.splitlines() if line and not line.startswith("#"))
+from web_kit import SentinelSite, Site
 
 
 def test_metrics_count_what_clients_do(servers):
@@ -155,6 +112,57 @@ def test_a_full_server_is_unavailable_rather_than_forbidden(servers):
         client.must("ACL", "SETUSER", "watcher", "on", ">w", "+info", "+client|list")
         client.must("CONFIG", "SET", "maxclients", 1)
         assert [site.get("/clients", user=user)[0] for user in (None, "watcher:w")] == [503, 503]
+        for user in (None, "watcher:w"):
+            assert site.metrics(user=user)["redis_rejected_connections_total"] != "0", "the metrics need no connection"
+
+
+def test_metrics_do_not_queue_behind_a_paused_command_of_the_dashboard(servers):
+    with Site(servers) as site, site.server.client() as client, ThreadPoolExecutor(3) as pool:
+        client.must("CLIENT", "PAUSE", 600_000)
+        # Each of these occupies the dashboard's connection for five seconds, one after the other.
+        waiting = [pool.submit(site.get, "/clients") for _ in range(3)]
+        wait_until(lambda: site.metrics()["redis_connected_clients"] == "2", 20, "the dashboard's connection")
+        assert not all(request.done() for request in waiting)
+        site.server.process.kill()
+
+
+def test_openmetrics_is_valid_and_prometheus_gets_the_labels_of_the_exporter(servers):
+    def scrape(accept):
+        _, headers, text = site.get("/metrics", headers={"Accept": accept})
+        return headers["Content-Type"].split(";")[0], set(re.findall(r'quantile="(.*?)"', text))
+
+    open_metrics = "application/openmetrics-text"
+    with Site(servers) as site, site.server.client() as client:
+        client.must("SET", "key", 1)
+        wait_until(lambda: scrape("*/*")[1], 20, "the percentiles")
+        for accept in ("*/*", f"{open_metrics};version=1.0.0,text/plain;version=0.0.4;q=0.5,*/*;q=0.1", f"{open_metrics};q=0"):
+            assert scrape(accept) == ("text/plain", {"50", "99", "99.9"}), accept
+        for accept in (f"{open_metrics}; version=1.0.0", f"{open_metrics}, text/plain; q=0"):
+            assert scrape(accept) == (open_metrics, {"0.5", "0.99", "0.999"}), accept
+
+
+def test_network_totals_include_replication_once(servers):
+    size = 200_000
+    with Site(servers, "--repl-diskless-sync-delay", "0") as primary, primary.server.client() as client:
+        client.must("SET", "in the full sync", os.urandom(size))
+        with Site(servers, "--replicaof", f"127.0.0.1 {primary.server.port}") as replica:
+            wait_until(lambda: replica.get("/ready")[0] == 200, 30, "the link")
+            client.must("SET", "in the stream", os.urandom(size))
+            assert client.must("WAIT", 1, 0) == 1
+            for site, metric in ((primary, "redis_net_output_bytes_total"), (replica, "redis_net_input_bytes_total")):
+                wait_until(lambda site=site, metric=metric: int(site.metrics()[metric]) > 2 * size, 20, metric)
+                assert int(site.metrics()[metric]) < 3 * size, metric
+
+            def has_rate():
+                client.must("SET", "key", "x" * 1000)
+                return b"instantaneous_output_repl_kbps:0.00" not in client.must("INFO", "stats")
+            wait_until(has_rate, 20, "the replication rate")
+
+
+def test_the_startup_log_has_the_url_of_the_dashboard(servers):
+    for site in (Site(servers), SentinelSite("")):
+        with site:
+            assert f"Dashboard at http://127.0.0.1:{site.port}/ " in site.server.log_tail(100)
 
 
 def test_what_users_store_stays_text(servers):

@@ -1,0 +1,77 @@
+"""Servers and Sentinels with an HTTP port, and requests to it."""
+
+import base64
+import http.client
+import json
+import re
+
+import support
+from sentinel_kit import new_sentinel
+from support import WAIT_SECONDS_MIN, wait_until
+
+
+class Site:
+    """A server with an HTTP port."""
+
+    def __init__(self, servers, *extra):
+        self.port = support.free_port()
+        self.server = servers.slotwise("--http-port", str(self.port), *extra)
+
+    def __enter__(self):
+        self.server.start()
+        return self
+
+    def __exit__(self, *_):
+        self.server.__exit__()
+
+    def get(self, path, user=None, headers=None, timeout=WAIT_SECONDS_MIN, context=None):
+        """Status, headers and text."""
+        headers = dict(headers or {})
+        if user:
+            headers["Authorization"] = "Basic " + base64.b64encode(user.encode()).decode()
+        if context:
+            connection = http.client.HTTPSConnection("127.0.0.1", self.port, timeout=timeout, context=context)
+        else:
+            connection = http.client.HTTPConnection("127.0.0.1", self.port, timeout=timeout)
+        try:
+            connection.request("GET", path, headers=headers)
+            reply = connection.getresponse()
+            return reply.status, reply.headers, reply.read().decode()
+        finally:
+            connection.close()
+
+    def events(self, user):
+        """An open event stream."""
+        connection = http.client.HTTPConnection("127.0.0.1", self.port, timeout=WAIT_SECONDS_MIN)
+        login = {"Authorization": "Basic " + base64.b64encode(user.encode()).decode()} if user else {}
+        connection.request("GET", "/events", headers={"Connection": "close", **login})
+        reply = connection.getresponse()
+        assert reply.status == 200
+        return reply
+
+    def metrics(self, **options):
+        status, _, text = self.get("/metrics", **options)
+        assert status == 200, text[:200]
+        return dict(line.rsplit(" ", 1) for line in text.splitlines() if line and not line.startswith("#"))
+
+    def problems(self):
+        """The status banner: the severity of each problem, by its summary and remedy."""
+        with self.events(None) as stream:
+            event = json.loads(stream.readline().removeprefix(b"data: "))
+        return {f"{one['summary']} {one['remedy']}": one["severity"] for one in event["problems"]}
+
+    def wait_for_problem(self, severity, pattern):
+        def shown():
+            return any(re.search(pattern, text) and level == severity for text, level in self.problems().items())
+        wait_until(shown, 20, f"the {severity} problem {pattern!r}")
+
+    def wait_for_no_problems(self):
+        wait_until(lambda: not self.problems(), 20, "the problems to disappear")
+
+
+class SentinelSite(Site):
+    """A Sentinel with an HTTP port, and these lines in its file."""
+
+    def __init__(self, lines):
+        self.port = support.free_port()
+        self.server = new_sentinel("s", f"http-port {self.port}\n{lines}")
