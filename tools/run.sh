@@ -3,6 +3,8 @@
 #
 #   tools/run.sh                          then, elsewhere: redis-cli ping
 #   tools/run.sh --port 7000 --shards 4   further arguments go to the server
+#
+# The dashboard is at http://127.0.0.1:9121/ (loopback only). --http-port moves it, and --http-port 0 turns it off.
 set -eu
 root=$(cd "$(dirname "$0")/.." && pwd)
 . "$root/tools/setup.sh"
@@ -10,4 +12,4 @@ need_build_tools
 say "building the release binary (the first time takes some minutes)"
 (cd "$root" && cargo build --release --locked --bin slotwise)
 binary="${CARGO_TARGET_DIR:-$root/target}/release/slotwise"
-exec "$binary" "$root/config/slotwise.conf" "$@"
+exec "$binary" "$root/config/slotwise.conf" --http-port 9121 "$@"
