@@ -304,6 +304,7 @@ impl Core {
             self.schedule();
             self.run_inbound(); // fragments for this core's own shard
             self.finish_committed();
+            self.return_kept_shards(); // a script that has restarted may have borrowed them
             self.send_settled_mails();
         } else if self.transactions.all().next().is_some() {
             self.run_put_off();

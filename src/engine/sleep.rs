@@ -24,6 +24,7 @@ impl Core {
         let busy = self.connections.take_follow_up()
             || (self.exchange.has_inbound() && self.shard.is_some() && !self.pushing.is_choked())
             || self.blocked.holds_shard()
+            || self.transactions.keeps_shards()
             || (self.connections.ready() > 0
                 && (self.shard.is_some() || self.gates.busy)
                 && !self.pushing.is_choked())

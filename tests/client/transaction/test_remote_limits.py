@@ -44,7 +44,7 @@ def test_a_pipeline_stops_growing_at_maxmemory(servers, prefix, in_exec):
 
 
 @pytest.mark.jemalloc
-@pytest.mark.shards(2, "2-epoll")
+@pytest.mark.shards("2-epoll")
 @pytest.mark.parametrize("threshold", [5000, 10], ids=["long", "busy"])
 def test_input_behind_a_script_waits_in_the_kernel(servers, threshold):
     with servers.slotwise("--maxmemory", "32mb", "--busy-reply-threshold", str(threshold)) as server:
