@@ -48,11 +48,16 @@ pub fn set_socket_option(fd: RawFd, level: i32, name: i32, value: i32) -> bool {
     }
 }
 
+/// The kernel's page size: 4 KB on x86-64, and 4, 16 or 64 KB on arm64.
+pub fn page_bytes() -> usize {
+    // SAFETY: takes no pointers.
+    unsafe { libc::sysconf(libc::_SC_PAGESIZE) }.max(1) as usize
+}
+
 /// Returns the whole pages of a buffer that is no longer read to the kernel. The buffer stays allocated, and freeing it later
 /// takes no time, since only its addresses are left.
 pub fn give_back(unread: &mut [MaybeUninit<u8>]) {
-    // SAFETY: takes no pointers.
-    let page = unsafe { libc::sysconf(libc::_SC_PAGESIZE) }.max(1) as usize;
+    let page = page_bytes();
     let from = unread.as_mut_ptr();
     let skipped = from.align_offset(page);
     let length = unread.len().saturating_sub(skipped) / page * page;

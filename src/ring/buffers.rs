@@ -12,6 +12,8 @@ use std::sync::atomic::{AtomicU16, Ordering};
 
 use io_uring::{IoUring, types};
 
+use crate::base::sys::page_bytes;
+
 use super::completion::Received;
 
 /// Bytes in a buffer: a pipeline of a hundred small commands fits.
@@ -33,16 +35,16 @@ pub struct Buffers {
 // SAFETY: the pointers are to memory this value owns; it may move to the thread that drives the ring.
 unsafe impl Send for Buffers {}
 
+/// The kernel refuses a ring that is not page aligned, and pins its whole pages.
 fn entries_layout() -> Layout {
-    Layout::from_size_align(
-        usize::from(BUFFERS_MAX) * size_of::<types::BufRingEntry>(),
-        4096,
-    )
-    .expect("a few pages")
+    let bytes = usize::from(BUFFERS_MAX) * size_of::<types::BufRingEntry>();
+    let layout = Layout::from_size_align(bytes, page_bytes()).expect("a few pages");
+    layout.pad_to_align()
 }
 
 fn buffers_layout(count: u16) -> Layout {
-    Layout::from_size_align(usize::from(count) * BUFFER_BYTES, 4096).expect("a few megabytes")
+    Layout::from_size_align(usize::from(count) * BUFFER_BYTES, page_bytes())
+        .expect("a few megabytes")
 }
 
 impl Buffers {
