@@ -170,6 +170,14 @@ pub fn start(observatory: Arc<Observatory>, config: &Config) -> Result<(), Strin
             }
         }
     }
+    // `*` includes IPv6 where the host has it. Last, so that an IPv6 address that is named explicitly keeps its port.
+    if config
+        .http_bind
+        .iter()
+        .any(|word| word == "*" || word == "-*")
+    {
+        listeners.extend(listen_on_all_ipv6(config.http_port).ok());
+    }
     let site = Arc::new(Site {
         door: Door::new(observatory.clone()),
         observatory,
@@ -189,6 +197,16 @@ pub fn start(observatory: Arc<Observatory>, config: &Config) -> Result<(), Strin
         })
         .map(|_| ())
         .map_err(|error| format!("Can't start the thread that serves HTTP: {error}"))
+}
+
+/// An IPv6-only socket, which can share its port with the IPv4 one.
+fn listen_on_all_ipv6(port: u16) -> std::io::Result<std::net::TcpListener> {
+    let socket = socket2::Socket::new(socket2::Domain::IPV6, socket2::Type::STREAM, None)?;
+    socket.set_only_v6(true)?;
+    socket.set_reuse_address(true)?;
+    socket.bind(&SocketAddr::from((std::net::Ipv6Addr::UNSPECIFIED, port)).into())?;
+    socket.listen(128)?;
+    Ok(socket.into())
 }
 
 async fn serve(site: Arc<Site>, listeners: Vec<std::net::TcpListener>) {
