@@ -80,5 +80,8 @@ pub(crate) mod web;
 /// The control core: accepting connections, configuration changes, saves, replication and signals.
 pub(crate) mod control;
 
+/// The built-in CLI, `slotwise-cli`: single commands and `--stat`.
+pub(crate) mod cli;
+
 /// Startup, CPU placement and shutdown.
 pub mod server;

@@ -91,8 +91,7 @@ const UNSAFE: &[(&str, &str)] = &[
 /// Where the process speaks to whoever started it, before there is a log and after.
 const MAY_PRINT: &[&str] = &[
     "server/boot.rs",
-    "server/ask.rs",
-    "server/stat.rs",
+    "cli/run.rs",
     "bin/slotwise.rs",
     "bin/slotwise-dump.rs",
 ];

@@ -12,10 +12,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::acl::{UserLineError, Users};
 use crate::base::{allocator, clock, control_group, fault, hash, sys};
+use crate::cli;
 use crate::command::table;
 use crate::config::{
-    CommandLine, CompatVersion, Config, Invocation, Loaded, Origin, Source, Supervised,
-    Surroundings, load,
+    CommandLine, CompatVersion, Config, Invocation, Loaded, Supervised, Surroundings,
 };
 use crate::control::{
     Control, ControlParts, OomScore, ProcessTitle, all_channels, listen, load_users,
@@ -28,9 +28,9 @@ use crate::pubsub::Tracking;
 use crate::shard::Shard;
 use crate::web;
 
-use super::names::{IMAGE_DEFAULTS, Part, part};
+use super::names::{self, Mode};
 use super::placement::{Placement, placement};
-use super::{ask, logs, sentinel, start, threads};
+use super::{check, image, logs, sentinel, start, threads, writable};
 use crate::control::logging;
 
 /// Batches that a ring between two cores holds.
@@ -49,6 +49,7 @@ Usage: slotwise [/path/to/slotwise.conf] [options] [-]
        slotwise -v or --version
        slotwise -h or --help
        slotwise --print-config (write the documented configuration file to standard output)
+       slotwise --check-config [/path/to/slotwise.conf] [options] (validate the configuration and exit)
 
 Examples:
        slotwise (run the server with the default configuration)
@@ -61,15 +62,16 @@ Examples:
 
 /// Runs the program; the value is its exit status.
 pub fn main() -> ExitCode {
-    let (part, words) = match part(std::env::args_os().collect()) {
-        Ok((Part::Client, words)) => return ask::main(words),
-        Ok(part) => part,
-        Err(text) => {
-            eprintln!("{text}");
-            return ExitCode::FAILURE;
-        }
-    };
-    let arguments: Vec<Vec<u8>> = words.into_iter().map(OsStringExt::into_vec).collect();
+    let mut arguments = std::env::args_os();
+    let program = arguments.next().unwrap_or_default();
+    names::name_process(&program);
+    let mode = names::mode(&program);
+    if mode == Mode::Cli {
+        return cli::main(arguments.collect());
+    }
+    let (checks, arguments): (Vec<_>, Vec<_>) = arguments
+        .map(OsStringExt::into_vec)
+        .partition(|argument| argument == check::OPTION);
     match Invocation::parse(&arguments) {
         Invocation::Version => {
             // Test tools take the first number for the version of Redis whose commands they may use.
@@ -88,7 +90,7 @@ pub fn main() -> ExitCode {
             print!("{DOCUMENTED_CONFIG}");
             ExitCode::SUCCESS
         }
-        Invocation::Run(line) => match run_as(part, &line) {
+        Invocation::Run(line) => match run_as(mode, &line, !checks.is_empty()) {
             Ok(()) => ExitCode::SUCCESS,
             Err(text) => {
                 eprintln!("{text}");
@@ -101,16 +103,20 @@ pub fn main() -> ExitCode {
     }
 }
 
-/// Runs a server or a Sentinel, as the name of the program and its options say.
-fn run_as(part: Part, line: &CommandLine) -> Result<(), String> {
-    if part == Part::Sentinel || sentinel::is_asked(line) {
-        return sentinel::serve(line);
-    }
-    let defaults = match part {
-        Part::ServerOfImage => IMAGE_DEFAULTS,
-        _ => b"",
+/// Runs a server or a Sentinel, or only checks its configuration.
+fn run_as(mode: Mode, line: &CommandLine, only_checks: bool) -> Result<(), String> {
+    let is_sentinel = mode == Mode::Sentinel || sentinel::is_asked(line);
+    let warnings = match (only_checks, is_sentinel) {
+        (false, false) => return serve(line),
+        (false, true) => return sentinel::serve(line),
+        (true, false) => check::server(line)?,
+        (true, true) => check::sentinel(line)?,
     };
-    serve(line, defaults)
+    for warning in warnings {
+        eprintln!("Warning: {warning}");
+    }
+    println!("The configuration is valid.");
+    Ok(())
 }
 
 /// What reading a configuration needs of the system.
@@ -169,8 +175,8 @@ impl Surroundings for System {
     }
 }
 
-/// `defaults` hold where neither the file nor an option says otherwise.
-fn read_config(line: &CommandLine, defaults: &[u8]) -> Result<(Loaded, Option<PathBuf>), String> {
+/// The configuration, and the absolute path of its file.
+pub(super) fn read_config(line: &CommandLine) -> Result<(Loaded, Option<PathBuf>), String> {
     let path = line
         .file
         .as_ref()
@@ -194,27 +200,34 @@ fn read_config(line: &CommandLine, defaults: &[u8]) -> Result<(Loaded, Option<Pa
         .as_ref()
         .map(|path| path.display().to_string())
         .unwrap_or_default();
-    let mut sources = vec![Source {
-        origin: Origin::File("the container image defaults"),
-        text: defaults,
-    }];
-    sources.extend(line.sources(
+    let sources = line.sources(
         file.as_deref().map(|text| (shown.as_str(), text)),
         line.reads_standard_input.then_some(&input[..]),
-    ));
-    let loaded = load(&sources, &mut System).map_err(|error| error.to_string())?;
+    );
+    let loaded =
+        image::load_with_defaults(&sources, &mut System).map_err(|error| error.to_string())?;
     let absolute = path.map(|path| std::fs::canonicalize(&path).unwrap_or(path));
     Ok((loaded, absolute))
 }
 
-fn serve(line: &CommandLine, defaults: &[u8]) -> Result<(), String> {
-    let (loaded, config_file) = read_config(line, defaults)?;
+/// Makes `dir` the working directory, from which relative paths start.
+pub(super) fn enter_directory(config: &Config) -> Result<(), String> {
+    if config.dir == Path::new("") {
+        return Ok(());
+    }
+    std::env::set_current_dir(&config.dir)
+        .map_err(|error| format!("Can't chdir to '{}': {error}", config.dir.display()))
+}
+
+fn serve(line: &CommandLine) -> Result<(), String> {
+    let (mut loaded, config_file) = read_config(line)?;
     let mut config = loaded.config;
     table::start(&config)?;
-    if config.dir != Path::new("") {
-        std::env::set_current_dir(&config.dir)
-            .map_err(|error| format!("Can't chdir to '{}': {error}", config.dir.display()))?;
-    }
+    enter_directory(&config)?;
+    // Before daemonizing, so that the error reaches the terminal.
+    loaded
+        .warnings
+        .extend(writable::check_data_directory(&config)?);
     let supervised = supervision(&config);
     if config.daemonize && supervised == Supervised::No {
         sys::daemonize().map_err(|error| format!("Can't daemonize: {error}"))?;

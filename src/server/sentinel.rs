@@ -3,7 +3,7 @@
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
@@ -18,8 +18,8 @@ use crate::observe::{About, Observatory};
 use crate::sentinel::{Sentinel, declare_the_same, is_sentinel_line, text};
 
 use super::boot::{
-    System, adjust_descriptors, crash_reports, initial_users, pid_file, random_id, report_faults,
-    supervision, tls_context,
+    System, adjust_descriptors, crash_reports, enter_directory, initial_users, pid_file, random_id,
+    report_faults, supervision, tls_context,
 };
 
 /// What a Sentinel does otherwise than a server where nothing is said: others must reach it.
@@ -104,10 +104,10 @@ impl Collector {
 }
 
 /// What was read of the file and the options.
-struct Read {
-    config: Config,
-    users: Vec<Vec<Vec<u8>>>,
-    warnings: Vec<String>,
+pub(super) struct Read {
+    pub config: Config,
+    pub users: Vec<Vec<Vec<u8>>>,
+    pub warnings: Vec<String>,
     lines: Vec<SentinelLine>,
     path: PathBuf,
 }
@@ -151,18 +151,13 @@ fn read(line: &CommandLine) -> Result<Read, String> {
     })
 }
 
-/// Runs a Sentinel until it is told to stop.
-pub(super) fn serve(line: &CommandLine) -> Result<(), String> {
+/// Reads the configuration and builds the Sentinel that it describes. Opens no socket and writes no file.
+pub(super) fn prepare(line: &CommandLine, now: i64) -> Result<(Read, Sentinel), String> {
     table::be_sentinel();
     let read = read(line)?;
-    let mut config = read.config;
-    table::start(&config)?;
-    // The paths of scripts are relative to it.
-    if config.dir != Path::new("") {
-        std::env::set_current_dir(&config.dir)
-            .map_err(|error| format!("Can't chdir to '{}': {error}", config.dir.display()))?;
-    }
-    let now = clock::unix_ms();
+    let config = &read.config;
+    table::start(config)?;
+    enter_directory(config)?; // the paths of scripts are relative to it
     let surroundings = sentinel_surroundings();
     // What the other Sentinels are told: they connect as this one does.
     let port = match config.tls_replication && config.tls_port != 0 {
@@ -183,6 +178,14 @@ pub(super) fn serve(line: &CommandLine) -> Result<(), String> {
         };
         error.to_string()
     })?;
+    Ok((read, sentinel))
+}
+
+/// Runs a Sentinel until it is told to stop.
+pub(super) fn serve(line: &CommandLine) -> Result<(), String> {
+    let now = clock::unix_ms();
+    let (read, sentinel) = prepare(line, now)?;
+    let mut config = read.config;
     let supervised = supervision(&config);
     if config.daemonize && supervised == Supervised::No {
         sys::daemonize().map_err(|error| format!("Can't daemonize: {error}"))?;

@@ -1,4 +1,4 @@
-//! What a server does, a line each second: differences of INFO, so it works with any server that has it.
+//! `--stat`: one line of statistics per second. They are differences of INFO, so this works with Redis too.
 
 use std::io::Write;
 use std::time::{Duration, Instant};

@@ -1,0 +1,55 @@
+//! `slotwise --check-config`: validates the configuration and the files that it names, as startup would.
+//!
+//! It binds no port, reads no data and changes no file, so it is safe beside a running server.
+
+use std::sync::Arc;
+
+use crate::base::clock;
+use crate::command::table;
+use crate::config::{CommandLine, Config};
+use crate::tls;
+
+use super::boot::{enter_directory, initial_users, read_config};
+use super::placement::placement;
+use super::{sentinel, writable};
+
+/// The option, which may stand anywhere on the command line.
+pub(super) const OPTION: &[u8] = b"--check-config";
+
+/// Checks a server's configuration and returns the warnings that startup would log.
+pub(super) fn server(line: &CommandLine) -> Result<Vec<String>, String> {
+    let (mut loaded, _) = read_config(line)?;
+    let config = &loaded.config;
+    table::start(config)?;
+    enter_directory(config)?;
+    loaded
+        .warnings
+        .extend(writable::check_data_directory(config)?);
+    named_files(config, &loaded.users)?;
+    placement(config)?;
+    if (config.port, config.tls_port) == (0, 0) && config.unixsocket.is_none() {
+        return Err(
+            "Configured to not listen anywhere. Set 'port', 'tls-port' or 'unixsocket'.".to_owned(),
+        );
+    }
+    Ok(loaded.warnings)
+}
+
+/// Checks a Sentinel's configuration and returns the warnings that startup would log.
+pub(super) fn sentinel(line: &CommandLine) -> Result<Vec<String>, String> {
+    let (read, _) = sentinel::prepare(line, clock::unix_ms())?;
+    named_files(&read.config, &read.users)?;
+    Ok(read.warnings)
+}
+
+/// The log file, the ACL file and the certificates.
+fn named_files(config: &Config, users: &[Vec<Vec<u8>>]) -> Result<(), String> {
+    if let Some(path) = &config.logfile {
+        writable::check_log_file(path)?;
+    }
+    initial_users(config, users)?;
+    let context = tls::Context::of(&Arc::new(config.clone()));
+    context
+        .map(drop)
+        .map_err(|error| format!("Failed to configure TLS: {error}"))
+}
