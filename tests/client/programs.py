@@ -27,6 +27,11 @@ def require(program):
     return shutil.which(program) or skip(f"{program} is not installed; run {INSTALL}")
 
 
+def monitor(name):
+    """The path of a monitoring program, installed or unpacked in target/monitors (or $MONITORS)."""
+    return shutil.which(name) or require(os.path.join(os.environ.get("MONITORS", ROOT / "target/monitors"), "usr/bin", name))
+
+
 def peer(kind):
     """The path of Redis 7 ("r"), Redis 8 ("r8") or Valkey 9 ("v")."""
     variable, default = PEERS[kind]

@@ -1,0 +1,107 @@
+# Alerting rules for Slotwise. List this file under rule_files in prometheus.yml.
+# The rules apply to scrape jobs with "slotwise" in their name.
+groups:
+  - name: slotwise
+    rules:
+      - alert: SlotwiseDown
+        expr: up{job=~".*slotwise.*"} == 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} cannot be scraped"
+          description: "Check that the process runs, and the http-port, http-bind and scrape credentials."
+
+      - alert: SlotwiseClusterDown
+        expr: redis_cluster_state{job=~".*slotwise.*"} == 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} reports that the cluster is down"
+          description: "Run 'redis-cli --cluster check' and restart or replace the failed nodes."
+
+      - alert: SlotwiseReplicationLinkDown
+        expr: redis_master_link_up{job=~".*slotwise.*"} == 0
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} is disconnected from its primary"
+          description: "Check the primary, the network and masterauth. The replica's log gives the reason."
+
+      - alert: SlotwiseReplicaDiverged
+        expr: slotwise_replica_diverged{job=~".*slotwise.*"} == 1
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} failed to apply a write from its primary"
+          description: "Do not promote this replica. Fix the cause in its log, then run CLIENT KILL TYPE master on it to force a full sync."
+
+      - alert: SlotwiseReplicaLagging
+        expr: redis_connected_slave_lag_seconds{job=~".*slotwise.*", slave_state="online"} > 30
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has a replica that stopped acknowledging writes"
+          description: "Check the load and network of {{ $labels.slave_ip }}:{{ $labels.slave_port }}."
+
+      - alert: SlotwiseSnapshotFailing
+        expr: redis_rdb_last_bgsave_status{job=~".*slotwise.*"} == 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} cannot save a snapshot"
+          description: "Writes may be refused. Check free space and permissions in the data directory."
+
+      - alert: SlotwiseAofWriteFailing
+        expr: redis_aof_last_write_status{job=~".*slotwise.*"} == 0
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} cannot write the AOF"
+          description: "Writes are refused. Free disk space or repair the disk."
+
+      - alert: SlotwiseAofRewriteFailing
+        expr: redis_aof_last_bgrewrite_status{job=~".*slotwise.*"} == 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} cannot rewrite the AOF"
+          description: "The AOF keeps growing. Free disk space, then run BGREWRITEAOF."
+
+      - alert: SlotwiseNearMaxmemory
+        expr: >-
+          redis_memory_used_bytes{job=~".*slotwise.*"} / (redis_memory_max_bytes > 0) > 0.9
+          and on (job, instance) redis_instance_info{maxmemory_policy="noeviction"}
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} uses over 90% of maxmemory"
+          description: "Writes fail at the limit. Raise maxmemory, delete data or set an eviction policy."
+
+      - alert: SlotwiseNearMaxclients
+        expr: redis_connected_clients{job=~".*slotwise.*"} / redis_max_clients > 0.9
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} uses over 90% of maxclients"
+          description: "Look for leaked connections with CLIENT LIST, or raise maxclients."
+
+      - alert: SlotwiseRejectingConnections
+        expr: increase(redis_rejected_connections_total{job=~".*slotwise.*"}[5m]) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} is rejecting connections"
+          description: "Look for leaked connections with CLIENT LIST, or raise maxclients."
+
+      - alert: SlotwiseHighFragmentation
+        expr: redis_allocator_frag_ratio{job=~".*slotwise.*"} > 1.5 and redis_allocator_frag_bytes > 256 * 1024 * 1024
+        for: 30m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has fragmented memory"
+          description: "Run MEMORY PURGE. If that is not enough, fail over and restart the server."
+
+      - alert: SlotwiseShardSaturated
+        expr: rate(slotwise_shard_busy_seconds_total{job=~".*slotwise.*"}[5m]) > 0.9
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has a shard that is over 90% busy"
+          description: "If only shard {{ $labels.shard }} is busy, look for hot keys. Otherwise add cores."

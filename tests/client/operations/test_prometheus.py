@@ -1,0 +1,110 @@
+"""The alerting rules and the Grafana dashboard in deploy/ work on the metrics that real servers export.
+
+promtool evaluates them on series made from two scrapes each of a primary, its replica and a cluster node.
+"""
+
+import json
+import re
+import urllib.request
+
+import programs
+import pytest
+import support
+import yaml
+from packaging_kit import run
+from support import wait_until
+
+RULES = support.ROOT / "deploy/prometheus/slotwise-rules.yml"
+DASHBOARD = support.ROOT / "deploy/grafana/slotwise.json"
+MINUTES = 40  # longer than any rule's `for`
+
+# For each alert, the change to healthy metrics that must raise it: a value, or "START+STEP" per minute.
+FAULTS = {
+    "SlotwiseDown": {"up": "0"},
+    "SlotwiseClusterDown": {"redis_cluster_state": "0"},
+    "SlotwiseReplicationLinkDown": {"redis_master_link_up": "0"},
+    "SlotwiseReplicaDiverged": {"slotwise_replica_diverged": "1"},
+    "SlotwiseReplicaLagging": {"redis_connected_slave_lag_seconds": "45"},
+    "SlotwiseSnapshotFailing": {"redis_rdb_last_bgsave_status": "0"},
+    "SlotwiseAofWriteFailing": {"redis_aof_last_write_status": "0"},
+    "SlotwiseAofRewriteFailing": {"redis_aof_last_bgrewrite_status": "0"},
+    "SlotwiseNearMaxmemory": {"redis_memory_used_bytes": "1000000000"},
+    "SlotwiseNearMaxclients": {"redis_connected_clients": "9500"},
+    "SlotwiseRejectingConnections": {"redis_rejected_connections_total": "0+1"},
+    "SlotwiseHighFragmentation": {"redis_allocator_frag_ratio": "2", "redis_allocator_frag_bytes": "1000000000"},
+    "SlotwiseShardSaturated": {"slotwise_shard_busy_seconds_total": "0+58"},
+}
+
+
+def scrape(name, port):
+    """Samples by series, with the labels that Prometheus adds."""
+    opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+    with opener.open(f"http://127.0.0.1:{port}/metrics", timeout=support.WAIT_SECONDS_MIN) as reply:
+        samples = re.findall(r"^(\w+)(?:\{(.*)\})? (\S+)$", reply.read().decode() + "up 1\n", re.M)
+    return {f'{metric}{{job="slotwise",instance="{name}",{labels}}}': float(value) for metric, labels, value in samples}
+
+
+@pytest.fixture
+def healthy(servers):
+    """Series as "START+STEP". Counters keep growing as they did between the two scrapes."""
+    ports = {name: support.free_port() for name in ("primary", "replica", "node")}
+    primary = servers.slotwise("--http-port", str(ports["primary"]), "--appendonly", "yes", "--maxmemory", "1gb", "--repl-diskless-sync-delay", "0").start()
+    servers.slotwise("--http-port", str(ports["replica"]), "--replicaof", f"127.0.0.1 {primary.port}").start()
+    with servers.slotwise("--http-port", str(ports["node"]), "--cluster-enabled", "yes").start().client() as client:
+        client.must("CLUSTER", "ADDSLOTSRANGE", 0, 16383)
+
+    def scrape_after_traffic():
+        with primary.client() as client:
+            client.pipeline([("SET", "key", "value"), ("GET", "key"), ("GET", "missing"), ("INCR", "key")])
+        return {series: value for name, port in ports.items() for series, value in scrape(name, port).items()}
+
+    def settled():
+        found = scrape_after_traffic()
+        up = [value for series, value in found.items() if series.startswith(("redis_master_link_up", "redis_cluster_state"))]
+        present = all(any(label in series for series in found) for label in ('slave_state="online"', '"set",le="+Inf"'))
+        return found if up == [1, 1] and present else None
+
+    def histograms_advanced():  # they are refreshed once per second
+        found = scrape_after_traffic()
+        return found if any(found[series] > value for series, value in before.items() if '"set",le="+Inf"' in series and series in found) else None
+
+    before = wait_until(settled, 30, "the replica and the cluster")
+    after = wait_until(histograms_advanced, 30, "the latency histograms")
+    steps = {series: after[series] - before.get(series, 0) for series in after if re.match(r"\w+_(total|bucket)\{", series)}
+    steps = {series: min(step, 1) if "busy_seconds" in series else max(step, 0) for series, step in steps.items()}  # even on a loaded machine
+    return {series: f"{value:f}+{steps.get(series, 0):f}" for series, value in after.items()}
+
+
+def case(name, series, text, expectations):
+    """A promtool test with the series that `text` mentions. It expects each expression to have results, or to have none."""
+    mentioned = set(re.findall(r"\w+", text))
+    inputs = [{"series": one, "values": f"{values if '+' in values else values + '+0'}x{MINUTES}"}
+              for one, values in series.items() if one.split("{")[0] in mentioned]
+    tests = [{"expr": f"group({expression})", "eval_time": f"{MINUTES}m", "exp_samples": [{"labels": "{}", "value": 1}] if found else []}
+             for expression, found in expectations.items()]
+    return {"name": name, "interval": "1m", "input_series": inputs, "promql_expr_test": tests}
+
+
+def test_alerts_fire_on_their_fault_only_and_every_dashboard_query_has_data(healthy, scratch):
+    promtool = programs.monitor("promtool")
+    run(promtool, "check", "rules", "--lint-fatal", RULES)
+    rules = RULES.read_text()
+    assert [rule["alert"] for rule in yaml.safe_load(rules)["groups"][0]["rules"]] == list(FAULTS)
+    cases = [case("healthy", healthy, rules, {"ALERTS": False})]
+    for alert, changes in FAULTS.items():
+        series = {one: changes.get(one.split("{")[0], values) for one, values in healthy.items()}
+        cases.append(case(alert, series, rules, {f'ALERTS{{alertname="{alert}",alertstate="firing"}}': True, f'ALERTS{{alertname!="{alert}"}}': False}))
+
+    dashboard = json.loads(DASHBOARD.read_text())
+    targets = [target for panel in dashboard["panels"] if panel["type"] != "row" for target in panel["targets"]]
+    assert len(targets) >= 20
+    queries = {}
+    for target in targets:
+        query = target["expr"].replace("$instance", ".+").replace("$__rate_interval", "5m")
+        for label in re.findall(r"\{\{(\w+)\}\}", target["legendFormat"]):  # a number, not NaN, with this label
+            queries[f'label_replace(({query}) >= 0, "found", "yes", "{label}", ".+") and on (found) label_replace(vector(1), "found", "yes", "", "")'] = True
+    variable = next(one for one in dashboard["templating"]["list"] if one["name"] == "instance")
+    queries[re.fullmatch(r"label_values\((\w+), instance\)", variable["query"])[1]] = True
+    cases.append(case("dashboard", healthy, " ".join(queries), queries))
+    (scratch / "test.yml").write_text(json.dumps({"rule_files": [str(RULES)], "evaluation_interval": "1m", "tests": cases}))  # JSON is YAML
+    run(promtool, "test", "rules", scratch / "test.yml")
