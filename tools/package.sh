@@ -41,7 +41,12 @@ for program in slotwise slotwise-dump; do
 done
 ln -s slotwise "$tree/usr/bin/slotwise-sentinel"
 ln -s slotwise "$tree/usr/bin/slotwise-cli"
-install -Dm644 deploy/slotwise.service "$tree/lib/systemd/system/slotwise.service"
+install -Dm644 -t "$tree/lib/systemd/system" deploy/slotwise.service deploy/slotwise-sentinel.service
+install -m644 deploy/debian/sentinel.conf "$tree/etc/slotwise/"
+install -m644 deploy/prometheus/slotwise-rules.yml deploy/grafana/slotwise.json "$tree/usr/share/doc/slotwise/"
+tools/man.sh "$programs" "$version" "$work/man/man1"
+install -Dm644 -t "$tree/usr/share/man/man1" "$work"/man/man1/*
+gzip -9n "$tree"/usr/share/man/man1/*
 install -Dm644 deploy/debian/logrotate "$tree/etc/logrotate.d/slotwise"
 install -m644 README.md docs/changelog.md "$tree/usr/share/doc/slotwise/"
 install -m644 LICENSE "$tree/usr/share/doc/slotwise/copyright"
@@ -55,7 +60,7 @@ done
 for script in postinst prerm postrm; do
     install -m755 "deploy/debian/$script" "$tree/DEBIAN/$script"
 done
-printf '/etc/slotwise/slotwise.conf\n/etc/logrotate.d/slotwise\n' >"$tree/DEBIAN/conffiles"
+printf '%s\n' /etc/slotwise/slotwise.conf /etc/slotwise/sentinel.conf /etc/logrotate.d/slotwise >"$tree/DEBIAN/conffiles"
 # The version of a library that the programs need: the newest of the symbols that they use.
 needed() {
     objdump -T "$tree/usr/bin/slotwise" "$tree/usr/bin/slotwise-dump" 2>/dev/null |
@@ -72,7 +77,7 @@ Package: slotwise
 Version: $version
 Architecture: $architecture
 Maintainer: The Slotwise developers <slotwise@localhost>
-Depends: libc6 (>= ${libc:-2.31}), libgcc-s1, $libssl, passwd
+Depends: libc6 (>= ${libc:-2.31}), libgcc-s1, $libssl, passwd, init-system-helpers (>= 1.52)
 Suggests: redis-tools
 Section: database
 Priority: optional
@@ -108,6 +113,9 @@ exec "\$lib/$loader" --library-path "\$lib" --argv0 "\$0" "\$lib/$program" "\$@"
 END
     chmod 755 "$work/$name/$program"
 done
-install -m644 README.md LICENSE config/slotwise.conf deploy/slotwise.service "$work/$name/"
+ln -s slotwise "$work/$name/slotwise-cli"
+ln -s slotwise "$work/$name/slotwise-sentinel"
+install -m644 README.md LICENSE config/slotwise.conf deploy/*.service "$work/$name/"
+cp -r "$work/man" "$work/$name/"
 tar -C "$work" -czf "target/$name.tar.gz" --owner=0 --group=0 "$name"
 echo "target/$name.tar.gz"

@@ -4,7 +4,7 @@ tools/package.sh makes the package from the program under test. It is installed 
 that is thrown away: what the package writes goes to a layer above the files that are here.
 """
 
-import shutil
+import re
 import subprocess
 import tempfile
 from contextlib import ExitStack, contextmanager
@@ -14,7 +14,7 @@ import programs
 import pytest
 import support
 import tls_kit
-from packaging_kit import build, run
+from packaging_kit import Root, build, run
 
 
 @pytest.fixture(scope="module")
@@ -26,42 +26,17 @@ def built():
         yield build("package.sh", Path(directory), Path(support.default_slotwise()).resolve().parent)
 
 
-class Root:
-    """This machine's file system, with a layer of its own for all that is written."""
-
-    def __init__(self, stack):
-        self.dir = Path(tempfile.mkdtemp(prefix="package-", dir=support.scratch_root()))
-        stack.callback(shutil.rmtree, self.dir, ignore_errors=True)
-        layer, self.path = self.dir / "layer", self.dir / "root"
-        for directory in (layer, self.path):
-            directory.mkdir()
-        # A layer must not lie on an overlay itself, as the root of a container does.
-        self.mount(stack, layer, "-t", "tmpfs", "tmpfs")
-        for name in ("upper", "work"):
-            (layer / name).mkdir()
-        self.mount(stack, self.path, "-t", "overlay", "overlay",
-                   "-o", f"lowerdir=/,upperdir={layer}/upper,workdir={layer}/work")
-        self.mount(stack, self.path / "proc", "-t", "proc", "proc")
-        self.mount(stack, self.path / "dev", "--bind", "/dev")
-
-    @staticmethod
-    def mount(stack, place, *how):
-        run("mount", *how, str(place))
-        stack.callback(subprocess.run, ["umount", "-l", str(place)], capture_output=True, timeout=60)
-
-    def run(self, *command):
-        return run("chroot", str(self.path), *command)
-
-    def install(self, package):
-        shutil.copy(package, self.path / "slotwise.deb")
-        self.run("dpkg", "-i", "/slotwise.deb")
+def unit_command(root, unit):
+    """The unit's ExecStart as its user, on a free port."""
+    text = (root.path / f"lib/systemd/system/{unit}.service").read_text()
+    user, command = (re.search(rf"^{key}=(.*)", text, re.M)[1] for key in ("User", "ExecStart"))
+    return ["chroot", f"--userspec={user}:{user}", str(root.path), *command.split(), "--port", "{port}"]
 
 
 @contextmanager
 def service(root, shards):
     """A client of the server as the package's unit starts and stops it."""
-    command = ["chroot", "--userspec=slotwise:slotwise", str(root.path), "/usr/bin/slotwise", "/etc/slotwise/slotwise.conf",
-               "--daemonize", "no", "--port", "{port}", "--http-port", "0", "--shards", str(shards)]
+    command = [*unit_command(root, "slotwise"), "--http-port", "0", "--shards", str(shards)]
     with support.Server("service", command) as server:
         with server.client() as client:
             yield client
@@ -82,14 +57,19 @@ def newer(package, directory):
 
 @pytest.mark.root
 def test_the_package_keeps_data_and_configuration_until_it_is_purged(built, shards):
+    programs.require("systemd-analyze")
     package = next(built.glob("*.deb"))
     assert "libssl" in run("dpkg-deb", "--field", str(package), "Depends"), "the package depends on OpenSSL"
     with ExitStack() as stack:
-        try:
-            root = Root(stack)
-        except AssertionError as problem:
-            pytest.skip(f"cannot mount an overlay on the root file system: {problem}")
+        root = Root(stack)
         root.install(package)
+        wanted = root.path / "etc/systemd/system/multi-user.target.wants"
+        assert [link.name for link in wanted.glob("slotwise*")] == ["slotwise.service"], "only the server is enabled"
+        root.run("systemd-analyze", "verify", "--man=no", "slotwise.service", "slotwise-sentinel.service")
+        with support.Server("sentinel", unit_command(root, "slotwise-sentinel")) as sentinel, sentinel.client() as client:
+            assert client.call("ROLE")[0] == b"sentinel"
+        assert "sentinel myid" in (root.path / "etc/slotwise/sentinel.conf").read_text(), "the Sentinel can save its state"
+        (wanted / "slotwise.service").unlink()  # systemctl disable
         settings = root.path / "etc" / "slotwise" / "slotwise.conf"
         data = root.path / "var" / "lib" / "slotwise"
         with service(root, shards) as client:
@@ -98,6 +78,7 @@ def test_the_package_keeps_data_and_configuration_until_it_is_purged(built, shar
             client.must("CONFIG", "REWRITE")
         assert (data / "dump.rdb").exists(), "the data is where a service keeps it"
         root.install(newer(package, root.dir))
+        assert not list(wanted.glob("slotwise*")), "an upgrade leaves disabled units disabled"
         assert "maxmemory 100mb" in settings.read_text(), "an upgrade keeps the configuration"
         with service(root, shards) as client:
             assert client.call("GET", "key") == b"value", "after the upgrade"
@@ -105,6 +86,7 @@ def test_the_package_keeps_data_and_configuration_until_it_is_purged(built, shar
         root.run("dpkg", "--purge", "slotwise")
         for left in (settings.parent, data, root.path / "usr" / "bin" / "slotwise"):
             assert not left.exists(), f"{left} is gone"
+        assert not list((root.path / "var/lib/systemd").glob("deb-systemd-helper-*/**/slotwise*")), "the recorded unit state is gone"
 
 
 def test_the_tarball_runs_with_its_own_libraries(built, scratch):
@@ -118,4 +100,26 @@ def test_the_tarball_runs_with_its_own_libraries(built, scratch):
             assert client.call("PING") == b"PONG", "over TLS"
         loaded = {line.split()[-1] for line in Path(f"/proc/{server.pid}/maps").read_text().splitlines() if ".so" in line}
         assert loaded, "the server loads libraries"
+        assert Path(f"/proc/{server.pid}/comm").read_text() == "slotwise\n", "the name that pgrep finds"
+        assert run(place / "slotwise-cli", "-p", str(server.port), "ping") == "PONG\n"
         assert [library for library in loaded if not library.startswith(str(place.resolve()))] == [], "libraries of the system"
+
+
+def test_the_man_pages_render_and_list_every_option(scratch):
+    programs.require("groff")
+    binaries = Path(support.default_slotwise()).parent
+    run(support.ROOT / "tools/man.sh", binaries, "1.2.3", scratch)
+    (scratch / "slotwise-cli").symlink_to(binaries / "slotwise")
+    pages = {}
+    for page in scratch.glob("*.1"):
+        done = subprocess.run(["groff", "-man", "-ww", "-Tascii", "-P-cbou", "-rHY=0", "-rLL=200n", page], capture_output=True, text=True, timeout=60)
+        assert (done.returncode, done.stderr) == (0, ""), page.name
+        assert "Slotwise 1.2.3" in done.stdout and "@HELP@" not in done.stdout
+        pages[page.stem] = done.stdout
+    assert sorted(pages) == ["slotwise", "slotwise-cli", "slotwise-dump", "slotwise-sentinel"]
+    dump = binaries / "slotwise-dump"
+    subcommands = set(re.findall(r"^  ([a-z][\w-]*) ", run(dump, "--help"), re.M)) - {"help"}
+    assert "check" in subcommands
+    helps = [("slotwise", run(binaries / "slotwise", "--help").split("Examples")[0]), ("slotwise-cli", run(scratch / "slotwise-cli", "--help"))]
+    for page, text in [*helps, *(("slotwise-dump", run(dump, name, "--help")) for name in subcommands)]:
+        assert [option for option in re.findall(r"--[a-z-]+", text) if option not in pages[page]] == [], page
