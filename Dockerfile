@@ -1,23 +1,40 @@
-# The same image as tools/image.sh makes, for people who have a daemon:
+# The Slotwise image. It follows the conventions of the official Redis image; see docs/install.md.
 #
 #   docker build -t slotwise .
-#   docker run -d -p 6379:6379 -v slotwise:/data slotwise
+#   docker run -d -p 127.0.0.1:6379:6379 -v slotwise:/data slotwise
 
 FROM rust:1-slim-bookworm AS build
-RUN apt-get update && apt-get install -y --no-install-recommends make git pkg-config libssl-dev && rm -rf /var/lib/apt/lists/*
+RUN apt-get update && apt-get install -y --no-install-recommends make pkg-config libssl-dev && rm -rf /var/lib/apt/lists/*
 WORKDIR /build
 COPY . .
-RUN cargo build --release --locked --bins && tools/image.sh && mkdir /image \
-    && tar -xf target/slotwise-image.tar -C /tmp \
-    && for blob in /tmp/blobs/sha256/*; do tar -xzpf "$blob" -C /image 2>/dev/null || true; done
+# jemalloc fixes the largest page size at build time, and arm64 kernels use up to 64 KB.
+RUN if [ "$(uname -m)" = aarch64 ]; then export JEMALLOC_SYS_WITH_LG_PAGE=16; fi && cargo build --release --locked --bins
 
-FROM scratch
-COPY --from=build /image/ /
-USER 999
-WORKDIR /data
+# "--build-context binaries=DIRECTORY" replaces this stage with binaries that are already built.
+FROM scratch AS binaries
+COPY --from=build /build/target/release/slotwise /build/target/release/slotwise-dump /
+
+FROM debian:bookworm-slim
+# One user with three names and the official image's ID, so that its volumes and "user: redis" work.
+RUN set -e; for name in slotwise redis valkey; do \
+        groupadd --system --non-unique --gid 999 $name; \
+        useradd --system --non-unique --uid 999 --gid 999 --home-dir /data --no-create-home $name; \
+    done
+RUN apt-get update && apt-get install -y --no-install-recommends libssl3 redis-tools tzdata && rm -rf /var/lib/apt/lists/*
+COPY --from=binaries /slotwise /slotwise-dump /usr/local/bin/
+COPY deploy/docker/docker-entrypoint.sh /usr/local/bin/
+COPY config/slotwise.conf /etc/slotwise/
+# The file container-image turns protected mode off by default (src/server/image.rs).
+# Group 0 may write to /data, for platforms that run containers under an arbitrary user in that group.
+RUN set -e; cd /usr/local/bin; \
+    for name in slotwise-cli slotwise-sentinel redis-server redis-sentinel valkey-server valkey-sentinel; do ln -s slotwise $name; done; \
+    for tool in cli benchmark; do ln -s /usr/bin/redis-$tool redis-$tool; ln -s /usr/bin/redis-$tool valkey-$tool; done; \
+    ln -s docker-entrypoint.sh slotwise-run; \
+    install -D -m 644 /dev/null /usr/local/share/slotwise/container-image; \
+    install -d -o 999 -g 0 -m 775 /data
+LABEL org.opencontainers.image.title=Slotwise org.opencontainers.image.licenses=Apache-2.0
 VOLUME /data
+WORKDIR /data
 EXPOSE 6379
-ENV PATH=/usr/local/bin
-HEALTHCHECK --interval=10s --timeout=3s CMD ["redis-cli", "ping"]
-ENTRYPOINT ["slotwise-run"]
+ENTRYPOINT ["docker-entrypoint.sh"]
 CMD ["slotwise"]

@@ -11,6 +11,9 @@ x-node: &node
   restart: unless-stopped
   stop_grace_period: 60s
   command: ["--cluster-enabled", "yes", "--appendonly", "yes"]
+  healthcheck:
+    test: ["CMD-SHELL", "redis-cli ping | grep -q PONG"]
+    interval: 10s
 
 services:
   node-1:
@@ -39,7 +42,7 @@ services:
     networks: { cluster: { ipv4_address: 172.30.0.16 } }
 
   create:
-    image: redis:7-alpine # for its redis-cli, which makes clusters
+    image: slotwise:latest
     depends_on: [node-1, node-2, node-3, node-4, node-5, node-6]
     command:
       - sh

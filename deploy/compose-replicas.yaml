@@ -11,6 +11,9 @@ x-server: &server
   image: slotwise:latest
   restart: unless-stopped
   stop_grace_period: 60s
+  healthcheck:
+    test: ["CMD-SHELL", "redis-cli ping | grep -q PONG"]
+    interval: 10s
   depends_on:
     roles:
       condition: service_completed_successfully
@@ -28,7 +31,7 @@ x-sentinel: &sentinel
 
 services:
   roles:
-    image: busybox:1
+    image: slotwise:latest
     user: "0"
     command:
       - sh

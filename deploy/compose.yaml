@@ -11,6 +11,9 @@ services:
       - "127.0.0.1:6379:6379"
     volumes:
       - data:/data
+    healthcheck:
+      test: ["CMD-SHELL", "redis-cli ping | grep -q PONG"]
+      interval: 10s
     restart: unless-stopped
     stop_grace_period: 60s # long enough for a last save
 

@@ -14,7 +14,7 @@ spec:
         seccompProfile: { type: RuntimeDefault }
       containers:
         - name: create
-          image: redis:7-alpine # for its redis-cli, which makes clusters
+          image: slotwise
           command:
             - sh
             - -euc

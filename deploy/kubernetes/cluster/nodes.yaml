@@ -82,6 +82,9 @@ spec:
             httpGet: { path: /health, port: metrics }
             periodSeconds: 5
             failureThreshold: 60
+          readinessProbe: # fails while the node loads its data or the cluster is down
+            httpGet: { path: /ready, port: metrics }
+            periodSeconds: 5
           livenessProbe:
             httpGet: { path: /health, port: metrics }
             periodSeconds: 10
@@ -97,16 +100,17 @@ spec:
             - { name: data, mountPath: /data }
         # Pods come back with new addresses. A node that does not reach all others tells them its own again, by their names.
         - name: meet
-          image: redis:7-alpine # for its redis-cli
+          image: slotwise
           command:
             - sh
             - -uc
             - |
-              while sleep 10; do
-                  redis-cli cluster nodes | grep -q disconnected || continue
+              trap 'exit 0' TERM # PID 1 ignores a signal that it does not handle
+              while sleep 10 & wait $!; do
+                  timeout 5 redis-cli cluster nodes | grep -q disconnected || continue
                   for n in 0 1 2 3 4 5; do
                       ip=$(getent hosts "slotwise-$n.slotwise" | cut -d ' ' -f 1)
-                      [ -z "$ip" ] || redis-cli cluster meet "$ip" 6379 >/dev/null
+                      [ -z "$ip" ] || timeout 5 redis-cli cluster meet "$ip" 6379 >/dev/null
                   done
               done
           resources:

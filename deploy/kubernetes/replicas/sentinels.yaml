@@ -51,7 +51,7 @@ spec:
       initContainers:
         # A Sentinel keeps its votes in its file, so the file is written once and belongs to it from then on.
         - name: file
-          image: busybox:1
+          image: slotwise
           command:
             - sh
             - -euc

@@ -53,7 +53,7 @@ spec:
       initContainers:
         # Who is the primary changes, and each server keeps its part in this file. The first one begins as the primary.
         - name: role
-          image: busybox:1
+          image: slotwise
           command:
             - sh
             - -euc

@@ -2,4 +2,4 @@
 
 import pytest
 
-pytest.register_assert_rewrite("packaging_kit", "web_kit")
+pytest.register_assert_rewrite("image_kit", "packaging_kit", "web_kit")

@@ -4,6 +4,7 @@ Each server is started on this machine with the very arguments and start scripts
 addresses and ports differ, since all of them share the loopback address here.
 """
 
+import os
 import shutil
 import subprocess
 import sys
@@ -34,15 +35,18 @@ class Machine:
 
     def __init__(self, directory):
         self.dir = directory
-        self.entry = self.dir / "slotwise-run"
-        self.entry.symlink_to(support.default_slotwise())
+        self.bin = self.dir / "bin"
+        self.bin.mkdir()
+        for program in ("slotwise", "redis-sentinel"):
+            (self.bin / program).symlink_to(support.default_slotwise())
         self.words = {}
         self.ports = {}
         self.servers = {}
 
     def name(self, name, place=None, port=6379):
         """`place` is how others call the container in what they are started with."""
-        self.servers[name] = support.Server(name, [str(self.entry)])
+        environment = {"PATH": f"{self.bin}:{os.environ['PATH']}", "SKIP_DROP_PRIVS": "1"}
+        self.servers[name] = support.Server(name, [str(DEPLOY / "docker/docker-entrypoint.sh")], env=environment)
         self.ports[name] = self.servers[name].port
         (self.dir / name).symlink_to(self.servers[name].dir)
         if place is None:
@@ -159,6 +163,13 @@ def test_the_nodes_of_a_cluster_form_one(machine, name):
                           capture_output=True, text=True, timeout=300)
     assert made.returncode == 0, made.stdout[-500:] + made.stderr
     wait_until(lambda: b"cluster_state:ok" in machine.ask("node-0", "CLUSTER", "INFO"), 30, "the cluster to be up")
+
+
+def test_every_kubernetes_server_has_a_readiness_probe():
+    sets = [one for file in DEPLOY.glob("kubernetes/*/*.yaml") for one in documents(file) if one.get("kind") == "StatefulSet"]
+    assert len(sets) == 4
+    for one in sets:
+        assert "readinessProbe" in one["spec"]["template"]["spec"]["containers"][0], one["metadata"]
 
 
 def test_the_manifests_fit_the_schemas_of_kubernetes():

@@ -1,171 +1,135 @@
-"""The container image runs as people run containers: default system-call filter, an ordinary user, read-only root.
+"""The container image can replace the official Redis image, and runs under a container runtime's usual restrictions.
 
-tools/image.sh makes the image from the program under test, and crun runs it without a daemon. SECCOMP_PROFILE names the profile
-of a container runtime, in the form of Docker, containerd and Podman, to test under that.
+By default the Dockerfile's last stage is applied to an overlay of this machine. With --soak, buildah builds it on a minimal Debian.
 """
 
-import errno
-import json
 import os
-import re
 import runpy
+import signal
 import subprocess
 import sys
-import tempfile
-from pathlib import Path
+from contextlib import ExitStack
 
 import programs
 import pytest
 import support
 import tls_kit
-from packaging_kit import build
+import yaml
+from image_kit import FILTERED, REFUSED, Container, build_on_host, build_with_buildah
 from support import WAIT_SECONDS_MIN, wait_until
 
-FILTERED = str(support.ROOT / "tests" / "client" / "server" / "filtered.py")
-# Calls that container runtimes refuse to a process without capabilities, as far as a server could want them.
-REFUSED = "io_uring_setup,io_uring_enter,io_uring_register,mbind,set_mempolicy,move_pages,migrate_pages,perf_event_open,bpf," \
-          "keyctl,add_key,kexec_load,mount,umount2,pivot_root,ptrace,reboot,setns,unshare,userfaultfd,clock_settime"
+
+@pytest.fixture(scope="module")
+def image(request):
+    with ExitStack() as stack:
+        yield (build_with_buildah if request.config.option.soak else build_on_host)(stack)
 
 
-class Image:
-    """The image, unpacked as a container runtime does it."""
-
-    def __init__(self, directory):
-        self.dir = directory
-        archive = build("image.sh", directory, support.default_slotwise()) / "slotwise-image.tar"
-        self.layout = self.dir / "layout"
-        self.root = self.dir / "root"
-        for directory in (self.layout, self.root):
-            directory.mkdir()
-        subprocess.run(["tar", "-xf", str(archive), "-C", str(self.layout)], check=True)
-        index = json.loads((self.layout / "index.json").read_text())
-        manifest = self.blob(index["manifests"][0])
-        self.config = self.blob(manifest["config"])["config"]
-        for layer in manifest["layers"]:
-            subprocess.run(["tar", "-xzpf", str(self.path(layer)), "-C", str(self.root)], check=True)
-
-    def path(self, described):
-        path = self.layout / "blobs" / described["digest"].replace(":", "/")
-        assert path.stat().st_size == described["size"], "a blob's size"
-        return path
-
-    def blob(self, described):
-        return json.loads(self.path(described).read_text())
-
-
-def specification(image, arguments, data):
-    """A container as Docker starts one: no capabilities to speak of, the network of this machine."""
-    process = {
-        "terminal": False, "user": {"uid": 999, "gid": 0}, "args": [*image.config["Entrypoint"], *arguments],
-        "env": image.config["Env"], "cwd": image.config["WorkingDir"], "noNewPrivileges": True,
-        "capabilities": {name: [] for name in ("bounding", "effective", "permitted")},
-        "rlimits": [{"type": "RLIMIT_MEMLOCK", "hard": 65536, "soft": 65536},
-                    {"type": "RLIMIT_NOFILE", "hard": 4096, "soft": 1024}],
-    }
-    return {
-        "ociVersion": "1.0.2", "process": process, "root": {"path": str(image.root), "readonly": True},
-        "mounts": [{"destination": "/proc", "type": "proc", "source": "proc"},
-                   {"destination": "/dev", "type": "tmpfs", "source": "tmpfs", "options": ["nosuid", "mode=755"]},
-                   {"destination": "/tmp", "type": "tmpfs", "source": "tmpfs"},
-                   {"destination": "/data", "type": "bind", "source": str(data), "options": ["bind", "rw"]}],
-        "linux": {"namespaces": [{"type": "pid"}, {"type": "mount"}, {"type": "ipc"}], "seccomp": seccomp()},
-    }
-
-
-def seccomp():
-    """The filter of system calls, as a runtime reads it."""
-    def refusal(action):
-        return {"action": "SCMP_ACT_ERRNO", "errnoRet": action & 0xFFFF}
-
-    if "SECCOMP_PROFILE" not in os.environ:
-        return {"defaultAction": "SCMP_ACT_ALLOW", "syscalls": [{"names": REFUSED.split(","), **refusal(errno.EPERM)}]}
-    filtered = runpy.run_path(FILTERED)
-    actions, otherwise = filtered["of_profile"](os.environ["SECCOMP_PROFILE"])
-    rules = [{"names": [name], **({"action": "SCMP_ACT_ALLOW"} if action == filtered["ALLOW"] else refusal(action))}
-             for name, action in actions.items()]
-    return {"defaultAction": "SCMP_ACT_ERRNO", "defaultErrnoRet": otherwise & 0xFFFF, "syscalls": rules}
-
-
-class Container:
-    """A running container of the image."""
-
-    def __init__(self, image, port, *arguments):
-        self.port = port
-        self.bundle = Path(tempfile.mkdtemp(prefix="bundle-", dir=image.dir))
-        data = image.dir / "data"
-        data.mkdir(exist_ok=True)
-        os.chown(data, 999, 0)
-        (self.bundle / "config.json").write_text(json.dumps(specification(image, arguments, data)))
-        self.name = f"slotwise-{os.getpid()}-{port}"
-        state = self.bundle / "state"
-        # A view of the control groups that crun understands wherever this machine still has those of version 1.
-        view = "umount -R -l /sys/fs/cgroup 2>/dev/null; mount -t cgroup2 cgroup2 /sys/fs/cgroup 2>/dev/null; exec \"$@\""
-        self.crun = ["unshare", "--mount", "sh", "-c", view, "sh",
-                     "crun", "--root", str(state), "--cgroup-manager", "disabled"]
-        self.log = self.bundle / "log"
-        with self.log.open("w") as log:
-            self.process = subprocess.Popen([*self.crun, "run", "--bundle", str(self.bundle), self.name],
-                                            stdin=subprocess.DEVNULL, stdout=log, stderr=log)
-
-    def client(self):
-        return support.Client(("127.0.0.1", self.port))
-
-    def answers(self):
-        if self.process.poll() is not None:
-            log = self.log.read_text()
-            server_ran = re.search(r"^\d+:[A-Z] ", log, re.M)
-            if not server_ran and any(word in log for word in ("not permitted", "namespace", "cgroup")):
-                pytest.skip(f"this machine allows no containers: {log[-200:].strip()}")
-            raise AssertionError(log[-800:])
-        try:
-            with self.client() as client:
-                return client.call("PING") == b"PONG"
-        except OSError:
-            return False
-
-    def __enter__(self):
-        return self
-
-    def end(self):
-        """SIGTERM to the first process, as `docker stop` sends it; the exit status."""
-        subprocess.run([*self.crun, "kill", self.name, "TERM"], capture_output=True, timeout=WAIT_SECONDS_MIN)
-        return self.process.wait(WAIT_SECONDS_MIN)
-
-    def __exit__(self, *_):
-        if self.process.poll() is None:
-            subprocess.run([*self.crun, "kill", self.name, "KILL"], capture_output=True, timeout=WAIT_SECONDS_MIN)
-            self.process.wait(WAIT_SECONDS_MIN)
+@pytest.fixture
+def data(scratch):
+    """A bind mount as Docker creates it: owned by root."""
+    (scratch / "data").mkdir(0o755)
+    return scratch / "data"
 
 
 @pytest.mark.root
-def test_the_image_serves_under_the_usual_restrictions_and_keeps_its_data(scratch, port, shards, size):
-    for program in ("crun", "unshare", "openssl", "redis-benchmark"):
-        programs.require(program)
-    image = Image(scratch)
-    arguments = ["--port", str(port), "--bind", "127.0.0.1", "--http-port", str(support.free_port()), "--appendonly", "yes",
-                 "--shards", str(shards)]
-    with Container(image, port, "redis-server", *arguments) as container:
-        wait_until(container.answers, 30, "the first answer")
-        with container.client() as client:
-            client.must("SET", "key", "value")
-            info = client.must("INFO", "server")
-            assert b"io_backend:epoll" in info, "io_uring is refused, so epoll serves"
-        done = subprocess.run(["redis-benchmark", "-p", str(port), "-q", "-n", str(size(2000, 20000)), "-t", "set,get"],
-                              capture_output=True, text=True, timeout=300)
-        assert done.returncode == 0, done.stderr
-        assert container.end() == 0, "the status after SIGTERM"
-    data, tls_port = image.dir / "data", support.free_port()
-    for file in tls_kit.Authority(data).sign("server"):
-        os.chown(file, 999, 0)
-    with Container(image, port, *arguments, *tls_kit.arguments("/data", port=tls_port)) as container:
-        wait_until(container.answers, 30, "the second start")
-        with tls_kit.TlsClient(tls_port, tls_kit.context(data, "server"), timeout=WAIT_SECONDS_MIN) as client:
-            assert client.call("PING") == b"PONG", "over TLS"
-        with container.client() as client:
-            assert client.call("GET", "key") == b"value"
-        asked = subprocess.run([*container.crun, "exec", container.name, "redis-cli", "-p", str(port), "ping"],
-                               capture_output=True, text=True, timeout=WAIT_SECONDS_MIN)
-        assert asked.stdout.strip() == "PONG", asked.stderr
+def test_the_server_drops_privileges_and_keeps_its_data_in_a_root_owned_volume(image, data, shards):
+    programs.require("openssl")
+    arguments = ["--appendonly", "yes", "--shards", str(shards)]
+    with Container(image, {"/data": data}, "redis-server", *arguments) as container:
+        container.wait_until_healthy()
+        assert (container.status("Uid"), container.status("Gid"), int(container.status("CapEff"), 16)) == ("999", "999", 0)
+        assert container.shell("redis-cli set key value && redis-cli save") == "OK\nOK"
+        assert "io_backend:epoll" in container.shell("redis-cli info server"), "io_uring is refused, so epoll serves"
+        assert "requests per second" in container.shell("valkey-benchmark -q -n 2000 -t set,get")
+        assert container.stop() == 0
+    tls_kit.Authority(data).sign("server")
+    with Container(image, {"/data": data}, *arguments, *tls_kit.arguments("/data", port=6380)) as container:
+        container.wait_until_healthy()
+        assert container.shell("redis-cli -p 6380 --tls --cacert /data/ca.crt --cert /data/server.crt --key /data/server.key get key") == "value"
+        assert container.shell("echo get key | valkey-cli -c; redis-cli --scan --pattern 'k?y'; slotwise-cli get key") == "value\nkey\nvalue"
+        assert container.shell("slotwise-dump --version; id -u redis; id -u valkey").split()[2:] == ["999", "999"]
+
+
+@pytest.mark.root
+@pytest.mark.parametrize("arguments, options", [
+    ([], {}),
+    (["sh", "-c", "exec env -i /usr/local/bin/valkey-server"], {}),
+    ([], {"entrypoint": ["redis-server"]}),
+    (["slotwise"], {"entrypoint": ["slotwise-run"]}),
+    ([], {"uid": 12345}),
+    ([], {"capabilities": []}),
+], ids=["default", "shell", "kubernetes-command", "slotwise-run", "arbitrary-user", "no-capabilities"])
+def test_protected_mode_is_off_however_the_server_is_started(image, data, arguments, options):
+    volume = (image[0] / "data").stat()  # a named volume inherits these
+    os.chown(data, volume.st_uid, volume.st_gid)
+    data.chmod(volume.st_mode)
+    with Container(image, {"/data": data}, *arguments, **options) as container:
+        container.wait_until_healthy()
+        assert container.shell("redis-cli config get protected-mode; redis-cli save").split() == ["protected-mode", "no", "OK"]
+
+
+@pytest.mark.root
+def test_the_configuration_file_overrides_the_defaults_and_stays_valid_for_redis(image, data, servers):
+    (data / "redis.conf").write_text("protected-mode yes\n")
+    with Container(image, {"/data": data}, "/data/redis.conf") as container:
+        container.wait_until_healthy()
+        assert container.shell("redis-cli config get protected-mode; redis-cli config rewrite").split() == ["protected-mode", "yes", "OK"]
+    (data / "redis.conf").write_text((data / "redis.conf").read_text().replace('"/data"', f'"{data}"'))
+    redis = servers.redis7()
+    redis.command.insert(1, str(data / "redis.conf"))
+    with redis, redis.client() as client:
+        assert client.call("PING") == b"PONG"
+
+
+@pytest.mark.root
+def test_a_user_who_cannot_write_to_the_volume_is_told_at_startup(image, data):
+    with Container(image, {"/data": data}, uid=999) as container:
+        assert container.process.wait(WAIT_SECONDS_MIN) == 1
+        assert "'/data' is not writable" in container.log
+
+
+@pytest.mark.root
+@pytest.mark.parametrize("directory, uid", [("/data", "999"), ("/etc/slotwise", "0")])
+def test_a_sentinel_drops_privileges_if_it_can_still_save_its_state(image, data, scratch, directory, uid):
+    (scratch / "etc").mkdir(0o755)
+    volumes = {"/data": data, "/etc/slotwise": scratch / "etc"}
+    (volumes[directory] / "sentinel.conf").write_text("")
+    with Container(image, volumes, "valkey-sentinel", f"{directory}/sentinel.conf") as container:
+        container.wait_until_healthy(26379)
+        assert container.shell("redis-cli -p 26379 sentinel flushconfig") == "OK"
+        assert container.status("Uid") == uid
+
+
+@pytest.mark.root
+def test_an_exporter_sidecar_gets_port_9121(image, data):
+    exporter = programs.monitor("prometheus-redis-exporter")
+    with Container(image, {"/data": data}) as container:
+        container.wait_until_healthy()
+        assert container.http("127.0.0.1", "/health") == ""
+        sidecar = subprocess.Popen(["nsenter", "--net", "--target", str(container.pid), exporter], stderr=subprocess.DEVNULL)
+        try:
+            wait_until(lambda: "\nredis_up 1" in container.http("127.0.0.1", "/metrics"), 30, "the exporter")
+        finally:
+            sidecar.kill()
+            sidecar.wait()
+
+
+@pytest.mark.root
+def test_http_bind_star_serves_ipv4_and_ipv6_on_port_9121(image, data):
+    with Container(image, {"/data": data}, "--http-bind", "*") as container:
+        container.wait_until_healthy()
+        for address in ("127.0.0.2", "::1"):
+            assert " 200 OK" in container.http(address, "/health"), address
+
+
+@pytest.mark.root
+def test_the_kubernetes_cluster_sidecar_exits_on_sigterm(image, data):
+    objects = yaml.safe_load_all((support.ROOT / "deploy/kubernetes/cluster/nodes.yaml").read_text())
+    sidecar = next(one for one in objects if one["kind"] == "StatefulSet")["spec"]["template"]["spec"]["containers"][1]
+    with Container(image, {"/data": data}, entrypoint=sidecar["command"], uid=999) as container:
+        wait_until(lambda: int(container.status("SigCgt"), 16) >> (signal.SIGTERM - 1) & 1, 30, "the shell to handle SIGTERM")
+        assert container.stop() == 0
 
 
 def test_the_server_runs_under_the_filter_of_a_container_runtime(servers):
@@ -180,11 +144,3 @@ def test_the_server_runs_under_the_filter_of_a_container_runtime(servers):
     server.command[:0] = [sys.executable, FILTERED, *rules]
     with server, server.client() as client:
         assert b"io_backend:epoll" in client.must("INFO", "server")
-
-
-def test_the_entry_point_names_what_the_image_lacks(scratch):
-    entry = scratch / "slotwise-run"
-    entry.symlink_to(support.default_slotwise())
-    asked = subprocess.run([str(entry), "sh", "-c", "true"], capture_output=True, text=True, timeout=WAIT_SECONDS_MIN)
-    assert asked.returncode == 1
-    assert "no program 'sh'" in asked.stderr, asked.stderr
