@@ -1,0 +1,86 @@
+# Tests the project and builds the Debian package, the tarball and the image.
+# For a tag such as v1.2.3, it attaches them to a draft release.
+name: Release
+
+on:
+  push:
+    tags: ["v*"]
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  test:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    container:
+      image: rust:1-bookworm
+      options: --privileged --init # for io_uring, mounts and network namespaces
+    steps:
+      - uses: actions/checkout@v4
+      - uses: mamba-org/setup-micromamba@v2 # installs the Redis 8 and Valkey peers
+        with:
+          micromamba-binary-path: /usr/local/bin/micromamba
+          init-shell: none
+      - run: .ci/run
+      - if: failure()
+        uses: actions/upload-artifact@v4
+        with:
+          name: test-logs
+          path: target/test-logs
+
+  build:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 45
+    steps:
+      - uses: actions/checkout@v4
+      - name: Check that the tag matches Cargo.toml
+        if: github.ref_type == 'tag'
+        run: grep -qxF "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
+      - name: Build the packages on Debian 12, the image's base
+        run: |
+          docker run --rm --volume "$PWD:/source" --workdir /source rust:1-bookworm tools/package.sh
+          sudo chown -R "$(id -u)" target
+      - name: Build the image from the same binaries
+        run: tools/image.sh --program target/release/slotwise
+      - name: Test the image under Docker
+        run: |
+          docker run --detach --name slotwise --volume "$RUNNER_TEMP/data:/data" slotwise --appendonly yes
+          timeout 60 sh -c 'until docker exec slotwise redis-cli -e set key value; do sleep 1; done'
+          docker restart slotwise
+          timeout 60 sh -c 'until docker exec slotwise redis-cli get key | grep -x value; do sleep 1; done'
+          docker stop slotwise
+      - name: Test the package under systemd
+        run: |
+          sudo apt-get install -y ./target/slotwise_*.deb
+          slotwise-cli -e ping
+          sudo systemctl start slotwise-sentinel
+          slotwise-cli -e -p 26379 ping
+          sudo apt-get purge -y slotwise
+      - name: Collect the artifacts
+        run: |
+          mkdir dist
+          cp target/slotwise_*.deb target/slotwise-*.tar.gz dist
+          gzip <target/slotwise-image.tar >dist/slotwise-image.tar.gz
+          cd dist
+          sha256sum slotwise* >SHA256SUMS
+      - uses: actions/upload-artifact@v4
+        with:
+          name: release
+          path: dist
+
+  release:
+    if: github.ref_type == 'tag'
+    needs: [test, build]
+    runs-on: ubuntu-24.04
+    permissions:
+      contents: write
+    steps:
+      - uses: actions/download-artifact@v4
+        with:
+          name: release
+          path: dist
+      - run: gh release create "$GITHUB_REF_NAME" dist/* --repo "$GITHUB_REPOSITORY" --draft --verify-tag --generate-notes
+        env:
+          GH_TOKEN: ${{ github.token }}
