@@ -143,12 +143,14 @@ impl Core {
             return;
         }
         let mut outputs = Vec::with_capacity(self.connections.dirty());
+        let round = self.durable.round; // the one that has just ended
         self.connections.for_each_dirty(|connection| {
             if !connection.has_ungated_output() {
                 return;
             }
             let blocks = connection.output.close();
-            if !connection.held.has(Waits::DISK) {
+            // Messages from other clients do not extend a wait, but its own writes do.
+            if !connection.held.has(Waits::DISK) || connection.unlogged.round >= round {
                 connection.held.add(Waits::DISK);
                 connection.held_to = blocks;
             }
