@@ -36,5 +36,6 @@ LABEL org.opencontainers.image.title=Slotwise org.opencontainers.image.licenses=
 VOLUME /data
 WORKDIR /data
 EXPOSE 6379
+HEALTHCHECK --interval=10s --timeout=3s CMD ["redis-cli", "ping"]
 ENTRYPOINT ["docker-entrypoint.sh"]
 CMD ["slotwise"]

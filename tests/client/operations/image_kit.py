@@ -59,7 +59,7 @@ def build_on_host(stack):
         elif instruction == "WORKDIR":
             config["WorkingDir"] = rest
         else:
-            assert instruction in ("", "#", "EXPOSE", "LABEL", "VOLUME"), f"teach this function {instruction}"
+            assert instruction in ("", "#", "EXPOSE", "HEALTHCHECK", "LABEL", "VOLUME"), f"teach this function {instruction}"
     return root.path, config
 
 
