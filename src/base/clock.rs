@@ -60,9 +60,26 @@ fn steady_us() -> i64 {
     if let Some(us) = super::sim_scheduler::unix_us() {
         return us;
     }
+    start().1 + uptime_us() as i64
+}
+
+/// The first reading of the monotonic clock, and the system's clock at that time.
+#[inline]
+fn start() -> &'static (Instant, i64) {
     static START: OnceLock<(Instant, i64)> = OnceLock::new();
-    let (start, unix_us) = START.get_or_init(|| (Instant::now(), system_us()));
-    unix_us + start.elapsed().as_micros() as i64
+    START.get_or_init(|| (Instant::now(), system_us()))
+}
+
+/// Microseconds since the process first read the clock.
+#[inline]
+pub fn uptime_us() -> u64 {
+    start().0.elapsed().as_micros() as u64
+}
+
+/// Unix microseconds at which [`uptime_us`] was zero. It changes when the system's clock is set.
+#[inline]
+pub fn origin_unix_us() -> i64 {
+    start().1 + SET_US.load(Relaxed)
 }
 
 /// Milliseconds since the Unix epoch.

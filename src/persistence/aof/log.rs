@@ -13,25 +13,31 @@
 //! any append after enough unsealed bytes or time, so that damage costs no more than that.
 //!
 //! If there are several logs, each append begins with its *moment* (`MOMENT_MARK`). When one log is damaged, the others are cut
-//! at the moment of the damage; without these lines they could only be cut at the last epoch.
+//! at the moment of the damage; without these lines they could only be cut at the last epoch. [`CLOCK_MARK`] converts moments to
+//! Unix time for point-in-time restore. A single log needs moments only for that, so it has at most one per millisecond.
 //!
 //! On a slow disk a thread writes ([`super::writer`]), and replies wait until their position is *written*.
 
 use std::fs;
 use std::io::{self, IoSlice, Write};
 use std::os::fd::{AsRawFd, RawFd};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use smallvec::SmallVec;
 
 use super::seal::Unsealed;
 use super::writer::{Deferred, Failure, Writer};
+use crate::base::clock::{origin_unix_us, uptime_us};
 use crate::base::number::{format_i64, format_u64};
 use crate::base::slot::Slot;
 use crate::base::sys::voluntary_waits;
 use crate::effect::{MOMENT_MARK, TIME_MARK};
+
+/// Begins the annotation with the Unix microseconds of moment zero. It precedes the first moment of a file, and the first one
+/// after the system's clock was set.
+pub const CLOCK_MARK: &[u8] = b"#CLOCK:";
 
 /// A larger file is closed on a thread of its own.
 const CLOSED_HERE_MAX: u64 = 1 << 20;
@@ -53,14 +59,26 @@ const SEAL_BYTES: u64 = 16 * 1024;
 /// The same in microseconds.
 const SEAL_US: u64 = 100_000;
 
-/// Microseconds on a steady clock since the first call.
+/// Microseconds on a steady clock since startup.
 fn steady_us() -> u64 {
     #[cfg(test)]
     if let Some(ns) = crate::base::sim_scheduler::now_ns() {
         return ns / 1000;
     }
-    static START: OnceLock<Instant> = OnceLock::new();
-    START.get_or_init(Instant::now).elapsed().as_micros() as u64
+    uptime_us()
+}
+
+/// A moment as it is written in a file.
+#[derive(Clone, Copy)]
+struct Stamp {
+    origin_unix_us: i64,
+    moment_us: u64,
+}
+
+impl Stamp {
+    fn unix_ms(self) -> i64 {
+        (self.origin_unix_us + self.moment_us as i64) / 1000
+    }
 }
 
 /// Whether an append of `bytes` bytes that took `ns` nanoseconds was slow.
@@ -356,7 +374,10 @@ pub struct Log {
     seals: bool,
     /// Appends begin with their moment, and are sealed regularly: see [`Log::dated`].
     is_dated: bool,
-    has_moments: bool,
+    /// Other shards have logs too, so every append needs its moment.
+    has_siblings: bool,
+    /// The last moment written to this file.
+    stamp: Option<Stamp>,
     /// The moments of the last append and of the last seal.
     moment_us: u64,
     sealed_us: u64,
@@ -368,6 +389,7 @@ struct Frame {
     behind: Vec<u8>,
     unsealed: Unsealed,
     moment_us: u64,
+    stamp: Option<Stamp>,
 }
 
 impl Log {
@@ -389,18 +411,19 @@ impl Log {
             unsealed: Unsealed::default(),
             seals: false,
             is_dated: false,
-            has_moments: false,
+            has_siblings: false,
+            stamp: None,
             moment_us: 0,
             sealed_us: 0,
         }
     }
 
-    /// Limits the effects of damage: seals the log regularly, and writes the moment of each append if there are several shards.
+    /// Limits the effects of damage: seals the log regularly, and writes the moments of appends.
     #[must_use]
     pub fn dated(self, shards: usize) -> Self {
         Log {
             is_dated: true,
-            has_moments: shards > 1,
+            has_siblings: shards > 1,
             ..self
         }
     }
@@ -439,6 +462,7 @@ impl Log {
             self.sealed_us = frame.moment_us;
         }
         self.moment_us = frame.moment_us;
+        self.stamp = frame.stamp;
         self.unsealed = frame.unsealed;
         self.seals = false;
     }
@@ -455,9 +479,20 @@ impl Log {
             before.extend_from_slice(number);
             before.extend_from_slice(b"\r\n");
         };
-        if self.has_moments && !bytes.is_empty() {
-            let since = moment_us - if self.length == 0 { 0 } else { self.moment_us };
-            line(MOMENT_MARK, format_u64(since).as_bytes());
+        let mut stamp = self.stamp;
+        if self.is_dated && !bytes.is_empty() {
+            let now = Stamp {
+                origin_unix_us: origin_unix_us(),
+                moment_us,
+            };
+            if self.has_siblings || stamp.is_none_or(|last| last.unix_ms() != now.unix_ms()) {
+                if stamp.is_none_or(|last| last.origin_unix_us != now.origin_unix_us) {
+                    line(CLOCK_MARK, format_i64(now.origin_unix_us).as_bytes());
+                }
+                let since = moment_us - stamp.map_or(0, |last| last.moment_us);
+                line(MOMENT_MARK, format_u64(since).as_bytes());
+                stamp = Some(now);
+            }
         }
         if let Some(second) = second.filter(|second| *second > self.last_second) {
             self.last_second = second;
@@ -477,6 +512,7 @@ impl Log {
             behind,
             unsealed,
             moment_us,
+            stamp,
         }
     }
 
@@ -669,6 +705,7 @@ impl Log {
         self.file = Arc::new(LogFile::new(file, 0));
         self.length = 0;
         self.unsealed = Unsealed::default();
+        self.stamp = None;
         if !old.is_written() {
             let need = Need::Written;
             let to_come = LogPosition {
@@ -849,7 +886,7 @@ mod tests {
         }
         assert!(seals(&file) > few);
         // A failed append leaves nothing behind that the next one would count on.
-        let (file, log) = narrow(60);
+        let (file, log) = narrow(110);
         let mut log = log.dated(2);
         log.append(b"thirty bytes of text, or about", None).unwrap();
         let length = log.total_bytes();
