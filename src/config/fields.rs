@@ -435,6 +435,10 @@ fields! {
     aof_load_truncated: bool = "aof-load-truncated";
     /// Whether they bear the time.
     aof_timestamp_enabled: bool = "aof-timestamp-enabled";
+    /// How long AOF files are retained after a rewrite has replaced them; 0 disables retention.
+    aof_retention_s: u64 = "aof-retention-seconds";
+    /// Limit on the total size of retained AOF files, in bytes.
+    aof_retention_max_size: u64 = "aof-retention-max-size";
     /// Seconds and changes after which a snapshot is written.
     save: Vec<(u64, u64)> = "save";
     /// Milliseconds after which a running script answers BUSY to others.

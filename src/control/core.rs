@@ -34,6 +34,7 @@ use super::heartbeat::Heartbeat;
 use super::listen::Listener;
 use super::oom::OomScore;
 use super::replication::{Copies, Failover, Replicas, Replication, Waits};
+use super::retention::Pruning;
 use super::stopping::{ShutdownOrder, Waiting};
 use super::title::ProcessTitle;
 
@@ -139,6 +140,7 @@ pub struct Control {
     pub(super) failover: Option<Failover>,
     /// Whether the shards' cores are alive.
     pub(super) heartbeat: Heartbeat,
+    pub(super) pruning: Pruning,
     /// The bus, in cluster mode.
     pub(super) bus: Option<Box<Bus>>,
     /// Until when a manual failover within the cluster pauses writes, in milliseconds on the steady clock.
@@ -195,6 +197,7 @@ impl Control {
             waits: Waits::default(),
             failover: None,
             heartbeat: Heartbeat::default(),
+            pruning: Pruning::default(),
             bus: None,
             bus_pause_until_ms: 0,
             writes_held: 0,
@@ -281,6 +284,7 @@ impl Control {
             self.retry_accepts();
             file::keep_spares(self.links.shards());
             self.check_cores();
+            self.prune_retained(now);
             self.observatory.snapshots.set_key_delay(&self.config);
             self.update_window();
             self.end_expired_read_pause(now);

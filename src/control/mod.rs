@@ -9,6 +9,7 @@
 //! - `logging.rs`: the log, in Redis's line format: `pid:role date time level message`
 //! - `oom.rs`: the score by which the kernel picks a process to kill when the machine has no memory left
 //!   (`oom-score-adj`)
+//! - `retention.rs`: decides when retained AOF files are checked against their limits
 //! - `stopping.rs`: SHUTDOWN: waiting for replicas, the last snapshot, the stop
 //! - `title.rs`: the process's title, which follows the configuration (`set-proc-title`)
 //! - `tls.rs`: TLS on the control core
@@ -28,6 +29,7 @@ mod listen;
 pub mod logging;
 mod oom;
 mod replication;
+mod retention;
 mod sentinel;
 mod stopping;
 mod title;

@@ -402,4 +402,20 @@ pub(super) const DIRECTIVES: &[Directive] = &[
         Honoured,
     )
     .not_while_loading(),
+    Directive::new(
+        "aof-retention-seconds",
+        None,
+        COUNT,
+        "0",
+        AtRunTime,
+        Honoured,
+    ),
+    Directive::new(
+        "aof-retention-max-size",
+        None,
+        Kind::Memory(1, 1 << 60),
+        "10gb",
+        AtRunTime,
+        Honoured,
+    ),
 ];

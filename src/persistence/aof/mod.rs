@@ -7,6 +7,7 @@
 //! - `reader.rs`: reads a log
 //! - `recovery.rs`: decides which part of the logs is the data set
 //! - `redis_set.rs`: the append-only directory of Redis
+//! - `retention.rs`: keeps the files that a rewrite replaces, for point-in-time restore
 //! - `rewrite.rs`: rewrites the append-only files
 //! - `seal.rs`: seals
 //! - `set.rs`: the set of append-only files that is being written, and how a new set replaces it
@@ -19,6 +20,7 @@ pub mod manifest;
 pub mod reader;
 pub mod recovery;
 pub mod redis_set;
+pub mod retention;
 pub mod rewrite;
 pub mod seal;
 pub mod set;

@@ -6,8 +6,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU64, Ordering::Relaxed};
 
 use super::manifest::{self, Durability, Manifest};
+use super::retention::Limits;
 use super::set::{Rewrite, Set, boot_id, settle_name};
 use super::taken;
+use crate::base::clock::unix_ms;
 use crate::config::{AppendFsync, Config};
 use crate::persistence::Status;
 use crate::persistence::background::Consumer;
@@ -142,6 +144,12 @@ pub fn durability(config: &Config) -> Durability {
 
 /// Prepares to rewrite the files of `shards` shards, or to write the first ones. Waits for the disk.
 pub fn prepare(status: &Status, config: &Config, shards: usize) -> io::Result<Rewrite> {
+    let mut rewrite = prepare_files(status, config, shards)?;
+    rewrite.retains = Limits::of(config).is_some();
+    Ok(rewrite)
+}
+
+fn prepare_files(status: &Status, config: &Config, shards: usize) -> io::Result<Rewrite> {
     let directory = config.dir.join(&config.appenddirname);
     let mut set = status.log.lock_set();
     if let Some(set) = &mut *set {
@@ -190,8 +198,9 @@ pub struct Bases {
 }
 
 impl Bases {
-    /// The bases of a rewrite.
-    pub fn new(disk: Arc<dyn Disk>, status: Arc<Status>, rewrite: Rewrite) -> Self {
+    /// The bases of a rewrite. To be called at its snapshot point, while all shards are held.
+    pub fn new(disk: Arc<dyn Disk>, status: Arc<Status>, mut rewrite: Rewrite) -> Self {
+        rewrite.switched_ms = Some(unix_ms());
         Bases {
             disk,
             status,

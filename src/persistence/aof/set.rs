@@ -16,6 +16,7 @@ use std::sync::Arc;
 use super::hold::Held;
 use super::log::Growing;
 use super::manifest::{self, Durability, FileEntry, FileKind, Generation, Manifest, Taken};
+use super::retention;
 use crate::persistence::file::{self, Disk};
 use crate::persistence::parts;
 
@@ -46,6 +47,10 @@ pub struct Rewrite {
     pub logs: Vec<Box<dyn Growing>>,
     /// Where each shard's keys at the cut are written.
     pub bases: Vec<PathBuf>,
+    /// Whether the replaced files are retained instead of removed.
+    pub retains: bool,
+    /// When the shards switched to `logs`, in Unix milliseconds.
+    pub switched_ms: Option<i64>,
     /// The directory to which the names of its files are relative.
     home: PathBuf,
     generation: Generation,
@@ -157,6 +162,8 @@ impl Set {
         Ok(Rewrite {
             logs,
             bases,
+            retains: false,
+            switched_ms: None,
             home: self.directory.clone(),
             generation,
         })
@@ -193,8 +200,20 @@ impl Set {
             self.manifest = old; // either manifest may be on disk; both describe the same data
             return Err(error);
         }
-        self.beginning = None;
+        // A set that is replaced by a new one, not rewritten, ended at some earlier time.
+        let was_rewritten = self.beginning.take().is_none();
         let kept = &self.manifest.generations[0].files;
+        if rewrite.retains {
+            let end_ms = rewrite.switched_ms.filter(|_| was_rewritten);
+            retention::retain(
+                &*self.disk,
+                &self.directory,
+                &self.prefix,
+                &old,
+                kept,
+                end_ms,
+            );
+        }
         let old = old.generations.iter().flat_map(|old| &old.files);
         let strays = std::mem::take(&mut self.strays);
         for name in old.map(|file| &file.name).chain(&strays) {
@@ -326,6 +345,8 @@ impl Set {
         Ok(Rewrite {
             logs,
             bases,
+            retains: false,
+            switched_ms: None,
             home: self.directory.clone(),
             generation,
         })

@@ -1,0 +1,62 @@
+//! Decides when retained AOF files are checked against their limits: after a rewrite, after a change of the limits, and
+//! periodically. A thread does the work, because removing large files blocks.
+
+use std::io::ErrorKind;
+use std::sync::atomic::Ordering::Relaxed;
+use std::thread::JoinHandle;
+
+use crate::base::clock::unix_ms;
+use crate::persistence::aof::retention::{self, Limits};
+
+use super::core::Control;
+
+/// Time between periodic checks.
+const PERIOD_MS: i64 = 10_000;
+
+/// The state of the last check.
+#[derive(Debug, Default)]
+pub(super) struct Pruning {
+    /// Its limits, the number of rewrites begun before it, and whether one was running.
+    seen: Option<(Limits, u64, bool)>,
+    next_ms: i64,
+    thread: Option<JoinHandle<()>>,
+}
+
+impl Control {
+    /// Starts a check if one is due. Called ten times a second.
+    pub(super) fn prune_retained(&mut self, now_ms: i64) {
+        let status = &self.observatory.snapshots.log;
+        // Only a server that writes the AOF holds its lock.
+        let Some(limits) = Limits::of(&self.config).filter(|_| status.on.load(Relaxed)) else {
+            return;
+        };
+        let rewrites = &status.rewrites;
+        let state = Some((
+            limits,
+            rewrites.begun.load(Relaxed),
+            rewrites.is_under_way(),
+        ));
+        let pruning = &mut self.pruning;
+        let is_running = pruning
+            .thread
+            .as_ref()
+            .is_some_and(|one| !one.is_finished());
+        if is_running || (pruning.seen == state && now_ms < pruning.next_ms) {
+            return;
+        }
+        (pruning.seen, pruning.next_ms) = (state, now_ms + PERIOD_MS);
+        let directory = self.config.dir.join(&self.config.appenddirname);
+        let prefix = self.config.appendfilename.clone();
+        let failed = |error: std::io::Error| {
+            // After a change of `dir`, the directory is missing until the next rewrite.
+            if error.kind() != ErrorKind::NotFound {
+                log::warn!("Can't remove old retained AOF files: {error}");
+            }
+        };
+        let thread = std::thread::Builder::new().name("retention".to_owned());
+        let started = thread.spawn(move || {
+            retention::prune(&directory, &prefix, limits, unix_ms()).unwrap_or_else(failed);
+        });
+        pruning.thread = started.map_err(failed).ok();
+    }
+}
