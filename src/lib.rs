@@ -68,6 +68,9 @@ pub mod command;
 /// Loading at startup: choosing the files, finding a consistent state, and replaying it.
 pub mod recovery;
 
+/// Backups of running servers over the network, and restores into a data directory (`slotwise-dump`).
+pub mod backup;
+
 /// A connection: its state machine, pipeline batch and buffers.
 pub(crate) mod net;
 

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use crate::base::clock::unix_ms;
 use crate::base::sys::is_open_elsewhere;
 use crate::config::{Config, SnapshotFiles};
+use crate::keyspace::Keyspace;
 use crate::persistence::aof::hold::{Held, hold_directory};
 use crate::persistence::aof::redis_set;
 use crate::persistence::aof::taken::files_of_redis;
@@ -19,6 +20,7 @@ use crate::persistence::file::{RealDisk, directory_of};
 use crate::persistence::parts::{self, Origin};
 use crate::persistence::rdb::{Dialect, Usage};
 use crate::persistence::snapshot::{self, About, Header};
+use crate::script::Scripts;
 
 use super::source::{self, Found, Source};
 
@@ -88,28 +90,34 @@ pub fn export(path: &Path, out: &Path, names: &Names, replace: bool) -> Result<W
 
 /// Writes all data at `path` into the snapshot `out`. With `replace`, an existing snapshot is replaced atomically.
 pub fn merge(path: &Path, out: &Path, replace: bool) -> Result<Written, String> {
+    let _lock = claim_snapshot(out, replace)?;
+    write(&Found::at(path)?.current(out)?, out)
+}
+
+/// Fails if a snapshot must not be written to `out`. The result keeps servers away from it, if that is needed.
+pub(crate) fn claim_snapshot(out: &Path, replace: bool) -> Result<Option<Held>, String> {
     // A backup may be written into the directory of a running server, but not over the server's own snapshot.
     let is_from_server = |file: &PathBuf| Origin::of(&RealDisk, file).aof_enabled.is_some();
     let is_servers =
         out.ends_with(Names::default().snapshot) || parts::all(out).iter().any(is_from_server);
-    let _lock = if is_servers {
+    let held = if is_servers {
         lock(directory_of(out))?
     } else {
         None
     };
     check_output(out, &[], replace)?;
-    write(&Found::at(path)?.current(out)?, out)
+    Ok(held)
 }
 
 /// Fails if a server is using the directory. `None` if it does not exist.
-fn lock(directory: &Path) -> Result<Option<Held>, String> {
+pub(crate) fn lock(directory: &Path) -> Result<Option<Held>, String> {
     let held = directory.is_dir().then(|| hold_directory(directory));
     held.transpose()
         .map_err(|error| format!("Can't write in '{}': {error}.", directory.display()))
 }
 
 /// Fails if Redis, which takes no locks, has a file of its AOF open.
-fn refuse_if_open(files: &[PathBuf]) -> Result<(), String> {
+pub(crate) fn refuse_if_open(files: &[PathBuf]) -> Result<(), String> {
     let is_open = |path: &&PathBuf| File::open(path).is_ok_and(|file| is_open_elsewhere(&file));
     let open: Vec<&PathBuf> = files.iter().filter(is_open).collect();
     // Redis does not keep its manifest open. If every file seems open, the system cannot tell.
@@ -150,7 +158,16 @@ fn check_output(out: &Path, others: &[PathBuf], replace: bool) -> Result<(), Str
 
 fn write(source: &Source, out: &Path) -> Result<Written, String> {
     let (mut recovered, scripts) = source.load()?;
-    let keyspace = &mut recovered.keyspaces[0];
+    write_loaded(&mut recovered.keyspaces[0], &scripts, source.path(), out)
+}
+
+/// Writes a data set that was loaded from `source` into the snapshot `out`.
+pub(super) fn write_loaded(
+    keyspace: &mut Keyspace,
+    scripts: &Scripts,
+    source: &Path,
+    out: &Path,
+) -> Result<Written, String> {
     keyspace.forget_newer(usize::MAX); // so that the oldest possible RDB version is written
     let about = About {
         header: Header {
@@ -169,7 +186,7 @@ fn write(source: &Source, out: &Path) -> Result<Written, String> {
     let keys = snapshot::save(&mut files, &[&[&*keyspace]], &about)
         .map_err(|error| format!("Can't write '{}': {error}", out.display()))?;
     Ok(Written {
-        source: source.path().to_owned(),
+        source: source.to_owned(),
         keys,
         version: Origin::of(&RealDisk, out).version,
         databases: source::databases_needed(keyspace),

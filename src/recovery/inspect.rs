@@ -106,7 +106,7 @@ fn file_info(text: &mut String, path: &Path, indent: &str) {
 }
 
 /// Checks that a snapshot or a log can be read to its end; the error has the offset.
-pub(super) fn readable(path: &Path) -> Result<(), String> {
+pub(crate) fn readable(path: &Path) -> Result<(), String> {
     let (_, problem) = look(path).map_err(|error| cannot_read(path, &error))?;
     problem.map_or(Ok(()), Err)
 }

@@ -12,6 +12,7 @@
 //!
 //! - `check.rs`: checks files without a server, and repairs what can be repaired (`slotwise-dump check`)
 //! - `source.rs`: finds and loads the data set at a path given to `slotwise-dump`
+//! - `history/`: lists logged commands, and loads the data set as it was at an earlier point
 //! - `skipped.rs`: reports the files that startup does not load
 //! - `power_disk.rs`: a simulated disk that knows what a power loss would leave
 
@@ -24,6 +25,7 @@ pub mod export;
 mod feed;
 mod foreign;
 pub mod functions;
+pub mod history;
 pub mod inspect;
 mod own;
 mod script;

@@ -104,6 +104,48 @@ pub(super) fn recover(
     })
 }
 
+/// Where the logs of a generation are cut for a point-in-time restore.
+pub(super) struct Bound {
+    /// No log is read beyond its position here.
+    pub positions: Vec<Position>,
+    /// Appends at this moment and later are ignored too.
+    pub before: Option<u64>,
+}
+
+/// Loads `generations` into one keyspace, the last of them as if the server had crashed at `bound`. Changes no file.
+pub(super) fn recover_until(
+    directory: &Path,
+    generations: &[Generation],
+    bound: &Bound,
+    config: &Arc<Config>,
+) -> Result<(Keyspace, Vec<FunctionChange>), Halt> {
+    let status = Status::default();
+    let (mut keyspaces, mut functions) = (empty(config, 1), Vec::new());
+    for (at, generation) in generations.iter().enumerate() {
+        let set = Logs::new(directory, generation, at + 1 == generations.len());
+        let limits = match (set.is_last, generation.shards) {
+            (false, _) => set.all(),
+            (true, 1) => bound.positions.clone(),
+            (true, _) => {
+                let manner = Manner {
+                    tolerance: Tolerance::End,
+                    before: bound.before,
+                    limits: Some(&bound.positions),
+                };
+                let surveyed = survey_all(&set, manner, &status)?;
+                judge_surveyed(surveyed, |_| Ok(CutTo::Ends))?.verdict.keep
+            }
+        };
+        let shares = Keyspace::redistribute(std::mem::take(&mut keyspaces), generation.shards);
+        for share in set.replay(shares, &limits, (true, Files::Leave), config, &status)? {
+            functions.extend(share.functions);
+            keyspaces.push(share.keyspace);
+        }
+    }
+    let keyspace = Keyspace::redistribute(keyspaces, 1).pop();
+    Ok((keyspace.expect("there is one shard"), functions))
+}
+
 /// What to do with invalid data in files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Files {
@@ -191,10 +233,12 @@ pub(super) enum Tolerance {
 
 /// How logs are surveyed.
 #[derive(Clone, Copy)]
-struct Manner {
+struct Manner<'a> {
     tolerance: Tolerance,
     /// Ignore what was written at this moment and later.
     before: Option<u64>,
+    /// Ignore what follows these positions, one for each log.
+    limits: Option<&'a [Position]>,
 }
 
 /// The result of surveying one log.
@@ -256,7 +300,7 @@ impl<'a> Logs<'a> {
     }
 
     /// Positions after everything: nothing is cut.
-    fn all(&self) -> Vec<Position> {
+    pub fn all(&self) -> Vec<Position> {
         let everything = Position {
             file: usize::MAX,
             offset: u64::MAX,
@@ -405,6 +449,7 @@ pub(super) fn judge(
             None => Tolerance::End,
         },
         before: None,
+        limits: None,
     };
     let surveyed = survey_all(set, manner, status)?;
     let cut = |surveys: &[Survey]| match lost {
@@ -422,6 +467,7 @@ pub(super) fn judge_damaged(set: &Logs<'_>, status: &Status) -> Result<Judged, H
     let mut manner = Manner {
         tolerance: Tolerance::Anything,
         before: None,
+        limits: None,
     };
     let mut surveyed = survey_all(set, manner, status)?;
     let damages = |surveyed: &[Surveyed]| -> Vec<Option<(PathBuf, String)>> {
@@ -452,7 +498,7 @@ pub(super) fn judge_damaged(set: &Logs<'_>, status: &Status) -> Result<Judged, H
     })
 }
 
-fn survey_all(set: &Logs<'_>, manner: Manner, status: &Status) -> Result<Vec<Surveyed>, Halt> {
+fn survey_all(set: &Logs<'_>, manner: Manner<'_>, status: &Status) -> Result<Vec<Surveyed>, Halt> {
     let shards: Vec<usize> = (0..set.generation.shards).collect();
     in_parallel(shards, status, |shard| {
         let files = set.incrementals(shard);
@@ -460,11 +506,14 @@ fn survey_all(set: &Logs<'_>, manner: Manner, status: &Status) -> Result<Vec<Sur
         for path in files {
             Counted::open(path, status)?;
         }
+        let limit = manner.limits.map(|limits| limits[shard]);
         if manner.tolerance != Tolerance::Anything {
-            return survey(files, manner, status, &mut |_| Ok(()));
+            return survey(files, limit, manner, status, &mut |_| Ok(()));
         }
         let mut examiner = Examiner::new(shard, set.generation.shards);
-        survey(files, manner, status, &mut |args| examiner.examine(args))
+        survey(files, limit, manner, status, &mut |args| {
+            examiner.examine(args)
+        })
     })
 }
 
@@ -500,7 +549,8 @@ fn judge_surveyed(
 
 fn survey(
     files: &[PathBuf],
-    manner: Manner,
+    limit: Option<Position>,
+    manner: Manner<'_>,
     status: &Status,
     examine: &mut dyn FnMut(&Args<'_>) -> Result<(), String>,
 ) -> Result<Surveyed, Halt> {
@@ -516,6 +566,11 @@ fn survey(
         let length = match is_last {
             true => damage::end_before_zeros(path).map_err(|error| failed("read", path, &error))?,
             false => u64::MAX,
+        };
+        let length = match limit {
+            Some(limit) if at > limit.file => break,
+            Some(limit) if at == limit.file => length.min(limit.offset),
+            _ => length,
         };
         let file = Counted::open(path, status)?.uncounted().take(length);
         let ends_whole = match survey.read_examined(at, file, examine) {

@@ -27,7 +27,7 @@ use super::own::{self, Files};
 use super::{Recovered, foreign, functions};
 
 /// The most databases that a server can have.
-const DATABASES: u32 = 16384;
+pub(super) const DATABASES: u32 = 16384;
 
 /// One data set on disk.
 #[derive(Clone, Debug)]

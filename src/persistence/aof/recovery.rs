@@ -266,13 +266,14 @@ impl Survey {
     }
 }
 
-fn number_after(mark: &[u8], text: &[u8]) -> Option<u64> {
+/// The number in an annotation that begins with `mark`.
+pub fn number_after(mark: &[u8], text: &[u8]) -> Option<u64> {
     let number = parse_i64(text.strip_prefix(mark)?)?;
     u64::try_from(number).ok()
 }
 
 /// The number and the shards in a transaction's annotation.
-fn step_of(text: &[u8]) -> Option<(u64, Vec<u16>)> {
+pub fn step_of(text: &[u8]) -> Option<(u64, Vec<u16>)> {
     let rest = text.strip_prefix(TRANSACTION_MARK)?;
     let blank = memchr::memchr(b' ', rest)?;
     let number = u64::try_from(parse_i64(&rest[..blank])?).ok()?;

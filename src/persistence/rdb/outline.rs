@@ -146,6 +146,7 @@ pub struct Outline {
     offset: u64,
     sum: u64,
     databases: u64,
+    keys: u64,
     libraries: Vec<Vec<u8>>,
 }
 
@@ -163,6 +164,7 @@ impl Outline {
             offset: 0,
             sum: 0,
             databases: 0,
+            keys: 0,
             libraries: Vec::new(),
         }
     }
@@ -170,6 +172,16 @@ impl Outline {
     /// How many databases the file needs.
     pub fn databases(&self) -> u64 {
         self.databases
+    }
+
+    /// How many keys have begun.
+    pub fn keys(&self) -> u64 {
+        self.keys
+    }
+
+    /// The checksum computed over a complete file; `None` if its version has none.
+    pub fn checksum(&self) -> Option<u64> {
+        (self.version >= CHECKSUM_SINCE).then_some(self.sum)
     }
 
     /// The sources of its function libraries.
@@ -305,6 +317,7 @@ impl Outline {
                 return Err(input.bad_at(0, What::Opcode(kind)));
             }
             byte => {
+                self.keys += 1;
                 let kind = code::type_of(byte, self.version);
                 parts_of(kind).ok_or_else(|| {
                     let what = code::foreign_name(kind).map_or(What::Type(byte), What::Foreign);

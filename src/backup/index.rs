@@ -1,0 +1,92 @@
+//! The file that lists the nodes of a cluster backup (docs/formats.md). It is written last, so it marks a complete backup.
+
+use std::fs;
+use std::ops::RangeInclusive;
+use std::path::{Path, PathBuf};
+
+use serde_json::{Value, json};
+
+use crate::base::slot::SLOTS;
+
+/// The name of the file.
+pub(super) const NAME: &str = "cluster.json";
+/// The version of its format.
+const VERSION: u64 = 1;
+
+/// Ranges of hash slots.
+pub(super) type Slots = Vec<RangeInclusive<u16>>;
+
+/// A primary in a backup.
+pub(super) struct Node {
+    /// Its address at the time, for the operator.
+    pub address: String,
+    pub slots: Slots,
+    pub keys: u64,
+    /// The checksum of its snapshot.
+    pub checksum: u64,
+}
+
+/// The snapshot of the node with this number, counted from 1.
+pub(super) fn snapshot_of(backup: &Path, number: usize) -> PathBuf {
+    backup.join(format!("node-{number}.rdb"))
+}
+
+/// Slots as in CLUSTER NODES: `0-99 105`.
+pub(super) fn format_slots(slots: &Slots) -> String {
+    let text = |range: &RangeInclusive<u16>| match range.start() == range.end() {
+        true => range.start().to_string(),
+        false => format!("{}-{}", range.start(), range.end()),
+    };
+    slots.iter().map(text).collect::<Vec<_>>().join(" ")
+}
+
+/// The reverse of [`format_slots`].
+pub(super) fn parse_slots<'a>(ranges: impl Iterator<Item = &'a str>) -> Option<Slots> {
+    let parse = |text: &str| {
+        let (first, last) = text.split_once('-').unwrap_or((text, text));
+        let (first, last): (u16, u16) = (first.parse().ok()?, last.parse().ok()?);
+        (first <= last && usize::from(last) < SLOTS).then_some(first..=last)
+    };
+    ranges.map(parse).collect()
+}
+
+pub(super) fn to_text(nodes: &[Node]) -> String {
+    let entry = |node: &Node| {
+        json!({
+            "address": node.address,
+            "slots": format_slots(&node.slots),
+            "keys": node.keys,
+            "crc64": format!("{:016x}", node.checksum),
+        })
+    };
+    let nodes: Vec<Value> = nodes.iter().map(entry).collect();
+    format!(
+        "{:#}\n",
+        json!({ "slotwise-cluster-backup": VERSION, "nodes": nodes })
+    )
+}
+
+/// Reads the index of the backup in this directory.
+pub(super) fn read(backup: &Path) -> Result<Vec<Node>, String> {
+    let path = backup.join(NAME);
+    let invalid = |why: String| format!("Can't read '{}': {why}", path.display());
+    let text = fs::read(&path).map_err(|error| invalid(error.to_string()))?;
+    let index: Value = serde_json::from_slice(&text).map_err(|error| invalid(error.to_string()))?;
+    if index["slotwise-cluster-backup"] != VERSION {
+        return Err(invalid(
+            "not a cluster backup, or an unsupported version".to_owned(),
+        ));
+    }
+    let node = |entry: &Value| {
+        Some(Node {
+            address: entry["address"].as_str()?.to_owned(),
+            slots: parse_slots(entry["slots"].as_str()?.split_whitespace())?,
+            keys: entry["keys"].as_u64()?,
+            checksum: u64::from_str_radix(entry["crc64"].as_str()?, 16).ok()?,
+        })
+    };
+    let entries = index["nodes"].as_array().filter(|nodes| !nodes.is_empty());
+    entries
+        .and_then(|entries| entries.iter().map(node).collect())
+        .ok_or_else(|| invalid("the list of nodes is invalid".to_owned()))
+}

@@ -1,0 +1,97 @@
+//! Receives the snapshot of one server, by requesting a full sync without the replication stream.
+//!
+//! ```text
+//!   $<length>\r\n <snapshot>                        from the server's disk
+//!   $EOF:<40 bytes>\r\n <snapshot> <the 40 bytes>   diskless
+//! ```
+
+use std::path::Path;
+
+use crate::recovery::export::claim_snapshot;
+
+use super::connection::{Access, Address, Connection};
+use super::progress::Progress;
+use super::staged::{Staged, Summary, Verifier};
+
+/// Length of the delimiter of a diskless transfer.
+const MARK_BYTES: usize = 40;
+
+/// Writes a verified snapshot of the server at `address` to `out`. An existing file is replaced only with `replace`, and only
+/// when the new one is complete.
+pub fn back_up(
+    address: &Address,
+    access: &Access,
+    out: &Path,
+    replace: bool,
+    progress: &Progress,
+) -> Result<Summary, String> {
+    if out.is_dir() {
+        return Err(format!(
+            "'{}' is a directory: give the name of a file, or use --cluster.",
+            out.display()
+        ));
+    }
+    drop(claim_snapshot(out, replace)?);
+    let mut connection = Connection::open(address, access)?;
+    let info = connection.call(&[b"INFO"])?;
+    if info.lines().any(|line| line == "cluster_enabled:1") {
+        log::warn!(
+            "Warning: {address} is a cluster node, and only its keys are backed up. Use --cluster for all primaries."
+        );
+    }
+    let staged = Staged::new(out);
+    let summary = receive(connection, &info, &staged, progress)?;
+    let _lock = claim_snapshot(out, replace)?; // a file or a server may have appeared meanwhile
+    staged.publish()?;
+    Ok(summary)
+}
+
+/// Receives a snapshot into `staged`. `info` is the server's reply to INFO.
+pub(super) fn receive(
+    mut connection: Connection,
+    info: &str,
+    staged: &Staged,
+    progress: &Progress,
+) -> Result<Summary, String> {
+    let mut output = Verifier::new(staged, format!("The data from {}", connection.address))?;
+    connection.call(&[b"REPLCONF", b"capa", b"eof"])?;
+    connection.call(&[b"REPLCONF", b"rdb-only", b"1"])?;
+    progress.expect_keys(keys_in(info));
+    let header = connection.request(&[b"SYNC"])?;
+    let framing = match header.strip_prefix(b"$EOF:") {
+        Some(mark) => (mark.len() == MARK_BYTES).then_some((mark, u64::MAX)),
+        None => length_in(&header).map(|length| (&[][..], length)),
+    };
+    let (mark, length) = framing.ok_or_else(|| connection.unexpected(&header))?;
+    // The last bytes received are held back while they could be the delimiter.
+    let (mut pending, mut written) = (Vec::new(), 0);
+    while written < length && (mark.is_empty() || pending != mark) {
+        connection
+            .receive(&mut pending, length - written)
+            .map_err(|text| {
+                format!("{text} at offset {written} of the snapshot. Its log may give the reason.")
+            })?;
+        let (ready, keys) = (pending.len().saturating_sub(mark.len()), output.keys());
+        output.append(&pending[..ready])?;
+        pending.drain(..ready);
+        written += ready as u64;
+        progress.advance(output.keys() - keys, ready as u64);
+    }
+    output.finish()
+}
+
+fn length_in(header: &[u8]) -> Option<u64> {
+    str::from_utf8(header.strip_prefix(b"$")?)
+        .ok()?
+        .parse()
+        .ok()
+}
+
+/// The sum over the lines `db0:keys=1,...`.
+fn keys_in(info: &str) -> u64 {
+    let count = |line: &str| {
+        let (_, fields) = line.strip_prefix("db")?.split_once(":keys=")?;
+        fields.split(',').next()?.parse::<u64>().ok()
+    };
+    info.lines().filter_map(count).fold(0, u64::saturating_add)
+}
