@@ -298,7 +298,7 @@ impl Manifest {
                 }
                 ["taken", ..] => {
                     let taken = taken_of(line, is_version_1);
-                    let reason = "a size, a time or a checksum is no number";
+                    let reason = "a size, a time or a checksum is not a number";
                     manifest.taken.push(taken.ok_or_else(|| wrong(at, reason))?);
                 }
                 ["generation", number, "shards", shards] => {
