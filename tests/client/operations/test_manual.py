@@ -256,3 +256,15 @@ def test_a_restore_returns_to_the_backup(machine, appendonly):
     assert machine.contents() == expected
     machine.run(["redis-cli SHUTDOWN", "slotwise /etc/slotwise/slotwise.conf"])
     assert machine.contents() == expected, "the restored data must survive a restart"
+
+
+def test_a_point_in_time_restore_undoes_a_flushall(machine):
+    machine.configure("slotwise", "yes")
+    expected = machine.fill()
+    machine.call("FLUSHALL")
+    machine.call("SET", "later", "write")
+
+    output = machine.run(commands("docs/backup.md", "Point-in-time restore"))
+    assert any(line.endswith("db0 FLUSHALL") for line in output)
+    assert machine.contents(6380) == expected
+    assert machine.contents() == {b"later": b"write"}

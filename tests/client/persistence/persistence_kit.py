@@ -137,6 +137,20 @@ def tool(*words, answer=""):
     return subprocess.run([path, *words], input=answer, capture_output=True, text=True, timeout=120)
 
 
+def succeeds(*words):
+    """Runs slotwise-dump, which must succeed."""
+    done = tool(*map(str, words))
+    assert done.returncode == 0, done.stderr
+    return done
+
+
+def fails(*words):
+    """Runs slotwise-dump, which must refuse, and returns its error."""
+    done = tool(*map(str, words))
+    assert done.returncode in (1, 2), done.stdout + done.stderr
+    return done.stderr
+
+
 def redis_check(kind, file):
     """Redis 7's redis-check-rdb or redis-check-aof accepts the file."""
     program = programs.require(os.path.join(os.path.dirname(programs.peer("r")), f"redis-check-{kind}"))
