@@ -61,6 +61,7 @@ def test_an_aof_write_error_is_reported_until_writes_resume(servers):
 def test_the_severity_near_maxmemory_depends_on_the_policy(servers):
     with Site(servers) as site, site.server.client() as client:
         client.must("SETRANGE", "key", 20_000_000, "x")
+        wait_until(lambda: int(site.metrics()["redis_memory_used_bytes"]) > 20_000_000, 10, "the metrics to include the value")
         used = int(site.metrics()["redis_memory_used_bytes"])
         for policy, share, severity, text in [("noeviction", 0.95, "warning", "writes fail with OOM"), ("volatile-lru", 0.95, "warning", "TTL"),
                                               ("allkeys-lru", 0.95, "notice", "normal for a cache"), ("noeviction", 1.1, "critical", "OOM")]:

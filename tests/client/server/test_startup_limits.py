@@ -105,7 +105,7 @@ def test_a_start_that_would_leave_no_descriptor_for_clients_names_the_limit_that
 def test_a_cpu_that_is_not_there_is_done_without(servers):
     with servers.slotwise("--server_cpulist", "1000", "--pin", "yes", shards=1) as server, server.client() as client:
         assert client.call("PING") == b"PONG"
-        assert "CPUs [1000]" in server.log_tail(), server.log_tail()
+        assert "CPU affinity to [1000]" in server.log_tail(), server.log_tail()
 
 
 def test_the_first_number_of_the_version_is_that_of_the_redis_it_stands_for():
