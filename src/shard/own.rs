@@ -566,7 +566,8 @@ impl Shard {
         }
     }
 
-    /// Frees an entry that was taken out of `db`. A big value is freed in steps.
+    /// Frees an entry that was taken out of `db`, and no other: snapshots and the undo log take it for the old value of its key.
+    /// A big value is freed incrementally.
     pub fn release(&mut self, db: usize, entry: KeyEntry) {
         self.split().1.release(db, entry);
     }

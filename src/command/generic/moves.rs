@@ -238,25 +238,21 @@ fn copy(shards: &mut Shards<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Resu
         db: to_db as u32,
         ..args.caller
     };
-    let source = shards.of(&from);
-    let clock = source.fresh_clock();
-    let found = source.read(&args.caller, &from);
-    let copied = found.map(|entry| copied(entry, to.bytes, clock));
-    let Some(entry) = copied else {
+    let has_source = shards.of(&from).read(&args.caller, &from).is_some();
+    let is_taken = has_source && shards.of(&to).write(&there, &to).is_some();
+    if !has_source || is_taken && !replace {
         reply.integer(0);
         return Ok(());
-    };
+    }
+    let source = shards.of(&from);
+    let found = source.keyspace.find(from_db, &from);
+    let found = found.expect("the source has just been read");
+    let entry = copied(found, to.bytes, source.fresh_clock());
     let together = shards.together(&from, &to);
     let target = shards.of(&to);
-    let mut replaced = None;
-    if target.write(&there, &to).is_some() {
-        if !replace {
-            target.release(to_db, entry);
-            reply.integer(0);
-            return Ok(());
-        }
-        replaced = target.delete_replaced(to_db, &to);
-    }
+    let replaced = is_taken
+        .then(|| target.delete_replaced(to_db, &to))
+        .flatten();
     settle(target, to_db, &to, entry);
     target.changed(to_db, &to, Class::Generic, "copy_to");
     target.notify_replaced(to_db, &to, replaced);

@@ -135,6 +135,20 @@ def test_flushall_ends_a_save_and_saves_only_with_save_points(servers):
             assert ours.client().must("DBSIZE") == 0, "FLUSHALL with save points leaves keys in the file"
 
 
+def test_a_refused_copy_during_a_save_leaves_no_trace_in_the_file(servers):
+    with Place() as place:
+        with running(servers, place, *NO_SAVE_POINTS, "--rdb-key-save-delay", str(HOLD_US)) as ours:
+            client = ours.client()
+            client.pipeline([("SET", f"key:{n}", n) for n in range(200)])
+            client.must("BGSAVE")
+            client.must("SET", "later", "not saved")
+            assert client.pipeline([("COPY", "key:0", f"key:{n}") for n in range(1, 200)] + [("COPY", "key:0", "later")]) == [0] * 200
+            client.must("CONFIG", "SET", "rdb-key-save-delay", 0)
+            assert saved(client)
+        with running(servers, place) as ours:
+            assert ours.client().must("MGET", "later", *(f"key:{n}" for n in range(200))) == [None, *(b"%d" % n for n in range(200))]
+
+
 MISCONF = b"MISCONF Redis is configured to save RDB snapshots, but it's currently unable to persist to disk."
 
 
