@@ -70,6 +70,10 @@ pub(super) struct Balance {
     last: Option<Look>,
     /// The last look has changed nothing.
     is_steady: bool,
+    /// The last look has found too few free CPUs. Clients move only if the next one confirms that.
+    was_crowded: bool,
+    /// The number of commands at the last call of `is_due`.
+    commands: u64,
 }
 
 impl Balance {
@@ -87,6 +91,8 @@ impl Balance {
             last_time: (0, 0),
             last: None,
             is_steady: false,
+            was_crowded: false,
+            commands: 0,
         }
     }
 
@@ -96,7 +102,11 @@ impl Balance {
     }
 
     /// Whether it is time to look at the CPUs: now and then, while there is traffic. `commands` counts those run so far.
-    fn is_due(&mut self, now_ms: i64, commands: impl Fn() -> u64) -> bool {
+    fn is_due(&mut self, now_ms: i64, commands: u64) -> bool {
+        if std::mem::replace(&mut self.commands, commands) == commands {
+            // What other processes use while this one is idle says nothing about competition.
+            (self.last, self.is_steady) = (None, false);
+        }
         let (last_ms, before) = self.last_time;
         let span = match self.is_steady {
             true => LOOK_STEADY_MS,
@@ -105,7 +115,6 @@ impl Balance {
         if now_ms - last_ms < span {
             return false;
         }
-        let commands = commands();
         self.last_time = (now_ms, commands);
         let is_busy = commands.saturating_sub(before) >= COMMANDS_MIN;
         if !is_busy {
@@ -117,6 +126,7 @@ impl Balance {
 
     /// Takes a look into account. False if there is none to compare it with.
     fn take(&mut self, now: Look) -> bool {
+        let was_crowded = std::mem::take(&mut self.was_crowded);
         let Some(last) = self.last.replace(now) else {
             return false;
         };
@@ -132,10 +142,15 @@ impl Balance {
         let left = count - (busy - own).max(0.0) - lost;
         let wanted = serving(self.serving, self.shards, left);
         let before = self.serving;
-        if wanted < self.serving || own >= NEED_MIN * self.serving as f64 {
+        self.was_crowded = wanted < before;
+        let moves = match self.was_crowded {
+            true => was_crowded,
+            false => own >= NEED_MIN * before as f64,
+        };
+        if moves {
             self.serving = wanted;
         }
-        self.is_steady = self.serving == before;
+        self.is_steady = self.serving == before && !self.was_crowded;
         true
     }
 }
@@ -212,7 +227,7 @@ impl Control {
             balance.serving = balance.shards;
             return;
         }
-        let commands = || self.observatory.sum(|core| core.processed.get());
+        let commands = self.observatory.sum(|core| core.processed.get());
         if balance.cpus.is_empty() || !balance.is_due(now_ms, commands) {
             return;
         }
@@ -316,7 +331,7 @@ mod tests {
             look.own_ns += (own_share * LOOK_STEADY_MS as f64 * 1e6) as u64;
             look.cpus.total += 100;
             look.cpus.busy += ((1.0 - idle_share / 2.0) * 100.0) as u64;
-            if balance.is_due(look.time_ms, || commands) {
+            if balance.is_due(look.time_ms, commands) {
                 balance.take(look);
             }
             balance.serving()
@@ -326,6 +341,7 @@ mod tests {
             2,
             "there is nothing to compare"
         );
+        assert_eq!(pass(&mut balance, 50_000, 1.2, 0.0), 2, "a single burst");
         assert_eq!(
             pass(&mut balance, 50_000, 1.2, 0.0),
             1,
@@ -341,6 +357,15 @@ mod tests {
         );
         assert_eq!(pass(&mut balance, 50_000, 1.0, 1.0), 2);
     }
+
+    #[test]
+    fn a_pause_in_the_traffic_discards_the_sample() {
+        let mut balance = Balance::new(vec![0, 1], 2, true);
+        assert!(balance.is_due(1000, 50_000) && !balance.take(Look::default()));
+        assert!(!balance.is_due(1100, 50_000));
+        assert!(balance.is_due(1200, 100_000) && balance.last.is_none());
+    }
+
     #[test]
     fn steps_that_wait_for_those_of_another_core_gather_the_clients() {
         let mut balance = Balance::new(vec![0, 1], 16, true);
@@ -349,14 +374,14 @@ mod tests {
             look.time_ms += 1000;
             look.own_ns += 1_400_000_000;
             look.cpus.total += 200;
-            look.cpus.busy += 185; // others take 0.45 CPUs
+            look.cpus.busy += 190; // others take 0.5 CPUs
             look.waits += waits;
             balance.take(look);
             balance.serving()
         };
         pass(&mut balance, 0);
         assert_eq!(pass(&mut balance, 500), 2, "now and then one waits");
-        assert_eq!(pass(&mut balance, 9000), 1);
+        assert_eq!([9000, 9000].map(|waits| pass(&mut balance, waits)), [2, 1]);
         assert_eq!(
             pass(&mut balance, 0),
             1,
