@@ -119,7 +119,9 @@ pub(crate) fn lock(directory: &Path) -> Result<Option<Held>, String> {
 /// Fails if Redis, which takes no locks, has a file of its AOF open.
 pub(crate) fn refuse_if_open(files: &[PathBuf]) -> Result<(), String> {
     let is_open = |path: &&PathBuf| File::open(path).is_ok_and(|file| is_open_elsewhere(&file));
-    let open: Vec<&PathBuf> = files.iter().filter(is_open).collect();
+    // The test does not work on directories, such as those of retained files.
+    let files: Vec<&PathBuf> = files.iter().filter(|path| path.is_file()).collect();
+    let open: Vec<&PathBuf> = files.iter().copied().filter(is_open).collect();
     // Redis does not keep its manifest open. If every file seems open, the system cannot tell.
     match open.first().filter(|_| open.len() < files.len()) {
         Some(file) => Err(format!(

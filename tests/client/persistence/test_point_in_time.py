@@ -291,3 +291,16 @@ def test_retention_is_bounded_by_size_and_age(servers, restored, scratch):
         client.must("CONFIG", "SET", "aof-retention-seconds", 0)
         rewrite(client)
         assert retained(server) == directories[3:]
+
+
+def test_a_restored_state_replaces_a_directory_with_retained_files(servers, scratch):
+    directory = scratch / "data"
+    directory.mkdir()
+    with servers.slotwise(*AOF, *RETAIN, "--dir", str(directory)) as server, server.client() as client:
+        client.must("SET", "key", "value")
+        client.must("FLUSHALL")
+        rewrite(client)
+    succeeds("restore", directory, scratch / "new", "--before", "FLUSHALL")
+    succeeds("restore", scratch / "new", directory, "--force")
+    with servers.slotwise(*AOF, "--dir", str(directory)) as server, server.client() as client:
+        assert client.must("GET", "key") == b"value"
