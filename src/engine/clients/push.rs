@@ -218,15 +218,14 @@ impl Core {
     }
 
     fn send_publication(&mut self, cores: &[u16], publication: Arc<Publication>) {
+        let may_deliver_own = self.may_deliver_own();
         let pushing = &mut self.pushing;
         pushing.due = true;
         let mut asker = None;
         if let Some(place) = pushing.asker {
             // With subscribers on this core only, which get the message at the end of this turn, their number is known now.
-            let at_once = cores == [self.index as u16]
-                && !pushing.spread
-                && !pushing.own_mailed
-                && !self.mail.has_deferred();
+            let at_once =
+                cores == [self.index as u16] && may_deliver_own && !self.mail.has_deferred();
             if !at_once {
                 asker = Some((self.index as u16, place));
                 pushing.asker_waits = true;
@@ -291,7 +290,7 @@ impl Core {
         self.pushing.due = false;
         let own = self.index;
         self.broadcast();
-        if !self.pushing.spread && !self.pushing.own_mailed {
+        if self.may_deliver_own() {
             self.deliver_own(&mut None);
         }
         let spread = std::mem::take(&mut self.pushing.spread);
@@ -326,6 +325,13 @@ impl Core {
                 self.wake(core);
             }
         }
+    }
+
+    /// Whether this core's messages to its own clients may bypass its inbox. One that waits there may be earlier: a connection's
+    /// previous script can have published it on another core.
+    fn may_deliver_own(&self) -> bool {
+        let has_waiting = self.link().push_backlog.load(Ordering::SeqCst) > 0;
+        !(self.pushing.spread || self.pushing.own_mailed || has_waiting)
     }
 
     fn is_choked(&self) -> bool {
@@ -503,7 +509,7 @@ impl Core {
 
     /// Delivers earlier messages before subscriptions change, since they are for the subscribers as of now.
     pub(in crate::engine) fn settle_messages(&mut self, connection: &mut Connection) {
-        if !self.pushing.spread && !self.pushing.own_mailed {
+        if self.may_deliver_own() {
             self.deliver_own(&mut Some(connection));
         }
     }

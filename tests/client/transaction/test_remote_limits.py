@@ -87,3 +87,16 @@ def test_a_script_moves_a_large_value_between_shards_without_an_undo_copy(client
     assert client.call("EVAL", f"return {call}('RENAME', KEYS[1], KEYS[2])", 2, *TAGS) == b"OK"
     assert client.call("HLEN", "{b}") == 1000
     assert sum(map(int, re.findall(rb"scripts_again=(\d+)", client.must("INFO", "shards")))) == restarts
+
+
+@pytest.mark.shards(4)
+def test_messages_of_a_pipeline_keep_their_order_whichever_cores_run_its_scripts(server, size):
+    def publish(number):
+        channel, listener, sender = f"channel{number}", server.client(), server.client()
+        listener.call("SUBSCRIBE", channel)
+        for first in range(0, size(600, 20_000), 6):
+            script = "return redis.call('publish', ARGV[1], ARGV[2])"
+            sender.pipeline([("EVAL", script, 1, n, channel, n) if n % 5 else ("PUBLISH", channel, n) for n in range(first, first + 6)])
+            assert [int(listener.read()[0].value()[2]) for _ in range(6)] == list(range(first, first + 6))
+
+    in_parallel(publish, 6)
