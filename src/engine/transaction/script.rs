@@ -193,16 +193,18 @@ impl Core {
             &mut out,
         );
         *connection.output.buffer() = out;
-        if !stays {
-            self.begin_again(connection, held, command, OwnedArgs::copy_of(args));
-            return;
+        if stays {
+            self.show_script();
+            self.after_reply(connection, start);
         }
-        self.show_script();
-        self.after_reply(connection, start);
+        // Kept shards may share fences that are not written yet, so none is returned to its core by itself.
         match held.pop() {
             Some(shard) if shard.index == self.index => self.end_unit(shard),
             Some(shard) => self.return_to_hand(shard),
             None => {}
+        }
+        if !stays {
+            self.begin_again(connection, held, command, OwnedArgs::copy_of(args));
         }
     }
 
