@@ -325,10 +325,15 @@ impl Effects {
     /// Ends the unit of a fragment. The other shards' logs name this part of `step` without knowing whether it changed anything,
     /// so an empty one is recorded as an empty transaction.
     pub fn end_fragment(&mut self, step: Step<'_>) {
+        self.ensure_part();
+        self.end_unit(Some(step));
+    }
+
+    /// Records the current unit as an empty transaction if it has recorded nothing else.
+    pub fn ensure_part(&mut self) {
         if self.wanted && !self.has_part() {
             self.unit_commands = EMPTY_TRANSACTION;
         }
-        self.end_unit(Some(step));
     }
 
     /// Appends an empty part of a step to the log, between units. Recovery keeps what follows it only if the logs of all `shards`

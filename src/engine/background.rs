@@ -4,11 +4,13 @@ use crate::base::clock::ticks;
 use crate::config::BufferLimits;
 use crate::mesh::message::ClientKind;
 use crate::net::Connection;
-use crate::observe::CoreCounters;
-use crate::pubsub::Topic;
-use crate::shard::{FORGET_STEP, Shard};
+use crate::shard::FORGET_STEP;
 
+use crate::engine::clients::Clients;
+use crate::engine::context::Context;
 use crate::engine::core::{Core, FAREWELL_MS, IDLE_TICK_MS, TICK_MS};
+use crate::engine::persistence::snapshot::can_scan;
+use crate::engine::request::long_input::free_orphans;
 
 /// Elements freed in one step of a turn.
 const FREE_STEP: usize = 256;
@@ -16,46 +18,6 @@ const FREE_STEP: usize = 256;
 const INPUT_IDLE_MS: i64 = 2000;
 /// Connections checked in one tick.
 const CRON_CONNECTIONS: usize = 256;
-
-/// Publishes a shard's counts for INFO and metrics. Called by the core that holds the shard.
-pub(super) fn publish_shard(counters: &CoreCounters, shard: &Shard) {
-    counters.changes.set(shard.effects.changes());
-    counters.hits.set(shard.stats.hits);
-    counters.misses.set(shard.stats.misses);
-    counters.expired.set(shard.stats.expired);
-    counters.expired_fields.set(shard.stats.expired_fields);
-    counters.evicted.set(shard.stats.evicted);
-    counters.lazy_freed.set(shard.stats.lazy_freed);
-    counters.watched.set(shard.watched.len() as u64);
-    counters.blocking_keys.set(shard.blocked.len() as u64);
-    counters
-        .blocking_keys_gone
-        .set(shard.blocked.when_gone() as u64);
-    let tracking = &shard.news.tracking;
-    counters.tracking_keys.set(tracking.keys() as u64);
-    counters.tracking_items.set(tracking.items() as u64);
-    counters.tracking_prefixes.set(tracking.prefixes() as u64);
-    let audience = &shard.news.audience;
-    counters
-        .pubsub_channels
-        .set(audience.len(Topic::Channel) as u64);
-    counters
-        .pubsub_patterns
-        .set(audience.len(Topic::Pattern) as u64);
-    counters
-        .pubsub_shard_channels
-        .set(audience.len(Topic::Shard) as u64);
-    let freed_later = if shard.has_garbage() {
-        shard.garbage_len()
-    } else {
-        0
-    };
-    counters.garbage.set(freed_later as u64);
-    counters
-        .evictable
-        .set((shard.evictable() + freed_later) as u64);
-    counters.publish_keyspace(&shard.keyspace);
-}
 
 /// When the core does its regular work.
 #[derive(Default)]
@@ -85,162 +47,17 @@ impl Cron {
     }
 }
 
-impl Core {
-    /// Whether there is work to do before the core may sleep.
-    pub(super) fn has_background_work(&self) -> bool {
-        self.shard.as_ref().is_some_and(|shard| {
-            shard.has_garbage()
-                || self.expiry.is_pressing()
-                || self.memory.is_pressing()
-                || self.transactions.has_all_shards_tasks()
-                || self.slots.has_some_to_drop()
-                || self.migrations.copies()
-                || !self.long_replies.is_empty()
-        }) || self.can_walk()
-    }
-
-    /// Does a bounded piece of background work.
-    pub(super) fn between_requests(&mut self) {
-        if let Some(shard) = &mut self.shard
-            && shard.has_garbage()
-        {
-            shard.free_some(FREE_STEP);
-        }
-        if self
-            .shard
-            .as_ref()
-            .is_some_and(|shard| shard.walk().is_some())
-        {
-            self.walk_on();
-        }
-        if self.slots.has_some_to_drop() {
-            self.drop_some_keys();
-        }
-        if self.migrations.copies() {
-            self.copy_on();
-        }
-        if !self.long_replies.is_empty() {
-            self.write_on();
-        }
-        self.memory_tick();
-        self.limit_tracking();
-        if self.clients.are_limited() {
-            self.limit_clients();
-        }
-        let rewrites = &self.observatory.snapshots.log.rewrites;
-        let saves = &self.observatory.snapshots.saves;
-        if self.index == 0 && rewrites.is_due() && !saves.is_saving() {
-            self.cron.next_ms = self.clock.steady_ms(); // a rewrite was requested, and its client may be watching INFO
-        }
-        if self.clock.steady_ms() >= self.cron.next_ms {
-            let begun = ticks();
-            self.tick();
-            let ns = self.observatory.scale.ns(ticks().wrapping_sub(begun));
-            self.counters().cron_ns.add(ns);
-            let interval = if self.is_idle() {
-                IDLE_TICK_MS
-            } else {
-                TICK_MS
-            };
-            self.cron.traffic = self.traffic_now();
-            self.cron.next_ms = self.clock.steady_ms() + interval;
-            self.tick_at_end_of_pause();
-        } else if self.expiry.is_pressing() {
-            self.expire_some();
-        }
-        if self.transactions.has_all_shards_tasks() {
-            self.start_all_shards_tasks();
-        }
-        if let Some(shard) = self.shard.take() {
-            self.end_unit(shard); // a deletion may be what a blocked client waits for
-        }
-    }
-
-    /// Enforces `tracking-table-max-keys`. If this shard cannot, wakes the core whose shard tracks the most keys.
-    fn limit_tracking(&mut self) {
-        let Some(shard) = &mut self.shard else {
-            return;
-        };
-        if !shard.news.has_trackers() {
-            return;
-        }
-        shard.limit_tracking(FORGET_STEP);
-        if shard
-            .news
-            .tracking
-            .exceeds(shard.config.tracking_table_max_keys)
-        {
-            let tracked = |core: &usize| self.observatory.core(*core).tracking_keys.get();
-            match (0..self.shards).max_by_key(tracked) {
-                Some(core) if core != self.index => self.wake(core),
-                _ => self.cron.bring_forward(self.clock.steady_ms() + TICK_MS),
-            }
-        }
-    }
-
-    fn tick(&mut self) {
-        if self.pauses.is_on() && self.pauses.until_ms() <= self.clock.steady_ms() {
-            self.end_pause();
-        }
-        if let Some(shard) = &mut self.shard {
-            shard.blocked.signal_due(self.clock.unix_ms());
-            let bytes = shard.weigh();
-            self.observatory.core(self.index).key_bytes.set(bytes);
-        }
-        if self.index == 0 {
-            self.saves_tick();
-            self.rewrites_tick();
-            self.stream_tick();
-        }
-        self.feed_tick();
-        self.begin_expiry();
-        self.logs_tick();
-        self.links_tick();
-        self.look_after_connections();
-        self.publish_popular_keys();
-    }
-
-    /// Makes a tick due when the pause is over, since a tick ends it.
-    pub(super) fn tick_at_end_of_pause(&mut self) {
-        if self.pauses.is_on() {
-            self.cron.bring_forward(self.pauses.until_ms());
-        }
-    }
-
-    /// A number that changes whenever a client or another core is active: bytes received and sent, and requests from other
-    /// cores.
-    fn traffic_now(&self) -> u64 {
-        let counters = self.counters();
-        let bytes = counters
-            .bytes_in
-            .get()
-            .wrapping_add(counters.bytes_out.get());
-        bytes.wrapping_add(counters.remote.get())
-    }
-
-    /// Whether there was no activity since the last tick and nothing waits for the next one.
-    pub(super) fn is_idle(&self) -> bool {
-        self.traffic_now() == self.cron.traffic
-            && !self.pauses.is_on()
-            && !self.memory.has_waiting()
-            && self.migrations.is_idle()
-            && self.connections.len() <= CRON_CONNECTIONS
-            && self
-                .shard
-                .as_ref()
-                .is_some_and(|shard| !shard.keyspace.has_volatile() && !shard.blocked.has_timed())
-    }
-
+impl Clients {
     /// Checks some connections each tick: idle clients, output limits.
-    fn look_after_connections(&mut self) {
+    fn check_connections(&mut self, cx: &mut Context) {
         let count = self.connections.len();
         for _ in 0..CRON_CONNECTIONS.min(count) {
-            self.cron.from = (self.cron.from + 1) % count;
-            let Some(mut connection) = self.connections.take_at(self.cron.from) else {
+            cx.cron.from = (cx.cron.from + 1) % count;
+            let Some(mut connection) = self.connections.take_at(cx.cron.from) else {
                 continue;
             };
-            let timeout = i64::from(self.config.timeout_seconds) * 1000;
-            let idle = self.clock.steady_ms() - connection.client.active_ms;
+            let timeout = i64::from(cx.config.timeout_seconds) * 1000;
+            let idle = cx.clock.steady_ms() - connection.client.active_ms;
             if timeout > 0
                 && idle > timeout
                 && !connection.client.monitor
@@ -248,65 +65,222 @@ impl Core {
                 && connection.client.kind() == ClientKind::Normal
             {
                 log::debug!("Closing idle client {}", connection.client.peer);
-                self.shut_down(&mut connection);
+                self.shut_down(cx, &mut connection);
             }
             if connection.state.is_half_closed()
                 && idle > FAREWELL_MS
                 && connection.output.is_sending()
             {
-                self.shut_down(&mut connection);
+                self.shut_down(cx, &mut connection);
             }
-            self.limit_output(&mut connection);
-            self.free_orphans(&mut connection);
+            self.limit_output(cx, &mut connection);
+            free_orphans(cx, &mut connection);
             if idle > INPUT_IDLE_MS {
                 connection.trim_input();
             }
-            self.count_client(&mut connection);
-            self.put_back(connection);
+            self.memory.count_client(cx, &mut connection);
+            self.put_back(cx, connection);
         }
-    }
-
-    /// The `client-output-buffer-limit` of a client.
-    pub(super) fn output_limits(&self, connection: &Connection) -> BufferLimits {
-        let class = match connection.client.kind() {
-            ClientKind::Normal => 0,
-            ClientKind::Replica | ClientKind::Primary => 1,
-            ClientKind::PubSub => 2,
-        };
-        self.config.client_output_buffer_limit[class]
     }
 
     /// Closes a client whose unsent output exceeds `client-output-buffer-limit`.
-    pub(super) fn limit_output(&mut self, connection: &mut Connection) {
+    pub fn limit_output(&mut self, cx: &mut Context, connection: &mut Connection) {
         if connection.client.primary {
             return; // it gets no replies, so its output stays small
         }
-        let limits = self.output_limits(connection);
+        let limits = output_limits(cx, connection);
         let owed = connection.output.owed() as u64;
         let hard = limits.hard_bytes > 0 && owed >= limits.hard_bytes;
         let soft = limits.soft_bytes > 0 && owed >= limits.soft_bytes;
         if !soft {
             connection.over_soft_since_ms = 0;
         } else if connection.over_soft_since_ms == 0 {
-            connection.over_soft_since_ms = self.clock.steady_ms();
+            connection.over_soft_since_ms = cx.clock.steady_ms();
         }
-        let soft_for = self.clock.steady_ms() - connection.over_soft_since_ms;
+        let soft_for = cx.clock.steady_ms() - connection.over_soft_since_ms;
         let too_long = soft && soft_for > limits.soft_seconds as i64 * 1000;
         if hard || too_long {
-            self.close_for_output(connection, owed);
+            self.close_for_output(cx, connection, owed);
         }
     }
 
     /// Closes a client because it has `owed` bytes of unsent output.
-    pub(super) fn close_for_output(&mut self, connection: &mut Connection, owed: u64) {
+    pub fn close_for_output(&mut self, cx: &mut Context, connection: &mut Connection, owed: u64) {
         if !connection.state.is_closed() {
             log::warn!(
                 "Client {} ({}) closed for overcoming of output buffer limits: {owed} bytes are unread",
                 connection.client.id,
                 connection.client.peer
             );
-            self.counters().output_limit_closed.add(1);
-            self.shut_down(connection);
+            cx.counters().output_limit_closed.add(1);
+            self.shut_down(cx, connection);
         }
     }
+}
+
+impl Core {
+    /// Whether there is work to do before the core may sleep.
+    pub(crate) fn has_background_work(&self) -> bool {
+        self.cx.shard.as_ref().is_some_and(|shard| {
+            shard.has_garbage()
+                || self.expiry.is_pressing()
+                || self.memory.is_pressing()
+                || !self.cx.due_tasks.is_empty()
+                || self.cx.slots.has_some_to_drop()
+                || self.migrations.copies()
+                || !self.long_replies.is_empty()
+        }) || can_scan(&self.cx)
+            || self.target_links.has_answers()
+    }
+
+    /// Does a bounded piece of background work.
+    pub(crate) fn between_requests(&mut self) {
+        if let Some(shard) = &mut self.cx.shard
+            && shard.has_garbage()
+        {
+            shard.free_some(FREE_STEP);
+        }
+        if self
+            .cx
+            .shard
+            .as_ref()
+            .is_some_and(|shard| shard.walk().is_some())
+        {
+            self.saving
+                .continue_scan(&mut self.cx, &mut self.clients.connections);
+        }
+        if self.cx.slots.has_some_to_drop() {
+            self.drop_some_keys();
+        }
+
+        if !self.long_replies.is_empty() {
+            self.continue_long_replies();
+        }
+        self.memory.memory_tick(&mut self.cx, &mut self.clients);
+        limit_tracking(&mut self.cx);
+        if self.clients.memory.are_limited() {
+            self.clients.limit_clients(&mut self.cx);
+        }
+        let rewrites = &self.cx.observatory.snapshots.log.rewrites;
+        let saves = &self.cx.observatory.snapshots.saves;
+        if self.cx.index == 0 && rewrites.is_due() && !saves.is_saving() {
+            self.cx.cron.next_ms = self.cx.clock.steady_ms(); // a rewrite was requested, and its client may be watching INFO
+        }
+        if self.cx.clock.steady_ms() >= self.cx.cron.next_ms {
+            let begun = ticks();
+            self.tick();
+            let ns = self.cx.ns_since(begun);
+            self.cx.counters().cron_ns.add(ns);
+            let interval = if self.is_idle() {
+                IDLE_TICK_MS
+            } else {
+                TICK_MS
+            };
+            self.cx.cron.traffic = traffic_now(&self.cx);
+            self.cx.cron.next_ms = self.cx.clock.steady_ms() + interval;
+            tick_at_end_of_pause(&mut self.cx);
+        } else if self.expiry.is_pressing() {
+            self.expiry
+                .expire_some(&mut self.cx, &mut self.long_replies);
+        }
+        if self.migrations.copies() || self.target_links.has_answers() {
+            self.continue_migrations();
+        }
+        if !self.cx.due_tasks.is_empty() {
+            self.start_all_shards_tasks();
+        }
+        if let Some(shard) = self.cx.shard.take() {
+            self.restore_home(shard); // a deletion may be what a blocked client waits for
+        }
+    }
+
+    fn tick(&mut self) {
+        if self.cx.pause.is_on() && self.cx.pause.until_ms() <= self.cx.clock.steady_ms() {
+            self.clients.end_pause(&mut self.cx);
+        }
+        if let Some(shard) = &mut self.cx.shard {
+            shard.blocked.signal_due(self.cx.clock.unix_ms());
+            let bytes = shard.weigh();
+            self.cx.counters().key_bytes.set(bytes);
+        }
+        if self.cx.index == 0 {
+            self.saving.saves_tick(&mut self.cx, &mut self.following);
+            self.rewriting.rewrites_tick(&mut self.cx);
+            self.stream_cuts
+                .stream_tick(&mut self.cx, &mut self.following);
+        }
+        self.feed_tick();
+        self.expiry
+            .begin_expiry(&mut self.cx, &mut self.long_replies);
+        self.aof
+            .logs_tick(&mut self.cx, &mut self.clients, &mut self.following);
+        self.target_links
+            .links_tick(&self.cx, &mut self.clients.connections);
+        self.clients.check_connections(&mut self.cx);
+        self.popular.publish_popular_keys(&self.cx);
+    }
+
+    /// Whether there was no activity since the last tick and nothing waits for the next one.
+    pub(crate) fn is_idle(&self) -> bool {
+        traffic_now(&self.cx) == self.cx.cron.traffic
+            && !self.cx.pause.is_on()
+            && !self.memory.has_waiting()
+            && self.migrations.is_idle()
+            && self.clients.connections.len() <= CRON_CONNECTIONS
+            && self
+                .cx
+                .shard
+                .as_ref()
+                .is_some_and(|shard| !shard.keyspace.has_volatile() && !shard.blocked.has_timed())
+    }
+}
+
+/// Enforces `tracking-table-max-keys`. If this shard cannot, wakes the core whose shard tracks the most keys.
+fn limit_tracking(cx: &mut Context) {
+    let Some(shard) = &mut cx.shard else {
+        return;
+    };
+    if !shard.news.has_trackers() {
+        return;
+    }
+    shard.limit_tracking(FORGET_STEP);
+    if shard
+        .news
+        .tracking
+        .exceeds(shard.config.tracking_table_max_keys)
+    {
+        let tracked = |core: &usize| cx.observatory.core(*core).tracking_keys.get();
+        match (0..cx.shards).max_by_key(tracked) {
+            Some(core) if core != cx.index => cx.wake(core),
+            _ => cx.cron.bring_forward(cx.clock.steady_ms() + TICK_MS),
+        }
+    }
+}
+
+/// Makes a tick due when the pause is over, since a tick ends it.
+pub fn tick_at_end_of_pause(cx: &mut Context) {
+    if cx.pause.is_on() {
+        cx.cron.bring_forward(cx.pause.until_ms());
+    }
+}
+
+/// A number that changes whenever a client or another core is active: bytes received and sent, and requests from other
+/// cores.
+fn traffic_now(cx: &Context) -> u64 {
+    let counters = cx.counters();
+    let bytes = counters
+        .bytes_in
+        .get()
+        .wrapping_add(counters.bytes_out.get());
+    bytes.wrapping_add(counters.remote.get())
+}
+
+/// The `client-output-buffer-limit` of a client.
+pub fn output_limits(cx: &Context, connection: &Connection) -> BufferLimits {
+    let class = match connection.client.kind() {
+        ClientKind::Normal => 0,
+        ClientKind::Replica | ClientKind::Primary => 1,
+        ClientKind::PubSub => 2,
+    };
+    cx.config.client_output_buffer_limit[class]
 }

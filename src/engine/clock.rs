@@ -11,6 +11,8 @@ pub(super) struct Clock {
     last: u64,
     /// How long the last turn took, in nanoseconds.
     spent_ns: u64,
+    /// Number of turns that have ended. Unlike the INFO counter it is never reset.
+    turn: u64,
 }
 
 impl Clock {
@@ -21,6 +23,7 @@ impl Clock {
             begun: now,
             last: now,
             spent_ns: 0,
+            turn: 0,
         }
     }
 
@@ -80,5 +83,15 @@ impl Clock {
     #[inline]
     pub(super) fn restart(&mut self, ticks: u64) {
         self.last = ticks;
+    }
+
+    /// The number of this turn.
+    pub fn turn(&self) -> u64 {
+        self.turn
+    }
+
+    /// Ends the input of this turn.
+    pub fn next_turn(&mut self) {
+        self.turn += 1;
     }
 }

@@ -6,49 +6,37 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 
 use crate::acl::Users;
 use crate::base::clock::ticks;
-use crate::command::admit::Gates;
-use crate::command::table::{CommandTable, commands};
 use crate::config::Config;
-use crate::mesh::message::Role;
-use crate::mesh::{CoreLink, Envelope, Links, Place, Receiver, Sender};
-use crate::observe::{CoreCounters, Observatory};
+use crate::mesh::{Envelope, Links, Place, Receiver, Sender};
+use crate::observe::Observatory;
 use crate::ring::{Completion, Operation, Ring};
 use crate::shard::Shard;
 use crate::transaction::Transaction;
 
-use super::answers::Mail;
-use super::background::Cron;
-use super::clients::blocked::BlockedClients;
-use super::clients::hear::Hearing;
-use super::clients::memory::Clients;
-use super::clients::monitor::Monitoring;
-use super::clients::moving::Moving;
-use super::clients::push::Pushing;
-use super::clients::told::Telling;
-use super::clock::Clock;
-use super::cluster::migrate::Migrations;
-use super::cluster::slots::Slots;
-use super::connections::Connections;
-use super::memory::evict::Memory;
-use super::memory::expire::Expiry;
-use super::persistence::log::Durable;
-use super::persistence::rewrite::Rewriting;
-use super::persistence::snapshot::Saving;
-use super::questions::Questions;
-use super::replication::apply::Following;
-use super::replication::cuts::StreamCuts;
-use super::request::exchange::Exchange;
-use super::request::input::Reading;
-use super::request::long_reply::LongReplies;
-use super::request::pause::Pauses;
-use super::request::popular::Popular;
-use super::transaction::pending::Transactions;
-use super::transaction::script::Scripting;
-use super::transaction::trial::Trial;
+use crate::engine::clients::Clients;
+use crate::engine::clients::monitor::CommandLog;
+use crate::engine::cluster::migrate::Migrations;
+use crate::engine::cluster::target_links::TargetLinks;
+use crate::engine::context::{Context, Held};
+use crate::engine::memory::evict::Memory;
+use crate::engine::memory::expire::Expiry;
+use crate::engine::messages::has_mail;
+use crate::engine::persistence::log::Aof;
+use crate::engine::persistence::rewrite::Rewriting;
+use crate::engine::persistence::snapshot::Saving;
+use crate::engine::questions::Questions;
+use crate::engine::replication::apply::Following;
+use crate::engine::replication::cuts::StreamCuts;
+use crate::engine::request::exchange::Exchange;
+use crate::engine::request::long_reply::LongReplies;
+use crate::engine::request::parse::Reading;
+use crate::engine::request::pause::PauseRequest;
+use crate::engine::request::popular::Popular;
+use crate::engine::transaction::pending::Transactions;
+use crate::engine::transaction::remote_queue::lend_on;
 
 /// The links between all cores.
 pub type SharedLinks = Links<Shard, Arc<Transaction>>;
@@ -61,6 +49,8 @@ pub(super) const TICK_MS: i64 = 100;
 pub(super) const IDLE_TICK_MS: i64 = 1000;
 /// Time without progress after which a client is closed that has ended its side and does not read its replies.
 pub(super) const FAREWELL_MS: i64 = 10_000;
+/// Completions for the connection of a running script beyond which it is no longer read.
+const POSTPONED_MAX: usize = 16;
 /// Spare buffers kept for reuse.
 pub(super) const SPARE_MAX: usize = 256;
 
@@ -86,67 +76,30 @@ pub struct CoreParts {
     pub is_crowded: bool,
 }
 
-/// Completions from the ring.
-#[derive(Default)]
-pub(super) struct Completions {
-    /// Unhandled completions, oldest first. A single queue keeps the bytes of each connection in order.
-    queue: VecDeque<Completion>,
-    fresh: Vec<Completion>,
-}
-
-impl Completions {
-    /// Whether completions that arrived during a script are still queued.
-    pub(super) fn has_queued(&self) -> bool {
-        !self.queue.is_empty()
-    }
-}
-
-/// A data core. Each topic has a struct of its own, in the topic's file.
+/// A data core: the event loop that connects its parts.
 pub struct Core {
-    pub(super) index: usize,
-    pub(super) shards: usize,
-    pub(super) ring: Ring,
-    pub(super) shard: Option<Box<Shard>>,
-    pub(super) links: Arc<SharedLinks>,
-    pub(super) exchange: Exchange,
-    pub(super) observatory: Arc<Observatory>,
-    pub(super) config: Arc<Config>,
-    pub(super) users: Arc<Users>,
-    pub(super) table: &'static CommandTable,
-    pub(super) scripting: Scripting,
-    pub(super) gates: Gates,
-
-    pub(super) connections: Connections,
-
-    pub(super) transactions: Transactions,
-    pub(super) trial: Trial,
-    pub(super) questions: Questions,
-    pub(super) blocked: BlockedClients,
+    pub(super) cx: Context,
+    pub(super) clients: Clients,
     pub(super) reading: Reading,
+    pub(super) exchange: Exchange,
+    pub(super) transactions: Transactions,
+    pub(super) questions: Questions,
+    pub(super) pause_requests: Vec<PauseRequest>,
+    pub(super) long_replies: LongReplies,
+    pub(super) command_log: CommandLog,
     pub(super) popular: Popular,
-    pub(super) completions: Completions,
-    pub(super) mail: Mail,
-    pub(super) clock: Clock,
-    pub(super) cron: Cron,
     pub(super) expiry: Expiry,
     pub(super) memory: Memory,
+    pub(super) aof: Aof,
     pub(super) saving: Saving,
     pub(super) rewriting: Rewriting,
-    pub(super) durable: Durable,
-    pub(super) migrations: Migrations,
-    pub(super) long_replies: LongReplies,
     pub(super) stream_cuts: StreamCuts,
     pub(super) following: Following,
-    pub(super) role: Role,
-    pub(super) clients: Clients,
-    pub(super) moving: Moving,
-    pub(super) monitoring: Monitoring,
-    pub(super) pushing: Pushing,
-    pub(super) telling: Telling,
-    pub(super) hearing: Hearing,
-    pub(super) slots: Slots,
-    pub(super) pauses: Pauses,
-    pub(super) stopping: bool,
+    pub(super) migrations: Migrations,
+    pub(super) target_links: TargetLinks,
+    /// Unhandled completions, oldest first. A single queue keeps the bytes of each connection in order.
+    pub(super) completions: VecDeque<Completion>,
+    fresh_completions: Vec<Completion>,
     /// The counter of commands when the last turn ended.
     processed: u64,
 }
@@ -154,77 +107,51 @@ pub struct Core {
 impl Core {
     /// Builds the core on its own thread, which has set up `ring`.
     pub fn new(parts: CoreParts, ring: Ring) -> Self {
-        let shards = parts.links.shards();
-        parts.links.core(parts.index).set_wake(ring.wake_handle());
-        let mut core = Core {
-            index: parts.index,
-            shards,
+        crate::base::sys::name_thread(&format!("shard-{}", parts.index));
+        let mut cx = Context::new(
+            parts.shard,
             ring,
-            shard: Some(parts.shard),
-            links: parts.links,
+            parts.links,
+            parts.observatory,
+            parts.users,
+        );
+        cx.config = parts.config;
+        let mut core = Core {
+            clients: Clients::new(cx.shards, parts.is_crowded),
             exchange: Exchange::new(parts.senders, parts.receivers),
-            scripting: Scripting::new(parts.observatory.scripts.clone(), shards),
-            observatory: parts.observatory,
-            config: parts.config,
-            users: parts.users,
-            table: commands(),
-            gates: Gates::default(),
-            connections: Connections::default(),
-            transactions: Transactions::default(),
-            trial: Trial::default(),
-            questions: Questions::default(),
-            blocked: BlockedClients::default(),
+            popular: Popular::new(cx.index as u64),
+            cx,
             reading: Reading::default(),
-            popular: Popular::new(parts.index as u64),
-            completions: Completions::default(),
-            mail: Mail::default(),
-            clock: Clock::new(),
-            cron: Cron::default(),
+            transactions: Transactions::default(),
+            questions: Questions::default(),
+            pause_requests: Vec::new(),
+            long_replies: LongReplies::default(),
+            command_log: CommandLog::default(),
             expiry: Expiry::default(),
             memory: Memory::default(),
+            aof: Aof::default(),
             saving: Saving::default(),
             rewriting: Rewriting::default(),
-            durable: Durable::default(),
-            migrations: Migrations::default(),
-            long_replies: LongReplies::default(),
             stream_cuts: StreamCuts::default(),
             following: Following::default(),
-            role: Role::default(),
-            clients: Clients::default(),
-            moving: Moving::default(),
-            monitoring: Monitoring::default(),
-            pushing: Pushing::new(shards),
-            telling: Telling::default(),
-            hearing: Hearing::new(parts.is_crowded),
-            slots: Slots::default(),
-            pauses: Pauses::default(),
-            stopping: false,
+            migrations: Migrations::default(),
+            target_links: TargetLinks::default(),
+            completions: VecDeque::new(),
+            fresh_completions: Vec::new(),
             processed: 0,
         };
-        crate::base::sys::name_thread(&format!("shard-{}", core.index));
-        core.role.is_replica = core.observatory.replication.is_replica.load(Relaxed);
         core.configured();
-        core.begin_loading();
         core.begin_turn();
         core
     }
 
     /// Runs the loop until the core is told to stop.
     pub fn run(mut self) {
-        self.memory.begin_serving();
-        while !self.stopping {
+        self.cx.begin_serving();
+        while !self.cx.stopping {
             self.turn();
         }
         self.finish();
-    }
-
-    pub(super) fn link(&self) -> &CoreLink<Shard, Arc<Transaction>> {
-        self.links.core(self.index)
-    }
-
-    #[inline]
-    pub(super) fn counters(&self) -> &CoreCounters {
-        self.observatory.core(self.index)
     }
 
     /// Runs one turn of the loop.
@@ -236,7 +163,7 @@ impl Core {
     }
 
     /// Writes and sends what the turn has brought.
-    pub(super) fn end_turn(&mut self) {
+    pub(crate) fn end_turn(&mut self) {
         self.log_changes();
         self.send_messages();
         self.send_replies();
@@ -245,21 +172,21 @@ impl Core {
     /// Takes what has come: messages, input of clients, and requests of other cores.
     fn receive(&mut self) {
         self.submit_and_collect();
-        self.counters().turns.add(1);
+        self.cx.counters().turns.add(1);
         // Messages first: one that was sent before a client wrote its request must precede the reply.
-        if self.has_mail() {
+        if has_mail(&self.cx) {
             self.take_mail();
         }
-        if self.shards > 1 {
-            self.exchange.last_ticks = self.clock.begun();
+        if self.cx.shards > 1 {
+            self.exchange.last_ticks = self.cx.clock.begun();
             // Others wait for this work, while new input keeps only this core busy.
             self.serve_queue(false);
             self.receive_fragments();
             self.run_inbound();
         }
         self.take_completions();
-        if self.shards > 1 {
-            if self.shard.is_some() && self.link().has_scheduled() {
+        if self.cx.shards > 1 {
+            if self.cx.shard.is_some() && self.cx.link().has_scheduled() {
                 // Run the requests that waited for the shard before lending it again. Otherwise back-to-back transactions would
                 // starve them.
                 self.run_ready();
@@ -273,127 +200,134 @@ impl Core {
         self.receive_fragments();
         self.serve_queue(false);
         self.run_inbound();
-        self.take_scheduled();
+        self.serve_queue(true);
         self.take_complete();
         self.finish_committed();
     }
 
     /// Sends, receives and runs work of other cores in the middle of a turn.
-    pub(super) fn exchange_now(&mut self) {
+    pub(crate) fn exchange_now(&mut self) {
         self.schedule();
         self.take_from_cores();
         self.log_changes();
         self.flush_outgoing();
-        self.send_settled_mails();
-        self.answer_served();
-        self.flush_pushes();
+        self.aof.send_logged_mails(&mut self.cx);
+        self.clients.take_served(&mut self.cx);
+        self.clients.flush_pushes(&mut self.cx);
         self.send_replies();
-        self.ring.submit();
+        self.cx.ring.submit();
     }
 
     /// Runs what is due: time-outs, requests that have waited, background work, and the next transactions.
     fn run_due(&mut self) {
-        if self.blocked.first_deadline().is_some() {
-            self.time_out();
+        if self.clients.blocked.first_deadline().is_some() {
+            self.clients.time_out(&mut self.cx);
         }
         self.run_ready();
         self.between_requests();
-        self.publish();
-        if self.shards > 1 {
-            self.return_kept_shards();
+        self.cx.publish();
+        if self.cx.shards > 1 {
+            self.release_kept_shards();
             self.schedule();
             self.run_inbound(); // fragments for this core's own shard
             self.finish_committed();
-            self.return_kept_shards(); // a script that has restarted may have borrowed them
-            self.send_settled_mails();
+            self.release_kept_shards(); // a script that has restarted may have borrowed them
+            self.aof.send_logged_mails(&mut self.cx);
         } else if self.transactions.all().next().is_some() {
-            self.run_put_off();
+            self.run_postponed();
         }
     }
 
     /// Writes the changes to the log. Replies that depend on the disk are held back from here on.
     fn log_changes(&mut self) {
-        self.answer_served(); // before the messages that tell of the change
-        self.flush_pushes();
-        self.answer_served();
-        self.settle_own();
-        self.end_round();
-        if self.has_held_back() {
-            self.flush_pushes();
-            self.hold_back();
+        self.clients.take_served(&mut self.cx); // before the messages that tell of the change
+        self.clients.flush_pushes(&mut self.cx);
+        self.clients.take_served(&mut self.cx);
+        self.aof.flush_home(&mut self.cx);
+        self.aof.end_round(&mut self.cx);
+        if self.aof.has_pending_output(&self.cx) {
+            self.clients.flush_pushes(&mut self.cx);
+            self.aof.gate_or_release(
+                &mut self.cx,
+                &mut self.clients,
+                &mut self.exchange,
+                &mut self.following,
+            );
         }
     }
 
     /// Sends what is for other cores, and messages to clients that have not asked for them.
     fn send_messages(&mut self) {
-        if self.shards > 1 {
+        if self.cx.shards > 1 {
             self.flush_outgoing();
-            self.send_settled_mails(); // from commands that ran on borrowed shards
-            self.answer_served();
+            self.aof.send_logged_mails(&mut self.cx); // from commands that ran on borrowed shards
+            self.clients.take_served(&mut self.cx);
         }
-        self.flush_pushes();
-        self.end_hearing();
+        self.clients.flush_pushes(&mut self.cx);
+        self.clients.end_input(&mut self.cx);
         if self.following.is_on() {
-            self.settle_feed();
+            self.following.settle_feed(&mut self.cx, &mut self.clients);
         }
-        if self.pauses.has_askers() {
+        if !self.pause_requests.is_empty() {
             self.report_pauses();
         }
     }
 
     /// Sends the replies.
     fn send_replies(&mut self) {
-        if self.telling.is_busy() {
-            self.tell_and_release();
+        if self.clients.outbox.acks.is_busy() {
+            self.clients.exchange_acks(&mut self.cx);
         }
-        self.send_dirty();
-        if self.telling.has_released() {
-            self.go_on_after_release();
+        self.clients.connections.send_dirty(&mut self.cx);
+        if self.clients.outbox.acks.has_released() {
+            self.clients.resume_acknowledged(&mut self.cx);
         }
-        if self.monitoring.slow_runs() > 0 {
-            self.write_slow_runs(None);
+        if self.command_log.slow_runs() > 0 {
+            self.command_log
+                .write_slow_runs(&self.cx, &mut self.clients.connections, None);
         }
     }
 
     /// Counts the time and the commands of the turn.
     fn count_turn(&mut self) {
-        let spent = ticks().wrapping_sub(self.clock.begun());
-        let spent_ns = self.observatory.scale.ns(spent);
-        self.clock.end_turn(spent_ns);
-        self.counters().busy_ns.add(spent_ns);
-        self.counters().longest_turn_ns.raise(spent_ns);
-        let processed = self.counters().processed.get();
+        let spent = ticks().wrapping_sub(self.cx.clock.begun());
+        let spent_ns = self.cx.observatory.scale.ns(spent);
+        self.cx.clock.end_turn(spent_ns);
+        self.cx.counters().busy_ns.add(spent_ns);
+        self.cx.counters().longest_turn_ns.raise(spent_ns);
+        let processed = self.cx.counters().processed.get();
         let ran = processed.saturating_sub(self.processed);
-        self.counters().commands_of_turn_max.raise(ran);
+        self.cx.counters().commands_of_turn_max.raise(ran);
         self.processed = processed;
-    }
-
-    /// Answers blocked clients that have been served.
-    #[inline]
-    fn answer_served(&mut self) {
-        if self.blocked.has_served() {
-            self.take_served();
-        }
     }
 
     /// Handles the ring's completions in order. A script over its time limit calls this reentrantly; completions for the script's own
     /// connection then stay at the front of the queue.
-    pub(super) fn take_completions(&mut self) {
-        let mut fresh = std::mem::take(&mut self.completions.fresh);
-        self.ring.completions(&mut fresh);
+    pub(crate) fn take_completions(&mut self) {
+        let mut fresh = std::mem::take(&mut self.fresh_completions);
+        self.cx.ring.completions(&mut fresh);
         if fresh.len() > 1 {
-            self.prefetch_first_keys(&fresh);
+            self.reading.prefetch_first_keys(&self.cx, &fresh);
         }
-        self.completions.queue.extend(fresh.drain(..));
-        self.completions.fresh = fresh;
+        self.completions.extend(fresh.drain(..));
+        self.fresh_completions = fresh;
         let mut postponed = Vec::new();
         // Bounded, because nested calls refill the queue for as long as a client keeps sending scripts.
-        for _ in 0..self.completions.queue.len() {
-            let Some(completion) = self.completions.queue.pop_front() else {
+        for _ in 0..self.completions.len() {
+            let Some(completion) = self.completions.pop_front() else {
                 break;
             };
-            if self.scripting.runs() && self.is_away(&completion) {
-                self.limit_postponed(&completion, postponed.len());
+            let of_client = [Operation::Receive, Operation::Readable, Operation::Send];
+            if let Some(fd) = self.cx.scripting.client_socket()
+                && of_client.contains(&completion.operation)
+                && self
+                    .clients
+                    .connections
+                    .is_being_served(Place::of_token(completion.token))
+            {
+                if postponed.len() == POSTPONED_MAX {
+                    self.cx.ring.cancel_receive(fd, completion.token);
+                }
                 postponed.push(completion);
                 continue;
             }
@@ -402,106 +336,68 @@ impl Core {
                     self.on_receive(completion);
                     self.between_inputs();
                 }
-                Operation::Send => self.on_sent(&completion),
-                Operation::Readable => self.on_readable(&completion),
-                Operation::Sync => self.on_synced(&completion),
+                Operation::Send => {
+                    if let Some(bytes) = self.clients.on_sent(&mut self.cx, &completion) {
+                        self.target_links.on_link_sent(
+                            &mut self.cx,
+                            &mut self.clients.connections,
+                            &completion,
+                            bytes,
+                        );
+                    }
+                }
+                Operation::Readable => self.clients.on_readable(&mut self.cx, &completion),
+                Operation::Sync => self.aof.on_synced(
+                    &mut self.cx,
+                    &mut self.clients,
+                    &mut self.following,
+                    &completion,
+                ),
                 Operation::Wake | Operation::Accept | Operation::Writable => {}
             }
         }
         for completion in postponed.into_iter().rev() {
-            self.completions.queue.push_front(completion);
-        }
-    }
-
-    /// Stops reading from the connection whose script is running, once `count` of its completions wait.
-    #[cold]
-    fn limit_postponed(&mut self, completion: &Completion, count: usize) {
-        const POSTPONED_MAX: usize = 16;
-        if count == POSTPONED_MAX
-            && let Some(fd) = self.scripting.client_socket()
-        {
-            self.ring.cancel_receive(fd, completion.token);
-        }
-    }
-
-    /// Whether a completion is for the connection whose script is running, which a caller further up is serving.
-    fn is_away(&self, completion: &Completion) -> bool {
-        let of_client = [Operation::Receive, Operation::Readable, Operation::Send];
-        if !of_client.contains(&completion.operation) {
-            return false;
-        }
-        let place = Place::of_token(completion.token);
-        self.connections.is_in_hand(place)
-    }
-
-    /// Publishes how much memory this thread has allocated for data and clients.
-    #[inline]
-    pub(super) fn publish_memory(&self) {
-        let held = self.memory.held();
-        self.counters().allocated.set(held);
-    }
-
-    /// Publishes what other cores read: key counts, memory.
-    pub(super) fn publish(&mut self) {
-        self.publish_memory();
-        self.counters().enters.set(self.ring.enters());
-        if let Some(shard) = &self.shard {
-            crate::engine::background::publish_shard(self.observatory.core(self.index), shard);
+            self.completions.push_front(completion);
         }
     }
 
     /// Stops the core: sends the replies that are ready, then the sockets close.
     fn finish(&mut self) {
         self.sync_at_end();
-        self.send_dirty();
-        self.ring.turn(None);
+        self.clients.connections.send_dirty(&mut self.cx);
+        self.cx.ring.turn(None);
     }
-}
 
-/// Shards that this core holds for one step.
-pub(super) type Held = Vec<Box<Shard>>;
-
-impl Core {
     /// Returns shards to their cores.
-    pub(super) fn give_back(&mut self, mut held: Held) {
-        self.end_step(&mut held);
+    pub(crate) fn release_shards(&mut self, mut held: Held) {
+        self.end_transaction(&mut held);
         for shard in held {
             let owner = shard.index;
-            crate::engine::background::publish_shard(self.observatory.core(owner), &shard);
-            if owner == self.index {
+            self.cx.publish_shard(&shard);
+            if owner == self.cx.index {
                 self.on_shard_returned(shard);
                 continue;
             }
-            let Some(shard) = self.lend_on(shard) else {
+            let Some(shard) = lend_on(&mut self.cx, shard) else {
                 continue;
             };
             let wake = shard.wants_its_core();
-            let link = self.links.core(owner);
+            let link = self.cx.links.core(owner);
             // The owner does not wait for its shard because of transactions that were scheduled meanwhile.
             if link.berth.put(shard) || wake || link.has_scheduled() {
-                self.wake(owner);
+                self.cx.wake(owner);
             }
         }
     }
 
     /// Ends a step over these shards: writes what they have recorded to the logs, and collects their messages.
-    pub(super) fn end_step(&mut self, held: &mut Held) {
-        self.settle_all(held);
+    pub(crate) fn end_transaction(&mut self, held: &mut Held) {
+        self.aof.flush_all(&mut self.cx, held);
         for shard in held {
-            shard.replaying = shard.index == self.index && self.following.replays();
+            shard.replaying = shard.index == self.cx.index && self.following.replays();
             if shard.news.has_some() {
-                self.take_news(shard, 0);
+                self.clients.outbox.collect_pushes(&self.cx, shard, 0);
             }
-        }
-    }
-
-    /// Wakes another data core if it sleeps.
-    pub(super) fn wake(&mut self, core: usize) {
-        let link = self.links.core(core);
-        if link.sleep.must_be_woken()
-            && let Some(handle) = link.wake_handle()
-        {
-            self.ring.wake(handle);
         }
     }
 }

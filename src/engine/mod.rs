@@ -9,14 +9,14 @@
 //! - `clock.rs`: the time as a core knows it
 //! - `simulation.rs`: the deterministic simulator, compiled for tests only
 
-mod answers;
 mod background;
 mod clients;
 mod clock;
 mod cluster;
-mod connections;
+mod context;
 mod core;
 mod memory;
+mod messages;
 mod persistence;
 mod questions;
 mod replication;

@@ -4,7 +4,7 @@
 use std::collections::HashMap;
 
 use crate::base::clock::ticks;
-use crate::command::client::{Context, FinishFn};
+use crate::command::client::{Context as Invocation, FinishFn};
 use crate::command::table::Registered;
 use crate::mesh::Place;
 use crate::mesh::control_message::{ControlAsk, ControlMessage, FailoverOrder};
@@ -13,18 +13,20 @@ use crate::net::{Awaited, Connection};
 use crate::resp::Reply;
 use crate::resp::request::{Args, OwnedArgs};
 
+use crate::engine::clients::monitor::CommandLog;
+use crate::engine::context::Context;
 use crate::engine::core::Core;
 use crate::engine::transaction::multi::Exec;
 use crate::engine::transaction::pending::Pending;
 
 /// A question, and the function that makes the reply from the answers.
-pub(super) struct Question {
+pub(crate) struct Question {
     pub ask: Ask,
     pub then: FinishFn,
 }
 
 /// A request that waits for answers, and the function that makes its reply from them.
-pub(super) struct Asked {
+pub(crate) struct Asked {
     pub command: &'static Registered,
     pub args: OwnedArgs,
     pub then: FinishFn,
@@ -44,11 +46,33 @@ impl Questions {
         self.last_number += 1;
         self.last_number
     }
+
+    /// Asks every data core. This core's answer arrives as a message too, once the connection is back in its place.
+    fn ask_cores(&mut self, cx: &mut Context, place: Place, ask: &CoreAsk) {
+        let from = cx.index as u16;
+        for core in 0..cx.shards {
+            let (ticket, ask) = (self.ticket(place, core), ask.clone());
+            cx.send(core, CoreMessage::Ask { from, ticket, ask });
+        }
+    }
+
+    /// Asks the control core; its answer is the one with the index `answer`.
+    fn ask_control(&mut self, cx: &Context, place: Place, answer: usize, ask: ControlAsk) {
+        let (from, ticket) = (cx.index as u16, self.ticket(place, answer));
+        cx.links
+            .tell_control(ControlMessage::Ask { from, ticket, ask });
+    }
+
+    fn ticket(&mut self, place: Place, answer: usize) -> u64 {
+        let ticket = self.next_number() << 16 | answer as u64;
+        self.asked.insert(ticket, place);
+        ticket
+    }
 }
 
 impl Core {
     /// Asks other cores; the connection waits for their answers.
-    pub(super) fn ask(
+    pub(crate) fn ask(
         &mut self,
         connection: &mut Connection,
         command: &'static Registered,
@@ -69,11 +93,11 @@ impl Core {
         // A client that waits for the server to stop counts as blocked, as in Redis.
         let blocks = matches!(ask, Ask::Control(ControlAsk::Shutdown { .. }));
         if blocks {
-            self.counters().blocked.add(1);
+            self.cx.counters().blocked.add(1);
         }
         let expected = match ask {
-            Ask::Cores(_) => self.shards,
-            Ask::Clients(_) => self.shards + 1,
+            Ask::Cores(_) => self.cx.shards,
+            Ask::Clients(_) => self.cx.shards + 1,
             Ask::Control(_) => 1,
         };
         self.transactions.wait(
@@ -85,17 +109,23 @@ impl Core {
                     args: OwnedArgs::copy_of(args),
                     then,
                 },
-                asked: self.clock.last(),
+                asked: self.cx.clock.last(),
                 blocks,
                 barrier: barrier.map(Box::new),
                 exec,
             },
         );
         match ask {
-            Ask::Cores(ask) => self.ask_cores(place, &ask),
+            Ask::Cores(ask) => self.questions.ask_cores(&mut self.cx, place, &ask),
             Ask::Clients(ask) => {
-                self.ask_control(place, self.shards, ControlAsk::Clients(ask.clone()));
-                self.ask_cores(place, &CoreAsk::Clients(ask));
+                self.questions.ask_control(
+                    &self.cx,
+                    place,
+                    self.cx.shards,
+                    ControlAsk::Clients(ask.clone()),
+                );
+                self.questions
+                    .ask_cores(&mut self.cx, place, &CoreAsk::Clients(ask));
             }
             Ask::Control(ask) => {
                 if matches!(
@@ -104,25 +134,26 @@ impl Core {
                         | ControlAsk::CountReplicas { .. }
                         | ControlAsk::Cluster(_)
                 ) {
-                    self.settle_own(); // the answer counts what this turn has done so far
+                    self.aof.flush_home(&mut self.cx); // the answer counts what this turn has done so far
                 }
-                self.ask_control(place, 0, ask);
+                self.questions.ask_control(&self.cx, place, 0, ask);
             }
         }
     }
 
     /// Asks the control core about several requests of the connection at once; it waits for the answer, which is `Each`.
-    pub(super) fn ask_for_each(
+    pub(crate) fn ask_for_each(
         &mut self,
         connection: &mut Connection,
         ask: ControlAsk,
         requests: Vec<Asked>,
     ) {
         connection.state.wait_for(Awaited::Task);
-        let pending = Pending::Each(requests, self.clock.last());
+        let pending = Pending::Each(requests, self.cx.clock.last());
         self.transactions.wait(connection.place.index, pending);
-        self.settle_own();
-        self.ask_control(connection.place, 0, ask);
+        self.aof.flush_home(&mut self.cx);
+        self.questions
+            .ask_control(&self.cx, connection.place, 0, ask);
     }
 
     /// Replies to requests that were asked about together.
@@ -130,7 +161,7 @@ impl Core {
         let Some(Pending::Each(requests, asked)) = self.transactions.end_wait(place.index) else {
             return;
         };
-        let Some(mut connection) = self.take_connection(place) else {
+        let Some(mut connection) = self.clients.connections.take(place) else {
             return;
         };
         let CoreAnswer::Each(answers) = answer else {
@@ -141,75 +172,38 @@ impl Core {
         let share = ticks().wrapping_sub(asked) / answers.len().max(1) as u64;
         for (request, answer) in requests.into_iter().zip(answers) {
             let begun = ticks().wrapping_sub(share);
-            let out = self.finish_asked(&mut connection, &request, vec![answer], begun);
-            self.write_reply(&mut connection, |reply| {
+            let out = finish_asked(
+                &mut self.cx,
+                &mut self.command_log,
+                &mut connection,
+                &request,
+                vec![answer],
+                begun,
+            );
+            self.clients.write_reply(&mut connection, |reply| {
                 reply.buffer().extend_from_slice(&out)
             });
         }
         connection.state.end_wait(Awaited::Task);
-        self.resume(&mut connection);
-        self.put_back(connection);
-    }
-
-    /// Makes the reply to a request from its answers and counts the run, which began at `asked`, in clock ticks.
-    fn finish_asked(
-        &mut self,
-        connection: &mut Connection,
-        request: &Asked,
-        answers: Vec<CoreAnswer>,
-        asked: u64,
-    ) -> Vec<u8> {
-        let mut out = Vec::new();
-        let core = self.view(self.clock.unix_ms());
-        let mut context = Context {
-            client: &mut connection.client,
-            core: &core,
-        };
-        let resp3 = context.client.resp3;
-        let outcome = (request.then)(&mut context, answers, &mut Reply::new(&mut out, resp3));
-        if let Err(error) = outcome {
-            self.failed(request.command, &error, &mut out, 0);
-        }
-        let args = request.args.args(connection.client.caller());
-        self.ran_since(request.command, &args, asked, 0);
-        out
-    }
-
-    /// Asks every data core. This core's answer arrives as a message too, once the connection is back in its place.
-    fn ask_cores(&mut self, place: Place, ask: &CoreAsk) {
-        let from = self.index as u16;
-        for core in 0..self.shards {
-            let (ticket, ask) = (self.ticket(place, core), ask.clone());
-            let link = self.links.core(core);
-            link.mail(CoreMessage::Ask { from, ticket, ask });
-            if core != self.index {
-                self.wake(core);
-            }
-        }
-    }
-
-    /// Asks the control core; its answer is the one with the index `answer`.
-    fn ask_control(&mut self, place: Place, answer: usize, ask: ControlAsk) {
-        let (from, ticket) = (self.index as u16, self.ticket(place, answer));
-        self.links
-            .tell_control(ControlMessage::Ask { from, ticket, ask });
+        self.clients.resume(&mut self.cx, &mut connection);
+        self.clients.put_back(&mut self.cx, connection);
     }
 
     /// Waits for the next barrier of an EXEC that holds no shard, or replies if none is left.
-    pub(super) fn await_barriers(&mut self, connection: &mut Connection, mut exec: Box<Exec>) {
+    pub(crate) fn await_barriers(&mut self, connection: &mut Connection, mut exec: Box<Exec>) {
         let Some(barrier) = exec.barriers.pop() else {
-            return self.answer_exec(connection, *exec);
+            return self.clients.answer_exec(&mut self.cx, connection, *exec);
         };
         let place = connection.place;
         self.transactions.wait(place.index, Pending::Barrier(exec));
-        self.ask_control(place, 0, barrier);
+        self.questions.ask_control(&self.cx, place, 0, barrier);
     }
 
     fn on_barrier_passed(&mut self, place: Place, answer: &CoreAnswer) {
         let Some(Pending::Barrier(mut exec)) = self.transactions.end_wait(place.index) else {
             return;
         };
-        let Some(mut connection) = self.take_connection(place) else {
+        let Some(mut connection) = self.clients.connections.take(place) else {
             return;
         };
         // Several Sentinels send the same transaction at once. As in Redis, the first one kills the other senders,
@@ -217,20 +211,14 @@ impl Core {
         exec.started |= connection.state.is_closed() && matches!(answer, CoreAnswer::Count(1..));
         if exec.started {
             self.await_barriers(&mut connection, exec);
-        } else if let Some(held) = self.run_exec(&mut connection, exec) {
-            self.give_back(held);
+        } else {
+            self.resume_exec(&mut connection, exec, &[]);
         }
-        self.put_back(connection);
-    }
-
-    fn ticket(&mut self, place: Place, answer: usize) -> u64 {
-        let ticket = self.questions.next_number() << 16 | answer as u64;
-        self.questions.asked.insert(ticket, place);
-        ticket
+        self.clients.put_back(&mut self.cx, connection);
     }
 
     /// Handles an answer, and replies to the client once all have arrived.
-    pub(super) fn on_answer(&mut self, ticket: u64, answer: CoreAnswer) {
+    pub(crate) fn on_answer(&mut self, ticket: u64, answer: CoreAnswer) {
         let Some(place) = self.questions.asked.remove(&ticket) else {
             return;
         };
@@ -250,7 +238,7 @@ impl Core {
         if let Some(barrier) = barrier.take()
             && !matches!(answers[0], Some(CoreAnswer::Failed(_)))
         {
-            return self.ask_control(place, 0, *barrier);
+            return self.questions.ask_control(&self.cx, place, 0, *barrier);
         }
         let Some(Pending::Answers {
             answers,
@@ -264,43 +252,73 @@ impl Core {
             return;
         };
         if blocks {
-            let blocked = self.counters().blocked.get();
-            self.counters().blocked.set(blocked.saturating_sub(1));
+            self.cx.counters().blocked.subtract(1);
         }
-        let Some(mut connection) = self.take_connection(place) else {
+        let Some(mut connection) = self.clients.connections.take(place) else {
             if let Some(exec) = exec {
-                self.give_back(exec.held);
+                self.release_shards(exec.held);
             }
             return;
         };
         let answers: Vec<CoreAnswer> = answers.into_iter().flatten().collect();
-        let out = self.finish_asked(&mut connection, &request, answers, asked);
-        self.note_tracking(&mut connection);
+        let out = finish_asked(
+            &mut self.cx,
+            &mut self.command_log,
+            &mut connection,
+            &request,
+            answers,
+            asked,
+        );
+        self.clients
+            .subscribers
+            .note_tracking(&mut self.cx, &mut connection);
         match exec {
             Some(mut exec) => {
                 for shard in &mut exec.held {
-                    shard.configure(&self.config); // CONFIG SET applies to the rest of the transaction
+                    shard.configure(&self.cx.config); // CONFIG SET applies to the rest of the transaction
                 }
-                let start = exec.out.len();
-                exec.out.extend_from_slice(&out);
-                exec.mute(connection.client.reply_mode, start);
-                if let Some(held) = self.run_exec(&mut connection, exec) {
-                    self.give_back(held);
-                }
+                self.resume_exec(&mut connection, exec, &out);
             }
             None => {
                 connection.state.end_wait(Awaited::Task);
-                self.write_reply(&mut connection, |reply| {
+                self.clients.write_reply(&mut connection, |reply| {
                     reply.buffer().extend_from_slice(&out)
                 });
-                self.await_confirmation(&mut connection);
+                self.clients
+                    .subscribers
+                    .await_confirmation(&self.cx, &mut connection);
                 if !connection.state.is_waiting() {
-                    self.resume(&mut connection);
+                    self.clients.resume(&mut self.cx, &mut connection);
                 }
             }
         }
-        self.put_back(connection);
+        self.clients.put_back(&mut self.cx, connection);
     }
+}
+
+/// Makes the reply to a request from its answers and counts the run, which began at `asked`, in clock ticks.
+fn finish_asked(
+    cx: &mut Context,
+    command_log: &mut CommandLog,
+    connection: &mut Connection,
+    request: &Asked,
+    answers: Vec<CoreAnswer>,
+    asked: u64,
+) -> Vec<u8> {
+    let mut out = Vec::new();
+    let core = cx.view(cx.clock.unix_ms());
+    let mut context = Invocation {
+        client: &mut connection.client,
+        core: &core,
+    };
+    let resp3 = context.client.resp3;
+    let outcome = (request.then)(&mut context, answers, &mut Reply::new(&mut out, resp3));
+    if let Err(error) = outcome {
+        cx.failed(request.command, &error, &mut out, 0);
+    }
+    let args = request.args.args(connection.client.caller());
+    command_log.ran_since(cx, request.command, &args, asked, 0);
+    out
 }
 
 /// Returns the barrier to wait for before the next command. An EXEC that holds shards waits at its end instead, and until then

@@ -72,7 +72,7 @@ pub struct Fragment {
     /// The last request has blocked its client, and has no reply yet.
     pub blocked: Option<Arc<Waiter>>,
     /// Cores whose clients cache keys that the requests have changed, and have been told.
-    pub told: SmallVec<[u16; 4]>,
+    pub ack_cores: SmallVec<[u16; 4]>,
 }
 
 /// Why a command is logged.
@@ -192,7 +192,7 @@ impl Fragment {
         self.apart.clear();
         self.lent.clear();
         self.slow.clear();
-        self.told.clear();
+        self.ack_cores.clear();
         (self.script_client, self.shown, self.blocked) = (None, None, None);
         (self.writes, self.is_over_budget, self.starts_again) = (false, false, false);
         (self.commit, self.share_ticks) = (0, 0);

@@ -100,7 +100,7 @@ pub enum CoreMessage {
     /// Connections of the receiver whose PUBLISH has been delivered on all cores, with the numbers of receivers.
     Counted(Vec<(Place, usize)>),
     /// Connections of the receiver that have changed keys: clients of the sender that cache these have been told.
-    Told(Vec<Place>),
+    InvalidationAck(Vec<Place>),
     /// Changes of the subscriptions and tracked keys of another core's clients, for the receiver's shard.
     Audience {
         /// That core.
@@ -118,14 +118,14 @@ pub enum CoreMessage {
         number: u64,
     },
     /// The sender is about to publish: the receiver answers when it has handled the input that came before.
-    Hear {
+    DrainInput {
         /// The core that asks.
         from: u16,
         /// That core's number for the question.
         number: u64,
     },
-    /// The answer to `Hear`.
-    Heard {
+    /// The answer to `DrainInput`.
+    InputDrained {
         /// The number of the question.
         number: u64,
     },
@@ -251,7 +251,7 @@ pub enum Push {
         invalidation: Arc<Invalidation>,
     },
     /// The receiver answers this connection of that core when it has passed on the invalidations before this message.
-    Tell {
+    AckRequest {
         /// The core, and the connection whose command has caused them.
         asker: (u16, Place),
     },
@@ -268,7 +268,7 @@ impl Push {
         match self {
             Push::Publication { publication, .. } => publication.size(),
             Push::Invalidation { invalidation, .. } => invalidation.size(),
-            Push::Tell { .. } | Push::RedirectBroken { .. } => 0,
+            Push::AckRequest { .. } | Push::RedirectBroken { .. } => 0,
         }
     }
 }

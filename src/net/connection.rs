@@ -4,7 +4,7 @@ use std::io;
 use std::os::fd::RawFd;
 use std::sync::Arc;
 
-use crate::command::client::{Await, Client};
+use crate::command::client::{Await, Client, ReplyMode};
 use crate::command::connection::ConnectionFacts;
 use crate::command::table::Registered;
 use crate::keyspace::TEXT_AT_ONCE_MAX;
@@ -90,10 +90,10 @@ pub struct Connection {
     /// The last announcement of its subscriptions for which its output is held back, and how many there were in a row.
     pub announced: (u64, u32),
     /// Number of cores that have still to tell their clients of this one's changes (`engine/clients/told.rs`).
-    pub untold: u32,
+    pub missing_acks: u32,
     /// Number of bytes of kept input that came before other cores were asked for their pending input
     /// (`engine/clients/hear.rs`).
-    pub heard: usize,
+    pub drained_input: usize,
     /// It is in the core's list of connections with output to send.
     pub dirty: bool,
     /// It is in the core's list of connections with input to execute.
@@ -240,8 +240,7 @@ pub struct Blocking {
     pub waiter: Option<Arc<Waiter>>,
     /// The time-out, in milliseconds on the steady clock.
     pub until: Option<i64>,
-    /// The reply after a time-out, if it did not wait for data.
-    pub timed_out: Vec<u8>,
+
     /// Set if it waits for replicas or disks.
     pub awaiting: Option<Awaiting>,
 }
@@ -303,9 +302,9 @@ impl Connection {
             tracks: false,
             late: Vec::new(),
             unconfirmed: false,
-            untold: 0,
+            missing_acks: 0,
             announced: (0, 0),
-            heard: 0,
+            drained_input: 0,
             dirty: false,
             ready: false,
             receiving: false,
@@ -384,6 +383,24 @@ impl Connection {
         let rest = long.take(bytes)?;
         self.end_long();
         Some(rest)
+    }
+
+    /// Ends a reply that was written from `start` on: keeps it, unless CLIENT REPLY suppresses it.
+    pub fn end_reply(&mut self, start: usize) {
+        match self.client.reply_mode {
+            ReplyMode::On | ReplyMode::SkipNext => {}
+            ReplyMode::Off => self.output.buffer().truncate(start),
+            ReplyMode::Skip => {
+                self.output.buffer().truncate(start);
+                self.client.reply_mode = ReplyMode::On;
+            }
+        }
+        self.output.close_reply();
+    }
+
+    /// Its waiter, if it is blocked on keys.
+    pub fn waiter(&self) -> Option<Arc<Waiter>> {
+        self.blocked.as_ref()?.waiter.clone()
     }
 
     /// Whether it is blocked and has not been unblocked yet. A client that waits for replicas gets its reply a moment after its
@@ -476,7 +493,7 @@ impl Connection {
     /// to be freed in steps.
     pub fn consumed(&mut self, bytes: usize) -> Option<Vec<u8>> {
         self.input_at += bytes;
-        self.heard = self.heard.saturating_sub(bytes);
+        self.drained_input = self.drained_input.saturating_sub(bytes);
         if self.input_at == self.input.len() {
             self.input_at = 0;
             if self.input.capacity() > 64 * 1024 {

@@ -14,6 +14,5 @@ mod state;
 
 pub use batch::{Batch, Origin, Pool};
 pub use connection::{Awaiting, Blocking, Connection, Counted, Held, Leaving, Sent, Written};
-pub use long_input::LongInput;
 pub use output::Output;
 pub use state::Awaited;

@@ -29,6 +29,11 @@ impl Counter {
         self.set(self.get().wrapping_add(n));
     }
 
+    /// Subtracts, down to zero; only the owning core may.
+    pub fn subtract(&self, n: u64) {
+        self.set(self.get().saturating_sub(n));
+    }
+
     /// Sets; only the owning core may.
     #[inline]
     pub fn set(&self, value: u64) {

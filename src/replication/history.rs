@@ -11,6 +11,12 @@ use crate::base::random::Random;
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Replid([u8; 40]);
 
+impl Default for Replid {
+    fn default() -> Self {
+        Replid::NONE
+    }
+}
+
 impl Replid {
     /// No history.
     pub const NONE: Replid = Replid([b'0'; 40]);

@@ -79,9 +79,13 @@ pub fn plan(kinds: &[Kind], at: Situation, mut owners: impl FnMut(usize) -> Owne
     if runs.iter().all(|run| is_local(&run.owners)) {
         return Plan::Direct(kinds.len());
     }
-    // Other clients can run whenever the connection waits for another core, which it does after each run that is not local.
+    // Other clients can run whenever the connection waits for another core: after each run that is not local, and also before it
+    // unless it is plain, because only plain requests for the home shard run at once.
     let (mut all, mut finished, mut is_torn) = (Owners::new(), Owners::new(), false);
     for run in &runs {
+        if run.is_ordered && !is_local(&run.owners) {
+            finished.clone_from(&all);
+        }
         is_torn |= run.owners.iter().any(|shard| finished.contains(shard));
         merge(&mut all, &run.owners);
         if !is_local(&run.owners) {
@@ -187,6 +191,8 @@ mod tests {
         assert_eq!(planned("P1 A P1", USUAL), "exclusive [0, 1]");
         assert_eq!(planned("P0 P1 A P0", USUAL), "exclusive [0, 1]");
         assert_eq!(planned("A12 P1", USUAL), "exclusive [0, 1, 2]");
+        assert_eq!(planned("A0 O01", USUAL), "exclusive [0, 1]");
+        assert_eq!(planned("P0 A01", USUAL), "exclusive [0, 1]");
         assert_eq!(planned("P0 A P0", USUAL), "direct 3");
         assert_eq!(planned("P0 A P0 P1", USUAL), "direct 1");
         assert_eq!(planned("A12 P0", USUAL), "direct 1");

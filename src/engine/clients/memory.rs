@@ -9,18 +9,20 @@ use std::collections::BTreeSet;
 
 use crate::command::connection::client_line;
 use crate::command::server::client_classes::{CLIENT_CLASSES, class_of};
-use crate::config::{ClientMemory, Config};
+use crate::config::{self, Config};
 use crate::mesh::message::{ClientKind, CoreMessage};
 use crate::net::Connection;
 
-use crate::engine::core::Core;
+use crate::engine::background::output_limits;
+use crate::engine::clients::Clients;
+use crate::engine::context::Context;
 
 /// With a lower limit no client could talk to the server.
 const LIMIT_MIN: u64 = 128 * 1024;
 
 /// What a core counts of its clients.
 #[derive(Debug, Default)]
-pub(in crate::engine) struct Clients {
+pub(crate) struct ClientMemory {
     /// Bytes for the clients of all cores; zero for no limit.
     limit: u64,
     /// Bytes that this core's clients take.
@@ -31,154 +33,65 @@ pub(in crate::engine) struct Clients {
     called_ms: i64,
 }
 
-impl Clients {
+impl ClientMemory {
     /// Whether clients are counted after every piece of work.
     #[inline]
     pub fn are_limited(&self) -> bool {
         self.limit > 0
     }
-}
-
-/// Bytes that all clients may take; zero for no limit.
-fn limit_of(config: &Config) -> u64 {
-    let limit = match config.maxmemory_clients {
-        ClientMemory::Bytes(bytes) => bytes,
-        ClientMemory::Percent(percent) => {
-            (u128::from(config.maxmemory) * u128::from(percent) / 100) as u64
-        }
-    };
-    if limit == 0 { 0 } else { limit.max(LIMIT_MIN) }
-}
-
-impl Core {
-    /// Applies the configured limit. When a limit is first set, all clients are counted.
-    pub(in crate::engine) fn client_memory_configured(&mut self) {
-        let was_limited = self.clients.are_limited();
-        self.clients.limit = limit_of(&self.config);
-        if was_limited != self.clients.are_limited() {
-            self.count_all_clients();
-        }
-        self.limit_clients();
-    }
-
-    fn count_all_clients(&mut self) {
-        for index in 0..self.connections.len() {
-            if let Some(mut connection) = self.connections.take_at(index) {
-                self.count_client(&mut connection);
-                self.connections.put(connection);
-            }
-        }
-    }
 
     /// Counts what a connection takes now.
-    pub(in crate::engine) fn count_client(&mut self, connection: &mut Connection) {
+    pub fn count_client(&mut self, cx: &Context, connection: &mut Connection) {
         if connection.state.is_closed() {
             return;
         }
         let bytes = connection.memory() as u64;
         let client = &connection.client;
-        let may_be_closed = self.clients.are_limited()
+        let may_be_closed = self.are_limited()
             && !client.no_evict
             && matches!(client.kind(), ClientKind::Normal | ClientKind::PubSub);
         let class = may_be_closed.then(|| class_of(bytes));
-        self.set_counted(connection, bytes, class);
+        self.set_counted(cx, connection, bytes, class);
     }
 
     /// Stops counting a connection that ends.
-    pub(in crate::engine) fn discount_client(&mut self, connection: &mut Connection) {
-        self.set_counted(connection, 0, None);
+    pub fn discount_client(&mut self, cx: &Context, connection: &mut Connection) {
+        self.set_counted(cx, connection, 0, None);
     }
 
-    fn set_counted(&mut self, connection: &mut Connection, bytes: u64, class: Option<u8>) {
+    fn set_counted(
+        &mut self,
+        cx: &Context,
+        connection: &mut Connection,
+        bytes: u64,
+        class: Option<u8>,
+    ) {
         let counted = &mut connection.counted;
         if counted.class != class {
             let index = connection.place.index;
             if let Some(old) = counted.class {
-                self.clients.by_class.remove(&(old, index));
+                self.by_class.remove(&(old, index));
             }
             if let Some(new) = class {
-                self.clients.by_class.insert((new, index));
+                self.by_class.insert((new, index));
             }
             counted.class = class;
-            let largest = self.clients.by_class.last();
+            let largest = self.by_class.last();
             let largest = largest.map_or(0, |(class, _)| u64::from(*class) + 1);
-            self.observatory
-                .core(self.index)
-                .largest_client
-                .set(largest);
+            cx.counters().largest_client.set(largest);
         }
         if counted.bytes != bytes {
-            self.clients.bytes = self.clients.bytes - counted.bytes + bytes;
+            self.bytes = self.bytes - counted.bytes + bytes;
             counted.bytes = bytes;
-            self.observatory
-                .core(self.index)
-                .client_bytes
-                .set(self.clients.bytes);
+            cx.counters().client_bytes.set(self.bytes);
         }
-    }
-
-    /// How many clients may be closed of each size class, and the bytes they take.
-    pub(in crate::engine) fn client_classes(&self) -> Vec<(usize, u64)> {
-        let mut classes = vec![(0, 0); usize::from(CLIENT_CLASSES)];
-        for (class, index) in &self.clients.by_class {
-            let (clients, bytes) = &mut classes[usize::from(*class)];
-            *clients += 1;
-            let connection = self.connections.get(*index as usize);
-            *bytes += connection.map_or(0, |connection| connection.counted.bytes);
-        }
-        classes
-    }
-
-    /// Closes the largest clients while all together take more than the limit.
-    pub(in crate::engine) fn limit_clients(&mut self) {
-        while self.clients.are_limited()
-            && self.observatory.sum(|core| core.client_bytes.get()) > self.clients.limit
-        {
-            let cores = self.observatory.cores().iter();
-            let largest = cores
-                .enumerate()
-                .map(|(index, core)| (core.largest_client.get(), std::cmp::Reverse(index)))
-                .max();
-            match largest {
-                Some((class, std::cmp::Reverse(index))) if class > 0 => {
-                    if index != self.index {
-                        self.call_to_limit_clients(index);
-                        return;
-                    }
-                }
-                _ => return, // no client is left that may be closed
-            }
-            let Some(&(_, index)) = self.clients.by_class.last() else {
-                return;
-            };
-            let Some(mut connection) = self.connections.take_at(index as usize) else {
-                return;
-            };
-            self.evict_client(&mut connection);
-            self.put_back(connection);
-        }
-    }
-
-    fn evict_client(&mut self, connection: &mut Connection) {
-        let facts = connection.facts(self.index);
-        let line = client_line(&connection.client, &facts, self.clock.steady_ms());
-        log::info!(
-            "Evicting client: {}",
-            String::from_utf8_lossy(&line).trim_end()
-        );
-        self.counters().evicted_clients.add(1);
-        self.shut_down(connection);
     }
 
     /// The hard output limit of a client and `maxmemory-clients`; `u64::MAX` where one does not apply.
-    fn hard_limits(&self, connection: &Connection) -> [u64; 2] {
+    fn hard_limits(&self, cx: &Context, connection: &Connection) -> [u64; 2] {
         let client = &connection.client;
-        let memory = if client.no_evict {
-            0
-        } else {
-            self.clients.limit
-        };
-        let limits = [self.output_limits(connection).hard_bytes, memory];
+        let memory = if client.no_evict { 0 } else { self.limit };
+        let limits = [output_limits(cx, connection).hard_bytes, memory];
         limits.map(|limit| {
             if limit == 0 || client.primary {
                 u64::MAX
@@ -189,42 +102,22 @@ impl Core {
     }
 
     /// The bytes of further replies beyond which a client is closed.
-    pub(in crate::engine) fn reply_budget(&self, connection: &Connection) -> usize {
-        let [output, memory] = self.hard_limits(connection);
+    pub fn reply_budget(&self, cx: &Context, connection: &Connection) -> usize {
+        let [output, memory] = self.hard_limits(cx, connection);
         (output.min(memory) as usize).saturating_sub(connection.output.owed())
-    }
-
-    /// Applies the limits to a client whose requests are running and have produced large replies.
-    #[cold]
-    pub(in crate::engine) fn limit_replies(&mut self, connection: &mut Connection) {
-        self.limit_output(connection);
-        let pending = connection.batch.as_ref().map_or(0, |it| it.inline_bytes());
-        if pending >= self.reply_budget(connection) {
-            self.close_over_budget(connection);
-        }
-    }
-
-    /// Closes a client whose replies exceed its budget.
-    #[cold]
-    pub(in crate::engine) fn close_over_budget(&mut self, connection: &mut Connection) {
-        match self.hard_limits(connection) {
-            _ if connection.state.is_closed() => {}
-            [output, memory] if output <= memory => self.close_for_output(connection, output),
-            _ => self.evict_client(connection),
-        }
     }
 
     /// Bytes that must not cause the eviction of keys: what clients take above their limit, since clients are closed first,
     /// though the core that has to close them may be a busy one; and large replies that are not counted for a client yet, or no
     /// longer. Zero without a limit.
-    pub(in crate::engine) fn excess_of_clients(&self) -> u64 {
-        if !self.clients.are_limited() {
+    pub fn excess_of_clients(&self, cx: &Context) -> u64 {
+        if !self.are_limited() {
             return 0;
         }
-        let under_way = self.observatory.replies_under_way();
-        let may_close = || self.observatory.sum(|core| core.largest_client.get()) > 0;
-        let bytes = self.observatory.sum(|core| core.client_bytes.get());
-        let beyond = bytes.saturating_sub(self.clients.limit);
+        let under_way = cx.observatory.replies_under_way();
+        let may_close = || cx.observatory.sum(|core| core.largest_client.get()) > 0;
+        let bytes = cx.observatory.sum(|core| core.client_bytes.get());
+        let beyond = bytes.saturating_sub(self.limit);
         if beyond > 0 && may_close() {
             under_way + beyond
         } else {
@@ -232,19 +125,116 @@ impl Core {
         }
     }
 
-    /// `bytes` bytes of large replies are now counted for their clients, or have been freed.
-    #[cold]
-    pub(in crate::engine) fn settle_replies(&self, bytes: u64) {
-        self.publish_memory(); // first, or other cores would evict keys for memory that was just freed
-        self.counters().replies_settled.add(bytes);
+    /// Calls the core that has the largest client. It checks the limit after every turn's work.
+    fn call_to_limit_clients(&mut self, cx: &mut Context, core: usize) {
+        if self.called_ms != cx.clock.steady_ms() {
+            self.called_ms = cx.clock.steady_ms();
+            cx.send(core, CoreMessage::Evict);
+        }
+    }
+}
+
+/// Bytes that all clients may take; zero for no limit.
+fn limit_of(config: &Config) -> u64 {
+    let limit = match config.maxmemory_clients {
+        config::ClientMemory::Bytes(bytes) => bytes,
+        config::ClientMemory::Percent(percent) => {
+            (u128::from(config.maxmemory) * u128::from(percent) / 100) as u64
+        }
+    };
+    if limit == 0 { 0 } else { limit.max(LIMIT_MIN) }
+}
+
+impl Clients {
+    /// Applies the configured limit. When a limit is first set, all clients are counted.
+    pub fn client_memory_configured(&mut self, cx: &mut Context) {
+        let was_limited = self.memory.are_limited();
+        self.memory.limit = limit_of(&cx.config);
+        if was_limited != self.memory.are_limited() {
+            self.count_all_clients(cx);
+        }
+        self.limit_clients(cx);
     }
 
-    /// Calls the core that has the largest client. It checks the limit after every turn's work.
-    fn call_to_limit_clients(&mut self, core: usize) {
-        if self.clients.called_ms != self.clock.steady_ms() {
-            self.clients.called_ms = self.clock.steady_ms();
-            self.links.core(core).mail(CoreMessage::Evict);
-            self.wake(core);
+    fn count_all_clients(&mut self, cx: &Context) {
+        for index in 0..self.connections.len() {
+            if let Some(mut connection) = self.connections.take_at(index) {
+                self.memory.count_client(cx, &mut connection);
+                self.connections.put(connection);
+            }
+        }
+    }
+
+    /// How many clients may be closed of each size class, and the bytes they take.
+    pub fn client_classes(&self) -> Vec<(usize, u64)> {
+        let mut classes = vec![(0, 0); usize::from(CLIENT_CLASSES)];
+        for (class, index) in &self.memory.by_class {
+            let (clients, bytes) = &mut classes[usize::from(*class)];
+            *clients += 1;
+            let connection = self.connections.get(*index as usize);
+            *bytes += connection.map_or(0, |connection| connection.counted.bytes);
+        }
+        classes
+    }
+
+    /// Closes the largest clients while all together take more than the limit.
+    pub fn limit_clients(&mut self, cx: &mut Context) {
+        while self.memory.are_limited()
+            && cx.observatory.sum(|core| core.client_bytes.get()) > self.memory.limit
+        {
+            let cores = cx.observatory.cores().iter();
+            let largest = cores
+                .enumerate()
+                .map(|(index, core)| (core.largest_client.get(), std::cmp::Reverse(index)))
+                .max();
+            match largest {
+                Some((class, std::cmp::Reverse(index))) if class > 0 => {
+                    if index != cx.index {
+                        self.memory.call_to_limit_clients(cx, index);
+                        return;
+                    }
+                }
+                _ => return, // no client is left that may be closed
+            }
+            let Some(&(_, index)) = self.memory.by_class.last() else {
+                return;
+            };
+            let Some(mut connection) = self.connections.take_at(index as usize) else {
+                return;
+            };
+            self.evict_client(cx, &mut connection);
+            self.put_back(cx, connection);
+        }
+    }
+
+    fn evict_client(&mut self, cx: &mut Context, connection: &mut Connection) {
+        let facts = connection.facts(cx.index);
+        let line = client_line(&connection.client, &facts, cx.clock.steady_ms());
+        log::info!(
+            "Evicting client: {}",
+            String::from_utf8_lossy(&line).trim_end()
+        );
+        cx.counters().evicted_clients.add(1);
+        self.shut_down(cx, connection);
+    }
+
+    /// Applies the limits to a client whose requests are running and have produced large replies.
+    #[cold]
+    pub fn limit_replies(&mut self, cx: &mut Context, connection: &mut Connection) {
+        self.limit_output(cx, connection);
+        let pending = connection.batch.as_ref().map_or(0, |it| it.inline_bytes());
+        if pending >= self.memory.reply_budget(cx, connection) {
+            self.close_over_budget(cx, connection);
+        }
+    }
+
+    /// Closes a client whose replies exceed its budget.
+    #[cold]
+    pub fn close_over_budget(&mut self, cx: &mut Context, connection: &mut Connection) {
+        match self.memory.hard_limits(cx, connection) {
+            _ if connection.state.is_closed() => {}
+            [output, memory] if output <= memory => self.close_for_output(cx, connection, output),
+            _ => self.evict_client(cx, connection),
         }
     }
 }

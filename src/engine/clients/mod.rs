@@ -1,25 +1,66 @@
-//! Waiting clients, messages to clients, and what clients may do.
+//! The clients of a core: their connections, and everything that refers to them between requests.
 //!
-//! - `blocked.rs`: serves BLPOP and its kin
-//! - `hear.rs`: runs subscriptions that came earlier before a PUBLISH
-//! - `memory.rs`: holds clients to `maxmemory-clients`
-//! - `monitor.rs`: feeds MONITOR and the slow log
-//! - `moving.rs`: passes clients on to other cores, which serve them from then on
-//! - `permissions.rs`: the users of connections, and the log of denials
-//! - `push.rs`: sends messages, keyspace events and invalidations
+//! Each part below owns its state. [`Clients`] combines them where an event has to find a connection, change it and put it back, which
+//! may close it or move it to another core. Nothing here runs a command.
+//!
+//! - `connections.rs`: the connection table, socket I/O and closing; `tls.rs` decrypts and encrypts
+//! - `blocked.rs`: blocked clients; `wait.rs` has WAIT and WAITAOF
+//! - `memory.rs`: `maxmemory-clients`
+//! - `migration.rs`: connection migration between cores
+//! - `subscriptions.rs`: subscriptions and tracking; `outbox.rs` sends messages, keyspace events and invalidations
+//! - `publish_barrier.rs`: orders a PUBLISH after subscriptions on other cores
+//! - `invalidation_acks.rs`: orders the reply to a write after its invalidations
+//! - `monitor.rs`: MONITOR, command statistics and the slow log
+//! - `permissions.rs`: ACL changes and the ACL log
 //! - `steps.rs`: what the handler of a client command leaves to its core
-//! - `tls.rs`: decrypts and encrypts the records of TLS connections
-//! - `told.rs`: holds back the reply to a write until clients that cache its key have been told
-//! - `wait.rs`: WAIT and WAITAOF
 
-pub(in crate::engine) mod blocked;
-pub(in crate::engine) mod hear;
-pub(in crate::engine) mod memory;
-pub(in crate::engine) mod monitor;
-pub(in crate::engine) mod moving;
-pub(in crate::engine) mod permissions;
-pub(in crate::engine) mod push;
-pub(in crate::engine) mod steps;
-pub(in crate::engine) mod tls;
-pub(in crate::engine) mod told;
-pub(in crate::engine) mod wait;
+pub(crate) mod blocked;
+pub(crate) mod connections;
+pub(crate) mod invalidation_acks;
+pub(crate) mod memory;
+pub(crate) mod migration;
+pub(crate) mod monitor;
+pub(crate) mod outbox;
+pub(crate) mod permissions;
+pub(crate) mod publish_barrier;
+pub(crate) mod steps;
+pub(crate) mod subscriptions;
+pub(crate) mod tls;
+pub(crate) mod wait;
+
+use crate::engine::clients::blocked::BlockedClients;
+use crate::engine::clients::connections::Connections;
+use crate::engine::clients::memory::ClientMemory;
+use crate::engine::clients::migration::Departures;
+use crate::engine::clients::outbox::Outbox;
+use crate::engine::clients::publish_barrier::PublishBarrier;
+use crate::engine::clients::subscriptions::Subscribers;
+
+/// See the module documentation.
+pub(crate) struct Clients {
+    pub connections: Connections,
+    pub blocked: BlockedClients,
+    pub memory: ClientMemory,
+    pub moving: Departures,
+    pub subscribers: Subscribers,
+    pub outbox: Outbox,
+    pub barrier: PublishBarrier,
+    /// The indexes of connections whose request waits for the end of a pause.
+    pub paused: Vec<u32>,
+}
+
+impl Clients {
+    /// `is_crowded` says that there are more shards than CPUs.
+    pub fn new(shards: usize, is_crowded: bool) -> Self {
+        Clients {
+            connections: Connections::default(),
+            blocked: BlockedClients::default(),
+            memory: ClientMemory::default(),
+            moving: Departures::default(),
+            subscribers: Subscribers::new(shards),
+            outbox: Outbox::new(shards),
+            barrier: PublishBarrier::new(is_crowded),
+            paused: Vec::new(),
+        }
+    }
+}

@@ -2,199 +2,154 @@
 
 use std::sync::Arc;
 
-use crate::acl::{self, Denial, LogEntry, Reason, Users};
+use crate::acl::{self, LogEntry, Reason, Users};
 use crate::command::client::{Client, Queued};
 use crate::command::connection::{ConnectionFacts, client_line};
 use crate::command::permit::{self, Refusal};
 use crate::command::table::Registered;
-use crate::mesh::Place;
 use crate::net::Connection;
-use crate::resp::ErrorReply;
 use crate::resp::request::Args;
 
-use crate::engine::core::Core;
+use crate::engine::clients::Clients;
+use crate::engine::context::Context;
 
-impl Core {
+impl Clients {
     /// Applies a change of the users. Closes clients whose user was deleted (`asker` only after its reply), and clients that
     /// are subscribed to a channel which their user may no longer use.
-    pub(in crate::engine) fn set_users(&mut self, users: Arc<Users>, asker: u64) {
-        self.users = users;
-        let places: Vec<Place> = self
-            .connections
-            .iter()
-            .filter(|connection| !connection.state.is_closed())
-            .map(|connection| connection.place)
-            .collect();
+    pub fn set_users(&mut self, cx: &mut Context, users: Arc<Users>, asker: u64) {
+        cx.users = users;
+        let places = self.connections.find(|_| true);
         for place in places {
-            let Some(mut connection) = self.take_connection(place) else {
+            let Some(mut connection) = self.connections.take(place) else {
                 continue;
             };
             let before = connection.client.user.clone();
-            if !connection.client.take_over(&self.users) {
+            if !connection.client.take_over(&cx.users) {
                 if connection.client.id == asker {
                     connection.client.closing = true;
                     connection.state.close_after_replies();
                 } else {
-                    self.shut_down(&mut connection);
+                    self.shut_down(cx, &mut connection);
                 }
             } else if !Arc::ptr_eq(&before, &connection.client.user) {
                 if connection.client.has_lost_subscriptions(&before) {
-                    self.shut_down(&mut connection);
+                    self.shut_down(cx, &mut connection);
                 } else if !connection.client.is_trusted() {
-                    self.ask_blocked_again(&mut connection);
+                    self.recheck_blocked(cx, &mut connection);
                 }
             }
-            self.put_back(connection);
+            self.put_back(cx, connection);
         }
     }
+}
 
-    /// Counts and logs a denial.
-    #[cold]
-    pub(in crate::engine) fn note_denial(
-        &self,
-        connection: &Connection,
-        command: &'static Registered,
-        args: &Args<'_>,
-        denial: Denial,
-    ) {
-        let context = match connection.client.multi {
-            Some(_) => acl::Context::Multi,
-            None => acl::Context::TopLevel,
-        };
-        let who = (&connection.client, &connection.facts(self.index));
-        self.note_denial_in(context, who, command, args, denial);
-    }
+/// Logs a refused AUTH or HELLO; `user` is the name that the client gave.
+#[cold]
+pub fn note_refused_password(
+    cx: &Context,
+    connection: &Connection,
+    args: &Args<'_>,
+    user: Vec<u8>,
+) {
+    // Commands inside EXEC may not block, which tells them from commands on their own.
+    let context = match args.caller.deny_blocking {
+        true => acl::Context::Multi,
+        false => acl::Context::TopLevel,
+    };
+    let who = (&connection.client, &connection.facts(cx.index));
+    write_denial(cx, who, Reason::Auth, context, args.get(0).to_vec(), user);
+}
 
-    /// The same for a command called by a script.
-    #[cold]
-    pub(in crate::engine) fn note_denial_in_script(
-        &self,
-        client: &Client,
-        command: &'static Registered,
-        args: &Args<'_>,
-        denial: Denial,
-    ) {
-        let who = (client, &ConnectionFacts::default());
-        self.note_denial_in(acl::Context::Script, who, command, args, denial);
+/// Counts a denial and adds it to the ACL log.
+pub fn write_denial(
+    cx: &Context,
+    (client, facts): (&Client, &ConnectionFacts),
+    reason: Reason,
+    context: acl::Context,
+    object: Vec<u8>,
+    user: Vec<u8>,
+) {
+    let counters = cx.counters();
+    match reason {
+        Reason::Command => counters.command_denied.add(1),
+        Reason::Database => counters.database_denied.add(1),
+        Reason::Key => counters.key_denied.add(1),
+        Reason::Channel => counters.channel_denied.add(1),
+        Reason::Auth => counters.auth_denied.add(1),
+        Reason::Certificate => counters.certificate_denied.add(1),
     }
+    let mut client = client_line(client, facts, cx.clock.steady_ms());
+    client.pop(); // its line end
+    cx.observatory.denials().record(
+        LogEntry {
+            count: 1,
+            reason,
+            context,
+            object,
+            user,
+            client,
+            id: 0,
+            created_ms: cx.clock.unix_ms(),
+            updated_ms: cx.clock.unix_ms(),
+        },
+        cx.config.acllog_max_len,
+    );
+}
 
-    fn note_denial_in(
-        &self,
-        context: acl::Context,
-        who: (&Client, &ConnectionFacts),
-        command: &'static Registered,
-        args: &Args<'_>,
-        denial: Denial,
-    ) {
-        let object = match denial.reason {
-            Reason::Command => command.name.as_bytes(),
-            Reason::Database if denial.at == 0 => command.name.as_bytes(),
-            _ => args.get(denial.at),
-        };
-        let user = who.0.user.name().to_vec();
-        self.write_denial(who, denial.reason, context, object.to_vec(), user);
-    }
+/// Whether the client may run all queued commands. Users may have changed since they were queued.
+pub fn may_still_run(client: &Client, queue: &[Queued]) -> bool {
+    client.is_trusted()
+        || queue.iter().all(|queued| {
+            let args = queued.args.args(client.caller());
+            permit::check(&client.user, queued.command, &args).is_ok()
+        })
+}
 
-    /// Logs a refused AUTH or HELLO; `user` is the name that the client gave.
-    #[cold]
-    pub(in crate::engine) fn note_refused_password(
-        &self,
-        connection: &Connection,
-        args: &Args<'_>,
-        user: Vec<u8>,
-    ) {
-        // Commands inside EXEC may not block, which tells them from commands on their own.
-        let context = match args.caller.deny_blocking {
-            true => acl::Context::Multi,
-            false => acl::Context::TopLevel,
-        };
-        let who = (&connection.client, &connection.facts(self.index));
-        self.write_denial(who, Reason::Auth, context, args.get(0).to_vec(), user);
-    }
+/// Counts and logs a refusal that is due to the client's permissions.
+#[cold]
+pub fn note_refusal(
+    cx: &Context,
+    (client, facts): (&Client, &ConnectionFacts),
+    context: acl::Context,
+    command: &'static Registered,
+    args: &Args<'_>,
+    refusal: &Refusal,
+) {
+    let Refusal::Denied(denial) = refusal else {
+        return;
+    };
+    let object = match denial.reason {
+        Reason::Command => command.name.as_bytes(),
+        Reason::Database if denial.at == 0 => command.name.as_bytes(),
+        _ => args.get(denial.at),
+    };
+    write_denial(
+        cx,
+        (client, facts),
+        denial.reason,
+        context,
+        object.to_vec(),
+        client.user.name().to_vec(),
+    );
+}
 
-    /// Logs that the certificate of a client names a user that may not log in.
-    #[cold]
-    pub(in crate::engine) fn note_refused_certificate(&self, connection: &Connection, user: &[u8]) {
-        let who = (&connection.client, &connection.facts(self.index));
-        let (reason, context) = (Reason::Certificate, acl::Context::TopLevel);
-        self.write_denial(who, reason, context, Vec::new(), user.to_vec());
-    }
-
-    fn write_denial(
-        &self,
-        (client, facts): (&Client, &ConnectionFacts),
-        reason: Reason,
-        context: acl::Context,
-        object: Vec<u8>,
-        user: Vec<u8>,
-    ) {
-        let counters = self.counters();
-        match reason {
-            Reason::Command => counters.command_denied.add(1),
-            Reason::Database => counters.database_denied.add(1),
-            Reason::Key => counters.key_denied.add(1),
-            Reason::Channel => counters.channel_denied.add(1),
-            Reason::Auth => counters.auth_denied.add(1),
-            Reason::Certificate => counters.certificate_denied.add(1),
-        }
-        let mut client = client_line(client, facts, self.clock.steady_ms());
-        client.pop(); // its line end
-        self.observatory.denials().record(
-            LogEntry {
-                count: 1,
-                reason,
-                context,
-                object,
-                user,
-                client,
-                id: 0,
-                created_ms: self.clock.unix_ms(),
-                updated_ms: self.clock.unix_ms(),
-            },
-            self.config.acllog_max_len,
-        );
-    }
-
-    /// Whether the client may run all queued commands. Users may have changed since they were queued.
-    pub(in crate::engine) fn may_still_run(&self, client: &Client, queue: &[Queued]) -> bool {
-        client.is_trusted()
-            || queue.iter().all(|queued| {
-                let args = queued.args.args(client.caller());
-                permit::check(&client.user, queued.command, &args).is_ok()
-            })
-    }
-
-    /// The error for a command that the user may not run, which is logged; `None` if it may run.
-    pub(in crate::engine) fn refused(
-        &mut self,
-        connection: &Connection,
-        command: &'static Registered,
-        args: &Args<'_>,
-    ) -> Option<ErrorReply> {
-        let user = connection.client.user.clone();
-        let refusal = permit::check(&user, command, args).err()?;
-        if let Refusal::Denied(denial) = refusal {
-            self.note_denial(connection, command, args, denial);
-        }
-        Some(refusal.into_reply(&user, command))
-    }
-
-    /// The error for a queued command that the user has lost the permission to run; `None` if it may run.
-    pub(in crate::engine) fn refused_at_exec(
-        &mut self,
-        connection: &Connection,
-        command: &'static Registered,
-        args: &Args<'_>,
-    ) -> Option<ErrorReply> {
-        let client = &connection.client;
-        if client.is_trusted() {
-            return None;
-        }
-        let refusal = permit::check(&client.user, command, args).err()?;
-        if let Refusal::Denied(denial) = refusal {
-            let who = (client, &connection.facts(self.index));
-            self.note_denial_in(acl::Context::Multi, who, command, args, denial);
-        }
-        Some(refusal.into_exec_reply())
-    }
+/// Checks the permissions for a blocked or queued command again, and logs a refusal.
+pub fn check_again(
+    cx: &Context,
+    connection: &Connection,
+    context: acl::Context,
+    command: &'static Registered,
+    args: &Args<'_>,
+) -> Option<Refusal> {
+    let client = Some(&connection.client).filter(|it| !it.is_trusted())?;
+    let refusal = permit::check(&client.user, command, args).err()?;
+    note_refusal(
+        cx,
+        (client, &connection.facts(cx.index)),
+        context,
+        command,
+        args,
+        &refusal,
+    );
+    Some(refusal)
 }

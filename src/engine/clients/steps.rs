@@ -5,37 +5,27 @@
 
 use std::time::{Duration, Instant};
 
-use crate::command::client::{ClientFn, Context, CoreView, Step};
+use crate::command::client::{ClientFn, Context as Invocation, Step};
+use crate::command::spec::Flags;
 use crate::command::table::Registered;
 use crate::mesh::control_message::ControlMessage;
 use crate::mesh::message::CoreMessage;
 use crate::net::Connection;
 use crate::resp::request::{Args, OwnedArgs};
 use crate::resp::{ErrorReply, Reply};
-use crate::transaction::Work;
 
-use crate::engine::core::{Core, Held};
+use crate::engine::clients::monitor::{feed_monitors, monitor_ended, monitor_lines};
+use crate::engine::clients::permissions::note_refused_password;
+use crate::engine::context::{Context, Held, shard_refs};
+use crate::engine::core::Core;
+use crate::engine::persistence::reload::reload_held;
 use crate::engine::questions::Question;
-use crate::engine::transaction::multi::Exec;
-use crate::engine::transaction::pending::{Pending, ShardsTask};
+use crate::engine::transaction::multi::{Exec, forget_watches};
+use crate::engine::transaction::pending::ShardsTask;
 
 impl Core {
-    /// This core as the handlers of client commands see it; `now` is the time for them, in Unix milliseconds.
-    pub(in crate::engine) fn view(&self, now: i64) -> CoreView<'_> {
-        CoreView {
-            index: self.index,
-            shards: self.shards,
-            now,
-            steady_ms: self.clock.steady_ms(),
-            config: &self.config,
-            users: &self.users,
-            observatory: &self.observatory,
-            scripting: self.scripting.scripts(),
-        }
-    }
-
     /// Calls a client command's handler.
-    pub(in crate::engine) fn call_client(
+    pub(crate) fn call_client(
         &mut self,
         connection: &mut Connection,
         command: &'static Registered,
@@ -43,30 +33,34 @@ impl Core {
         out: &mut Vec<u8>,
         handler: ClientFn,
     ) -> Step {
-        if self.monitoring.slow_runs() > 0 {
-            self.write_slow_runs(Some(connection)); // the command may be SLOWLOG or LATENCY
+        if self.command_log.slow_runs() > 0 {
+            self.command_log.write_slow_runs(
+                &self.cx,
+                &mut self.clients.connections,
+                Some(connection),
+            ); // the command may be SLOWLOG or LATENCY
         }
         let start = out.len();
-        let core = self.view(self.clock.unix_ms());
-        let mut context = Context {
+        let core = self.cx.view(self.cx.clock.unix_ms());
+        let mut context = Invocation {
             client: &mut connection.client,
             core: &core,
         };
         let mut reply = Reply::new(out, args.caller.resp3);
         let outcome = handler(&mut context, args, &mut reply);
         let step = outcome.unwrap_or_else(|error| {
-            self.failed(command, &error, out, start);
-            if connection.client.primary {
-                self.feed_failed(&command.name, &error);
-            }
+            self.cx
+                .failed_for(&args.caller, command, &error, out, start);
             Step::Done
         });
         if connection.client.closing {
             connection.state.close_after_replies(); // CLIENT KILL of the client itself
         }
-        self.note_tracking(connection);
+        self.clients
+            .subscribers
+            .note_tracking(&mut self.cx, connection);
         if let Some(user) = connection.client.denied.take() {
-            self.note_refused_password(connection, args, user);
+            note_refused_password(&self.cx, connection, args, user);
         }
         match step {
             // Commands that have not ended are counted when they do.
@@ -76,13 +70,15 @@ impl Core {
             | Step::Exec
             | Step::Migrate(_)
             | Step::Stall { .. } => {}
-            _ => self.ran(command, args, out.len() - start),
+            _ => self
+                .command_log
+                .ran(&mut self.cx, command, args, out.len() - start),
         }
         step
     }
 
     /// Takes the step of a command that stands by itself.
-    pub(in crate::engine) fn take_step(
+    pub(crate) fn take_step(
         &mut self,
         connection: &mut Connection,
         command: &'static Registered,
@@ -92,11 +88,13 @@ impl Core {
     ) {
         match step {
             Step::Done => {
-                self.after_reply(connection, start);
-                self.await_confirmation(connection);
+                connection.end_reply(start);
+                self.clients
+                    .subscribers
+                    .await_confirmation(&self.cx, connection);
             }
             Step::Close => {
-                self.after_reply(connection, start);
+                connection.end_reply(start);
                 connection.state.close_after_replies();
             }
             Step::Ask { ask, then } => {
@@ -104,64 +102,76 @@ impl Core {
             }
             Step::Watch => self.watch(connection, args),
             Step::Unwatch => {
-                self.forget_watches(connection);
-                self.after_reply(connection, start);
+                forget_watches(&mut self.cx, connection);
+                connection.end_reply(start);
             }
             Step::Fail(error) => {
-                self.forget_watches(connection);
-                self.write_error(connection, &error);
-                self.counters_of(command).failed.add(1);
+                forget_watches(&mut self.cx, connection);
+                self.clients.write_error(&self.cx, connection, &error);
+                self.cx.counters_of(command).failed.add(1);
             }
             Step::Reset => {
-                self.forget_watches(connection);
-                self.monitor_ended(connection.client.id);
-                self.forget_subscriptions(connection);
-                self.note_tracking(connection);
-                self.after_reply(connection, start);
-                self.await_confirmation(connection);
+                forget_watches(&mut self.cx, connection);
+                monitor_ended(&self.cx, connection.client.id);
+                self.clients
+                    .subscribers
+                    .forget_subscriptions(&mut self.cx, connection);
+                self.clients
+                    .subscribers
+                    .note_tracking(&mut self.cx, connection);
+                connection.end_reply(start);
+                self.clients
+                    .subscribers
+                    .await_confirmation(&self.cx, connection);
             }
             Step::Whole(plan) => {
-                if self.shards == 1 && self.shard.is_some() {
-                    self.run_plan_here(connection, command, plan, args);
-                } else {
-                    let step = ShardsTask::Plan(command, plan, OwnedArgs::copy_of(args));
-                    self.begin(connection, self.everyone(), Pending::Lent(step), Work::Lend);
-                }
+                let task = ShardsTask::Plan(command, plan, OwnedArgs::copy_of(args));
+                self.run_exclusive(connection, self.cx.everyone(), task);
             }
             Step::Reload(what) => {
                 let step = ShardsTask::Reload(what, command, OwnedArgs::copy_of(args));
-                self.begin(connection, self.everyone(), Pending::Lent(step), Work::Lend);
+                self.run_exclusive(connection, self.cx.everyone(), step);
             }
             Step::Exec => {
                 let mut shown = Vec::new();
-                self.monitor_lines(&mut shown, &connection.client, command, args);
+                monitor_lines(&self.cx, &mut shown, &connection.client, command, args);
                 self.exec(connection, command, shown);
             }
             Step::Await(wanted) => self.begin_awaiting(connection, command, wanted),
-            Step::HandOver(request) => self.begin_handover(connection, request),
+            Step::HandOver(request) => {
+                self.clients
+                    .begin_handover(&mut self.cx, connection, request)
+            }
             Step::Subscription { topic, begins } => {
-                self.settle_messages(connection);
+                self.clients.deliver_pending(&mut self.cx, connection);
                 let mut out = std::mem::take(connection.output.buffer());
                 let change = (topic, begins);
-                self.change_subscriptions(connection, change, args, &mut out, &mut Held::new());
+                self.clients.subscribers.change_subscriptions(
+                    &mut self.cx,
+                    connection,
+                    change,
+                    args,
+                    &mut out,
+                    &mut Held::new(),
+                );
                 *connection.output.buffer() = out;
                 // Confirmations are messages: CLIENT REPLY does not suppress them.
                 let end = connection.output.buffer().len();
-                self.after_reply(connection, end);
-                self.confirm_later(connection);
+                connection.end_reply(end);
+                self.clients.subscribers.confirm_later(&self.cx, connection);
             }
             Step::Migrate(what) => self.migrate(connection, command, args, *what, None),
             Step::Stall { time, only } => {
-                self.stall(time, only);
-                self.ran(command, args, 0);
-                self.after_reply(connection, start);
+                stall(&self.cx, time, only);
+                self.command_log.ran(&mut self.cx, command, args, 0);
+                connection.end_reply(start);
             }
         }
     }
 
     /// Takes the step of a command within EXEC, whose reply begins at `start` of the replies. Returns nothing if the EXEC goes on
     /// when others have answered.
-    pub(in crate::engine) fn take_step_in_exec(
+    pub(crate) fn take_step_in_exec(
         &mut self,
         connection: &mut Connection,
         mut exec: Box<Exec>,
@@ -172,7 +182,7 @@ impl Core {
             Step::Close => connection.state.close_after_replies(),
             Step::Ask { ask, then } => {
                 let question = Question { ask, then };
-                self.settle_all(&mut exec.held); // the EXEC's unit stays open
+                self.aof.flush_all(&mut self.cx, &mut exec.held); // the EXEC's unit stays open
                 self.ask(connection, command, args, question, Some(exec));
                 return None;
             }
@@ -180,34 +190,30 @@ impl Core {
                 self.migrate(connection, command, args, *what, Some(exec));
                 return None;
             }
-            Step::Stall { time, only } => {
-                self.stall(time, only);
-                self.ran(command, args, 0);
-            }
+
             Step::Subscription { topic, begins } => {
                 std::mem::swap(connection.output.buffer(), &mut exec.messages);
-                self.settle_messages(connection);
+                self.clients.deliver_pending(&mut self.cx, connection);
                 std::mem::swap(connection.output.buffer(), &mut exec.messages);
-                let (mut out, mut held) = (
-                    std::mem::take(&mut exec.out),
-                    std::mem::take(&mut exec.held),
+                let Exec { out, held, .. } = &mut *exec;
+                self.clients.subscribers.change_subscriptions(
+                    &mut self.cx,
+                    connection,
+                    (topic, begins),
+                    args,
+                    out,
+                    held,
                 );
-                let change = (topic, begins);
-                self.change_subscriptions(connection, change, args, &mut out, &mut held);
-                (exec.out, exec.held) = (out, held);
             }
-            Step::Whole(plan) => {
-                let mut out = std::mem::take(&mut exec.out);
-                self.plan_held(&mut exec.held, command, plan, args, &mut out);
-                exec.out = out;
-            }
-            Step::Reload(what) => {
-                let outcome = self.reload_held(&mut exec.held, what);
-                self.ran(command, args, 0);
-                let mut reply = Reply::new(&mut exec.out, args.caller.resp3);
-                match outcome {
-                    Ok(()) => reply.ok(),
-                    Err(error) => self.failed(command, &error, &mut exec.out, start),
+            Step::Whole(_) | Step::Reload(_) | Step::Stall { .. } => {
+                let counts_itself = matches!(step, Step::Whole(_));
+                if let Err(error) =
+                    self.take_step_in_script(&mut exec.held, command, args, step, &mut exec.out)
+                {
+                    self.cx.failed(command, &error, &mut exec.out, start);
+                }
+                if !counts_itself {
+                    self.command_log.ran(&mut self.cx, command, args, 0);
                 }
             }
             // Watches have ended by now, and the other commands run at once instead of being queued.
@@ -224,7 +230,7 @@ impl Core {
     }
 
     /// Takes the step of a command that a script has called; it holds these shards.
-    pub(in crate::engine) fn take_step_in_script(
+    pub(crate) fn take_step_in_script(
         &mut self,
         held: &mut Held,
         command: &'static Registered,
@@ -234,11 +240,11 @@ impl Core {
     ) -> Result<(), ErrorReply> {
         match step {
             Step::Whole(plan) => {
-                self.plan_held(held, command, plan, args, out);
+                self.execute_plan(&mut shard_refs(held), command, plan, args, out);
                 Ok(())
             }
             Step::Reload(what) => {
-                let outcome = self.reload_held(held, what);
+                let outcome = reload_held(&mut self.cx, &mut self.aof, held, what);
                 outcome.map(|()| Reply::new(out, args.caller.resp3).ok())
             }
             Step::Fail(error) => Err(error),
@@ -247,7 +253,7 @@ impl Core {
                 "ERR This Redis command is not allowed from script",
             )),
             Step::Stall { time, only } => {
-                self.stall(time, only);
+                stall(&self.cx, time, only);
                 Ok(())
             }
             Step::Done
@@ -262,22 +268,44 @@ impl Core {
         }
     }
 
-    /// DEBUG SLEEP: stops serving for `time`, on all cores or only on core `only`.
-    #[cold]
-    pub(in crate::engine) fn stall(&mut self, time: Duration, only: Option<usize>) {
-        let until = Instant::now() + time;
-        if only.is_none() {
-            self.links.tell_control(ControlMessage::Stall { until });
+    /// Runs a command that concerns the client or the server rather than keys.
+    pub(crate) fn run_client_command(
+        &mut self,
+        connection: &mut Connection,
+        command: &'static Registered,
+        handler: ClientFn,
+        args: &Args<'_>,
+    ) {
+        if !command.spec.flags.has(Flags::BATCHABLE) {
+            self.cx.publish(); // it may report counts
         }
-        let sleepers = (0..self.shards).filter(|core| only.is_none_or(|only| only == *core));
-        for core in sleepers.filter(|&core| core != self.index) {
-            let link = self.links.core(core);
-            link.mail(CoreMessage::Stall { until });
-            // Not through this core's ring, which submits nothing while the core sleeps.
-            link.wake_by_event();
+        let mut out = std::mem::take(connection.output.buffer());
+        let start = out.len();
+        let step = self.call_client(connection, command, args, &mut out, handler);
+        *connection.output.buffer() = out;
+        // EXEC is shown after its commands.
+        if !matches!(step, Step::Exec) && !command.spec.flags.has(Flags::BLOCKING) {
+            feed_monitors(&mut self.cx, &connection.client, command, args);
         }
-        if only.is_none_or(|only| only == self.index) {
-            std::thread::sleep(time);
-        }
+        self.take_step(connection, command, args, step, start);
+    }
+}
+
+/// DEBUG SLEEP: stops serving for `time`, on all cores or only on core `only`.
+#[cold]
+pub fn stall(cx: &Context, time: Duration, only: Option<usize>) {
+    let until = Instant::now() + time;
+    if only.is_none() {
+        cx.links.tell_control(ControlMessage::Stall { until });
+    }
+    let sleepers = (0..cx.shards).filter(|core| only.is_none_or(|only| only == *core));
+    for core in sleepers.filter(|&core| core != cx.index) {
+        let link = cx.links.core(core);
+        link.mail(CoreMessage::Stall { until });
+        // Not through this core's ring, which submits nothing while the core sleeps.
+        link.wake_by_event();
+    }
+    if only.is_none_or(|only| only == cx.index) {
+        std::thread::sleep(time);
     }
 }

@@ -14,94 +14,54 @@ use crate::mesh::message::Have;
 use crate::net::{Awaiting, Blocking, Connection, Written};
 use crate::resp::Reply;
 
+use crate::engine::clients::Clients;
+use crate::engine::context::Context;
 use crate::engine::core::Core;
+use crate::engine::persistence::log::Aof;
 
-impl Core {
-    /// Begins to wait. All that the connection has written has been answered, or ran here in this turn.
-    pub(in crate::engine) fn begin_awaiting(
-        &mut self,
-        connection: &mut Connection,
-        command: &'static Registered,
-        wanted: Await,
-    ) {
-        if connection.state.is_closed() {
-            return; // the client has disconnected while other cores ran its earlier commands
-        }
-        // The control core must find these writes in the streams when the message arrives.
-        self.settle_own();
-        let number = self.questions.next_number();
-        let has_log = self.config.appendonly;
-        let is_on_disk = !connection.has_written && connection.written.on_disk && has_log;
-        let awaiting = Awaiting {
-            number,
-            wanted,
-            have: None,
-            log_is_known: is_on_disk || wanted.on_disk.is_none() || !has_log,
-            is_synced: is_on_disk && wanted.on_disk.is_some(),
-            is_over: false,
-        };
-        let place = connection.place;
-        if !awaiting.log_is_known {
-            self.durable.ask_for_logs(place);
-            self.look_at_logs();
-        }
-        let blocking = Blocking {
-            command,
-            waiter: None,
-            until: wanted.until,
-            timed_out: Vec::new(),
-            awaiting: Some(awaiting),
-        };
-        self.block(connection, blocking);
-        self.links
-            .tell_control(ControlMessage::AwaitReplicas(Box::new(AwaitReplicas {
-                core: self.index as u16,
-                place,
-                number,
-                replicas: wanted.replicas,
-                on_disk: wanted.on_disk.is_some(),
-                offset: (!connection.has_written).then_some(connection.written.offset),
-                stamp: connection.stamp_behind(1),
-            })));
-    }
-
+impl Aof {
     /// Begins the syncs that clients wait for, once the logs hold all data. While the logs are being created, the clients'
     /// writes are in none of them yet.
-    pub(in crate::engine) fn look_at_logs(&mut self) {
-        let log = &self.observatory.snapshots.log;
-        if self.config.appendonly && !log.complete.load(Relaxed) {
+    pub fn sync_for_waiters(&mut self, cx: &mut Context) {
+        let log = &cx.observatory.snapshots.log;
+        if cx.config.appendonly && !log.complete.load(Relaxed) {
             return; // tried again at the next tick
         }
-        for place in self.durable.take_askers() {
-            self.begin_all_shards_task(move |core, held| {
-                core.await_sync(place, held);
-                core.log_is_known(place);
+        for place in self.take_askers() {
+            cx.begin_all_shards_task(move |core, held| {
+                core.aof.await_sync(
+                    &mut core.cx,
+                    &mut core.clients,
+                    &mut core.following,
+                    held,
+                    Some(place),
+                    None,
+                );
+                core.clients
+                    .with_awaiting(&mut core.cx, place, |it| it.log_is_known = true);
             });
         }
     }
+}
 
+impl Clients {
     /// Notes how many replicas have what the client has written.
-    pub(in crate::engine) fn replicas_have(&mut self, place: Place, number: u64, have: Have) {
-        self.with_awaiting(place, |awaiting| {
+    pub fn replicas_have(&mut self, cx: &mut Context, place: Place, number: u64, have: Have) {
+        self.with_awaiting(cx, place, |awaiting| {
             if awaiting.number == number {
                 awaiting.have = Some(have);
             }
         });
     }
 
-    /// The client's writes are on this server's disk.
-    pub(in crate::engine) fn log_is_synced(&mut self, place: Place) {
-        self.with_awaiting(place, |awaiting| awaiting.is_synced = true);
-    }
-
-    /// The sync that the client waits for has begun, unless it has ended already.
-    fn log_is_known(&mut self, place: Place) {
-        self.with_awaiting(place, |awaiting| awaiting.log_is_known = true);
-    }
-
     /// Updates the state of a waiting connection, and replies if that is enough.
-    fn with_awaiting(&mut self, place: Place, change: impl FnOnce(&mut Awaiting)) {
-        let Some(mut connection) = self.take_connection(place) else {
+    pub fn with_awaiting(
+        &mut self,
+        cx: &mut Context,
+        place: Place,
+        change: impl FnOnce(&mut Awaiting),
+    ) {
+        let Some(mut connection) = self.connections.take(place) else {
             return;
         };
         let blocked = connection.blocked.as_deref_mut();
@@ -115,35 +75,87 @@ impl Core {
                     connection.has_written = false;
                     connection.written = Written { offset, on_disk };
                 }
-                self.end_wait(&mut connection, |reply| {
+                self.end_wait(cx, &mut connection, |reply| {
                     write_outcome(on_disk.is_some(), local, replicas, reply);
                 });
             }
         }
-        self.put_back(connection);
+        self.put_back(cx, connection);
     }
+}
 
-    /// Asks the control core for the reply to a client that has timed out. False if the client waits for something else.
-    pub(in crate::engine) fn ask_for_outcome(&mut self, connection: &mut Connection) -> bool {
-        let blocked = connection.blocked.as_deref_mut();
-        let Some(awaiting) = blocked.and_then(|blocking| blocking.awaiting.as_mut()) else {
-            return false;
-        };
-        awaiting.is_over = true;
-        let number = awaiting.number;
-        self.stop_awaiting(connection.place, number);
-        true
-    }
-
-    /// Tells the control core that a connection no longer waits.
-    pub(in crate::engine) fn stop_awaiting(&mut self, place: Place, number: u64) {
-        let core = self.index as u16;
-        self.links.tell_control(ControlMessage::StopAwaiting {
-            core,
-            place,
+impl Core {
+    /// Begins to wait. All that the connection has written has been answered, or ran here in this turn.
+    pub(crate) fn begin_awaiting(
+        &mut self,
+        connection: &mut Connection,
+        command: &'static Registered,
+        wanted: Await,
+    ) {
+        if connection.state.is_closed() {
+            return; // the client has disconnected while other cores ran its earlier commands
+        }
+        // The control core must find these writes in the streams when the message arrives.
+        self.aof.flush_home(&mut self.cx);
+        let number = self.questions.next_number();
+        let has_log = self.cx.config.appendonly;
+        let is_on_disk = !connection.has_written && connection.written.on_disk && has_log;
+        let awaiting = Awaiting {
             number,
-        });
+            wanted,
+            have: None,
+            log_is_known: is_on_disk || wanted.on_disk.is_none() || !has_log,
+            is_synced: is_on_disk && wanted.on_disk.is_some(),
+            is_over: false,
+        };
+        let place = connection.place;
+        if !awaiting.log_is_known {
+            self.aof.ask_for_logs(place);
+            self.aof.sync_for_waiters(&mut self.cx);
+        }
+        let blocking = Blocking {
+            command,
+            waiter: None,
+            until: wanted.until,
+            awaiting: Some(awaiting),
+        };
+        self.clients
+            .blocked
+            .block(&mut self.cx, connection, blocking);
+        self.cx
+            .links
+            .tell_control(ControlMessage::AwaitReplicas(Box::new(AwaitReplicas {
+                core: self.cx.index as u16,
+                place,
+                number,
+                replicas: wanted.replicas,
+                on_disk: wanted.on_disk.is_some(),
+                offset: (!connection.has_written).then_some(connection.written.offset),
+                stamp: connection.stamp_behind(1),
+            })));
     }
+}
+
+/// Asks the control core for the reply to a client that has timed out. False if the client waits for something else.
+pub fn ask_for_outcome(cx: &Context, connection: &mut Connection) -> bool {
+    let blocked = connection.blocked.as_deref_mut();
+    let Some(awaiting) = blocked.and_then(|blocking| blocking.awaiting.as_mut()) else {
+        return false;
+    };
+    awaiting.is_over = true;
+    let number = awaiting.number;
+    stop_awaiting(cx, connection.place, number);
+    true
+}
+
+/// Tells the control core that a connection no longer waits.
+pub fn stop_awaiting(cx: &Context, place: Place, number: u64) {
+    let core = cx.index as u16;
+    cx.links.tell_control(ControlMessage::StopAwaiting {
+        core,
+        place,
+        number,
+    });
 }
 
 /// Writes the reply of WAIT or, if `on_disk` is set, of WAITAOF.

@@ -15,19 +15,22 @@ use crate::command::table::Registered;
 use crate::net::Connection;
 use crate::persistence::rdb::{Limits, Restoring, has_checksum};
 use crate::resp::request::{Args, Key, OwnedArgs};
-use crate::transaction::Work;
 
-use crate::engine::core::{Core, Held};
+use crate::engine::clients::monitor::feed_monitors;
+use crate::engine::cluster::slots::redirection_on_held;
+use crate::engine::context::Held;
+use crate::engine::core::Core;
 use crate::engine::request::input::Flow;
-use crate::engine::transaction::pending::{Pending, ShardsTask};
+use crate::engine::transaction::pending::ShardsTask;
+use crate::engine::transaction::schedule::is_shown_when_run;
 
 /// Requests of at least this many bytes may hold a value that takes milliseconds to decode.
-pub(in crate::engine) const HEAVY: usize = 256 * 1024;
+pub(crate) const HEAVY: usize = 256 * 1024;
 
 impl Core {
     /// Decodes the next part of a request's large value, if it has one. `None` if the command can run now.
     #[cold]
-    pub(in crate::engine) fn decode_ahead(
+    pub(crate) fn decode_ahead(
         &mut self,
         connection: &mut Connection,
         command: &'static Registered,
@@ -42,15 +45,15 @@ impl Core {
         let mut restoring = known
             .filter(|known| known.is_of(payload))
             .unwrap_or_else(|| Box::new(Restoring::of(payload)));
-        let verify = !self.observatory.snapshots.skip_checksums.load(Relaxed);
-        if !restoring.go_on(payload, &Limits::of(&self.config), verify) {
+        let verify = !self.cx.observatory.snapshots.skip_checksums.load(Relaxed);
+        if !restoring.go_on(payload, &Limits::of(&self.cx.config), verify) {
             connection.restoring = Some(restoring);
             self.reading.waits = true;
             return Some(Flow::Hold);
         }
-        let owner = usize::from(Key::new(args.get(1)).slot) % self.shards;
-        if owner == self.index {
-            return match &mut self.shard {
+        let owner = Key::new(args.get(1)).shard(self.cx.shards);
+        if owner == self.cx.index {
+            return match &mut self.cx.shard {
                 Some(shard) => {
                     shard.decoded = Some(restoring);
                     None
@@ -67,12 +70,7 @@ impl Core {
         connection.commands += 1;
         connection.has_written = true;
         let step = ShardsTask::Restore(command, OwnedArgs::copy_of(args), restoring);
-        self.begin(
-            connection,
-            vec![owner as u16],
-            Pending::Lent(step),
-            Work::Lend,
-        );
+        self.run_exclusive(connection, vec![owner as u16], step);
         Some(match connection.state.is_waiting() {
             true => Flow::Stop,
             false => Flow::Next,
@@ -80,7 +78,7 @@ impl Core {
     }
 
     /// Runs RESTORE on another core's shard, which this core holds.
-    pub(in crate::engine) fn restore_held(
+    pub(crate) fn restore_held(
         &mut self,
         connection: &mut Connection,
         held: &mut Held,
@@ -89,12 +87,14 @@ impl Core {
         decoded: Box<Restoring>,
     ) {
         let caller = connection.client.caller();
-        if let Some(error) = self.refused_on(held, &caller, iter::once((command, *args))) {
-            self.write_error(connection, &error);
+        if let Some(error) =
+            redirection_on_held(&self.cx, held, &caller, iter::once((command, *args)))
+        {
+            self.clients.write_error(&self.cx, connection, &error);
             return;
         }
-        if self.is_shown_when_run(command) {
-            self.feed_monitors(&connection.client, command, args);
+        if is_shown_when_run(&self.cx, command) {
+            feed_monitors(&mut self.cx, &connection.client, command, args);
         }
         for shard in held.iter_mut() {
             shard.decoded = None;
@@ -104,6 +104,6 @@ impl Core {
         }
         let start = connection.output.buffer().len();
         self.run_held(held, command, args, connection.output.buffer());
-        self.after_reply(connection, start);
+        connection.end_reply(start);
     }
 }

@@ -12,7 +12,7 @@ use crate::resp::request::{Args, Key};
 use crate::shard::{Cost, Shard, SlotCost};
 
 use crate::engine::cluster::slots::{Keys, keys_of};
-use crate::engine::core::Core;
+use crate::engine::context::Context;
 
 /// The slot of a command's first key.
 fn slot_of(command: &Registered, args: &Args<'_>) -> Option<Slot> {
@@ -24,63 +24,53 @@ fn slot_of(command: &Registered, args: &Args<'_>) -> Option<Slot> {
     Some(key_slot(keys.first()?))
 }
 
-impl Core {
-    /// Charges a command that has just run on one of these shards, and has replied with `bytes` bytes. Its time counts from the
-    /// end of the command before.
-    #[cold]
-    pub(in crate::engine) fn charge<'a>(
-        &self,
-        shards: impl IntoIterator<Item = &'a mut Shard>,
-        command: &Registered,
-        args: &Args<'_>,
-        bytes: usize,
-    ) {
-        if args.caller.from_script {
-            return;
-        }
-        let Some(slot) = slot_of(command, args) else {
-            return;
-        };
-        let owner = usize::from(slot) % self.shards;
-        let mut shards: SmallVec<[&mut Shard; 1]> = shards.into_iter().collect();
-        let Some(shard) = shards.iter_mut().find(|shard| shard.index == owner) else {
-            return;
-        };
-        let spent = ticks().wrapping_sub(self.clock.last());
-        let cost = SlotCost {
-            cpu_ns: self.observatory.scale.ns(spent),
-            bytes_in: args.wire_bytes() as u64,
-            bytes_out: match args.caller.primary {
-                true => 0, // no reply is sent
-                false => bytes as u64,
-            },
-        };
-        if let Some(costs) = &mut shard.slot_costs {
-            costs.add(slot, cost); // all keys are in one slot
-        }
-        let cost = Cost {
-            ns: cost.cpu_ns,
-            bytes: cost.bytes_in + cost.bytes_out,
-        };
-        if !shard.count_for_keys(slot, cost) {
-            return;
-        }
-        let mut keys = Keys::new();
-        keys_of(command, args, &mut keys);
-        let share = cost.share(keys.len());
-        for key in keys.into_iter().map(Key::new) {
-            let owner = usize::from(key.slot) % self.shards;
-            if let Some(shard) = shards.iter_mut().find(|shard| shard.index == owner) {
-                shard.charge_key(&key, share);
-            }
-        }
+/// Charges a command that has just run on one of these shards, and has replied with `bytes` bytes. Its time counts from the
+/// end of the command before.
+#[cold]
+pub fn charge<'a>(
+    cx: &Context,
+    shards: impl IntoIterator<Item = &'a mut Shard>,
+    command: &Registered,
+    args: &Args<'_>,
+    bytes: usize,
+) {
+    if args.caller.from_script {
+        return;
     }
-
-    /// CONFIG RESETSTAT: resets the shard's counts, or notes that for when the shard is back.
-    pub(in crate::engine) fn reset_shard_stats(&mut self) {
-        match &mut self.shard {
-            Some(shard) => shard.reset_stats(),
-            None => self.slots.reset_later(),
+    let Some(slot) = slot_of(command, args) else {
+        return;
+    };
+    let owner = usize::from(slot) % cx.shards;
+    let mut shards: SmallVec<[&mut Shard; 1]> = shards.into_iter().collect();
+    let Some(shard) = shards.iter_mut().find(|shard| shard.index == owner) else {
+        return;
+    };
+    let spent = ticks().wrapping_sub(cx.clock.last());
+    let cost = SlotCost {
+        cpu_ns: cx.observatory.scale.ns(spent),
+        bytes_in: args.wire_bytes() as u64,
+        bytes_out: match args.caller.primary {
+            true => 0, // no reply is sent
+            false => bytes as u64,
+        },
+    };
+    if let Some(costs) = &mut shard.slot_costs {
+        costs.add(slot, cost); // all keys are in one slot
+    }
+    let cost = Cost {
+        ns: cost.cpu_ns,
+        bytes: cost.bytes_in + cost.bytes_out,
+    };
+    if !shard.count_for_keys(slot, cost) {
+        return;
+    }
+    let mut keys = Keys::new();
+    keys_of(command, args, &mut keys);
+    let share = cost.share(keys.len());
+    for key in keys.into_iter().map(Key::new) {
+        let owner = key.shard(cx.shards);
+        if let Some(shard) = shards.iter_mut().find(|shard| shard.index == owner) {
+            shard.charge_key(&key, share);
         }
     }
 }

@@ -10,7 +10,9 @@ use crate::resp::request::Key;
 use crate::shard::Shard;
 
 use super::fields;
-use crate::engine::core::{Core, TICK_MS};
+use crate::engine::context::Context;
+use crate::engine::core::TICK_MS;
+use crate::engine::request::long_reply::LongReplies;
 
 /// Keys with an expiry that are visited before the walk decides whether to continue: at the lowest effort, and for each step
 /// more.
@@ -32,7 +34,7 @@ const FIELDS_LATE_TICKS_MAX: u32 = 10;
 
 /// Position and state of the walk.
 #[derive(Debug, Default)]
-pub(in crate::engine) struct Expiry {
+pub(crate) struct Expiry {
     db: usize,
     place: usize,
     cursor: u64,
@@ -71,23 +73,21 @@ impl Expiry {
     }
 
     /// Whether the walk continues in the next turn.
-    pub(in crate::engine) fn is_pressing(&self) -> bool {
+    pub fn is_pressing(&self) -> bool {
         self.pressing
     }
-}
 
-impl Core {
     /// Begins a new tick, in which the walk may use its share of the time again.
-    pub(in crate::engine) fn begin_expiry(&mut self) {
-        self.expiry.spent = 0;
-        self.expiry.note_long_reply(!self.long_replies.is_empty());
-        self.expire_some();
+    pub fn begin_expiry(&mut self, cx: &mut Context, long_replies: &mut LongReplies) {
+        self.spent = 0;
+        self.note_long_reply(!long_replies.is_empty());
+        self.expire_some(cx, long_replies);
     }
 
     /// Runs a slice of the walk.
-    pub(in crate::engine) fn expire_some(&mut self) {
-        self.expiry.pressing = false;
-        let Some(mut shard) = self.shard.take() else {
+    pub fn expire_some(&mut self, cx: &mut Context, long_replies: &mut LongReplies) {
+        self.pressing = false;
+        let Some(mut shard) = cx.shard.take() else {
             return;
         };
         if !shard.own_expiries.is_empty() && !shard.expiry_paused {
@@ -95,28 +95,28 @@ impl Core {
         }
         if !shard.expiry_paused
             && !shard.follows
-            && !self.gates.snapshot_memory_full
+            && !cx.gates.snapshot_memory_full
             && shard.expires_actively
             && shard.keyspace.has_volatile()
         {
-            self.expire_slice(&mut shard);
+            self.expire_slice(cx, long_replies, &mut shard);
         }
-        self.shard = Some(shard);
+        cx.shard = Some(shard);
     }
 
-    fn expire_slice(&mut self, shard: &mut Shard) {
-        let effort = u64::from(self.config.active_expire_effort.clamp(1, 10)) - 1;
+    fn expire_slice(&mut self, cx: &Context, long_replies: &mut LongReplies, shard: &mut Shard) {
+        let effort = u64::from(cx.config.active_expire_effort.clamp(1, 10)) - 1;
         let batch = BATCH_KEYS + BATCH_KEYS_PER_EFFORT * effort as usize;
-        let scale = self.observatory.scale;
+        let scale = cx.observatory.scale;
         let percent = TIME_PERCENT + TIME_PERCENT_PER_EFFORT * effort;
         let budget = scale.ticks(TICK_MS as u64 * 1_000_000 * percent / 100);
         let slice = scale.ticks(SLICE_NS);
         let start = ticks();
-        let counters = self.observatory.core(self.index);
-        let more_fields = !self.expiry.leaves_fields(!self.long_replies.is_empty())
+        let counters = cx.observatory.core(cx.index);
+        let more_fields = !self.leaves_fields(!long_replies.is_empty())
             && fields::drop_due(shard, &mut || ticks().wrapping_sub(start) < slice);
         let pressing = loop {
-            let met = self.expiry.walk(shard, batch, |db, ttl| {
+            let met = self.walk(shard, batch, |db, ttl| {
                 // A running mean, as slow as in Redis.
                 let mean = &counters.avg_ttl_ms[db];
                 let old = mean.get() as i64;
@@ -131,7 +131,7 @@ impl Core {
             });
             if met.volatile > 0 {
                 let stale = met.due as f64 * 10_000.0 / met.volatile as f64;
-                self.expiry.stale += (stale - self.expiry.stale) * 0.05;
+                self.stale += (stale - self.stale) * 0.05;
             }
             let few =
                 met.due as u64 * 100 <= met.volatile as u64 * STALE_PERCENT.saturating_sub(effort);
@@ -139,7 +139,7 @@ impl Core {
             if few || met.round && met.due == 0 {
                 break false;
             }
-            if self.expiry.spent + spent >= budget {
+            if self.spent + spent >= budget {
                 counters.expire_capped.add(1);
                 break false;
             }
@@ -148,10 +148,10 @@ impl Core {
             }
         };
         let spent = ticks().wrapping_sub(start);
-        self.expiry.spent += spent;
-        self.expiry.pressing = pressing || more_fields && self.expiry.spent < budget;
+        self.spent += spent;
+        self.pressing = pressing || more_fields && self.spent < budget;
         counters.expire_us.add(scale.ns(spent) / 1000);
-        counters.expired_stale.set(self.expiry.stale as u64);
+        counters.expired_stale.set(self.stale as u64);
     }
 }
 

@@ -8,7 +8,7 @@
 use crate::mesh::Place;
 
 /// Output and other work that is released when a condition holds.
-pub(in crate::engine) struct Gate<T> {
+pub(crate) struct Gate<T> {
     /// Connections, each with the number of blocks of output that were written when the gate was made.
     pub outputs: Vec<(Place, u64)>,
     /// The condition, and what else is released with the output.
@@ -16,12 +16,12 @@ pub(in crate::engine) struct Gate<T> {
 }
 
 /// All closed gates, the oldest first.
-pub(in crate::engine) struct Gates<T> {
+pub(crate) struct Gates<T> {
     shut: Vec<Gate<T>>,
 }
 
 /// What the gates that have just opened release.
-pub(in crate::engine) struct Opened<T> {
+pub(crate) struct Opened<T> {
     /// For each connection of an open gate: up to which block its output may be sent, or `None` while an older gate holds it.
     pub outputs: Vec<(Place, Option<u64>)>,
     /// What else these gates held, the oldest first.

@@ -15,7 +15,7 @@ const RELAPSE: u32 = 16;
 /// in a fraction of a millisecond. Under `always`, a single shard could answer nothing during the sync anyway. So the core
 /// syncs by itself while the disk is quick. After a slow sync the ring takes over, until many more syncs have been quick.
 #[derive(Default)]
-pub(in crate::engine) struct InlineSync {
+pub(crate) struct InlineSync {
     /// Quick syncs in a row.
     quick: u32,
     /// How many of them are needed.
@@ -23,12 +23,12 @@ pub(in crate::engine) struct InlineSync {
 }
 
 impl InlineSync {
-    pub(in crate::engine) fn is_on(&self) -> bool {
+    pub fn is_on(&self) -> bool {
         self.needed > 0 && self.quick >= self.needed
     }
 
     /// Notes how long a sync has taken.
-    pub(in crate::engine) fn note(&mut self, ns: u64) {
+    pub fn note(&mut self, ns: u64) {
         self.needed = self.needed.max(QUICK_SYNCS_MIN);
         if ns <= QUICK_SYNC_NS {
             self.quick = self.quick.saturating_add(1);

@@ -23,20 +23,25 @@ use smallvec::SmallVec;
 
 use crate::base::clock::ticks;
 use crate::base::sys;
+use crate::config::AppendFsync;
 use crate::effect::Step;
 use crate::keyspace::blocked::Blocked;
 use crate::mesh::Place;
 use crate::mesh::fragment::Fragment;
 use crate::mesh::message::CoreMessage;
-use crate::net::Connection;
 use crate::persistence::aof::log::{LogFile, LogPosition, Need, Watch};
 use crate::ring::Completion;
 use crate::shard::Shard;
 use crate::transaction::{Outcome, Transaction};
 
-use crate::engine::core::{Core, Held};
+use crate::engine::clients::Clients;
+use crate::engine::context::{Context, Held};
+use crate::engine::core::Core;
 use crate::engine::persistence::gates::{Gate, Gates};
 use crate::engine::persistence::inline_sync::InlineSync;
+use crate::engine::persistence::reload::end_reload;
+use crate::engine::persistence::slow_disk::defer_log;
+use crate::engine::replication::apply::Following;
 
 /// Milliseconds before a failed write is tried again.
 const RETRY_MS: i64 = 100;
@@ -46,15 +51,12 @@ type Arrival = (Arc<Transaction>, usize, Outcome);
 
 /// This core's view of the logs, and the replies that wait for them.
 #[derive(Default)]
-pub(in crate::engine) struct Durable {
+pub(crate) struct Aof {
     /// Clients that wait for this server's disk (WAITAOF) and have not been told yet how far it is.
     asks_for_logs: Vec<Place>,
     /// `appendfsync always`: nothing is answered before it is on disk.
     pub(super) always: bool,
-    /// Replies wait behind gates: under `always`, and while some log is slow.
-    pub(super) gating: bool,
-    /// Gating began in this turn, and some connections' output is not gated yet.
-    pub(super) ungated: bool,
+
     /// A reply of this core depends on data that a thread still has to write, or did a moment ago.
     pub(super) slow: bool,
     /// Log positions of the last epoch that are not on disk yet.
@@ -63,10 +65,7 @@ pub(in crate::engine) struct Durable {
     positions: Vec<LogPosition>,
     /// The same in this core's own log, as of the last time that the core had its shard.
     own: Vec<LogPosition>,
-    /// The split transaction on whose commit this round's replies depend; zero for none.
-    commit: u64,
-    /// Counts the times that this core has logged its changes and released or gated its replies.
-    round: u64,
+
     /// Outcomes of transaction parts that have run, to be handed in at the end of the turn.
     arrivals: Vec<Arrival>,
     /// Answers for clients of other cores, to be sent at the end of the turn.
@@ -90,61 +89,20 @@ pub(in crate::engine) struct Durable {
     relaxing: bool,
 }
 
-impl Durable {
+impl Aof {
     /// Whether nothing is answered before it is on disk.
-    pub(in crate::engine) fn is_always(&self) -> bool {
+    pub fn is_always(&self) -> bool {
         self.always
     }
 
-    /// Whether replies wait behind gates.
-    #[inline]
-    pub(in crate::engine) fn is_gating(&self) -> bool {
-        self.gating
-    }
-
-    /// Whether some connections' output is not gated yet.
-    pub(in crate::engine) fn is_ungated(&self) -> bool {
-        self.ungated
-    }
-
-    /// The number of the current round of log writes, from 1.
-    #[inline]
-    pub(in crate::engine) fn round(&self) -> u64 {
-        self.round + 1
-    }
-
-    /// Notes that a connection has made writes in this round which its later ones must follow.
-    #[inline]
-    pub(in crate::engine) fn note_writes(&self, connection: &mut Connection) {
-        connection.unlogged.note(self.round(), self.commit, true);
-    }
-
-    /// Makes this round's replies wait until a split transaction is committed.
-    #[inline]
-    pub(in crate::engine) fn depend_on_commit(&mut self, sequence: u64) {
-        self.commit = self.commit.max(sequence);
-    }
-
-    /// Takes that dependency, for replies that wait for it elsewhere.
-    #[inline]
-    pub(in crate::engine) fn take_commit(&mut self) -> u64 {
-        std::mem::take(&mut self.commit)
-    }
-
     /// The oldest transaction for whose commit a gate waits.
-    pub(in crate::engine) fn awaited_commit(&self) -> Option<u64> {
+    pub fn awaited_commit(&self) -> Option<u64> {
         let commits = self.gates.rests().map(|rest| rest.commit);
         commits.filter(|commit| *commit > 0).min()
     }
 
-    /// Gates replies from the end of this round on, until none has to wait any more.
-    pub(super) fn begin_gating(&mut self) {
-        self.slow = true;
-        self.ungated |= !std::mem::replace(&mut self.gating, true);
-    }
-
     /// Notes a client that waits for this server's disk.
-    pub(in crate::engine) fn ask_for_logs(&mut self, place: Place) {
+    pub fn ask_for_logs(&mut self, place: Place) {
         self.asks_for_logs.push(place);
     }
 
@@ -155,122 +113,48 @@ impl Durable {
     }
 
     /// Takes the clients that have not been told yet how far the disk is.
-    pub(in crate::engine) fn take_askers(&mut self) -> Vec<Place> {
+    pub fn take_askers(&mut self) -> Vec<Place> {
         std::mem::take(&mut self.asks_for_logs)
     }
-}
-
-/// What a gate holds beside the output of connections, released when the log positions are reached.
-#[derive(Default)]
-pub(super) struct Behind {
-    pub positions: Vec<LogPosition>,
-    /// A split transaction that must be committed too; zero for none.
-    commit: u64,
-    /// Replies to the requests of other cores.
-    replies: Vec<(usize, Box<Fragment>)>,
-    arrivals: Vec<Arrival>,
-    mails: Vec<(usize, CoreMessage)>,
-    /// Clients that wait for the disk only (WAITAOF).
-    waiting: Vec<Place>,
-    /// When the gate opens, the primary's stream on this connection is on disk up to this offset.
-    followed: Option<(Place, u64)>,
-}
-
-/// A sync that is running.
-struct Sync {
-    file: Arc<LogFile>,
-    /// Bytes of the file that are on disk when it ends.
-    to: u64,
-    /// Clock ticks when it began.
-    began: u64,
-}
-
-impl Durable {
-    /// `self`, if nothing waits for a log position that is not reached.
-    pub(in crate::engine) fn idle(&mut self) -> Option<&mut Self> {
-        self.own.retain(|position| !position.is_reached());
-        let is_idle = self.gates.is_empty()
-            && self.arrivals.is_empty()
-            && self.own.is_empty()
-            && self.positions.is_empty();
-        is_idle.then_some(self)
-    }
-}
-
-impl Core {
-    // Units and steps.
-
-    /// Makes the next commands, or one command over several shards, one unit in the log. False if a unit has begun already.
-    pub(in crate::engine) fn begin_unit_on(shards: &mut [impl DerefMut<Target = Shard>]) -> bool {
-        let mut begun = false;
-        for shard in shards {
-            begun |= shard.effects.begin_unit();
-        }
-        begun
-    }
-
-    /// Ends the unit. If several shards have recorded a part of it, each part says so.
-    pub(in crate::engine) fn end_unit_on(&self, shards: &mut [impl DerefMut<Target = Shard>]) {
-        type Parts = SmallVec<[u16; 16]>;
-        let (mut logged, mut streamed) = (Parts::new(), Parts::new());
-        for shard in shards.iter() {
-            if shard.effects.has_part() {
-                logged.push(shard.index as u16);
-            }
-            if shard.effects.has_streamed_part() {
-                streamed.push(shard.index as u16);
-            }
-        }
-        let number = (streamed.len() > 1).then(|| self.observatory.snapshots.log.number());
-        for shard in shards {
-            shard.effects.end_unit(number.map(|number| Step {
-                number,
-                logged: &logged,
-                streamed: &streamed,
-            }));
-        }
-    }
-
-    // Writing.
 
     /// Writes what the core's own shard has recorded, at the end of the turn and before any reply of it is sent.
     #[inline]
-    pub(in crate::engine) fn settle_own(&mut self) {
-        if let Some(mut shard) = self.shard.take() {
-            self.settle(&mut shard);
-            self.shard = Some(shard);
-        } else if let Some(mut shard) = self.blocked.take_held_shard() {
-            self.settle(&mut shard);
-            self.blocked.put_held_shard(shard);
+    pub fn flush_home(&mut self, cx: &mut Context) {
+        if let Some(mut shard) = cx.shard.take() {
+            self.flush(cx, &mut shard);
+            cx.shard = Some(shard);
+        } else if let Some(mut shard) = cx.reserved_shard.take() {
+            self.flush(cx, &mut shard);
+            cx.reserved_shard = Some(shard);
         }
     }
 
     /// Writes what was recorded on a shard that this core holds.
     #[inline]
-    pub(in crate::engine) fn settle(&mut self, shard: &mut Shard) {
+    pub fn flush(&mut self, cx: &mut Context, shard: &mut Shard) {
         if shard.effects.wanted() {
-            self.write_down(shard);
-            self.depend_on(shard);
+            self.append(cx, shard);
+            self.depend_on(cx, shard);
         }
     }
 
     /// The same for the shards of a transaction, before any of them is returned.
-    pub(in crate::engine) fn settle_all(&mut self, held: &mut Held) {
+    pub fn flush_all(&mut self, cx: &mut Context, held: &mut Held) {
         if held.iter().all(|shard| !shard.effects.wanted()) {
             return;
         }
         // Earlier writes of the same connection can only be on this core's own shard.
-        if let Some(own) = held.iter_mut().find(|shard| shard.index == self.index) {
-            self.hand_on(own);
+        if let Some(own) = held.iter_mut().find(|shard| shard.index == cx.index) {
+            replicate(cx, own);
         }
         let mut in_step: SmallVec<[usize; 16]> = SmallVec::new();
         for (at, shard) in held.iter_mut().enumerate() {
             if shard.effects.has_step() {
                 in_step.push(at);
             }
-            self.write_down(shard);
+            self.append(cx, shard);
         }
-        let always = self.durable.always;
+        let always = self.always;
         let is_slow = |at: &usize| held[*at].log.as_ref().is_some_and(|log| log.is_slow());
         if in_step.len() > 1 && (always || in_step.iter().any(is_slow)) {
             let mut positions: Vec<LogPosition> = Vec::new();
@@ -288,43 +172,28 @@ impl Core {
             }
         }
         for shard in held {
-            self.depend_on(shard);
-        }
-    }
-
-    /// Forwards what was recorded to the replicas.
-    pub(in crate::engine) fn hand_on(&mut self, shard: &mut Shard) {
-        if let Some(flow) = &mut shard.flow {
-            // Commands on another core's shard may depend on what this core has done on its own, so that goes first.
-            let mut has_handed = self.shard.as_mut().is_some_and(|own| match &mut own.flow {
-                Some(flow) => flow.hand_on(&mut own.effects),
-                None => false,
-            });
-            has_handed |= flow.hand_on(&mut shard.effects);
-            if has_handed {
-                self.links.control().wake_by_event();
-            }
+            self.depend_on(cx, shard);
         }
     }
 
     /// Forwards what was recorded to the replicas, and appends it to the shard's log.
-    fn write_down(&mut self, shard: &mut Shard) {
-        self.hand_on(shard);
+    pub fn append(&mut self, cx: &mut Context, shard: &mut Shard) {
+        replicate(cx, shard);
         let Some(log) = &mut shard.log else {
             shard.effects.clear();
             return;
         };
-        if self.durable.always {
+        if self.always {
             log.seal_next();
         }
         let is_slow = log.is_slow();
-        if is_slow && !self.write_deferred(shard) {
+        if is_slow && !self.write_deferred(cx, shard) {
             return;
         }
         let Some(log) = &mut shard.log else {
             return;
         };
-        if !log.may_try(self.clock.steady_ms()) {
+        if !log.may_try(cx.clock.steady_ms()) {
             return;
         }
         if shard.effects.is_empty() && !log.has_left() && !log.has_to_seal() {
@@ -335,8 +204,8 @@ impl Core {
             .aof_timestamp_enabled
             .then_some(shard.now / 1000);
         let begun = ticks();
-        self.durable.watch.begin(self.clock.steady_ms());
-        let delay_us = self.observatory.snapshots.log.write_delay_us.load(Relaxed);
+        self.watch.begin(cx.clock.steady_ms());
+        let delay_us = cx.observatory.snapshots.log.write_delay_us.load(Relaxed);
         if delay_us > 0 {
             std::thread::sleep(Duration::from_micros(delay_us));
         }
@@ -349,109 +218,102 @@ impl Core {
                 shard.effects.clear();
                 if log.is_stuck() {
                     log.retry_at(0);
-                    self.observatory.snapshots.log.write_error.store(0, Relaxed);
+                    cx.observatory.snapshots.log.write_error.store(0, Relaxed);
                     log::warn!("AOF write error looks solved, Redis can write again.");
                 }
             }
-            Err(error) => self.append_failed(shard, &error),
+            Err(error) => self.append_failed(cx, shard, &error),
         }
-        let counters = self.observatory.core(shard.index);
+        let counters = cx.observatory.core(shard.index);
         counters.log_buffer.set(shard.effects.len() as u64);
         if let Some(log) = &shard.log {
             counters.log_bytes.set(log.total_bytes());
         }
-        let ns = self.observatory.scale.ns(ticks().wrapping_sub(begun));
-        self.counters().log_ns.add(ns);
-        let threshold = self.config.latency_monitor_threshold_ms;
+        let ns = cx.ns_since(begun);
+        cx.counters().log_ns.add(ns);
+        let threshold = cx.config.latency_monitor_threshold_ms;
         if threshold > 0 {
-            self.observatory.latency.record(
+            cx.observatory.latency.record(
                 "aof-write",
-                self.clock.unix_ms(),
+                cx.clock.unix_ms(),
                 ns / 1_000_000,
                 threshold,
             );
         }
-        if self
-            .durable
-            .watch
-            .is_slow(self.clock.steady_ms(), ns, length)
-            && is_well
-        {
-            self.defer_log(shard, Some(ns));
+        if self.watch.is_slow(cx.clock.steady_ms(), ns, length) && is_well {
+            defer_log(cx, shard, Some(ns));
         }
     }
 
-    /// Notes that a shard's log could not be written: the write is repeated a little later.
+    /// Notes that a shard's log could not be written. The write is retried a little later.
     #[cold]
-    pub(in crate::engine) fn append_failed(&mut self, shard: &mut Shard, error: &std::io::Error) {
-        if let Some(log) = &mut shard.log {
-            let (stuck, has_file) = (log.is_stuck(), log.has_file());
-            log.retry_at(self.clock.steady_ms() + RETRY_MS);
-            self.write_failed(error, stuck, has_file);
+    pub fn append_failed(&mut self, cx: &Context, shard: &mut Shard, error: &std::io::Error) {
+        let Some(log) = &mut shard.log else {
+            return;
+        };
+        let is_repeated = log.is_stuck();
+        log.retry_at(cx.clock.steady_ms() + RETRY_MS);
+        if !log.has_file() {
+            return; // startup has logged it, and no acknowledged write belongs into the file
         }
-    }
-
-    fn write_failed(&mut self, error: &std::io::Error, again: bool, has_file: bool) {
-        if !has_file {
-            return; // the start has logged it, and no acknowledged write would have to be in the file
-        }
-        if !again {
+        if !is_repeated {
             log::warn!("Error writing to the AOF file: {error}");
         }
-        if self.durable.always {
+        if self.always {
             log::error!(
                 "Can't recover from AOF write error when the AOF fsync policy is 'always'. Exiting..."
             );
             std::process::exit(1);
         }
         let errno = error.raw_os_error().unwrap_or(libc::EIO);
-        let status = &self.observatory.snapshots.log;
-        status.write_error.store(errno, Relaxed);
+        cx.observatory
+            .snapshots
+            .log
+            .write_error
+            .store(errno, Relaxed);
     }
 
     /// Makes this turn's replies depend on what is in the shard's log.
     #[inline]
-    fn depend_on(&mut self, shard: &mut Shard) {
-        self.uncommitted(shard);
+    fn depend_on(&mut self, cx: &mut Context, shard: &mut Shard) {
+        cx.uncommitted(shard);
         if let Some(log) = &shard.log
-            && (self.durable.always | log.is_slow())
+            && (self.always | log.is_slow())
         {
-            self.depend_on_log(shard);
+            self.depend_on_log(cx, shard);
         }
     }
 
     #[inline(never)]
-    fn depend_on_log(&mut self, shard: &mut Shard) {
+    fn depend_on_log(&mut self, cx: &mut Context, shard: &mut Shard) {
         let Some(log) = &mut shard.log else {
             return;
         };
-        let positions = match shard.index == self.index {
+        let positions = match shard.index == cx.index {
             true => {
-                self.durable.own.clear();
-                &mut self.durable.own
+                self.own.clear();
+                &mut self.own
             }
-            false => &mut self.durable.positions,
+            false => &mut self.positions,
         };
         let before = positions.len();
-        if self.durable.always {
+        if self.always {
             log.unsynced(positions);
         } else {
             log.unwritten(positions);
         }
         if log.is_slow() && positions.len() > before {
-            self.begin_holding();
+            self.begin_gating(cx);
         }
     }
 
-    // Syncing.
-
     /// Starts the syncs that gates wait for, one for each file.
-    pub(in crate::engine) fn start_syncs(&mut self) {
-        if self.durable.gates.is_empty() {
+    pub fn start_syncs(&mut self, cx: &mut Context) {
+        if self.gates.is_empty() {
             return;
         }
         let mut wanted: Vec<LogPosition> = Vec::new();
-        let positions = self.durable.gates.rests().flat_map(|rest| &rest.positions);
+        let positions = self.gates.rests().flat_map(|rest| &rest.positions);
         for position in positions.filter(|position| position.need == Need::Synced) {
             let same = |other: &&mut LogPosition| Arc::ptr_eq(&other.file, &position.file);
             match wanted.iter_mut().find(same) {
@@ -460,19 +322,19 @@ impl Core {
             }
         }
         for position in wanted {
-            self.start_sync(position);
+            self.start_sync(cx, position);
         }
     }
 
     /// Starts to sync what is written of a file, unless a sync of it is running.
-    fn start_sync(&mut self, mut position: LogPosition) {
+    pub fn start_sync(&mut self, cx: &mut Context, mut position: LogPosition) {
         let wanted = position.to;
         position.to = position.file.written_of(wanted);
-        let syncs = &mut self.durable.syncs;
+        let syncs = &mut self.syncs;
         let same = |sync: &Sync| Arc::ptr_eq(&sync.file, &position.file);
         if position.is_synced() {
             // Another core has synced it, so no completion will open the gate.
-            return self.connections.follow_up(position.to == wanted);
+            return cx.poll_again(position.to == wanted);
         }
         if syncs.iter().flatten().any(same) {
             return;
@@ -490,66 +352,72 @@ impl Core {
         let LogPosition { file, to, .. } = position;
         let began = ticks();
         syncs[number] = Some(Sync { file, to, began });
-        let status = &self.observatory.snapshots.log;
+        let status = &cx.observatory.snapshots.log;
         status.pending_syncs.fetch_add(1, Relaxed);
-        self.ring.sync(fd, number as u64);
+        cx.ring.sync(fd, number as u64);
     }
 
     /// A sync has ended.
-    pub(in crate::engine) fn on_synced(&mut self, completion: &Completion) {
-        let syncs = &mut self.durable.syncs;
+    pub fn on_synced(
+        &mut self,
+        cx: &mut Context,
+        clients: &mut Clients,
+        following: &mut Following,
+        completion: &Completion,
+    ) {
+        let syncs = &mut self.syncs;
         let Some(sync) = syncs
             .get_mut(completion.token as usize)
             .and_then(Option::take)
         else {
             return;
         };
-        let status = &self.observatory.snapshots.log;
+        let status = &cx.observatory.snapshots.log;
         status.pending_syncs.fetch_sub(1, Relaxed);
         match -completion.result {
-            error if error > 0 => self.sync_failed(error),
+            error if error > 0 => self.sync_failed(cx, error),
             _ => sync.file.on_synced(sync.to),
         }
-        if self.durable.always {
-            let ns = self.observatory.scale.ns(ticks().wrapping_sub(sync.began));
-            self.durable.inline_sync.note(ns);
+        if self.always {
+            let ns = cx.ns_since(sync.began);
+            self.inline_sync.note(ns);
         }
-        self.open_gates();
-        if !self.durable.always {
-            self.start_syncs(); // under `always` the end of the turn does it, together with what the turn adds
+        self.open_gates(cx, clients, following);
+        if !self.always {
+            self.start_syncs(cx); // under `always` the end of the turn does it, together with what the turn adds
         }
     }
 
     #[cold]
-    fn sync_failed(&mut self, errno: i32) {
+    pub fn sync_failed(&mut self, cx: &Context, errno: i32) {
         let error = std::io::Error::from_raw_os_error(errno);
-        if self.durable.always {
+        if self.always {
             log::error!(
                 "Can't persist AOF for fsync error when the AOF fsync policy is 'always': {error}. Exiting..."
             );
             std::process::exit(1);
         }
         log::warn!("Fail to fsync the AOF file: {error}");
-        let status = &self.observatory.snapshots.log;
+        let status = &cx.observatory.snapshots.log;
         status.sync_error.store(errno, Relaxed);
     }
 
     /// Writes and syncs all that a shard has recorded, and waits for it.
-    fn sync_log(&mut self, shard: &mut Shard) {
-        self.write_down(shard);
-        self.depend_on(shard);
+    fn sync_log(&mut self, cx: &mut Context, shard: &mut Shard) {
+        self.append(cx, shard);
+        self.depend_on(cx, shard);
         if let Some(log) = &shard.log
             && log.is_deferred()
         {
             log.drain();
-            self.write_down(shard); // appends what the thread could not write
+            self.append(cx, shard); // appends what the thread could not write
         }
         if let Some(log) = &shard.log {
             let position = log.position();
             if let Err(error) = position.file.sync_now(position.to) {
                 log::warn!("Fail to fsync the AOF file: {error}");
                 let errno = error.raw_os_error().unwrap_or(libc::EIO);
-                let status = &self.observatory.snapshots.log;
+                let status = &cx.observatory.snapshots.log;
                 status.sync_error.store(errno, Relaxed);
             }
         }
@@ -560,40 +428,153 @@ impl Core {
     /// asked for it is closed without a reply. The cores that own these shards may have ended already, so the logs are synced
     /// here.
     #[cold]
-    pub(in crate::engine) fn forsake_step(&mut self, held: &mut Held, asker: RawFd) {
+    pub fn abandon_transaction(&mut self, cx: &mut Context, held: &mut Held, asker: RawFd) {
         sys::shutdown_socket(asker);
-        self.settle_all(held);
+        self.flush_all(cx, held);
         for shard in held.iter_mut() {
             shard.effects.forsake_unit();
             shard.blocked = Blocked::default();
             shard.news.take();
-            self.sync_log(shard);
+            self.sync_log(cx, shard);
         }
     }
+}
 
+/// What a gate holds beside the output of connections, released when the log positions are reached.
+#[derive(Default)]
+pub(super) struct Behind {
+    pub positions: Vec<LogPosition>,
+    /// A split transaction that must be committed too; zero for none.
+    commit: u64,
+    /// Replies to the requests of other cores.
+    replies: Vec<(usize, Box<Fragment>)>,
+    arrivals: Vec<Arrival>,
+    mails: Vec<(usize, CoreMessage)>,
+    /// A client that waits for the disk only (WAITAOF).
+    waiting: Option<Place>,
+    /// When the gate opens, the primary's stream on this connection is on disk up to this offset.
+    followed: Option<(Place, u64)>,
+}
+
+/// A sync that is running.
+struct Sync {
+    file: Arc<LogFile>,
+    /// Bytes of the file that are on disk when it ends.
+    to: u64,
+    /// Clock ticks when it began.
+    began: u64,
+}
+
+impl Aof {
+    /// Whether nothing waits for a log position that is not reached.
+    pub(super) fn is_idle(&mut self) -> bool {
+        self.own.retain(|position| !position.is_reached());
+        self.gates.is_empty()
+            && self.arrivals.is_empty()
+            && self.own.is_empty()
+            && self.positions.is_empty()
+    }
+}
+
+impl Core {
     /// Syncs everything before the server ends and the last replies are sent.
-    pub(in crate::engine) fn sync_at_end(&mut self) {
-        self.read_clock();
-        let mut shards = self.end_reload();
-        if self.shard.is_none() {
-            self.shard = self.link().berth.take();
+    pub(crate) fn sync_at_end(&mut self) {
+        self.cx.clock.read();
+        let mut shards = end_reload(&mut self.transactions);
+        if self.cx.shard.is_none() {
+            self.cx.shard = self.cx.link().berth.take();
         }
-        shards.extend(self.shard.take());
+        shards.extend(self.cx.shard.take());
         for shard in &mut shards {
-            self.sync_log(shard);
+            self.aof.sync_log(&mut self.cx, shard);
         }
         for shard in shards {
-            match shard.index == self.index {
-                true => self.shard = Some(shard),
+            match shard.index == self.cx.index {
+                true => self.cx.shard = Some(shard),
                 false => std::mem::forget(shard), // the process ends, so the time to free it would be wasted
             }
         }
-        for position in self.durable.gates.rests().flat_map(|rest| &rest.positions) {
+        for position in self.aof.gates.rests().flat_map(|rest| &rest.positions) {
             position.wait_until_written();
             if let Err(error) = position.file.sync_now(position.to) {
                 log::warn!("Fail to fsync the AOF file: {error}");
             }
         }
-        self.open_gates();
+        self.aof
+            .open_gates(&mut self.cx, &mut self.clients, &mut self.following);
     }
+}
+
+/// Ends the unit. If several shards have recorded a part of it, each part says so.
+///
+/// The unit may have computed its writes from any of the shards. One whose log can still lose data gets an empty part, so that recovery
+/// keeps the writes only together with that data.
+pub fn end_unit_on(cx: &Context, shards: &mut [impl DerefMut<Target = Shard>]) {
+    type Parts = SmallVec<[u16; 16]>;
+    let (mut logged, mut streamed) = (Parts::new(), Parts::new());
+    let is_shared = shards.len() > 1 && shards.iter().any(|shard| shard.effects.has_part());
+    let always = cx.config.appendfsync == AppendFsync::Always;
+    for shard in shards.iter_mut() {
+        if is_shared && may_lose_data(shard, always) {
+            shard.effects.ensure_part();
+        }
+        logged.extend(shard.effects.has_part().then_some(shard.index as u16));
+        streamed.extend(
+            shard
+                .effects
+                .has_streamed_part()
+                .then_some(shard.index as u16),
+        );
+    }
+    let number = (streamed.len() > 1).then(|| cx.observatory.snapshots.log.number());
+    for shard in shards {
+        shard.effects.end_unit(number.map(|number| Step {
+            number,
+            logged: &logged,
+            streamed: &streamed,
+        }));
+    }
+}
+
+/// Whether a crash can take something from this shard's log that it takes from no other.
+fn may_lose_data(shard: &mut Shard, always: bool) -> bool {
+    let Some(log) = shard.log.as_mut().filter(|log| always || log.is_slow()) else {
+        return false;
+    };
+    let mut positions = Vec::new();
+    log.add_dependencies(always, &mut positions);
+    !shard.effects.is_empty() || positions.iter().any(|it| !it.is_reached())
+}
+
+/// Forwards what was recorded to the replicas.
+pub fn replicate(cx: &mut Context, shard: &mut Shard) {
+    if let Some(flow) = &mut shard.flow {
+        // Commands on another core's shard may depend on what this core has done on its own, so that goes first.
+        let mut has_handed = cx.shard.as_mut().is_some_and(|own| match &mut own.flow {
+            Some(flow) => flow.hand_on(&mut own.effects),
+            None => false,
+        });
+        has_handed |= flow.hand_on(&mut shard.effects);
+        if has_handed {
+            cx.links.control().wake_by_event();
+        }
+    }
+}
+
+/// The positions in these shards' logs that are not on disk yet.
+fn unsynced(held: &mut Held) -> Vec<LogPosition> {
+    let mut positions = Vec::new();
+    for log in held.iter_mut().filter_map(|shard| shard.log.as_mut()) {
+        log.unsynced(&mut positions);
+    }
+    positions
+}
+
+/// Makes the next commands, or one command over several shards, one unit in the log. False if a unit has begun already.
+pub fn begin_unit_on(shards: &mut [impl DerefMut<Target = Shard>]) -> bool {
+    let mut begun = false;
+    for shard in shards {
+        begun |= shard.effects.begin_unit();
+    }
+    begun
 }

@@ -6,10 +6,10 @@
 //! loads files at the start, `reload.rs` those of DEBUG RELOAD.
 
 mod gates;
-pub(in crate::engine) mod inline_sync;
-pub(in crate::engine) mod load;
-pub(in crate::engine) mod log;
-pub(in crate::engine) mod reload;
-pub(in crate::engine) mod rewrite;
-pub(in crate::engine) mod slow_disk;
-pub(in crate::engine) mod snapshot;
+pub(crate) mod inline_sync;
+pub(crate) mod load;
+pub(crate) mod log;
+pub(crate) mod reload;
+pub(crate) mod rewrite;
+pub(crate) mod slow_disk;
+pub(crate) mod snapshot;

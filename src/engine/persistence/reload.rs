@@ -22,10 +22,14 @@ use crate::persistence::status::Purpose;
 use crate::recovery;
 use crate::resp::ErrorReply;
 use crate::resp::request::OwnedArgs;
-use crate::shard::{Shard, Shards};
+use crate::shard::Shards;
 
-use crate::engine::core::{Core, Held};
-use crate::engine::transaction::pending::Pending;
+use crate::engine::clients::Clients;
+use crate::engine::context::{Context, Held, shard_refs};
+use crate::engine::core::Core;
+use crate::engine::persistence::load::announce_loaded;
+use crate::engine::persistence::log::Aof;
+use crate::engine::transaction::pending::{Pending, Transactions};
 
 /// Reads the files, after everything was prepared.
 type Reading = Box<dyn FnOnce(&mut Held) -> Outcome + Send>;
@@ -33,7 +37,7 @@ type Reading = Box<dyn FnOnce(&mut Held) -> Outcome + Send>;
 type Outcome = Result<(), ErrorReply>;
 
 /// A thread that holds all shards and reads the files.
-pub(in crate::engine) struct Reloading {
+pub(crate) struct Reloading {
     /// Returns `None` if it never got the shards.
     thread: JoinHandle<Option<(Held, Outcome)>>,
     command: &'static Registered,
@@ -42,9 +46,20 @@ pub(in crate::engine) struct Reloading {
     begun: u64,
 }
 
+impl Clients {
+    fn answer_reload(&mut self, cx: &mut Context, connection: &mut Connection, outcome: Outcome) {
+        connection.state.end_wait(Awaited::Task);
+        match outcome {
+            Ok(()) => self.write_reply(connection, |reply| reply.ok()),
+            Err(error) => self.write_error(cx, connection, &error),
+        }
+        self.resume(cx, connection);
+    }
+}
+
 impl Core {
     /// Begins to reload with all shards held. Returns the shards if it has failed already.
-    pub(in crate::engine) fn begin_reload(
+    pub(crate) fn begin_reload(
         &mut self,
         connection: &mut Connection,
         mut held: Held,
@@ -54,8 +69,8 @@ impl Core {
     ) -> Option<Held> {
         let (place, begun) = (connection.place, ticks());
         let (give, take) = mpsc::channel::<(Held, Reading)>();
-        let (links, home) = (self.links.clone(), self.index);
-        let status = self.observatory.snapshots.clone();
+        let (links, home) = (self.cx.links.clone(), self.cx.index);
+        let status = self.cx.observatory.snapshots.clone();
         let thread = std::thread::Builder::new().name("reload".to_owned());
         let started = thread.spawn(move || {
             let (mut held, read) = take.recv().ok()?;
@@ -71,16 +86,27 @@ impl Core {
                 log::warn!("Can't start the thread that reloads the files: {error}");
                 ErrorReply::FAILED
             })
-            .and_then(|thread| Ok((thread, self.prepare_to_reload(&mut held, what)?)));
+            .and_then(|thread| {
+                Ok((
+                    thread,
+                    prepare_to_reload(&mut self.cx, &mut self.aof, &mut held, what)?,
+                ))
+            });
         let (thread, read) = match begins {
             Ok(begins) => begins,
             Err(error) => {
-                self.ran(command, &args.args(connection.client.caller()), 0);
-                self.answer_reload(connection, Err(error));
+                self.command_log.ran(
+                    &mut self.cx,
+                    command,
+                    &args.args(connection.client.caller()),
+                    0,
+                );
+                self.clients
+                    .answer_reload(&mut self.cx, connection, Err(error));
                 return Some(held);
             }
         };
-        self.tell_loading(false);
+        self.announce_loading(false);
         let given = give.send((held, read));
         assert!(given.is_ok(), "the thread waits for what it is to read");
         let reloading = Reloading {
@@ -94,16 +120,8 @@ impl Core {
         None
     }
 
-    /// The same inside a transaction: reads on this core, while all clients wait.
-    pub(in crate::engine) fn reload_held(&mut self, held: &mut Held, what: Reload) -> Outcome {
-        let read = self.prepare_to_reload(held, what)?;
-        let outcome = read(held);
-        self.observatory.snapshots.loading.store(false, Relaxed);
-        outcome
-    }
-
     /// The thread has ended: takes the shards back and answers the client.
-    pub(in crate::engine) fn take_reloaded(&mut self, place: Place) {
+    pub(crate) fn take_reloaded(&mut self, place: Place) {
         let Some(Pending::Reloading(reloading)) = self.transactions.end_wait(place.index) else {
             unreachable!("who waits for a thread waits for nothing else");
         };
@@ -116,115 +134,125 @@ impl Core {
         let Some((held, outcome)) = thread.join().expect("a panic ends the process") else {
             unreachable!("it has been given the shards");
         };
-        self.observatory.snapshots.loading.store(false, Relaxed);
-        self.tell_loaded();
-        if let Some(mut connection) = self.take_connection(place) {
-            self.ran_since(command, &args.args(connection.client.caller()), begun, 0);
-            self.answer_reload(&mut connection, outcome);
-            self.put_back(connection);
-        }
-        self.give_back(held);
-    }
-
-    /// Waits for the thread when the server stops, and returns the shards that it held.
-    pub(in crate::engine) fn end_reload(&mut self) -> Held {
-        let Some(Reloading { thread, .. }) = self.transactions.take_reloading() else {
-            return Held::new();
-        };
-        let came_back = thread.join().expect("a panic ends the process");
-        came_back.map(|(held, _)| held).unwrap_or_default()
-    }
-
-    fn answer_reload(&mut self, connection: &mut Connection, outcome: Outcome) {
-        connection.state.end_wait(Awaited::Task);
-        match outcome {
-            Ok(()) => self.write_reply(connection, |reply| reply.ok()),
-            Err(error) => self.write_error(connection, &error),
-        }
-        self.resume(connection);
-    }
-
-    /// Announces that data are being loaded, and does what comes before reading.
-    fn prepare_to_reload(&mut self, held: &mut Held, what: Reload) -> Result<Reading, ErrorReply> {
-        let status = self.observatory.snapshots.clone();
-        // Another load is running, from files or from a primary.
-        if status.loading_beside.load(Relaxed) || status.loading.swap(true, Relaxed) {
-            return Err(ErrorReply::LOADING);
-        }
-        let total = self.shards;
-        let prepared: Result<Reading, ErrorReply> = match what {
-            Reload::Snapshot {
-                saves,
-                flushes,
-                merges,
-            } => with_all(held, total, |shards| prepare_reload(shards, saves, flushes)).map(
-                |()| -> Reading {
-                    Box::new(move |held| {
-                        with_all(held, total, |shards| {
-                            reload_snapshot(shards, !flushes, merges)
-                        })
-                    })
-                },
-            ),
-            Reload::Logs => self.prepare_logs(held).map_err(|text| {
-                log::warn!("{text}");
-                ErrorReply::LOADAOF_FAILED
-            }),
-        };
-        if prepared.is_err() {
-            status.loading.store(false, Relaxed);
-        }
-        prepared
-    }
-
-    /// The same for the append-only files.
-    fn prepare_logs(&mut self, held: &mut Held) -> Result<Reading, String> {
-        self.settle_all(held);
-        held.iter()
-            .filter_map(|shard| shard.log.as_ref())
-            .for_each(|log| log.drain());
-        let status = self.observatory.snapshots.clone();
-        if let Some((Purpose::Rewrite, _)) = status.saves.under_way()
-            && !status.log.rewrites.is_under_way()
-        {
-            // The rewrite has ended, as INFO reports, and its thread is about to end.
-            status.saves.wait_for_writers(Duration::from_secs(1));
-        }
-        if status.saves.under_way().is_some() {
-            return Err(
-                "Cannot reload during a snapshot or AOF rewrite. Retry when it has finished"
-                    .to_owned(),
+        self.cx.observatory.snapshots.loading.store(false, Relaxed);
+        announce_loaded(&mut self.cx);
+        if let Some(mut connection) = self.clients.connections.take(place) {
+            self.command_log.ran_since(
+                &mut self.cx,
+                command,
+                &args.args(connection.client.caller()),
+                begun,
+                0,
             );
+            self.clients
+                .answer_reload(&mut self.cx, &mut connection, outcome);
+            self.clients.put_back(&mut self.cx, connection);
         }
-        let set = status.log.lock_set();
-        let manifest = set.as_ref().map(|set| set.manifest().clone());
-        let manifest = manifest.ok_or("There are no append-only files")?;
-        let directory = set.as_ref().map(|set| set.directory().to_owned());
-        let directory = directory.unwrap_or_default();
-        drop(set);
-        let (config, total) = (self.config.clone(), self.shards);
-        let scripts = self.observatory.scripts.clone();
-        Ok(Box::new(move |held| {
-            let read = recovery::read_again(&directory, manifest, &config, total, &status);
-            let recovered = read.and_then(|recovered| {
-                recovery::functions::replace(&recovered.functions, &scripts)?;
-                Ok(recovered)
-            });
-            let recovered = recovered.map_err(|text| {
-                log::warn!("{text}");
-                ErrorReply::LOADAOF_FAILED
-            })?;
-            for (shard, keyspace) in held.iter_mut().zip(recovered.keyspaces) {
-                for db in 0..shard.keyspace.databases() {
-                    shard.touch_watched_keys_of(db);
-                    shard.flush_db(db);
-                }
-                shard.keyspace = keyspace;
-            }
-            log::info!("Append Only File loaded by DEBUG LOADAOF");
-            Ok(())
-        }))
+        self.release_shards(held);
     }
+}
+
+/// The same inside a transaction: reads on this core, while all clients wait.
+pub fn reload_held(cx: &mut Context, aof: &mut Aof, held: &mut Held, what: Reload) -> Outcome {
+    let read = prepare_to_reload(cx, aof, held, what)?;
+    let outcome = read(held);
+    cx.observatory.snapshots.loading.store(false, Relaxed);
+    outcome
+}
+
+/// Waits for the thread when the server stops, and returns the shards that it held.
+pub fn end_reload(transactions: &mut Transactions) -> Held {
+    let Some(Reloading { thread, .. }) = transactions.take_reloading() else {
+        return Held::new();
+    };
+    let came_back = thread.join().expect("a panic ends the process");
+    came_back.map(|(held, _)| held).unwrap_or_default()
+}
+
+/// Announces that data are being loaded, and does what comes before reading.
+fn prepare_to_reload(
+    cx: &mut Context,
+    aof: &mut Aof,
+    held: &mut Held,
+    what: Reload,
+) -> Result<Reading, ErrorReply> {
+    let status = cx.observatory.snapshots.clone();
+    // Another load is running, from files or from a primary.
+    if status.loading_beside.load(Relaxed) || status.loading.swap(true, Relaxed) {
+        return Err(ErrorReply::LOADING);
+    }
+    let total = cx.shards;
+    let prepared: Result<Reading, ErrorReply> = match what {
+        Reload::Snapshot {
+            saves,
+            flushes,
+            merges,
+        } => with_all(held, total, |shards| prepare_reload(shards, saves, flushes)).map(
+            |()| -> Reading {
+                Box::new(move |held| {
+                    with_all(held, total, |shards| {
+                        reload_snapshot(shards, !flushes, merges)
+                    })
+                })
+            },
+        ),
+        Reload::Logs => prepare_logs(cx, aof, held).map_err(|text| {
+            log::warn!("{text}");
+            ErrorReply::LOADAOF_FAILED
+        }),
+    };
+    if prepared.is_err() {
+        status.loading.store(false, Relaxed);
+    }
+    prepared
+}
+
+/// The same for the append-only files.
+fn prepare_logs(cx: &mut Context, aof: &mut Aof, held: &mut Held) -> Result<Reading, String> {
+    aof.flush_all(cx, held);
+    held.iter()
+        .filter_map(|shard| shard.log.as_ref())
+        .for_each(|log| log.drain());
+    let status = cx.observatory.snapshots.clone();
+    if let Some((Purpose::Rewrite, _)) = status.saves.under_way()
+        && !status.log.rewrites.is_under_way()
+    {
+        // The rewrite has ended, as INFO reports, and its thread is about to end.
+        status.saves.wait_for_writers(Duration::from_secs(1));
+    }
+    if status.saves.under_way().is_some() {
+        return Err(
+            "Cannot reload during a snapshot or AOF rewrite. Retry when it has finished".to_owned(),
+        );
+    }
+    let set = status.log.lock_set();
+    let manifest = set.as_ref().map(|set| set.manifest().clone());
+    let manifest = manifest.ok_or("There are no append-only files")?;
+    let directory = set.as_ref().map(|set| set.directory().to_owned());
+    let directory = directory.unwrap_or_default();
+    drop(set);
+    let (config, total) = (cx.config.clone(), cx.shards);
+    let scripts = cx.observatory.scripts.clone();
+    Ok(Box::new(move |held| {
+        let read = recovery::read_again(&directory, manifest, &config, total, &status);
+        let recovered = read.and_then(|recovered| {
+            recovery::functions::replace(&recovered.functions, &scripts)?;
+            Ok(recovered)
+        });
+        let recovered = recovered.map_err(|text| {
+            log::warn!("{text}");
+            ErrorReply::LOADAOF_FAILED
+        })?;
+        for (shard, keyspace) in held.iter_mut().zip(recovered.keyspaces) {
+            for db in 0..shard.keyspace.databases() {
+                shard.touch_watched_keys_of(db);
+                shard.flush_db(db);
+            }
+            shard.keyspace = keyspace;
+        }
+        log::info!("Append Only File loaded by DEBUG LOADAOF");
+        Ok(())
+    }))
 }
 
 fn with_all(
@@ -232,6 +260,5 @@ fn with_all(
     total: usize,
     step: impl FnOnce(&mut Shards<'_>) -> Outcome,
 ) -> Outcome {
-    let mut shards: Vec<&mut Shard> = held.iter_mut().map(|shard| &mut **shard).collect();
-    step(&mut Shards::new(&mut shards, total))
+    step(&mut Shards::new(&mut shard_refs(held), total))
 }

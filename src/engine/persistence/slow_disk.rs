@@ -22,67 +22,32 @@ use crate::resp::parser::{Limits, Parsed, Parser};
 use crate::resp::request::{Args, Caller};
 use crate::shard::Shard;
 
-use crate::engine::core::{Core, Held};
+use crate::engine::clients::Clients;
+use crate::engine::clients::connections::Connections;
+use crate::engine::context::{Context, Held};
+use crate::engine::persistence::log::Aof;
+use crate::engine::replication::apply::Following;
 
 /// Slots that recorded commands have changed; `None` means any.
 type Slots = Option<SmallVec<[Slot; 32]>>;
 
-impl Core {
-    // Logs.
-
-    /// Lets a thread write this log from now on, since an append to it took `ns`, or another log on the same disk is slow.
-    #[cold]
-    pub(in crate::engine) fn defer_log(&mut self, shard: &mut Shard, ns: Option<u64>) {
-        let Some(log) = &mut shard.log else {
-            return;
-        };
-        match Writer::start(&self.observatory.snapshots, shard.index, self.shards) {
-            Ok(writer) => {
-                log.defer(writer, self.clock.steady_ms());
-                if let Some(ns) = ns {
-                    log::warn!(
-                        "Writing to the append-only file of shard {} took {} ms (disk is busy?). Writing in the \
-                         background until the disk is fast again.",
-                        shard.index,
-                        ns / 1_000_000
-                    );
-                }
-            }
-            Err(error) => log::warn!("Can't start the background AOF writer thread: {error}"),
-        }
-    }
-
-    /// Before all logs are written: if the disk is slow for one of them it is slow for all. Defers them all, so that this core
-    /// does not wait once for each.
-    pub(in crate::engine) fn defer_all(&mut self, held: &mut Held) {
-        let is_deferred = |shard: &Shard| shard.log.as_ref().is_some_and(|log| log.is_deferred());
-        let deferred = held.iter().filter(|shard| is_deferred(shard)).count();
-        if deferred == 0 || deferred == held.len() {
-            return;
-        }
-        for shard in held.iter_mut().filter(|shard| !is_deferred(shard)) {
-            if shard.log.as_ref().is_some_and(|log| !log.is_stuck()) {
-                self.defer_log(shard, None);
-            }
-        }
-    }
-
+impl Aof {
     /// Passes what was recorded to the thread that writes this slow log. Returns true if there is no such thread, or none any
     /// more: then the caller writes the log itself.
     #[cold]
-    pub(in crate::engine) fn write_deferred(&mut self, shard: &mut Shard) -> bool {
+    pub fn write_deferred(&mut self, cx: &Context, shard: &mut Shard) -> bool {
         let Some(log) = &mut shard.log else {
             return false;
         };
         if !log.is_deferred() {
             return true;
         }
-        let counters = self.observatory.core(shard.index);
-        let threshold = self.config.latency_monitor_threshold_ms;
+        let counters = cx.observatory.core(shard.index);
+        let threshold = cx.config.latency_monitor_threshold_ms;
         let longest_ms = log.longest_write_ns() / 1_000_000;
-        self.observatory
+        cx.observatory
             .latency
-            .record("aof-write", self.clock.unix_ms(), longest_ms, threshold);
+            .record("aof-write", cx.clock.unix_ms(), longest_ms, threshold);
         if let Some((error, lost)) = log.take_back() {
             counters
                 .log_buffer
@@ -91,13 +56,13 @@ impl Core {
             if lost {
                 // The lost data is in the base file that follows, and the log is complete again only with it.
                 let errno = error.raw_os_error().unwrap_or(libc::EIO);
-                let status = &self.observatory.snapshots.log;
+                let status = &cx.observatory.snapshots.log;
                 status.sync_error.store(errno, Relaxed);
             }
-            self.append_failed(shard, &error);
+            self.append_failed(cx, shard, &error);
             return false;
         }
-        if log.recover(self.clock.steady_ms()) {
+        if log.recover(cx.clock.steady_ms()) {
             counters.log_buffer.set(0);
             log::info!(
                 "The disk is fast again: shard {} writes its append-only file directly.",
@@ -113,7 +78,7 @@ impl Core {
             let bytes = shard.effects.recorded();
             if !bytes.is_empty() || log.has_to_seal() {
                 log.set_buffer_limit(shard.config.aof_buffer_limit);
-                let slots = slots_of(self.table, bytes);
+                let slots = slots_of(cx.table, bytes);
                 log.hand_on(bytes, second, slots.as_deref());
             }
             shard.effects.clear();
@@ -123,21 +88,20 @@ impl Core {
         false
     }
 
-    // What is answered.
-
     /// Begins to gate replies, since one depends on unwritten data. Connections are gated at the end of the turn, before any of
     /// its output is sent.
     #[cold]
-    pub(in crate::engine) fn begin_holding(&mut self) {
-        self.durable.begin_gating();
-        self.gates.notes_reads = !self.durable.always;
+    pub fn begin_gating(&mut self, cx: &mut Context) {
+        self.slow = true;
+        cx.round.begin_gating();
+        cx.gates.notes_reads = !self.always;
     }
 
     /// Gates the output of all connections.
     #[cold]
-    pub(in crate::engine) fn gate_connections(&mut self) {
-        self.durable.ungated = false;
-        self.connections.change_output(|output| {
+    pub fn gate_connections(&mut self, cx: &mut Context, connections: &mut Connections) {
+        cx.round.all_gated();
+        connections.change_output(|output| {
             let changes = !output.is_gated();
             if changes {
                 output.gate_all();
@@ -148,19 +112,23 @@ impl Core {
 
     /// Regular work while replies are gated: opens gates, and ends gating when no reply waits any more.
     #[cold]
-    pub(in crate::engine) fn gates_tick(&mut self) {
-        self.open_gates();
-        self.start_syncs();
-        let Some(durable) = self.durable.idle() else {
-            return;
-        };
-        durable.slow = false;
-        self.gates.notes_reads = false;
-        if durable.always || durable.ungated {
+    pub fn gates_tick(
+        &mut self,
+        cx: &mut Context,
+        clients: &mut Clients,
+        following: &mut Following,
+    ) {
+        self.open_gates(cx, clients, following);
+        self.start_syncs(cx);
+        if !self.is_idle() {
             return;
         }
-        durable.gating = false;
-        self.connections.change_output(|output| {
+        (self.slow, cx.gates.notes_reads) = (false, false);
+        if self.always || cx.round.is_ungated() {
+            return;
+        }
+        cx.round.end_gating();
+        clients.connections.change_output(|output| {
             output.end_gate();
             true
         });
@@ -168,94 +136,126 @@ impl Core {
 
     /// At the end of a turn: asks the threads that write logs to wake this core when they reach a position that it waits for.
     #[cold]
-    pub(in crate::engine) fn await_writes(&mut self) {
+    pub fn await_writes(&mut self, cx: &mut Context) {
         let waits = |position: &&LogPosition| !position.is_written();
-        let positions = self.durable.gates.rests().flat_map(|rest| &rest.positions);
+        let positions = self.gates.rests().flat_map(|rest| &rest.positions);
         for position in positions.filter(waits) {
-            position.wake_when_written(self.index);
+            position.wake_when_written(cx.index);
             // It was written before the thread knew that this core waits: run the next turn at once.
-            self.connections.follow_up(position.is_written());
+            cx.poll_again(position.is_written());
         }
     }
+}
 
-    /// Before a command runs while some logs are slow: notes which slots its reply depends on, if they are few.
-    #[cold]
-    pub(in crate::engine) fn note_read(
-        &mut self,
-        connection: &mut Connection,
-        command: &'static Registered,
-        args: &Args<'_>,
-        slot: Slot,
-    ) {
-        if connection.batch.is_some() {
-            return;
-        }
-        let is_own = |slot: &Slot| usize::from(*slot) % self.shards == self.index;
-        let slots = match command.spec.run {
-            Run::Shard(_) if command.spec.flags.has(Flags::READONLY) => Some(smallvec![slot]),
-            _ if knows_no_data(command.spec) => Some(SmallVec::new()),
-            _ => read_slots(command.spec, args),
-        };
-        if let Some(slots) = slots
-            && slots.iter().all(is_own)
-            && self.is_unaffected(connection)
-        {
-            connection.unaffected.noted += 1;
-            connection.unaffected.slots.extend_from_slice(&slots);
-        }
-    }
-
-    /// The same for a read of keys on several shards, all of which are held.
-    #[cold]
-    pub(in crate::engine) fn note_read_of(
-        &mut self,
-        connection: &mut Connection,
-        command: &'static Registered,
-        args: &Args<'_>,
-        held: &Held,
-    ) {
-        let is_clean_in = |slot: Slot| {
-            let owner = usize::from(slot) % self.shards;
-            let shard = held.iter().find(|shard| shard.index == owner);
-            is_clean(shard.map(|shard| &**shard), slot)
-        };
-        if let Some(slots) = read_slots(command.spec, args)
-            && slots.iter().all(|&slot| is_clean_in(slot))
-        {
-            let others = u64::from(connection.unaffected.is);
-            if self.is_unaffected(connection) {
-                connection.unaffected.noted += others; // the first read is among the earlier commands
+/// Lets a thread write this log from now on, since an append to it took `ns`, or another log on the same disk is slow.
+#[cold]
+pub fn defer_log(cx: &Context, shard: &mut Shard, ns: Option<u64>) {
+    let Some(log) = &mut shard.log else {
+        return;
+    };
+    match Writer::start(&cx.observatory.snapshots, shard.index, cx.shards) {
+        Ok(writer) => {
+            log.defer(writer, cx.clock.steady_ms());
+            if let Some(ns) = ns {
+                log::warn!(
+                    "Writing to the append-only file of shard {} took {} ms (disk is busy?). Writing in the \
+                     background until the disk is fast again.",
+                    shard.index,
+                    ns / 1_000_000
+                );
             }
         }
+        Err(error) => log::warn!("Can't start the background AOF writer thread: {error}"),
     }
+}
 
-    /// The reply that a connection gets now depends on nothing unwritten here: it has passed the gates of another core.
-    pub(in crate::engine) fn note_answer(&mut self, connection: &mut Connection) {
-        self.is_unaffected(connection);
+/// Before all logs are written: if the disk is slow for one of them it is slow for all. Defers them all, so that this core
+/// does not wait once for each.
+pub fn defer_all(cx: &Context, held: &mut Held) {
+    let is_deferred = |shard: &Shard| shard.log.as_ref().is_some_and(|log| log.is_deferred());
+    let deferred = held.iter().filter(|shard| is_deferred(shard)).count();
+    if deferred == 0 || deferred == held.len() {
+        return;
     }
+    for shard in held.iter_mut().filter(|shard| !is_deferred(shard)) {
+        if shard.log.as_ref().is_some_and(|log| !log.is_stuck()) {
+            defer_log(cx, shard, None);
+        }
+    }
+}
 
-    /// Whether all output that this connection still has to get is independent of unwritten data.
-    fn is_unaffected(&self, connection: &mut Connection) -> bool {
-        if connection.unaffected.is {
-            return true;
-        }
-        let client = &connection.client;
-        let is_owed = connection.output.has_uncleared(0)
-            || (self.durable.ungated && connection.output.has_more());
-        if is_owed || client.subscriptions.is_some() || client.tracking.is_some() {
-            return false;
-        }
-        connection.unaffected.is = true;
-        connection.unaffected.commands = connection.commands;
-        connection.unaffected.noted = 0;
-        connection.unaffected.slots.clear();
-        true
+/// Before a command runs while some logs are slow: notes which slots its reply depends on, if they are few.
+#[cold]
+pub fn note_read(
+    cx: &Context,
+    connection: &mut Connection,
+    command: &'static Registered,
+    args: &Args<'_>,
+    slot: Slot,
+) {
+    if connection.batch.is_some() {
+        return;
     }
+    let is_own = |slot: &Slot| usize::from(*slot) % cx.shards == cx.index;
+    let slots = match command.spec.run {
+        Run::Shard(_) if command.spec.flags.has(Flags::READONLY) => Some(smallvec![slot]),
+        _ if knows_no_data(command.spec) => Some(SmallVec::new()),
+        _ => read_slots(command.spec, args),
+    };
+    if let Some(slots) = slots
+        && slots.iter().all(is_own)
+        && is_unaffected(cx, connection)
+    {
+        connection.unaffected.noted += 1;
+        connection.unaffected.slots.extend_from_slice(&slots);
+    }
+}
+
+/// The same for a read of keys on several shards, all of which are held.
+#[cold]
+pub fn note_read_of(
+    cx: &Context,
+    connection: &mut Connection,
+    command: &'static Registered,
+    args: &Args<'_>,
+    held: &Held,
+) {
+    let is_clean_in = |slot: Slot| {
+        let owner = usize::from(slot) % cx.shards;
+        let shard = held.iter().find(|shard| shard.index == owner);
+        is_clean(shard.map(|shard| &**shard), slot)
+    };
+    if let Some(slots) = read_slots(command.spec, args)
+        && slots.iter().all(|&slot| is_clean_in(slot))
+    {
+        let others = u64::from(connection.unaffected.is);
+        if is_unaffected(cx, connection) {
+            connection.unaffected.noted += others; // the first read is among the earlier commands
+        }
+    }
+}
+
+/// Whether all output that this connection still has to get is independent of unwritten data.
+pub fn is_unaffected(cx: &Context, connection: &mut Connection) -> bool {
+    if connection.unaffected.is {
+        return true;
+    }
+    let client = &connection.client;
+    let is_owed = connection.output.has_uncleared(0)
+        || (cx.round.is_ungated() && connection.output.has_more());
+    if is_owed || client.subscriptions.is_some() || client.tracking.is_some() {
+        return false;
+    }
+    connection.unaffected.is = true;
+    connection.unaffected.commands = connection.commands;
+    connection.unaffected.noted = 0;
+    connection.unaffected.slots.clear();
+    true
 }
 
 /// Whether this turn's replies to a connection depend only on slots whose changes are all written. `own` is the shard of this
 /// core, unless it is lent.
-pub(in crate::engine) fn take_unaffected(connection: &mut Connection, own: Option<&Shard>) -> bool {
+pub fn take_unaffected(connection: &mut Connection, own: Option<&Shard>) -> bool {
     let unaffected = &mut connection.unaffected;
     std::mem::take(&mut unaffected.is)
         && connection.commands == unaffected.commands + unaffected.noted
@@ -263,11 +263,7 @@ pub(in crate::engine) fn take_unaffected(connection: &mut Connection, own: Optio
 }
 
 /// The same for the requests of a fragment.
-pub(in crate::engine) fn are_unaffected(
-    fragment: &Fragment,
-    own: Option<&Shard>,
-    table: &CommandTable,
-) -> bool {
+pub fn are_unaffected(fragment: &Fragment, own: Option<&Shard>, table: &CommandTable) -> bool {
     fragment.execs.is_empty()
         && fragment.blocked.is_none()
         && fragment.requests.iter().all(|request| {

@@ -20,9 +20,13 @@ use crate::mesh::message::CoreAnswer;
 use crate::persistence::snapshot::StreamPlace;
 use crate::persistence::status::Purpose;
 use crate::resp::request::Args;
-use crate::shard::{Shard, Shards, saving};
+use crate::shard::{Shards, saving};
 
-use crate::engine::core::Core;
+use crate::engine::clients::connections::Connections;
+use crate::engine::context::{Context, shard_refs};
+use crate::engine::messages::Asker;
+use crate::engine::replication::apply::Following;
+use crate::engine::request::pause::may_write;
 
 /// The walk gets at most one part in this many of the time that requests take.
 const SHARE: u64 = 16;
@@ -39,7 +43,7 @@ const RETRY_S: i64 = 5;
 
 /// How the core's time is shared between the walk and requests.
 #[derive(Debug, Default)]
-pub(in crate::engine) struct Saving {
+pub(crate) struct Saving {
     /// When the last step ended, in ticks.
     stepped: u64,
     /// Ticks since then that the core spent on other work.
@@ -50,40 +54,32 @@ pub(in crate::engine) struct Saving {
     is_due: bool,
 }
 
-impl Core {
-    /// Whether there is a walk that can continue.
-    pub(in crate::engine) fn can_walk(&self) -> bool {
-        self.shard
-            .as_ref()
-            .and_then(|shard| shard.walk())
-            .is_some_and(|walk| walk.is_ready())
-    }
-
+impl Saving {
     /// A step of the walk, if one is due.
     #[cold]
-    pub(in crate::engine) fn walk_on(&mut self) {
-        let counters = self.counters();
+    pub fn continue_scan(&mut self, cx: &mut Context, connections: &mut Connections) {
+        let counters = cx.counters();
         let requests = counters
             .bytes_in
             .get()
             .wrapping_add(counters.remote.get())
             .wrapping_add(counters.processed.get());
-        let idle = requests == self.saving.requests && self.connections.ready() == 0;
-        self.saving.requests = requests;
-        let scale = self.observatory.scale;
+        let idle = requests == self.requests && connections.ready() == 0;
+        self.requests = requests;
+        let scale = cx.observatory.scale;
         let start = ticks();
         // This turn's time counts in full; time in which the core slept does not.
-        self.saving.worked += start.wrapping_sub(self.clock.begun().max(self.saving.stepped));
+        self.worked += start.wrapping_sub(cx.clock.begun().max(self.stepped));
         let slice = if idle {
             scale.ticks(STEP_IDLE_NS)
         } else {
-            (self.saving.worked / SHARE).min(scale.ticks(STEP_MAX_NS))
+            (self.worked / SHARE).min(scale.ticks(STEP_MAX_NS))
         };
         if slice < scale.ticks(STEP_MIN_NS) {
-            self.saving.stepped = start;
+            self.stepped = start;
             return;
         }
-        let Some(shard) = &mut self.shard else {
+        let Some(shard) = &mut cx.shard else {
             return;
         };
         let mut looks = 0;
@@ -91,63 +87,15 @@ impl Core {
             looks += 1;
             looks % LOOK_EVERY != 0 || ticks().wrapping_sub(start) < slice
         });
-        self.saving.stepped = ticks();
-        self.saving.worked = 0;
-    }
-
-    /// At the beginning of a turn: checks whether writes have to be refused for lack of replicas, or wait for the disk.
-    #[inline]
-    pub(in crate::engine) fn look_at_writers(&mut self) {
-        let config = &self.config;
-        self.gates.lacks_replicas =
-            config.min_replicas_to_write > 0 && self.observatory.replication.lacks(config);
-        let is_memory_full = self.observatory.snapshots.saves.is_memory_full();
-        if is_memory_full != self.gates.snapshot_memory_full {
-            self.set_snapshot_memory_full(is_memory_full);
-        }
-    }
-
-    /// The running snapshot has reached `snapshot-memory-limit` (`true`) or is below it again (`false`). Above it, writes that
-    /// would need more copies wait.
-    #[cold]
-    pub(in crate::engine) fn set_snapshot_memory_full(&mut self, memory_full: bool) {
-        self.gates.snapshot_memory_full = memory_full;
-        self.look_at_writes();
-        if !memory_full {
-            self.resume_paused();
-        }
-    }
-
-    /// Whether a command has to wait until the disk has taken more of a snapshot, because it would need more copies. That is
-    /// unknown for keys on other shards and for what transactions and scripts touch, so these wait too.
-    pub(in crate::engine) fn waits_for_walk(
-        &self,
-        command: &Registered,
-        args: &Args<'_>,
-        client: &Client,
-    ) -> bool {
-        if client.multi.is_some() && !is_exec(command) || !self.writes(command, args, client) {
-            return false; // a queued command runs later
-        }
-        let reaches = is_exec(command) || matches!(command.spec.docs.group, Group::Scripting);
-        let Some(places) = key_places(command.spec, args).filter(|_| !reaches) else {
-            return true;
-        };
-        let Some(shard) = &self.shard else {
-            return true;
-        };
-        places.iter().any(|(place, _)| {
-            let key = args.key(*place as usize);
-            let is_own = usize::from(key.slot) % self.shards == self.index;
-            !is_own || shard.would_keep(client.db as usize, &key)
-        })
+        self.stepped = ticks();
+        self.worked = 0;
     }
 
     /// Regular work on the first core: begins a snapshot when one is scheduled, or when a save point is reached.
-    pub(in crate::engine) fn saves_tick(&mut self) {
-        let status = self.observatory.snapshots.clone();
+    pub fn saves_tick(&mut self, cx: &mut Context, following: &mut Following) {
+        let status = cx.observatory.snapshots.clone();
         let saves = &status.saves;
-        if let Some(purpose) = saves.give_up_stalled(self.clock.steady_ms()) {
+        if let Some(purpose) = saves.give_up_stalled(cx.clock.steady_ms()) {
             log::warn!(
                 "Snapshot aborted: the disk accepted no data for ten seconds while clients were waiting."
             );
@@ -155,89 +103,133 @@ impl Core {
                 saves.set_failed(true);
             }
         }
-        if self.gates.loading || self.stopping || saves.under_way().is_some() {
+        if cx.gates.loading || cx.stopping || saves.under_way().is_some() {
             return;
         }
-        let seconds = self.clock.steady_ms() / 1000;
+        let seconds = cx.clock.steady_ms() / 1000;
         let mut due = saves.scheduled.load(Relaxed);
-        let changes = status.unsaved(self.observatory.sum(|core| core.changes.get()));
+        let changes = status.unsaved(cx.observatory.sum(|core| core.changes.get()));
         let since = seconds - status.saved_steady_s.load(Relaxed);
         let may_try = !saves.has_failed() || seconds - saves.tried_at.load(Relaxed) > RETRY_S;
-        for &(after, least) in &self.config.save {
+        for &(after, least) in &cx.config.save {
             if !due && may_try && changes >= least && since > after as i64 {
                 log::info!("{least} changes in {after} seconds. Saving...");
                 due = true;
             }
         }
-        if due && !std::mem::replace(&mut self.saving.is_due, true) {
-            self.begin_task_between_commands(|core, held| {
+        if due && !std::mem::replace(&mut self.is_due, true) {
+            following.begin_task_between_commands(cx, |core, held| {
                 core.saving.is_due = false;
-                let status = core.observatory.snapshots.clone();
-                status.set_followed(core.snapshot_position(None));
+                let status = core.cx.observatory.snapshots.clone();
+                status.set_followed(core.following.snapshot_position(
+                    &core.cx,
+                    &core.clients.connections,
+                    None,
+                ));
                 if status.saves.under_way().is_none() {
-                    let mut shards: Vec<&mut Shard> =
-                        held.iter_mut().map(|shard| &mut **shard).collect();
-                    saving::begin_snapshot(&mut Shards::new(&mut shards, core.shards));
+                    saving::begin_snapshot(&mut Shards::new(&mut shard_refs(held), core.cx.shards));
                 }
                 status.set_followed(None);
             });
         }
     }
+}
 
-    /// SAVE and BGSAVE on a replica. The file names an offset of the primary's stream, so it is made between two commands of
-    /// the stream.
-    pub(in crate::engine) fn save_between(
-        &mut self,
-        asker: (u16, u64),
-        (background, schedule): (bool, bool),
-        followed: Option<StreamPlace>,
-    ) {
-        self.begin_task_between_commands(move |core, held| {
-            let status = core.observatory.snapshots.clone();
-            status.set_followed(core.snapshot_position(followed));
-            core.settle_all(held);
-            let mut shards: Vec<&mut Shard> = held.iter_mut().map(|shard| &mut **shard).collect();
-            let mut shards = Shards::new(&mut shards, core.shards);
-            let answer = match save_here(&mut shards, background, schedule) {
-                Ok(words) => CoreAnswer::Reply(words.as_bytes().to_vec()),
-                Err(error) => CoreAnswer::Failed(error.as_bytes().to_vec()),
-            };
-            status.set_followed(None);
-            core.reply_to(usize::from(asker.0), asker.1, answer);
-        });
-    }
+/// Whether there is a walk that can continue.
+pub fn can_scan(cx: &Context) -> bool {
+    cx.shard
+        .as_ref()
+        .and_then(|shard| shard.walk())
+        .is_some_and(|walk| walk.is_ready())
+}
 
-    /// Writes the last snapshot before the server stops. If that succeeds the shards are never returned, so no command can run
-    /// after it.
-    pub(in crate::engine) fn save_finally(
-        &mut self,
-        asker: (u16, u64),
-        force: bool,
-        followed: Option<StreamPlace>,
-    ) {
-        self.begin_task_between_commands(move |core, held| {
-            let status = core.observatory.snapshots.clone();
-            status.set_followed(core.snapshot_position(followed));
-            if status.saves.cancel(Purpose::Snapshot) {
-                log::warn!("There is a child saving an .rdb. Killing it!");
-            }
-            log::info!("Saving the final RDB snapshot before exiting.");
-            let mut shards: Vec<&mut Shard> = held.iter_mut().map(|shard| &mut **shard).collect();
-            let saved = saving::save_now(&mut Shards::new(&mut shards, core.shards));
-            match (saved, force) {
-                (true, _) => {}
-                (false, true) => log::warn!("Error trying to save the DB. Exit anyway."),
-                (false, false) => log::warn!("Error trying to save the DB, can't exit."),
-            }
-            let answer = if saved || force {
-                // The process ends, so the time to free them would be wasted.
-                held.drain(..).for_each(std::mem::forget);
-                CoreAnswer::Done
-            } else {
-                CoreAnswer::Failed(Vec::new())
-            };
-            status.set_followed(None);
-            core.reply_to(usize::from(asker.0), asker.1, answer);
-        });
+/// Whether a command has to wait until the disk has taken more of a snapshot, because it would need more copies. That is
+/// unknown for keys on other shards and for what transactions and scripts touch, so these wait too.
+pub fn waits_for_snapshot(
+    cx: &Context,
+    command: &Registered,
+    args: &Args<'_>,
+    client: &Client,
+) -> bool {
+    if client.multi.is_some() && !is_exec(command) || !may_write(cx, command, args, client) {
+        return false; // a queued command runs later
     }
+    let reaches = is_exec(command) || matches!(command.spec.docs.group, Group::Scripting);
+    let Some(places) = key_places(command.spec, args).filter(|_| !reaches) else {
+        return true;
+    };
+    let Some(shard) = &cx.shard else {
+        return true;
+    };
+    places.iter().any(|(place, _)| {
+        let key = args.key(*place as usize);
+        let is_own = key.shard(cx.shards) == cx.index;
+        !is_own || shard.would_keep(client.db as usize, &key)
+    })
+}
+
+/// SAVE and BGSAVE on a replica. The file names an offset of the primary's stream, so it is made between two commands of
+/// the stream.
+pub fn save_between(
+    cx: &mut Context,
+    following: &mut Following,
+    asker: Asker,
+    (background, schedule): (bool, bool),
+    followed: Option<StreamPlace>,
+) {
+    following.begin_task_between_commands(cx, move |core, held| {
+        let status = core.cx.observatory.snapshots.clone();
+        status.set_followed(core.following.snapshot_position(
+            &core.cx,
+            &core.clients.connections,
+            followed,
+        ));
+        core.aof.flush_all(&mut core.cx, held);
+        let mut refs = shard_refs(held);
+        let mut shards = Shards::new(&mut refs, core.cx.shards);
+        let answer = match save_here(&mut shards, background, schedule) {
+            Ok(words) => CoreAnswer::Reply(words.as_bytes().to_vec()),
+            Err(error) => CoreAnswer::Failed(error.as_bytes().to_vec()),
+        };
+        status.set_followed(None);
+        core.reply_to(asker, answer);
+    });
+}
+
+/// Writes the last snapshot before the server stops. If that succeeds the shards are never returned, so no command can run
+/// after it.
+pub fn save_finally(
+    cx: &mut Context,
+    following: &mut Following,
+    asker: Asker,
+    force: bool,
+    followed: Option<StreamPlace>,
+) {
+    following.begin_task_between_commands(cx, move |core, held| {
+        let status = core.cx.observatory.snapshots.clone();
+        status.set_followed(core.following.snapshot_position(
+            &core.cx,
+            &core.clients.connections,
+            followed,
+        ));
+        if status.saves.cancel(Purpose::Snapshot) {
+            log::warn!("There is a child saving an .rdb. Killing it!");
+        }
+        log::info!("Saving the final RDB snapshot before exiting.");
+        let saved = saving::save_now(&mut Shards::new(&mut shard_refs(held), core.cx.shards));
+        match (saved, force) {
+            (true, _) => {}
+            (false, true) => log::warn!("Error trying to save the DB. Exit anyway."),
+            (false, false) => log::warn!("Error trying to save the DB, can't exit."),
+        }
+        let answer = if saved || force {
+            // The process ends, so the time to free them would be wasted.
+            held.drain(..).for_each(std::mem::forget);
+            CoreAnswer::Done
+        } else {
+            CoreAnswer::Failed(Vec::new())
+        };
+        status.set_followed(None);
+        core.reply_to(asker, answer);
+    });
 }

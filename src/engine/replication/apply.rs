@@ -18,7 +18,6 @@ use crate::command::client::Client;
 use crate::command::spec::Flags;
 use crate::command::table::Registered;
 use crate::command::transactions;
-use crate::config::PropagationErrors;
 use crate::mesh::Place;
 use crate::mesh::control_message::ControlMessage;
 use crate::mesh::primary::{FeedMessage, PrimaryLink};
@@ -26,17 +25,21 @@ use crate::net::Connection;
 use crate::persistence::Trouble;
 use crate::persistence::snapshot::StreamPlace;
 use crate::replication::{Piece, Replid};
-use crate::resp::ErrorReply;
 use crate::resp::request::Args;
 
-use crate::engine::core::{Core, Held};
+use crate::engine::clients::Clients;
+use crate::engine::clients::connections::Connections;
+use crate::engine::clients::monitor::feed_monitors;
+use crate::engine::context::{Context, Held};
+use crate::engine::core::Core;
 use crate::engine::transaction::pending::AllShardsTask;
 
 /// How often it is logged that the stream is applied although the disk accepts no data.
 const TROUBLE_LOGGED_EVERY_MS: i64 = 10_000;
 
 /// The stream being applied.
-pub(in crate::engine) struct Feed {
+#[derive(Default)]
+pub(crate) struct Feed {
     link: Arc<PrimaryLink>,
     place: Place,
     /// The replication ID of the stream's history.
@@ -149,7 +152,7 @@ fn wire_bytes(args: &Args<'_>) -> u64 {
 
 /// The stream of a primary, as the core that applies it knows it.
 #[derive(Default)]
-pub(in crate::engine) struct Following {
+pub(crate) struct Following {
     /// The stream that is being applied, on the first core of a replica.
     feed: Option<Box<Feed>>,
     /// A stream has ended here, and the control core has not told its last offset yet.
@@ -164,19 +167,387 @@ pub(in crate::engine) struct Following {
 
 impl Following {
     /// Whether a stream is applied here.
-    pub(in crate::engine) fn is_on(&self) -> bool {
+    pub fn is_on(&self) -> bool {
         self.feed.is_some()
     }
 
     /// Whether the commands that run on this core's shard now are the stream's.
-    pub(in crate::engine) fn replays(&self) -> bool {
+    pub fn replays(&self) -> bool {
         self.replays
+    }
+
+    fn begin_feed(
+        &mut self,
+        cx: &mut Context,
+        connections: &mut Connections,
+        mut client: Client,
+        mut feed: Feed,
+    ) {
+        self.run_postponed_tasks(cx, None);
+        let place = connections.new_place();
+        client.become_primary();
+        let mut connection = Box::new(Connection::new(place, -1, client));
+        // It has no socket. Marking it as receiving and dirty keeps the ring from reading or sending.
+        connection.receiving = true;
+        connection.dirty = true;
+        cx.counters().connected.add(1);
+        cx.link().connections.fetch_add(1, Relaxed);
+        connections.put(connection);
+        feed.link.note_taken(0, 0);
+        feed.place = place;
+        self.feed = Some(Box::new(feed));
+    }
+
+    fn replay_here(&mut self, cx: &mut Context, on: bool) {
+        if let Some(shard) = &mut cx.shard {
+            shard.replaying = on;
+        }
+        self.replays = on;
+    }
+
+    /// Handles a command of the stream that concerns the connection itself, after everything before it was executed. `end` is
+    /// the position after the command in the input being executed. True if nothing else has to run.
+    pub fn feed_command(
+        &mut self,
+        cx: &Context,
+        command: &'static Registered,
+        args: &Args<'_>,
+        end: u64,
+    ) -> bool {
+        let Some(feed) = &mut self.feed else {
+            return false;
+        };
+        let from = (feed.base + end).saturating_sub(wire_bytes(args));
+        match command.spec.name {
+            "MULTI" => feed.multi_from = Some(from),
+            "REPLCONF" => {
+                if args
+                    .opt(1)
+                    .is_some_and(|word| word.eq_ignore_ascii_case(b"getack"))
+                {
+                    let offset = feed.start + from;
+                    feed.link.acknowledge(offset, &cx.observatory.replication);
+                }
+                return true;
+            }
+            _ => {}
+        }
+        false
+    }
+
+    /// Admits a command of the stream, which passes all gates. True if the command was queued.
+    #[cold]
+    pub fn gate_feed(
+        &mut self,
+        cx: &mut Context,
+        connection: &mut Connection,
+        command: &'static Registered,
+        args: &Args<'_>,
+    ) -> bool {
+        let trouble = cx.gates.trouble.filter(|&of| of != Trouble::Behind);
+        if trouble.is_some() && command.spec.flags.has(Flags::WRITE) {
+            self.warn_of_disk_error(cx);
+        }
+        let Some(multi) = &mut connection.client.multi else {
+            if cx.has_monitors() && cx.shard.is_some() {
+                feed_monitors(cx, &connection.client, command, args);
+            }
+            return false;
+        };
+        if command.spec.flags.has(Flags::IMMEDIATE) || transactions::is_exec(command) {
+            return false;
+        }
+        crate::engine::request::admit::queue(multi, command, args);
+        true
+    }
+
+    /// The stream writes while the disk accepts no data.
+    #[cold]
+    fn warn_of_disk_error(&mut self, cx: &Context) {
+        assert!(
+            cx.config.replica_ignore_disk_write_errors,
+            "Replica was unable to write command to disk."
+        );
+        if let Some(feed) = &mut self.feed
+            && cx.clock.steady_ms() > feed.trouble_logged_ms + TROUBLE_LOGGED_EVERY_MS
+        {
+            feed.trouble_logged_ms = cx.clock.steady_ms();
+            log::warn!("Replica is applying a command even though it is unable to write to disk.");
+        }
+    }
+
+    /// At the end of a turn: reports how far the stream has been applied.
+    pub fn settle_feed(&mut self, cx: &mut Context, clients: &mut Clients) {
+        let Some(feed) = &mut self.feed else {
+            return;
+        };
+        let Some(connection) = clients.connections.get_mut(feed.place.index as usize) else {
+            return;
+        };
+        feed.broken |= !connection.state.is_open();
+        if feed.ending && feed.pieces.is_none() || feed.broken || feed.cut {
+            // Commands that have not begun are dropped; they will be requested again.
+            feed.queue.clear();
+            feed.pieces.iter_mut().for_each(VecDeque::clear);
+            feed.given -= connection.pending_input() as u64;
+            connection.input = Vec::new();
+            connection.input_at = 0;
+        }
+        let pending = connection.pending_input() as u64;
+        let is_idle = !connection.state.is_waiting() && connection.batch.is_none();
+        if is_idle && !feed.broken {
+            let executed = match feed.multi_from {
+                Some(from) if connection.client.multi.is_some() => from,
+                _ => {
+                    feed.multi_from = None;
+                    feed.given - pending
+                }
+            };
+            if feed.pieces.is_some() {
+                self.settle_pieces(cx, clients, executed);
+                return;
+            }
+            if executed > feed.applied {
+                let bytes = feed.take_applied(executed);
+                feed.link.applied.store(feed.start + executed, Release);
+                let message = ControlMessage::Applied(feed.link.generation, bytes);
+                cx.links.tell_control(message);
+            }
+        }
+        let Some(feed) = &mut self.feed else {
+            return;
+        };
+        if feed.pieces.is_some() && !feed.broken {
+            return;
+        }
+        // An unfinished request needs more input to run, so it counts as consumed.
+        let Some(connection) = clients.connections.get(feed.place.index as usize) else {
+            return;
+        };
+        let in_multi = connection.client.multi.is_some();
+        let taken = match connection.has_work() || feed.stalled {
+            true => feed.given - pending,
+            false => feed.given,
+        };
+        if taken > feed.taken && !feed.cut {
+            feed.taken = taken;
+            feed.link.note_taken(0, taken);
+        }
+        if is_idle && (feed.ending || feed.broken) {
+            self.end_feed(cx, clients);
+        } else if is_idle
+            && !feed.tasks.is_empty()
+            && !feed.cutting
+            && !in_multi
+            && feed.pieces.is_none()
+        {
+            self.cut_between(cx);
+        }
+    }
+
+    /// The same if several cores apply the stream, while none of its commands is running here.
+    fn settle_pieces(&mut self, cx: &mut Context, clients: &mut Clients, executed: u64) {
+        let Some(feed) = &mut self.feed else {
+            return;
+        };
+        let place = feed.place.index;
+        let Some(connection) = clients.connections.get_mut(place as usize) else {
+            return;
+        };
+        let pending = connection.pending_input() as u64;
+        let goes_on = connection.has_work() || feed.stalled;
+        let taken = if goes_on {
+            feed.given - pending
+        } else {
+            feed.given
+        };
+        let link = feed.link.generation;
+        let has_more = feed
+            .pieces
+            .as_ref()
+            .is_some_and(|pieces| !pieces.is_empty());
+        if has_more && !goes_on && !feed.cutting {
+            if pending > 0 {
+                feed.broken = true; // half a command before a change of the database
+            }
+            // The next piece has waited for the others to be executed.
+            connection.ready = true;
+            clients.connections.add_ready(place);
+        }
+        let is_over = feed.runs_out() && !goes_on && !has_more;
+        if !feed.tasks.is_empty() && !std::mem::replace(&mut feed.rest_wanted, true) {
+            cx.links.tell_control(ControlMessage::WantsRest(link, true));
+        }
+        let Some(feed) = &mut self.feed else {
+            return;
+        };
+        if feed.note(executed, taken) {
+            let db = self.feed_db(&clients.connections);
+            cx.links.tell_control(ControlMessage::PiecesExecuted {
+                link,
+                core: cx.index as u16,
+                executed,
+                taken,
+                db,
+            });
+        }
+        if is_over {
+            self.end_feed(cx, clients);
+        }
+    }
+
+    /// The stream rests between two commands, and everything before was reported: runs the tasks that waited for that.
+    #[cold]
+    fn cut_between(&mut self, cx: &mut Context) {
+        let Some(feed) = &mut self.feed else {
+            return;
+        };
+        feed.cutting = true;
+        cx.begin_all_shards_task(|core, held| {
+            let tasks = match &mut core.following.feed {
+                Some(feed) => {
+                    feed.cutting = false;
+                    feed.stalled = true;
+                    if std::mem::take(&mut feed.rest_wanted) {
+                        let goes_on = ControlMessage::WantsRest(feed.link.generation, false);
+                        core.cx.links.tell_control(goes_on);
+                    }
+                    std::mem::take(&mut feed.tasks)
+                }
+                None => return, // the stream has ended, and the tasks run without it
+            };
+            for task in tasks {
+                task(core, held);
+            }
+            core.cx.cron.set_next(core.cx.clock.steady_ms()); // the stream goes on
+        });
+    }
+
+    /// Runs a task with all shards held, and between two commands of the stream if there is one.
+    pub fn begin_task_between_commands(
+        &mut self,
+        cx: &mut Context,
+        task: impl FnOnce(&mut Core, &mut Held) + 'static,
+    ) {
+        match &mut self.feed {
+            Some(feed) => feed.tasks.push(Box::new(task)),
+            None if self.ends => self.left.push(Box::new(task)),
+            // A stream may begin while the shards are gathered.
+            None => cx.begin_all_shards_task(move |core, held| match &core.following.feed {
+                Some(_) => core
+                    .following
+                    .begin_task_between_commands(&mut core.cx, task),
+                None => task(core, held),
+            }),
+        }
+    }
+
+    /// The stream's offset while it rests between two commands, or has just ended; `None` without a stream.
+    pub fn feed_place(&self, connections: &Connections) -> Option<StreamPlace> {
+        let Some(feed) = self.feed.as_ref() else {
+            return self.ended_at.clone();
+        };
+        Some(StreamPlace {
+            id: feed.history.as_bytes().to_vec(),
+            offset: feed.offset(),
+            db: self.feed_db(connections),
+        })
+    }
+
+    /// The stream position to store in a snapshot, with `followed` as the fallback while no stream is applied. Diverged data
+    /// correspond to no position, so that a server that loads them needs a full sync.
+    pub fn snapshot_position(
+        &self,
+        cx: &Context,
+        connections: &Connections,
+        followed: Option<StreamPlace>,
+    ) -> Option<StreamPlace> {
+        let diverged = cx.observatory.replication.diverged.load(Relaxed);
+        self.feed_place(connections)
+            .or(followed)
+            .filter(|_| !diverged)
+    }
+
+    /// The stream's connection and its applied offset.
+    pub fn feed_progress(&self) -> Option<(Place, u64)> {
+        let feed = self.feed.as_ref()?;
+        Some((feed.place, feed.offset()))
+    }
+
+    /// The append-only files are synced up to this offset of a stream. An earlier stream's offset is ignored: after a full sync
+    /// it refers to other data.
+    pub fn feed_is_synced(&mut self, cx: &Context, stream: Place, offset: u64) {
+        if let Some(feed) = &self.feed
+            && feed.place == stream
+        {
+            let whole = cx.observatory.snapshots.log.complete.load(Relaxed);
+            feed.link
+                .synced
+                .store(if whole { offset } else { 0 }, Release);
+        }
+    }
+
+    /// The database selected in the stream.
+    pub fn feed_db(&self, connections: &Connections) -> u32 {
+        let feed = self.feed.as_ref();
+        let connection = feed.and_then(|feed| connections.get(feed.place.index as usize));
+        connection.map_or(0, |connection| connection.client.db)
+    }
+
+    /// Ends the stream here, once none of its commands is running.
+    fn end_feed(&mut self, cx: &mut Context, clients: &mut Clients) {
+        let Some(feed) = self.feed.take() else {
+            return;
+        };
+        let Some(mut connection) = clients.connections.take(feed.place) else {
+            return;
+        };
+        let (db, executed) = (connection.client.db, feed.applied);
+        connection.client.multi = None;
+        connection.receiving = false;
+        connection.output.clear();
+        clients.shut_down(cx, &mut connection);
+        clients.put_back(cx, connection);
+        if feed.broken {
+            feed.link.disconnect();
+        }
+        report_feed_end(cx, feed.link.generation, executed, db, feed.broken);
+        self.left.extend(feed.tasks);
+        self.ends = true;
+    }
+
+    /// A stream has ended, and `place` is its last offset: runs the tasks that have waited for that.
+    fn run_postponed_tasks(&mut self, cx: &mut Context, place: Option<StreamPlace>) {
+        self.ends = false;
+        for task in std::mem::take(&mut self.left) {
+            let place = place.clone();
+            cx.begin_all_shards_task(move |core, held| {
+                core.following.ended_at = place;
+                task(core, held);
+                core.following.ended_at = None;
+            });
+        }
+    }
+
+    /// CLIENT KILL of the primary: closes its link, which is then made again. True if the connection is the primary's.
+    pub fn cut_link(&mut self, place: Place) -> bool {
+        match &mut self.feed {
+            Some(feed) if feed.place == place => {
+                if feed.pieces.is_none() {
+                    feed.cut = true;
+                    feed.link.note_taken(0, u64::MAX); // the dropped commands count as consumed
+                }
+                feed.link.disconnect();
+                true
+            }
+            _ => false,
+        }
     }
 }
 
 impl Core {
     /// Handles a message about the stream.
-    pub(in crate::engine) fn on_feed(&mut self, message: FeedMessage) {
+    pub(crate) fn on_feed(&mut self, message: FeedMessage) {
         match message {
             FeedMessage::Begin {
                 link,
@@ -187,10 +558,26 @@ impl Core {
                 offset,
                 in_pieces,
             } => {
-                self.begin_feed(link, client, addresses, db, (history, offset));
-                if let Some(feed) = &mut self.following.feed {
-                    feed.pieces = in_pieces.then(VecDeque::new);
-                }
+                let (cx, (peer, local)) = (&mut self.cx, addresses);
+                let mut client = Client::new(
+                    client,
+                    peer,
+                    local,
+                    false,
+                    -1,
+                    cx.clock.steady_ms(),
+                    &cx.users,
+                );
+                client.db = db;
+                let feed = Feed {
+                    link,
+                    history,
+                    start: offset,
+                    pieces: in_pieces.then(VecDeque::new),
+                    ..Feed::default()
+                };
+                self.following
+                    .begin_feed(cx, &mut self.clients.connections, client, feed);
             }
             FeedMessage::Pieces(link, pieces) => {
                 if let Some(feed) = &mut self.following.feed
@@ -201,21 +588,16 @@ impl Core {
                     self.run_feed();
                 }
             }
-            FeedMessage::Ended(place) => self.do_what_is_left(place),
+            FeedMessage::Ended(place) => self.following.run_postponed_tasks(&mut self.cx, place),
             FeedMessage::Rests(link, db) => {
-                let place = self
-                    .following
-                    .feed
-                    .as_ref()
-                    .map(|feed| feed.place.index as usize);
                 if let Some(feed) = &self.following.feed
                     && feed.link.generation == link
                     && !feed.ending
                     && let Some(connection) =
-                        place.and_then(|place| self.connections.get_mut(place))
+                        self.clients.connections.get_mut(feed.place.index as usize)
                 {
                     connection.client.db = db;
-                    self.cut_between();
+                    self.following.cut_between(&mut self.cx);
                 }
             }
             FeedMessage::Bytes(link, bytes) => {
@@ -234,78 +616,13 @@ impl Core {
                 {
                     feed.ending = true;
                     if feed.runs_out() {
-                        self.go_on_with_feed();
+                        self.resume_feed();
                     }
                 } else {
-                    self.tell_feed_ended(link, 0, 0, false);
+                    report_feed_end(&self.cx, link, 0, 0, false);
                 }
             }
         }
-    }
-
-    fn tell_feed_ended(&mut self, link: u64, executed: u64, db: u32, broken: bool) {
-        let message = ControlMessage::FeedEnded {
-            link,
-            core: self.index as u16,
-            executed,
-            db,
-            broken,
-        };
-        self.links.tell_control(message);
-    }
-
-    fn begin_feed(
-        &mut self,
-        link: Arc<PrimaryLink>,
-        id: u64,
-        (peer, local): (String, String),
-        db: u32,
-        (history, offset): (Replid, u64),
-    ) {
-        self.do_what_is_left(None);
-        let place = self.connections.new_place();
-        let mut client = Client::new(
-            id,
-            peer,
-            local,
-            false,
-            -1,
-            self.clock.steady_ms(),
-            &self.users,
-        );
-        client.become_primary();
-        client.db = db;
-        let mut connection = Box::new(Connection::new(place, -1, client));
-        // It has no socket. Marking it as receiving and dirty keeps the ring from reading or sending.
-        connection.receiving = true;
-        connection.dirty = true;
-        self.counters().connected.add(1);
-        self.link().connections.fetch_add(1, Relaxed);
-        self.connections.put(connection);
-        link.note_taken(0, 0);
-        self.following.feed = Some(Box::new(Feed {
-            link,
-            place,
-            history,
-            start: offset,
-            queue: VecDeque::new(),
-            given: 0,
-            base: 0,
-            multi_from: None,
-            applied: 0,
-            taken: 0,
-            kept: VecDeque::new(),
-            kept_from: 0,
-            ending: false,
-            cut: false,
-            broken: false,
-            stalled: false,
-            tasks: Vec::new(),
-            cutting: false,
-            trouble_logged_ms: 0,
-            pieces: None,
-            rest_wanted: false,
-        }));
     }
 
     /// Gives received data to the connection, which executes it if it can.
@@ -313,7 +630,7 @@ impl Core {
         let Some(feed) = &self.following.feed else {
             return;
         };
-        let Some(mut connection) = self.take_connection(feed.place) else {
+        let Some(mut connection) = self.clients.connections.take(feed.place) else {
             return; // a caller further up is serving it
         };
         while let Some(feed) = &mut self.following.feed
@@ -325,11 +642,12 @@ impl Core {
             }
         }
         self.run_pieces(&mut connection);
-        self.put_back(connection);
+        self.clients.put_back(&mut self.cx, connection);
     }
 
     /// Executes the next bytes of the stream if that is possible now, or else keeps them.
     fn give_to_feed(&mut self, connection: &mut Connection, bytes: &[u8]) {
+        let is_blocked = is_stream_blocked(&self.cx);
         let Some(feed) = &mut self.following.feed else {
             return;
         };
@@ -339,24 +657,22 @@ impl Core {
             && !connection.held.is_any()
             && !connection.ready
             && connection.pending_input() == 0
-            && self.shard.is_some()
-            && !self.pushing.is_choked()
-            && !self.gates.busy
-            && self.gates.trouble != Some(Trouble::Behind)
-            && !self.gates.snapshot_memory_full
-            && (!self.pauses.is_on() || !feed.pauses(connection))
+            && self.cx.shard.is_some()
+            && !self.clients.outbox.is_choked()
+            && !is_blocked
+            && (!self.cx.pause.is_on() || !feed.pauses(connection))
             && connection.state.is_open()
             && !feed.holds(connection);
         if free {
-            connection.client.active_ms = self.clock.steady_ms();
-            self.replay_here(true);
+            connection.client.active_ms = self.cx.clock.steady_ms();
+            self.following.replay_here(&mut self.cx, true);
             self.on_bytes(connection, bytes);
-            self.replay_here(false);
+            self.following.replay_here(&mut self.cx, false);
             connection.output.clear();
         } else if connection.state.is_open() {
             connection.keep_input(bytes);
             if connection.pending_input() >= connection.needs {
-                self.make_ready(connection);
+                self.clients.make_ready(&mut self.cx, connection);
             }
         }
     }
@@ -384,72 +700,65 @@ impl Core {
     }
 
     /// Resumes the stream after it was stopped.
-    fn go_on_with_feed(&mut self) {
+    fn resume_feed(&mut self) {
         let Some(feed) = &mut self.following.feed else {
             return;
         };
         feed.stalled = false;
         let place = feed.place;
-        if let Some(mut connection) = self.take_connection(place) {
-            self.make_ready(&mut connection);
-            self.keep(connection);
+        if let Some(mut connection) = self.clients.connections.take(place) {
+            self.clients.make_ready(&mut self.cx, &mut connection);
+            self.clients.connections.put(connection);
         }
         self.run_feed();
     }
 
     /// Continues with the input that was kept.
-    pub(in crate::engine) fn run_feed_input(&mut self, connection: &mut Connection) {
+    pub(crate) fn run_feed_input(&mut self, connection: &mut Connection) {
+        let is_blocked = is_stream_blocked(&self.cx);
         let Some(feed) = &mut self.following.feed else {
             return;
         };
         // A transaction that has begun runs to its end: tasks that wait for a rest in the stream wait for that.
-        let paused = self.pauses.is_on() && feed.pauses(connection);
-        // The disk falls behind, so the stream has to wait too.
-        let behind = self.gates.trouble == Some(Trouble::Behind) || self.gates.snapshot_memory_full;
-        let busy = self.gates.busy || paused || behind;
-        if busy || feed.holds(connection) {
+        let paused = self.cx.pause.is_on() && feed.pauses(connection);
+        if is_blocked || paused || feed.holds(connection) {
             feed.stalled = true; // resumed when the script, the pause or the task has ended, or the disk has caught up
             return;
         }
         feed.base = feed.given - connection.pending_input() as u64;
         if connection.pending_input() > 0 {
-            self.replay_here(true);
+            self.following.replay_here(&mut self.cx, true);
             self.run_kept_input(connection);
-            self.replay_here(false);
+            self.following.replay_here(&mut self.cx, false);
             connection.output.clear();
         }
         self.run_pieces(connection);
     }
 
-    fn replay_here(&mut self, on: bool) {
-        if let Some(shard) = &mut self.shard {
-            shard.replaying = on;
-        }
-        self.following.replays = on;
-    }
-
-    /// Marks the shards as replaying the stream: expiry is left to the primary.
-    pub(in crate::engine) fn replay_held(held: &mut Held, on: bool) {
-        for shard in held {
-            shard.replaying = on;
-        }
-    }
-
     /// Regular work: resumes the stream after a script that ran too long, or a pause.
-    pub(in crate::engine) fn feed_tick(&mut self) {
+    pub(crate) fn feed_tick(&mut self) {
         let in_pieces = self
             .following
             .feed
             .as_ref()
             .is_some_and(|feed| feed.pieces.is_some());
-        let behind = self.gates.trouble == Some(Trouble::Behind) || self.gates.snapshot_memory_full;
-        let busy = self.gates.busy || self.pauses.is_on() && !in_pieces || behind;
-        if self.index == 0
-            && (self.durable.is_always() || self.logs_are_covered())
+        let busy = is_stream_blocked(&self.cx) || self.cx.pause.is_on() && !in_pieces;
+        if self.cx.index == 0
+            && (self.aof.is_always() || self.aof.logs_are_covered(&self.cx))
             && let Some(feed) = &self.following.feed
             && feed.link.synced.load(Relaxed) < feed.offset()
         {
-            self.begin_all_shards_task(|core, held| core.await_feed_sync(held));
+            self.cx.begin_all_shards_task(|core, held| {
+                let progress = core.following.feed_progress();
+                core.aof.await_sync(
+                    &mut core.cx,
+                    &mut core.clients,
+                    &mut core.following,
+                    held,
+                    None,
+                    progress,
+                );
+            });
         }
         if let Some(feed) = &mut self.following.feed
             && feed.stalled
@@ -457,365 +766,31 @@ impl Core {
             && (feed.tasks.is_empty() || feed.pieces.is_some())
             && !feed.cutting
         {
-            self.go_on_with_feed();
+            self.resume_feed();
         }
     }
+}
 
-    /// Handles a command of the stream that concerns the connection itself, after everything before it was executed. `end` is
-    /// the position after the command in the input being executed. True if nothing else has to run.
-    pub(in crate::engine) fn feed_command(
-        &mut self,
-        command: &'static Registered,
-        args: &Args<'_>,
-        end: u64,
-    ) -> bool {
-        let Some(feed) = &mut self.following.feed else {
-            return false;
-        };
-        let from = (feed.base + end).saturating_sub(wire_bytes(args));
-        match command.spec.name {
-            "MULTI" => feed.multi_from = Some(from),
-            "REPLCONF" => {
-                if args
-                    .opt(1)
-                    .is_some_and(|word| word.eq_ignore_ascii_case(b"getack"))
-                {
-                    let offset = feed.start + from;
-                    feed.link.acknowledge(offset, &self.observatory.replication);
-                }
-                return true;
-            }
-            _ => {}
-        }
-        false
-    }
+fn report_feed_end(cx: &Context, link: u64, executed: u64, db: u32, broken: bool) {
+    let message = ControlMessage::FeedEnded {
+        link,
+        core: cx.index as u16,
+        executed,
+        db,
+        broken,
+    };
+    cx.links.tell_control(message);
+}
 
-    /// Admits a command of the stream, which passes all gates. True if the command was queued.
-    #[cold]
-    pub(in crate::engine) fn gate_feed(
-        &mut self,
-        connection: &mut Connection,
-        command: &'static Registered,
-        args: &Args<'_>,
-    ) -> bool {
-        let trouble = self.gates.trouble.filter(|&of| of != Trouble::Behind);
-        if trouble.is_some() && command.spec.flags.has(Flags::WRITE) {
-            self.write_in_trouble();
-        }
-        let Some(multi) = &mut connection.client.multi else {
-            if self.monitoring.is_on() && self.shard.is_some() {
-                self.feed_monitors(&connection.client, command, args);
-            }
-            return false;
-        };
-        if command.spec.flags.has(Flags::IMMEDIATE) || transactions::is_exec(command) {
-            return false;
-        }
-        crate::engine::request::admit::queue(multi, command, args);
-        true
-    }
+/// Whether the stream has to wait for a busy script or for the disk.
+fn is_stream_blocked(cx: &Context) -> bool {
+    cx.gates.busy || cx.gates.trouble == Some(Trouble::Behind) || cx.gates.snapshot_memory_full
+}
 
-    /// The stream writes while the disk accepts no data.
-    #[cold]
-    fn write_in_trouble(&mut self) {
-        assert!(
-            self.config.replica_ignore_disk_write_errors,
-            "Replica was unable to write command to disk."
-        );
-        if let Some(feed) = &mut self.following.feed
-            && self.clock.steady_ms() > feed.trouble_logged_ms + TROUBLE_LOGGED_EVERY_MS
-        {
-            feed.trouble_logged_ms = self.clock.steady_ms();
-            log::warn!("Replica is applying a command even though it is unable to write to disk.");
-        }
-    }
-
-    /// A command of the stream has failed: this replica and its primary may differ from here on. See
-    /// `control/replication/divergence.rs` for the consequences.
-    #[cold]
-    pub(in crate::engine) fn feed_failed(&self, command: &str, error: &ErrorReply) {
-        self.observatory.replication.diverged.store(true, Relaxed);
-        self.counters().unexpected_errors.add(1);
-        // The error text may repeat arguments.
-        let text = match self.config.hide_user_data_from_log {
-            true => error.code(),
-            false => error.as_bytes(),
-        };
-        log::warn!(
-            "== CRITICAL == This replica is sending an error to its master: '{}' after processing the command '{command}'",
-            String::from_utf8_lossy(text)
-        );
-        assert!(
-            self.config.propagation_error_behavior == PropagationErrors::Ignore
-                || !self.config.replica_read_only,
-            "This replica panicked sending an error to its master after processing the command '{command}'"
-        );
-    }
-
-    /// At the end of a turn: reports how far the stream has been applied.
-    pub(in crate::engine) fn settle_feed(&mut self) {
-        let Some(feed) = &mut self.following.feed else {
-            return;
-        };
-        let Some(connection) = self.connections.get_mut(feed.place.index as usize) else {
-            return;
-        };
-        feed.broken |= !connection.state.is_open();
-        if feed.ending && feed.pieces.is_none() || feed.broken || feed.cut {
-            // Commands that have not begun are dropped; they will be requested again.
-            feed.queue.clear();
-            feed.pieces.iter_mut().for_each(VecDeque::clear);
-            feed.given -= connection.pending_input() as u64;
-            connection.input = Vec::new();
-            connection.input_at = 0;
-        }
-        let pending = connection.pending_input() as u64;
-        let is_idle = !connection.state.is_waiting() && connection.batch.is_none();
-        if is_idle && !feed.broken {
-            let executed = match feed.multi_from {
-                Some(from) if connection.client.multi.is_some() => from,
-                _ => {
-                    feed.multi_from = None;
-                    feed.given - pending
-                }
-            };
-            if feed.pieces.is_some() {
-                self.settle_pieces(executed);
-                return;
-            }
-            if executed > feed.applied {
-                let bytes = feed.take_applied(executed);
-                feed.link.applied.store(feed.start + executed, Release);
-                let message = ControlMessage::Applied(feed.link.generation, bytes);
-                self.links.tell_control(message);
-            }
-        }
-        let Some(feed) = &mut self.following.feed else {
-            return;
-        };
-        if feed.pieces.is_some() && !feed.broken {
-            return;
-        }
-        // An unfinished request needs more input to run, so it counts as consumed.
-        let Some(connection) = self.connections.get(feed.place.index as usize) else {
-            return;
-        };
-        let in_multi = connection.client.multi.is_some();
-        let taken = match connection.has_work() || feed.stalled {
-            true => feed.given - pending,
-            false => feed.given,
-        };
-        if taken > feed.taken && !feed.cut {
-            feed.taken = taken;
-            feed.link.note_taken(0, taken);
-        }
-        if is_idle && (feed.ending || feed.broken) {
-            self.end_feed();
-        } else if is_idle
-            && !feed.tasks.is_empty()
-            && !feed.cutting
-            && !in_multi
-            && feed.pieces.is_none()
-        {
-            self.cut_between();
-        }
-    }
-
-    /// The same if several cores apply the stream, while none of its commands is running here.
-    fn settle_pieces(&mut self, executed: u64) {
-        let Some(feed) = &mut self.following.feed else {
-            return;
-        };
-        let place = feed.place.index;
-        let Some(connection) = self.connections.get_mut(place as usize) else {
-            return;
-        };
-        let pending = connection.pending_input() as u64;
-        let goes_on = connection.has_work() || feed.stalled;
-        let taken = if goes_on {
-            feed.given - pending
-        } else {
-            feed.given
-        };
-        let link = feed.link.generation;
-        let has_more = feed
-            .pieces
-            .as_ref()
-            .is_some_and(|pieces| !pieces.is_empty());
-        if has_more && !goes_on && !feed.cutting {
-            if pending > 0 {
-                feed.broken = true; // half a command before a change of the database
-            }
-            // The next piece has waited for the others to be executed.
-            connection.ready = true;
-            self.connections.add_ready(place);
-        }
-        let is_over = feed.runs_out() && !goes_on && !has_more;
-        if !feed.tasks.is_empty() && !std::mem::replace(&mut feed.rest_wanted, true) {
-            self.links
-                .tell_control(ControlMessage::WantsRest(link, true));
-        }
-        let Some(feed) = &mut self.following.feed else {
-            return;
-        };
-        if feed.note(executed, taken) {
-            let db = self.feed_db();
-            self.links.tell_control(ControlMessage::PiecesExecuted {
-                link,
-                core: self.index as u16,
-                executed,
-                taken,
-                db,
-            });
-        }
-        if is_over {
-            self.end_feed();
-        }
-    }
-
-    /// The stream rests between two commands, and everything before was reported: runs the tasks that waited for that.
-    #[cold]
-    fn cut_between(&mut self) {
-        let Some(feed) = &mut self.following.feed else {
-            return;
-        };
-        feed.cutting = true;
-        self.begin_all_shards_task(|core, held| {
-            let tasks = match &mut core.following.feed {
-                Some(feed) => {
-                    feed.cutting = false;
-                    feed.stalled = true;
-                    if std::mem::take(&mut feed.rest_wanted) {
-                        let goes_on = ControlMessage::WantsRest(feed.link.generation, false);
-                        core.links.tell_control(goes_on);
-                    }
-                    std::mem::take(&mut feed.tasks)
-                }
-                None => return, // the stream has ended, and the tasks run without it
-            };
-            for task in tasks {
-                task(core, held);
-            }
-            core.cron.set_next(core.clock.steady_ms()); // the stream goes on
-        });
-    }
-
-    /// Runs a task with all shards held, and between two commands of the stream if there is one.
-    pub(in crate::engine) fn begin_task_between_commands(
-        &mut self,
-        task: impl FnOnce(&mut Core, &mut Held) + 'static,
-    ) {
-        match &mut self.following.feed {
-            Some(feed) => feed.tasks.push(Box::new(task)),
-            None if self.following.ends => self.following.left.push(Box::new(task)),
-            // A stream may begin while the shards are gathered.
-            None => self.begin_all_shards_task(move |core, held| match &core.following.feed {
-                Some(_) => core.begin_task_between_commands(task),
-                None => task(core, held),
-            }),
-        }
-    }
-
-    /// The stream's offset while it rests between two commands, or has just ended; `None` without a stream.
-    pub(in crate::engine) fn feed_place(&self) -> Option<StreamPlace> {
-        let Some(feed) = self.following.feed.as_ref() else {
-            return self.following.ended_at.clone();
-        };
-        Some(StreamPlace {
-            id: feed.history.as_bytes().to_vec(),
-            offset: feed.offset(),
-            db: self.feed_db(),
-        })
-    }
-
-    /// The stream position to store in a snapshot, with `followed` as the fallback while no stream is applied. Diverged data
-    /// correspond to no position, so that a server that loads them needs a full sync.
-    pub(in crate::engine) fn snapshot_position(
-        &self,
-        followed: Option<StreamPlace>,
-    ) -> Option<StreamPlace> {
-        let diverged = self.observatory.replication.diverged.load(Relaxed);
-        self.feed_place().or(followed).filter(|_| !diverged)
-    }
-
-    /// The stream's connection and its applied offset.
-    pub(in crate::engine) fn feed_progress(&self) -> Option<(Place, u64)> {
-        let feed = self.following.feed.as_ref()?;
-        Some((feed.place, feed.offset()))
-    }
-
-    /// The append-only files are synced up to this offset of a stream. An earlier stream's offset is ignored: after a full sync
-    /// it refers to other data.
-    pub(in crate::engine) fn feed_is_synced(&mut self, stream: Place, offset: u64) {
-        if let Some(feed) = &self.following.feed
-            && feed.place == stream
-        {
-            let whole = self.observatory.snapshots.log.complete.load(Relaxed);
-            feed.link
-                .synced
-                .store(if whole { offset } else { 0 }, Release);
-        }
-    }
-
-    /// The database selected in the stream.
-    pub(in crate::engine) fn feed_db(&self) -> u32 {
-        let place = self
-            .following
-            .feed
-            .as_ref()
-            .map(|feed| feed.place.index as usize);
-        let connection = place.and_then(|place| self.connections.get(place));
-        connection.map_or(0, |connection| connection.client.db)
-    }
-
-    /// Ends the stream here, once none of its commands is running.
-    fn end_feed(&mut self) {
-        let Some(feed) = self.following.feed.take() else {
-            return;
-        };
-        let Some(mut connection) = self.take_connection(feed.place) else {
-            return;
-        };
-        let (db, executed) = (connection.client.db, feed.applied);
-        connection.client.multi = None;
-        connection.receiving = false;
-        connection.output.clear();
-        self.shut_down(&mut connection);
-        self.put_back(connection);
-        if feed.broken {
-            feed.link.disconnect();
-        }
-        self.tell_feed_ended(feed.link.generation, executed, db, feed.broken);
-        self.following.left.extend(feed.tasks);
-        self.following.ends = true;
-    }
-
-    /// A stream has ended, and `place` is its last offset: runs the tasks that have waited for that.
-    fn do_what_is_left(&mut self, place: Option<StreamPlace>) {
-        self.following.ends = false;
-        for task in std::mem::take(&mut self.following.left) {
-            let place = place.clone();
-            self.begin_all_shards_task(move |core, held| {
-                core.following.ended_at = place;
-                task(core, held);
-                core.following.ended_at = None;
-            });
-        }
-    }
-
-    /// CLIENT KILL of the primary: closes its link, which is then made again. True if the connection is the primary's.
-    pub(in crate::engine) fn cut_link(&mut self, place: Place) -> bool {
-        match &mut self.following.feed {
-            Some(feed) if feed.place == place => {
-                if feed.pieces.is_none() {
-                    feed.cut = true;
-                    feed.link.note_taken(0, u64::MAX); // the dropped commands count as consumed
-                }
-                feed.link.disconnect();
-                true
-            }
-            _ => false,
-        }
+/// Marks the shards as replaying the stream: expiry is left to the primary.
+pub fn replay_held(held: &mut Held, on: bool) {
+    for shard in held {
+        shard.replaying = on;
     }
 }
 
@@ -825,27 +800,8 @@ mod tests {
 
     fn feed(chunks: &[&[u8]]) -> Feed {
         Feed {
-            link: Arc::default(),
-            place: Place::NOWHERE,
-            history: Replid::NONE,
-            start: 0,
-            queue: VecDeque::new(),
-            given: 0,
-            base: 0,
-            multi_from: None,
-            applied: 0,
-            taken: 0,
             kept: chunks.iter().map(|chunk| chunk.to_vec()).collect(),
-            kept_from: 0,
-            ending: false,
-            cut: false,
-            broken: false,
-            stalled: false,
-            tasks: Vec::new(),
-            cutting: false,
-            trouble_logged_ms: 0,
-            pieces: None,
-            rest_wanted: false,
+            ..Feed::default()
         }
     }
 

@@ -11,43 +11,47 @@ use crate::mesh::flow::flow;
 use crate::persistence::background::Layout;
 use crate::persistence::status::Purpose;
 use crate::replication::{Copy, Cut, Streaming};
-use crate::shard::saving;
-use crate::shard::{Shard, Shards};
+use crate::shard::{Shard, Shards, saving};
 
-use crate::engine::core::{Core, Held};
+use crate::engine::context::{Context, Held, shard_refs};
+use crate::engine::core::Core;
+use crate::engine::replication::apply::Following;
 
 /// Cuts that wait for a running snapshot to end, before their full copy can begin.
 #[derive(Default)]
-pub(in crate::engine) struct StreamCuts(VecDeque<Box<Cut>>);
+pub(crate) struct StreamCuts(VecDeque<Box<Cut>>);
 
-impl Core {
+impl StreamCuts {
     /// Cuts all shards for the stream. A cut that begins a copy waits until no snapshot is running.
-    pub(in crate::engine) fn cut_stream(&mut self, cut: Box<Cut>) {
-        if cut.copy.is_some() && self.observatory.snapshots.saves.under_way().is_some() {
-            self.stream_cuts.0.push_back(cut);
+    pub fn cut_stream(&mut self, cx: &mut Context, following: &mut Following, cut: Box<Cut>) {
+        if cut.copy.is_some() && cx.observatory.snapshots.saves.under_way().is_some() {
+            self.0.push_back(cut);
             return;
         }
-        self.begin_task_between_commands(move |core, held| core.cut_stream_held(held, cut));
+        following
+            .begin_task_between_commands(cx, move |core, held| core.cut_stream_held(held, cut));
     }
 
     /// Regular work: tries again the cuts that had to wait for a snapshot.
-    pub(in crate::engine) fn stream_tick(&mut self) {
-        for cut in std::mem::take(&mut self.stream_cuts.0) {
-            self.cut_stream(cut);
+    pub fn stream_tick(&mut self, cx: &mut Context, following: &mut Following) {
+        for cut in std::mem::take(&mut self.0) {
+            self.cut_stream(cx, following, cut);
         }
     }
+}
 
+impl Core {
     fn cut_stream_held(&mut self, held: &mut Held, mut cut: Box<Cut>) {
-        if cut.copy.is_some() && self.observatory.snapshots.saves.under_way().is_some() {
+        if cut.copy.is_some() && self.cx.observatory.snapshots.saves.under_way().is_some() {
             self.stream_cuts.0.push_back(cut); // a snapshot began while the shards were gathered
             return;
         }
-        self.settle_all(held);
+        self.aof.flush_all(&mut self.cx, held);
         match cut.streaming {
             Streaming::On(limit) if held.iter().any(|shard| shard.flow.is_none()) => {
-                self.begin_flows(held, limit);
+                begin_flows(&self.cx, held, limit);
             }
-            Streaming::Anew(limit) => self.begin_flows(held, limit),
+            Streaming::Anew(limit) => begin_flows(&self.cx, held, limit),
             _ => {}
         }
         let mut has_flows = false;
@@ -63,50 +67,53 @@ impl Core {
             }
         }
         if !has_flows {
-            let (number, db) = (cut.number, self.feed_db());
+            let (number, db) = (
+                cut.number,
+                self.following.feed_db(&self.clients.connections),
+            );
             let message = ControlMessage::CutWithoutStream { number, db };
-            self.links.control().mail(message);
+            self.cx.links.control().mail(message);
         }
         if let Some(copy) = cut.copy.take() {
-            self.begin_copy(held, cut.number, copy);
+            begin_sync_snapshot(&self.cx, held, cut.number, copy);
         }
-        self.links.control().wake_by_event();
+        self.cx.links.control().wake_by_event();
     }
+}
 
-    /// Makes the shards forward their changes from now on.
-    fn begin_flows(&mut self, held: &mut Held, limit: usize) {
-        let mut ends = Vec::with_capacity(held.len());
-        held.sort_unstable_by_key(|shard| shard.index);
-        for shard in held.iter_mut() {
-            let (producer, end) = flow(limit, self.links.stamps.clone());
-            shard.effects.set_streamed(true);
-            shard.flow = Some(Box::new(producer));
-            ends.push(end);
-        }
-        self.links.control().mail(ControlMessage::Flows(ends));
+/// Makes the shards forward their changes from now on.
+fn begin_flows(cx: &Context, held: &mut Held, limit: usize) {
+    let mut ends = Vec::with_capacity(held.len());
+    held.sort_unstable_by_key(|shard| shard.index);
+    for shard in held.iter_mut() {
+        let (producer, end) = flow(limit, cx.links.stamps.clone());
+        shard.effects.set_streamed(true);
+        shard.flow = Some(Box::new(producer));
+        ends.push(end);
     }
+    cx.links.control().mail(ControlMessage::Flows(ends));
+}
 
-    fn begin_copy(&mut self, held: &mut Held, number: u64, copy: Copy) {
-        let Copy {
-            consumer,
-            disk,
-            spill,
-            dialect,
-            on_end,
-        } = copy;
-        let what = saving::Cut {
-            purpose: Purpose::Sync,
-            layout: Layout::Joined,
-            disk,
-            spill,
-            dialect,
-        };
-        let mut shards: Vec<&mut Shard> = held.iter_mut().map(|shard| &mut **shard).collect();
-        let mut shards = Shards::new(&mut shards, self.shards);
-        if let Err(error) = saving::cut(&mut shards, what, consumer, on_end) {
-            log::warn!("Can't start a full sync for replicas: {error}");
-            let control = self.links.control();
-            control.mail(ControlMessage::CopyRefused(number));
-        }
+fn begin_sync_snapshot(cx: &Context, held: &mut Held, number: u64, copy: Copy) {
+    let Copy {
+        consumer,
+        disk,
+        spill,
+        dialect,
+        on_end,
+    } = copy;
+    let what = saving::Cut {
+        purpose: Purpose::Sync,
+        layout: Layout::Joined,
+        disk,
+        spill,
+        dialect,
+    };
+    let mut refs = shard_refs(held);
+    let mut shards = Shards::new(&mut refs, cx.shards);
+    if let Err(error) = saving::cut(&mut shards, what, consumer, on_end) {
+        log::warn!("Can't start a full sync for replicas: {error}");
+        let control = cx.links.control();
+        control.mail(ControlMessage::CopyRefused(number));
     }
 }

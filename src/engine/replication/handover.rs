@@ -10,40 +10,42 @@ use crate::replication::SyncRequest;
 use crate::resp::ErrorReply;
 use crate::tls::Peer;
 
-use crate::engine::core::Core;
+use crate::engine::clients::Clients;
+use crate::engine::clients::connections::stop_reading;
+use crate::engine::clients::monitor::monitor_ended;
+use crate::engine::context::Context;
 
-impl Core {
+impl Clients {
     /// PSYNC or SYNC: begins to pass the connection on. Refused while earlier replies are unsent.
-    pub(in crate::engine) fn begin_handover(
+    pub fn begin_handover(
         &mut self,
+        cx: &mut Context,
         connection: &mut Connection,
         request: SyncRequest,
     ) {
         if connection.output.has_more() {
-            self.write_error(connection, &ErrorReply::SYNC_WITH_OUTPUT);
+            self.write_error(cx, connection, &ErrorReply::SYNC_WITH_OUTPUT);
             return;
         }
         connection.state.wait_for(Awaited::Migration); // no more of its input runs here
         connection.leaving = Some(Leaving::ToControl(Box::new(request)));
-        if connection.receiving {
-            self.ring
-                .cancel_receive(connection.fd, connection.place.token());
-        }
+        stop_reading(cx, connection);
     }
 
     /// Passes the connection on if it is ready for that. Returns it while an operation on it is still running.
     #[cold]
-    pub(in crate::engine) fn hand_over(
+    pub fn hand_over(
         &mut self,
+        cx: &mut Context,
         mut connection: Box<Connection>,
     ) -> Option<Box<Connection>> {
         let is_moving = matches!(connection.leaving, Some(Leaving::ToCore(_)));
         if is_moving && (connection.state.is_half_closed() || connection.state.is_closed()) {
-            self.stay(&mut connection);
+            self.stay(cx, &mut connection);
             return Some(connection);
         }
         if connection.state.is_half_closed() && !connection.state.is_closed() {
-            self.shut_down(&mut connection); // its client has disconnected
+            self.shut_down(cx, &mut connection); // its client has disconnected
         }
         if connection.state.is_closed() {
             connection.leaving = None;
@@ -58,11 +60,11 @@ impl Core {
         let request = match connection.leaving.take()? {
             Leaving::ToControl(request) => *request,
             Leaving::ToCore(core) => {
-                self.pass_on(connection, core);
+                self.send_to_core(cx, connection, core);
                 return None;
             }
         };
-        self.part_with(&mut connection);
+        self.deregister_client(cx, &mut connection);
         let Connection {
             place,
             fd,
@@ -73,10 +75,10 @@ impl Core {
             ..
         } = *connection;
         if client.monitor {
-            self.monitor_ended(client.id);
+            monitor_ended(cx, client.id);
         }
-        self.vacate(place);
-        self.links
+        self.connections.free_place(place);
+        cx.links
             .tell_control(ControlMessage::Replica(Box::new(Candidate {
                 connection: Accepted {
                     fd,

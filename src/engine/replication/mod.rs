@@ -4,8 +4,8 @@
 //! copy of the primary's; `cuts.rs` marks the offset of a copy for our replicas in our own stream; `handover.rs` passes a
 //! replica's connection to the control core.
 
-pub(in crate::engine) mod apply;
-pub(in crate::engine) mod cuts;
-pub(in crate::engine) mod full_sync;
-pub(in crate::engine) mod handover;
-pub(in crate::engine) mod role;
+pub(crate) mod apply;
+pub(crate) mod cuts;
+pub(crate) mod full_sync;
+pub(crate) mod handover;
+pub(crate) mod role;

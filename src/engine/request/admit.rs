@@ -12,16 +12,50 @@ use crate::net::{Awaited, Connection};
 use crate::resp::ErrorReply;
 use crate::resp::request::{Args, OwnedArgs};
 
-use crate::engine::cluster::slots::Judgement;
+use crate::engine::clients::Clients;
+use crate::engine::clients::monitor::feed_monitors;
+use crate::engine::cluster::slots::{Routing, route_by_slot};
+use crate::engine::context::Context;
 use crate::engine::core::Core;
 use crate::engine::memory::evict::Room;
-use crate::engine::request::input::{Flow, Found};
+use crate::engine::persistence::load::check_loading;
+use crate::engine::persistence::slow_disk::note_read;
+use crate::engine::persistence::snapshot::waits_for_snapshot;
+use crate::engine::replication::role::is_being_promoted;
+use crate::engine::request::input::Flow;
+use crate::engine::request::parse::Found;
+use crate::engine::request::pause::{is_paused, may_write};
+use crate::engine::request::plan::may_batch;
+
+impl Clients {
+    /// Cluster mode: decides whether a request runs here. `None` lets it continue, perhaps to the core that holds its shard and
+    /// decides there.
+    #[cold]
+    fn redirect_by_slot(
+        &mut self,
+        cx: &mut Context,
+        connection: &mut Connection,
+        command: &'static Registered,
+        args: &Args<'_>,
+    ) -> Option<Flow> {
+        let error = match route_by_slot(cx, &connection.client, command, args) {
+            Routing::Proceed => return None,
+            Routing::Wait => return Some(Flow::Hold),
+            Routing::Refused(error) => error,
+        };
+        cx.counters_of(command).rejected.add(1);
+        Some(match transactions::is_exec(command) {
+            true => self.abort_exec(cx, connection, &error),
+            false => self.refuse(cx, connection, &error),
+        })
+    }
+}
 
 impl Core {
     /// Checks the gates. A plain client of a server with open gates passes after one check. Returns whether the reply is
     /// suppressed (CLIENT REPLY), or what follows if the command does not run now.
     #[inline]
-    pub(super) fn admit(
+    pub(crate) fn admit(
         &mut self,
         connection: &mut Connection,
         found: &Found,
@@ -29,27 +63,31 @@ impl Core {
         previous: Option<&'static Registered>,
     ) -> Result<bool, Flow> {
         let command = found.command;
-        let room = if self.is_short() {
-            self.room_for(command, &connection.client)
+        let room = if self.memory.is_short() {
+            self.memory
+                .room_for(&mut self.cx, &mut self.clients, command, &connection.client)
         } else {
             Room::Enough
         };
         let mut muted = false;
         if !connection.client.is_plain()
-            || self.has_gates()
+            || self.cx.has_gates()
             || room != Room::Enough
-            || command.spec.flags.any(self.gates.refused)
+            || command.spec.flags.any(self.cx.gates.refused)
         {
             if connection.client.primary {
-                if connection.batch.is_some() && self.monitoring.is_on() {
+                if connection.batch.is_some() && self.cx.has_monitors() {
                     return Err(Flow::Hold);
                 }
-                if self.gate_feed(connection, command, args) {
+                if self
+                    .following
+                    .gate_feed(&mut self.cx, connection, command, args)
+                {
                     return Err(Flow::Next);
                 }
             } else {
                 if connection.client.tracking.is_some() {
-                    if self.shard.is_none() {
+                    if self.cx.shard.is_none() {
                         return Err(Flow::Hold);
                     }
                     end_caching(&mut connection.client, previous);
@@ -67,73 +105,20 @@ impl Core {
                 args.caller = connection.client.caller();
             }
         }
-        if let Some(map) = self.slots.map()
+        if let Some(map) = self.cx.slots.map()
             && !(command.first_key > 0
                 && matches!(command.spec.run, Run::Shard(_))
                 && map.serves(found.slot))
-            && let Some(flow) = self.judge_request(connection, command, args)
+            && let Some(flow) =
+                self.clients
+                    .redirect_by_slot(&mut self.cx, connection, command, args)
         {
             return Err(flow);
         }
-        if self.gates.notes_reads {
-            self.note_read(connection, command, args, found.slot);
+        if self.cx.gates.notes_reads {
+            note_read(&self.cx, connection, command, args, found.slot);
         }
         Ok(muted)
-    }
-
-    /// Cluster mode: decides whether a request runs here. `None` lets it continue, perhaps to the core that holds its shard and
-    /// decides there.
-    #[cold]
-    fn judge_request(
-        &mut self,
-        connection: &mut Connection,
-        command: &'static Registered,
-        args: &Args<'_>,
-    ) -> Option<Flow> {
-        let judgement = match Self::ends_transaction(command, &connection.client) {
-            true => self.judge_exec(&connection.client),
-            false => self.judge_one(&connection.client, command, args),
-        };
-        let error = match judgement {
-            Judgement::GoOn => return None,
-            Judgement::Wait => return Some(Flow::Hold),
-            Judgement::Refused(error) => error,
-        };
-        self.counters().commands[usize::from(command.id)]
-            .rejected
-            .add(1);
-        if transactions::is_exec(command) {
-            connection.client.multi = None;
-            self.forget_watches(connection);
-            self.write_error(connection, &error);
-            return Some(self.after_refusal());
-        }
-        Some(self.refuse(connection, &error))
-    }
-
-    /// Whether any gate of the server is closed, or commands need further checks.
-    #[inline]
-    pub(in crate::engine) fn has_gates(&self) -> bool {
-        self.gates.loading
-            || self.gates.loading_beside
-            || self.gates.busy
-            || self.gates.stale
-            || self.gates.trouble.is_some()
-            || self.gates.lacks_replicas
-            || self.pauses.is_on()
-            || self.monitoring.is_on()
-    }
-
-    /// Where the primary is, if this is a replica, and the client has asked to be told so for such a command.
-    fn redirection(&self, connection: &Connection, command: &Registered) -> Option<ErrorReply> {
-        let client = &connection.client;
-        if !self.role.is_replica || self.slots.map().is_some() || !client.authenticated {
-            return None;
-        }
-        let reads = !client.readonly && command.spec.flags.has(Flags::READONLY);
-        let (host, port) = self.config.replicaof.as_ref()?;
-        let is_for_primary = reads || command.spec.flags.has(Flags::WRITE);
-        is_for_primary.then(|| ErrorReply::primary_is_at(host, *port))
     }
 
     /// The slow way: gates, MULTI's queue, CLIENT REPLY, CLIENT PAUSE, MONITOR. `None` lets the command run.
@@ -145,31 +130,38 @@ impl Core {
         args: &Args<'_>,
         room: Room,
     ) -> Option<Flow> {
-        self.gates.out_of_memory = room == Room::Nothing;
+        self.cx.gates.out_of_memory = room == Room::Nothing;
         if connection.client.redirects
-            && let Some(error) = self.redirection(connection, command)
+            && let Some(error) = redirection(&self.cx, connection, command)
         {
-            return Some(self.reject(connection, command, args, Refusal::Error(error)));
+            return Some(self.clients.reject(
+                &mut self.cx,
+                connection,
+                command,
+                args,
+                Refusal::Error(error),
+            ));
         }
         // A replica refuses a request only after it is known that the request is for this node.
         if connection.client.is_plain_but_restricted()
-            && !self.has_gates()
-            && !self.gates.read_only
-            && !self.gates.snapshot_memory_full
+            && !self.cx.has_gates()
+            && !self.cx.gates.read_only
+            && !self.cx.gates.snapshot_memory_full
             && room == Room::Enough
         {
             // Permissions do not depend on the open batch.
-            let outcome = admit::admit(command, &connection.client, args, self.gates);
-            return outcome
-                .err()
-                .map(|refusal| self.reject(connection, command, args, refusal));
+            let outcome = admit::admit(command, &connection.client, args, self.cx.gates);
+            return outcome.err().map(|refusal| {
+                self.clients
+                    .reject(&mut self.cx, connection, command, args, refusal)
+            });
         }
         // Neither does queueing a command.
         let only_queues = connection.client.multi.is_some()
-            && self.may_batch(&connection.client)
+            && may_batch(&self.cx, &connection.client)
             && room == Room::Enough
-            && !self.gates.snapshot_memory_full
-            && !(self.gates.read_only && self.is_being_promoted());
+            && !self.cx.gates.snapshot_memory_full
+            && !(self.cx.gates.read_only && is_being_promoted(&self.cx));
         if connection.batch.is_some() && !only_queues {
             return Some(Flow::Hold);
         }
@@ -181,46 +173,56 @@ impl Core {
             return Some(Flow::Hold);
         }
         connection.client.take_turn();
-        if self.gates.loading {
-            self.look_at_gate();
+        if self.cx.gates.loading {
+            check_loading(&mut self.cx);
         }
-        if self.slots.map().is_some() {
+        if self.cx.slots.map().is_some() {
             // A request for another node is redirected, whatever state this node is in.
             if let Err(refusal) = admit::admit_client(command, &connection.client, args) {
-                return Some(self.reject(connection, command, args, refusal));
+                return Some(
+                    self.clients
+                        .reject(&mut self.cx, connection, command, args, refusal),
+                );
             }
-            if let Some(flow) = self.judge_request(connection, command, args) {
+            if let Some(flow) =
+                self.clients
+                    .redirect_by_slot(&mut self.cx, connection, command, args)
+            {
                 return Some(flow);
             }
         }
-        if self.gates.read_only
-            && self.is_being_promoted()
-            && self.writes(command, args, &connection.client)
+        if self.cx.gates.read_only
+            && is_being_promoted(&self.cx)
+            && may_write(&self.cx, command, args, &connection.client)
         {
-            return Some(self.keep_waiting(connection));
+            return Some(self.clients.keep_waiting(&self.cx, connection));
         }
-        if let Err(refusal) = admit::admit(command, &connection.client, args, self.gates) {
-            return Some(self.reject(connection, command, args, refusal));
+        if let Err(refusal) = admit::admit(command, &connection.client, args, self.cx.gates) {
+            return Some(
+                self.clients
+                    .reject(&mut self.cx, connection, command, args, refusal),
+            );
         }
-        if self.gates.busy && !command.spec.flags.has(Flags::ALLOW_BUSY) {
-            return Some(self.refuse_busy(connection, command));
+        if self.cx.gates.busy && !command.spec.flags.has(Flags::ALLOW_BUSY) {
+            return Some(self.clients.refuse_busy(&mut self.cx, connection, command));
         }
         if room == Room::Later {
-            self.wait_for_memory(connection);
+            self.memory.wait_for_memory(connection);
             return Some(Flow::Hold);
         }
-        if self.is_paused(command, args, &connection.client)
-            || self.gates.snapshot_memory_full
-                && self.waits_for_walk(command, args, &connection.client)
+        if is_paused(&self.cx, command, args, &connection.client)
+            || self.cx.gates.snapshot_memory_full
+                && waits_for_snapshot(&self.cx, command, args, &connection.client)
         {
-            return Some(self.keep_waiting(connection));
+            return Some(self.clients.keep_waiting(&self.cx, connection));
         }
         if let Some(multi) = &mut connection.client.multi
             && !command.spec.flags.has(Flags::IMMEDIATE)
         {
-            multi.has_writing_script |= self.is_writing_script(command, args);
+            multi.has_writing_script |= self.cx.scripting.is_writing_script(command, args);
             queue(multi, command, args);
-            self.write_reply(connection, |reply| reply.simple("QUEUED"));
+            self.clients
+                .write_reply(connection, |reply| reply.simple("QUEUED"));
             return Some(Flow::Next);
         }
         if connection.client.heavy
@@ -228,31 +230,53 @@ impl Core {
         {
             return Some(flow);
         }
-        if self.monitoring.is_on() && self.shard.is_some() {
+        if self.cx.has_monitors() && self.cx.shard.is_some() {
             // If the command runs here, show it now. If another core runs it, that core shows it. But a command that may block
             // is shown once when it arrives, since it may run several times before it is served.
             let now = match command.spec.run {
                 _ if command.spec.flags.has(Flags::BLOCKING) => true,
                 Run::Shard(_) => {
                     let key = args.key(usize::from(command.first_key));
-                    usize::from(key.slot) % self.shards == self.index
+                    key.shard(self.cx.shards) == self.cx.index
                 }
                 _ => false,
             };
             if now {
-                self.feed_monitors(&connection.client, command, args);
+                feed_monitors(&mut self.cx, &connection.client, command, args);
             }
         }
         None
     }
 
-    /// Makes a request wait until [`Core::resume_paused`].
-    fn keep_waiting(&mut self, connection: &mut Connection) -> Flow {
-        connection.state.wait_for(Awaited::Pause);
-        self.pauses.hold(connection.place.index);
-        self.counters().blocked.add(1);
-        Flow::Hold
+    /// Updates the admission state that other threads change: busy scripts, disk errors, replicas and snapshot memory.
+    #[inline]
+    pub(crate) fn update_gates(&mut self) {
+        self.cx.gates.busy = self.cx.scripting.is_busy();
+        let config = &self.cx.config;
+        let stops_writes = || config.stop_writes_on_bgsave_error && !config.save.is_empty();
+        self.cx.gates.trouble = self.cx.observatory.snapshots.trouble(stops_writes);
+        self.cx.gates.lacks_replicas =
+            config.min_replicas_to_write > 0 && self.cx.observatory.replication.lacks(config);
+        let is_memory_full = self.cx.observatory.snapshots.saves.is_memory_full();
+        if is_memory_full != self.cx.gates.snapshot_memory_full {
+            self.cx.set_snapshot_memory_full(is_memory_full);
+            if !is_memory_full {
+                self.clients.resume_paused(&mut self.cx);
+            }
+        }
     }
+}
+
+/// Where the primary is, if this is a replica, and the client has asked to be told so for such a command.
+fn redirection(cx: &Context, connection: &Connection, command: &Registered) -> Option<ErrorReply> {
+    let client = &connection.client;
+    if !cx.role.is_replica || cx.slots.map().is_some() || !client.authenticated {
+        return None;
+    }
+    let reads = !client.readonly && command.spec.flags.has(Flags::READONLY);
+    let (host, port) = cx.config.replicaof.as_ref()?;
+    let is_for_primary = reads || command.spec.flags.has(Flags::WRITE);
+    is_for_primary.then(|| ErrorReply::primary_is_at(host, *port))
 }
 
 /// Ends the effect of CLIENT CACHING, which applies to the next command or transaction. `previous` is the command that ran
@@ -280,7 +304,7 @@ fn end_asking(client: &mut Client, previous: Option<&'static Registered>) {
 }
 
 /// Queues a command between MULTI and EXEC.
-pub(in crate::engine) fn queue(multi: &mut Multi, command: &'static Registered, args: &Args<'_>) {
+pub fn queue(multi: &mut Multi, command: &'static Registered, args: &Args<'_>) {
     let (key, args) = (args.hashed_key(), OwnedArgs::copy_of(args));
     multi.bytes += args.size();
     multi.queue.push(Queued { command, args, key });

@@ -11,9 +11,62 @@ use crate::net::{Awaited, Batch, Connection, Origin};
 use crate::resp::request::Args;
 use crate::transaction::{Owners, Transaction};
 
-use crate::engine::clients::push::write_late;
+use crate::engine::clients::monitor::CommandLog;
+use crate::engine::clients::outbox::write_late;
+use crate::engine::context::Context;
 use crate::engine::core::Core;
+use crate::engine::persistence::slow_disk::is_unaffected;
+use crate::engine::request::exchange::Exchange;
 use crate::engine::request::plan::Path;
+use crate::engine::transaction::pending::Transactions;
+use crate::engine::transaction::script::first_shards;
+
+impl CommandLog {
+    fn write_replies(&mut self, cx: &mut Context, connection: &mut Connection, batch: &mut Batch) {
+        if batch.has_inline() {
+            // These replies reach the disk's gate only now, and so do the writes behind them.
+            connection.unlogged.round = cx.round.number();
+        } else if cx.gates.notes_reads {
+            is_unaffected(cx, connection); // the replies have passed the gates of other cores
+        }
+        let start = connection.output.buffer().len();
+        let mut lent = batch.assemble(connection.output.buffer(), |command, args, spent, bytes| {
+            self.count_run(cx, cx.table.by_id(command), args, spent, bytes);
+        });
+        cx.clock.restart(ticks());
+        if !lent.is_empty() {
+            connection.output.insert(&mut lent);
+        }
+        connection.end_reply(start);
+    }
+}
+
+impl Exchange {
+    /// Sends the fragments of the connection's batch. The connection waits until they are back.
+    pub fn launch_batch(
+        &mut self,
+        cx: &Context,
+        transactions: &mut Transactions,
+        connection: &mut Connection,
+    ) {
+        let Some(batch) = connection.batch.as_mut().filter(|it| !it.is_launched()) else {
+            return;
+        };
+        connection.state.wait_for(Awaited::Batch);
+        if batch.is_split() {
+            let number = || cx.observatory.snapshots.log.number();
+            let fragments = batch.launch().collect();
+            let split = Transaction::split(cx.index, fragments, number, cx.clock.moment());
+            cx.counters().transactions.add(1);
+            return transactions.add(split);
+        }
+        let barrier = cx.links.barrier();
+        for (shard, mut fragment) in batch.launch() {
+            fragment.barrier = barrier;
+            self.request(shard.into(), fragment);
+        }
+    }
+}
 
 impl Core {
     /// Takes the connection's batch, which is created if there is none. The caller puts it back.
@@ -35,14 +88,14 @@ impl Core {
         let origin = Origin {
             place: connection.place,
             caller,
-            reply_budget: self.reply_budget(connection),
+            reply_budget: self.clients.memory.reply_budget(&self.cx, connection),
         };
-        self.exchange.pool.batch(origin, self.shards)
+        self.exchange.pool.batch(origin, self.cx.shards)
     }
 
     /// Adds a request whose keys are all on shard `owner` to the connection's batch.
     #[inline]
-    pub(in crate::engine) fn add_request(
+    pub(crate) fn add_request(
         &mut self,
         connection: &mut Connection,
         owner: usize,
@@ -54,29 +107,29 @@ impl Core {
         if let Run::Script { .. } = command.spec.run {
             let client = &mut fragment.script_client;
             client.get_or_insert_with(|| Box::new(connection.client.for_script()));
-        } else if self.monitoring.is_on() && !command.spec.flags.has(Flags::BLOCKING) {
+        } else if self.cx.has_monitors() && !command.spec.flags.has(Flags::BLOCKING) {
             fragment.shown = Some(trace::monitor_source(&connection.client));
         }
         connection.batch = Some(batch);
     }
 
     /// Adds any request that the planner has admitted to a batch.
-    pub(super) fn add_to_batch(
+    pub(crate) fn add_to_batch(
         &mut self,
         connection: &mut Connection,
         command: &'static Registered,
         args: &Args<'_>,
     ) {
         // In cluster mode the keys of a client's request share a slot.
-        let is_one_slot = self.slots.map().is_some() && !args.caller.primary;
+        let is_one_slot = self.cx.slots.map().is_some() && !args.caller.primary;
         let spans_shards = |step: u8| args.len() > 1 + usize::from(step) && !is_one_slot;
         match command.spec.run {
             Run::Client(handler) => {
                 let mut out = std::mem::take(&mut self.reading.reply);
                 match self.call_client(connection, command, args, &mut out, handler) {
-                    Step::Done => {
-                        self.write_reply(connection, |reply| reply.buffer().extend_from_slice(&out))
-                    }
+                    Step::Done => self
+                        .clients
+                        .write_reply(connection, |reply| reply.buffer().extend_from_slice(&out)),
                     step => self.take_step(connection, command, args, step, 0),
                 }
                 out.clear();
@@ -90,11 +143,12 @@ impl Core {
             }
             _ => {
                 let owner = match args.hashed_key() {
-                    Some((index, _)) => args.key(index).shard(self.shards),
+                    Some((index, _)) => args.key(index).shard(self.cx.shards),
                     None => self
+                        .cx
                         .owners_of(command, args)
                         .first()
-                        .map_or(self.index, |it| usize::from(*it)),
+                        .map_or(self.cx.index, |it| usize::from(*it)),
                 };
                 self.add_request(connection, owner, command, args);
             }
@@ -103,7 +157,7 @@ impl Core {
 
     /// Adds the commands of an EXEC. `only` is its shard if it has no other, which is so whenever it has a watch. `shown` is what
     /// monitors see of EXEC itself.
-    pub(in crate::engine) fn add_exec(
+    pub(crate) fn add_exec(
         &mut self,
         connection: &mut Connection,
         queue: &[Queued],
@@ -133,53 +187,15 @@ impl Core {
         }
     }
 
-    /// The shard of a batchable EXEC, if it has only one.
-    pub(in crate::engine) fn only_shard(&self, queue: &[Queued]) -> Option<usize> {
-        let mut all = Owners::new();
-        for queued in queue {
-            let args = queued.args(Default::default());
-            let owners = match queued.key {
-                Some(_) if queued.command.has_one_key() => {
-                    let key = args.key(queued.command.first_key.into());
-                    Owners::from_slice(&[key.shard(self.shards) as u16])
-                }
-                _ => self.first_shards(queued.command, &args, false),
-            };
-            crate::transaction::plan::merge(&mut all, &owners);
-            if all.len() > 1 {
-                return None;
-            }
-        }
-        all.first().map(|only| usize::from(*only))
-    }
-
-    /// Sends the fragments of the connection's batch. The connection waits until they are back.
-    pub(super) fn launch_batch(&mut self, connection: &mut Connection) {
-        let Some(batch) = connection.batch.as_mut().filter(|it| !it.is_launched()) else {
-            return;
-        };
-        connection.state.wait_for(Awaited::Batch);
-        if batch.is_split() {
-            let number = || self.observatory.snapshots.log.number();
-            let fragments = batch.launch().collect();
-            let split = Transaction::split(self.index, fragments, number, self.moment());
-            self.counters().transactions.add(1);
-            return self.transactions.add(split);
-        }
-        let barrier = self.links.barrier();
-        for (shard, mut fragment) in batch.launch() {
-            fragment.barrier = barrier;
-            self.exchange.request(shard.into(), fragment);
-        }
-    }
-
     /// Handles a fragment that is back from `shard` with its replies.
-    pub(in crate::engine) fn on_fragment(&mut self, shard: usize, mut fragment: Box<Fragment>) {
+    pub(crate) fn on_fragment(&mut self, shard: usize, mut fragment: Box<Fragment>) {
         let counted = std::mem::take(&mut fragment.counted);
-        self.monitoring.add_slow_runs(&mut fragment.slow);
-        if let Some(mut connection) = self.take_connection(fragment.place) {
-            if !fragment.told.is_empty() {
-                self.hold_until_told(&mut connection, &fragment.told);
+        self.command_log.add_slow_runs(&mut fragment.slow);
+        if let Some(mut connection) = self.clients.connections.take(fragment.place) {
+            if !fragment.ack_cores.is_empty() {
+                self.clients
+                    .outbox
+                    .await_acks(&self.cx, &mut connection, &fragment.ack_cores);
             }
             let batch = connection
                 .batch
@@ -188,19 +204,19 @@ impl Core {
             if batch.take_back(shard, fragment) {
                 self.finish_batch(&mut connection);
             }
-            self.put_back(connection);
+            self.clients.put_back(&mut self.cx, connection);
         }
         if counted > 0 {
-            self.settle_replies(counted);
+            self.cx.account_replies(counted);
         }
     }
 
     /// Finishes the batches whose replies have waited for a commit.
-    pub(in crate::engine) fn finish_committed(&mut self) {
-        while let Some(place) = self.exchange.take_committed(&self.links.commits) {
-            if let Some(mut connection) = self.take_connection(place) {
+    pub(crate) fn finish_committed(&mut self) {
+        while let Some(place) = self.exchange.take_committed(&self.cx.links.commits) {
+            if let Some(mut connection) = self.clients.connections.take(place) {
                 self.finish_batch(&mut connection);
-                self.put_back(connection);
+                self.clients.put_back(&mut self.cx, connection);
             }
         }
     }
@@ -212,15 +228,17 @@ impl Core {
             .take()
             .expect("a connection waits for its batch");
         let commit = batch.commit();
-        if !self.links.commits.includes(commit) {
+        if !self.cx.links.commits.includes(commit) {
             self.exchange.await_commit(commit, connection.place);
             connection.batch = Some(batch);
             return;
         }
         connection.state.end_wait(Awaited::Batch);
-        connection.output.lend(self.connections.spare_buffers());
+        connection
+            .output
+            .lend(self.clients.connections.spare_buffers());
         if batch.returned().any(|it| it.is_over_budget) {
-            self.close_over_budget(connection);
+            self.clients.close_over_budget(&mut self.cx, connection);
         }
         let blocked = batch.returned().find_map(|it| it.blocked.clone());
         if let Some(fragment) = batch.returned().find(|it| it.starts_again) {
@@ -228,43 +246,35 @@ impl Core {
             self.start_script_again(connection, fragment);
         } else if let Some(waiter) = blocked {
             write_late(connection);
-            self.blocked_afar(connection, waiter);
+            self.clients
+                .on_blocked_remotely(&mut self.cx, connection, waiter);
         } else if !connection.state.is_closed() {
-            self.write_replies(connection, &mut batch);
+            self.command_log
+                .write_replies(&mut self.cx, connection, &mut batch);
             write_late(connection);
-            self.resume(connection);
-            self.leave_if_due(connection);
+            self.clients.resume(&mut self.cx, connection);
+            self.clients.moving.leave_if_due(&mut self.cx, connection);
         }
         self.exchange.pool.recycle(batch);
     }
+}
 
-    fn write_replies(&mut self, connection: &mut Connection, batch: &mut Batch) {
-        if batch.has_inline() {
-            // These replies reach the disk's gate only now, and so do the writes behind them.
-            connection.unlogged.round = self.durable.round();
-        } else if self.gates.notes_reads {
-            self.note_answer(connection);
-        }
-        let start = connection.output.buffer().len();
-        let mut lent = batch.assemble(connection.output.buffer(), |command, args, spent, bytes| {
-            self.count_run(self.table.by_id(command), args, spent, bytes);
-        });
-        self.clock.restart(ticks());
-        if !lent.is_empty() {
-            connection.output.insert(&mut lent);
-        }
-        self.after_reply(connection, start);
-    }
-
-    /// Resumes a connection after it has waited: continues with its kept input, or with reading.
-    pub(in crate::engine) fn resume(&mut self, connection: &mut Connection) {
-        if connection.state.is_closed() {
-            return;
-        }
-        if connection.pending_input() > 0 {
-            self.make_ready(connection);
-        } else {
-            self.read_on(connection);
+/// The shard of a batchable EXEC, if it has only one.
+pub fn only_shard(cx: &Context, queue: &[Queued]) -> Option<usize> {
+    let mut all = Owners::new();
+    for queued in queue {
+        let args = queued.args(Default::default());
+        let owners = match queued.key {
+            Some(_) if queued.command.has_one_key() => {
+                let key = args.key(queued.command.first_key.into());
+                Owners::from_slice(&[key.shard(cx.shards) as u16])
+            }
+            _ => first_shards(cx, queued.command, &args, false),
+        };
+        crate::transaction::plan::merge(&mut all, &owners);
+        if all.len() > 1 {
+            return None;
         }
     }
+    all.first().map(|only| usize::from(*only))
 }

@@ -28,7 +28,7 @@ struct Peer {
 }
 
 /// See the module documentation.
-pub(in crate::engine) struct Exchange {
+pub(crate) struct Exchange {
     peers: Vec<Peer>,
     /// The peers with something to send.
     pending: Vec<usize>,
@@ -40,11 +40,11 @@ pub(in crate::engine) struct Exchange {
     /// Empty batches and fragments.
     pub(super) pool: Pool,
     /// Clock ticks at the last exchange with the other cores.
-    pub(in crate::engine) last_ticks: u64,
+    pub last_ticks: u64,
 }
 
 impl Exchange {
-    pub(in crate::engine) fn new(
+    pub fn new(
         senders: Vec<Option<Sender<Envelope>>>,
         receivers: Vec<Option<Receiver<Envelope>>>,
     ) -> Self {
@@ -82,12 +82,12 @@ impl Exchange {
     }
 
     /// Queues a fragment that has run for the core of its connection.
-    pub(in crate::engine) fn reply(&mut self, core: usize, fragment: Box<Fragment>) {
+    pub fn reply(&mut self, core: usize, fragment: Box<Fragment>) {
         self.peer_to_send(core).replies.push(fragment);
     }
 
     /// Whether something waits to be sent.
-    pub(in crate::engine) fn has_outgoing(&self) -> bool {
+    pub fn has_outgoing(&self) -> bool {
         !self.pending.is_empty()
     }
 
@@ -162,13 +162,13 @@ impl Exchange {
     }
 
     /// Whether another core has sent anything that is still in its ring.
-    pub(in crate::engine) fn has_incoming(&mut self) -> bool {
+    pub fn has_incoming(&mut self) -> bool {
         let mut receivers = self.peers.iter_mut().flat_map(|peer| &mut peer.receiver);
         receivers.any(|receiver| !receiver.is_empty())
     }
 
     /// Whether fragments wait for this core's shard.
-    pub(in crate::engine) fn has_inbound(&self) -> bool {
+    pub fn has_inbound(&self) -> bool {
         !self.inbound.is_empty()
     }
 
@@ -183,7 +183,7 @@ impl Exchange {
     }
 
     /// Number of fragments for a core that are queued or running.
-    pub(in crate::engine) fn outstanding(&self, core: usize) -> usize {
+    pub fn outstanding(&self, core: usize) -> usize {
         (self.peers[core].sent - self.peers[core].returned) as usize
     }
 
@@ -199,7 +199,7 @@ impl Exchange {
     }
 
     /// Takes the replies that have to wait, each with the core that it is for.
-    pub(in crate::engine) fn take_replies(
+    pub fn take_replies(
         &mut self,
         must_wait: impl Fn(&Fragment) -> bool,
     ) -> Vec<(usize, Box<Fragment>)> {
@@ -217,7 +217,7 @@ impl Exchange {
     }
 
     /// The oldest transaction for which a connection waits.
-    pub(in crate::engine) fn awaited_commit(&self) -> Option<u64> {
+    pub fn awaited_commit(&self) -> Option<u64> {
         self.uncommitted.peek().map(|Reverse(first)| first.0)
     }
 

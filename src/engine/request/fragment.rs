@@ -1,18 +1,24 @@
 //! Executes a fragment on its shard. The forward path and split transactions both end here.
 
+use std::sync::Arc;
+
 use crate::base::clock::ticks;
 use crate::command::client::Client;
 use crate::command::spec::{Flags, Run};
 use crate::command::table::Registered;
-use crate::keyspace::Keyspace;
+use crate::keyspace::blocked::Waiter;
 use crate::mesh::Fragment;
 use crate::mesh::fragment::{ExecUnit, FragmentRequest};
-use crate::resp::request::{Args, KeyHash};
+use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Lent, Reply};
-use crate::shard::Shard;
 
-use crate::engine::core::{Core, Held};
-use crate::engine::request::input::LOOKAHEAD;
+use crate::engine::clients::blocked::register;
+use crate::engine::clients::monitor::show_fragment;
+use crate::engine::cluster::slots::{redirection_on_held, redirection_on_shard};
+use crate::engine::context::Held;
+use crate::engine::core::Core;
+use crate::engine::request::parse::LOOKAHEAD;
+use crate::engine::transaction::script::show_script;
 
 /// A fragment while it runs. Its results are separate from its requests, which the arguments borrow.
 struct Execution<'a> {
@@ -30,7 +36,7 @@ struct Execution<'a> {
     is_over_budget: bool,
     share_ticks: u64,
     starts_again: bool,
-    blocked: Option<std::sync::Arc<crate::keyspace::blocked::Waiter>>,
+    blocked: Option<Arc<Waiter>>,
     /// An EXEC did not run because its watch was broken.
     is_aborted: bool,
     script_client: Option<Client>,
@@ -40,28 +46,23 @@ impl Core {
     /// Runs a fragment of core `home` on the only shard in `held`. False if a forwarded fragment has to be suspended: a blocked
     /// client must be served first and needs another shard, or a long reply is left to the shard's own core. The next call
     /// continues it.
-    pub(in crate::engine) fn run_fragment(
+    pub(crate) fn run_fragment(
         &mut self,
         held: &mut Held,
         home: usize,
         fragment: &mut Box<Fragment>,
         is_split: bool,
     ) -> bool {
-        let slow_before = self.monitoring.slow_runs();
+        let slow_before = self.command_log.slow_runs();
         held[0].replaying = fragment.caller.primary;
-        let (out, ends, lent) = (
-            std::mem::take(&mut fragment.out),
-            std::mem::take(&mut fragment.ends),
-            std::mem::take(&mut fragment.lent),
-        );
-        let mut execution = Execution {
+        let mut run = Execution {
             held,
             home,
-            fragment,
             is_split,
-            out,
-            ends,
-            lent,
+            out: std::mem::take(&mut fragment.out),
+            ends: std::mem::take(&mut fragment.ends),
+            lent: std::mem::take(&mut fragment.lent),
+            fragment,
             lent_bytes: 0,
             is_over_budget: fragment.is_over_budget,
             share_ticks: fragment.share_ticks,
@@ -70,44 +71,39 @@ impl Core {
             is_aborted: false,
             script_client: None,
         };
-        execution.run(self);
-        let Execution {
-            out,
-            ends,
-            lent,
-            is_over_budget,
-            share_ticks,
-            starts_again,
-            blocked,
-            is_aborted,
-            ..
-        } = execution;
-        (fragment.out, fragment.ends, fragment.lent) = (out, ends, lent);
-        (fragment.is_over_budget, fragment.share_ticks) = (is_over_budget, share_ticks);
-        (fragment.starts_again, fragment.blocked) = (starts_again, blocked);
+        run.run(self);
+        let (is_aborted, totals) = (run.is_aborted, (run.is_over_budget, run.share_ticks));
+        let (replies, ending) = (
+            (run.out, run.ends, run.lent),
+            (run.starts_again, run.blocked),
+        );
+        (fragment.out, fragment.ends, fragment.lent) = replies;
+        (fragment.is_over_budget, fragment.share_ticks) = totals;
+        (fragment.starts_again, fragment.blocked) = ending;
 
         let shard = &mut *held[0];
         shard.replaying = false;
-        fragment.commit = self.uncommitted(shard);
-        if self.telling.is_noted() {
-            let told = self.telling.take(fragment.caller.client);
-            fragment.told.extend(told);
+        fragment.commit = self.cx.uncommitted(shard);
+        if self.clients.outbox.acks.is_noted() {
+            let told = self.clients.outbox.acks.take(fragment.caller.client);
+            fragment.ack_cores.extend(told);
         }
-        if self.monitoring.slow_runs() > slow_before {
-            let slow = self.monitoring.take_slow_runs(slow_before);
+        if self.command_log.slow_runs() > slow_before {
+            let slow = self.command_log.take_slow_runs(slow_before);
             fragment.slow.extend(slow);
         }
-        if shard.unfinished.is_some() && shard.index != self.index {
+        if shard.unfinished.is_some() && shard.index != self.cx.index {
             // Only the shard's own core writes a reply incrementally: the request starts again there.
             shard.unfinished = None;
             fragment.out.clear();
             return false;
         }
         if let Some(source) = fragment.shown.take() {
-            self.show_fragment(fragment, &source, !is_aborted);
+            show_fragment(&mut self.cx, fragment, &source, !is_aborted);
         }
         if shard.unfinished.is_some() {
-            self.keep_fragment(shard, home, fragment);
+            self.long_replies
+                .keep_fragment(&mut self.cx, shard, home, fragment);
             return true;
         }
         if fragment.ends.len() < fragment.requests.len() {
@@ -119,21 +115,8 @@ impl Core {
         }
         // Until they arrive, large replies are counted for no client.
         fragment.counted = fragment.large_reply();
-        self.counters().replies_left.add(fragment.counted);
+        self.cx.counters().replies_left.add(fragment.counted);
         true
-    }
-
-    /// Prefetches what looking up these keys will read.
-    #[inline]
-    pub(super) fn prefetch_keys(
-        &mut self,
-        shard: &Shard,
-        keys: impl Iterator<Item = (u32, KeyHash)>,
-    ) {
-        let hints = &mut self.reading.hints;
-        hints.clear();
-        hints.extend(keys.map(|(db, key)| shard.keyspace.hint(db, key.slot, key.hash)));
-        Keyspace::prefetch(hints.iter().map(|hint| (&shard.keyspace, *hint)));
     }
 }
 
@@ -150,8 +133,8 @@ impl Execution<'_> {
             1
         };
         // The replies wait for a commit at their home core, so the other replies of this core need not.
-        let mut commit = core.durable.take_commit();
-        core.clock.restart(ticks());
+        let mut commit = core.cx.round.take_commit();
+        core.cx.clock.restart(ticks());
         while let Some(request) = requests.get(self.ends.len()) {
             let index = self.ends.len();
             if fragment.keys_before(index + 1) > prefetched {
@@ -159,7 +142,8 @@ impl Execution<'_> {
                 let ahead = keys[prefetched..].iter().take(LOOKAHEAD);
                 prefetched += ahead.len();
                 fragment.prefetch_window(index, LOOKAHEAD);
-                core.prefetch_keys(&self.held[0], ahead.map(|key| (fragment.caller.db, *key)));
+                core.reading
+                    .prefetch_keys(&self.held[0], ahead.map(|key| (fragment.caller.db, *key)));
             }
             match next_exec.filter(|unit| unit.requests.start == index) {
                 Some(unit) => {
@@ -169,7 +153,7 @@ impl Execution<'_> {
                 None => self.run_alone(core, request),
             }
             let shard = &mut *self.held[0];
-            if shard.unfinished.is_some() || core.stopping {
+            if shard.unfinished.is_some() || core.cx.stopping {
                 break;
             }
             if !shard.lent.is_empty() {
@@ -181,28 +165,32 @@ impl Execution<'_> {
                 (self.is_over_budget, self.out, self.lent) = (true, Vec::new(), Vec::new());
             }
             if shard.blocked.has_ready() {
-                core.serve(&mut [&mut *shard]);
+                core.unblock_ready(&mut [&mut *shard]);
                 commit = commit.max(shard.uncommitted);
                 if shard.blocked.has_ready() && !self.is_split {
                     break;
                 }
             }
         }
-        core.durable.take_commit();
-        core.durable.depend_on_commit(commit);
+        core.cx.round.take_commit();
+        core.cx.round.depend_on_commit(commit);
     }
 
     /// Runs a request that is not part of an EXEC.
     #[inline(always)]
     fn run_alone(&mut self, core: &mut Core, request: &FragmentRequest) {
         let fragment = self.fragment;
-        let command = core.table.by_id(request.command);
+        let command = core.cx.table.by_id(request.command);
         let flags = command.spec.flags;
         let mut args = fragment.args(request);
         let is_only = fragment.requests.len() == 1 && !self.is_split;
         args.caller.waits = is_only && args.caller.borrows && !args.caller.primary;
         let shard = &mut *self.held[0];
-        let is_full = core.is_short() && flags.has(Flags::DENYOOM) && !core.make_room_on(shard);
+        let is_full = core.memory.is_short()
+            && flags.has(Flags::DENYOOM)
+            && !core
+                .memory
+                .make_room_on(&mut core.cx, &mut core.clients, shard);
         let is_served = shard.slot_map.is_none()
             || command.has_one_key()
                 && fragment
@@ -212,11 +200,11 @@ impl Execution<'_> {
         let refusal = match () {
             () if request.is_share() || args.caller.primary => None,
             () if is_full => Some(ErrorReply::OUT_OF_MEMORY),
-            () if !is_served => core.refused_there(shard, command, &args),
+            () if !is_served => redirection_on_shard(&core.cx, shard, command, &args),
             () => None,
         };
         if let Some(error) = refusal {
-            core.counters_of(command).rejected.add(1);
+            core.cx.counters_of(command).rejected.add(1);
             self.refuse(core, &error);
         } else if !(self.is_over_budget && flags.has(Flags::READONLY)) {
             match command.spec.run {
@@ -231,7 +219,7 @@ impl Execution<'_> {
 
     #[cold]
     fn refuse(&mut self, core: &Core, error: &ErrorReply) {
-        core.count_error(error);
+        core.cx.count_error(error);
         Reply::new(&mut self.out, false).error(error);
     }
 
@@ -244,15 +232,24 @@ impl Execution<'_> {
             command.spec.flags.has(Flags::DENYOOM)
         };
         let shard = &mut *self.held[0];
-        let is_full = core.is_short() && requests.iter().any(grows) && !core.make_room_on(shard);
+        let is_full = core.memory.is_short()
+            && requests.iter().any(grows)
+            && !core
+                .memory
+                .make_room_on(&mut core.cx, &mut core.clients, shard);
         if unit.is_whole {
             let mut watch = unit.watch.iter();
             let is_broken = watch.any(|watch| shard.end_watch(&watch.token, &watch.keys));
             let refusal = match () {
                 () if fragment.caller.primary || is_broken => None,
                 () if is_full => Some(ErrorReply::exec_abort(&ErrorReply::OUT_OF_MEMORY)),
-                () if shard.slot_map.is_some() => core.exec_refused(shard, fragment, requests),
-                () => None,
+                () => {
+                    let table = core.cx.table;
+                    let commands = requests
+                        .iter()
+                        .map(|it| (table.by_id(it.command), fragment.args(it)));
+                    redirection_on_held(&core.cx, self.held, &fragment.caller, commands)
+                }
             };
             let mut reply = Reply::new(&mut self.out, fragment.caller.resp3);
             match &refusal {
@@ -269,7 +266,7 @@ impl Execution<'_> {
         for request in requests {
             let mut args = fragment.args(request);
             (args.caller.deny_blocking, args.caller.borrows) = (true, false);
-            self.execute(core, core.table.by_id(request.command), request, args);
+            self.execute(core, core.cx.table.by_id(request.command), request, args);
             self.ends.push(self.out.len());
         }
         if has_begun {
@@ -292,24 +289,31 @@ impl Execution<'_> {
                 args.caller.borrows = false;
                 core.apply_plan(&mut [shard], command, plan, &args, out);
                 let now = ticks();
-                self.share_ticks += now.wrapping_sub(core.clock.last());
-                core.clock.restart(now);
+                self.share_ticks += now.wrapping_sub(core.cx.clock.last());
+                core.cx.clock.restart(now);
             }
             Run::Script { .. } => {
                 args.caller.borrows = false;
                 let client = self.script_client.get_or_insert_with(|| {
                     let sent = self.fragment.script_client.as_deref();
                     let sent = sent.expect("a script comes with its client").clone();
-                    Client::of_script(sent, core.clock.unix_ms(), &core.users)
+                    Client::of_script(sent, core.cx.clock.unix_ms(), &core.cx.users)
                 });
                 self.starts_again = !core.run_script(client, self.held, command, &args, out);
-                core.show_script();
+                show_script(&mut core.cx);
             }
             _ => {
                 if let Some(wait) = core.run_on(shard, command, &args, out) {
                     let place = self.fragment.place;
-                    let waiter =
-                        core.register(&mut [shard], self.home, place, command, &args, wait);
+                    let waiter = register(
+                        &core.cx,
+                        &mut [shard],
+                        self.home,
+                        place,
+                        command,
+                        &args,
+                        wait,
+                    );
                     self.blocked = Some(waiter);
                 }
             }

@@ -26,6 +26,8 @@ use crate::resp::{ErrorReply, Lent, Reply};
 use crate::shard::{Shard, Shards, Steps};
 use crate::structures::entry::Text;
 
+use crate::engine::cluster::slots::redirection_on_shard;
+use crate::engine::context::Context;
 use crate::engine::core::Core;
 use crate::engine::request::execute::remember_reads;
 
@@ -35,10 +37,11 @@ const TURN_NS: u64 = 250_000;
 const TRIES_IN_STEPS: u32 = 2;
 
 /// All long replies about keys of this core.
-pub(in crate::engine) type LongReplies = VecDeque<LongReply>;
+#[derive(Default)]
+pub(crate) struct LongReplies(VecDeque<LongReply>);
 
 /// A long reply that is being written.
-pub(in crate::engine) struct LongReply {
+pub(crate) struct LongReply {
     home: Home,
     command: &'static Registered,
     args: OwnedArgs,
@@ -55,7 +58,7 @@ pub(in crate::engine) struct LongReply {
 }
 
 /// Where its client is.
-pub(in crate::engine) enum Home {
+pub(crate) enum Home {
     /// On this core.
     Here(Place),
     /// On another core, to which this part returns with the reply.
@@ -94,11 +97,12 @@ impl LongReply {
     }
 }
 
-impl Core {
+impl LongReplies {
     /// Keeps a fragment of core `home` whose only reply is not finished. An empty one returns in its place.
     #[cold]
-    pub(in crate::engine) fn keep_fragment(
+    pub fn keep_fragment(
         &mut self,
+        cx: &mut Context,
         shard: &mut Shard,
         home: usize,
         place: &mut Box<Fragment>,
@@ -108,18 +112,19 @@ impl Core {
         let [request] = &part.requests[..] else {
             unreachable!("only requests that come alone leave replies unfinished")
         };
-        let command = self.table.by_id(request.command);
+        let command = cx.table.by_id(request.command);
         let first = std::mem::take(&mut part.out);
         let args = OwnedArgs::copy_of(&part.args(request));
         let args = args.args(part.caller);
         let home = Home::There(home, part);
-        self.begin_long_reply(shard, home, command, &args, first);
+        self.begin_long_reply(cx, shard, home, command, &args, first);
     }
 
     /// Continues a command in steps that has not finished its reply. `first` is the beginning of the reply.
     #[cold]
-    pub(in crate::engine) fn begin_long_reply(
+    pub fn begin_long_reply(
         &mut self,
+        cx: &mut Context,
         shard: &mut Shard,
         home: Home,
         command: &'static Registered,
@@ -138,48 +143,48 @@ impl Core {
             pieces: Vec::new(),
             bytes: 0,
             tries: 1,
-            spent: now.wrapping_sub(self.clock.last()),
+            spent: now.wrapping_sub(cx.clock.last()),
         };
-        self.clock.restart(now);
+        cx.clock.restart(now);
         if is_change(command) {
             let home = match long.home {
-                Home::Here(_) => self.index,
+                Home::Here(_) => cx.index,
                 Home::There(core, _) => core,
             };
             // The returning batch makes this visible there.
-            self.links.core(home).long_changes.fetch_add(1, Relaxed);
+            cx.links.core(home).long_changes.fetch_add(1, Relaxed);
         }
-        self.add_piece(&mut long, first);
+        add_piece(cx, &mut long, first);
         long.watch(shard);
-        self.long_replies.push_back(long);
+        self.0.push_back(long);
     }
 
-    fn add_piece(&self, long: &mut LongReply, piece: Vec<u8>) {
-        let bytes = piece.capacity() as u64;
-        self.counters().replies_left.add(bytes);
-        long.bytes += bytes;
-        long.pieces.push(piece);
+    /// Whether none is being written.
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
     }
+}
 
+impl Core {
     /// Continues with one of them for a while.
     #[cold]
-    pub(in crate::engine) fn write_on(&mut self) {
-        let Some(mut shard) = self.shard.take() else {
+    pub(crate) fn continue_long_replies(&mut self) {
+        let Some(mut shard) = self.cx.shard.take() else {
             return;
         };
-        if let Some(mut long) = self.long_replies.pop_front() {
+        if let Some(mut long) = self.long_replies.0.pop_front() {
             let begun = ticks();
             let is_whole = self.write_steps(&mut shard, &mut long, begun);
             let now = ticks();
-            self.clock.restart(now);
+            self.cx.clock.restart(now);
             long.spent += now.wrapping_sub(begun);
             if is_whole {
                 self.end_long_reply(&mut shard, long);
             } else {
-                self.long_replies.push_back(long);
+                self.long_replies.0.push_back(long);
             }
         }
-        self.end_unit(shard);
+        self.restore_home(shard);
     }
 
     /// Writes until the time is over; true if the reply is complete.
@@ -191,15 +196,15 @@ impl Core {
             false => shard.peek(args.db(), &key),
         };
         let Some(entry) = entry else {
-            return self.begin_anew(shard, long);
+            return self.restart_long_reply(shard, long);
         };
         let value = entry.payload();
-        let until = begun + self.observatory.scale.ticks(TURN_NS);
+        let until = begun + self.cx.observatory.scale.ticks(TURN_NS);
         loop {
             let mut piece = Vec::new();
             let mut reply = Reply::new(&mut piece, long.caller.resp3);
             let is_whole = long.steps.go_on(&value, &mut reply);
-            self.add_piece(long, piece);
+            add_piece(&self.cx, long, piece);
             if is_whole {
                 match long.steps.take_text() {
                     Some(text) => self.change(shard, long, text),
@@ -217,39 +222,38 @@ impl Core {
     fn change(&mut self, shard: &mut Shard, long: &mut LongReply, text: Vec<u8>) {
         shard.made = Some(text);
         long.caller.waits = false;
-        self.run_on_what_is_there(shard, long);
+        self.rerun_long_request(shard, long);
         if let Some(text) = shard.made.take() {
             shard.discard_text(text); // the command was refused
         }
     }
 
     /// Runs the command on the present value, if it may still run.
-    fn run_on_what_is_there(&mut self, shard: &mut Shard, long: &mut LongReply) {
+    fn rerun_long_request(&mut self, shard: &mut Shard, long: &mut LongReply) {
         let Run::Shard(handler) = long.command.spec.run else {
             unreachable!("only commands for one key leave replies unfinished")
         };
         long.pieces.clear();
-        self.settle_replies(std::mem::take(&mut long.bytes));
+        self.cx.account_replies(std::mem::take(&mut long.bytes));
         let args = long.args.args(long.caller);
         let mut out = Vec::new();
-        let refusal = match shard.slot_map {
-            _ if self.gates.read_only && is_change(long.command) => Some(ErrorReply::READONLY),
-            Some(_) => self.refused_there(shard, long.command, &args),
-            None => None,
+        let refusal = match self.cx.gates.read_only && is_change(long.command) {
+            true => Some(ErrorReply::READONLY),
+            false => redirection_on_shard(&self.cx, shard, long.command, &args),
         };
         match refusal {
-            Some(error) => self.failed(long.command, &error, &mut out, 0),
+            Some(error) => self.cx.failed(long.command, &error, &mut out, 0),
             None => self.apply(shard, long.command, handler, &args, &mut out),
         }
-        self.add_piece(long, out);
+        add_piece(&self.cx, long, out);
     }
 
     /// The key has changed or was deleted: runs the command on the present value. True if that has completed the reply.
-    fn begin_anew(&mut self, shard: &mut Shard, long: &mut LongReply) -> bool {
+    fn restart_long_reply(&mut self, shard: &mut Shard, long: &mut LongReply) -> bool {
         long.end_watch(shard);
         long.caller.waits = long.tries < TRIES_IN_STEPS;
         long.tries += 1;
-        self.run_on_what_is_there(shard, long);
+        self.rerun_long_request(shard, long);
         let Some(steps) = shard.unfinished.take() else {
             return true;
         };
@@ -261,65 +265,77 @@ impl Core {
     /// Sends a complete reply.
     fn end_long_reply(&mut self, shard: &mut Shard, mut long: LongReply) {
         long.end_watch(shard);
-        self.durable.depend_on_commit(shard.uncommitted);
+        self.cx.round.depend_on_commit(shard.uncommitted);
         let (command, bytes) = (long.command, long.bytes);
         let args = long.args.args(long.caller);
         if long.caller.remembers {
             // The shard may have dropped the key from its table since, and told the client before it had the reply.
-            remember_reads(&mut Shards::new(&mut [shard], self.shards), command, &args);
-            self.take_news(shard, long.caller.client);
+            remember_reads(
+                &mut Shards::new(&mut [shard], self.cx.shards),
+                command,
+                &args,
+            );
+            self.clients
+                .outbox
+                .collect_pushes(&self.cx, shard, long.caller.client);
         }
-        let slow_before = self.monitoring.slow_runs();
+        let slow_before = self.command_log.slow_runs();
         let size = long.pieces.iter().map(Vec::len).sum();
-        let begun = self.clock.last().wrapping_sub(long.spent);
-        self.ran_since(command, &args, begun, size);
+        let begun = self.cx.clock.last().wrapping_sub(long.spent);
+        self.command_log
+            .ran_since(&mut self.cx, command, &args, begun, size);
         match std::mem::replace(&mut long.home, Home::Here(Place::NOWHERE)) {
             Home::There(home, mut part) => {
                 let mut lent = long.finish(&mut part.out);
                 part.lent.append(&mut lent);
                 part.ends.push(part.out.len());
                 part.slow
-                    .extend(self.monitoring.take_slow_runs(slow_before));
-                let from = self.index as u16;
-                self.mail_later(home, CoreMessage::LongReply { from, part, bytes });
+                    .extend(self.command_log.take_slow_runs(slow_before));
+                let from = self.cx.index as u16;
+                self.aof
+                    .mail_later(home, CoreMessage::LongReply { from, part, bytes });
             }
             Home::Here(place) => {
-                self.long_reply_ended(command);
-                if let Some(mut connection) = self.take_connection(place) {
+                long_reply_ended(&self.cx, command);
+                if let Some(mut connection) = self.clients.connections.take(place) {
                     connection.state.end_wait(Awaited::LongReply);
                     if !connection.state.is_closed() {
-                        connection.output.lend(self.connections.spare_buffers());
+                        connection
+                            .output
+                            .lend(self.clients.connections.spare_buffers());
                         let mut lent = long.finish(connection.output.buffer());
                         connection.output.insert(&mut lent);
                         connection.output.close_reply();
-                        self.resume(&mut connection);
+                        self.clients.resume(&mut self.cx, &mut connection);
                     }
-                    self.put_back(connection);
+                    self.clients.put_back(&mut self.cx, connection);
                 }
                 drop(long);
-                self.settle_replies(bytes);
+                self.cx.account_replies(bytes);
             }
         }
     }
 
     /// A part with a long reply is back from core `from`; `bytes` bytes of it are counted for its client from now on.
-    pub(in crate::engine) fn on_long_reply(
-        &mut self,
-        from: usize,
-        part: Box<Fragment>,
-        bytes: u64,
-    ) {
+    pub(crate) fn on_long_reply(&mut self, from: usize, part: Box<Fragment>, bytes: u64) {
         if let Some(request) = part.requests.last() {
-            self.long_reply_ended(self.table.by_id(request.command));
+            long_reply_ended(&self.cx, self.cx.table.by_id(request.command));
         }
         self.on_fragment(from, part);
-        self.settle_replies(bytes);
+        self.cx.account_replies(bytes);
     }
+}
 
-    /// A long reply to a client of this core has ended.
-    fn long_reply_ended(&self, command: &Registered) {
-        if is_change(command) {
-            self.link().long_changes.fetch_sub(1, Relaxed);
-        }
+fn add_piece(cx: &Context, long: &mut LongReply, piece: Vec<u8>) {
+    let bytes = piece.capacity() as u64;
+    cx.counters().replies_left.add(bytes);
+    long.bytes += bytes;
+    long.pieces.push(piece);
+}
+
+/// A long reply to a client of this core has ended.
+fn long_reply_ended(cx: &Context, command: &Registered) {
+    if is_change(command) {
+        cx.link().long_changes.fetch_sub(1, Relaxed);
     }
 }

@@ -1,6 +1,7 @@
 //! A request on its way through a core.
 //!
-//! - `input.rs`: parses requests and dispatches them; `long_input.rs` receives long arguments
+//! - `parse.rs`: parses requests and prefetches their keys
+//! - `input.rs`: dispatches them, and `wide.rs` those that are not for a single key; `long_input.rs` receives long arguments
 //! - `plan.rs`: asks the planner for their execution path; `slot_changes.rs` groups changes of the cluster's slots
 //! - `admit.rs`: admission checks; `pause.rs` holds requests during CLIENT PAUSE
 //! - `batch.rs`: fills a pipeline batch and writes its replies
@@ -10,18 +11,20 @@
 //! - `refuse.rs`: answers requests that do not run; `busy.rs` those that arrive while a script is over its time limit
 //! - `popular.rs`: samples which keys clients ask for most
 
-pub(in crate::engine) mod admit;
-mod batch;
-pub(in crate::engine) mod busy;
-pub(in crate::engine) mod exchange;
-pub(in crate::engine) mod execute;
-pub(in crate::engine) mod forward;
+pub(crate) mod admit;
+pub(crate) mod batch;
+pub(crate) mod busy;
+pub(crate) mod exchange;
+pub(crate) mod execute;
+pub(crate) mod forward;
 mod fragment;
-pub(in crate::engine) mod input;
-mod long_input;
-pub(in crate::engine) mod long_reply;
-pub(in crate::engine) mod pause;
-pub(in crate::engine) mod plan;
-pub(in crate::engine) mod popular;
+pub(crate) mod input;
+pub(crate) mod long_input;
+pub(crate) mod long_reply;
+pub(crate) mod parse;
+pub(crate) mod pause;
+pub(crate) mod plan;
+pub(crate) mod popular;
 mod refuse;
 mod slot_changes;
+mod wide;

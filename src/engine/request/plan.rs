@@ -15,13 +15,16 @@ use crate::resp::request::Args;
 use crate::transaction::plan::{self, Kind, Plan, Situation};
 use crate::transaction::{Owners, Work};
 
+use crate::engine::clients::permissions::may_still_run;
+use crate::engine::context::Context;
 use crate::engine::core::Core;
-use crate::engine::request::input::{Item, LOOKAHEAD};
+use crate::engine::request::parse::{Item, LOOKAHEAD};
 use crate::engine::transaction::pending::{Pending, ShardsTask};
+use crate::engine::transaction::script::first_shards;
 
 /// How the requests of the current run are executed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(in crate::engine) enum Path {
+pub(crate) enum Path {
     /// One by one. A request for another shard makes the connection wait.
     #[default]
     Direct,
@@ -98,7 +101,7 @@ impl<'a> Window<'a> {
             window.kinds.push(kind);
             window.roles.push(role);
         }
-        if !core.may_batch(client) {
+        if !may_batch(&core.cx, client) {
             window.kinds.fill(Kind::Alone);
         }
         window
@@ -109,7 +112,7 @@ impl<'a> Window<'a> {
     fn command(&self, item: &Item) -> Option<&'static Registered> {
         let args = item.args(self.all);
         let command = match item.command? {
-            container if !container.subcommands.is_empty() => self.core.table.resolve(&args)?,
+            container if !container.subcommands.is_empty() => self.core.cx.table.resolve(&args)?,
             command => command,
         };
         command.spec.arity.accepts(args.len()).then_some(command)
@@ -118,9 +121,13 @@ impl<'a> Window<'a> {
     #[inline]
     fn kind_of(&self, command: &'static Registered, args: &Args<'_>) -> Kind {
         let (core, flags) = (self.core, command.spec.flags);
-        let is_on_one_shard = || core.owners_of(command, args).len() == 1;
+        let is_on_one_shard = || core.cx.owners_of(command, args).len() == 1;
         let joins = match command.spec.run {
-            Run::Shard(_) if command.plain && core.is_order_relaxed() => return Kind::Plain,
+            Run::Shard(_)
+                if command.plain && core.cx.config.pipeline_order == PipelineOrder::Relaxed =>
+            {
+                return Kind::Plain;
+            }
             Run::Shard(_) => true,
             Run::Keys { step, .. } => {
                 (args.len() - 1).is_multiple_of(step.into()) && !args.has_long()
@@ -135,6 +142,7 @@ impl<'a> Window<'a> {
                         || args.get(2) == b"1" && args.len() > 3
                         || is_on_one_shard())
                     && core
+                        .cx
                         .scripting
                         .known(source, args.get(1))
                         .is_some_and(|it| it.is_confined)
@@ -175,7 +183,7 @@ impl<'a> Window<'a> {
         let earlier = self.client.multi.as_ref().filter(|_| multi.is_none());
         let joins = joins
             && count > 0
-            && earlier.is_none_or(|earlier| self.core.may_still_run(self.client, &earlier.queue))
+            && earlier.is_none_or(|earlier| may_still_run(self.client, &earlier.queue))
             && (!is_refusable || self.owners_of_exec(multi, exec).len() == 1);
         if joins { Kind::Ordered } else { Kind::Alone }
     }
@@ -185,13 +193,13 @@ impl<'a> Window<'a> {
         for (command, args) in self.queued(multi, exec) {
             match command.spec.run {
                 Run::Script { .. } if self.kind_of(command, &args) == Kind::Alone => {
-                    return self.core.everyone().into();
+                    return self.core.cx.everyone().into();
                 }
-                _ => plan::merge(&mut owners, &self.core.shards_of(command, &args)),
+                _ => plan::merge(&mut owners, &shards_of(&self.core.cx, command, &args)),
             }
         }
         for (_, key) in self.client.watching.iter().flat_map(|it| &it.keys) {
-            self.core.add_owner(&mut owners, key);
+            self.core.cx.add_owner(&mut owners, key);
         }
         owners
     }
@@ -201,9 +209,9 @@ impl<'a> Window<'a> {
         match self.roles[index] {
             Role::Inert => Owners::new(),
             Role::Runs(command) if command.parent.is_none() && command.has_one_key() => {
-                Owners::from_slice(&[shard_of(item.slot, self.core.shards) as u16])
+                Owners::from_slice(&[shard_of(item.slot, self.core.cx.shards) as u16])
             }
-            Role::Runs(command) => self.core.shards_of(command, &item.args(self.all)),
+            Role::Runs(command) => shards_of(&self.core.cx, command, &item.args(self.all)),
             Role::Exec(multi) => self.owners_of_exec(multi, index),
         }
     }
@@ -211,17 +219,20 @@ impl<'a> Window<'a> {
     /// Whether the fragments of an ordered batch may run in parallel without a client noticing their order.
     fn may_split(&self) -> bool {
         let core = self.core;
-        let waiters = &core.links.waiters;
+        let waiters = &core.cx.links.waiters;
         let may_wake = self.flags.any(Flags::WAKES.and(Flags::MAY_REPLICATE));
-        let has_listeners = || match &core.shard {
+        let has_listeners = || match &core.cx.shard {
             Some(shard) => shard.news.is_attentive(),
-            None => true,
+            None => {
+                core.cx.config.notify_keyspace_events != 0
+                    || core.cx.observatory.sum(|it| it.tracking_clients.get()) > 0
+            }
         };
         self.client.tracking.is_none()
-            && !core.gates.notes_reads
+            && !core.cx.gates.notes_reads
             && waiters.moving.load(Relaxed) == 0
             && !(may_wake && waiters.selecting.load(Relaxed) > 0)
-            && !(self.flags.any(Flags::CHANGES) && has_listeners() && core.may_have_listeners())
+            && !(self.flags.any(Flags::CHANGES) && has_listeners())
     }
 }
 
@@ -229,24 +240,25 @@ impl Core {
     /// Chooses the path for the first of these requests, whose arguments are `all`. Returns how many take it, or `None` if the
     /// connection has to wait.
     #[inline]
-    pub(super) fn plan(
+    pub(crate) fn plan(
         &mut self,
         connection: &mut Connection,
         all: &Args<'_>,
         items: &[Item],
     ) -> Option<usize> {
-        let is_home_ready = self.shard.is_some() && self.link().has_passed(connection.barrier);
+        let is_home_ready =
+            self.cx.shard.is_some() && self.cx.link().has_passed(connection.barrier);
         let is_plain = |item: &Item| item.command.is_some_and(|command| command.plain);
         let is_usual = items.iter().all(is_plain)
             && connection.client.multi.is_none()
-            && self.may_batch(&connection.client)
-            && self.is_order_relaxed()
+            && may_batch(&self.cx, &connection.client)
+            && self.cx.config.pipeline_order == PipelineOrder::Relaxed
             && !self.transactions.keeps_shards()
-            && !(connection.unlogged.is_ordered && self.awaits_disk(connection));
+            && !(connection.unlogged.is_ordered && self.aof.awaits_disk(&self.cx, connection));
         if !is_usual {
             return self.plan_in_full(connection, all, items, is_home_ready);
         }
-        self.reading.path = self.batch_path(connection, false, is_home_ready);
+        self.reading.path = batch_path(&self.cx, connection, false, is_home_ready);
         Some(items.len())
     }
 
@@ -263,17 +275,17 @@ impl Core {
         if let Some(count) = self.transactions.begin_run() {
             return Some(count.min(items.len()));
         }
-        if self.refuses() && !connection.client.primary {
+        if self.cx.refuses_most() && !connection.client.primary {
             return (!has_batch).then_some(items.len());
         }
         let window = Window::new(self, &connection.client, all, items);
         let situation = Situation {
-            home: self.index as u16,
+            home: self.cx.index as u16,
             is_home_ready,
             has_batch,
             may_split: window.may_split(),
             may_acquire: !connection.client.primary,
-            is_logged: self.config.appendonly,
+            is_logged: self.cx.config.appendonly,
         };
         let plan = plan::plan(&window.kinds, situation, |index| window.owners(index));
         let is_local = |count| {
@@ -282,12 +294,12 @@ impl Core {
         // The home shard's log keeps the order of its own writes.
         let stays_in_one_log = || {
             matches!(plan, Plan::Direct(count) if is_local(count))
-                && connection.unlogged.exclusive_round != self.durable.round()
+                && connection.unlogged.exclusive_round != self.cx.round.number()
         };
-        let awaits_disk = self.awaits_disk(connection) && !stays_in_one_log();
+        let awaits_disk = self.aof.awaits_disk(&self.cx, connection) && !stays_in_one_log();
         let needs_home = !is_home_ready
             && matches!((&plan, window.roles[0]), (Plan::Direct(_), Role::Runs(command))
-                if self.needs_home_shard(command, &items[0].args(all)));
+                if needs_home_shard(&self.cx, command, &items[0].args(all)));
         drop(window);
         match plan {
             Plan::Flush => None,
@@ -301,7 +313,7 @@ impl Core {
             }
             Plan::Direct(count) => Some(count),
             Plan::Batch { count, is_ordered } => {
-                self.reading.path = self.batch_path(connection, is_ordered, is_home_ready);
+                self.reading.path = batch_path(&self.cx, connection, is_ordered, is_home_ready);
                 Some(count)
             }
             Plan::Exclusive(shards) => self
@@ -310,89 +322,81 @@ impl Core {
         }
     }
 
-    #[inline]
-    fn batch_path(&self, connection: &Connection, is_ordered: bool, is_home_ready: bool) -> Path {
-        let defers = connection
-            .batch
-            .as_ref()
-            .is_some_and(|batch| batch.is_ordered() || batch.has_fragment(self.index));
-        match is_ordered || defers || !is_home_ready {
-            true => Path::Batch { is_ordered },
-            false => Path::Mixed,
-        }
-    }
-
     /// Gets these shards for the next `count` requests. False if the connection has to wait for them.
     fn acquire(&mut self, connection: &mut Connection, shards: &[u16], count: usize) -> bool {
-        if self.pledge_at_hand(shards) {
+        if self.transactions.pin_if_kept(&self.cx, shards) {
             return true;
         }
-        self.return_kept_shards();
-        self.settle_earlier_writes(connection);
+        self.release_kept_shards();
+        self.aof.flush_earlier_writes(&mut self.cx, connection);
         if let Some(held) = self.borrow_all(shards) {
-            self.counters().transactions.add(1);
+            self.cx.counters().transactions.add(1);
             self.keep_shards(held, u64::MAX, false);
-            self.transactions.pledge();
+            self.transactions.pin();
             return true;
         }
         let task = Pending::Lent(ShardsTask::Input(count));
-        self.enqueue(connection, shards.to_vec(), task, Work::Lend);
+        self.transactions
+            .enqueue(&self.cx, connection, shards.to_vec(), task, Work::Lend);
         false
     }
+}
 
-    /// Whether the requests of a client need no admission check that depends on the result of earlier ones.
-    #[inline]
-    pub(super) fn may_batch(&self, client: &Client) -> bool {
-        client.may_batch() && !self.has_gates()
+#[inline]
+fn batch_path(
+    cx: &Context,
+    connection: &Connection,
+    is_ordered: bool,
+    is_home_ready: bool,
+) -> Path {
+    let defers = connection
+        .batch
+        .as_ref()
+        .is_some_and(|batch| batch.is_ordered() || batch.has_fragment(cx.index));
+    match is_ordered || defers || !is_home_ready {
+        true => Path::Batch { is_ordered },
+        false => Path::Mixed,
     }
+}
 
-    #[inline]
-    fn is_order_relaxed(&self) -> bool {
-        self.config.pipeline_order == PipelineOrder::Relaxed
-    }
+/// Whether the requests of a client need no admission check that depends on the result of earlier ones.
+#[inline]
+pub fn may_batch(cx: &Context, client: &Client) -> bool {
+    client.may_batch() && !cx.has_gates()
+}
 
-    /// Whether keyspace events are configured, or any client tracks keys.
-    #[cold]
-    fn may_have_listeners(&self) -> bool {
-        self.shard.is_some()
-            || self.config.notify_keyspace_events != 0
-            || self.observatory.sum(|core| core.tracking_clients.get()) > 0
-    }
-
-    /// The shards that a command needs, or with which a script starts. None for some commands.
-    fn shards_of(&self, command: &'static Registered, args: &Args<'_>) -> Owners {
-        match command.spec.run {
-            Run::Script { source, .. } => {
-                let known = self.scripting.known(source, args.get(1));
-                self.first_shards(command, args, known.is_some_and(|it| it.is_wide))
-            }
-            Run::Whole(_) => self.everyone().into(),
-            Run::Reach { everything, .. } if everything(args) => self.everyone().into(),
-            Run::Shard(_) | Run::Keys { .. } | Run::Plan(_) | Run::Reach { .. } => {
-                self.owners_of(command, args)
-            }
-            Run::Any(_) => Owners::from_slice(&[self.index as u16]),
-            Run::Client(_) if command.spec.name == "WATCH" => self.owners_of(command, args),
-            // These ask every shard separately, or none.
-            Run::Client(_)
-            | Run::Cursor { .. }
-            | Run::Every { .. }
-            | Run::Publish(_)
-            | Run::Container => Owners::new(),
+/// The shards that a command needs, or with which a script starts. None for some commands.
+fn shards_of(cx: &Context, command: &'static Registered, args: &Args<'_>) -> Owners {
+    match command.spec.run {
+        Run::Script { source, .. } => {
+            let known = cx.scripting.known(source, args.get(1));
+            first_shards(cx, command, args, known.is_some_and(|it| it.is_wide))
         }
-    }
-
-    /// Whether a command that runs by itself uses this core's shard without queueing for it.
-    #[cold]
-    pub(super) fn needs_home_shard(&self, command: &'static Registered, args: &Args<'_>) -> bool {
-        match command.spec.run {
-            // A loading server runs the same ones.
-            Run::Client(_) => !command.spec.flags.any(Flags::LOADING.and(Flags::FAST)),
-            Run::Every { .. } | Run::Whole(_) => false,
-            _ => self
-                .shards_of(command, args)
-                .iter()
-                .all(|shard| usize::from(*shard) == self.index),
+        Run::Whole(_) => cx.everyone().into(),
+        Run::Reach { everything, .. } if everything(args) => cx.everyone().into(),
+        Run::Shard(_) | Run::Keys { .. } | Run::Plan(_) | Run::Reach { .. } => {
+            cx.owners_of(command, args)
         }
+        Run::Any(_) => Owners::from_slice(&[cx.index as u16]),
+        Run::Client(_) if command.spec.name == "WATCH" => cx.owners_of(command, args),
+        // These ask every shard separately, or none.
+        Run::Client(_)
+        | Run::Cursor { .. }
+        | Run::Every { .. }
+        | Run::Publish(_)
+        | Run::Container => Owners::new(),
+    }
+}
+
+/// Whether a command that runs by itself uses this core's shard without queueing for it.
+#[cold]
+pub fn needs_home_shard(cx: &Context, command: &'static Registered, args: &Args<'_>) -> bool {
+    match command.spec.run {
+        // A loading server runs the same ones.
+        Run::Client(_) => !command.spec.flags.any(Flags::LOADING.and(Flags::FAST)),
+        Run::Every { .. } | Run::Whole(_) => false,
+        _ => shards_of(cx, command, args)
+            .iter()
+            .all(|shard| usize::from(*shard) == cx.index),
     }
 }

@@ -9,8 +9,8 @@ use crate::net::Connection;
 use crate::resp::request::Span;
 use crate::structures::top_keys::TopKeys;
 
-use crate::engine::core::Core;
-use crate::engine::request::input::Item;
+use crate::engine::context::Context;
+use crate::engine::request::parse::Item;
 
 /// Sets of 16 keys that have a sum.
 const SETS: usize = 8;
@@ -26,7 +26,7 @@ const INTERVAL_MAX: u32 = 1 << 16;
 const PARTS: u64 = 1024;
 
 /// The popular keys of one core.
-pub(in crate::engine) struct Popular {
+pub(crate) struct Popular {
     /// How many requests pass before the next one is noted.
     passing: u32,
     /// One request in this many is noted, on average.
@@ -44,7 +44,7 @@ pub(in crate::engine) struct Popular {
 }
 
 impl Popular {
-    pub(in crate::engine) fn new(seed: u64) -> Self {
+    pub fn new(seed: u64) -> Self {
         Popular {
             passing: 0,
             interval: 1,
@@ -59,7 +59,7 @@ impl Popular {
 
     /// Counts requests that have run. False if one of them must be noted.
     #[inline]
-    pub(in crate::engine) fn pass(&mut self, count: u32) -> bool {
+    pub fn pass(&mut self, count: u32) -> bool {
         match self.passing.checked_sub(count) {
             Some(left) => {
                 self.passing = left;
@@ -116,19 +116,17 @@ impl Popular {
         self.has_published = !keys.is_empty();
         is_new.then_some(keys)
     }
-}
 
-impl Core {
     /// Notes those of the requests that have just run which `Popular::choose` has drawn.
     #[cold]
-    pub(in crate::engine) fn note_keys(
+    pub fn note_keys(
         &mut self,
         connection: &Connection,
         bytes: &[u8],
         spans: &[Span],
         items: &[Item],
     ) {
-        let mut at = self.popular.passing as usize;
+        let mut at = self.passing as usize;
         while let Some(item) = items.get(at) {
             // A primary's stream says nothing about clients of this server. A key outside `bytes` is a long argument, received
             // apart, and longer than any key that is kept.
@@ -137,18 +135,18 @@ impl Core {
                     .get(span.start as usize..)
                     .and_then(|rest| rest.get(..span.length as usize))
             {
-                self.popular.note(item.hash(), key);
+                self.note(item.hash(), key);
             }
-            self.popular.choose();
-            at += 1 + self.popular.passing as usize;
+            self.choose();
+            at += 1 + self.passing as usize;
         }
-        self.popular.passing = (at - items.len()) as u32;
+        self.passing = (at - items.len()) as u32;
     }
 
     /// Publishes once a second which keys clients ask for most.
-    pub(in crate::engine) fn publish_popular_keys(&mut self) {
-        if let Some(keys) = self.popular.publish(self.clock.steady_ms()) {
-            self.observatory.hottest.publish(self.index, keys);
+    pub fn publish_popular_keys(&mut self, cx: &Context) {
+        if let Some(keys) = self.publish(cx.clock.steady_ms()) {
+            cx.observatory.hottest.publish(cx.index, keys);
         }
     }
 }

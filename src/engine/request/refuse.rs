@@ -1,5 +1,7 @@
 //! Answers requests that do not run: unknown commands, closed gates, an EXEC that ends without running its commands.
 
+use crate::acl;
+use crate::base::seldom::Seldom;
 use crate::command::permit::Refusal;
 use crate::command::table::Registered;
 use crate::command::transactions;
@@ -7,96 +9,124 @@ use crate::net::Connection;
 use crate::resp::ErrorReply;
 use crate::resp::request::Args;
 
-use crate::engine::core::Core;
+use crate::engine::clients::Clients;
+use crate::engine::clients::permissions::note_refusal;
+use crate::engine::context::Context;
 use crate::engine::request::input::Flow;
-use crate::engine::request::plan::Path;
+use crate::engine::transaction::multi::forget_watches;
 
-impl Core {
+/// Limits the log lines that clients can cause without a password.
+static CROSS_PROTOCOL: Seldom = Seldom::new();
+
+impl Clients {
     /// Answers a request that a gate has refused.
     #[cold]
-    pub(super) fn reject(
+    pub fn reject(
         &mut self,
+        cx: &mut Context,
         connection: &mut Connection,
         command: &'static Registered,
         args: &Args<'_>,
         refusal: Refusal,
     ) -> Flow {
-        let is_exec = transactions::is_exec(command);
-        self.counters().commands[usize::from(command.id)]
-            .rejected
-            .add(1);
-        if let Refusal::Denied(denial) = refusal {
-            self.note_denial(connection, command, args, denial);
+        if let Refusal::Denied(_) = refusal {
+            let context = match connection.client.multi {
+                Some(_) => acl::Context::Multi,
+                None => acl::Context::TopLevel,
+            };
+            let who = (&connection.client, &connection.facts(cx.index));
+            note_refusal(cx, who, context, command, args, &refusal);
         }
         let error = refusal.into_reply(&connection.client.user, command);
-        if is_exec {
-            return self.abort_exec(connection, &error);
-        }
-        self.refuse(connection, &error)
+        self.refuse_command(cx, connection, command, &error)
     }
 
-    /// Answers an EXEC that does not run: it ends the transaction, and gets this error even without one, as in Redis.
+    /// Ends the transaction of a connection with an error. As in Redis, EXEC gets it even without a transaction.
     #[cold]
-    pub(super) fn abort_exec(&mut self, connection: &mut Connection, reason: &ErrorReply) -> Flow {
-        connection.client.multi = None;
-        self.forget_watches(connection);
-        self.write_error(connection, &ErrorReply::exec_abort(reason));
-        self.after_refusal()
-    }
-
-    /// Answers a request with an unknown command or a wrong number of arguments. It still counts as the next command for CLIENT
-    /// REPLY SKIP, CLIENT CACHING and ASKING.
-    #[cold]
-    pub(super) fn refuse_unread(
+    pub fn abort_exec(
         &mut self,
+        cx: &mut Context,
         connection: &mut Connection,
-        command: Option<&'static Registered>,
-        args: &Args<'_>,
         error: &ErrorReply,
     ) -> Flow {
-        let client = &mut connection.client;
-        client.take_turn();
-        // An unknown subcommand counts as an unknown command.
-        let known = command.and_then(|_| self.table.resolve(args));
-        client.last_command = known.filter(|known| known.subcommands.is_empty() || args.len() == 1);
-        if let Some(command) = client.last_command {
-            self.counters().commands[usize::from(command.id)]
-                .rejected
-                .add(1);
+        connection.client.multi = None;
+        forget_watches(cx, connection);
+        self.write_error(cx, connection, error);
+        Flow::Refused
+    }
+
+    /// Refuses a known command and counts it as rejected.
+    #[cold]
+    pub fn refuse_command(
+        &mut self,
+        cx: &mut Context,
+        connection: &mut Connection,
+        command: &Registered,
+        error: &ErrorReply,
+    ) -> Flow {
+        cx.counters_of(command).rejected.add(1);
+        match transactions::is_exec(command) {
+            true => self.abort_exec(cx, connection, &ErrorReply::exec_abort(error)),
+            false => self.refuse(cx, connection, error),
         }
-        self.refuse(connection, error)
     }
 
     /// Answers a request that does not run.
     #[cold]
-    pub(super) fn refuse(&mut self, connection: &mut Connection, error: &ErrorReply) -> Flow {
+    pub fn refuse(
+        &mut self,
+        cx: &Context,
+        connection: &mut Connection,
+        error: &ErrorReply,
+    ) -> Flow {
         if let Some(multi) = &mut connection.client.multi {
             multi.refused = true;
         }
-        self.write_error(connection, error);
-        self.after_refusal()
+        self.write_error(cx, connection, error);
+        Flow::Refused
     }
 
-    /// The plan for a batch has assumed that a MULTI or EXEC succeeds.
-    pub(super) fn after_refusal(&self) -> Flow {
-        match self.reading.path {
-            Path::Batch { .. } => Flow::Replan,
-            Path::Direct | Path::Mixed => Flow::Next,
-        }
-    }
-
-    /// Answers an EXEC with arguments: it ends the transaction all the same, and gets this error even without one, as in Redis.
+    /// Refuses a request whose command does not exist or does not take that many arguments.
     #[cold]
-    pub(super) fn refuse_exec(
+    pub fn refuse_unknown(
         &mut self,
+        cx: &mut Context,
         connection: &mut Connection,
-        exec: Option<&'static Registered>,
+        named: Option<&'static Registered>,
+        args: &Args<'_>,
+        error: &ErrorReply,
     ) -> Flow {
-        connection.client.take_turn();
-        connection.client.last_command = exec;
-        connection.client.multi = None;
-        self.forget_watches(connection);
-        self.write_error(connection, &ErrorReply::EXEC_WITH_ARGUMENTS);
-        self.after_refusal()
+        if named.is_some_and(transactions::is_exec) {
+            connection.client.take_turn();
+            connection.client.last_command = named;
+            return self.abort_exec(cx, connection, &ErrorReply::EXEC_WITH_ARGUMENTS);
+        }
+        if named.is_none() && is_http(args.get(0)) {
+            if let Some(more) = CROSS_PROTOCOL.due() {
+                log::warn!(
+                    "Possible SECURITY ATTACK detected. It looks like somebody is sending POST or Host: commands to this \
+                     server. This is likely due to an attacker attempting to use Cross Protocol Scripting to compromise \
+                     it. Connection from {} aborted.{more}",
+                    connection.client.peer
+                );
+            }
+            self.shut_down(cx, connection);
+            return Flow::Stop;
+        }
+        // It still counts as the next command for CLIENT REPLY SKIP, CLIENT CACHING and ASKING.
+        let client = &mut connection.client;
+        client.take_turn();
+        // An unknown subcommand counts as an unknown command.
+        let known = named.and_then(|_| cx.table.resolve(args));
+        client.last_command = known.filter(|known| known.subcommands.is_empty() || args.len() == 1);
+        if let Some(command) = client.last_command {
+            cx.counters_of(command).rejected.add(1);
+        }
+        self.refuse(cx, connection, error)
     }
+}
+
+/// Whether the "command" was sent by a browser that was tricked into connecting to this server.
+fn is_http(name: &[u8]) -> bool {
+    name.eq_ignore_ascii_case(b"post") || name.eq_ignore_ascii_case(b"host:")
 }

@@ -8,7 +8,7 @@
 //! are in its input, which is bounded too.
 
 use crate::command::admit;
-use crate::command::client::{Context, Step};
+use crate::command::client::{Context as Invocation, Step};
 use crate::command::spec::{Flags, Run};
 use crate::mesh::control_message::{ClusterAsk, ControlAsk};
 use crate::mesh::message::Ask;
@@ -16,30 +16,31 @@ use crate::net::Connection;
 use crate::resp::Reply;
 use crate::resp::request::{Args, OwnedArgs, Span};
 
+use crate::engine::context::Context;
 use crate::engine::core::Core;
 use crate::engine::questions::Asked;
-use crate::engine::request::input::{Cut, Item, LOOKAHEAD};
+use crate::engine::request::parse::{Item, LOOKAHEAD, Stop};
 
 impl Core {
     /// Asks the control core to make the changes of slots with which the parsed requests begin, and parses more as long as there
     /// are only such changes. The connection waits for the answer. Returns how many requests have begun: none if there are
     /// fewer than two, or if each has to be looked at by itself.
     #[cold]
-    pub(super) fn begin_slot_changes(
+    pub(crate) fn begin_slot_changes(
         &mut self,
         connection: &mut Connection,
         bytes: &[u8],
-        (spans, items, cut): (&mut Vec<Span>, &mut Vec<Item>, &mut Cut),
+        (spans, items, stop): (&mut Vec<Span>, &mut Vec<Item>, &mut Stop),
         most: usize,
     ) -> usize {
         let client = &connection.client;
         let is_usual = (client.is_plain() || client.is_plain_but_restricted()) && !client.primary;
         if !is_usual
-            || self.has_gates()
+            || self.cx.has_gates()
             || connection.batch.is_some()
-            || self.shard.is_none()
-            || self.scripting.runs()
-            || !self.config.cluster_enabled
+            || self.cx.shard.is_none()
+            || self.cx.scripting.runs()
+            || !self.cx.config.cluster_enabled
         {
             return 0;
         }
@@ -47,20 +48,23 @@ impl Core {
         loop {
             let all = Args::new(bytes, spans, connection.client.caller());
             for item in &items[asks.len()..] {
-                let Some((ask, request)) = self.slot_change(connection, &item.args(&all)) else {
+                let Some((ask, request)) = slot_change(&self.cx, connection, &item.args(&all))
+                else {
                     break;
                 };
                 asks.push(ask);
                 asked.push(request);
             }
-            let Cut::More(at) = *cut else {
+            let Stop::More(at) = *stop else {
                 break;
             };
             let begun = asks.len();
             if begun < items.len() || begun + LOOKAHEAD > most {
                 break;
             }
-            *cut = self.cut(connection, bytes, &[], at, spans, items);
+            *stop = self
+                .reading
+                .parse(&self.cx, connection, bytes, &[], at, (spans, items));
             if items.len() == begun {
                 break;
             }
@@ -74,43 +78,43 @@ impl Core {
         self.ask_for_each(connection, ControlAsk::ClusterChanges(asks), asked);
         begun
     }
+}
 
-    /// The question to the control core for one request, if that changes slots and may run.
-    fn slot_change(
-        &self,
-        connection: &mut Connection,
-        args: &Args<'_>,
-    ) -> Option<(ClusterAsk, Asked)> {
-        let command = admit::find(self.table, args).ok()?;
-        let Run::Client(handler) = command.spec.run else {
-            return None;
-        };
-        if !command.spec.flags.has(Flags::SAVED_TOGETHER)
-            || admit::admit(command, &connection.client, args, self.gates).is_err()
-        {
-            return None;
-        }
-        let core = self.view(self.clock.unix_ms());
-        let mut context = Context {
-            client: &mut connection.client,
-            core: &core,
-        };
-        let step = handler(&mut context, args, &mut Reply::new(&mut Vec::new(), false));
-        let Ok(Step::Ask {
-            ask: Ask::Control(ControlAsk::Cluster(ask)),
-            then,
-        }) = step
-        else {
-            return None;
-        };
-        let args = OwnedArgs::copy_of(args);
-        Some((
-            *ask,
-            Asked {
-                command,
-                args,
-                then,
-            },
-        ))
+/// The question to the control core for one request, if that changes slots and may run.
+fn slot_change(
+    cx: &Context,
+    connection: &mut Connection,
+    args: &Args<'_>,
+) -> Option<(ClusterAsk, Asked)> {
+    let command = admit::find(cx.table, args).ok()?;
+    let Run::Client(handler) = command.spec.run else {
+        return None;
+    };
+    if !command.spec.flags.has(Flags::SAVED_TOGETHER)
+        || admit::admit(command, &connection.client, args, cx.gates).is_err()
+    {
+        return None;
     }
+    let core = cx.view(cx.clock.unix_ms());
+    let mut context = Invocation {
+        client: &mut connection.client,
+        core: &core,
+    };
+    let step = handler(&mut context, args, &mut Reply::new(&mut Vec::new(), false));
+    let Ok(Step::Ask {
+        ask: Ask::Control(ControlAsk::Cluster(ask)),
+        then,
+    }) = step
+    else {
+        return None;
+    };
+    let args = OwnedArgs::copy_of(args);
+    Some((
+        *ask,
+        Asked {
+            command,
+            args,
+            then,
+        },
+    ))
 }

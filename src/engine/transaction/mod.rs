@@ -9,11 +9,12 @@
 //! - `busy.rs`: transactions while a script is over its time limit
 
 mod busy;
-mod fetch;
-pub(in crate::engine) mod kept_shards;
-pub(in crate::engine) mod multi;
-pub(in crate::engine) mod pending;
-pub(in crate::engine) mod schedule;
-pub(in crate::engine) mod script;
-mod split;
-pub(in crate::engine) mod trial;
+pub(crate) mod kept_shards;
+pub(crate) mod multi;
+pub(crate) mod pending;
+pub(crate) mod remote_queue;
+pub(crate) mod schedule;
+pub(crate) mod script;
+pub(crate) mod script_retry;
+pub(crate) mod split;
+mod unblock;

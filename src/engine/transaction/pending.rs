@@ -15,14 +15,15 @@ use crate::resp::request::OwnedArgs;
 use crate::transaction::Transaction;
 
 use crate::engine::cluster::migrate::Migrating;
-use crate::engine::core::{Core, Held};
+use crate::engine::context::Held;
+use crate::engine::core::Core;
 use crate::engine::persistence::reload::Reloading;
 use crate::engine::questions::Asked;
 use crate::engine::transaction::kept_shards::KeptShards;
 use crate::engine::transaction::multi::Exec;
 
 /// What a connection waits for.
-pub(in crate::engine) enum Pending {
+pub(crate) enum Pending {
     /// Lent shards, and what to do with them.
     Lent(ShardsTask),
     /// The replies of parts that run on every shard.
@@ -49,7 +50,7 @@ pub(in crate::engine) enum Pending {
 }
 
 /// What to do with lent shards for a connection.
-pub(in crate::engine) enum ShardsTask {
+pub(crate) enum ShardsTask {
     /// Run a command.
     Plan(&'static Registered, PlanFn, OwnedArgs),
     /// Run a queue of commands.
@@ -69,11 +70,11 @@ pub(in crate::engine) enum ShardsTask {
 }
 
 /// A task for the server itself, not for a connection, that needs all shards: such as a cut through all of them.
-pub(in crate::engine) type AllShardsTask = Box<dyn FnOnce(&mut Core, &mut Held)>;
+pub(crate) type AllShardsTask = Box<dyn FnOnce(&mut Core, &mut Held)>;
 
 /// Everything that this core has begun that needs more than its own shard.
 #[derive(Default)]
-pub(in crate::engine) struct Transactions {
+pub(crate) struct Transactions {
     /// Begun, but not in the participants' queues yet.
     pub(super) to_schedule: Vec<Arc<Transaction>>,
     /// In the queues, or gathering their shards.
@@ -86,35 +87,36 @@ pub(in crate::engine) struct Transactions {
     lent_since: Option<u64>,
     /// Other cores' shards that are kept for the next step.
     pub(super) kept: Option<KeptShards>,
-    /// Tasks that wait for all shards.
-    pub(super) tasks_due: Vec<AllShardsTask>,
+
+    /// A transaction is fetching the shards that blocked clients of the reserved home shard need.
+    pub(super) is_fetching: bool,
     /// Tasks whose transaction has been scheduled.
     pub(super) tasks: Vec<(Arc<Transaction>, AllShardsTask)>,
 }
 
 impl Transactions {
     /// Adds a transaction, which is scheduled at the end of the turn.
-    pub(in crate::engine) fn add(&mut self, transaction: Transaction) {
+    pub fn add(&mut self, transaction: Transaction) {
         self.to_schedule.push(Arc::new(transaction));
     }
 
     /// All transactions that have not ended.
-    pub(in crate::engine) fn all(&self) -> impl Iterator<Item = &Arc<Transaction>> {
+    pub fn all(&self) -> impl Iterator<Item = &Arc<Transaction>> {
         self.under_way.iter().chain(&self.to_schedule)
     }
 
     /// Whether there are transactions that are not in the queues yet.
-    pub(in crate::engine) fn has_new(&self) -> bool {
+    pub fn has_new(&self) -> bool {
         !self.to_schedule.is_empty()
     }
 
     /// Whether there is a transaction that has all its shards and can run.
-    pub(in crate::engine) fn has_complete(&self, commits: &Commits) -> bool {
+    pub fn has_complete(&self, commits: &Commits) -> bool {
         self.under_way.iter().any(|one| one.may_run(commits))
     }
 
     /// The oldest split transaction for whose commit an exclusive one waits with all its shards.
-    pub(in crate::engine) fn awaited_commit(&self) -> Option<u64> {
+    pub fn awaited_commit(&self) -> Option<u64> {
         let complete = self.under_way.iter().filter(|one| one.is_complete());
         complete.map(|one| one.uncommitted()).min()
     }
@@ -127,49 +129,53 @@ impl Transactions {
 
     /// Called when the shard is back: how long it was lent, in clock ticks.
     #[inline]
-    pub(in crate::engine) fn end_lending(&mut self) -> Option<u64> {
+    pub fn end_lending(&mut self) -> Option<u64> {
         let since = self.lent_since.take()?;
         Some(ticks().saturating_sub(since))
     }
 
     /// Whether shards of other cores are kept for the next step.
     #[inline]
-    pub(in crate::engine) fn keeps_shards(&self) -> bool {
+    pub fn keeps_shards(&self) -> bool {
         self.kept.is_some()
     }
 
-    /// Whether there are tasks that wait for all shards.
-    pub(in crate::engine) fn has_all_shards_tasks(&self) -> bool {
-        !self.tasks_due.is_empty()
-    }
-
     /// Makes the connection with this index wait.
-    pub(in crate::engine) fn wait(&mut self, index: u32, pending: Pending) {
+    pub fn wait(&mut self, index: u32, pending: Pending) {
         self.pending.insert(index, pending);
     }
 
     /// What the connection with this index waits for.
-    pub(in crate::engine) fn pending(&self, index: u32) -> Option<&Pending> {
+    pub fn pending(&self, index: u32) -> Option<&Pending> {
         self.pending.get(&index)
     }
 
     /// The same, to be changed.
-    pub(in crate::engine) fn pending_mut(&mut self, index: u32) -> Option<&mut Pending> {
+    pub fn pending_mut(&mut self, index: u32) -> Option<&mut Pending> {
         self.pending.get_mut(&index)
     }
 
     /// Ends the wait of the connection with this index.
-    pub(in crate::engine) fn end_wait(&mut self, index: u32) -> Option<Pending> {
+    pub fn end_wait(&mut self, index: u32) -> Option<Pending> {
         self.pending.remove(&index)
     }
 
     /// Takes the thread that holds all shards and reads files, if there is one.
-    pub(in crate::engine) fn take_reloading(&mut self) -> Option<Reloading> {
+    pub fn take_reloading(&mut self) -> Option<Reloading> {
         let is_reload = |pending: &mut Pending| matches!(pending, Pending::Reloading(_));
         let mut found = self.pending.extract_if(|_, pending| is_reload(pending));
         match found.next() {
             Some((_, Pending::Reloading(reloading))) => Some(reloading),
             _ => None,
         }
+    }
+
+    /// Takes the task for which a transaction was started, if any.
+    pub(super) fn take_task(&mut self, transaction: &Arc<Transaction>) -> Option<AllShardsTask> {
+        let at = self
+            .tasks
+            .iter()
+            .position(|(it, _)| Arc::ptr_eq(it, transaction))?;
+        Some(self.tasks.swap_remove(at).1)
     }
 }

@@ -1,279 +1,96 @@
-//! Runs everything that is not for a single key: client commands, plans, transactions, questions to other cores.
+//! The shards' transaction queues, and the exclusive path, which gathers shards on one core.
 //!
-//! If all keys are on the home shard, the command runs now. If all are on one other shard, it is forwarded. If they
-//! are on several, it is a transaction, which runs at once if the other cores sleep and their shards can be borrowed, and
-//! otherwise takes its turn in the queues.
+//! An exclusive transaction runs at once if its shards can be borrowed. Otherwise it waits for its turn in their queues.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 
 use crate::base::clock::ticks;
-use crate::command::client::{PlanFn, Step};
-use crate::command::cursor_begins;
-use crate::command::keys::key_places;
 use crate::command::merge::merge;
 use crate::command::spec::{Flags, Run};
 use crate::command::table::Registered;
-use crate::keyspace::blocked::Wait;
 use crate::mesh::Place;
 use crate::net::{Awaited, Connection};
-use crate::resp::Reply;
-use crate::resp::request::{Args, OwnedArgs};
-use crate::shard::Shard;
 use crate::transaction::{Outcome, Transaction, Work};
 
-use crate::base::slot::{key_slot, shard_of};
-use crate::engine::core::{Core, Held};
+use crate::engine::clients::blocked::register;
+use crate::engine::clients::monitor::feed_monitors;
+use crate::engine::context::{Context, Held, shard_refs};
+use crate::engine::core::Core;
+use crate::engine::persistence::log::Aof;
+use crate::engine::persistence::slow_disk::note_read_of;
+use crate::engine::replication::apply::replay_held;
 use crate::engine::request::forward::BORROW_MAX;
-use crate::engine::transaction::pending::{AllShardsTask, Pending, ShardsTask};
-use crate::transaction::{Owners, plan};
+use crate::engine::transaction::kept_shards::KEEP_NS;
+use crate::engine::transaction::pending::{Pending, ShardsTask, Transactions};
+use crate::engine::transaction::script::show_script;
 
-impl Core {
-    /// Runs a command that is not for a single key. No other command of this connection is running, and the shard is at hand.
-    pub(in crate::engine) fn run_wide(
-        &mut self,
-        connection: &mut Connection,
-        command: &'static Registered,
-        args: &Args<'_>,
-    ) {
-        match command.spec.run {
-            Run::Client(handler) => {
-                if !command.spec.flags.has(Flags::BATCHABLE) {
-                    self.publish(); // it may report counts
-                }
-                let mut out = std::mem::take(connection.output.buffer());
-                let start = out.len();
-                let step = self.call_client(connection, command, args, &mut out, handler);
-                *connection.output.buffer() = out;
-                // EXEC is shown after its commands.
-                if self.monitoring.is_on()
-                    && !matches!(step, Step::Exec)
-                    && !command.spec.flags.has(Flags::BLOCKING)
-                {
-                    self.feed_monitors(&connection.client, command, args);
-                }
-                self.take_step(connection, command, args, step, start);
-            }
-            Run::Reach { plan, everything } if self.shards > 1 && everything(args) => {
-                let step = ShardsTask::Plan(command, plan, OwnedArgs::copy_of(args));
-                self.begin(connection, self.everyone(), Pending::Lent(step), Work::Lend);
-            }
-            Run::Keys { plan, .. } | Run::Plan(plan) | Run::Reach { plan, .. } => {
-                let owners = self.owners_of(command, args);
-                match owners[..] {
-                    [] => self.run_plan_here(connection, command, plan, args),
-                    [one] if usize::from(one) == self.index => {
-                        self.run_plan_here(connection, command, plan, args);
-                    }
-                    [one] if self.has_at_hand(&[one]) => {
-                        let step = ShardsTask::Plan(command, plan, OwnedArgs::copy_of(args));
-                        self.begin(connection, vec![one], Pending::Lent(step), Work::Lend);
-                    }
-                    [one] => self.add_request(connection, one.into(), command, args),
-                    _ => {
-                        let step = ShardsTask::Plan(command, plan, OwnedArgs::copy_of(args));
-                        self.begin(connection, owners.to_vec(), Pending::Lent(step), Work::Lend);
-                    }
-                }
-            }
-            Run::Whole(plan) => {
-                if self.shards == 1 {
-                    self.run_plan_here(connection, command, plan, args);
-                } else {
-                    let step = ShardsTask::Plan(command, plan, OwnedArgs::copy_of(args));
-                    self.begin(connection, self.everyone(), Pending::Lent(step), Work::Lend);
-                }
-            }
-            Run::Every { part, merge } => {
-                if self.shards == 1 {
-                    self.run_here(connection, command, part, args);
-                } else {
-                    if self.monitoring.is_on() {
-                        self.feed_monitors(&connection.client, command, args);
-                    }
-                    let work = Work::Part {
-                        command: command.id,
-                        args: OwnedArgs::copy_of(args),
-                        caller: connection.client.caller(),
-                    };
-                    self.begin(connection, self.everyone(), Pending::Parts(merge), work);
-                }
-            }
-            Run::Any(handler) => self.run_here(connection, command, handler, args),
-            Run::Publish(handler) => {
-                self.publish_for(connection, |core, connection| {
-                    core.run_here(connection, command, handler, args);
-                });
-            }
-            Run::Cursor { begin, .. }
-                if self.shards > 1 && cursor_begins(args.opt(1).unwrap_or_default()) =>
-            {
-                let step = ShardsTask::Plan(command, begin, OwnedArgs::copy_of(args));
-                self.begin(connection, self.everyone(), Pending::Lent(step), Work::Lend);
-            }
-            Run::Cursor { part: handler, .. } => {
-                let owner = self.cursor_owner(args);
-                if owner == self.index {
-                    self.run_here(connection, command, handler, args);
-                } else {
-                    self.add_request(connection, owner, command, args);
-                }
-            }
-            Run::Script { .. } => self.run_script_wide(connection, command, args),
-            Run::Shard(_) | Run::Container => {
-                unreachable!("{} is dispatched elsewhere", command.name)
+impl Aof {
+    /// Hands in the outcomes of fragments that have run, once what they have recorded is written.
+    fn submit_fragments(&mut self, cx: &mut Context, ran: &mut Vec<(Arc<Transaction>, Outcome)>) {
+        if !ran.is_empty() {
+            self.flush_home(cx);
+            let own = cx.index;
+            for (transaction, outcome) in ran.drain(..) {
+                self.submit_outcome(cx, transaction, own, outcome);
             }
         }
     }
+}
 
-    pub(in crate::engine) fn everyone(&self) -> Vec<u16> {
-        (0..self.shards as u16).collect()
-    }
-
-    fn run_here(
-        &mut self,
-        connection: &mut Connection,
-        command: &'static Registered,
-        handler: crate::command::client::ShardFn,
-        args: &Args<'_>,
-    ) {
-        if let Some(mut shard) = self.shard.take() {
-            if self.monitoring.is_on() {
-                self.feed_monitors(&connection.client, command, args);
-            }
-            let start = connection.output.buffer().len();
-            self.execute(
-                &mut shard,
-                command,
-                handler,
-                args,
-                connection.output.buffer(),
-            );
-            self.end_unit(shard);
-            if self.publication_is_under_way() {
-                connection.output.buffer().truncate(start);
-                connection.state.wait_for(Awaited::Receivers);
-                return;
-            }
-            self.after_reply(connection, start);
-        }
-    }
-
-    pub(in crate::engine) fn run_plan_here(
-        &mut self,
-        connection: &mut Connection,
-        command: &'static Registered,
-        plan: crate::command::client::PlanFn,
-        args: &Args<'_>,
-    ) {
-        if let Some(mut shard) = self.shard.take() {
-            if self.is_shown_when_run(command) {
-                self.feed_monitors(&connection.client, command, args);
-            }
-            let start = connection.output.buffer().len();
-            let wait = self.execute_plan(
-                &mut [&mut shard],
-                command,
-                plan,
-                args,
-                connection.output.buffer(),
-            );
-            match wait {
-                None => self.after_reply(connection, start),
-                Some(wait) => {
-                    let (home, place) = (self.index, connection.place);
-                    let held = &mut [&mut *shard];
-                    let waiter = self.register(held, home, place, command, args, wait);
-                    self.begin_to_wait(connection, waiter);
-                }
-            }
-            self.end_unit(shard);
-        }
-    }
-
-    /// The shards that own a command's keys, ascending. Empty if there are no keys or they cannot be determined: then the
-    /// handler refuses the arguments before it touches a key.
-    pub(in crate::engine) fn owners_of(
-        &self,
-        command: &'static Registered,
-        args: &Args<'_>,
-    ) -> Owners {
-        let mut owners = Owners::new();
-        if self.shards == 1 {
-            owners.push(0);
-            return owners;
-        }
-        if let Some(places) = key_places(command.spec, args) {
-            for (place, _) in places {
-                self.add_owner(&mut owners, args.get(place as usize));
-            }
-        }
-        owners
-    }
-
-    pub(in crate::engine) fn add_owner(&self, owners: &mut Owners, key: &[u8]) {
-        plan::merge(owners, &[shard_of(key_slot(key), self.shards) as u16]);
-    }
-
-    /// Whether there are monitors, and the command is shown when its plan runs.
-    pub(in crate::engine) fn is_shown_when_run(&self, command: &Registered) -> bool {
-        self.monitoring.is_on()
-            && !matches!(command.spec.run, Run::Client(_))
-            && !command.spec.flags.has(Flags::BLOCKING)
-    }
-
-    // Transactions.
-
-    /// Begins a transaction; the connection waits for it unless it can run at once.
-    pub(in crate::engine) fn begin(
-        &mut self,
-        connection: &mut Connection,
-        participants: Vec<u16>,
-        pending: Pending,
-        work: Work,
-    ) {
-        connection.state.wait_for(Awaited::Task);
-        if participants != [self.index as u16] && !self.transactions.keeps_shards() {
-            self.settle_earlier_writes(connection);
-        }
-        match pending {
-            // A script over its time limit admits only WATCH.
-            Pending::Lent(step)
-                if !self.scripting.runs() || matches!(step, ShardsTask::Watch(_)) =>
-            {
-                match self.run_at_once(connection, &participants, step) {
-                    Some(step) => self.enqueue(connection, participants, Pending::Lent(step), work),
-                    None => self.counters().transactions.add(1),
-                }
-            }
-            _ => self.enqueue(connection, participants, pending, work),
-        }
-    }
-
+impl Transactions {
     /// Makes a connection wait for a transaction, which is scheduled at the end of the turn.
-    pub(in crate::engine) fn enqueue(
+    pub fn enqueue(
         &mut self,
+        cx: &Context,
         connection: &mut Connection,
         participants: Vec<u16>,
         pending: Pending,
         work: Work,
     ) {
         connection.state.wait_for(Awaited::Task);
-        self.counters().transactions.add(1);
+        cx.counters().transactions.add(1);
         if matches!(pending, Pending::Lent(_)) {
-            self.counters().waits.add(1);
+            cx.counters().waits.add(1);
         }
-        self.transactions
-            .pending
-            .insert(connection.place.index, pending);
+        self.pending.insert(connection.place.index, pending);
         let transaction = Transaction::new(
-            self.index,
+            cx.index,
             connection.place,
             participants,
             work,
-            self.moment(),
+            cx.clock.moment(),
         );
-        self.transactions.to_schedule.push(Arc::new(transaction));
+        self.to_schedule.push(Arc::new(transaction));
+    }
+}
+
+impl Core {
+    /// Runs a task with these shards: at once if they are kept or parked, otherwise as a transaction that the connection waits for.
+    pub(crate) fn run_exclusive(
+        &mut self,
+        connection: &mut Connection,
+        participants: Vec<u16>,
+        task: ShardsTask,
+    ) {
+        connection.state.wait_for(Awaited::Task);
+        if participants != [self.cx.index as u16] && !self.transactions.keeps_shards() {
+            self.aof.flush_earlier_writes(&mut self.cx, connection);
+        }
+        // A script over its time limit admits only WATCH.
+        let left = match !self.cx.scripting.runs() || matches!(task, ShardsTask::Watch(_)) {
+            true => self.run_at_once(connection, &participants, task),
+            false => Some(task),
+        };
+        match left {
+            Some(task) => self.transactions.enqueue(
+                &self.cx,
+                connection,
+                participants,
+                Pending::Lent(task),
+                Work::Lend,
+            ),
+            None => self.cx.counters().transactions.add(1),
+        }
     }
 
     /// Runs a step if the shards are at hand or can be borrowed; otherwise returns it.
@@ -287,42 +104,33 @@ impl Core {
         let Some(held) = self.borrow_all(participants) else {
             return Some(step);
         };
-        let keeps = Self::may_keep_shards(connection, &step);
-        match self.run_step(connection, step, held) {
+        let keeps = step.may_share(connection);
+        match self.run_task(connection, step, held) {
             Some(mut held) if keeps => {
-                self.end_step(&mut held);
-                let until = self.keep_until();
+                self.end_transaction(&mut held);
+                let until = ticks() + self.cx.observatory.scale.ticks(KEEP_NS);
                 self.keep_shards(held, until, false);
             }
-            Some(held) => self.give_back(held),
+            Some(held) => self.release_shards(held),
             None => {}
         }
         None
     }
 
-    /// Runs a task with all shards held, between two requests: at once if the shards can be borrowed, otherwise as a
-    /// transaction.
-    pub(in crate::engine) fn begin_all_shards_task(
-        &mut self,
-        task: impl FnOnce(&mut Core, &mut Held) + 'static,
-    ) {
-        self.transactions.tasks_due.push(Box::new(task));
-    }
-
     /// Begins the tasks that are due. With a single shard they wait until it is back.
     #[cold]
-    pub(in crate::engine) fn start_all_shards_tasks(&mut self) {
-        if self.shards == 1 && self.shard.is_none() {
+    pub(crate) fn start_all_shards_tasks(&mut self) {
+        if self.cx.shards == 1 && self.cx.shard.is_none() {
             return;
         }
-        for task in std::mem::take(&mut self.transactions.tasks_due) {
-            let participants = self.everyone();
+        for task in std::mem::take(&mut self.cx.due_tasks) {
+            let participants = self.cx.everyone();
             if let Some(mut held) = self.borrow_all(&participants) {
-                self.run_all_shards_task(task, &mut held);
-                self.give_back(held);
+                task(self, &mut held);
+                self.release_shards(held);
                 continue;
             }
-            let (home, now) = (self.index, self.moment());
+            let (home, now) = (self.cx.index, self.cx.clock.moment());
             let transaction = Transaction::new(home, Place::NOWHERE, participants, Work::Lend, now);
             let transaction = Arc::new(transaction);
             self.transactions.tasks.push((transaction.clone(), task));
@@ -330,51 +138,37 @@ impl Core {
         }
     }
 
-    /// Runs a task, unless the server is ending: a script that was aborted may have left half of its changes in these shards,
-    /// which must not be saved.
-    fn run_all_shards_task(&mut self, task: AllShardsTask, held: &mut Held) {
-        if !self.observatory.snapshots.stopping.load(Relaxed) {
-            task(self, held);
-        }
-    }
-
-    /// Takes the task for which a transaction was begun, if any.
-    fn task_of(&mut self, transaction: &Arc<Transaction>) -> Option<AllShardsTask> {
-        let of = |(one, _): &(Arc<Transaction>, AllShardsTask)| Arc::ptr_eq(one, transaction);
-        let place = self.transactions.tasks.iter().position(of)?;
-        Some(self.transactions.tasks.swap_remove(place).1)
-    }
-
     /// Takes all participants' shards without waiting, or none. Requests that were sent to them from here, or are queued for
     /// them, must run first.
-    pub(in crate::engine) fn borrow_all(&mut self, participants: &[u16]) -> Option<Held> {
+    pub(crate) fn borrow_all(&mut self, participants: &[u16]) -> Option<Held> {
         let only_home = participants
             .iter()
-            .all(|&one| usize::from(one) == self.index);
-        if only_home && self.shards > 1 && self.link().has_passed(self.links.barrier()) {
-            return self.shard.take().map(|shard| vec![shard]); // like any local command
+            .all(|&one| usize::from(one) == self.cx.index);
+        if only_home && self.cx.shards > 1 && self.cx.link().has_passed(self.cx.links.barrier()) {
+            return self.cx.shard.take().map(|shard| vec![shard]); // like any local command
         }
-        let is_scheduling = !self.transactions.to_schedule.is_empty() || self.links.is_scheduling();
-        if (!self.config.borrow && !only_home) || is_scheduling {
+        let is_scheduling =
+            !self.transactions.to_schedule.is_empty() || self.cx.links.is_scheduling();
+        if (!self.cx.config.borrow && !only_home) || is_scheduling {
             return None; // an earlier transaction of this core must not be passed
         }
         let mut held: Held = Vec::with_capacity(participants.len());
         for &participant in participants {
             let index = usize::from(participant);
-            let shard = if index == self.index {
-                self.shard.take()
+            let shard = if index == self.cx.index {
+                self.cx.shard.take()
             } else if self.exchange.outstanding(index) == 0 {
-                self.links.core(index).berth.borrow()
+                self.cx.links.core(index).berth.borrow()
             } else {
                 None
             };
             match shard {
                 Some(mut shard) => {
-                    shard.set_clock(self.moment());
+                    shard.set_clock(self.cx.clock.moment());
                     held.push(shard);
                 }
                 None => {
-                    self.give_back(held);
+                    self.release_shards(held);
                     return None;
                 }
             }
@@ -383,44 +177,44 @@ impl Core {
         // serving blocked clients.
         if participants
             .iter()
-            .any(|&one| self.links.core(usize::from(one)).has_scheduled())
+            .any(|&one| self.cx.links.core(usize::from(one)).has_scheduled())
             || held.iter().any(|shard| shard.blocked.has_ready())
             || !held
                 .iter()
-                .all(|it| self.links.commits.includes(it.uncommitted))
+                .all(|it| self.cx.links.commits.includes(it.uncommitted))
         {
-            self.give_back(held);
+            self.release_shards(held);
             return None;
         }
         Some(held)
     }
 
     /// Puts this core's new transactions into their participants' queues, all under one latch.
-    pub(in crate::engine) fn schedule(&mut self) {
+    pub(crate) fn schedule(&mut self) {
         if self.transactions.to_schedule.is_empty() {
             return;
         }
-        self.settle_own(); // the connections' earlier writes
+        self.aof.flush_home(&mut self.cx); // the connections' earlier writes
         let new = std::mem::take(&mut self.transactions.to_schedule);
         self.transactions.under_way.extend(new.iter().cloned());
-        let scheduled = self.links.schedule(new.iter().cloned());
+        let scheduled = self.cx.links.schedule(new.iter().cloned());
         for transaction in &new {
             self.fetch_shards(transaction);
         }
         for participant in scheduled {
             let core = usize::from(participant);
-            let link = self.links.core(core);
+            let link = self.cx.links.core(core);
             // If another core has the shard, it looks at the queue when it returns the shard.
-            let is_at_home = !self.config.borrow || link.berth.is_filled();
-            if core != self.index && link.has_scheduled() && is_at_home {
-                self.wake(core);
+            let is_at_home = !self.cx.config.borrow || link.berth.is_filled();
+            if core != self.cx.index && link.has_scheduled() && is_at_home {
+                self.cx.wake(core);
             }
         }
         let is_large = |it: &Arc<Transaction>| matches!(&it.work, Work::Split(split) if !split.is_quick(BORROW_MAX));
         if new.iter().any(is_large) {
-            self.ring.submit(); // the wake-ups, before this core runs its own fragments
+            self.cx.ring.submit(); // the wake-ups, before this core runs its own fragments
         }
-        self.take_scheduled();
+        self.serve_queue(true);
         // This core may have been the last participant, and no other core will wake it.
         self.take_complete();
     }
@@ -428,43 +222,28 @@ impl Core {
     /// The same for a server with a single shard. The shard was lent when these transactions began, to a thread that reads
     /// files or a script over its time limit; now that it is back they run in order.
     #[cold]
-    pub(in crate::engine) fn run_put_off(&mut self) {
-        if self.shard.is_some() {
+    pub(crate) fn run_postponed(&mut self) {
+        if self.cx.shard.is_some() {
             self.schedule();
         }
-        while self.shard.is_some() && self.link().has_scheduled() {
-            self.take_scheduled();
+        while self.cx.shard.is_some() && self.cx.link().has_scheduled() {
+            self.serve_queue(true);
             self.take_complete();
         }
     }
 
-    /// Takes part in the transactions at the head of this core's queue.
-    pub(in crate::engine) fn take_scheduled(&mut self) {
-        self.serve_queue(true);
-    }
-
-    /// Hands in the outcomes of fragments that have run, once what they have recorded is written.
-    fn hand_in_fragments(&mut self, ran: &mut Vec<(Arc<Transaction>, Outcome)>) {
-        if !ran.is_empty() {
-            self.settle_own();
-            for (transaction, outcome) in ran.drain(..) {
-                self.hand_in(transaction, self.index, outcome);
-            }
-        }
-    }
-
     /// Serves this core's queue. Unless it `may_lend`, it stops at the first exclusive transaction.
-    pub(in crate::engine) fn serve_queue(&mut self, may_lend: bool) {
-        if !self.link().has_scheduled() {
+    pub(crate) fn serve_queue(&mut self, may_lend: bool) {
+        if !self.cx.link().has_scheduled() {
             return;
         }
-        let (barrier, mut ran) = (self.links.barrier(), Vec::new());
+        let (barrier, mut ran) = (self.cx.links.barrier(), Vec::new());
         // Only who holds the shard changes its queue: another core may serve it.
-        while (self.shard.is_some() || self.blocked.holds_shard())
-            && self.link().has_scheduled()
-            && !self.stopping
+        while (self.cx.shard.is_some() || self.cx.reserved_shard.is_some())
+            && self.cx.link().has_scheduled()
+            && !self.cx.stopping
         {
-            let Some(transaction) = self.link().first_scheduled() else {
+            let Some(transaction) = self.cx.link().first_scheduled() else {
                 break;
             };
             let is_due = match transaction.work {
@@ -479,27 +258,31 @@ impl Core {
             if !matches!(&transaction.work, Work::Split(split) if split.is_quick(BORROW_MAX))
                 && !ran.is_empty()
             {
-                self.hand_in_fragments(&mut ran);
-                self.ring.submit();
+                self.aof.submit_fragments(&mut self.cx, &mut ran);
+                self.cx.ring.submit();
             }
-            self.link().unschedule();
+            self.cx.link().unschedule();
             if !is_split && (transaction.is_taken() || transaction.is_given_up()) {
                 continue;
             }
-            let shard = self.shard.take().or_else(|| self.blocked.take_held_shard());
+            let shard = self
+                .cx
+                .shard
+                .take()
+                .or_else(|| self.cx.reserved_shard.take());
             let mut shard = shard.expect("the queue is served with the shard in hand");
             shard.set_clock(transaction.now);
             let outcome = match &transaction.work {
                 Work::Split(split) => {
                     let (shard, outcome) = self.run_split(shard, &transaction, split);
-                    self.end_unit(shard);
+                    self.restore_home(shard);
                     ran.extend(outcome.map(|outcome| (transaction, outcome)));
                     continue;
                 }
                 Work::Lend => {
-                    self.counters().lends.add(1);
+                    self.cx.counters().lends.add(1);
                     self.transactions.lends(transaction.clone());
-                    self.settle(&mut shard);
+                    self.aof.flush(&mut self.cx, &mut shard);
                     Outcome::Lent(shard)
                 }
                 Work::Part {
@@ -508,42 +291,39 @@ impl Core {
                     caller,
                 } => {
                     let mut out = Vec::new();
-                    let command = self.table.by_id(*command);
+                    let command = self.cx.table.by_id(*command);
                     let args = args.args(*caller);
-                    let begun = self.clock.last();
+                    let begun = self.cx.clock.last();
                     shard.replaying = caller.primary;
-                    match command.spec.run {
-                        Run::Every { part, .. } => {
-                            self.apply(&mut shard, command, part, &args, &mut out);
-                        }
-                        _ => {
-                            // A part never blocks: that needs keys, and these are known to be here.
-                            self.run_on(&mut shard, command, &args, &mut out);
-                        }
-                    }
+                    let Run::Every { part, .. } = command.spec.run else {
+                        unreachable!("{} does not run on every shard", command.name)
+                    };
+                    self.apply(&mut shard, command, part, &args, &mut out);
                     shard.replaying = false;
-                    self.clock.restart(ticks());
-                    let spent = self.clock.last().wrapping_sub(begun);
-                    self.end_unit(shard);
-                    self.settle_own();
-                    if self.pushing.is_due() {
-                        self.flush_pushes(); // the home core asks whether they have arrived
+                    self.cx.clock.restart(ticks());
+                    let spent = self.cx.clock.last().wrapping_sub(begun);
+                    self.restore_home(shard);
+                    self.aof.flush_home(&mut self.cx);
+                    if self.clients.has_pushes() {
+                        self.clients.flush_pushes(&mut self.cx); // the home core asks whether they have arrived
                     }
                     Outcome::Reply(out, spent)
                 }
             };
-            self.hand_in(transaction, self.index, outcome);
+            let own = self.cx.index;
+            self.aof
+                .submit_outcome(&mut self.cx, transaction, own, outcome);
             self.take_back_lent_shard();
         }
-        self.hand_in_fragments(&mut ran);
+        self.aof.submit_fragments(&mut self.cx, &mut ran);
     }
 
     /// Takes back this core's shard if the transaction to which it was lent was given up.
     #[inline]
-    pub(in crate::engine) fn take_back_lent_shard(&mut self) {
+    pub(crate) fn take_back_lent_shard(&mut self) {
         if let Some(transaction) = &self.transactions.lent_to
             && transaction.is_given_up()
-            && let Some(Outcome::Lent(shard)) = transaction.take_back(self.index)
+            && let Some(Outcome::Lent(shard)) = transaction.take_back(self.cx.index)
         {
             self.transactions.lent_to = None;
             self.on_shard_returned(shard);
@@ -551,22 +331,22 @@ impl Core {
     }
 
     /// Continues transactions of this core that have all their participants, and then those that have waited for its own shard.
-    pub(in crate::engine) fn take_complete(&mut self) {
+    pub(crate) fn take_complete(&mut self) {
         // Those that begin meanwhile wait for the next turn: first come the requests that wait for the shard.
         for _ in 0..=self.transactions.under_way.len() {
             self.run_complete();
-            if self.shard.is_none() || !self.link().has_scheduled() {
+            if self.cx.shard.is_none() || !self.cx.link().has_scheduled() {
                 return;
             }
-            self.take_scheduled();
-            if !self.transactions.has_complete(&self.links.commits) {
+            self.serve_queue(true);
+            if !self.transactions.has_complete(&self.cx.links.commits) {
                 return;
             }
         }
     }
 
     /// Finishes the split transactions of this core whose fragments have all run.
-    pub(in crate::engine) fn finish_splits(&mut self) {
+    pub(crate) fn finish_splits(&mut self) {
         let is_done =
             |it: &mut Arc<Transaction>| matches!(it.work, Work::Split(_)) && it.is_complete();
         let done: Vec<_> = self
@@ -575,7 +355,9 @@ impl Core {
             .extract_if(.., is_done)
             .collect();
         for transaction in done {
-            self.finish_split(&transaction);
+            for &shard in &transaction.participants {
+                self.on_fragment(shard.into(), transaction.take_fragment(shard.into()));
+            }
         }
     }
 
@@ -584,7 +366,7 @@ impl Core {
         let mut index = 0;
         while let Some(transaction) = self.transactions.under_way.get(index) {
             if matches!(transaction.work, Work::Split(_))
-                || !transaction.may_run(&self.links.commits)
+                || !transaction.may_run(&self.cx.links.commits)
             {
                 index += 1;
                 continue;
@@ -602,46 +384,53 @@ impl Core {
                     Outcome::Fragment(_) => unreachable!("split transactions are finished above"),
                 }
             }
-            if let Some(task) = self.task_of(&transaction) {
-                self.serve_held(&mut held);
-                self.run_all_shards_task(task, &mut held);
-                self.give_back(held);
-                continue;
-            }
+            let is_served = self.unblock_held(&mut held);
             if transaction.place == Place::NOWHERE {
-                self.fetched(held);
+                match self.transactions.take_task(&transaction) {
+                    Some(task) => task(self, &mut held),
+                    None => self.transactions.is_fetching = false,
+                }
+                self.release_shards(held);
                 continue;
             }
-            if !self.serve_held(&mut held) {
-                self.come_back(&transaction, held);
+            if !is_served {
+                self.transactions.add_with_needed(
+                    &self.cx,
+                    transaction.place,
+                    transaction.participants.clone(),
+                    &held,
+                );
+                self.release_shards(held);
                 continue;
             }
             let pending = self.transactions.pending.remove(&transaction.place.index);
-            let connection = self.take_connection(transaction.place);
+            let connection = self.clients.connections.take(transaction.place);
             let (Some(pending), Some(mut connection)) = (pending, connection) else {
-                self.give_back(held);
+                self.release_shards(held);
                 continue;
             };
             match pending {
                 Pending::Lent(step) => {
-                    let keeps = Self::may_keep_shards(&connection, &step);
-                    match self.run_step(&mut connection, step, held) {
+                    let keeps = step.may_share(&connection);
+                    match self.run_task(&mut connection, step, held) {
                         Some(mut held) if keeps => {
-                            self.end_step(&mut held);
-                            self.leave_if_due(&mut connection);
-                            self.put_back(connection);
+                            self.end_transaction(&mut held);
+                            self.clients
+                                .moving
+                                .leave_if_due(&mut self.cx, &mut connection);
+                            self.clients.put_back(&mut self.cx, connection);
                             self.run_followers(&transaction.participants, held);
                             index = 0;
                             continue;
                         }
-                        Some(held) => self.give_back(held),
+                        Some(held) => self.release_shards(held),
                         None => {}
                     }
                 }
                 Pending::Parts(how) => {
                     connection.state.end_wait(Awaited::Task);
                     let mut bytes = 0;
-                    self.write_reply(&mut connection, |reply| {
+                    self.clients.write_reply(&mut connection, |reply| {
                         let start = reply.buffer().len();
                         merge(how, &replies, reply);
                         bytes = reply.buffer().len() - start;
@@ -653,14 +442,17 @@ impl Core {
                     } = &transaction.work
                     {
                         // The parts ran at the same time: the command took as long as the longest.
-                        let (command, args) = (self.table.by_id(*command), args.args(*caller));
+                        let (command, args) = (self.cx.table.by_id(*command), args.args(*caller));
                         let begun = ticks().wrapping_sub(longest);
-                        self.ran_since(command, &args, begun, bytes);
+                        self.command_log
+                            .ran_since(&mut self.cx, command, &args, begun, bytes);
                         if command.spec.flags.has(Flags::WRITE) {
-                            self.hold_for_everyone(&mut connection);
+                            self.clients
+                                .outbox
+                                .await_acks_of_all(&self.cx, &mut connection);
                         }
                     }
-                    self.resume(&mut connection);
+                    self.clients.resume(&mut self.cx, &mut connection);
                 }
                 Pending::Answers { .. }
                 | Pending::Each(..)
@@ -669,51 +461,62 @@ impl Core {
                     unreachable!("a connection waits for one thing at a time")
                 }
             }
-            self.put_back(connection);
+            self.clients.put_back(&mut self.cx, connection);
         }
     }
 
     /// Runs a step with all its shards. Returns the shards, unless the step continues later with them.
-    pub(in crate::engine) fn run_step(
+    pub(crate) fn run_task(
         &mut self,
         connection: &mut Connection,
         step: ShardsTask,
         mut held: Held,
     ) -> Option<Held> {
         if connection.client.primary {
-            Self::replay_held(&mut held, true);
+            replay_held(&mut held, true);
         }
         for shard in &held {
-            self.durable.depend_on_commit(shard.uncommitted);
+            self.cx.round.depend_on_commit(shard.uncommitted);
         }
         if !matches!(step, ShardsTask::Input(_) | ShardsTask::Watch(_)) {
-            self.durable.note_writes(connection);
-            connection.unlogged.exclusive_round = self.durable.round();
+            self.cx.round.note_writes(connection);
+            connection.unlogged.exclusive_round = self.cx.round.number();
         }
         match step {
             ShardsTask::Plan(command, plan, args) => {
                 connection.state.end_wait(Awaited::Task);
                 let start = connection.output.buffer().len();
                 let args = args.args(connection.client.caller());
-                if self.is_shown_when_run(command) {
-                    self.feed_monitors(&connection.client, command, &args);
+                if is_shown_when_run(&self.cx, command) {
+                    feed_monitors(&mut self.cx, &connection.client, command, &args);
                 }
-                if self.gates.notes_reads {
-                    self.note_read_of(connection, command, &args, &held);
+                if self.cx.gates.notes_reads {
+                    note_read_of(&self.cx, connection, command, &args, &held);
                 }
-                let wait =
-                    self.plan_held(&mut held, command, plan, &args, connection.output.buffer());
+                let wait = self.execute_plan(
+                    &mut shard_refs(&mut held),
+                    command,
+                    plan,
+                    &args,
+                    connection.output.buffer(),
+                );
                 if let Some(wait) = wait {
-                    let (home, place) = (self.index, connection.place);
-                    let mut at_hand: Vec<&mut Shard> =
-                        held.iter_mut().map(|shard| &mut **shard).collect();
-                    let waiter = self.register(&mut at_hand, home, place, command, &args, wait);
-                    self.begin_to_wait(connection, waiter);
+                    let (home, place) = (self.cx.index, connection.place);
+                    let waiter = register(
+                        &self.cx,
+                        &mut shard_refs(&mut held),
+                        home,
+                        place,
+                        command,
+                        &args,
+                        wait,
+                    );
+                    self.clients.block_on_keys(&mut self.cx, connection, waiter);
                 } else {
-                    self.after_reply(connection, start);
-                    self.resume(connection);
+                    connection.end_reply(start);
+                    self.clients.resume(&mut self.cx, connection);
                 }
-                self.serve_held(&mut held);
+                self.unblock_held(&mut held);
                 Some(held)
             }
             ShardsTask::Reload(what, command, args) => {
@@ -723,25 +526,29 @@ impl Core {
                 connection.state.end_wait(Awaited::Task);
                 let start = connection.output.buffer().len();
                 let request = args.args(connection.client.caller());
-                let mut out = std::mem::take(connection.output.buffer());
-                let stays =
-                    self.run_script(&connection.client, &mut held, command, &request, &mut out);
-                *connection.output.buffer() = out;
+                let (client, out) = (&connection.client, connection.output.buffer());
+                let stays = self.run_script(client, &mut held, command, &request, out);
                 if !stays {
-                    self.begin_again(connection, held, command, args);
+                    self.release_shards(held);
+                    self.run_exclusive(
+                        connection,
+                        self.cx.everyone(),
+                        ShardsTask::Script(command, args),
+                    );
                     return None;
                 }
-                self.show_script();
-                self.after_reply(connection, start);
-                self.resume(connection);
-                self.serve_held(&mut held);
+                show_script(&mut self.cx);
+                connection.end_reply(start);
+                self.clients.resume(&mut self.cx, connection);
+                self.unblock_held(&mut held);
                 Some(held)
             }
             ShardsTask::Input(known) => self.run_input_held(connection, held, known),
             ShardsTask::Watch(keys) => {
                 connection.state.end_wait(Awaited::Task);
-                self.watch_held(connection, &keys, &mut held);
-                self.resume(connection);
+                self.clients
+                    .watch_held(&self.cx, connection, &keys, &mut held);
+                self.clients.resume(&mut self.cx, connection);
                 Some(held)
             }
             ShardsTask::Migrate(migrating) => self.migrate_held(connection, migrating, held),
@@ -749,8 +556,8 @@ impl Core {
                 connection.state.end_wait(Awaited::Task);
                 let args = args.args(connection.client.caller());
                 self.restore_held(connection, &mut held, command, &args, decoded);
-                self.resume(connection);
-                self.serve_held(&mut held);
+                self.clients.resume(&mut self.cx, connection);
+                self.unblock_held(&mut held);
                 Some(held)
             }
             ShardsTask::Exec(mut exec) => {
@@ -759,75 +566,11 @@ impl Core {
             }
         }
     }
+}
 
-    /// Runs a command over shards at hand.
-    pub(in crate::engine) fn run_held(
-        &mut self,
-        held: &mut Held,
-        command: &'static Registered,
-        args: &Args<'_>,
-        out: &mut Vec<u8>,
-    ) {
-        match command.spec.run {
-            Run::Shard(_) => {
-                let index = usize::from(command.first_key);
-                let key = args.key(index);
-                let owner = key.shard(self.shards);
-                if let Some(shard) = held.iter_mut().find(|shard| shard.index == owner) {
-                    self.run_on(
-                        shard,
-                        command,
-                        &args.with_key(index, key.hash, key.slot),
-                        out,
-                    );
-                }
-            }
-            Run::Cursor { begin, .. } if cursor_begins(args.opt(1).unwrap_or_default()) => {
-                self.plan_held(held, command, begin, args, out);
-            }
-            Run::Cursor { .. } => {
-                let owner = self.cursor_owner(args);
-                if let Some(shard) = held.iter_mut().find(|shard| shard.index == owner) {
-                    self.run_on(shard, command, args, out);
-                }
-            }
-            Run::Every { merge: how, .. } => {
-                let mut replies = Vec::with_capacity(held.len());
-                for shard in held.iter_mut() {
-                    let mut part = Vec::new();
-                    self.run_on(shard, command, args, &mut part);
-                    replies.push(part);
-                }
-                merge(how, &replies, &mut Reply::new(out, args.caller.resp3));
-            }
-            Run::Keys { plan, .. }
-            | Run::Plan(plan)
-            | Run::Reach { plan, .. }
-            | Run::Whole(plan) => {
-                self.plan_held(held, command, plan, args, out);
-            }
-            Run::Any(_) | Run::Publish(_) => {
-                // The home shard knows the subscriptions made by this transaction.
-                let home = held.iter().position(|shard| shard.index == self.index);
-                if let Some(shard) = held.get_mut(home.unwrap_or(0)) {
-                    self.run_on(shard, command, args, out);
-                }
-            }
-            Run::Client(_) | Run::Script { .. } | Run::Container => {
-                unreachable!("{} is run by whoever holds the shards", command.name)
-            }
-        }
-    }
-
-    pub(in crate::engine) fn plan_held(
-        &mut self,
-        held: &mut Held,
-        command: &'static Registered,
-        plan: PlanFn,
-        args: &Args<'_>,
-        out: &mut Vec<u8>,
-    ) -> Option<Wait> {
-        let mut shards: Vec<&mut Shard> = held.iter_mut().map(|shard| &mut **shard).collect();
-        self.execute_plan(&mut shards, command, plan, args, out)
-    }
+/// Whether there are monitors, and the command is shown when its plan runs.
+pub fn is_shown_when_run(cx: &Context, command: &Registered) -> bool {
+    cx.has_monitors()
+        && !matches!(command.spec.run, Run::Client(_))
+        && !command.spec.flags.has(Flags::BLOCKING)
 }

@@ -9,27 +9,28 @@ use std::sync::Arc;
 
 use crate::base::clock::{ticks, unix_us};
 use crate::base::slot::key_slot;
-use crate::command::admit;
 use crate::command::client::Client;
-use crate::command::scripting;
 use crate::command::spec::{Run, Source};
 use crate::command::table::Registered;
-use crate::command::trace;
+use crate::command::{admit, scripting, trace};
 use crate::net::Connection;
 use crate::resp::request::{Args, OwnedArgs};
 use crate::resp::{ErrorReply, Reply};
 use crate::script::{self, Call, CoreScripts, Host, Kind, Known, Scripts, Sha, Shebang};
 use crate::shard::Shard;
-use crate::transaction::Work;
-
-use crate::engine::core::{Core, Held};
-use crate::engine::memory::evict::Room;
-use crate::engine::transaction::pending::{Pending, ShardsTask};
 use crate::transaction::Owners;
 
-mod host;
-
+use crate::engine::clients::monitor::{CommandLog, send_to_monitors};
+use crate::engine::cluster::slot_costs::charge;
+use crate::engine::cluster::slots::redirection_on_held;
+use crate::engine::context::{Context, Held};
+use crate::engine::core::Core;
+use crate::engine::memory::evict::Room;
+use crate::engine::persistence::log::{begin_unit_on, end_unit_on};
+use crate::engine::transaction::pending::ShardsTask;
 use host::{Leaving, ScriptHost, log_line};
+
+mod host;
 
 /// What a script may do, determined before it starts.
 #[derive(Clone, Copy)]
@@ -76,7 +77,7 @@ impl Found {
 }
 
 /// What a core needs to run scripts.
-pub(in crate::engine) struct Scripting {
+pub(crate) struct Scripting {
     scripts: CoreScripts,
     /// While a script is running on this core: the socket of its client.
     running: Option<RawFd>,
@@ -85,7 +86,7 @@ pub(in crate::engine) struct Scripting {
 }
 
 impl Scripting {
-    pub(in crate::engine) fn new(scripts: Arc<Scripts>, shards: usize) -> Self {
+    pub fn new(scripts: Arc<Scripts>, shards: usize) -> Self {
         if shards > 1 {
             scripts.set_call_check(scripting::is_confined_call);
         }
@@ -97,23 +98,23 @@ impl Scripting {
     }
 
     /// The known scripts and functions, and their interpreters.
-    pub(in crate::engine) fn scripts(&self) -> &CoreScripts {
+    pub fn scripts(&self) -> &CoreScripts {
         &self.scripts
     }
 
     /// Whether a script is running on this core.
     #[inline]
-    pub(in crate::engine) fn runs(&self) -> bool {
+    pub fn runs(&self) -> bool {
         self.running.is_some()
     }
 
     /// The socket of the client whose script is running.
-    pub(in crate::engine) fn client_socket(&self) -> Option<RawFd> {
+    pub fn client_socket(&self) -> Option<RawFd> {
         self.running
     }
 
     /// What is known of the script that a request names, without caching a new one: the request may yet be refused.
-    pub(in crate::engine) fn known(&self, source: Source, text: &[u8]) -> Option<Known> {
+    pub fn known(&self, source: Source, text: &[u8]) -> Option<Known> {
         let scripts = &self.scripts;
         let sha = match source {
             Source::Function => return Some(scripts.function(text).ok()??.1),
@@ -132,183 +133,17 @@ impl Scripting {
     }
 
     /// Whether a script on any core is over its time limit.
-    pub(in crate::engine) fn is_busy(&self) -> bool {
+    pub fn is_busy(&self) -> bool {
         self.scripts.scripts.is_busy()
     }
 
     /// What monitors will see of the script that has just run.
-    pub(in crate::engine) fn lines(&mut self) -> &mut Vec<u8> {
+    pub fn lines(&mut self) -> &mut Vec<u8> {
         &mut self.lines
-    }
-}
-
-impl Core {
-    /// Handles a request for a script: refuses it, or runs it as soon as all shards are held.
-    pub(in crate::engine) fn run_script_wide(
-        &mut self,
-        connection: &mut Connection,
-        command: &'static Registered,
-        args: &Args<'_>,
-    ) {
-        // Errors in the request itself are found without a shard.
-        let is_debugged = connection.client.wants_debugger && Self::is_eval(command);
-        let found = if is_debugged {
-            connection.client.wants_debugger = false;
-            Err(ErrorReply::NO_SCRIPT_DEBUGGER)
-        } else {
-            self.script_of(command, args)
-        };
-        let found = match found {
-            Ok(found) => found,
-            Err(error) => {
-                self.refuse_script(connection, command, args, &error);
-                return;
-            }
-        };
-        let participants = self.shards_of_script(connection, command, args, &found);
-        if let [owner] = participants[..]
-            && self.forwards_script(owner, found.known.is_long)
-        {
-            return self.add_request(connection, owner.into(), command, args);
-        }
-        let Some(shard) = self.take_for_script(connection, &participants) else {
-            let task = ShardsTask::Script(command, OwnedArgs::copy_of(args));
-            self.begin(
-                connection,
-                participants.to_vec(),
-                Pending::Lent(task),
-                Work::Lend,
-            );
-            return;
-        };
-        let mut held = vec![shard];
-        let mut out = std::mem::take(connection.output.buffer());
-        let start = out.len();
-        let stays = self.run_found_script(
-            &connection.client,
-            &mut held,
-            command,
-            args,
-            Ok(found),
-            &mut out,
-        );
-        *connection.output.buffer() = out;
-        if stays {
-            self.show_script();
-            self.after_reply(connection, start);
-        }
-        // Kept shards may share fences that are not written yet, so none is returned to its core by itself.
-        match held.pop() {
-            Some(shard) if shard.index == self.index => self.end_unit(shard),
-            Some(shard) => self.return_to_hand(shard),
-            None => {}
-        }
-        if !stays {
-            self.begin_again(connection, held, command, OwnedArgs::copy_of(args));
-        }
-    }
-
-    /// Whether a script for one shard is forwarded to its core, because the shard is not at hand and cannot be borrowed. A long
-    /// script borrows none, since it would hold up the clients of this core.
-    fn forwards_script(&self, owner: u16, is_long: bool) -> bool {
-        let core = usize::from(owner);
-        let may_borrow = self.config.borrow
-            && !is_long
-            && self.exchange.outstanding(core) == 0
-            && self.links.core(core).berth.is_filled();
-        core != self.index && !may_borrow && !self.has_at_hand(&[owner])
-    }
-
-    /// Takes the only shard that a script needs, if it is this core's or is kept for the present requests.
-    fn take_for_script(
-        &mut self,
-        connection: &Connection,
-        participants: &[u16],
-    ) -> Option<Box<Shard>> {
-        let [owner] = *participants else {
-            return None;
-        };
-        if usize::from(owner) == self.index {
-            self.return_unpledged_shards(); // it may run long
-            return self.shard.take();
-        }
-        if connection.client.primary || !self.has_at_hand(&[owner]) {
-            return None;
-        }
-        let mut shard = self.take_at_hand(owner.into())?;
-        shard.set_clock(self.moment());
-        Some(shard)
-    }
-
-    /// The shards with which a script starts: those of the keys that it declares, or all if it has needed others lately.
-    fn shards_of_script(
-        &self,
-        connection: &Connection,
-        command: &'static Registered,
-        args: &Args<'_>,
-        found: &Found,
-    ) -> Owners {
-        if found.known.is_wide && self.shards > 1 {
-            let scripts = &self.scripting.scripts;
-            scripts.with_reach(found.kind(), found.name.as_str(), |reach| reach.takes_all());
-        }
-        self.first_shards(
-            command,
-            args,
-            found.known.is_wide || connection.client.primary,
-        )
-    }
-
-    /// The shards of a request's keys, or this core's if it has none, or all if it `is_wide`.
-    pub(in crate::engine) fn first_shards(
-        &self,
-        command: &'static Registered,
-        args: &Args<'_>,
-        is_wide: bool,
-    ) -> Owners {
-        if is_wide {
-            return self.everyone().into();
-        }
-        let mut owners = self.owners_of(command, args);
-        if owners.is_empty() {
-            owners.push(self.index as u16);
-        }
-        owners
-    }
-
-    /// Replies with the error because of which a script does not run.
-    #[cold]
-    fn refuse_script(
-        &mut self,
-        connection: &mut Connection,
-        command: &'static Registered,
-        args: &Args<'_>,
-        error: &ErrorReply,
-    ) {
-        self.note_script(&connection.client, command, args);
-        self.show_script();
-        let mut out = std::mem::take(connection.output.buffer());
-        let start = out.len();
-        self.failed(command, error, &mut out, start);
-        if args.caller.primary {
-            self.feed_failed(&command.name, error);
-        }
-        self.ran(command, args, 0);
-        *connection.output.buffer() = out;
-        self.after_reply(connection, start);
-    }
-
-    /// Whether a command runs a script from its arguments or by its name, not a function.
-    fn is_eval(command: &Registered) -> bool {
-        matches!(command.spec.run, Run::Script { source, .. } if source != Source::Function)
     }
 
     /// Whether a request runs a script that has declared that it does not write.
-    pub(in crate::engine) fn is_reading_script(
-        &self,
-        command: &Registered,
-        args: &Args<'_>,
-    ) -> bool {
+    pub fn is_reading_script(&self, command: &Registered, args: &Args<'_>) -> bool {
         self.script_flags(command, args).is_some_and(|flags| {
             !flags.has(script::Flags::COMPATIBLE) && flags.has(script::Flags::NO_WRITES)
         })
@@ -316,11 +151,7 @@ impl Core {
 
     /// Whether a request runs a script that has declared its flags and may write. A script without a declaration is judged by
     /// the commands that it calls.
-    pub(in crate::engine) fn is_writing_script(
-        &self,
-        command: &Registered,
-        args: &Args<'_>,
-    ) -> bool {
+    pub fn is_writing_script(&self, command: &Registered, args: &Args<'_>) -> bool {
         self.script_flags(command, args).is_some_and(|flags| {
             !flags.has(script::Flags::COMPATIBLE) && !flags.has(script::Flags::NO_WRITES)
         })
@@ -335,10 +166,10 @@ impl Core {
         match source {
             Source::Body => Shebang::of_script(text).ok().map(|found| found.flags),
             Source::Sha => Sha::parse(text)
-                .and_then(|sha| self.scripting.scripts.find(&sha).ok().flatten())
+                .and_then(|sha| self.scripts.find(&sha).ok().flatten())
                 .map(|script| script.flags),
             Source::Function => {
-                let found = self.scripting.scripts.function(text).ok().flatten();
+                let found = self.scripts.function(text).ok().flatten();
                 found.map(|(_, known)| known.flags)
             }
         }
@@ -355,7 +186,7 @@ impl Core {
         };
         let text = args.get(1);
         if source == Source::Function {
-            let found = self.scripting.scripts.function(text)?;
+            let found = self.scripts.function(text)?;
             let (name, known) = found.ok_or(ErrorReply::FUNCTION_NOT_FOUND)?;
             scripting::split(args).map_err(|error| {
                 if error == ErrorReply::NOT_INTEGER {
@@ -373,7 +204,7 @@ impl Core {
         scripting::split(args)?;
         let sha = match source {
             Source::Sha => Sha::parse(text).ok_or(ErrorReply::NO_SCRIPT)?,
-            _ => match self.scripting.scripts.find_recent(text) {
+            _ => match self.scripts.find_recent(text) {
                 Some((sha, known)) => {
                     let name = Name::Script(sha);
                     return Ok(Found { name, known });
@@ -382,24 +213,129 @@ impl Core {
             },
         };
         let name = Name::Script(sha);
-        if let Some(script) = self.scripting.scripts.find(&sha)? {
+        if let Some(script) = self.scripts.find(&sha)? {
             let known = script.known();
             if source == Source::Body {
-                self.scripting.scripts.remember(sha, script);
+                self.scripts.remember(sha, script);
             }
             return Ok(Found { name, known });
         }
         if source == Source::Sha {
             return Err(ErrorReply::NO_SCRIPT);
         }
-        let known = self.scripting.scripts.learn(sha, text)?;
+        let known = self.scripts.learn(sha, text)?;
         Ok(Found { name, known })
+    }
+}
+
+impl Core {
+    /// Handles a request for a script: refuses it, or runs it as soon as all shards are held.
+    pub(crate) fn run_script_wide(
+        &mut self,
+        connection: &mut Connection,
+        command: &'static Registered,
+        args: &Args<'_>,
+    ) {
+        // Errors in the request itself are found without a shard.
+        let is_eval =
+            matches!(command.spec.run, Run::Script { source, .. } if source != Source::Function);
+        let is_debugged = connection.client.wants_debugger && is_eval;
+        let found = if is_debugged {
+            connection.client.wants_debugger = false;
+            Err(ErrorReply::NO_SCRIPT_DEBUGGER)
+        } else {
+            self.cx.scripting.script_of(command, args)
+        };
+        let found = match found {
+            Ok(found) => found,
+            Err(error) => {
+                return refuse_script(
+                    &mut self.cx,
+                    &mut self.command_log,
+                    connection,
+                    command,
+                    args,
+                    &error,
+                );
+            }
+        };
+        if found.known.is_wide && self.cx.shards > 1 {
+            let scripts = &self.cx.scripting.scripts;
+            scripts.with_reach(found.kind(), found.name.as_str(), |reach| reach.takes_all());
+        }
+        let is_wide = found.known.is_wide || connection.client.primary;
+        let participants = first_shards(&self.cx, command, args, is_wide);
+        if let [owner] = participants[..]
+            && self.forwards_script(owner, found.known.is_long)
+        {
+            return self.add_request(connection, owner.into(), command, args);
+        }
+        let Some(shard) = self.take_for_script(connection, &participants) else {
+            let task = ShardsTask::Script(command, OwnedArgs::copy_of(args));
+            self.run_exclusive(connection, participants.to_vec(), task);
+            return;
+        };
+        let mut held = vec![shard];
+        let (client, out) = (&connection.client, connection.output.buffer());
+        let start = out.len();
+        let stays = self.run_found_script(client, &mut held, command, args, Ok(found), out);
+        if stays {
+            show_script(&mut self.cx);
+            connection.end_reply(start);
+        }
+        // Kept shards may share fences that are not written yet, so none is returned to its core by itself.
+        match held.pop() {
+            Some(shard) if shard.index == self.cx.index => self.restore_home(shard),
+            Some(shard) => self.put_back_kept(shard),
+            None => {}
+        }
+        if !stays {
+            self.run_exclusive(
+                connection,
+                self.cx.everyone(),
+                ShardsTask::Script(command, OwnedArgs::copy_of(args)),
+            );
+        }
+    }
+
+    /// Whether a script for one shard is forwarded to its core, because the shard is not at hand and cannot be borrowed. A long
+    /// script borrows none, since it would hold up the clients of this core.
+    fn forwards_script(&self, owner: u16, is_long: bool) -> bool {
+        let core = usize::from(owner);
+        let may_borrow = self.cx.config.borrow
+            && !is_long
+            && self.exchange.outstanding(core) == 0
+            && self.cx.links.core(core).berth.is_filled();
+        core != self.cx.index && !may_borrow && !self.transactions.are_kept(&self.cx, &[owner])
+    }
+
+    /// Takes the only shard that a script needs, if it is this core's or is kept for the present requests.
+    fn take_for_script(
+        &mut self,
+        connection: &Connection,
+        participants: &[u16],
+    ) -> Option<Box<Shard>> {
+        let [owner] = *participants else {
+            return None;
+        };
+        if usize::from(owner) == self.cx.index {
+            if !self.transactions.is_pinned() {
+                self.release_kept_shards(); // the script may run long
+            }
+            return self.cx.shard.take();
+        }
+        if connection.client.primary || !self.transactions.are_kept(&self.cx, &[owner]) {
+            return None;
+        }
+        let mut shard = self.transactions.take_kept(owner.into())?;
+        shard.set_clock(self.cx.clock.moment());
+        Some(shard)
     }
 
     /// Runs a script over the held shards. False if it needs others: its effects are undone, and it has to start again with all
     /// shards.
     #[must_use]
-    pub(in crate::engine) fn run_script(
+    pub(crate) fn run_script(
         &mut self,
         client: &Client,
         held: &mut Held,
@@ -407,7 +343,7 @@ impl Core {
         args: &Args<'_>,
         out: &mut Vec<u8>,
     ) -> bool {
-        let found = self.script_of(command, args);
+        let found = self.cx.scripting.script_of(command, args);
         self.run_found_script(client, held, command, args, found, out)
     }
 
@@ -423,47 +359,31 @@ impl Core {
     ) -> bool {
         let begun = ticks();
         let start = out.len();
-        let shown = self.scripting.lines.len();
-        self.note_script(client, command, args);
+        let shown = self.cx.scripting.lines.len();
+        note_script(&mut self.cx, client, command, args);
         let outcome = found
             .and_then(|found| self.run_script_checked(client, held, command, args, &found, out));
         match outcome {
             Ok(true) => {}
             Ok(false) => {
                 out.truncate(start);
-                self.scripting.lines.truncate(shown);
+                self.cx.scripting.lines.truncate(shown);
                 return false;
             }
             Err(error) => {
-                self.failed(command, &error, out, start);
-                if args.caller.primary {
-                    self.feed_failed(&command.name, &error);
-                }
+                self.cx
+                    .failed_for(&args.caller, command, &error, out, start);
             }
         }
         // The time of the called commands is counted for them and for the script.
-        self.clock.restart(begun);
+        self.cx.clock.restart(begun);
         if held.iter().any(|shard| shard.is_charging()) {
             let shards = held.iter_mut().map(|shard| &mut **shard);
-            self.charge(shards, command, args, out.len() - start);
+            charge(&self.cx, shards, command, args, out.len() - start);
         }
-        self.ran(command, args, out.len() - start);
+        self.command_log
+            .ran(&mut self.cx, command, args, out.len() - start);
         true
-    }
-
-    /// Notes a request for a script for monitors, which see it before the commands that it calls, and also if it fails.
-    fn note_script(&mut self, client: &Client, command: &Registered, args: &Args<'_>) {
-        if self.monitoring.is_on() {
-            let source = trace::monitor_source(client);
-            let line = trace::monitor_line(command, args, &source, unix_us());
-            self.scripting.lines.extend(line);
-        }
-    }
-
-    /// Sends the script that has just run to monitors, as one block.
-    pub(in crate::engine) fn show_script(&mut self) {
-        let lines = std::mem::take(&mut self.scripting.lines);
-        self.send_to_monitors(lines);
     }
 
     fn run_script_checked(
@@ -481,12 +401,12 @@ impl Core {
         let (name, kind, flags) = (found.name.as_str(), found.kind(), found.known.flags);
         let declared = !flags.has(script::Flags::COMPATIBLE);
         let no_writes = declared && flags.has(script::Flags::NO_WRITES);
-        if self.slots.map().is_some() {
+        if self.cx.slots.map().is_some() {
             if declared && flags.has(script::Flags::NO_CLUSTER) {
                 return Err(ErrorReply::SCRIPT_NO_CLUSTER);
             }
             let commands = std::iter::once((command, *args));
-            if let Some(error) = self.refused_on(held, &args.caller, commands) {
+            if let Some(error) = redirection_on_held(&self.cx, held, &args.caller, commands) {
                 return Err(error);
             }
         }
@@ -494,25 +414,34 @@ impl Core {
             return Err(ErrorReply::SCRIPT_MAY_WRITE);
         }
         let allow_oom = script::Flags::ALLOW_OOM.and(script::Flags::NO_WRITES);
-        let short = !(declared && flags.any(allow_oom)) && self.is_short_for_script(held);
+        let own = held
+            .iter()
+            .position(|shard| shard.index == self.cx.index)
+            .unwrap_or(0);
+        let short = !(declared && flags.any(allow_oom))
+            && self.memory.is_short()
+            && self
+                .memory
+                .make_room_for_script(&mut self.cx, &mut self.clients, &mut held[own])
+                == Room::Nothing;
         if short && declared {
             return Err(ErrorReply::SCRIPT_OUT_OF_MEMORY);
         }
         let obeys = client.primary;
-        if self.gates.read_only && declared && !no_writes && !obeys {
+        if self.cx.gates.read_only && declared && !no_writes && !obeys {
             return Err(ErrorReply::READONLY);
         }
-        if self.gates.stale && !obeys && !(declared && flags.has(script::Flags::ALLOW_STALE)) {
+        if self.cx.gates.stale && !obeys && !(declared && flags.has(script::Flags::ALLOW_STALE)) {
             return Err(ErrorReply::MASTERDOWN);
         }
-        if let Some(trouble) = self.gates.trouble
+        if let Some(trouble) = self.cx.gates.trouble
             && !obeys
             && declared
             && !no_writes
         {
             return Err(admit::misconfigured(trouble));
         }
-        if self.gates.lacks_replicas && declared && !no_writes {
+        if self.cx.gates.lacks_replicas && declared && !no_writes {
             return Err(ErrorReply::NO_REPLICAS);
         }
         let rights = Rights {
@@ -525,20 +454,20 @@ impl Core {
             keys: &request.keys,
             args: &request.args,
         };
-        let mut interpreter = self.scripting.scripts.take(kind)?;
+        let mut interpreter = self.cx.scripting.scripts.take(kind)?;
         let start = out.len();
-        let time = self.config.busy_reply_threshold_ms;
-        let per_ms = self.observatory.scale.ticks(1_000_000);
+        let time = self.cx.config.busy_reply_threshold_ms;
+        let per_ms = self.cx.observatory.scale.ticks(1_000_000);
         let busy_at = match time {
             0 => u64::MAX,
             _ => ticks().saturating_add(time.saturating_mul(per_ms)),
         };
-        let outer = self.scripting.running.replace(client.fd);
-        let is_unit = Self::begin_unit_on(held);
-        let is_trial = held.len() < self.shards && !found.known.is_confined;
-        self.begin_trial(held, is_trial);
+        let outer = self.cx.scripting.running.replace(client.fd);
+        let is_unit = begin_unit_on(held);
+        let may_retry = held.len() < self.cx.shards && !found.known.is_confined;
+        self.clients.outbox.begin_attempt(held, may_retry);
         let mut host = ScriptHost {
-            now: self.clock.unix_ms(),
+            now: self.cx.clock.unix_ms(),
             time_us: None,
             turn_at: busy_at,
             is_busy: false,
@@ -555,7 +484,7 @@ impl Core {
             may_cross: !declared || flags.has(script::Flags::ALLOW_CROSS_SLOT),
             has_written: false,
             has_set_repl: false,
-            is_trial,
+            may_retry,
             left: None,
             writes: 0,
             logged: Vec::new(),
@@ -569,33 +498,36 @@ impl Core {
         let (left, logged) = (host.left, std::mem::take(&mut host.logged));
         let is_long = ticks().saturating_sub(begun) > per_ms;
         if is_long != found.known.is_long {
-            let scripts = &self.scripting.scripts;
+            let scripts = &self.cx.scripting.scripts;
             scripts.with_reach(kind, name, |reach| reach.set_long(is_long));
         }
-        self.scripting.running = outer;
+        self.cx.scripting.running = outer;
         match left {
-            Some(_) => self.take_back_trial(held),
-            None => self.end_trial(held, is_trial),
+            Some(_) => self.clients.outbox.roll_back_attempt(&self.cx, held),
+            None => self
+                .clients
+                .outbox
+                .commit_attempt(&self.cx, held, may_retry),
         }
         if is_unit {
-            self.end_unit_on(held);
+            end_unit_on(&self.cx, held);
         }
         // If the server ends before the script does, other requests stay refused: no client may see the script's changes.
-        if was_busy && !self.stopping {
-            self.scripting.scripts.scripts.end_busy(self.index);
-            self.gates.busy = self.scripting.is_busy();
+        if was_busy && !self.cx.stopping {
+            self.cx.scripting.scripts.scripts.end_busy(self.cx.index);
+            self.cx.gates.busy = self.cx.scripting.is_busy();
             log::info!("The slow script {name} has ended");
         }
-        let counters = self.counters();
+        let counters = self.cx.counters();
         match kind {
             Kind::Eval => counters.lua_eval_bytes.set(interpreter.memory() as u64),
             Kind::Functions => counters.lua_function_bytes.set(interpreter.memory() as u64),
         }
-        self.scripting.scripts.put_back(kind, interpreter);
+        self.cx.scripting.scripts.put_back(kind, interpreter);
         if let Some(why) = left {
-            self.counters().scripts_again.add(1);
+            self.cx.counters().scripts_again.add(1);
             if why == Leaving::ForGood {
-                let scripts = &self.scripting.scripts;
+                let scripts = &self.cx.scripting.scripts;
                 scripts.with_reach(kind, name, |reach| reach.leaves());
             }
             return Ok(false);
@@ -603,22 +535,62 @@ impl Core {
         logged
             .iter()
             .for_each(|(level, line)| log_line(*level, line));
-        errors.iter().for_each(|error| self.count_error(error));
+        errors.iter().for_each(|error| self.cx.count_error(error));
         // An error that the script has passed on from a command is counted already, and is a failure of the script too.
         if !errors.is_empty() || out.get(start) == Some(&b'-') {
-            self.counters().commands[usize::from(command.id)]
-                .failed
-                .add(1);
+            self.cx.counters_of(command).failed.add(1);
         }
         Ok(true)
     }
+}
 
-    /// Whether memory is used up when a script begins.
-    fn is_short_for_script(&mut self, held: &mut Held) -> bool {
-        if !self.is_short() {
-            return false;
-        }
-        let own = held.iter().position(|shard| shard.index == self.index);
-        self.make_room_for_script(&mut held[own.unwrap_or(0)]) == Room::Nothing
+/// The shards of a request's keys, or this core's if it has none, or all if it `is_wide`.
+pub fn first_shards(
+    cx: &Context,
+    command: &'static Registered,
+    args: &Args<'_>,
+    is_wide: bool,
+) -> Owners {
+    if is_wide {
+        return cx.everyone().into();
     }
+    let mut owners = cx.owners_of(command, args);
+    if owners.is_empty() {
+        owners.push(cx.index as u16);
+    }
+    owners
+}
+
+/// Replies with the error because of which a script does not run.
+#[cold]
+fn refuse_script(
+    cx: &mut Context,
+    command_log: &mut CommandLog,
+    connection: &mut Connection,
+    command: &'static Registered,
+    args: &Args<'_>,
+    error: &ErrorReply,
+) {
+    note_script(cx, &connection.client, command, args);
+    show_script(cx);
+    let out = connection.output.buffer();
+    let start = out.len();
+    cx.failed_for(&args.caller, command, error, out, start);
+    command_log.ran(cx, command, args, 0);
+    connection.end_reply(start);
+}
+
+/// Notes a request for a script for monitors, which see it before the commands that it calls, and also if it fails.
+fn note_script(cx: &mut Context, client: &Client, command: &Registered, args: &Args<'_>) {
+    if cx.has_monitors() {
+        let source = trace::monitor_source(client);
+        let line = trace::monitor_line(command, args, &source, unix_us());
+        cx.scripting.lines.extend(line);
+    }
+}
+
+/// Sends the script that has just run to monitors, as one block.
+pub fn show_script(cx: &mut Context) {
+    let lines = std::mem::take(&mut cx.scripting.lines);
+    send_to_monitors(cx, lines);
 }

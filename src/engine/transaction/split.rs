@@ -4,18 +4,16 @@
 //! later request lets it run first (`Links::barrier`). So it is atomic although nothing is locked. The logs record its fragments
 //! as one step, and replies wait until that is complete (`mesh/commits.rs`).
 
-use std::sync::Arc;
-
 use crate::mesh::message::CoreMessage;
 use crate::shard::Shard;
 use crate::transaction::{Outcome, Split, Transaction, Work};
 
-use crate::engine::background::publish_shard;
+use crate::engine::context::Context;
 use crate::engine::core::Core;
 
 impl Core {
     /// Runs the fragment for a shard whose queue has reached the transaction. `None` if the transaction was given up.
-    pub(super) fn run_split(
+    pub(crate) fn run_split(
         &mut self,
         mut shard: Box<Shard>,
         transaction: &Transaction,
@@ -23,7 +21,7 @@ impl Core {
     ) -> (Box<Shard>, Option<Outcome>) {
         let index = shard.index;
         if !split.begin() {
-            self.note_logged(transaction, index);
+            note_logged(&mut self.cx, transaction, index);
             return (shard, None);
         }
         shard.set_clock(transaction.now);
@@ -38,40 +36,31 @@ impl Core {
         if let Some(step) = step {
             shard.effects.end_fragment(step);
         }
-        match (transaction.home == self.index, index == self.index) {
-            (false, _) => self.counters().remote.add(fragment.requests.len() as u64),
-            (true, false) => self.counters().borrowed.add(fragment.requests.len() as u64),
+        match (transaction.home == self.cx.index, index == self.cx.index) {
+            (false, _) => self
+                .cx
+                .counters()
+                .remote
+                .add(fragment.requests.len() as u64),
+            (true, false) => self
+                .cx
+                .counters()
+                .borrowed
+                .add(fragment.requests.len() as u64),
             (true, true) => {}
         }
-        publish_shard(self.observatory.core(index), &shard);
+        self.cx.publish_shard(&shard);
         // It stops early only if the server stops within a script. Then the transaction never commits.
-        let is_done = is_done && !self.stopping;
+        let is_done = is_done && !self.cx.stopping;
         (shard, is_done.then_some(Outcome::Fragment(fragment)))
     }
+}
 
-    /// Notes that a shard's fragment of a transaction is in its log.
-    pub(in crate::engine) fn note_logged(&mut self, transaction: &Transaction, shard: usize) {
-        if matches!(&transaction.work, Work::Split(split) if split.step_on(shard).is_some()) {
-            for core in self.links.commits.logged(transaction.sequence()) {
-                self.links.core(core).mail(CoreMessage::Complete);
-                self.wake(core);
-            }
+/// Notes that a shard's fragment of a transaction is in its log.
+pub fn note_logged(cx: &mut Context, transaction: &Transaction, shard: usize) {
+    if matches!(&transaction.work, Work::Split(split) if split.step_on(shard).is_some()) {
+        for core in cx.links.commits.logged(transaction.sequence()) {
+            cx.send(core, CoreMessage::Complete);
         }
-    }
-
-    /// All fragments of a transaction of this core have run.
-    pub(super) fn finish_split(&mut self, transaction: &Arc<Transaction>) {
-        for &shard in &transaction.participants {
-            self.on_fragment(shard.into(), transaction.take_fragment(shard.into()));
-        }
-    }
-
-    /// The transaction that must be committed before a reply that depends on this shard is sent; zero for none.
-    #[inline]
-    pub(in crate::engine) fn uncommitted(&self, shard: &mut Shard) -> u64 {
-        if self.links.commits.includes(shard.uncommitted) {
-            shard.uncommitted = 0;
-        }
-        shard.uncommitted
     }
 }

@@ -9,122 +9,118 @@ use crate::net::{Connection, Held as Waits};
 use crate::persistence::aof::log::{LogPosition, Need};
 use crate::transaction::{Outcome, Transaction};
 
-use crate::engine::core::{Core, Held};
+use super::{Aof, Arrival, Behind, unsynced};
+use crate::engine::clients::Clients;
+use crate::engine::clients::connections::Connections;
+use crate::engine::context::{Context, Held};
 use crate::engine::persistence::gates::{Gate, Opened};
 use crate::engine::persistence::slow_disk::{are_unaffected, take_unaffected};
+use crate::engine::replication::apply::Following;
+use crate::engine::request::exchange::Exchange;
+use crate::engine::transaction::split::note_logged;
 
-use super::{Arrival, Behind, Durable};
-
-impl Core {
+impl Aof {
     /// Whether a connection's last direct writes have yet to pass the disk's gate, which later ordered writes must not precede.
     #[inline]
-    pub(in crate::engine) fn awaits_disk(&self, connection: &Connection) -> bool {
+    pub fn awaits_disk(&self, cx: &Context, connection: &Connection) -> bool {
         let unlogged = connection.unlogged;
-        (self.durable.always | self.gates.notes_reads) && unlogged.round == self.durable.round()
-            || !self.links.commits.includes(unlogged.commit)
+        (self.always | cx.gates.notes_reads) && unlogged.round == cx.round.number()
+            || !cx.links.commits.includes(unlogged.commit)
     }
 
     /// Logs a connection's direct writes before it writes to other shards.
-    pub(in crate::engine) fn settle_earlier_writes(&mut self, connection: &Connection) {
-        if connection.unlogged.round == self.durable.round() {
-            self.settle_own();
+    pub fn flush_earlier_writes(&mut self, cx: &mut Context, connection: &Connection) {
+        if connection.unlogged.round == cx.round.number() {
+            self.flush_home(cx);
         }
     }
 
     /// Ends a round of log writes. Its replies are gated if they depend on a transaction that is not committed.
     #[inline]
-    pub(in crate::engine) fn end_round(&mut self) {
-        self.durable.round += 1;
-        match self.links.commits.includes(self.durable.commit) {
-            true => self.durable.commit = 0,
-            false => self.durable.begin_gating(),
-        }
+    pub fn end_round(&mut self, cx: &mut Context) {
+        self.slow |= cx.round.end(&cx.links.commits);
     }
 
     /// Hands in the outcome of a transaction on one shard, as soon as what it has written there is logged.
-    pub(in crate::engine) fn hand_in(
+    pub fn submit_outcome(
         &mut self,
+        cx: &mut Context,
         transaction: Arc<Transaction>,
         shard: usize,
         outcome: Outcome,
     ) {
-        if self.durable.gating && matches!(outcome, Outcome::Reply(..) | Outcome::Fragment(_)) {
-            self.durable.arrivals.push((transaction, shard, outcome));
+        if cx.round.is_gating() && matches!(outcome, Outcome::Reply(..) | Outcome::Fragment(_)) {
+            self.arrivals.push((transaction, shard, outcome));
         } else {
-            self.arrive((transaction, shard, outcome));
-        }
-    }
-
-    fn arrive(&mut self, (transaction, shard, outcome): Arrival) {
-        self.note_logged(&transaction, shard);
-        if transaction.arrive(shard, outcome) && transaction.home != self.index {
-            let home = self.links.core(transaction.home);
-            home.mail(CoreMessage::Complete);
-            self.wake(transaction.home);
+            arrive(cx, (transaction, shard, outcome));
         }
     }
 
     /// Sends an answer to a client of another core at the end of the turn, when the data it depends on is written.
-    pub(in crate::engine) fn mail_later(&mut self, to: usize, message: CoreMessage) {
-        self.durable.mails.push((to, message));
+    pub fn mail_later(&mut self, to: usize, message: CoreMessage) {
+        self.mails.push((to, message));
     }
 
     /// Sends such answers now, unless they have to wait for the disk: a blocked client must read its element before the
     /// messages that tell of the change.
-    pub(in crate::engine) fn send_settled_mails(&mut self) {
-        if !self.durable.gating && !self.durable.mails.is_empty() {
-            self.settle_own();
-            if !self.durable.gating && self.links.commits.includes(self.durable.commit) {
-                self.send_mails();
+    pub fn send_logged_mails(&mut self, cx: &mut Context) {
+        if !cx.round.is_gating() && !self.mails.is_empty() {
+            self.flush_home(cx);
+            if !cx.round.is_gating() && cx.links.commits.includes(cx.round.commit()) {
+                self.send_mails(cx);
             }
         }
     }
 
     /// Whether anything waits to be sent or put behind a gate.
     #[inline]
-    pub(in crate::engine) fn has_held_back(&self) -> bool {
-        self.durable.gating || !self.durable.mails.is_empty() || !self.durable.released.is_empty()
+    pub fn has_pending_output(&self, cx: &Context) -> bool {
+        cx.round.is_gating() || !self.mails.is_empty() || !self.released.is_empty()
     }
 
     /// At the end of a turn: sends its replies, or puts them behind a gate until the data they depend on is written.
-    pub(in crate::engine) fn hold_back(&mut self) {
-        if !self.durable.gating {
-            self.send_mails();
-            self.release();
+    pub fn gate_or_release(
+        &mut self,
+        cx: &mut Context,
+        clients: &mut Clients,
+        exchange: &mut Exchange,
+        following: &mut Following,
+    ) {
+        if !cx.round.is_gating() {
+            self.send_mails(cx);
+            self.release(exchange);
             return;
         }
-        if self.durable.ungated {
-            self.gate_connections();
+        if cx.round.is_ungated() {
+            self.gate_connections(cx, &mut clients.connections);
         }
-        if !self.durable.gates.is_empty() {
-            self.open_gates();
+        if !self.gates.is_empty() {
+            self.open_gates(cx, clients, following);
         }
-        let Durable { positions, own, .. } = &mut self.durable;
+        let Aof { positions, own, .. } = self;
         own.retain(|position| !position.is_reached());
         positions.extend(own.iter().cloned());
-        let mut positions = std::mem::take(&mut self.durable.positions);
+        let mut positions = std::mem::take(&mut self.positions);
         positions.retain(|position| !position.is_reached());
-        if self.shards == 1 && self.durable.inline_sync.is_on() && self.durable.gates.is_empty() {
-            self.sync_here(&mut positions);
+        if cx.shards == 1 && self.inline_sync.is_on() && self.gates.is_empty() {
+            self.sync_here(cx, &mut positions);
         }
         // Commits depend on these outcomes, so they wait for the disk only.
-        let arrivals = std::mem::take(&mut self.durable.arrivals);
+        let arrivals = std::mem::take(&mut self.arrivals);
         if positions.is_empty() {
-            arrivals
-                .into_iter()
-                .for_each(|arrival| self.arrive(arrival));
+            arrivals.into_iter().for_each(|arrival| arrive(cx, arrival));
         } else if !arrivals.is_empty() {
-            self.durable.await_positions(Behind {
+            self.await_positions(Behind {
                 positions: positions.clone(),
                 arrivals,
                 ..Behind::default()
             });
         }
-        let commit = self.durable.take_commit();
-        let is_free = positions.is_empty() && self.links.commits.includes(commit);
-        let notes_reads = self.gates.notes_reads;
-        let shard = self.shard.as_deref().or(self.blocked.held_shard());
-        self.connections.for_each_dirty(|connection| {
+        let commit = cx.round.take_commit();
+        let is_free = positions.is_empty() && cx.links.commits.includes(commit);
+        let notes_reads = cx.gates.notes_reads;
+        let shard = cx.shard.as_deref().or(cx.reserved_shard.as_deref());
+        clients.connections.for_each_dirty(|connection| {
             let blocks = connection.output.close();
             let is_unaffected = notes_reads && take_unaffected(connection, shard);
             // Output of a connection that has a closed gate waits for that gate, even if this turn's does not depend on the
@@ -134,17 +130,31 @@ impl Core {
             }
         });
         if is_free {
-            self.send_mails();
-            self.release();
-            self.start_syncs();
-            if self.durable.slow {
-                self.await_writes();
-            }
-            return;
+            self.send_mails(cx);
+        } else {
+            self.add_gate(cx, &mut clients.connections, exchange, positions, commit);
         }
-        let mut outputs = Vec::with_capacity(self.connections.dirty());
-        let round = self.durable.round; // the one that has just ended
-        self.connections.for_each_dirty(|connection| {
+        self.start_syncs(cx);
+        if self.slow {
+            self.await_writes(cx);
+        }
+        self.release(exchange);
+    }
+
+    /// Puts the replies of the round that has just ended behind a gate.
+    fn add_gate(
+        &mut self,
+        cx: &Context,
+        connections: &mut Connections,
+        exchange: &mut Exchange,
+        positions: Vec<LogPosition>,
+        commit: u64,
+    ) {
+        let notes_reads = cx.gates.notes_reads;
+        let shard = cx.shard.as_deref().or(cx.reserved_shard.as_deref());
+        let mut outputs = Vec::with_capacity(connections.dirty());
+        let round = cx.round.number() - 1;
+        connections.for_each_dirty(|connection| {
             if !connection.has_ungated_output() {
                 return;
             }
@@ -160,28 +170,23 @@ impl Core {
         });
         // A fragment waits for its commit at its home core.
         let must_wait = |fragment: &Fragment| {
-            !(positions.is_empty() || notes_reads && are_unaffected(fragment, shard, self.table))
+            !(positions.is_empty() || notes_reads && are_unaffected(fragment, shard, cx.table))
         };
         let rest = Behind {
-            replies: self.exchange.take_replies(must_wait),
-            mails: std::mem::take(&mut self.durable.mails),
+            replies: exchange.take_replies(must_wait),
+            mails: std::mem::take(&mut self.mails),
             positions,
             commit,
             ..Behind::default()
         };
         let holds = !outputs.is_empty() || !rest.replies.is_empty() || !rest.mails.is_empty();
         if holds {
-            self.durable.gates.push(Gate { outputs, rest });
+            self.gates.push(Gate { outputs, rest });
         }
-        self.start_syncs();
-        if self.durable.slow {
-            self.await_writes();
-        }
-        self.release();
     }
 
     /// Syncs the log on this core, since the disk is quick.
-    fn sync_here(&mut self, positions: &mut Vec<LogPosition>) {
+    fn sync_here(&mut self, cx: &Context, positions: &mut Vec<LogPosition>) {
         let [position] = &positions[..] else {
             return; // a file that was replaced is not synced either, perhaps with much data
         };
@@ -190,70 +195,79 @@ impl Core {
         }
         let began = ticks();
         if let Err(error) = position.file.sync_now(position.to) {
-            self.sync_failed(error.raw_os_error().unwrap_or(libc::EIO));
+            self.sync_failed(cx, error.raw_os_error().unwrap_or(libc::EIO));
         }
-        let ns = self.observatory.scale.ns(ticks().wrapping_sub(began));
-        self.durable.inline_sync.note(ns);
+        let ns = cx.ns_since(began);
+        self.inline_sync.note(ns);
         positions.retain(|position| !position.is_reached());
     }
 
     /// Sends the replies to other cores that gates have released.
-    fn release(&mut self) {
-        for (to, fragment) in self.durable.released.drain(..) {
-            self.exchange.reply(to, fragment);
+    fn release(&mut self, exchange: &mut Exchange) {
+        for (to, fragment) in self.released.drain(..) {
+            exchange.reply(to, fragment);
         }
     }
 
-    fn send_mails(&mut self) {
-        if !self.durable.mails.is_empty() {
-            for (to, message) in std::mem::take(&mut self.durable.mails) {
-                self.links.core(to).mail(message);
-                self.wake(to);
+    fn send_mails(&mut self, cx: &mut Context) {
+        if !self.mails.is_empty() {
+            for (to, message) in std::mem::take(&mut self.mails) {
+                cx.send(to, message);
             }
         }
     }
 
     /// Opens the gates whose log positions are reached and sends what they held. A gate that holds output of the connection
     /// whose script is running waits until the script has ended.
-    pub(in crate::engine) fn open_gates(&mut self) {
-        let connections = &self.connections;
-        let runs_script = self.scripting.runs();
-        let is_in_hand = |one: &(Place, u64)| connections.get(one.0.index as usize).is_none();
-        let Opened { outputs, rests } = self.durable.gates.open(|gate| {
+    pub fn open_gates(
+        &mut self,
+        cx: &mut Context,
+        clients: &mut Clients,
+        following: &mut Following,
+    ) {
+        let connections = &clients.connections;
+        let runs_script = cx.scripting.runs();
+        let is_being_served = |one: &(Place, u64)| connections.get(one.0.index as usize).is_none();
+        let Opened { outputs, rests } = self.gates.open(|gate| {
             gate.rest
                 .positions
                 .retain(|position| !position.is_reached());
-            if self.links.commits.includes(gate.rest.commit) {
+            if cx.links.commits.includes(gate.rest.commit) {
                 gate.rest.commit = 0;
             }
             gate.rest.positions.is_empty()
                 && gate.rest.commit == 0
-                && !(runs_script && gate.outputs.iter().any(is_in_hand))
+                && !(runs_script && gate.outputs.iter().any(is_being_served))
         });
         for (place, may_leave) in outputs {
-            self.pass_gate(place, may_leave);
+            self.pass_gate(cx, clients, place, may_leave);
         }
         for rest in rests {
-            self.durable.released.extend(rest.replies);
+            self.released.extend(rest.replies);
             for arrival in rest.arrivals {
-                self.arrive(arrival);
+                arrive(cx, arrival);
             }
             for (to, message) in rest.mails {
-                self.links.core(to).mail(message);
-                self.wake(to);
+                cx.send(to, message);
             }
             if let Some((stream, offset)) = rest.followed {
-                self.feed_is_synced(stream, offset);
+                following.feed_is_synced(cx, stream, offset);
             }
-            for place in rest.waiting {
-                self.log_is_synced(place);
+            if let Some(place) = rest.waiting {
+                clients.with_awaiting(cx, place, |it| it.is_synced = true);
             }
         }
     }
 
     /// A gate that held output of this connection has opened. Its output up to block `may_leave` is sent now.
-    fn pass_gate(&mut self, place: Place, may_leave: Option<u64>) {
-        let Some(mut connection) = self.take_connection(place) else {
+    fn pass_gate(
+        &mut self,
+        cx: &mut Context,
+        clients: &mut Clients,
+        place: Place,
+        may_leave: Option<u64>,
+    ) {
+        let Some(mut connection) = clients.connections.take(place) else {
             return;
         };
         connection.gates -= 1;
@@ -262,44 +276,37 @@ impl Core {
             if blocks >= connection.held_to {
                 connection.held.remove(Waits::DISK);
             }
-            self.resume(&mut connection);
+            clients.resume(cx, &mut connection);
         }
-        self.put_back(connection);
+        clients.put_back(cx, connection);
     }
 
-    /// Makes a client wait until all that the logs of `held` (all shards) contain is on disk.
-    pub(in crate::engine) fn await_sync(&mut self, place: Place, held: &mut Held) {
-        self.settle_all(held);
-        let mut positions = Vec::new();
-        for log in held.iter_mut().filter_map(|shard| shard.log.as_mut()) {
-            log.unsynced(&mut positions);
-        }
-        let waiting = vec![place];
-        self.durable.await_positions(Behind {
+    /// Syncs the logs of `held` (all shards), and then notifies a client in WAITAOF, or reports the progress of the primary's stream.
+    pub fn await_sync(
+        &mut self,
+        cx: &mut Context,
+        clients: &mut Clients,
+        following: &mut Following,
+        held: &mut Held,
+        waiting: Option<Place>,
+        followed: Option<(Place, u64)>,
+    ) {
+        self.flush_all(cx, held);
+        let positions = unsynced(held);
+        self.await_positions(Behind {
             positions,
             waiting,
+            followed,
             ..Behind::default()
         });
-        self.open_gates();
-        self.start_syncs();
+        self.open_gates(cx, clients, following);
+        self.start_syncs(cx);
     }
+}
 
-    /// Reports the applied part of the primary's stream as synced when the logs of `held` (all shards) are on disk.
-    pub(in crate::engine) fn await_feed_sync(&mut self, held: &mut Held) {
-        let Some(progress) = self.feed_progress() else {
-            return;
-        };
-        self.settle_all(held);
-        let mut positions = Vec::new();
-        for log in held.iter_mut().filter_map(|shard| shard.log.as_mut()) {
-            log.unsynced(&mut positions);
-        }
-        self.durable.await_positions(Behind {
-            positions,
-            followed: Some(progress),
-            ..Behind::default()
-        });
-        self.open_gates();
-        self.start_syncs();
+fn arrive(cx: &mut Context, (transaction, shard, outcome): Arrival) {
+    note_logged(cx, &transaction, shard);
+    if transaction.arrive(shard, outcome) && transaction.home != cx.index {
+        cx.send(transaction.home, CoreMessage::Complete);
     }
 }

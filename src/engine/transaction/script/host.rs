@@ -1,14 +1,15 @@
 //! The server as seen by a running script: which commands it may call, and what happens between them.
 
+use crate::acl;
 use crate::base::clock::{ticks, unix_us};
 use crate::base::slot::{Slot, key_slot};
-use crate::command::admit;
-use crate::command::client::{Client, Context, Step};
+use crate::command::client::{Client, Context as Invocation, Step};
+use crate::command::connection::ConnectionFacts;
 use crate::command::keys::{key_places, routed_places};
-use crate::command::permit::{self, Refusal};
+use crate::command::permit::{self};
 use crate::command::spec::{Flags, Group, Run, Source};
 use crate::command::table::Registered;
-use crate::command::trace;
+use crate::command::{admit, trace};
 use crate::effect::Audience;
 use crate::resp::request::{Args, Caller, OwnedArgs};
 use crate::resp::{ErrorReply, Reply};
@@ -16,7 +17,11 @@ use crate::script::{Host, Pulse, Running};
 use crate::shard::Shard;
 
 use super::{REPL_AOF, REPL_REPLICAS, Rights};
-use crate::engine::core::{Core, Held};
+use crate::engine::clients::permissions::note_refusal;
+use crate::engine::cluster::slots::redirection_on_held;
+use crate::engine::context::Held;
+use crate::engine::core::Core;
+use crate::engine::transaction::script_retry::needs_others;
 
 /// A script over its time limit runs for this long between two turns of its core.
 const TURN_NS: u64 = 250_000;
@@ -56,7 +61,7 @@ pub(super) struct ScriptHost<'a> {
     /// redis.set_repl has been called.
     pub(super) has_set_repl: bool,
     /// Whether other shards exist than the held ones, so that its effects may have to be undone.
-    pub(super) is_trial: bool,
+    pub(super) may_retry: bool,
     /// Set when it has to start again with all shards.
     pub(super) left: Option<Leaving>,
     /// Number of write commands so far.
@@ -80,12 +85,12 @@ impl ScriptHost<'_> {
         log::warn!(
             "Slow script detected: still in execution after {} milliseconds. You can try killing it with {} KILL. \
              It is called {}.",
-            self.core.config.busy_reply_threshold_ms,
+            self.core.cx.config.busy_reply_threshold_ms,
             if is_eval { "SCRIPT" } else { "FUNCTION" },
             self.name
         );
-        self.core.scripting.scripts.scripts.begin_busy(Running {
-            core: self.core.index,
+        self.core.cx.scripting.scripts.scripts.begin_busy(Running {
+            core: self.core.cx.index,
             name: self.name.to_owned(),
             shards: self.held.iter().map(|shard| shard.index as u16).collect(),
             command: self.request.iter_from(0).map(<[u8]>::to_vec).collect(),
@@ -94,28 +99,28 @@ impl ScriptHost<'_> {
             has_written: self.has_written,
             killed: false,
         });
-        let home = self.core.index;
-        for core in (0..self.core.shards).filter(|&core| core != home) {
-            self.core.wake(core);
+        let home = self.core.cx.index;
+        for core in (0..self.core.cx.shards).filter(|&core| core != home) {
+            self.core.cx.wake(core);
         }
     }
 
     /// Runs a turn of the core, in which no client sees anything of the script.
     fn run_turn(&mut self) {
-        self.core.settle_all(self.held);
-        let trial = self.core.trial.pause();
+        self.core.aof.flush_all(&mut self.core.cx, self.held);
+        let messages = self.core.clients.outbox.buffer_script(None);
         if !self.request.caller.deny_blocking {
-            self.core.flush_pushes(); // those of earlier requests, which get their replies now; not those of a half EXEC
+            self.core.clients.flush_pushes(&mut self.core.cx); // those of earlier requests, which get their replies now; not those of a half EXEC
         }
         self.core.busy_turn(self.held);
-        self.core.trial.resume(trial);
+        self.core.clients.outbox.buffer_script(messages);
     }
 
     /// Finds the command that a script calls.
     fn find(&self, args: &Args<'_>) -> Result<&'static Registered, &'static str> {
         const UNKNOWN: &str = "Unknown Redis command called from script";
         const ARITY: &str = "Wrong number of args calling Redis command from script";
-        let command = self.core.table.find(args.get(0)).ok_or(UNKNOWN)?;
+        let command = self.core.cx.table.find(args.get(0)).ok_or(UNKNOWN)?;
         let command = match (command.subcommands.is_empty(), args.opt(1)) {
             (true, _) => command,
             (false, Some(word)) => command.subcommand(word).ok_or(UNKNOWN)?,
@@ -135,10 +140,15 @@ impl ScriptHost<'_> {
         }
         let user = &self.client.user;
         let refusal = permit::check(user, command, args).err()?;
-        if let Refusal::Denied(denial) = refusal {
-            self.core
-                .note_denial_in_script(self.client, command, args, denial);
-        }
+        let who = (self.client, &ConnectionFacts::default());
+        note_refusal(
+            &self.core.cx,
+            who,
+            acl::Context::Script,
+            command,
+            args,
+            &refusal,
+        );
         let reply = refusal.into_reply(user, command);
         let text = reply.as_bytes();
         Some(text.strip_prefix(b"NOPERM ").unwrap_or(text).to_vec())
@@ -148,7 +158,13 @@ impl ScriptHost<'_> {
     fn refusal(&self, command: &'static Registered, args: &Args<'_>) -> Option<Vec<u8>> {
         let flags = command.spec.flags;
         if flags.has(Flags::NOSCRIPT)
-            && !self.core.scripting.scripts.scripts.is_everything_allowed()
+            && !self
+                .core
+                .cx
+                .scripting
+                .scripts
+                .scripts
+                .is_everything_allowed()
         {
             return Some(b"This Redis command is not allowed from script".to_vec());
         }
@@ -158,7 +174,7 @@ impl ScriptHost<'_> {
         if self.rights.read_only && flags.any(Flags::WRITE.and(Flags::MAY_REPLICATE)) {
             return Some(b"Write commands are not allowed from read-only scripts.".to_vec());
         }
-        let (gates, obeys) = (self.core.gates, self.client.primary);
+        let (gates, obeys) = (self.core.cx.gates, self.client.primary);
         if gates.stale && !flags.has(Flags::STALE) && !obeys {
             return Some(b"Can not execute the command on a stale replica".to_vec());
         }
@@ -171,7 +187,7 @@ impl ScriptHost<'_> {
         {
             return Some([b"-", admit::misconfigured(trouble).as_bytes()].concat());
         }
-        if self.core.gates.lacks_replicas && flags.has(Flags::WRITE) {
+        if self.core.cx.gates.lacks_replicas && flags.has(Flags::WRITE) {
             return Some([b"-", ErrorReply::NO_REPLICAS.as_bytes()].concat());
         }
         if self.rights.short_of_memory && !self.has_written && flags.has(Flags::DENYOOM) {
@@ -187,7 +203,12 @@ impl ScriptHost<'_> {
         args: &Args<'_>,
     ) -> Option<Vec<u8>> {
         const CROSSED: &str = "Script attempted to access keys that do not hash to the same slot";
-        if let Some(error) = self.core.refused_in_script(self.held, command, args) {
+        if let Some(error) = redirection_on_held(
+            &self.core.cx,
+            self.held,
+            &args.caller,
+            std::iter::once((command, *args)),
+        ) {
             let text = match () {
                 () if error == ErrorReply::CLUSTER_DOWN => {
                     "Script attempted to execute a command while the cluster is down"
@@ -228,7 +249,7 @@ impl ScriptHost<'_> {
                 let places = key_places(command.spec, args).unwrap_or_default();
                 let mut keys = places.iter().map(|(place, _)| args.get(*place as usize));
                 keys.any(|key| {
-                    let owner = usize::from(key_slot(key)) % self.core.shards;
+                    let owner = self.core.cx.owner_of(key);
                     let mut held = self.held.iter();
                     held.any(|shard| shard.index == owner && test(shard, key))
                 })
@@ -257,10 +278,7 @@ impl ScriptHost<'_> {
     ) {
         let start = out.len();
         for shard in self.held.iter() {
-            crate::engine::background::publish_shard(
-                self.core.observatory.core(shard.index),
-                shard,
-            );
+            self.core.cx.publish_shard(shard);
         }
         let (now, caller) = (self.now, args.caller);
         let client = self.client;
@@ -272,23 +290,23 @@ impl ScriptHost<'_> {
                 local,
                 client.unix,
                 client.fd,
-                self.core.clock.steady_ms(),
-                &self.core.users,
+                self.core.cx.clock.steady_ms(),
+                &self.core.cx.users,
             );
             stand_in.user = client.user.clone();
             Box::new(stand_in)
         });
         (stand_in.db, stand_in.resp3) = (caller.db, caller.resp3);
         stand_in.script_us = Some(*self.time_us.get_or_insert_with(unix_us));
-        let core = self.core.view(now);
-        let mut context = Context {
+        let core = self.core.cx.view(now);
+        let mut context = Invocation {
             client: stand_in,
             core: &core,
         };
         let outcome = handler(&mut context, args, &mut Reply::new(out, caller.resp3));
         self.db = stand_in.db;
         let outcome = outcome.and_then(|step| {
-            if self.is_trial && matches!(step, Step::Whole(_) | Step::Reload(_)) {
+            if self.may_retry && matches!(step, Step::Whole(_) | Step::Reload(_)) {
                 self.left = Some(Leaving::ForGood);
                 return Ok(());
             }
@@ -296,9 +314,11 @@ impl ScriptHost<'_> {
                 .take_step_in_script(self.held, command, args, step, out)
         });
         if let Err(error) = outcome {
-            self.core.failed(command, &error, out, start);
+            self.core.cx.failed(command, &error, out, start);
         }
-        self.core.ran(command, args, 0);
+        self.core
+            .command_log
+            .ran(&mut self.core.cx, command, args, 0);
     }
 }
 
@@ -320,16 +340,16 @@ impl Host for ScriptHost<'_> {
             let key = args.key(command.first_key.into());
             args = args.with_key(command.first_key.into(), key.hash, key.slot);
         }
-        let is_elsewhere = self.held.len() < self.core.shards
-            && found.is_ok_and(|command| self.core.needs_others(self.held, command, &args));
+        let is_elsewhere = self.held.len() < self.core.cx.shards
+            && found.is_ok_and(|command| needs_others(&self.core.cx, self.held, command, &args));
         let refusal = match found {
             // The analysis has excluded this, so it is only a safety net.
-            Ok(_) if is_elsewhere && !self.is_trial => {
+            Ok(_) if is_elsewhere && !self.may_retry => {
                 Some(b"Script attempted to access an undeclared key".to_vec())
             }
             // Its slots are checked when the script runs again with all shards.
             Ok(command) if is_elsewhere => self.refusal(command, &args),
-            Ok(command) if self.core.slots.map().is_some() => {
+            Ok(command) if self.core.cx.slots.map().is_some() => {
                 let refusal = self.refusal(command, &args);
                 refusal.or_else(|| self.refusal_by_slot(command, &args))
             }
@@ -341,24 +361,22 @@ impl Host for ScriptHost<'_> {
                 Some(text) => ErrorReply::text(text),
                 None => ErrorReply::text([b"ERR ", &text[..]].concat()),
             };
-            self.core.count_error(&error);
+            self.core.cx.count_error(&error);
             if let Ok(command) = found {
-                self.core.counters().commands[usize::from(command.id)]
-                    .rejected
-                    .add(1);
+                self.core.cx.counters_of(command).rejected.add(1);
             }
             return Err(text);
         }
         let command = found.expect("what was not found has been refused");
-        if self.is_trial && self.leaves(command, &args, is_elsewhere) {
+        if self.may_retry && self.leaves(command, &args, is_elsewhere) {
             return Err(Vec::new());
         }
         self.has_written |= command.spec.flags.has(Flags::WRITE);
-        if self.core.monitoring.is_on() && trace::is_monitored(command) {
+        if self.core.cx.has_monitors() && trace::is_monitored(command) {
             let line = trace::monitor_line(command, &args, SHOWN_AS, unix_us());
-            self.core.scripting.lines.extend(line);
+            self.core.cx.scripting.lines.extend(line);
         }
-        self.core.clock.restart(ticks()); // what the script has computed since its last command is not this one's time
+        self.core.cx.clock.restart(ticks()); // what the script has computed since its last command is not this one's time
         match command.spec.run {
             Run::Client(handler) => self.call_client(command, handler, &args, out),
             _ => self.core.run_held(self.held, command, &args, out),
@@ -384,15 +402,17 @@ impl Host for ScriptHost<'_> {
             self.is_busy = true;
             self.begin_busy();
         }
-        self.turn_at = now.wrapping_add(self.core.observatory.scale.ticks(TURN_NS));
+        self.turn_at = now.wrapping_add(self.core.cx.observatory.scale.ticks(TURN_NS));
         self.run_turn();
-        if self.core.stopping {
-            self.core.forsake_step(self.held, self.client.fd);
+        if self.core.cx.stopping {
+            self.core
+                .aof
+                .abandon_transaction(&mut self.core.cx, self.held, self.client.fd);
             return Pulse::Kill;
         }
         self.time_us = self.time_us.map(|last| last.max(unix_us()));
-        let scripts = &self.core.scripting.scripts.scripts;
-        if scripts.update_busy(self.core.index, self.has_written) {
+        let scripts = &self.core.cx.scripting.scripts.scripts;
+        if scripts.update_busy(self.core.cx.index, self.has_written) {
             Pulse::Kill
         } else {
             Pulse::Continue
@@ -417,7 +437,7 @@ impl Host for ScriptHost<'_> {
             db: self.db,
             ..Caller::default()
         });
-        let command = self.core.table.find(args.get(0))?;
+        let command = self.core.cx.table.find(args.get(0))?;
         let command = match (command.subcommands.is_empty(), args.opt(1)) {
             (false, Some(word)) => command.subcommand(word)?,
             _ => command,
@@ -428,7 +448,7 @@ impl Host for ScriptHost<'_> {
 
     fn log(&mut self, level: u8, line: &[u8]) {
         let line = String::from_utf8_lossy(line);
-        match self.is_trial {
+        match self.may_retry {
             true => self.logged.push((level, line.into_owned())),
             false => log_line(level, &line),
         }

@@ -19,14 +19,16 @@ use crate::net::{Connection, Held};
 use crate::pubsub::{Group, Tracker};
 use crate::shard::Shard;
 
-use crate::engine::core::Core;
+use crate::engine::clients::Clients;
+use crate::engine::clients::outbox::Outbox;
+use crate::engine::context::Context;
 
 /// Cores by their numbers, each once.
 type Cores = SmallVec<[u16; 4]>;
 
 /// Invalidations of which this core has to hear, or to tell others, that they have been passed on.
 #[derive(Default)]
-pub(in crate::engine) struct Telling {
+pub(crate) struct InvalidationAcks {
     /// The client whose command has caused the last invalidations.
     client: u64,
     /// Cores with clients that these concern.
@@ -43,7 +45,7 @@ pub(in crate::engine) struct Telling {
     released: Vec<Place>,
 }
 
-impl Telling {
+impl InvalidationAcks {
     /// A command of `client` concerns this tracker.
     pub fn note(&mut self, client: u64, tracker: &Tracker) {
         if client == 0 {
@@ -106,7 +108,7 @@ impl Telling {
     /// Whether there is something to do at the end of this turn.
     #[inline]
     pub fn is_busy(&self) -> bool {
-        let Telling {
+        let InvalidationAcks {
             asked,
             due,
             answers,
@@ -122,88 +124,78 @@ impl Telling {
     }
 }
 
-impl Core {
-    /// Holds back a connection until clients of other cores know of the keys that its own commands have changed.
-    #[cold]
-    pub(in crate::engine) fn hold_for_noted(&mut self, connection: &mut Connection) {
-        let cores = self.telling.take(connection.client.id);
-        self.hold_until_told(connection, &cores);
-    }
-
+impl Outbox {
     /// Holds back a connection until these cores have passed on the invalidations that they have been sent.
     #[cold]
-    pub(in crate::engine) fn hold_until_told(
-        &mut self,
-        connection: &mut Connection,
-        cores: &[u16],
-    ) {
+    pub fn await_acks(&mut self, cx: &Context, connection: &mut Connection, cores: &[u16]) {
         if connection.client.primary {
             return; // a replica's clients wait for nobody who has written to the primary
         }
         let place = connection.place;
         for core in cores.iter().map(|core| usize::from(*core)) {
-            if core != self.index {
-                let asker = (self.index as u16, place);
-                self.push_to(core, Push::Tell { asker });
-            } else if self.link().has_mail() {
+            if core != cx.index {
+                let asker = (cx.index as u16, place);
+                self.push_to(core, Push::AckRequest { asker });
+            } else if cx.link().has_mail() {
                 // Another core's invalidations for clients of this one may lie in the inbox. This comes after them.
-                self.link().mail(CoreMessage::Told(vec![place]));
+                cx.link().mail(CoreMessage::InvalidationAck(vec![place]));
             } else {
                 continue; // they are written before the reply
             }
-            connection.untold += 1;
+            connection.missing_acks += 1;
             connection.held.add(Held::CACHES);
             connection.output.hold(true);
         }
     }
 
     /// The same after a command that has changed keys on all shards, and may concern all clients that track keys.
-    pub(in crate::engine) fn hold_for_everyone(&mut self, connection: &mut Connection) {
+    pub fn await_acks_of_all(&mut self, cx: &Context, connection: &mut Connection) {
         let tracks = |shard: &Shard| shard.news.has_trackers();
-        if self.shard.as_deref().is_none_or(tracks) {
-            let everyone = self.everyone();
-            self.hold_until_told(connection, &everyone);
+        if cx.shard.as_deref().is_none_or(tracks) {
+            let everyone = cx.everyone();
+            self.await_acks(cx, connection, &everyone);
         }
     }
+}
 
+impl Clients {
     /// Near the end of a turn: answers the questions of the turn before, and releases the replies of connections that have all
     /// answers.
     #[cold]
-    pub(in crate::engine) fn tell_and_release(&mut self) {
-        if !self.scripting.runs() {
-            self.telling.forget(); // the client is served by another core, which asks all
+    pub fn exchange_acks(&mut self, cx: &mut Context) {
+        if !cx.scripting.runs() {
+            self.outbox.acks.forget(); // the client is served by another core, which asks all
         }
-        for (home, place) in std::mem::take(&mut self.telling.due) {
+        for (home, place) in std::mem::take(&mut self.outbox.acks.due) {
             let home = usize::from(home);
-            self.links.core(home).mail(CoreMessage::Told(vec![place]));
-            self.wake(home);
+            cx.send(home, CoreMessage::InvalidationAck(vec![place]));
         }
-        self.telling.due = std::mem::take(&mut self.telling.asked);
-        self.connections.follow_up(!self.telling.due.is_empty());
-        for place in std::mem::take(&mut self.telling.answers) {
-            if self.connections.is_in_hand(place) {
-                self.telling.answers.push(place); // its script is running
-            } else if let Some(mut connection) = self.take_connection(place) {
-                connection.untold -= 1;
-                if connection.untold == 0 {
+        self.outbox.acks.due = std::mem::take(&mut self.outbox.acks.asked);
+        cx.poll_again(!self.outbox.acks.due.is_empty());
+        for place in std::mem::take(&mut self.outbox.acks.answers) {
+            if self.connections.is_being_served(place) {
+                self.outbox.acks.answers.push(place); // its script is running
+            } else if let Some(mut connection) = self.connections.take(place) {
+                connection.missing_acks -= 1;
+                if connection.missing_acks == 0 {
                     connection.output.hold(connection.announced.0 > 0);
-                    self.telling.released.push(place);
+                    self.outbox.acks.released.push(place);
                 }
-                self.put_back(connection);
+                self.put_back(cx, connection);
             }
         }
     }
 
     /// Lets connections go on whose replies have just been passed to the ring.
     #[cold]
-    pub(in crate::engine) fn go_on_after_release(&mut self) {
-        for place in std::mem::take(&mut self.telling.released) {
-            if let Some(mut connection) = self.take_connection(place) {
-                if connection.untold == 0 {
+    pub fn resume_acknowledged(&mut self, cx: &mut Context) {
+        for place in std::mem::take(&mut self.outbox.acks.released) {
+            if let Some(mut connection) = self.connections.take(place) {
+                if connection.missing_acks == 0 {
                     connection.held.remove(Held::CACHES);
-                    self.resume(&mut connection);
+                    self.resume(cx, &mut connection);
                 }
-                self.put_back(connection);
+                self.put_back(cx, connection);
             }
         }
     }

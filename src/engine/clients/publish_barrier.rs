@@ -26,18 +26,18 @@ use crate::mesh::message::CoreMessage;
 use crate::net::{Awaited, Connection};
 use crate::ring::WakeHandle;
 
-use crate::engine::core::Core;
+use crate::engine::clients::Clients;
+use crate::engine::context::Context;
 
 /// Fewest connections that one turn reads while more have input (Linux: IO_LOCAL_TW_DEFAULT_MAX).
 const READ_MIN: u64 = 20;
 
 /// Questions of this core, and answers that it owes to others.
 #[derive(Default)]
-pub(in crate::engine) struct Hearing {
+pub(crate) struct PublishBarrier {
     /// There are more shards than CPUs: a core may be preempted while it reads input, so every core is asked.
     is_crowded: bool,
-    /// Number of turns that have ended. (The counter of turns can be reset.)
-    turn: u64,
+
     /// The last turn in which this core has checked the others.
     looked_in: u64,
     /// The number of the question that it asked then; zero if no core had pending input.
@@ -62,32 +62,18 @@ struct Owed {
     until: u64,
 }
 
-impl Hearing {
+impl PublishBarrier {
     pub fn new(is_crowded: bool) -> Self {
-        Hearing {
+        PublishBarrier {
             is_crowded,
-            ..Hearing::default()
+            ..PublishBarrier::default()
         }
     }
 
-    /// The number of this turn.
-    pub(in crate::engine) fn turn(&self) -> u64 {
-        self.turn
-    }
-}
-
-struct Question {
-    number: u64,
-    /// Cores that have not answered.
-    missing: usize,
-    /// Connections that wait for the answers.
-    connections: Vec<Place>,
-}
-
-impl Core {
     /// Whether a command that ends at `end` of the input may publish now. If not, the connection waits until it may.
-    pub(in crate::engine) fn may_publish(
+    pub fn may_publish(
         &mut self,
+        cx: &mut Context,
         connection: &mut Connection,
         command: &'static Registered,
         end: u32,
@@ -97,17 +83,16 @@ impl Core {
         let concerned = publishes(command)
             || transactions::is_exec(command)
                 && queue.is_some_and(|queue| queue.iter().any(|queued| publishes(queued.command)));
-        if !concerned || end as usize <= connection.heard || connection.client.primary {
+        if !concerned || end as usize <= connection.drained_input || connection.client.primary {
             return true;
         }
-        let turn = self.counters().turns.get();
-        if self.hearing.looked_in != turn {
-            self.hearing.looked_in = turn;
-            self.hearing.number = self.ask_to_hear();
+        let turn = cx.counters().turns.get();
+        if self.looked_in != turn {
+            self.looked_in = turn;
+            self.number = self.request_drain(cx);
         }
-        let number = self.hearing.number;
+        let number = self.number;
         let question = self
-            .hearing
             .open
             .iter_mut()
             .rfind(|question| question.number == number);
@@ -115,29 +100,27 @@ impl Core {
             return true; // no core was asked, or all have answered
         };
         question.connections.push(connection.place);
-        self.hearing.fresh.push(connection.place);
+        self.fresh.push(connection.place);
         connection.state.wait_for(Awaited::Subscribers);
         false
     }
 
     /// Asks the other cores that may have pending input. Returns the number of the question, or zero if there is no such core.
-    fn ask_to_hear(&mut self) -> u64 {
-        let own = self.index;
-        let links = self.links.clone();
+    fn request_drain(&mut self, cx: &mut Context) -> u64 {
+        let own = cx.index;
+        let links = cx.links.clone();
         let departs = |core: usize| links.core(core).departures.load(SeqCst) > 0;
         let has_clients = |core: usize| links.core(core).connections.load(SeqCst) > 0;
         let mut whom = SmallVec::<[usize; 16]>::new();
         let (mut asleep, mut rings) = (whom.clone(), SmallVec::<[&WakeHandle; 16]>::new());
-        for core in (0..self.shards).filter(|core| *core != own) {
+        for core in (0..cx.shards).filter(|core| *core != own) {
             if !has_clients(core) && !departs(core) {
                 continue;
             }
             let link = links.core(core);
             match link.wake_handle() {
                 Some(handle)
-                    if !self.hearing.is_crowded
-                        && link.sleep.is_asleep()
-                        && link.berth.is_filled() =>
+                    if !self.is_crowded && link.sleep.is_asleep() && link.berth.is_filled() =>
                 {
                     asleep.push(core);
                     rings.push(handle);
@@ -158,40 +141,43 @@ impl Core {
         }
         // Sleeping cores may have sent announcements first, which lie in this core's inbox. A message to itself comes after
         // them.
-        if self.link().has_mail() || self.mail.has_deferred() || departs(own) {
+        if cx.link().has_mail() || cx.mail.has_deferred() || departs(own) {
             whom.push(own);
         }
         if whom.is_empty() {
             return 0;
         }
-        self.hearing.asked += 1;
-        let number = self.hearing.asked;
-        self.hearing.open.push_back(Question {
+        self.asked += 1;
+        let number = self.asked;
+        self.open.push_back(Question {
             number,
             missing: whom.len(),
             connections: Vec::new(),
         });
         for core in whom {
             if core == own && !departs(own) {
-                links.core(own).mail(CoreMessage::Heard { number });
+                links.core(own).mail(CoreMessage::InputDrained { number });
                 continue;
             }
             let from = own as u16;
-            links.core(core).mail(CoreMessage::Hear { from, number });
-            self.wake(core);
+            cx.send(core, CoreMessage::DrainInput { from, number });
         }
         number
     }
+}
 
-    /// Another core is about to publish. It gets an answer when this core has handled its pending input, which may still be in
-    /// the kernel.
-    pub(in crate::engine) fn on_hear(&mut self, from: u16, number: u64) {
-        self.owe(from, CoreMessage::Heard { number });
-    }
+struct Question {
+    number: u64,
+    /// Cores that have not answered.
+    missing: usize,
+    /// Connections that wait for the answers.
+    connections: Vec<Place>,
+}
 
+impl Clients {
     /// Sends an answer when the input has run that this core has or that lies in the kernel.
-    pub(in crate::engine) fn owe(&mut self, to: u16, answer: CoreMessage) {
-        let since = self.hearing.turn;
+    pub fn answer_after_input(&mut self, cx: &mut Context, to: u16, answer: CoreMessage) {
+        let since = cx.clock.turn();
         let until = since + 1 + self.connections.len() as u64 / READ_MIN;
         let owed = Owed {
             to,
@@ -199,57 +185,50 @@ impl Core {
             since,
             until,
         };
-        self.hearing.owed.push(owed);
-        self.connections.follow_up(true);
+        self.barrier.owed.push(owed);
+        cx.poll_again(true);
     }
 
     /// Ends a turn: the input that was read in it has run, and its subscriptions are announced.
     #[inline]
-    pub(in crate::engine) fn end_hearing(&mut self) {
-        if !self.hearing.owed.is_empty() || !self.hearing.fresh.is_empty() {
-            self.answer_heard();
+    pub fn end_input(&mut self, cx: &mut Context) {
+        if !self.barrier.owed.is_empty() || !self.barrier.fresh.is_empty() {
+            self.answer_drained(cx);
         }
-        self.hearing.turn += 1;
+        cx.clock.next_turn();
     }
 
     #[cold]
-    fn answer_heard(&mut self) {
-        for place in std::mem::take(&mut self.hearing.fresh) {
-            if let Some(mut connection) = self.take_connection(place) {
-                connection.heard = connection.pending_input(); // all of this input came before the question
-                self.put_back(connection);
+    fn answer_drained(&mut self, cx: &mut Context) {
+        for place in std::mem::take(&mut self.barrier.fresh) {
+            if let Some(mut connection) = self.connections.take(place) {
+                connection.drained_input = connection.pending_input(); // all of this input came before the question
+                self.put_back(cx, connection);
             }
         }
         // Requests that wait for the shard may be subscriptions. The shard's return wakes this core.
-        if self.shard.is_none() && self.connections.ready() > 0 {
+        if cx.shard.is_none() && self.connections.ready() > 0 {
             return;
         }
-        let turn = self.hearing.turn;
-        for mut owed in std::mem::take(&mut self.hearing.owed) {
-            let is_question = matches!(owed.answer, CoreMessage::Heard { .. });
-            if self.ring.is_behind() && turn < owed.until {
+        let turn = cx.clock.turn();
+        for mut owed in std::mem::take(&mut self.barrier.owed) {
+            let is_question = matches!(owed.answer, CoreMessage::InputDrained { .. });
+            if cx.ring.is_behind() && turn < owed.until {
                 owed.since = turn;
-                self.connections.follow_up(true);
+                cx.poll_again(true);
             }
             // Input that was in the kernel when the question came has been read in the turn after it.
-            if owed.since == turn || is_question && self.has_departures(owed.since + 1) {
-                self.hearing.owed.push(owed);
+            if owed.since == turn || is_question && self.has_departures(cx, owed.since + 1) {
+                self.barrier.owed.push(owed);
                 continue;
             }
-            let core = usize::from(owed.to);
-            self.links.core(core).mail(owed.answer);
-            self.wake(core);
+            cx.send(owed.to.into(), owed.answer);
         }
     }
 
     /// A core has handled all its pending input. Its announcements are in the inbox before this message.
-    pub(in crate::engine) fn on_heard(&mut self, number: u64) {
-        if self.shard.is_none() || self.mail.has_deferred() {
-            // The shard does not know the announced subscriptions yet.
-            self.mail.defer(CoreMessage::Heard { number });
-            return;
-        }
-        let open = &mut self.hearing.open;
+    pub fn on_drained(&mut self, cx: &mut Context, number: u64) {
+        let open = &mut self.barrier.open;
         let Some(at) = open.iter().position(|question| question.number == number) else {
             return;
         };
@@ -257,25 +236,22 @@ impl Core {
         if open[at].missing == 0
             && let Some(question) = open.remove(at)
         {
-            self.publish_at_last(question);
+            self.resume_publishers(cx, question);
         }
     }
 
     /// A script is over its time limit, and other cores would answer only when it has ended: stops waiting, and the publishing
     /// commands are refused (BUSY).
-    pub(in crate::engine) fn hear_no_longer(&mut self) {
-        for question in std::mem::take(&mut self.hearing.open) {
-            self.publish_at_last(question);
+    pub fn abandon_publish_barriers(&mut self, cx: &mut Context) {
+        for question in std::mem::take(&mut self.barrier.open) {
+            self.resume_publishers(cx, question);
         }
     }
 
-    fn publish_at_last(&mut self, question: Question) {
+    fn resume_publishers(&mut self, cx: &mut Context, question: Question) {
         for place in question.connections {
-            if let Some(mut connection) = self.take_connection(place) {
-                connection.state.end_wait(Awaited::Subscribers);
-                self.resume(&mut connection);
-                self.put_back(connection);
-            }
+            let connection = self.connections.take(place);
+            self.wake_up(cx, connection, Awaited::Subscribers);
         }
     }
 }

@@ -1,0 +1,533 @@
+//! The connections of a core: where each is kept, how input and output pass, and how a connection ends.
+//!
+//! While a connection is served it is taken out of its place and passed to the function that does the work, which puts it back
+//! afterwards: no other code can change it in between.
+
+use std::collections::VecDeque;
+
+use crate::mesh::Place;
+use crate::net::{Awaited, Connection, Output, Sent};
+use crate::resp::{ErrorReply, Reply};
+use crate::ring::Completion;
+
+use crate::engine::clients::Clients;
+use crate::engine::clients::monitor::monitor_ended;
+use crate::engine::clients::tls::send_close_notify;
+use crate::engine::context::Context;
+use crate::engine::core::{Core, SPARE_MAX};
+use crate::engine::request::long_input::{free_orphans, resume_reading};
+use crate::engine::transaction::multi::forget_watches;
+
+/// All connections of a core.
+#[derive(Default)]
+pub(crate) struct Connections {
+    /// By index; `None` where a place is free, or its connection is being served.
+    places: Vec<Option<Box<Connection>>>,
+    /// The next generation of each place.
+    generations: Vec<u32>,
+    free: Vec<u32>,
+    /// Connections with output that can be sent.
+    dirty: Vec<Place>,
+    /// Connections with kept input to execute.
+    ready: VecDeque<u32>,
+
+    spare_buffers: Vec<Vec<u8>>,
+}
+
+impl Connections {
+    /// How many places there are, free ones included.
+    pub fn len(&self) -> usize {
+        self.places.len()
+    }
+
+    /// All connections that are in their places.
+    pub fn iter(&self) -> impl Iterator<Item = &Connection> {
+        self.places.iter().filter_map(Option::as_deref)
+    }
+
+    /// The same, to be changed.
+    pub fn iter_mut(&mut self) -> impl Iterator<Item = &mut Connection> {
+        self.places.iter_mut().filter_map(Option::as_deref_mut)
+    }
+
+    /// The connection with this index, if it is in its place.
+    #[inline]
+    pub fn get(&self, index: usize) -> Option<&Connection> {
+        self.places.get(index)?.as_deref()
+    }
+
+    /// The same, to be changed.
+    #[inline]
+    pub fn get_mut(&mut self, index: usize) -> Option<&mut Connection> {
+        self.places.get_mut(index)?.as_deref_mut()
+    }
+
+    /// Takes a connection out of its place to serve it.
+    #[inline]
+    pub fn take_at(&mut self, index: usize) -> Option<Box<Connection>> {
+        self.places.get_mut(index)?.take()
+    }
+
+    /// The same, if it is still the one that had this place.
+    #[inline]
+    pub fn take(&mut self, place: Place) -> Option<Box<Connection>> {
+        let slot = self.places.get_mut(place.index as usize)?;
+        match slot {
+            Some(connection) if connection.place == place => slot.take(),
+            _ => None,
+        }
+    }
+
+    /// Puts a connection back into its place.
+    #[inline]
+    pub fn put(&mut self, connection: Box<Connection>) {
+        let index = connection.place.index as usize;
+        self.places[index] = Some(connection);
+    }
+
+    /// Whether the connection of this place is being served.
+    pub fn is_being_served(&self, place: Place) -> bool {
+        let index = place.index as usize;
+        self.places.get(index).is_some_and(Option::is_none)
+            && self.generations[index] == place.generation
+    }
+
+    /// A place for a new connection.
+    pub fn new_place(&mut self) -> Place {
+        let index = match self.free.pop() {
+            Some(index) => index,
+            None => {
+                self.places.push(None);
+                self.generations.push(0);
+                self.places.len() as u32 - 1
+            }
+        };
+        Place {
+            index,
+            generation: self.generations[index as usize],
+        }
+    }
+
+    /// Frees a place for another connection.
+    pub fn free_place(&mut self, place: Place) {
+        self.generations[place.index as usize] = place.next().generation;
+        self.free.push(place.index);
+    }
+
+    /// How many connections have output that can be sent.
+    pub fn dirty(&self) -> usize {
+        self.dirty.len()
+    }
+
+    /// Calls `act` with each connection that has output to send.
+    pub fn for_each_dirty(&mut self, mut act: impl FnMut(&mut Connection)) {
+        for place in &self.dirty {
+            if let Some(connection) = &mut self.places[place.index as usize]
+                && connection.place == *place
+            {
+                act(connection);
+            }
+        }
+    }
+
+    /// Calls `change` with the output of each connection. Where it returns true, output that may be sent now is queued.
+    pub fn change_output(&mut self, mut change: impl FnMut(&mut Output) -> bool) {
+        for connection in self.places.iter_mut().flatten() {
+            if !change(&mut connection.output) {
+                continue;
+            }
+            if connection.output.has_more() && !connection.dirty && !connection.state.is_closed() {
+                connection.dirty = true;
+                self.dirty.push(connection.place);
+            }
+        }
+    }
+
+    /// How many connections have kept input to execute.
+    pub fn ready(&self) -> usize {
+        self.ready.len()
+    }
+
+    /// Notes that a connection has kept input to execute.
+    pub fn add_ready(&mut self, index: u32) {
+        self.ready.push_back(index);
+    }
+
+    /// Queues a connection for the execution of its kept input, unless it waits for something else.
+    pub fn queue(&mut self, connection: &mut Connection) {
+        if !connection.has_work() && connection.state.is_open() && connection.pending_input() > 0 {
+            connection.ready = true;
+            self.ready.push_back(connection.place.index);
+        }
+    }
+
+    /// Empty buffers for reuse.
+    pub fn spare_buffers(&mut self) -> &mut Vec<Vec<u8>> {
+        &mut self.spare_buffers
+    }
+
+    /// The places of the connections that are not closed and satisfy `test`.
+    pub fn find(&self, test: impl Fn(&Connection) -> bool) -> Vec<Place> {
+        let found = self.iter().filter(|it| !it.state.is_closed() && test(it));
+        found.map(|it| it.place).collect()
+    }
+
+    /// Passes every connection's output to the ring.
+    pub fn send_dirty(&mut self, cx: &mut Context) {
+        if self.dirty.is_empty() {
+            return;
+        }
+        let mut dirty = std::mem::take(&mut self.dirty);
+        let stamp = cx.links.stamps.next();
+        for place in dirty.drain(..) {
+            let Some(mut connection) = self.take(place) else {
+                if self.is_being_served(place) {
+                    self.dirty.push(place); // sent when its script has ended
+                }
+                continue;
+            };
+            // Output that was written after this round's gate has to pass the next one.
+            connection.dirty = connection.has_ungated_output();
+            if connection.dirty {
+                self.dirty.push(place);
+                cx.poll_again(true);
+            }
+            if connection.output.can_send() && !connection.state.is_closed() {
+                let spare = &mut self.spare_buffers;
+                let mut block = connection.output.take(|| spare.pop().unwrap_or_default());
+                if let Some(channel) = &mut connection.tls {
+                    channel.seal(&mut block);
+                    connection.output.sent(block.len());
+                }
+                let rests = !connection.state.is_waiting() && connection.batch.is_none();
+                connection.sent = Sent {
+                    stamp,
+                    commands: if rests { connection.commands } else { 0 },
+                };
+                cx.counters().writes.add(1);
+                cx.ring
+                    .send(connection.fd, connection.place.token(), block, 0, false);
+                let is_ending = !connection.state.is_open() || connection.state.is_half_closed();
+                cx.poll_again(is_ending || connection.output.has_more());
+                if let Some(empty) = connection.output.release()
+                    && self.spare_buffers.len() < SPARE_MAX
+                {
+                    self.spare_buffers.push(empty);
+                }
+            }
+            self.put(connection);
+        }
+        dirty.append(&mut self.dirty);
+        self.dirty = dirty;
+    }
+}
+
+impl Clients {
+    /// Puts a connection back after work on it; frees it when it has ended.
+    pub fn put_back(&mut self, cx: &mut Context, mut connection: Box<Connection>) {
+        self.outbox.write_postponed(&mut connection);
+        if self.outbox.acks.is_noted() {
+            let cores = self.outbox.acks.take(connection.client.id);
+            self.outbox.await_acks(cx, &mut connection, &cores);
+        }
+        if connection.leaving.is_some() {
+            match self.hand_over(cx, connection) {
+                Some(staying) => connection = staying,
+                None => return,
+            }
+        }
+        if connection.output.blocks() > 0 {
+            self.limit_output(cx, &mut connection);
+        }
+        if connection.state.is_half_closed() && connection.blocked.is_some() {
+            self.shut_down(cx, &mut connection); // the client cannot be served any more
+        }
+        if connection.state.is_half_closed() && !connection.has_work() {
+            connection.state.close_after_replies(); // everything before the end of the input has been executed
+        }
+        // A client that kills itself gets its reply first.
+        let answer_due = connection.client.closing && connection.state.is_waiting();
+        if !connection.state.is_open()
+            && !connection.state.is_closed()
+            && !answer_due
+            && connection.output.is_done()
+        {
+            self.shut_down(cx, &mut connection);
+        }
+        if connection.state.is_closed()
+            && !connection.receiving
+            && !connection.output.is_sending()
+            && !connection.state.is_waiting()
+        {
+            self.free(cx, connection);
+            return;
+        }
+        if self.memory.are_limited() {
+            self.memory.count_client(cx, &mut connection);
+        }
+        let sends = if cx.round.is_gating() {
+            if !cx.round.is_ungated() && !connection.output.is_gated() {
+                connection.output.gate_all(); // it was being served when all other connections were gated
+            }
+            connection.output.has_more()
+        } else {
+            connection.output.can_send()
+        };
+        if sends && !connection.dirty && !connection.state.is_closed() {
+            connection.dirty = true;
+            self.connections.dirty.push(connection.place);
+        }
+        self.connections.put(connection);
+    }
+
+    /// Adds a connection to those whose kept input is executed next.
+    pub fn make_ready(&mut self, cx: &mut Context, connection: &mut Connection) {
+        (connection.barrier, connection.needs_shard) = (cx.links.barrier(), false);
+        self.connections.queue(connection);
+        // Without its shard a core sleeps although connections are queued, but this one may not need the shard.
+        cx.poll_again(connection.ready && cx.shard.is_none());
+    }
+
+    /// Handles the completion of a send. Returns its bytes if it was not for a connection.
+    pub fn on_sent(&mut self, cx: &mut Context, completion: &Completion) -> Option<Vec<u8>> {
+        let place = Place::of_token(completion.token);
+        let mut block = cx.ring.take_sent(completion.token);
+        let Some(mut connection) = self.connections.take(place) else {
+            return Some(block);
+        };
+        let sent = completion.result.max(0) as usize;
+        let before = block.len() - connection.output.in_flight();
+        cx.counters().bytes_out.add(sent as u64);
+        connection.bytes_out += sent as u64;
+        if connection.state.is_half_closed() && sent > 0 {
+            connection.client.active_ms = cx.clock.steady_ms();
+        }
+        let retry = completion.result == -libc::EAGAIN || completion.result == -libc::EINTR;
+        if completion.result <= 0 && !retry {
+            connection.output.sent(0);
+            connection.output.clear();
+            self.shut_down(cx, &mut connection);
+        } else if before + sent < block.len() {
+            connection.output.sent(block.len() - before - sent);
+            if connection.state.is_closed() {
+                connection.output.sent(0);
+            } else {
+                cx.ring
+                    .send(connection.fd, completion.token, block, before + sent, true);
+                self.connections.put(connection);
+                return None;
+            }
+        } else {
+            connection.output.sent(0);
+        }
+        if self.connections.spare_buffers.len() < SPARE_MAX && block.capacity() <= 16 * 1024 {
+            block.clear();
+            self.connections.spare_buffers.push(block);
+        } else {
+            drop(block); // before its memory is reported as free
+        }
+        self.put_back(cx, connection);
+        None
+    }
+
+    /// Ends a connection: no more input or output. It is freed when the ring has finished its operations.
+    pub fn shut_down(&mut self, cx: &mut Context, connection: &mut Connection) {
+        if !connection.state.close() {
+            return;
+        }
+        send_close_notify(connection);
+        connection.output.clear();
+        connection.input = Vec::new();
+        connection.input_at = 0;
+        free_orphans(cx, connection);
+        // The kernel keeps the block being sent until it handles the shutdown. Tell the other cores first what is still in use
+        // and what was freed: they would evict keys for memory that counts for no client.
+        connection.counted.left = connection.output.in_flight() as u64;
+        cx.counters().replies_left.add(connection.counted.left);
+        cx.publish_memory();
+        self.deregister_client(cx, connection);
+        crate::base::sys::shutdown_socket(connection.fd);
+    }
+
+    /// Removes everything that is kept elsewhere about a connection. It stops counting against `maxclients`, so that a client
+    /// that sees the end can reconnect.
+    pub fn deregister_client(&mut self, cx: &mut Context, connection: &mut Connection) {
+        cx.counters().connected.subtract(1);
+        cx.link()
+            .connections
+            .fetch_sub(1, std::sync::atomic::Ordering::Relaxed);
+        forget_watches(cx, connection);
+        self.blocked.cancel_on_close(cx, connection);
+        self.memory.discount_client(cx, connection);
+        self.subscribers.forget_subscriptions(cx, connection);
+        self.subscribers.forget_tracking(cx, connection);
+    }
+
+    fn free(&mut self, cx: &mut Context, mut connection: Box<Connection>) {
+        // A request that was waiting for shards when the connection closed may have registered more.
+        forget_watches(cx, &mut connection);
+        self.subscribers.forget_subscriptions(cx, &mut connection);
+        self.subscribers.forget_tracking(cx, &mut connection);
+        crate::base::sys::close(connection.fd);
+        self.connections.free_place(connection.place);
+        if connection.client.monitor {
+            monitor_ended(cx, connection.client.id);
+        }
+        let left = connection.counted.left;
+        drop(connection); // with what was being sent: only then the sums are right
+        if left > 0 {
+            cx.account_replies(left);
+        }
+    }
+
+    /// Ends a connection's wait and resumes it.
+    pub fn wake_up(
+        &mut self,
+        cx: &mut Context,
+        connection: Option<Box<Connection>>,
+        wait: Awaited,
+    ) {
+        if let Some(mut connection) = connection {
+            connection.state.end_wait(wait);
+            self.resume(cx, &mut connection);
+            self.put_back(cx, connection);
+        }
+    }
+
+    /// Writes a complete reply and resumes the connection.
+    pub fn finish_with(&mut self, cx: &mut Context, connection: &mut Connection, reply: &[u8]) {
+        self.write_reply(connection, |out| out.buffer().extend_from_slice(reply));
+        self.resume(cx, connection);
+    }
+
+    /// Writes an error to the connection's output.
+    pub fn write_error(&mut self, cx: &Context, connection: &mut Connection, error: &ErrorReply) {
+        cx.count_error(error);
+        if connection.client.primary {
+            let command = connection.client.last_command;
+            cx.feed_failed(command.map_or("", |command| &command.name), error);
+        }
+        self.write_reply(connection, |reply| reply.error(error));
+    }
+
+    /// Writes a reply to the connection's output, unless the client has switched replies off.
+    pub fn write_reply(&mut self, connection: &mut Connection, write: impl FnOnce(&mut Reply<'_>)) {
+        let resp3 = connection.client.resp3;
+        if let Some(batch) = connection.batch.as_mut().filter(|it| !it.is_launched()) {
+            write(&mut Reply::new(batch.inline(), resp3));
+            return batch.end_inline(&mut Vec::new());
+        }
+        connection.output.lend(self.connections.spare_buffers()); // the reply may come long after the request was read
+        let start = connection.output.buffer().len();
+        write(&mut Reply::new(connection.output.buffer(), resp3));
+        connection.end_reply(start);
+    }
+
+    /// Resumes a connection after it has waited: continues with its kept input, or with reading.
+    pub fn resume(&mut self, cx: &mut Context, connection: &mut Connection) {
+        if connection.state.is_closed() {
+            return;
+        }
+        if connection.pending_input() > 0 {
+            self.make_ready(cx, connection);
+        } else {
+            resume_reading(cx, connection);
+        }
+    }
+}
+
+impl Core {
+    /// Handles the completion of a receive.
+    pub(crate) fn on_receive(&mut self, mut completion: Completion) {
+        let place = Place::of_token(completion.token);
+        if let Some(mut connection) = self.clients.connections.take(place) {
+            if !completion.more {
+                connection.receiving = false;
+            }
+            if let Some(bytes) = completion.received.as_deref_mut()
+                && !bytes.is_empty()
+            {
+                self.cx.counters().bytes_in.add(bytes.len() as u64);
+                self.cx.counters().reads.add(1);
+                connection.bytes_in += bytes.len() as u64;
+                if connection.state.is_open() {
+                    connection.client.active_ms = self.cx.clock.steady_ms();
+                    match connection.tls {
+                        None => self.on_bytes(&mut connection, bytes),
+                        Some(_) => self.on_records(&mut connection, bytes),
+                    }
+                }
+            } else {
+                match -completion.result {
+                    libc::ENOBUFS => self.cx.ring.grow_buffers(),
+                    libc::EINTR | libc::EAGAIN => {}
+                    libc::ECANCELED => {} // reading was stopped; it starts again below, or when the wait is over
+                    0 => {
+                        // The client sends no more, but may still read: `printf ... | nc` does.
+                        connection.state.half_close();
+                        connection.client.active_ms = self.cx.clock.steady_ms();
+                    }
+                    _ => {
+                        // The connection has failed, so unsent replies are dropped.
+                        connection.output.clear();
+                        self.clients.shut_down(&mut self.cx, &mut connection);
+                    }
+                }
+            }
+            resume_reading(&mut self.cx, &mut connection);
+            self.clients.put_back(&mut self.cx, connection);
+        } else {
+            self.target_links.on_link_received(
+                &mut self.cx,
+                &mut self.clients.connections,
+                &mut completion,
+            );
+        }
+        if let Some(received) = completion.received {
+            self.cx.ring.recycle(received);
+        }
+    }
+
+    /// Executes kept input of the connections that are ready, each at most once a turn.
+    pub(crate) fn run_ready(&mut self) {
+        for _ in 0..self.clients.connections.ready.len() {
+            self.run_first_ready();
+            self.between_inputs();
+        }
+    }
+
+    /// The same for the first connection that is ready.
+    pub(crate) fn run_first_ready(&mut self) {
+        let Some(index) = self.clients.connections.ready.pop_front() else {
+            return;
+        };
+        let Some(mut connection) = self.clients.connections.take_at(index as usize) else {
+            return;
+        };
+        connection.ready = false;
+        if !connection.state.is_waiting() && !connection.held.is_any() {
+            self.run_buffered(&mut connection);
+        }
+        self.clients.put_back(&mut self.cx, connection);
+    }
+
+    /// Executes the buffered input of a connection that has waited. One that was closed meanwhile has lost the input that its
+    /// parser state refers to, and runs nothing.
+    pub(crate) fn run_buffered(&mut self, connection: &mut Connection) {
+        if !connection.state.is_open() {
+            return;
+        }
+        match connection.client.primary {
+            true => self.run_feed_input(connection),
+            false => self.run_kept_input(connection),
+        }
+    }
+}
+
+/// Cancels the receive operation of a connection, if there is one.
+pub fn stop_reading(cx: &mut Context, connection: &Connection) {
+    if connection.receiving {
+        cx.ring
+            .cancel_receive(connection.fd, connection.place.token());
+    }
+}

@@ -1,0 +1,518 @@
+//! Sends messages from any core to clients of any core: published messages, and everything else that a client gets without
+//! having asked.
+//!
+//! A turn's messages are collected per receiving core and sent once, at the end of the turn and before its replies: a client
+//! that has read the reply to a PUBLISH can rely on its message being there first. A core reads its inbox before its clients,
+//! so a message that was sent before a request came is written before the reply to it.
+//!
+//! Messages for several cores are put into all their inboxes under one latch, the sender's own inbox included, so that all
+//! subscribers see them in the same order.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use crate::mesh::Place;
+use crate::mesh::control_message::ControlMessage;
+use crate::mesh::message::{BusMessage, CoreMessage, Push};
+use crate::net::{Awaited, Connection};
+use crate::pubsub::{Form, Group, Invalidation, Message, Outgoing, Publication, Topic, Tracker};
+use crate::resp::Reply;
+use crate::shard::{Shard, Shards};
+
+use crate::engine::clients::Clients;
+use crate::engine::clients::invalidation_acks::InvalidationAcks;
+use crate::engine::context::Context;
+
+/// Most bytes on their way to one core. Above that, this core executes no requests until that core has caught up.
+const BACKLOG_MAX: usize = 64 << 20;
+
+/// Outgoing messages of a core.
+#[derive(Default)]
+pub(crate) struct Outbox {
+    /// Messages for each core.
+    boxes: Vec<Vec<Push>>,
+    /// Some message in the boxes goes to several cores.
+    spread: bool,
+    /// This core's inbox holds messages that it has sent itself.
+    own_mailed: bool,
+    /// There are messages to flush at the end of the turn.
+    due: bool,
+    /// Numbers of receivers for connections of each core.
+    counts: Vec<Vec<(Place, usize)>>,
+    /// The connection whose PUBLISH is being run; it waits if the message goes to other cores.
+    asker: Option<Place>,
+    /// Whether it must wait.
+    asker_waits: bool,
+
+    /// Keys with the prefix of a group that have changed in this turn, each with the client that did it.
+    broadcast: Vec<(Arc<Group>, BTreeMap<Box<[u8]>, u64>)>,
+    /// Some core has more than [`BACKLOG_MAX`] bytes to read.
+    choked: bool,
+    /// Buffer for a list of receivers, reused.
+    receivers: Vec<Place>,
+    /// Messages in RESP3 for the connection whose script is running.
+    postponed: Option<(Place, Vec<u8>)>,
+    /// While a script runs: its messages, each with the client that caused it. They are dropped if it is rolled back.
+    of_script: Option<Vec<(Outgoing, u64)>>,
+    /// The cores that have to acknowledge invalidations before a writer gets its reply.
+    pub acks: InvalidationAcks,
+}
+
+impl Outbox {
+    /// Whether some core is too far behind with reading its messages.
+    #[inline]
+    pub fn is_choked(&self) -> bool {
+        self.choked
+    }
+
+    /// Writes the messages that arrived for a connection during its script.
+    #[inline]
+    pub fn write_postponed(&mut self, connection: &mut Connection) {
+        if let Some((_, bytes)) = self.postponed.take_if(|it| it.0 == connection.place) {
+            // A RESP2 client that runs a script has no subscriptions, and gets no messages.
+            write(connection, |it| it.client.resp3.then_some(&bytes));
+        }
+    }
+
+    pub fn new(shards: usize) -> Self {
+        Outbox {
+            boxes: (0..shards).map(|_| Vec::new()).collect(),
+            counts: vec![Vec::new(); shards],
+
+            ..Outbox::default()
+        }
+    }
+
+    /// Notes that the inbox is about to be read, with this core's messages to itself.
+    pub fn on_inbox_read(&mut self) {
+        self.own_mailed = false;
+    }
+
+    /// Starts the PUBLISH of a connection, which waits for the number of receivers if the message goes to other cores.
+    pub fn begin_publish(&mut self, place: Place) {
+        self.asker = Some(place);
+    }
+
+    /// Whether that connection has to wait.
+    pub fn is_counting(&self) -> bool {
+        self.asker_waits
+    }
+
+    /// Ends the PUBLISH.
+    pub fn end_publish(&mut self) {
+        (self.asker, self.asker_waits) = (None, false);
+    }
+
+    /// Replaces the buffer for the messages of a running script, and returns the previous one. With `None`, messages are sent.
+    pub fn buffer_script(
+        &mut self,
+        buffer: Option<Vec<(Outgoing, u64)>>,
+    ) -> Option<Vec<(Outgoing, u64)>> {
+        std::mem::replace(&mut self.of_script, buffer)
+    }
+
+    /// Takes the messages that a command of `client` has left on `shard`; `client` is zero if no client's command caused them.
+    #[cold]
+    pub fn collect_pushes(&mut self, cx: &Context, shard: &mut Shard, client: u64) {
+        for (_, outgoing) in shard.news.take() {
+            self.enqueue(cx, outgoing, client);
+        }
+    }
+
+    /// The same for a step over several shards, in the order in which the messages arose.
+    #[cold]
+    pub fn collect_pushes_of(&mut self, cx: &Context, shards: &mut Shards<'_>, client: u64) {
+        let mut all = Vec::new();
+        for shard in shards.iter_mut() {
+            shard.news.number_by(None);
+            all.extend(shard.news.take());
+        }
+        all.sort_by_key(|(number, _)| *number);
+        for (_, outgoing) in all {
+            self.enqueue(cx, outgoing, client);
+        }
+    }
+
+    /// Queues a message that a command of `client` has caused.
+    pub fn enqueue(&mut self, cx: &Context, outgoing: Outgoing, client: u64) {
+        if let Some(buffer) = &mut self.of_script {
+            return buffer.push((outgoing, client));
+        }
+        match outgoing {
+            Outgoing::Publication(cores, publication) => {
+                self.send_publication(cx, &cores, publication);
+            }
+            Outgoing::Invalid(tracker, key) => {
+                if !(tracker.noloop && key.is_some() && tracker.client == client) {
+                    self.acks.note(client, &tracker);
+                    let invalidation = Invalidation::new(key.map(|key| vec![key]));
+                    self.invalidate(&tracker, Arc::new(invalidation));
+                }
+            }
+            Outgoing::ToNodes(topic, channel, message) => {
+                let message = BusMessage {
+                    is_sharded: topic == Topic::Shard,
+                    channel,
+                    message,
+                };
+                cx.links
+                    .tell_control(ControlMessage::BusPublish(Box::new(message)));
+            }
+            Outgoing::Changed { group, key, aside } => {
+                self.acks.note_group(client, &group);
+
+                self.due = true;
+                let known = self
+                    .broadcast
+                    .iter_mut()
+                    .find(|(known, _)| Arc::ptr_eq(known, &group));
+                let by = if aside { 0 } else { client };
+                match known {
+                    Some((_, keys)) => {
+                        keys.insert(key, by);
+                    }
+                    None => self.broadcast.push((group, BTreeMap::from([(key, by)]))),
+                }
+            }
+        }
+    }
+
+    /// Sends something to a core at the end of the turn.
+    pub fn push_to(&mut self, core: usize, push: Push) {
+        self.due = true;
+        self.boxes[core].push(push);
+    }
+
+    /// Sends an invalidation to a tracking client, or to the client that it redirects to.
+    fn invalidate(&mut self, tracker: &Tracker, invalidation: Arc<Invalidation>) {
+        let own = (tracker.at.0, Place::of_token(tracker.at.1));
+        let (core, token) = tracker.redirect.unwrap_or(tracker.at);
+        self.push_to(
+            core.into(),
+            Push::Invalidation {
+                place: Place::of_token(token),
+                on_behalf_of: tracker.redirect.map(|_| own),
+                invalidation,
+            },
+        );
+    }
+
+    /// Sends the turn's changed keys to clients that track prefixes: one message for each prefix.
+    fn broadcast(&mut self) {
+        for (group, keys) in std::mem::take(&mut self.broadcast) {
+            let list = |without: Option<u64>| -> Vec<Box<[u8]>> {
+                let wanted = keys.iter().filter(|(_, by)| Some(**by) != without);
+                wanted.map(|(key, _)| key.clone()).collect()
+            };
+            let all = Arc::new(Invalidation::new(Some(list(None))));
+            for tracker in &group.trackers {
+                if !tracker.noloop {
+                    self.invalidate(tracker, all.clone());
+                    continue;
+                }
+                let others = list(Some(tracker.client));
+                if !others.is_empty() {
+                    self.invalidate(tracker, Arc::new(Invalidation::new(Some(others))));
+                }
+            }
+        }
+    }
+
+    fn send_publication(&mut self, cx: &Context, cores: &[u16], publication: Arc<Publication>) {
+        let may_deliver_own = self.may_deliver_own(cx);
+
+        self.due = true;
+        let mut asker = None;
+        if let Some(place) = self.asker {
+            // With subscribers on this core only, which get the message at the end of this turn, their number is known now.
+            let at_once = cores == [cx.index as u16] && may_deliver_own && !cx.mail.has_deferred();
+            if !at_once {
+                asker = Some((cx.index as u16, place));
+                self.asker_waits = true;
+                publication.leaves(cores.len());
+            }
+        }
+        self.spread |= cores.len() > 1;
+        for &core in cores {
+            self.boxes[usize::from(core)].push(Push::Publication {
+                publication: publication.clone(),
+                asker,
+            });
+        }
+    }
+
+    /// Whether this core's messages to its own clients may bypass its inbox. One that waits there may be earlier: a connection's
+    /// previous script can have published it on another core.
+    fn may_deliver_own(&self, cx: &Context) -> bool {
+        let has_waiting = cx.link().push_backlog.load(Ordering::SeqCst) > 0;
+        !(self.spread || self.own_mailed || has_waiting)
+    }
+}
+
+impl Clients {
+    /// Whether there are messages or announcements to send at the end of the turn.
+    #[inline]
+    pub fn has_pushes(&self) -> bool {
+        self.outbox.due || self.subscribers.is_due()
+    }
+
+    /// Sends the messages collected so far.
+    #[inline]
+    pub fn flush_pushes(&mut self, cx: &mut Context) {
+        let on_shard = cx.shard.as_ref().is_some_and(|shard| shard.news.has_some());
+        if on_shard | self.outbox.choked || self.has_pushes() {
+            self.flush_pushes_due(cx);
+        }
+    }
+
+    #[cold]
+    fn flush_pushes_due(&mut self, cx: &mut Context) {
+        if let Some(mut shard) = cx.shard.take() {
+            if shard.news.has_some() {
+                self.outbox.collect_pushes(cx, &mut shard, 0); // from keys that expired or were evicted between requests
+            }
+            cx.shard = Some(shard);
+        }
+        if self.outbox.choked {
+            let backlog = |core: usize| cx.links.core(core).push_backlog.load(Ordering::Relaxed);
+            self.outbox.choked = (0..cx.shards).any(|core| backlog(core) > BACKLOG_MAX);
+        }
+
+        self.outbox.due = false;
+        let own = cx.index;
+        self.outbox.broadcast();
+        if self.outbox.may_deliver_own(cx) {
+            self.deliver_own(cx, &mut None);
+        }
+        let spread = std::mem::take(&mut self.outbox.spread);
+        let links = cx.links.clone();
+        let mut told = Vec::new();
+        links.together(spread, || {
+            for core in 0..cx.shards {
+                if self.outbox.boxes[core].is_empty() {
+                    continue;
+                }
+                let pushes = std::mem::take(&mut self.outbox.boxes[core]);
+                let bytes = pushes.iter().map(Push::size).sum();
+                let link = links.core(core);
+                let before = link.push_backlog.fetch_add(bytes, Ordering::Relaxed);
+                self.outbox.choked |= before + bytes > BACKLOG_MAX;
+                link.mail(CoreMessage::Push(pushes));
+                told.push(core);
+            }
+        });
+        self.outbox.own_mailed |= told.contains(&own);
+        if self.subscribers.is_due() {
+            self.announce_changes(cx);
+        }
+        for core in 0..cx.shards {
+            let counts = &mut self.outbox.counts[core];
+            if core != own && !counts.is_empty() {
+                let counts = std::mem::take(counts);
+                cx.send(core, CoreMessage::Counted(counts));
+            }
+        }
+        told.into_iter().for_each(|core| cx.wake(core));
+    }
+
+    /// Delivers messages from other cores to clients of this one.
+    pub fn on_pushes(&mut self, cx: &mut Context, pushes: Vec<Push>) {
+        let bytes = pushes.iter().map(Push::size).sum();
+        cx.link().push_backlog.fetch_sub(bytes, Ordering::Relaxed);
+        for push in pushes {
+            self.deliver(cx, push, &mut None);
+        }
+    }
+
+    /// Delivers this core's messages to its own clients. `current` is the connection that is being served.
+    fn deliver_own(&mut self, cx: &mut Context, current: &mut Option<&mut Connection>) {
+        let own = cx.index;
+        for push in std::mem::take(&mut self.outbox.boxes[own]) {
+            self.deliver(cx, push, current);
+        }
+    }
+
+    fn deliver(&mut self, cx: &mut Context, push: Push, current: &mut Option<&mut Connection>) {
+        match push {
+            Push::Publication { publication, asker } => {
+                let receivers = self.deliver_publication(cx, &publication, current);
+                if let Some((home, place)) = asker
+                    && let Some(receivers) = publication.delivered(receivers)
+                {
+                    if usize::from(home) == cx.index {
+                        self.on_counted(cx, place, receivers);
+                    } else {
+                        self.outbox.counts[usize::from(home)].push((place, receivers));
+                        self.outbox.due = true;
+                    }
+                }
+            }
+            Push::Invalidation {
+                place,
+                on_behalf_of,
+                invalidation,
+            } => {
+                let redirected = on_behalf_of.is_some();
+                if self.postpone(cx, place, || invalidation.bytes(Form::Push)) {
+                    return;
+                }
+                let told = self.append_with(cx, place, current, |connection| {
+                    let client = &connection.client;
+                    let form = if client.resp3 {
+                        Some(Form::Push)
+                    } else {
+                        (redirected && client.subscribed).then_some(Form::Message)
+                    };
+                    form.map(|form| invalidation.bytes(form))
+                });
+                if let (false, Some((core, place))) = (told, on_behalf_of) {
+                    self.outbox
+                        .push_to(core.into(), Push::RedirectBroken { place });
+                }
+            }
+            Push::AckRequest {
+                asker: (home, place),
+            } => self.outbox.acks.ask(home, place),
+            Push::RedirectBroken { place } => {
+                let mut message = Vec::new();
+                self.append_with(cx, place, current, |connection| {
+                    let tracking = connection.client.tracking.as_mut()?;
+                    tracking.broken = true;
+                    let mut reply = Reply::new(&mut message, true);
+                    reply.push(2);
+                    reply.bulk(b"tracking-redir-broken");
+                    reply.count(tracking.redirect as usize);
+                    connection.client.resp3.then_some(&message[..])
+                });
+            }
+        }
+    }
+
+    fn deliver_publication(
+        &mut self,
+        cx: &mut Context,
+        publication: &Publication,
+        current: &mut Option<&mut Connection>,
+    ) -> usize {
+        let (topic, channel) = (publication.topic, publication.channel());
+        let mut receivers = std::mem::take(&mut self.outbox.receivers);
+        let registry = self.subscribers.registry();
+        registry.subscribers(topic, channel, &mut receivers);
+        let patterns: Vec<Box<[u8]>> = match topic {
+            Topic::Channel => registry.patterns(channel).map(Box::from).collect(),
+            Topic::Shard | Topic::Pattern => Vec::new(),
+        };
+        let mut count = 0;
+        for place in receivers.drain(..) {
+            count += usize::from(self.append(cx, place, publication.message(), current));
+        }
+        for pattern in &patterns {
+            let message = publication.message_for(pattern);
+            let registry = self.subscribers.registry();
+            registry.subscribers(Topic::Pattern, pattern, &mut receivers);
+            for place in receivers.drain(..) {
+                count += usize::from(self.append(cx, place, &message, current));
+            }
+        }
+        self.outbox.receivers = receivers;
+        count
+    }
+
+    /// Writes a message to a client of this core; false if it has disconnected.
+    fn append(
+        &mut self,
+        cx: &mut Context,
+        place: Place,
+        message: &Message,
+        current: &mut Option<&mut Connection>,
+    ) -> bool {
+        self.postpone(cx, place, || message.bytes(true))
+            || self.append_with(cx, place, current, |connection| {
+                Some(message.bytes(connection.client.resp3))
+            })
+    }
+
+    /// Keeps a message if it is for the connection whose script is running.
+    #[inline]
+    fn postpone<'a>(
+        &mut self,
+        cx: &Context,
+        place: Place,
+        resp3: impl FnOnce() -> &'a [u8],
+    ) -> bool {
+        let is_running = cx.scripting.runs() && self.connections.is_being_served(place);
+        if is_running {
+            let (_, bytes) = self.outbox.postponed.get_or_insert((place, Vec::new()));
+            bytes.extend_from_slice(resp3());
+        }
+        is_running
+    }
+
+    /// The same with the bytes that `bytes` returns for the connection, if any.
+    fn append_with<'a>(
+        &mut self,
+        cx: &mut Context,
+        place: Place,
+        current: &mut Option<&mut Connection>,
+        bytes: impl FnOnce(&mut Connection) -> Option<&'a [u8]>,
+    ) -> bool {
+        if let Some(connection) = current
+            && connection.place == place
+        {
+            return write(connection, bytes); // the caller that serves it closes its block
+        }
+        let Some(mut connection) = self.connections.take(place) else {
+            return false;
+        };
+        let written = write(&mut connection, bytes);
+        connection.output.close_reply();
+        self.put_back(cx, connection);
+        written
+    }
+
+    /// A message has been delivered on all cores: replies to its PUBLISH.
+    pub fn on_counted(&mut self, cx: &mut Context, place: Place, receivers: usize) {
+        let Some(mut connection) = self.connections.take(place) else {
+            return;
+        };
+        connection.state.end_wait(Awaited::Receivers);
+        self.write_reply(&mut connection, |reply| reply.count(receivers));
+        write_late(&mut connection);
+        self.resume(cx, &mut connection);
+        self.put_back(cx, connection);
+    }
+
+    /// Delivers earlier messages before subscriptions change, since they are for the subscribers as of now.
+    pub fn deliver_pending(&mut self, cx: &mut Context, connection: &mut Connection) {
+        if self.outbox.may_deliver_own(cx) {
+            self.deliver_own(cx, &mut Some(connection));
+        }
+    }
+}
+
+/// Writes a message, after the current reply if one is being computed. False if the client has disconnected.
+pub fn write<'a>(
+    connection: &mut Connection,
+    bytes: impl FnOnce(&mut Connection) -> Option<&'a [u8]>,
+) -> bool {
+    if connection.state.is_closed() {
+        return false;
+    }
+    if let Some(bytes) = bytes(connection) {
+        if connection.batch.is_some() || connection.state.waits_for(Awaited::Receivers) {
+            connection.late.extend_from_slice(bytes);
+        } else {
+            connection.output.buffer().extend_from_slice(bytes);
+        }
+    }
+    true
+}
+
+/// Writes the messages that came while a reply was computed, now that it is written.
+pub fn write_late(connection: &mut Connection) {
+    if !connection.late.is_empty() {
+        connection.output.buffer().append(&mut connection.late);
+        connection.output.close_reply();
+    }
+}

@@ -1,0 +1,426 @@
+//! The connections over which MIGRATE sends keys to other servers.
+//!
+//! All MIGRATEs of a core to one server share a link, which is closed when it has been idle for a while. A link has a place among
+//! the connections, for the ring's tokens. Its input is the other server's replies, one line for each request, in order.
+
+use std::collections::VecDeque;
+use std::net::{TcpStream, ToSocketAddrs};
+use std::os::fd::{IntoRawFd, RawFd};
+use std::time::Duration;
+
+use socket2::Socket;
+
+use crate::command::client::Migration;
+use crate::mesh::Place;
+use crate::mesh::message::CoreMessage;
+use crate::resp::write_command;
+use crate::ring::Completion;
+use crate::tls::{self, Channel, Peer};
+
+use crate::engine::clients::connections::Connections;
+use crate::engine::context::Context;
+use crate::engine::core::TICK_MS;
+
+/// Milliseconds after which an unused link is closed (Redis: MIGRATE_SOCKET_CACHE_TTL).
+const LINK_IDLE_MS: i64 = 10_000;
+/// Requests are sent in pieces of about this many bytes.
+pub(super) const PIECE_BYTES: usize = 64 * 1024;
+/// The longest reply line that is accepted, in bytes.
+const LINE_MAX: usize = 64 * 1024;
+
+/// See the module documentation.
+#[derive(Default)]
+pub(crate) struct TargetLinks {
+    targets: Vec<Box<Target>>,
+    /// Batches that are answered or have failed, each with its client.
+    answered: Vec<(Place, Answer)>,
+}
+
+impl TargetLinks {
+    /// Whether there are answers to take.
+    pub fn has_answers(&self) -> bool {
+        !self.answered.is_empty()
+    }
+
+    /// Takes the outcomes of the batches that have ended.
+    pub(super) fn take_answers(&mut self) -> Vec<(Place, Answer)> {
+        std::mem::take(&mut self.answered)
+    }
+
+    /// Puts a batch on the link to its server.
+    pub fn send_keys(
+        &mut self,
+        cx: &mut Context,
+        connections: &mut Connections,
+        client: Place,
+        what: &Migration,
+        pieces: Vec<Vec<u8>>,
+        lines_due: usize,
+    ) {
+        let at = match self
+            .targets
+            .iter()
+            .position(|target| target.name == what.target)
+        {
+            Some(at) => at,
+            None => self.begin_link(cx, connections, &what.target, what.timeout_ms),
+        };
+        let now = cx.clock.steady_ms();
+        let target = &mut self.targets[at];
+        let mut bytes = Vec::new();
+        if !what.auth.is_empty() {
+            let mut words: Vec<&[u8]> = vec![b"AUTH"];
+            words.extend(what.auth.iter().map(|word| &word[..]));
+            write_command(&mut bytes, &words);
+        }
+        // Selected for each batch, since an earlier one may have selected another database, or failed.
+        let db = what.target_db.to_string();
+        write_command(&mut bytes, &[b"SELECT", db.as_bytes()]);
+        let mut pieces = pieces.into_iter();
+        if let Some(first) = pieces.next() {
+            bytes.extend_from_slice(&first);
+        }
+        target.out.push_back(bytes);
+        target.out.extend(pieces);
+        target.used_ms = now;
+        target.batches.push_back(Batch {
+            client,
+            lines_due,
+            lines: Vec::new(),
+            deadline: now + what.timeout_ms,
+        });
+        cx.cron.bring_forward(now + TICK_MS);
+        self.send_on_link(cx, at);
+    }
+
+    /// Creates a link and connects on a thread, which may wait for names to be resolved.
+    fn begin_link(
+        &mut self,
+        cx: &Context,
+        connections: &mut Connections,
+        name: &(Vec<u8>, Vec<u8>),
+        timeout_ms: i64,
+    ) -> usize {
+        let place = connections.new_place();
+        self.targets.push(Box::new(Target {
+            name: name.clone(),
+            place,
+            used_ms: cx.clock.steady_ms(),
+            ..Target::default()
+        }));
+        let (links, home, name) = (cx.links.clone(), cx.index, name.clone());
+        let timeout = Duration::from_millis(timeout_ms.clamp(1, i64::from(i32::MAX)) as u64);
+        // As in Redis, which takes it that keys move within a cluster.
+        let tls = cx.observatory.tls.get().filter(|_| cx.config.tls_cluster);
+        let connecting = move || {
+            let link = connect(&name, timeout, tls.as_deref());
+            let core = links.core(home);
+            core.mail(CoreMessage::Linked { place, link });
+            core.wake_by_event();
+        };
+        let thread = std::thread::Builder::new().name("migrate".to_owned());
+        if let Err(error) = thread.spawn(connecting) {
+            log::warn!("Can't connect to another server for MIGRATE: {error}");
+            let core = cx.link();
+            core.mail(CoreMessage::Linked { place, link: None });
+        }
+        self.count_links(cx);
+        self.targets.len() - 1
+    }
+
+    fn count_links(&self, cx: &Context) {
+        let kept = self.targets.iter().filter(|target| target.failed.is_none());
+        cx.counters().migrate_links.set(kept.count() as u64);
+    }
+
+    fn target_at(&self, place: Place) -> Option<usize> {
+        self.targets.iter().position(|target| target.place == place)
+    }
+
+    /// A link is connected, or could not be.
+    pub fn on_linked(
+        &mut self,
+        cx: &mut Context,
+        connections: &mut Connections,
+        place: Place,
+        link: Option<(RawFd, Option<Box<Peer>>)>,
+    ) {
+        let Some(at) = self.target_at(place) else {
+            link.into_iter()
+                .for_each(|(fd, _)| crate::base::sys::close(fd)); // the link was dropped while it was connecting
+            return;
+        };
+        let Some((fd, peer)) = link else {
+            self.fail_link(cx, connections, at, Failure::Connect);
+            return;
+        };
+        let target = &mut self.targets[at];
+        target.fd = Some(fd);
+        target.tls = peer.map(|peer| peer.channel);
+        target.receiving = true;
+        cx.ring.receive(fd, place.token());
+        self.send_on_link(cx, at);
+    }
+
+    /// Passes the requests that wait on a link to the ring, unless a send is running.
+    fn send_on_link(&mut self, cx: &mut Context, at: usize) {
+        let target = &mut self.targets[at];
+        let Some(fd) = target
+            .fd
+            .filter(|_| !target.sending && target.failed.is_none())
+        else {
+            return;
+        };
+        let Some(mut bytes) = target.out.pop_front() else {
+            return;
+        };
+        while let Some(next) = target.out.front()
+            && bytes.len() + next.len() <= PIECE_BYTES
+        {
+            bytes.extend_from_slice(next);
+            target.out.pop_front();
+        }
+        if !bytes.is_empty() {
+            if let Some(channel) = &mut target.tls {
+                channel.seal(&mut bytes);
+            }
+            (target.sending, target.sent) = (true, 0);
+            cx.poll_again(!target.out.is_empty());
+            cx.ring.send(fd, target.place.token(), bytes, 0, false);
+        }
+    }
+
+    /// A send on a link to another server has ended.
+    #[cold]
+    pub fn on_link_sent(
+        &mut self,
+        cx: &mut Context,
+        connections: &mut Connections,
+        completion: &Completion,
+        bytes: Vec<u8>,
+    ) {
+        let Some(at) = self.target_at(Place::of_token(completion.token)) else {
+            return;
+        };
+        let target = &mut self.targets[at];
+        let sent = completion.result.max(0) as usize;
+        let retry = completion.result == -libc::EAGAIN || completion.result == -libc::EINTR;
+        if let Some(fd) = target.fd
+            && target.failed.is_none()
+            && (retry || completion.result > 0)
+            && target.sent + sent < bytes.len()
+        {
+            target.sent += sent;
+            let from = target.sent;
+            cx.ring.send(fd, completion.token, bytes, from, true);
+            return;
+        }
+        target.sending = false;
+        if completion.result <= 0 && !bytes.is_empty() {
+            self.fail_link(cx, connections, at, Failure::Write);
+        } else if target.failed.is_some() {
+            self.drop_link(connections, at);
+        } else {
+            self.send_on_link(cx, at);
+        }
+    }
+
+    /// Data arrived on a link to another server, not from a client: reads its replies line by line.
+    #[cold]
+    pub fn on_link_received(
+        &mut self,
+        cx: &mut Context,
+        connections: &mut Connections,
+        completion: &mut Completion,
+    ) {
+        let Some(at) = self.target_at(Place::of_token(completion.token)) else {
+            return;
+        };
+        let target = &mut self.targets[at];
+        target.receiving &= completion.more;
+        let bytes = completion.received.as_deref_mut().unwrap_or_default();
+        if bytes.is_empty() {
+            match -completion.result {
+                libc::ENOBUFS => cx.ring.grow_buffers(),
+                libc::EINTR | libc::EAGAIN => {}
+                _ => {
+                    self.fail_link(cx, connections, at, Failure::Read);
+                    return;
+                }
+            }
+        }
+        let target = &mut self.targets[at];
+        let mut has_ended = false;
+        match &mut target.tls {
+            None => target.input.extend_from_slice(bytes),
+            Some(channel) => {
+                let opened = channel.open(bytes);
+                let parts = opened.parts();
+                parts
+                    .iter()
+                    .for_each(|part| target.input.extend_from_slice(part));
+                has_ended = opened.ending.is_some();
+            }
+        }
+        let mut taken = 0;
+
+        while let Some(end) = memchr::memchr(b'\n', &target.input[taken..]) {
+            let line = target.input[taken..taken + end].trim_ascii_end().to_vec();
+            taken += end + 1;
+            let Some(batch) = target.batches.front_mut() else {
+                break; // more replies than requests
+            };
+            batch.lines.push(line);
+            if batch.lines.len() == batch.lines_due
+                && let Some(batch) = target.batches.pop_front()
+            {
+                let (lines, failure) = (batch.lines, None);
+                self.answered
+                    .push((batch.client, Answer { lines, failure }));
+            }
+        }
+        target.input.drain(..taken);
+        let is_over = has_ended || target.input.len() > LINE_MAX;
+        if let (false, Some(fd)) = (target.receiving, target.fd) {
+            target.receiving = true;
+            cx.ring.receive(fd, target.place.token());
+        }
+        if is_over {
+            self.fail_link(cx, connections, at, Failure::Read);
+        }
+    }
+
+    /// Closes a link that has failed, and reports that to the MIGRATEs that wait for it.
+    fn fail_link(
+        &mut self,
+        cx: &Context,
+        connections: &mut Connections,
+        at: usize,
+        failure: Failure,
+    ) {
+        let target = &mut self.targets[at];
+        target.failed = Some(failure);
+        target.name = Default::default(); // the next MIGRATE makes a new link
+        if let Some(fd) = target.fd {
+            crate::base::sys::shutdown_socket(fd);
+        }
+        target.out.clear();
+        let batches = std::mem::take(&mut target.batches);
+        self.drop_link(connections, at);
+        self.count_links(cx);
+        for batch in batches {
+            let (lines, failure) = (batch.lines, Some(failure));
+            self.answered
+                .push((batch.client, Answer { lines, failure }));
+        }
+    }
+
+    /// Frees a failed link's place once the ring has finished its operations.
+    fn drop_link(&mut self, connections: &mut Connections, at: usize) {
+        let target = &self.targets[at];
+        if target.receiving || target.sending {
+            return;
+        }
+        let target = self.targets.swap_remove(at);
+        target.fd.into_iter().for_each(crate::base::sys::close);
+        connections.free_place(target.place);
+    }
+
+    /// Regular work: closes links that have timed out or are unused.
+    pub fn links_tick(&mut self, cx: &Context, connections: &mut Connections) {
+        let mut at = 0;
+        while at < self.targets.len() {
+            let (before, target) = (self.targets.len(), &self.targets[at]);
+            let late = |batch: &Batch| batch.deadline <= cx.clock.steady_ms();
+            if target.failed.is_some() {
+                // It is freed when the ring has finished its operations.
+            } else if target.batches.front().is_some_and(late) {
+                let failure = match target.fd {
+                    Some(_) => Failure::Timeout,
+                    None => Failure::Connect,
+                };
+                self.fail_link(cx, connections, at, failure);
+            } else if target.batches.is_empty()
+                && cx.clock.steady_ms() - target.used_ms > LINK_IDLE_MS
+            {
+                self.fail_link(cx, connections, at, Failure::Read);
+            }
+            at += usize::from(self.targets.len() == before);
+        }
+    }
+}
+
+/// The outcome of a batch.
+pub(super) struct Answer {
+    /// One line for each request, as far as they came.
+    pub lines: Vec<Vec<u8>>,
+    /// Why the others are missing.
+    pub failure: Option<Failure>,
+}
+
+/// Why a link has failed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Failure {
+    Connect,
+    Write,
+    Read,
+    Timeout,
+}
+
+/// Requests that were sent together on a link.
+struct Batch {
+    client: Place,
+    /// Number of lines in the reply.
+    lines_due: usize,
+    lines: Vec<Vec<u8>>,
+    /// Unix milliseconds.
+    deadline: i64,
+}
+
+/// A link to another server.
+#[derive(Default)]
+struct Target {
+    name: (Vec<u8>, Vec<u8>),
+    place: Place,
+    /// `None` while connecting.
+    fd: Option<RawFd>,
+    /// The TLS channel, if the target uses TLS.
+    tls: Option<Box<Channel>>,
+    receiving: bool,
+    sending: bool,
+    failed: Option<Failure>,
+    batches: VecDeque<Batch>,
+    /// Requests that have not been passed to the ring.
+    out: VecDeque<Vec<u8>>,
+    /// How many bytes of the ring's current block are sent.
+    sent: usize,
+    input: Vec<u8>,
+    used_ms: i64,
+}
+
+/// Connects within `timeout`; `None` if that fails. Runs on a thread of its own.
+fn connect(
+    (host, port): &(Vec<u8>, Vec<u8>),
+    timeout: Duration,
+    tls: Option<&tls::Context>,
+) -> Option<(RawFd, Option<Box<Peer>>)> {
+    let host = std::str::from_utf8(host).ok()?;
+    let port: u16 = std::str::from_utf8(port).ok()?.parse().ok()?;
+    let addresses = (host, port).to_socket_addrs().ok()?;
+    let stream = addresses
+        .into_iter()
+        .find_map(|address| TcpStream::connect_timeout(&address, timeout).ok())?;
+    stream.set_nodelay(true).ok()?;
+    let Some(context) = tls else {
+        return Some((stream.into_raw_fd(), None));
+    };
+    stream.set_read_timeout(Some(timeout)).ok()?;
+    let socket = Socket::from(stream);
+    match tls::meet(&socket, context.outgoing.clone(), host, timeout) {
+        Ok(peer) => Some((socket.into_raw_fd(), Some(Box::new(peer)))),
+        Err(failure) => {
+            log::warn!("MIGRATE can't connect to {host}:{port} over TLS: {failure}");
+            None
+        }
+    }
+}

@@ -1,0 +1,223 @@
+//! What all parts of a core share: its identity, its ring and links, the server's published state, and its home shard.
+//!
+//! The parts (`Clients`, `Aof`, `Transactions` and so on) own their state and get the context as an argument. Nothing here calls them.
+
+mod counters;
+mod gates;
+mod round;
+mod shards;
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use crate::acl::Users;
+use crate::base::allocator::Allocation;
+use crate::base::slot::{key_slot, shard_of};
+use crate::command::admit::Gates;
+use crate::command::client::CoreView;
+use crate::command::table::{CommandTable, commands};
+use crate::config::Config;
+use crate::mesh::CoreLink;
+use crate::mesh::message::{CoreMessage, Role};
+use crate::observe::Observatory;
+use crate::ring::Ring;
+use crate::shard::Shard;
+use crate::transaction::Transaction;
+
+use crate::engine::background::Cron;
+use crate::engine::clock::Clock;
+use crate::engine::cluster::slots::Slots;
+use crate::engine::core::{Core, SharedLinks};
+use crate::engine::messages::Mail;
+use crate::engine::request::pause::Pause;
+use crate::engine::transaction::pending::AllShardsTask;
+use crate::engine::transaction::script::Scripting;
+
+pub(super) use shards::{Held, find_shard, shard_refs};
+
+/// See the module documentation.
+pub(crate) struct Context {
+    pub index: usize,
+    pub shards: usize,
+    pub ring: Ring,
+    pub links: Arc<SharedLinks>,
+    pub observatory: Arc<Observatory>,
+    pub config: Arc<Config>,
+    pub users: Arc<Users>,
+    pub table: &'static CommandTable,
+    /// The server's clients in MONITOR mode: core and client ID.
+    pub monitors: Arc<Vec<(u16, u64)>>,
+    pub role: Role,
+    pub gates: Gates,
+    pub pause: Pause,
+    pub slots: Slots,
+    pub scripting: Scripting,
+    /// The home shard, unless it is parked, lent, reserved or in use.
+    pub shard: Option<Box<Shard>>,
+    /// The home shard while it is reserved for a blocked client (`transaction/unblock.rs`).
+    pub reserved_shard: Option<Box<Shard>>,
+    pub mail: Mail,
+    pub clock: Clock,
+    pub cron: Cron,
+    pub round: round::Round,
+    /// Tasks that start at the end of the turn.
+    pub due_tasks: Vec<AllShardsTask>,
+    /// The core must not sleep before its next turn.
+    pub polls_again: bool,
+    pub stopping: bool,
+    allocation: Allocation,
+    allocated_at_start: u64,
+}
+
+impl Context {
+    /// The context of the calling thread, which has set up `ring`.
+    pub fn new(
+        shard: Box<Shard>,
+        ring: Ring,
+        links: Arc<SharedLinks>,
+        observatory: Arc<Observatory>,
+        users: Arc<Users>,
+    ) -> Self {
+        links.core(shard.index).set_wake(ring.wake_handle());
+        let mut context = Context {
+            index: shard.index,
+            shards: links.shards(),
+            ring,
+            config: shard.config.clone(),
+            users,
+            table: commands(),
+            monitors: Arc::default(),
+            role: Role::default(),
+            gates: Gates::default(),
+            pause: Pause::default(),
+            slots: Slots::default(),
+            scripting: Scripting::new(observatory.scripts.clone(), links.shards()),
+            shard: Some(shard),
+            reserved_shard: None,
+            mail: Mail::default(),
+            clock: Clock::new(),
+            cron: Cron::default(),
+            round: round::Round::default(),
+            due_tasks: Vec::new(),
+            polls_again: false,
+            stopping: false,
+            allocation: Allocation::of_this_thread(),
+            allocated_at_start: 0,
+            links,
+            observatory,
+        };
+        context.role.is_replica = context.observatory.replication.is_replica.load(Relaxed);
+        context.gates.loading = context.observatory.snapshots.loading.load(Relaxed);
+        context
+    }
+
+    /// Removes a watch or a waiter from the home shard, or defers that until the shard is back.
+    pub fn deregister(&mut self, message: CoreMessage) {
+        match (&mut self.shard, message) {
+            (Some(shard), CoreMessage::Forget { token, keys }) => {
+                for (db, key) in &keys {
+                    shard.watched.remove(*db as usize, key, &token);
+                }
+            }
+            (Some(shard), CoreMessage::RemoveWaiter(waiter)) => {
+                for key in waiter
+                    .keys()
+                    .filter(|key| shard_of(key_slot(key), self.shards) == self.index)
+                {
+                    shard.blocked.remove(waiter.caller.db, key, &waiter);
+                }
+            }
+            (_, message) => self.mail.defer(message),
+        }
+    }
+
+    /// Sends `Forget` or `RemoveWaiter` to the core of a shard, which may be this one.
+    pub fn deregister_on(&mut self, owner: usize, message: CoreMessage) {
+        match owner == self.index {
+            true => self.deregister(message),
+            false => self.send(owner, message),
+        }
+    }
+
+    /// This core as the others see it.
+    #[inline]
+    pub fn link(&self) -> &CoreLink<Shard, Arc<Transaction>> {
+        self.links.core(self.index)
+    }
+
+    /// Wakes another data core if it sleeps.
+    pub fn wake(&mut self, core: usize) {
+        let link = self.links.core(core);
+        if link.sleep.must_be_woken()
+            && let Some(handle) = link.wake_handle()
+        {
+            self.ring.wake(handle);
+        }
+    }
+
+    /// Sends a message to a data core and wakes it.
+    pub fn send(&mut self, core: usize, message: CoreMessage) {
+        self.links.core(core).mail(message);
+        self.wake(core);
+    }
+
+    /// Sends a message to every other data core.
+    pub fn send_to_others(&mut self, message: impl Fn() -> CoreMessage) {
+        for core in 0..self.shards {
+            if core != self.index {
+                self.send(core, message());
+            }
+        }
+    }
+
+    /// Keeps the core from sleeping before its next turn, if `has_work`.
+    #[inline]
+    pub fn poll_again(&mut self, has_work: bool) {
+        self.polls_again |= has_work;
+    }
+
+    /// Whether any client of the server is in MONITOR mode.
+    #[inline]
+    pub fn has_monitors(&self) -> bool {
+        !self.monitors.is_empty()
+    }
+
+    /// Whether the home shard is here and has seen all messages for it.
+    pub fn is_shard_current(&self) -> bool {
+        self.shard.is_some() && !self.mail.has_deferred()
+    }
+
+    /// Frees large buffers incrementally. Without the home shard they are freed at once, which is rare.
+    pub fn free_texts(&mut self, texts: impl Iterator<Item = Vec<u8>>) {
+        for text in texts {
+            if let Some(shard) = &mut self.shard {
+                shard.discard_text(text);
+            }
+        }
+    }
+
+    /// This core as the handlers of client commands see it; `now` is the time for them, in Unix milliseconds.
+    pub fn view(&self, now: i64) -> CoreView<'_> {
+        CoreView {
+            index: self.index,
+            shards: self.shards,
+            now,
+            steady_ms: self.clock.steady_ms(),
+            config: &self.config,
+            users: &self.users,
+            observatory: &self.observatory,
+            scripting: self.scripting.scripts(),
+        }
+    }
+
+    /// Runs a task with all shards held, between two requests: at once if the shards can be borrowed, otherwise as a
+    /// transaction.
+    pub fn begin_all_shards_task(&mut self, task: impl FnOnce(&mut Core, &mut Held) + 'static) {
+        self.due_tasks.push(Box::new(|core, held| {
+            // A script that was aborted at shutdown may have left partial changes, which must not be saved.
+            if !core.cx.observatory.snapshots.stopping.load(Relaxed) {
+                task(core, held);
+            }
+        }));
+    }
+}

@@ -1,0 +1,170 @@
+//! Publishes a core's counters for INFO, metrics and the other cores.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use crate::base::clock::ticks;
+use crate::command::table::Registered;
+use crate::config::PropagationErrors;
+use crate::observe::{CommandCounters, CoreCounters};
+use crate::pubsub::Topic;
+use crate::resp::request::Caller;
+use crate::resp::{ErrorReply, Reply};
+use crate::shard::Shard;
+
+use crate::engine::context::Context;
+
+impl Context {
+    /// This core's counters.
+    #[inline]
+    pub fn counters(&self) -> &CoreCounters {
+        self.observatory.core(self.index)
+    }
+
+    /// This core's counters for a command.
+    pub fn counters_of(&self, command: &Registered) -> &CommandCounters {
+        &self.counters().commands[usize::from(command.id)]
+    }
+
+    /// Counts an error reply.
+    #[cold]
+    pub fn count_error(&self, error: &ErrorReply) {
+        self.counters().errors.add(1);
+        self.counters().error_kinds.count(error.code());
+    }
+
+    /// The handler has failed: replaces its output by the error.
+    #[cold]
+    pub fn failed(
+        &self,
+        command: &'static Registered,
+        error: &ErrorReply,
+        out: &mut Vec<u8>,
+        start: usize,
+    ) {
+        out.truncate(start);
+        Reply::new(out, false).error(error);
+        self.count_error(error);
+        self.counters_of(command).failed.add(1);
+    }
+
+    /// Like [`Context::failed`]. If the caller is the primary, this replica has diverged.
+    #[cold]
+    pub fn failed_for(
+        &self,
+        caller: &Caller,
+        command: &'static Registered,
+        error: &ErrorReply,
+        out: &mut Vec<u8>,
+        start: usize,
+    ) {
+        self.failed(command, error, out, start);
+        if caller.primary {
+            self.feed_failed(&command.name, error);
+        }
+    }
+
+    /// A command of the stream has failed: this replica and its primary may differ from here on. See
+    /// `control/replication/divergence.rs` for the consequences.
+    #[cold]
+    pub fn feed_failed(&self, command: &str, error: &ErrorReply) {
+        self.observatory.replication.diverged.store(true, Relaxed);
+        self.counters().unexpected_errors.add(1);
+        // The error text may repeat arguments.
+        let text = match self.config.hide_user_data_from_log {
+            true => error.code(),
+            false => error.as_bytes(),
+        };
+        log::warn!(
+            "== CRITICAL == This replica is sending an error to its master: '{}' after processing the command '{command}'",
+            String::from_utf8_lossy(text)
+        );
+        assert!(
+            self.config.propagation_error_behavior == PropagationErrors::Ignore
+                || !self.config.replica_read_only,
+            "This replica panicked sending an error to its master after processing the command '{command}'"
+        );
+    }
+
+    /// Bytes of all logs.
+    pub fn log_bytes(&self) -> u64 {
+        self.observatory.sum(|core| core.log_bytes.get())
+    }
+
+    /// Nanoseconds since this reading of the tick counter.
+    #[inline]
+    pub fn ns_since(&self, start: u64) -> u64 {
+        self.observatory.scale.ns(ticks().wrapping_sub(start))
+    }
+
+    /// Marks the end of startup. Earlier allocations do not count as `used_memory`, or a small cache on many cores could hold nothing.
+    pub fn begin_serving(&mut self) {
+        self.allocated_at_start = self.allocation.balance();
+    }
+
+    /// Publishes how much memory this thread has allocated for data and clients.
+    #[inline]
+    pub fn publish_memory(&self) {
+        let held = self
+            .allocation
+            .balance()
+            .wrapping_sub(self.allocated_at_start);
+        self.counters().allocated.set(held);
+    }
+
+    /// `bytes` bytes of large replies are now counted for their clients, or have been freed.
+    #[cold]
+    pub fn account_replies(&self, bytes: u64) {
+        self.publish_memory(); // first, or other cores would evict keys for memory that was just freed
+        self.counters().replies_settled.add(bytes);
+    }
+
+    /// Publishes what other cores read: key counts, memory.
+    pub fn publish(&self) {
+        self.publish_memory();
+        self.counters().enters.set(self.ring.enters());
+        if let Some(shard) = &self.shard {
+            self.publish_shard(shard);
+        }
+    }
+
+    /// Publishes a shard's counts for INFO and metrics. Called by the core that holds the shard.
+    pub fn publish_shard(&self, shard: &Shard) {
+        let counters = self.observatory.core(shard.index);
+        counters.changes.set(shard.effects.changes());
+        counters.hits.set(shard.stats.hits);
+        counters.misses.set(shard.stats.misses);
+        counters.expired.set(shard.stats.expired);
+        counters.expired_fields.set(shard.stats.expired_fields);
+        counters.evicted.set(shard.stats.evicted);
+        counters.lazy_freed.set(shard.stats.lazy_freed);
+        counters.watched.set(shard.watched.len() as u64);
+        counters.blocking_keys.set(shard.blocked.len() as u64);
+        counters
+            .blocking_keys_gone
+            .set(shard.blocked.when_gone() as u64);
+        let tracking = &shard.news.tracking;
+        counters.tracking_keys.set(tracking.keys() as u64);
+        counters.tracking_items.set(tracking.items() as u64);
+        counters.tracking_prefixes.set(tracking.prefixes() as u64);
+        let audience = &shard.news.audience;
+        counters
+            .pubsub_channels
+            .set(audience.len(Topic::Channel) as u64);
+        counters
+            .pubsub_patterns
+            .set(audience.len(Topic::Pattern) as u64);
+        counters
+            .pubsub_shard_channels
+            .set(audience.len(Topic::Shard) as u64);
+        let freed_later = if shard.has_garbage() {
+            shard.garbage_len()
+        } else {
+            0
+        };
+        counters.garbage.set(freed_later as u64);
+        counters
+            .evictable
+            .set((shard.evictable() + freed_later) as u64);
+        counters.publish_keyspace(&shard.keyspace);
+    }
+}

@@ -1,0 +1,64 @@
+//! Derives the admission state, and what the home shard does with expired keys, from the role and the configuration.
+
+use crate::command::spec::Flags;
+use crate::mesh::message::Role;
+
+use crate::engine::context::Context;
+
+impl Context {
+    /// Whether the server refuses most requests, whatever shard they need.
+    #[inline]
+    pub fn refuses_most(&self) -> bool {
+        self.gates.busy || self.gates.loading
+    }
+
+    /// Whether any gate of the server is closed, or commands need further checks.
+    #[inline]
+    pub fn has_gates(&self) -> bool {
+        self.gates.loading
+            || self.gates.loading_beside
+            || self.gates.busy
+            || self.gates.stale
+            || self.gates.trouble.is_some()
+            || self.gates.lacks_replicas
+            || self.pause.is_on()
+            || self.has_monitors()
+    }
+
+    /// Sets whether the running snapshot has reached `snapshot-memory-limit`. Above it, writes that need more copies wait.
+    pub fn set_snapshot_memory_full(&mut self, is_full: bool) {
+        self.gates.snapshot_memory_full = is_full;
+        self.update_write_gate();
+    }
+
+    /// Derives the gates from the role and the configuration.
+    pub fn role_configured(&mut self) {
+        let Role {
+            is_replica,
+            link_is_up,
+            ..
+        } = self.role;
+        self.gates.read_only = is_replica && self.config.replica_read_only;
+        self.gates.stale = is_replica && !link_is_up && !self.config.replica_serve_stale_data;
+        self.update_write_gate();
+        self.update_expiry_mode();
+    }
+
+    /// Sets which commands have to check the gates: writes, while these may be refused or have to wait.
+    pub fn update_write_gate(&mut self) {
+        self.gates.refused = match self.gates.read_only || self.gates.snapshot_memory_full {
+            true => Flags::WRITE.and(Flags::MAY_REPLICATE),
+            false => Flags::NONE,
+        };
+    }
+
+    /// Tells this core's shard whether it deletes expired keys, only hides them, or keeps them.
+    pub fn update_expiry_mode(&mut self) {
+        let paused = self.pause.is_on() || self.gates.loading;
+        let follows = self.role.is_replica;
+        if let Some(shard) = &mut self.shard {
+            shard.expiry_paused = paused;
+            shard.follows = follows;
+        }
+    }
+}

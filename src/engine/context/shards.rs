@@ -1,0 +1,67 @@
+//! Maps keys and commands to shards, and finds a shard among those that a core holds.
+
+use std::ops::DerefMut;
+
+use crate::base::slot::{key_slot, shard_of};
+use crate::command::keys::key_places;
+use crate::command::table::Registered;
+use crate::resp::request::Args;
+use crate::shard::Shard;
+use crate::transaction::{Owners, plan};
+
+use crate::engine::context::Context;
+
+/// Shards that a core holds for one command or transaction, in ascending order.
+pub type Held = Vec<Box<Shard>>;
+
+/// The held shard with this index.
+#[inline]
+pub fn find_shard(held: &mut [impl DerefMut<Target = Shard>], index: usize) -> Option<&mut Shard> {
+    let found = held.iter_mut().find(|shard| shard.index == index);
+    found.map(|shard| &mut **shard)
+}
+
+/// The held shards in the form that `Shards::new` takes.
+pub fn shard_refs(held: &mut Held) -> Vec<&mut Shard> {
+    held.iter_mut().map(|shard| &mut **shard).collect()
+}
+
+impl Context {
+    /// The shard that owns a key.
+    pub fn owner_of(&self, key: &[u8]) -> usize {
+        shard_of(key_slot(key), self.shards)
+    }
+
+    pub fn everyone(&self) -> Vec<u16> {
+        (0..self.shards as u16).collect()
+    }
+
+    /// The shards that own a command's keys, ascending. Empty if there are no keys or they cannot be determined: then the
+    /// handler refuses the arguments before it touches a key.
+    pub fn owners_of(&self, command: &'static Registered, args: &Args<'_>) -> Owners {
+        let mut owners = Owners::new();
+        if self.shards == 1 {
+            owners.push(0);
+            return owners;
+        }
+        if let Some(places) = key_places(command.spec, args) {
+            for (place, _) in places {
+                self.add_owner(&mut owners, args.get(place as usize));
+            }
+        }
+        owners
+    }
+
+    pub fn add_owner(&self, owners: &mut Owners, key: &[u8]) {
+        plan::merge(owners, &[shard_of(key_slot(key), self.shards) as u16]);
+    }
+
+    /// The transaction that must be committed before a reply that depends on this shard is sent; zero for none.
+    #[inline]
+    pub fn uncommitted(&self, shard: &mut Shard) -> u64 {
+        if self.links.commits.includes(shard.uncommitted) {
+            shard.uncommitted = 0;
+        }
+        shard.uncommitted
+    }
+}

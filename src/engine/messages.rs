@@ -1,0 +1,426 @@
+//! Messages from other cores, and the answers to their questions.
+
+use std::collections::VecDeque;
+use std::sync::atomic::Ordering::Relaxed;
+
+use crate::base::slot::{SLOTS, Slot};
+use crate::command::client::Client;
+use crate::command::connection::list_lines;
+use crate::mesh::control_message::ControlMessage;
+use crate::mesh::message::{Accepted, ClientFilter, ClientsAsk, CoreAnswer, CoreAsk, CoreMessage};
+use crate::net::Connection;
+use crate::pubsub::Topic;
+
+use crate::engine::cluster::slots::on_drop_all_keys;
+use crate::engine::context::Context;
+use crate::engine::core::Core;
+use crate::engine::persistence::load::{load_keys, loading_ended};
+use crate::engine::persistence::snapshot::{save_between, save_finally};
+use crate::engine::replication::full_sync::end_full_sync;
+use crate::engine::request::long_input::resume_reading;
+use crate::engine::request::pause::Pause;
+use crate::engine::transaction::pending::Pending;
+
+/// The core that has asked a question, and its ticket.
+pub type Asker = (u16, u64);
+
+/// Messages from other cores.
+#[derive(Default)]
+pub(super) struct Mail {
+    /// Taken from the inbox and not handled yet.
+    inbox: VecDeque<CoreMessage>,
+    /// Messages that need the shard, which is lent.
+    deferred: Vec<CoreMessage>,
+    /// Messages that wait for the running script. They are handled before any newer message, with or without the shard.
+    postponed: Vec<CoreMessage>,
+}
+
+impl Mail {
+    /// Keeps a message until the shard is back.
+    pub(super) fn defer(&mut self, message: CoreMessage) {
+        self.deferred.push(message);
+    }
+
+    /// Whether messages have waited for a script.
+    pub(super) fn has_postponed(&self) -> bool {
+        !self.postponed.is_empty()
+    }
+
+    /// Whether messages wait for the shard.
+    pub(super) fn has_deferred(&self) -> bool {
+        !self.deferred.is_empty()
+    }
+
+    /// Takes these messages.
+    pub(super) fn take_deferred(&mut self) -> Vec<CoreMessage> {
+        std::mem::take(&mut self.deferred)
+    }
+}
+
+impl Core {
+    /// Handles the messages in the inbox.
+    pub(crate) fn take_mail(&mut self) {
+        self.clients.outbox.on_inbox_read();
+        for message in self.cx.mail.postponed.drain(..).rev() {
+            self.cx.mail.inbox.push_front(message);
+        }
+        // A script that runs too long handles messages from within: the order stays.
+        self.cx
+            .mail
+            .inbox
+            .extend(self.cx.links.core(self.cx.index).take_mail());
+        while let Some(message) = self.cx.mail.inbox.pop_front() {
+            self.on_message(message);
+        }
+    }
+
+    /// Handles one message.
+    pub(crate) fn on_message(&mut self, message: CoreMessage) {
+        if self.cx.scripting.runs() && waits_for_script(&self.cx, &message) {
+            return self.cx.mail.postponed.push(message);
+        }
+        match message {
+            CoreMessage::Accept(accepted) => self.accept(accepted),
+            CoreMessage::MoveClients { to, count } => {
+                self.clients.move_clients(&mut self.cx, to, count)
+            }
+            CoreMessage::TakeOver { from, connection } => {
+                self.clients.take_over(&mut self.cx, from, connection)
+            }
+            CoreMessage::Settled(place) => self.clients.moving.on_settled(&self.cx, place),
+            CoreMessage::Ask { from, ticket, ask } => self.on_ask((from, ticket), ask),
+            CoreMessage::DropKeys(slots) => {
+                self.cx
+                    .slots
+                    .drop_keys(&slots, self.cx.index, self.cx.shards)
+            }
+            CoreMessage::DropAllKeys => on_drop_all_keys(&mut self.cx),
+            CoreMessage::DropSubscribers(slots) => {
+                self.clients.on_drop_subscribers(&mut self.cx, &slots)
+            }
+            CoreMessage::Answer { ticket, answer } => self.on_answer(ticket, answer),
+            CoreMessage::Forget { .. } | CoreMessage::RemoveWaiter(_) => {
+                self.cx.deregister(message)
+            }
+            CoreMessage::BusDeliver(_)
+            | CoreMessage::Load(_)
+            | CoreMessage::Rebase(_)
+            | CoreMessage::KeepLog(_)
+            | CoreMessage::Adopt(_) => self.on_shard_message(message),
+            // These confirm that the shard has seen all earlier messages.
+            CoreMessage::Arrived(_) | CoreMessage::InputDrained { .. }
+                if !self.cx.is_shard_current() =>
+            {
+                self.cx.mail.defer(message)
+            }
+            CoreMessage::Arrived(done) => _ = done.send(()), // the sender may have given up
+            CoreMessage::Served {
+                place,
+                waiter,
+                reply,
+            } => self.clients.on_served(&mut self.cx, place, waiter, reply),
+            CoreMessage::LongReply { from, part, bytes } => {
+                self.on_long_reply(usize::from(from), part, bytes);
+            }
+            CoreMessage::Complete | CoreMessage::Evict => {} // looked at every turn
+            CoreMessage::Push(pushes) => self.clients.on_pushes(&mut self.cx, pushes),
+            CoreMessage::Counted(counts) => {
+                for (place, receivers) in counts {
+                    self.clients.on_counted(&mut self.cx, place, receivers);
+                }
+            }
+            CoreMessage::InvalidationAck(places) => self.clients.outbox.acks.hear(places),
+            CoreMessage::Audience {
+                from,
+                number,
+                changes,
+            } => self
+                .clients
+                .on_audience(&mut self.cx, from, number, changes),
+            CoreMessage::AudienceKnown { by, number } => {
+                self.clients
+                    .on_audience_known(&mut self.cx, usize::from(by), number);
+            }
+            CoreMessage::DrainInput { from, number } => self.clients.answer_after_input(
+                &mut self.cx,
+                from,
+                CoreMessage::InputDrained { number },
+            ),
+            CoreMessage::InputDrained { number } => self.clients.on_drained(&mut self.cx, number),
+            CoreMessage::Monitor { client, lines } => {
+                self.clients.write_monitor(&mut self.cx, client, &lines)
+            }
+            CoreMessage::Stall { until } => {
+                std::thread::sleep(until.saturating_duration_since(std::time::Instant::now()));
+            }
+
+            CoreMessage::CutLogs(rewrite) => self.rewriting.cut_logs(&mut self.cx, rewrite),
+            CoreMessage::Linked { place, link } => self.target_links.on_linked(
+                &mut self.cx,
+                &mut self.clients.connections,
+                place,
+                link,
+            ),
+            CoreMessage::CutStream(cut) => {
+                self.stream_cuts
+                    .cut_stream(&mut self.cx, &mut self.following, cut)
+            }
+
+            CoreMessage::Loaded => loading_ended(&mut self.cx),
+            CoreMessage::Reloaded(place) => self.take_reloaded(place),
+            CoreMessage::Loading { beside } => self.refuse_while_loading(beside),
+            CoreMessage::Feed(message) => self.on_feed(message),
+            CoreMessage::BeginCopy {
+                empties,
+                refuses,
+                done,
+            } => self.begin_full_sync(empties, refuses, done),
+            CoreMessage::EndCopy { whole, done } => end_full_sync(&mut self.cx, whole, done),
+            CoreMessage::ReplicasHave {
+                place,
+                number,
+                have,
+            } => self
+                .clients
+                .replicas_have(&mut self.cx, place, number, have),
+            CoreMessage::Stop => self.cx.stopping = true,
+        }
+    }
+
+    /// Answers a question of another data core, of the control core, or of this core.
+    pub(crate) fn reply_to(&mut self, (from, ticket): Asker, answer: CoreAnswer) {
+        match usize::from(from) {
+            from if from == self.cx.index => self.on_answer(ticket, answer),
+            from if from == self.cx.shards => self
+                .cx
+                .links
+                .tell_control(ControlMessage::Answer { ticket, answer }),
+            from => self.cx.send(from, CoreMessage::Answer { ticket, answer }),
+        }
+    }
+
+    /// Starts serving a new connection.
+    fn accept(&mut self, accepted: Accepted) {
+        let Accepted {
+            fd,
+            client,
+            peer,
+            local,
+            unix,
+            tls,
+        } = accepted;
+        let now = self.cx.clock.steady_ms();
+        let client = Client::new(client, peer, local, unix, fd, now, &self.cx.users);
+        let mut connection = Box::new(Connection::new(
+            self.clients.connections.new_place(),
+            fd,
+            client,
+        ));
+        if self.cx.round.is_gating() {
+            connection.output.begin_gate();
+        }
+        resume_reading(&mut self.cx, &mut connection);
+        self.cx.counters().accepted.add(1);
+        self.cx.counters().connected.add(1);
+        match tls {
+            Some(peer) => self.begin_tls(connection, *peer),
+            None => self.clients.connections.put(connection),
+        }
+    }
+
+    /// Answers a question, now or when the work that it asks for is done.
+    fn on_ask(&mut self, asker: Asker, ask: CoreAsk) {
+        let mut answer = CoreAnswer::Done;
+        match ask {
+            CoreAsk::FinalSave { force, followed } => {
+                return save_finally(&mut self.cx, &mut self.following, asker, force, followed);
+            }
+            CoreAsk::Save {
+                background,
+                schedule,
+                followed,
+            } => {
+                return save_between(
+                    &mut self.cx,
+                    &mut self.following,
+                    asker,
+                    (background, schedule),
+                    followed,
+                );
+            }
+            CoreAsk::Pause {
+                until_ms,
+                writes_only,
+                waits,
+            } => return self.set_pause(Pause::new(until_ms, writes_only), waits, asker),
+            CoreAsk::CountKeys(_) | CoreAsk::SlotsWithKeys => {
+                let Some(shard) = &self.cx.shard else {
+                    let (from, ticket) = asker;
+                    return self.cx.mail.defer(CoreMessage::Ask { from, ticket, ask });
+                };
+                let used = (0..SLOTS as Slot).filter(|slot| shard.slot_len(*slot) > 0);
+                answer = match ask {
+                    CoreAsk::CountKeys(Some(slot)) => CoreAnswer::Count(shard.slot_len(slot)),
+                    CoreAsk::CountKeys(None) => CoreAnswer::Count(shard.keyspace.db(0).keys()),
+                    _ => CoreAnswer::Slots(Box::new(used.collect())),
+                };
+            }
+            CoreAsk::Clients(ClientsAsk::List(filter)) => {
+                answer = CoreAnswer::Lines(self.list_clients(&filter))
+            }
+            CoreAsk::Clients(ClientsAsk::Kill(filter)) => {
+                self.clients.moving.note_kill(&self.cx, &filter);
+                let places = self.clients.connections.find(|it| it.client.fits(&filter));
+                answer = CoreAnswer::Count(places.len());
+                for place in places {
+                    if !self.following.cut_link(place)
+                        && let Some(mut connection) = self.clients.connections.take(place)
+                    {
+                        self.clients.shut_down(&mut self.cx, &mut connection);
+                        self.clients.put_back(&mut self.cx, connection);
+                    }
+                }
+            }
+            CoreAsk::Unblock { client, error } => {
+                answer = CoreAnswer::Count(
+                    self.clients
+                        .unblock_client(&mut self.cx, client, error)
+                        .into(),
+                )
+            }
+            CoreAsk::FindClient(id) => {
+                let mut open = self
+                    .clients
+                    .connections
+                    .iter_mut()
+                    .filter(|it| !it.state.is_closed());
+                if let Some(found) = open.find(|it| it.client.id == id) {
+                    found.client.is_known = true;
+                    answer = CoreAnswer::Found((self.cx.index as u16, found.place.token()));
+                }
+            }
+            CoreAsk::CountClients => answer = CoreAnswer::Classes(self.clients.client_classes()),
+            CoreAsk::Configure(config) => {
+                self.cx.config = config;
+                self.configured();
+            }
+            CoreAsk::SetUsers { users, asker } => {
+                self.clients.set_users(&mut self.cx, users, asker)
+            }
+            CoreAsk::TakeSlotMap(map) => self.clients.take_slot_map(&mut self.cx, map),
+            CoreAsk::SetRole(role) => self.set_role(role),
+            CoreAsk::Monitors(monitors) => self.cx.monitors = monitors,
+            CoreAsk::ResetStats => {
+                self.cx.counters().reset();
+                match &mut self.cx.shard {
+                    Some(shard) => shard.reset_stats(),
+                    None => self.cx.slots.reset_later(),
+                }
+                if self.cx.index == 0 {
+                    self.cx.observatory.replication.reset_counts();
+                }
+            }
+        }
+        self.reply_to(asker, answer);
+    }
+
+    /// The lines of CLIENT LIST for this core's clients.
+    fn list_clients(&mut self, filter: &ClientFilter) -> Vec<(u64, Vec<u8>)> {
+        self.clients.limit_clients(&mut self.cx);
+        let (mut lines, now) = (Vec::new(), self.cx.clock.steady_ms());
+        for connection in self
+            .clients
+            .connections
+            .iter()
+            .filter(|it| !it.state.is_closed())
+        {
+            let mut facts = connection.facts(self.cx.index);
+            // The request that asks has left its input buffer; Redis counts it while it runs.
+            let pending = self.transactions.pending(connection.place.index);
+            if let Some(Pending::Answers { request, .. }) = pending {
+                facts.input_bytes += request.args.wire_bytes();
+                facts.argument_bytes += request.args.size();
+                facts.commands = facts.commands.saturating_sub(1);
+            }
+            list_lines(&connection.client, &facts, filter, now, &mut lines);
+        }
+        lines
+    }
+
+    /// Applies the configuration.
+    pub(crate) fn configured(&mut self) {
+        self.command_log
+            .configure(&self.cx.config, self.cx.observatory.scale);
+        if let Some(shard) = &mut self.cx.shard {
+            shard.configure(&self.cx.config);
+        }
+        self.aof
+            .configure_logs(&mut self.cx, &mut self.clients.connections);
+        self.rewriting.switch_logs(&mut self.cx);
+        self.cx.role_configured();
+        self.memory
+            .memory_configured(&mut self.cx, &mut self.clients);
+        self.clients.client_memory_configured(&mut self.cx);
+    }
+
+    /// Handles a message that needs the home shard, or defers it until the shard is back.
+    fn on_shard_message(&mut self, message: CoreMessage) {
+        let Some(mut shard) = self.cx.shard.take() else {
+            return self.cx.mail.defer(message);
+        };
+        match message {
+            CoreMessage::BusDeliver(message) => {
+                let topic = if message.is_sharded {
+                    Topic::Shard
+                } else {
+                    Topic::Channel
+                };
+                shard.publish(topic, &message.channel, &message.message);
+                self.clients.outbox.collect_pushes(&self.cx, &mut shard, 0);
+            }
+            CoreMessage::Load(shipment) => load_keys(&self.cx, &mut shard, shipment),
+            CoreMessage::Adopt(keyspace) => {
+                assert_eq!(
+                    (keyspace.index(), keyspace.shards()),
+                    (self.cx.index, self.cx.shards)
+                );
+                shard.keyspace = *keyspace;
+            }
+            CoreMessage::KeepLog(log) => {
+                self.cx.counters().log_bytes.set(log.total_bytes());
+                shard.log = Some(log);
+                shard.effects.set_logged(true);
+            }
+            CoreMessage::Rebase(bytes) => {
+                if let Some(log) = &mut shard.log {
+                    log.rebase(bytes);
+                    self.cx.counters().log_bytes.set(log.total_bytes());
+                    // Growth is measured from the end of the rewrite, so writes during it count as base.
+                    let base = &self.cx.observatory.snapshots.log.base_bytes;
+                    base.fetch_add(log.total_bytes() - bytes, Relaxed);
+                }
+            }
+            _ => unreachable!("the message needs no shard"),
+        }
+        self.cx.shard = Some(shard);
+    }
+}
+
+/// Whether there are messages for [`Core::take_mail`].
+#[inline]
+pub fn has_mail(cx: &Context) -> bool {
+    cx.link().has_mail() || cx.mail.has_postponed()
+}
+
+/// Whether a message must wait for the running script, whose client is not in the connection table. Past the script's time
+/// limit only ACL changes wait, because that client must not miss them.
+fn waits_for_script(cx: &Context, message: &CoreMessage) -> bool {
+    match message {
+        CoreMessage::Ask {
+            ask: CoreAsk::SetUsers { .. },
+            ..
+        } => true,
+        CoreMessage::Ask { .. } | CoreMessage::Stop => !cx.gates.busy,
+        _ => false,
+    }
+}

@@ -1,0 +1,303 @@
+//! Parses requests ahead of their execution, finds their commands, and prefetches their keys.
+//!
+//! Several requests are parsed at a time, so that their cache misses overlap and the planner can choose one path for all (`plan.rs`).
+
+use crate::base::seldom::Seldom;
+use crate::base::slot::{Slot, shard_of};
+use crate::command::admit;
+use crate::command::spec::Run;
+use crate::command::table::Registered;
+use crate::keyspace::{Hint, Keyspace};
+use crate::net::Connection;
+use crate::resp::ErrorReply;
+use crate::resp::parser::{self, Limits, Parsed};
+use crate::resp::request::{Args, Key, KeyHash, Span};
+use crate::ring::Completion;
+use crate::shard::Shard;
+use crate::structures::entry::Text;
+
+use crate::engine::cluster::restore::HEAVY;
+use crate::engine::context::Context;
+use crate::engine::request::plan::Path;
+
+/// Requests that are parsed together.
+pub(crate) const LOOKAHEAD: usize = 32;
+/// Received data of at most this length is parsed in advance for prefetching: a request or a few.
+const PEEK_MAX: usize = 512;
+
+/// The first bytes of a client that uses TLS: a handshake record.
+const HELLO_OF_TLS: &[u8] = &[22, 3];
+
+/// Limits the log lines that clients can cause without a password.
+static TLS_IN_PLAIN_TEXT: Seldom = Seldom::new();
+
+/// A parsed request.
+#[derive(Clone, Copy)]
+pub(crate) struct Item {
+    pub(super) command: Option<&'static Registered>,
+    spans_from: u32,
+    pub spans_to: u32,
+    /// Offset of its end.
+    pub end: u32,
+    /// Index of the argument that `slot` and `hash` belong to; zero for none.
+    key: u8,
+    pub(super) slot: u16,
+    hash: u64,
+}
+
+impl Item {
+    /// Whether it arrived alone, without requests that have to run together with it.
+    #[inline]
+    pub fn is_alone(&self, args: &Args<'_>) -> bool {
+        (self.spans_from == 0) & (self.end as usize == args.parts().0.len())
+    }
+
+    /// Whether its command is one of a container's: CLUSTER SETSLOT, CLIENT ID.
+    #[inline]
+    pub fn names_subcommand(&self) -> bool {
+        self.command
+            .is_some_and(|command| !command.subcommands.is_empty())
+    }
+
+    /// Its arguments among those of all requests that were parsed together.
+    pub(super) fn args<'a>(&self, all: &Args<'a>) -> Args<'a> {
+        all.part(self.spans_from as usize..self.spans_to as usize)
+    }
+
+    /// Where its first key is, if it has one; `spans` are those of all requests.
+    pub(super) fn key_span(&self, spans: &[Span]) -> Option<Span> {
+        let place = usize::from(self.command?.first_key);
+        let spans = &spans[self.spans_from as usize..self.spans_to as usize];
+        spans.get(place).filter(|_| place > 0).copied()
+    }
+
+    /// The hash of that key.
+    pub(super) fn hash(&self) -> u64 {
+        self.hash
+    }
+}
+
+/// The command of a request.
+pub(crate) struct Found {
+    pub command: &'static Registered,
+    /// The hash of its first key, if it has one.
+    pub hash: u64,
+    pub slot: Slot,
+    /// The argument index of that key; zero for none.
+    pub key: usize,
+}
+
+/// Buffers that are reused for each piece of input.
+#[derive(Default)]
+pub(crate) struct Reading {
+    pub(super) spans: Vec<Span>,
+    pub(super) items: Vec<Item>,
+    /// Keys that will be looked up next.
+    hints: Vec<Hint>,
+    /// A request waits for the next turn: more of its value is decoded then, or earlier writes are logged.
+    pub waits: bool,
+    /// The path of the requests that are being dispatched.
+    pub path: Path,
+    /// The reply to a client command within a batch.
+    pub(super) reply: Vec<u8>,
+}
+
+impl Reading {
+    /// Prefetches what looking up the hinted keys will read.
+    #[inline]
+    pub fn prefetch(&self, shard: &Shard) {
+        Keyspace::prefetch(self.hints.iter().map(|hint| (&shard.keyspace, *hint)));
+    }
+
+    /// The same for these keys, each with its database.
+    #[inline]
+    pub fn prefetch_keys(&mut self, shard: &Shard, keys: impl Iterator<Item = (u32, KeyHash)>) {
+        self.hints.clear();
+        self.hints
+            .extend(keys.map(|(db, key)| shard.keyspace.hint(db, key.slot, key.hash)));
+        self.prefetch(shard);
+    }
+
+    /// Parses some more requests in `bytes`.
+    pub fn parse(
+        &mut self,
+        cx: &Context,
+        connection: &mut Connection,
+        bytes: &[u8],
+        apart: &[Text],
+        from: usize,
+        (spans, items): (&mut Vec<Span>, &mut Vec<Item>),
+    ) -> Stop {
+        let limits = Limits {
+            bulk_max: match connection.client.primary {
+                true => u64::MAX,
+                false => cx.config.proto_max_bulk_len,
+            },
+            authenticated: connection.client.authenticated,
+        };
+        let mut at = from;
+        if connection.client.heavy {
+            connection.client.heavy = false;
+            connection.client.refresh();
+        }
+        self.hints.clear();
+        let most = items.len() + LOOKAHEAD;
+        while items.len() < most {
+            let known = spans.len();
+            if bytes.get(at).is_some_and(|&byte| byte != b'*') {
+                if connection.client.primary && !matches!(bytes[at], b'\r' | b'\n') {
+                    return Stop::Failed(at, b"what a primary sends begins with '*'".to_vec());
+                }
+                if bytes[at..].starts_with(HELLO_OF_TLS) && connection.commands == 0 {
+                    if let Some(more) = TLS_IN_PLAIN_TEXT.due() {
+                        log::warn!(
+                            "Client {} speaks TLS to a port for plain text; 'tls-port' opens one for TLS{more}",
+                            connection.client.peer
+                        );
+                    }
+                    return Stop::Failed(at, b"this port does not speak TLS".to_vec());
+                }
+                if parser::needs_unquoting(&bytes[at..]) {
+                    return Stop::Quoted(at);
+                }
+            }
+            match connection.parser.next(bytes, at, limits, spans) {
+                Parsed::Request(length) => {
+                    at += length;
+                    let is_first = at == length;
+                    if length >= HEAVY || is_first && apart.iter().any(|text| text.len() >= HEAVY) {
+                        connection.client.heavy = true;
+                        connection.client.refresh();
+                    }
+                    if spans.len() == known {
+                        continue; // an empty line
+                    }
+                    let args = Args::new(bytes, &spans[known..], connection.client.caller())
+                        .with_apart(apart);
+                    let command = cx.table.find(args.get(0));
+                    let (mut slot, mut hash) = (0, 0);
+                    let key = command.map_or(0, |command| routing_key(command, &args));
+                    if key > 0 {
+                        let key = args.get(key);
+                        let key = Key::new(key);
+                        (slot, hash) = (key.slot, key.hash);
+                        if let Some(shard) = &cx.shard
+                            && shard_of(slot, cx.shards) == cx.index
+                        {
+                            let db = connection.client.db;
+                            self.hints.push(shard.keyspace.hint(db, slot, hash));
+                        }
+                    }
+                    items.push(Item {
+                        command,
+                        spans_from: known as u32,
+                        spans_to: spans.len() as u32,
+                        end: at as u32,
+                        key: key as u8,
+                        slot,
+                        hash,
+                    });
+                }
+                Parsed::Incomplete { missing } => return Stop::Used(at, missing),
+                // An earlier request may authenticate the client (AUTH), which raises the limits.
+                Parsed::Failed(_) if !limits.authenticated && !items.is_empty() => break,
+                Parsed::Failed(text) => return Stop::Failed(at, text),
+            }
+        }
+        Stop::More(at)
+    }
+
+    /// Prefetches what the first request of each connection in this turn needs, with overlapping cache misses. If many clients
+    /// send one request at a time, this is the only chance; a pipeline prefetches its own requests.
+    pub fn prefetch_first_keys(&mut self, cx: &Context, completions: &[Completion]) {
+        let Some(shard) = &cx.shard else {
+            return;
+        };
+        let limits = Limits {
+            bulk_max: PEEK_MAX as u64,
+            authenticated: true,
+        };
+        let mut parser = parser::Parser::default();
+        self.hints.clear();
+        for completion in completions {
+            let Some(bytes) = completion.received.as_deref() else {
+                continue;
+            };
+            if bytes.len() > PEEK_MAX || bytes.first() != Some(&b'*') {
+                continue;
+            }
+            self.spans.clear();
+            if !matches!(
+                parser.next(bytes, 0, limits, &mut self.spans),
+                Parsed::Request(_)
+            ) {
+                parser = parser::Parser::default();
+                continue;
+            }
+            let args = Args::new(bytes, &self.spans, Default::default());
+            let key = self.spans.first().and_then(|_| {
+                let command = cx.table.find(args.get(0))?;
+                let place = usize::from(command.first_key);
+                if place == 0 { None } else { args.opt(place) }
+            });
+            if let Some(key) = key.map(Key::new)
+                && key.shard(cx.shards) == cx.index
+            {
+                // The selected database hardly matters here: it is nearly always the first.
+                self.hints.push(shard.keyspace.hint(0, key.slot, key.hash));
+            }
+        }
+        self.prefetch(shard);
+    }
+}
+
+/// Finds the command of a request, and the slot of its key.
+#[inline]
+pub fn resolve_command(cx: &Context, args: &Args<'_>, item: &Item) -> Result<Found, ErrorReply> {
+    if let Some(command) = item.command
+        && command.subcommands.is_empty()
+        && command.spec.arity.accepts(args.len())
+    {
+        return Ok(Found {
+            command,
+            hash: item.hash,
+            slot: item.slot,
+            key: item.key.into(),
+        });
+    }
+    let command = admit::find(cx.table, args)?;
+    let (mut hash, mut slot) = (item.hash, item.slot);
+    if command.first_key > 0 {
+        // A subcommand's key is not at its container's position (OBJECT ENCODING key).
+        let key = Key::new(args.get(usize::from(command.first_key)));
+        (hash, slot) = (key.hash, key.slot);
+    }
+    Ok(Found {
+        command,
+        hash,
+        slot,
+        key: command.first_key.into(),
+    })
+}
+
+/// How far parsing has got.
+pub(crate) enum Stop {
+    /// To this offset; there may be more requests.
+    More(usize),
+    /// To this offset; the next request is incomplete, and at least this many bytes are missing.
+    Used(usize, usize),
+    /// To this offset; an error follows.
+    Failed(usize, Vec<u8>),
+    /// To this offset; an inline request with quotes follows.
+    Quoted(usize),
+}
+
+/// The index of the argument by which a request is routed and prefetched; zero for none.
+#[inline]
+fn routing_key(command: &Registered, args: &Args<'_>) -> usize {
+    let index = match command.spec.run {
+        Run::Script { .. } if args.len() > 3 && args.get(2) != b"0" => 3,
+        _ => usize::from(command.first_key),
+    };
+    if index < args.len() { index } else { 0 }
+}

@@ -1,0 +1,102 @@
+//! Undoes scripts that have started with the shards of their keys and need others.
+//!
+//! With all shards for every script, only one script could run on the server at a time. So a script starts with the shards of
+//! the keys that it declares. If it calls a command for another shard, it is aborted, its changes are undone
+//! (`shard/undo.rs`), and it starts again with all shards. Messages to clients that the script causes are kept here until it has
+//! ended, so no client sees anything of the first attempt.
+//!
+//! **Why there is no deadlock.** A script never waits for a shard while it holds others: it returns the shards of the first
+//! attempt before it asks for all. Both attempts are transactions like any other, and the argument for these holds. The second
+//! attempt cannot fail, because there is no other shard.
+
+use crate::command::table::Registered;
+use crate::mesh::Fragment;
+use crate::net::Connection;
+use crate::pubsub::Outgoing;
+use crate::resp::request::{Args, Key, OwnedArgs};
+use crate::shard;
+
+use crate::engine::clients::outbox::Outbox;
+use crate::engine::context::{Context, Held, find_shard};
+use crate::engine::core::Core;
+use crate::engine::transaction::pending::ShardsTask;
+
+impl Outbox {
+    /// Called before a script runs: its messages are kept, and its changes can be undone if it `may_leave` its shards.
+    pub fn begin_attempt(&mut self, held: &mut Held, may_leave: bool) {
+        if may_leave {
+            held.iter_mut().for_each(|shard| shard.begin_undo());
+        }
+        self.buffer_script(Some(Vec::new()));
+    }
+
+    /// Called when the script has ended: its changes stay, and its messages are sent.
+    pub fn commit_attempt(&mut self, cx: &Context, held: &mut Held, may_leave: bool) {
+        if may_leave {
+            held.iter_mut().for_each(|shard| shard.end_undo());
+        }
+        for (outgoing, client) in self.buffer_script(None).unwrap_or_default() {
+            self.enqueue(cx, outgoing, client);
+        }
+    }
+
+    /// Undoes the changes of a script and drops its messages.
+    #[cold]
+    pub fn roll_back_attempt(&mut self, cx: &Context, held: &mut Held) {
+        shard::take_back(held);
+        for (outgoing, _) in self.buffer_script(None).unwrap_or_default() {
+            // The shard has forgotten that this client has read the key, because the message was on its way.
+            if let Outgoing::Invalid(tracker, Some(key)) = outgoing {
+                let owner = Key::new(&key).shard(cx.shards);
+                if let Some(shard) = find_shard(held, owner) {
+                    shard.remember_read(tracker.client, &key);
+                }
+            }
+        }
+    }
+}
+
+impl Core {
+    /// Restarts a forwarded script, the only request of this fragment, with all shards.
+    #[cold]
+    pub(crate) fn start_script_again(&mut self, connection: &mut Connection, fragment: &Fragment) {
+        let request = &fragment.requests[0];
+        let command = self.cx.table.by_id(request.command);
+        if self.cx.gates.busy {
+            self.clients.refuse_busy(&mut self.cx, connection, command);
+            return self.clients.resume(&mut self.cx, connection);
+        }
+        let args = OwnedArgs::copy_of(&fragment.args(request));
+        self.run_exclusive(
+            connection,
+            self.cx.everyone(),
+            ShardsTask::Script(command, args),
+        );
+    }
+}
+
+/// Whether a command needs shards that are not held.
+pub fn needs_others(
+    cx: &Context,
+    held: &Held,
+    command: &'static Registered,
+    args: &Args<'_>,
+) -> bool {
+    use crate::command::spec::Run;
+    let is_held = |owner: usize| held.iter().any(|shard| shard.index == owner);
+    match command.spec.run {
+        Run::Shard(_) => {
+            let key = args.key(usize::from(command.first_key));
+            !is_held(key.shard(cx.shards))
+        }
+        Run::Reach { everything, .. } if everything(args) => true,
+        Run::Keys { .. } | Run::Plan(_) | Run::Reach { .. } => {
+            let owners = cx.owners_of(command, args);
+            !owners.iter().all(|&owner| is_held(owner.into()))
+        }
+        Run::Every { .. } | Run::Whole(_) | Run::Cursor { .. } => true,
+        Run::Any(_) | Run::Publish(_) | Run::Client(_) | Run::Script { .. } | Run::Container => {
+            false
+        }
+    }
+}
