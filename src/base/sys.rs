@@ -429,3 +429,17 @@ pub fn fault() {
     // SAFETY: raising a signal at oneself touches no memory.
     unsafe { libc::raise(libc::SIGSEGV) };
 }
+
+/// Sends as much of `slices` as the socket takes without waiting, and announces that more follows. Returns the number of bytes, which
+/// is zero after an error: the next send reports it.
+pub fn send_slices(fd: RawFd, slices: &[io::IoSlice<'_>]) -> usize {
+    #[cfg(test)]
+    if let Some(sent) = super::sim_sockets::send_slices(fd, slices) {
+        return sent;
+    }
+    // SAFETY: the caller's connection keeps the descriptor open.
+    let fd = unsafe { std::os::fd::BorrowedFd::borrow_raw(fd) };
+    let flags = libc::MSG_DONTWAIT | libc::MSG_NOSIGNAL | libc::MSG_MORE;
+    let sent = socket2::SockRef::from(&fd).send_vectored_with_flags(slices, flags);
+    sent.unwrap_or(0)
+}

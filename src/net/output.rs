@@ -1,10 +1,11 @@
 //! Replies for a client: filled at one end, sent from the other, in blocks.
 //!
 //! Blocks are used because a client that does not read may have gigabytes waiting (Redis allows that by default), and a single
-//! buffer would be copied each time it grows. A long string is not copied into them: it is sent from the memory of its key,
-//! piece by piece, and counts as output all the same.
+//! buffer would be copied each time it grows. A long string is not copied into them: it is sent from the memory of its key
+//! (or copied piece by piece, for TLS or a full socket), and counts as output all the same.
 
 use std::collections::VecDeque;
+use std::io::IoSlice;
 use std::sync::Arc;
 
 use crate::resp::Lent;
@@ -18,6 +19,9 @@ const SLACK_MAX: usize = 128 * 1024;
 const KEEP_BYTES: usize = 16 * 1024;
 /// Bytes of a long string that are sent at once: they are copied for that, and stay in the core's own cache.
 const PIECE_BYTES: usize = 256 * 1024;
+
+/// Most bytes of long strings that are offered to the socket in one call.
+const DIRECT_BYTES: usize = 1 << 20;
 
 /// Up to this many unsent bytes are shown as Redis's fixed buffer (`obl`), more as its list (`oll`, `omem`).
 const SHOWN_AS_BUFFER: usize = 16 * 1024;
@@ -248,6 +252,44 @@ impl Output {
         block
     }
 
+    /// Whether the next block is a long string that `send_direct` can send.
+    #[inline]
+    pub fn starts_with_lent(&self) -> bool {
+        self.cleared.is_none() && matches!(self.full.front(), Some(Block::Lent { .. }))
+    }
+
+    /// Offers the leading long strings to `write` without copying them, and drops the bytes that it takes. Returns their number, and
+    /// whether it took all. The reply's line end always remains, so that its last send goes through the ring.
+    #[cold]
+    pub fn send_direct(&mut self, write: impl FnOnce(&[IoSlice<'_>]) -> usize) -> (usize, bool) {
+        let (mut slices, mut offered) = (Vec::new(), 0);
+        for block in &self.full {
+            let (Block::Lent { before, text, at }, true) = (block, offered < DIRECT_BYTES) else {
+                break;
+            };
+            let rest = &text[*at..text.len().min(at + DIRECT_BYTES)];
+            slices.extend([IoSlice::new(before), IoSlice::new(rest)]);
+            offered += before.len() + rest.len();
+        }
+        let sent = write(&slices);
+        let mut left = sent;
+        while let Some(Block::Lent { before, text, at }) = self.full.front_mut() {
+            let of_header = left.min(before.len());
+            before.drain(..of_header);
+            let of_text = (left - of_header).min(text.len() - *at);
+            (*at, left) = (*at + of_text, left - of_header - of_text);
+            if *at < text.len() {
+                break;
+            }
+            if let Some(Block::Lent { text, .. }) = self.full.pop_front() {
+                self.orphans.extend(Arc::into_inner(text));
+                self.taken += 1;
+            }
+        }
+        self.full_bytes -= sent;
+        (sent, sent == offered)
+    }
+
     /// Takes the next bytes of a long string for the ring.
     #[cold]
     fn take_piece(&mut self, before: Vec<u8>, text: Text, at: usize) -> Vec<u8> {
@@ -414,5 +456,37 @@ mod tests {
         }
         assert_eq!(sent, expected);
         assert!(output.is_done());
+    }
+
+    #[test]
+    fn long_strings_arrive_whole_however_much_the_socket_takes() {
+        let text = Text::new((0..3 * DIRECT_BYTES / 2).map(|it| it as u8).collect());
+        for most in [3, 1000, DIRECT_BYTES + 5, usize::MAX] {
+            let (mut output, mut expected, mut received) =
+                (Output::default(), Vec::new(), Vec::new());
+            for _ in 0..2 {
+                output.buffer().extend_from_slice(b"head");
+                let (at, text) = (output.buffer().len(), text.clone());
+                expected.extend([&b"head"[..], &text, b"end"].concat());
+                output.buffer().extend_from_slice(b"end");
+                output.insert(&mut vec![Lent { at, text }]);
+            }
+            while output.has_more() {
+                if output.starts_with_lent() {
+                    let (_, took_all) = output.send_direct(|slices| {
+                        let start = received.len();
+                        received.extend(slices.iter().flat_map(|it| it.iter()).take(most));
+                        received.len() - start
+                    });
+                    if took_all {
+                        continue;
+                    }
+                }
+                received.extend(output.take(Vec::new));
+                output.sent(0);
+                assert_eq!(output.owed(), expected.len() - received.len());
+            }
+            assert!(received == expected, "{most}");
+        }
     }
 }

@@ -5,6 +5,7 @@
 
 use std::collections::VecDeque;
 
+use crate::base::sys;
 use crate::mesh::Place;
 use crate::net::{Awaited, Connection, Output, Sent};
 use crate::resp::{ErrorReply, Reply};
@@ -192,7 +193,19 @@ impl Connections {
                 self.dirty.push(place);
                 cx.poll_again(true);
             }
-            if connection.output.can_send() && !connection.state.is_closed() {
+            let mut sends = connection.output.can_send() && !connection.state.is_closed();
+            if sends && connection.output.starts_with_lent() && connection.tls.is_none() {
+                let fd = connection.fd;
+                let (sent, took_all) = connection.output.send_direct(|it| sys::send_slices(fd, it));
+                cx.counters().bytes_out.add(sent as u64);
+                connection.bytes_out += sent as u64;
+                if took_all && connection.output.starts_with_lent() {
+                    (sends, connection.dirty) = (false, true);
+                    self.dirty.push(place);
+                    cx.poll_again(true);
+                }
+            }
+            if sends {
                 let spare = &mut self.spare_buffers;
                 let mut block = connection.output.take(|| spare.pop().unwrap_or_default());
                 if let Some(channel) = &mut connection.tls {
@@ -346,7 +359,7 @@ impl Clients {
         cx.counters().replies_left.add(connection.counted.left);
         cx.publish_memory();
         self.deregister_client(cx, connection);
-        crate::base::sys::shutdown_socket(connection.fd);
+        sys::shutdown_socket(connection.fd);
     }
 
     /// Removes everything that is kept elsewhere about a connection. It stops counting against `maxclients`, so that a client
@@ -368,7 +381,7 @@ impl Clients {
         forget_watches(cx, &mut connection);
         self.subscribers.forget_subscriptions(cx, &mut connection);
         self.subscribers.forget_tracking(cx, &mut connection);
-        crate::base::sys::close(connection.fd);
+        sys::close(connection.fd);
         self.connections.free_place(connection.place);
         if connection.client.monitor {
             monitor_ended(cx, connection.client.id);
