@@ -66,6 +66,14 @@ pub struct Counts {
     serial: Option<usize>,
 }
 
+/// The work of a background thread, which the driver does instead.
+pub struct Job {
+    /// Whether it can run to its end without waiting.
+    pub is_ready: Box<dyn Fn() -> bool + Send>,
+    /// The work.
+    pub run: Box<dyn FnOnce() + Send>,
+}
+
 /// Everything that the threads of a simulation share.
 pub struct State {
     /// The source of all choices.
@@ -74,6 +82,8 @@ pub struct State {
     pub now_ns: u64,
     /// The network.
     pub sockets: Sockets,
+    /// The snapshot writer, while there is one.
+    pub background: Option<Job>,
     /// Number of preemption points so far.
     pub steps: u64,
     /// Number of times that one core has woken another.
@@ -165,6 +175,7 @@ impl World {
             random: Random::new(seed),
             now_ns: 0,
             sockets: Sockets::default(),
+            background: None,
             steps: 0,
             wake_ups: 0,
             counts: None,

@@ -1,7 +1,8 @@
 //! A deterministic simulation of the real engine: cores, mesh, connections, transactions, scripts, eviction, the append-only
 //! files and the replication stream. A seed fixes the configuration, the clients, the schedule, the clock and the disk.
 //!
-//! - `server.rs`: starts the cores, and stands in for the control core and the disks
+//! - `server.rs`: starts the cores, and stands in for the control core
+//! - `disk.rs`: the append-only files, their rewrites, and recovery
 //! - `workload.rs`: the operations that clients send, and what their replies mean
 //! - `client.rs`: a connection as its client sees it
 //! - `history.rs`: checks the order of operations, also in recovered and replicated data
@@ -12,6 +13,8 @@
 
 #[cfg(test)]
 mod client;
+#[cfg(test)]
+mod disk;
 #[cfg(test)]
 mod history;
 #[cfg(test)]
@@ -35,6 +38,9 @@ use workload::{Op, Role, Workload};
 const STEPS_MAX: u64 = 30_000_000;
 /// The longest sleep of all cores during which a request may wait. Cores poll for memory every millisecond.
 const NAP_MAX_NS: u64 = 2_000_000;
+
+/// `client-output-buffer-limit` in some runs: less than the largest value.
+const OUTPUT_LIMIT: u64 = 100_000;
 
 type Verdict<T = ()> = Result<T, String>;
 
@@ -61,6 +67,9 @@ fn draw_config(random: &mut Random) -> Config {
         config.maxmemory = (1 + u64::from(config.shards)) * 400_000;
         config.maxmemory_policy = MaxmemoryPolicy::VolatileLru;
     }
+    if one_in(random, 6) {
+        config.client_output_buffer_limit[0].hard_bytes = OUTPUT_LIMIT;
+    }
     config
 }
 
@@ -71,6 +80,7 @@ struct Simulation {
     history: History,
     clients: Vec<Client>,
     random: Random,
+    rewrites_left: u32,
 }
 
 impl Simulation {
@@ -78,7 +88,9 @@ impl Simulation {
         let mut random = Random::new(seed);
         let workload = Workload::draw(&mut random, &config);
         let history = History::new(&config);
+        let may_rewrite = config.appendonly && config.shards <= 8 && one_in(&mut random, 3);
         Simulation {
+            rewrites_left: 2 * u32::from(may_rewrite),
             server: Server::start(seed, config, quantum, has_replica),
             workload,
             history,
@@ -102,7 +114,7 @@ impl Simulation {
         self.clients.push(client);
     }
 
-    /// Runs until all clients have their replies and the cores sleep. `has_faults` adds crashes, migrations and slow cores.
+    /// Runs until all clients have their replies and the cores sleep. `has_faults` adds crashes, rewrites, migrations and slow cores.
     fn settle(&mut self, has_faults: bool) -> Verdict {
         let mut last_kill = usize::MAX;
         loop {
@@ -111,6 +123,12 @@ impl Simulation {
                 has_acted |= client.act(&self.server, &mut self.history, &mut self.random)?;
             }
             has_acted |= self.server.advance_disks(&mut self.random);
+            if self.server.disk.is_rewriting() && (!has_acted || one_in(&mut self.random, 50)) {
+                has_acted |= self
+                    .server
+                    .disk
+                    .finish_rewrite(&self.server.observatory.snapshots)?;
+            }
             if has_faults && has_acted {
                 self.inject_faults()?;
             }
@@ -132,7 +150,7 @@ impl Simulation {
                 return Err(format!("livelock: {:?}", waiting().collect::<Vec<_>>()));
             }
             if let Some(until) = state.idle_until().filter(|_| !has_acted) {
-                if waiting().next().is_none() {
+                if waiting().next().is_none() && !self.server.disk.is_rewriting() {
                     return Ok(());
                 }
                 let stalled = waiting().find(|op| !op.may_block);
@@ -155,6 +173,13 @@ impl Simulation {
             12 => {
                 self.server.world.state().now_ns +=
                     pick(&mut self.random, &[1_000_000, 1_000_000_000])
+            }
+            13..20 if self.rewrites_left > 0 && !self.server.disk.is_rewriting() => {
+                self.rewrites_left -= 1;
+                self.server.begin_rewrite();
+            }
+            20..40 if self.server.disk.is_rewriting() => {
+                self.server.crash(&mut self.random, &mut self.history)?
             }
             _ => {}
         }

@@ -487,14 +487,26 @@ pub fn start(
         began: Instant::now(),
     });
     let fed = feed.clone();
-    std::thread::Builder::new()
-        .name("snapshot".to_owned())
-        .spawn(move || {
-            sys::be_background();
-            fed.wait_for_opening();
-            let ending = Writing::new(&fed, plan, consumer, outputs).run();
-            on_end(&fed, ending);
-        })?;
+    let write = move || {
+        fed.wait_for_opening();
+        let ending = Writing::new(&fed, plan, consumer, outputs).run();
+        on_end(&fed, ending);
+    };
+    #[cfg(test)]
+    if crate::base::sim_scheduler::is_active() {
+        let scanned = feed.clone();
+        let job = crate::base::sim_scheduler::Job {
+            is_ready: Box::new(move || scanned.queue().ended == shards),
+            run: Box::new(write),
+        };
+        crate::base::sim_scheduler::with(|world, _| world.state().background = Some(job));
+        return Ok(feed);
+    }
+    let thread = std::thread::Builder::new().name("snapshot".to_owned());
+    thread.spawn(|| {
+        sys::be_background();
+        write();
+    })?;
     Ok(feed)
 }
 

@@ -228,6 +228,11 @@ impl Client {
         }
         let mut state = server.world.state();
         let socket = state.sockets.get(self.fd);
+        if socket.is_shut_down && !self.is_closed && server.may_close_clients() {
+            drop(state);
+            self.disconnect(server, true);
+            return Ok(true);
+        }
         if socket.is_shut_down && !self.is_closed {
             return Err(format!(
                 "the server has closed a client that waits for {:?}",

@@ -480,7 +480,14 @@ fn check_crash(graph: &Graph<'_>, order: &[usize], time: u64, commands: &[Comman
     if !is_whole(&group) {
         return Err("an MSET or DEL is torn".to_owned());
     }
-    let kept: BTreeSet<&[u8]> = commands.iter().filter_map(tokens).collect();
+    let mut kept = BTreeSet::new();
+    // A BLMOVE between shards is logged as a pop and another push.
+    let appends = commands
+        .iter()
+        .filter(|it| !it.get(1).is_some_and(|key| key.starts_with(b"q")));
+    if let Some(token) = appends.filter_map(tokens).find(|it| !kept.insert(*it)) {
+        return Err(format!("{} is recovered twice", token.escape_ascii()));
+    }
     let least = graph.check_positions(
         order,
         |token| usize::from(!kept.contains(token)),

@@ -1,14 +1,12 @@
 //! The simulated server: real cores, with the driver in the place of the control core and the disks.
 
-use std::io;
-use std::os::fd::RawFd;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use crate::acl::Users;
 use crate::base::random::Random;
 use crate::base::sim_scheduler::{self, World};
-use crate::base::sim_sockets::File;
+
 use crate::command::table;
 use crate::config::{AppendFsync, Config};
 use crate::effect::Block;
@@ -16,9 +14,8 @@ use crate::mesh::flow::{FlowEnd, flow};
 use crate::mesh::message::CoreMessage;
 use crate::mesh::{Links, rings};
 use crate::observe::Observatory;
-use crate::persistence::aof::log::{Growing, Log};
-use crate::persistence::aof::reader::{Item, LogReader};
-use crate::persistence::aof::recovery::{self, CutTo, Reading, Survey};
+use crate::persistence::aof::log::Log;
+
 use crate::pubsub::Tracking;
 use crate::replication::{Merge, Sink};
 use crate::ring::Ring;
@@ -26,7 +23,8 @@ use crate::shard::Shard;
 
 use crate::engine::{Core, CoreParts, SharedLinks};
 
-use super::history::{Command, History};
+use super::disk::{Disk, commands};
+use super::history::History;
 use super::{Verdict, one_in};
 
 /// A running server.
@@ -36,37 +34,10 @@ pub(super) struct Server {
     pub observatory: Arc<Observatory>,
     /// Number of blocks and transaction parts that the merge has taken.
     pub merged: usize,
+    pub disk: Disk,
     config: Arc<Config>,
     flows: Vec<FlowEnd>,
     merge: Merge,
-}
-
-/// The log of the shard with this index.
-struct LogFile(Arc<World>, usize);
-
-impl Growing for LogFile {
-    fn append(&self, bytes: &[u8]) -> io::Result<usize> {
-        // A crash is likeliest to do harm between the writes to two logs.
-        sim_scheduler::give_way(2000);
-        self.0.state().sockets.files[self.1]
-            .bytes
-            .extend_from_slice(bytes);
-        Ok(bytes.len())
-    }
-
-    fn sync(&self) -> io::Result<()> {
-        let file = &mut self.0.state().sockets.files[self.1];
-        file.synced = file.bytes.len();
-        Ok(())
-    }
-
-    fn truncate(&self, _: u64) -> io::Result<()> {
-        unreachable!("no write fails")
-    }
-
-    fn fd(&self) -> Option<RawFd> {
-        Some(self.1 as RawFd)
-    }
 }
 
 /// Collects the replication stream.
@@ -83,22 +54,6 @@ impl Sink for Stream {
     fn on_done(&mut self, _: usize, _: Block) {}
 }
 
-/// The commands in a log or a stream.
-fn commands(bytes: &[u8]) -> Verdict<Vec<Command>> {
-    let (mut reader, mut commands) = (LogReader::new(bytes, 0), Vec::new());
-    while let Some(item) = reader
-        .next_item()
-        .map_err(|problem| format!("{problem:?}"))?
-    {
-        if let Item::Command(args) = item {
-            let mut command: Command = args.iter_from(0).map(<[u8]>::to_vec).collect();
-            command[0].make_ascii_uppercase();
-            commands.push(command);
-        }
-    }
-    Ok(commands)
-}
-
 impl Server {
     pub fn start(seed: u64, mut config: Config, quantum: u64, has_replica: bool) -> Self {
         (config.save, config.auto_aof_rewrite_percentage) = (Vec::new(), 0);
@@ -108,6 +63,7 @@ impl Server {
             Users::new(b"", table::catalog()),
         );
         let world = World::begin(seed, shards, quantum);
+        let disk = Disk::new(world.clone(), Config::clone(&config));
         let now = crate::base::clock::unix_ms();
         let observatory = Arc::new(Observatory::new(shards, count, 16, now, String::new()));
         observatory.snapshots.loading.store(true, Relaxed);
@@ -120,11 +76,7 @@ impl Server {
             shard.scripts = observatory.scripts.clone();
             shard.news.tracking = Tracking::new(Arc::clone(&tracked_keys));
             if config.appendonly {
-                // Reserved here, so that the file does not count as the memory of a core.
-                let bytes = Vec::with_capacity(if config.maxmemory > 0 { 16 << 20 } else { 0 });
-                world.state().sockets.files.push(File { bytes, synced: 0 });
-                let file = Box::new(LogFile(world.clone(), index));
-                shard.log = Some(Box::new(Log::new(file, 0, 0)));
+                shard.log = Some(Box::new(Log::new(disk.create(), 0, 0)));
                 shard.effects.set_logged(true);
             }
             if has_replica {
@@ -151,6 +103,7 @@ impl Server {
             links,
             observatory,
             merged: 0,
+            disk,
             config,
             flows,
             merge: Merge::new(shards),
@@ -167,6 +120,11 @@ impl Server {
 
     pub fn shards(&self) -> usize {
         self.links.shards()
+    }
+
+    /// Whether a client has exceeded its output limit, and was closed for that.
+    pub fn may_close_clients(&self) -> bool {
+        self.observatory.sum(|core| core.output_limit_closed.get()) > 0
     }
 
     pub fn mail(&self, core: usize, message: CoreMessage) {
@@ -188,6 +146,14 @@ impl Server {
         let (from, to) = (random.below(shards) as usize, random.below(shards) as u16);
         if from != usize::from(to) {
             self.mail(from, CoreMessage::MoveClients { to, count: 4 });
+        }
+    }
+
+    /// Starts a rewrite of the append-only files, unless one is running.
+    pub fn begin_rewrite(&mut self) {
+        let status = &self.observatory.snapshots;
+        if let Some(rewrite) = self.disk.begin_rewrite(status) {
+            self.mail(0, CoreMessage::CutLogs(Box::new(rewrite)));
         }
     }
 
@@ -235,31 +201,7 @@ impl Server {
             return Ok(());
         }
         let loses_power = self.config.appendfsync == AppendFsync::Always && one_in(random, 2);
-        let state = self.world.state();
-        let mut survivors: Vec<&[u8]> = Vec::new();
-        let mut surveys = Vec::new();
-        for file in &state.sockets.files {
-            let unsynced = (file.bytes.len() - file.synced) as u64;
-            let length = match loses_power {
-                true => file.synced + (random.below(2) * random.below(unsynced + 1)) as usize,
-                false => file.bytes.len(),
-            };
-            let mut survey = Survey::new(Reading::default());
-            let read = survey.read(0, &file.bytes[..length]);
-            read.map_err(|problem| format!("{problem:?}"))?;
-            survivors.push(&file.bytes[..length]);
-            surveys.push(survey);
-        }
-        let cut = if loses_power {
-            CutTo::Seals
-        } else {
-            CutTo::Ends
-        };
-        let mut recovered = Vec::new();
-        for (bytes, keep) in survivors.iter().zip(recovery::decide(&surveys, cut).keep) {
-            recovered.append(&mut commands(&bytes[..keep.offset as usize])?);
-        }
-        history.recover(recovered);
+        history.recover(self.disk.recover(loses_power, random)?);
         Ok(())
     }
 
