@@ -1,4 +1,4 @@
-//! Publish and subscribe. Subscriptions and messages are in `pubsub/`, their delivery in `engine/clients/push.rs`.
+//! Publish and subscribe. Subscriptions and messages are in `pubsub/`, their delivery in `engine/clients/outbox.rs`.
 //!
 //! The gates (`admit.rs`) check the permissions for channels: they see the arguments of SUBSCRIBE and PUBLISH as they see keys.
 

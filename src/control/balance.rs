@@ -7,7 +7,7 @@
 //! as one more program: one core alone runs them without waiting.
 //!
 //! The control core looks while there is traffic, compares what all programs have used with what this process has, and asks
-//! cores to pass clients on to others (`engine/clients/moving.rs`).
+//! cores to pass clients on to others (`engine/clients/migration.rs`).
 
 use std::sync::atomic::Ordering::Relaxed;
 

@@ -1,7 +1,7 @@
 //! The loop of a data core: handle completions and messages, run requests, send messages and replies, sleep.
 //!
 //! Everything runs on the core's own thread in one task, without an await: a handler is never interrupted. The core holds its
-//! shard while it is awake. While it sleeps the shard lies in its berth, and at times another core or a transaction has
+//! shard while it is awake. While it sleeps the shard is parked, and at times another core or a transaction has
 //! borrowed it; then the core still reads, sends and answers, and only requests that need the shard wait.
 
 use std::collections::VecDeque;

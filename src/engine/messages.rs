@@ -129,7 +129,7 @@ impl Core {
                     self.clients.on_counted(&mut self.cx, place, receivers);
                 }
             }
-            CoreMessage::InvalidationAck(places) => self.clients.outbox.acks.hear(places),
+            CoreMessage::InvalidationAck(places) => self.clients.outbox.acks.receive(places),
             CoreMessage::Audience {
                 from,
                 number,

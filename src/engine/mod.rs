@@ -1,12 +1,14 @@
-//! A data core at work.
+//! A data core: the event loop that serves clients and owns one shard.
 //!
-//! `core.rs` is what a core owns, and its loop; `connections.rs` keeps its connections; `sleep.rs` decides when it
-//! sleeps and what wakes it; `background.rs` is what it does between requests; `questions.rs` asks other cores,
-//! `answers.rs` answers them. The rest is in folders by topic, each with a map of its own: `request/` (a GET from
-//! its bytes to its reply), `transaction/` (EXEC, scripts, commands over several shards), `clients/` (blocking, WAIT,
-//! messages, permissions), `memory/` (expiry, eviction), `persistence/`, `replication/` and `cluster/`.
+//! `Core` (`core.rs`) runs the loop and connects the parts. Each part owns its state and gets the shared `Context` (`context.rs`) as an
+//! argument.
 //!
-//! - `clock.rs`: the time as a core knows it
+//! - `request/`: a request from its bytes to its reply, and the forward path
+//! - `transaction/`: the split and exclusive paths, EXEC and scripts
+//! - `clients/`: connections, blocking, pub/sub, tracking and client limits
+//! - `memory/`, `persistence/`, `replication/`, `cluster/`: a core's share of each
+//! - `messages.rs`: handles messages from other cores; `questions.rs` sends those that a command has to wait for
+//! - `background.rs`: incremental work between requests; `sleep.rs`: parking and waking; `clock.rs`: the core's time
 //! - `simulation.rs`: the deterministic simulator, compiled for tests only
 
 mod background;

@@ -77,7 +77,7 @@ pub struct Connection {
     pub blocked: Option<Box<Blocking>>,
     /// It leaves this core when none of its operations is running.
     pub leaving: Option<Leaving>,
-    /// The turn in which it came from another core (`engine/clients/moving.rs`).
+    /// The turn in which it came from another core (`engine/clients/migration.rs`).
     pub arrived: u64,
     /// The reply that it was served before its core has heard that it is blocked.
     pub served: Option<(Arc<Waiter>, Vec<u8>)>,
@@ -89,10 +89,10 @@ pub struct Connection {
     pub unconfirmed: bool,
     /// The last announcement of its subscriptions for which its output is held back, and how many there were in a row.
     pub announced: (u64, u32),
-    /// Number of cores that have still to tell their clients of this one's changes (`engine/clients/told.rs`).
+    /// Number of cores that have still to tell their clients of this one's changes (`engine/clients/invalidation_acks.rs`).
     pub missing_acks: u32,
     /// Number of bytes of kept input that came before other cores were asked for their pending input
-    /// (`engine/clients/hear.rs`).
+    /// (`engine/clients/publish_barrier.rs`).
     pub drained_input: usize,
     /// It is in the core's list of connections with output to send.
     pub dirty: bool,

@@ -1,6 +1,6 @@
 //! CLIENT TRACKING and what belongs to it: caches of clients, told when keys change.
 //!
-//! The handlers decide how a client tracks. The engine makes that known to all shards (`engine/clients/push.rs`), which remember
+//! The handlers decide how a client tracks. The engine makes that known to all shards (`engine/clients/outbox.rs`), which remember
 //! who has read what (`pubsub/tracking.rs`).
 
 use crate::base::number::parse_i64;

@@ -101,7 +101,7 @@ impl InvalidationAcks {
     }
 
     /// Other cores have passed on the invalidations of these connections' writes.
-    pub fn hear(&mut self, places: Vec<Place>) {
+    pub fn receive(&mut self, places: Vec<Place>) {
         self.answers.extend(places);
     }
 

@@ -5,7 +5,7 @@
 //! connection goes to the other core as it is, with the input read so far. The client notices nothing.
 //!
 //! Meanwhile no core reads the connection. Its old core remembers it until the new one has run what came before: then it has
-//! settled. Until then the old core cannot tell another one that all subscriptions sent to it have run (`hear.rs`).
+//! settled. Until then the old core cannot tell another one that all subscriptions sent to it have run (`publish_barrier.rs`).
 
 use std::any::Any;
 use std::collections::VecDeque;

@@ -25,6 +25,8 @@ pub(crate) mod permissions;
 pub(crate) mod publish_barrier;
 pub(crate) mod steps;
 pub(crate) mod subscriptions;
+#[cfg(test)]
+mod tests;
 pub(crate) mod tls;
 pub(crate) mod wait;
 

@@ -6,7 +6,7 @@
 //! others: each reads its pending input, announces new subscriptions and answers. A core that sleeps, with its shard in the
 //! berth and no input in the kernel, has nothing pending and is not asked; so on a quiet server no core is asked.
 //!
-//! A client may be on its way from one core to another (`moving.rs`). The core that it leaves answers when the client has
+//! A client may be on its way from one core to another (`migration.rs`). The core that it leaves answers when the client has
 //! settled on the other one, and is asked though it sleeps; the core that asks waits for its own such clients, too. This ends:
 //! only clients count that began to leave before the core had read its input, and a client settles whatever others wait for.
 //!

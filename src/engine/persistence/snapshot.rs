@@ -4,7 +4,7 @@
 //! millisecond: each turn it may use a sixteenth of what the turns since its last step have taken. So a save takes longer on a
 //! busy core, but does not slow its clients. On an idle core the walk continues in short steps and polls the ring after each.
 //! When the writer has to catch up, the core sleeps until it is woken. When the copies that the walk keeps because of writes
-//! reach their limit, writes that would need more of them wait as in a pause ([`Core::waits_for_walk`]). If the disk accepts
+//! reach their limit, writes that would need more of them wait as in a pause ([`waits_for_snapshot`]). If the disk accepts
 //! nothing at all, the save is aborted.
 
 use std::sync::atomic::Ordering::Relaxed;

@@ -3,9 +3,10 @@
 //! - `pending.rs`: the transactions that this core has begun, and the connections that wait for them
 //! - `split.rs`: the split path, on which the fragments of a batch run in parallel
 //! - `schedule.rs`: the shards' queues, and the exclusive path, which gathers shards on one core
-//! - `fetch.rs`: serves the queues of sleeping cores; `kept_shards.rs` runs several requests with the gathered shards
+//! - `remote_queue.rs`: serves the queues of sleeping cores; `kept_shards.rs` runs several requests with the gathered shards
+//! - `unblock.rs`: serves blocked clients whose keys have changed
 //! - `multi.rs`: MULTI, EXEC and WATCH
-//! - `script.rs`: EVAL and FCALL; `trial.rs` rolls back a script that needs other shards than those of its keys
+//! - `script.rs`: EVAL and FCALL; `script_retry.rs` rolls back a script that needs other shards than those of its keys
 //! - `busy.rs`: transactions while a script is over its time limit
 
 mod busy;

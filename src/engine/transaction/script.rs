@@ -1,7 +1,7 @@
 //! Runs scripts: the commands that a script calls run like those of EXEC, over shards at hand.
 //!
 //! A script starts with the shards of the keys that it declares, which are borrowed or lent like those of any transaction. If it
-//! needs others, its effects are undone and it starts again with all shards (`trial.rs`); a confined script never does. No other client sees half of its
+//! needs others, its effects are undone and it starts again with all shards (`script_retry.rs`); a confined script never does. No other client sees half of its
 //! effects, and the time stands still during the script.
 
 use std::os::fd::RawFd;

@@ -1,0 +1,244 @@
+//! The parts of [`Clients`] without an event loop: core 0 of two, whose messages to core 1 the tests read.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
+
+use crate::acl::Users;
+use crate::command::client::Client;
+use crate::command::table::{self, Registered};
+use crate::config::{self, Config};
+use crate::mesh::message::{ClientFilter, CoreMessage};
+use crate::mesh::{Links, Place};
+use crate::net::{Awaited, Blocking, Connection};
+use crate::observe::Observatory;
+use crate::pubsub::{Outgoing, Topic, Tracker};
+use crate::resp::request::{Caller, OwnedArgs};
+use crate::ring::{Backend, Ring};
+use crate::shard::Shard;
+
+use crate::engine::clients::Clients;
+use crate::engine::context::{Context, Held};
+use crate::engine::persistence::log::Aof;
+
+fn start() -> (Context, Clients) {
+    let shard = Box::new(Shard::new(0, 2, Arc::new(Config::default()), 1));
+    let observatory = Observatory::new(2, table::commands().all().len(), 16, 0, String::new());
+    let (ring, users) = (
+        Ring::new(Backend::Epoll).unwrap(),
+        Users::new(b"", table::catalog()),
+    );
+    let cx = Context::new(
+        shard,
+        ring,
+        Arc::new(Links::new(2)),
+        observatory.into(),
+        users.into(),
+    );
+    (cx, Clients::new(2, false))
+}
+
+/// A connection without a socket, which the ring never reads.
+fn connect(cx: &Context, clients: &mut Clients, id: u64) -> Box<Connection> {
+    let client = Client::new(id, String::new(), String::new(), false, -1, 0, &cx.users);
+    let mut connection = Box::new(Connection::new(clients.connections.new_place(), -1, client));
+    connection.receiving = true;
+    connection
+}
+
+fn command(name: &str) -> &'static Registered {
+    table::commands().find(name.as_bytes()).unwrap()
+}
+
+fn mail_of_other(cx: &Context) -> Vec<CoreMessage> {
+    cx.links.core(1).take_mail().into()
+}
+
+fn stored(clients: &mut Clients, place: Place) -> &mut Connection {
+    clients.connections.get_mut(place.index as usize).unwrap()
+}
+
+#[test]
+fn a_publish_waits_only_for_cores_that_have_clients() {
+    let (mut cx, mut clients) = start();
+    let mut connection = connect(&cx, &mut clients, 1);
+    let (place, publish) = (connection.place, command("publish"));
+    cx.counters().turns.add(1);
+    assert!(
+        clients
+            .barrier
+            .may_publish(&mut cx, &mut connection, publish, 10)
+    );
+    cx.counters().turns.add(1);
+    cx.links.core(1).connections.store(1, SeqCst);
+    assert!(
+        clients
+            .barrier
+            .may_publish(&mut cx, &mut connection, command("get"), 10)
+    );
+    assert!(
+        !clients
+            .barrier
+            .may_publish(&mut cx, &mut connection, publish, 10)
+    );
+    clients.put_back(&mut cx, connection);
+    assert!(
+        stored(&mut clients, place)
+            .state
+            .waits_for(Awaited::Subscribers)
+    );
+    let [CoreMessage::DrainInput { from: 0, number }] = mail_of_other(&cx)[..] else {
+        panic!("the other core is asked once");
+    };
+    clients.on_drained(&mut cx, number);
+    assert!(!stored(&mut clients, place).state.is_waiting());
+}
+
+#[test]
+fn a_subscription_is_confirmed_when_all_shards_know_it() {
+    let (mut cx, mut clients) = start();
+    let mut connection = connect(&cx, &mut clients, 1);
+    let (place, mut out) = (connection.place, Vec::new());
+    let request: OwnedArgs = [&b"SUBSCRIBE"[..], b"news"].into_iter().collect();
+    let (args, subscribers) = (request.args(Caller::default()), &mut clients.subscribers);
+    subscribers.change_subscriptions(
+        &mut cx,
+        &mut connection,
+        (Topic::Channel, true),
+        &args,
+        &mut out,
+        &mut Held::new(),
+    );
+    *connection.output.buffer() = out;
+    subscribers.confirm_later(&cx, &mut connection);
+    clients.put_back(&mut cx, connection);
+    clients.flush_pushes(&mut cx);
+    assert!(!stored(&mut clients, place).output.can_send() && !clients.has_pushes());
+    let [CoreMessage::Audience { number, .. }] = mail_of_other(&cx)[..] else {
+        panic!("the other shard gets one announcement");
+    };
+    clients.on_audience_known(&mut cx, 1, number);
+    assert!(stored(&mut clients, place).output.can_send());
+}
+
+fn invalidation_for_other_core() -> Outgoing {
+    let tracker = Tracker {
+        client: 9,
+        at: (1, 0),
+        redirect: None,
+        bcast: false,
+        noloop: false,
+        prefixes: Default::default(),
+    };
+    Outgoing::Invalid(Arc::new(tracker), Some(b"key"[..].into()))
+}
+
+#[test]
+fn a_writer_gets_its_reply_after_other_cores_have_acknowledged_the_invalidations() {
+    let (mut cx, mut clients) = start();
+    let mut connection = connect(&cx, &mut clients, 1);
+    let place = connection.place;
+    clients
+        .outbox
+        .enqueue(&cx, invalidation_for_other_core(), 1);
+    clients.write_reply(&mut connection, |reply| reply.ok());
+    clients.put_back(&mut cx, connection);
+    clients.flush_pushes(&mut cx);
+    assert!(matches!(&mail_of_other(&cx)[..], [CoreMessage::Push(pushes)] if pushes.len() == 2));
+    assert!(!stored(&mut clients, place).output.can_send());
+    clients.outbox.acks.receive(vec![place]);
+    clients.exchange_acks(&mut cx);
+    assert!(stored(&mut clients, place).output.can_send());
+}
+
+#[test]
+fn the_messages_of_a_script_are_not_sent_while_it_runs() {
+    let (cx, mut clients) = start();
+    clients.outbox.buffer_script(Some(Vec::new()));
+    clients
+        .outbox
+        .enqueue(&cx, invalidation_for_other_core(), 1);
+    assert!(!clients.has_pushes() && !clients.outbox.acks.is_noted());
+    assert_eq!(clients.outbox.buffer_script(None).unwrap().len(), 1);
+}
+
+#[test]
+fn blocked_clients_time_out_in_the_order_of_their_deadlines() {
+    let (mut cx, mut clients) = start();
+    let now = cx.clock.steady_ms();
+    let [late, due] = [now + 1000, now].map(|until| {
+        let mut connection = connect(&cx, &mut clients, until as u64);
+        let blocking = Blocking {
+            command: command("blpop"),
+            waiter: None,
+            until: Some(until),
+            awaiting: None,
+        };
+        clients.blocked.block(&mut cx, &mut connection, blocking);
+        let place = connection.place;
+        clients.put_back(&mut cx, connection);
+        place
+    });
+    clients.time_out(&mut cx);
+    assert_eq!(stored(&mut clients, due).output.buffer(), b"*-1\r\n");
+    assert!(stored(&mut clients, late).state.waits_for(Awaited::Blocked));
+    assert_eq!(
+        (
+            clients.blocked.first_deadline(),
+            cx.counters().blocked.get()
+        ),
+        (Some(now + 1000), 1)
+    );
+}
+
+#[test]
+fn the_largest_client_is_evicted_first() {
+    let (mut cx, mut clients) = start();
+    Arc::make_mut(&mut cx.config).maxmemory_clients = config::ClientMemory::Bytes(1 << 20);
+    clients.client_memory_configured(&mut cx);
+    let places = [300_000, 900_000].map(|bytes| {
+        let mut connection = connect(&cx, &mut clients, bytes as u64);
+        connection.keep_input(&vec![0; bytes]);
+        let place = connection.place;
+        clients.put_back(&mut cx, connection);
+        place
+    });
+    clients.limit_clients(&mut cx);
+    assert_eq!(
+        places.map(|it| stored(&mut clients, it).state.is_closed()),
+        [false, true]
+    );
+    assert!(cx.counters().client_bytes.get() < 1 << 20);
+}
+
+#[test]
+fn a_client_that_was_killed_while_it_migrated_is_closed_on_arrival() {
+    let (mut cx, mut clients) = start();
+    let filter = ClientFilter {
+        ids: vec![2],
+        ..ClientFilter::default()
+    };
+    clients.moving.note_kill(&cx, &filter);
+    for id in [1, 2] {
+        let connection = connect(&cx, &mut Clients::new(2, false), id);
+        clients.take_over(&mut cx, 1, connection);
+    }
+    let closed: Vec<bool> = clients
+        .connections
+        .iter()
+        .map(|it| it.state.is_closed())
+        .collect();
+    assert_eq!(closed, [false, true]);
+}
+
+#[test]
+fn an_answer_for_another_core_waits_for_the_commit_that_it_depends_on() {
+    let (mut cx, mut aof) = (start().0, Aof::default());
+    cx.links.commits.begin(3, 1);
+    cx.round.depend_on_commit(3);
+    aof.mail_later(1, CoreMessage::Complete);
+    aof.send_logged_mails(&mut cx);
+    assert!(mail_of_other(&cx).is_empty());
+    cx.links.commits.logged(3);
+    aof.send_logged_mails(&mut cx);
+    assert_eq!(mail_of_other(&cx).len(), 1);
+}
