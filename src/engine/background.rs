@@ -131,6 +131,7 @@ impl Core {
                 || !self.long_replies.is_empty()
         }) || can_scan(&self.cx)
             || self.target_links.has_answers()
+            || self.rewriting.is_synced()
     }
 
     /// Does a bounded piece of background work.
@@ -152,7 +153,6 @@ impl Core {
         if self.cx.slots.has_some_to_drop() {
             self.drop_some_keys();
         }
-
         if !self.long_replies.is_empty() {
             self.continue_long_replies();
         }
@@ -185,6 +185,10 @@ impl Core {
         }
         if self.migrations.copies() || self.target_links.has_answers() {
             self.continue_migrations();
+        }
+        if self.rewriting.is_synced() {
+            let held = self.rewriting.finish_switch(&mut self.cx, &mut self.aof);
+            self.release_shards(held);
         }
         if !self.cx.due_tasks.is_empty() {
             self.start_all_shards_tasks();

@@ -307,6 +307,21 @@ impl Aof {
         }
     }
 
+    /// Under `always`: starts to sync the logs of `held`, and returns the positions that are not on disk yet.
+    pub fn sync_if_always(&mut self, cx: &mut Context, held: &mut Held) -> Vec<LogPosition> {
+        let mut positions = unsynced(held);
+        positions.retain(|position| self.always && !position.is_reached());
+        if !positions.is_empty() {
+            let positions = positions.clone();
+            self.await_positions(Behind {
+                positions,
+                ..Behind::default()
+            });
+            self.start_syncs(cx);
+        }
+        positions
+    }
+
     /// Starts the syncs that gates wait for, one for each file.
     pub fn start_syncs(&mut self, cx: &mut Context) {
         if self.gates.is_empty() {

@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use crate::base::clock::steady_ms;
 use crate::mesh::message::CoreMessage;
-use crate::persistence::aof::log::Log;
+use crate::persistence::aof::log::{Log, LogPosition};
 use crate::persistence::aof::rewrite::{self, Bases, WAIT_MAX_S};
 use crate::persistence::aof::set::Rewrite;
 use crate::persistence::background::{Ending, Layout};
@@ -32,12 +32,29 @@ pub(crate) struct Rewriting {
     of_logs: bool,
     /// New append-only files that wait for a running snapshot to end.
     cut_due: Option<Box<Rewrite>>,
+    /// All shards and their new files, until the old files are on disk up to these positions.
+    syncing: Option<(Held, Box<Rewrite>, Vec<LogPosition>)>,
 }
 
 impl Rewriting {
     /// Drops new files that wait; false if there are none.
     pub fn give_up_cut(&mut self) -> bool {
         self.cut_due.take().is_some()
+    }
+
+    /// Whether the switch to the new files has waited for the disk and can be made now.
+    #[inline]
+    pub fn is_synced(&self) -> bool {
+        let syncing = self.syncing.as_ref();
+        syncing.is_some_and(|(.., positions)| positions.iter().all(LogPosition::is_reached))
+    }
+
+    /// Makes that switch. Returns the shards.
+    #[cold]
+    pub fn finish_switch(&mut self, cx: &mut Context, aof: &mut Aof) -> Held {
+        let (mut held, rewrite, _) = self.syncing.take().expect("the switch has waited");
+        self.cut_held(cx, aof, &mut held, rewrite);
+        held
     }
 
     /// Regular work on the first core: begins a rewrite when one was requested, or when the files have grown enough.
@@ -122,6 +139,13 @@ impl Rewriting {
             return;
         }
         aof.flush_all(cx, held);
+        // Recovery cannot tell that a power failure has taken the end of an old file, and would replay the new one after the gap. The
+        // other policies go back to an epoch, which a new file gets only when the old one is on disk.
+        let positions = aof.sync_if_always(cx, held);
+        if !positions.is_empty() {
+            self.syncing = Some((std::mem::take(held), rewrite, positions));
+            return;
+        }
         aof.epoch_bytes = None; // the new files may reach the same size as the old ones
         let mut files: Vec<_> = rewrite.logs.drain(..).map(Some).collect();
         for shard in held.iter_mut() {

@@ -57,6 +57,7 @@ impl Sink for Stream {
 impl Server {
     pub fn start(seed: u64, mut config: Config, quantum: u64, has_replica: bool) -> Self {
         (config.save, config.auto_aof_rewrite_percentage) = (Vec::new(), 0);
+        config.snapshot_memory_limit = 1 << 30; // the writer runs only after the scans
         let (shards, config) = (config.shards as usize, Arc::new(config));
         let (count, users) = (
             table::commands().all().len(),
