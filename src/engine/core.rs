@@ -393,6 +393,11 @@ impl Core {
     /// Ends a step over these shards: writes what they have recorded to the logs, and collects their messages.
     pub(crate) fn end_transaction(&mut self, held: &mut Held) {
         self.aof.flush_all(&mut self.cx, held);
+        self.collect_pushes(held);
+    }
+
+    /// Collects the messages that a transaction has left on its shards, and ends their replay mode.
+    pub(crate) fn collect_pushes(&mut self, held: &mut Held) {
         for shard in held {
             shard.replaying = shard.index == self.cx.index && self.following.replays();
             if shard.news.has_some() {

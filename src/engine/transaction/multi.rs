@@ -419,7 +419,7 @@ impl Core {
             self.await_barriers(connection, Box::new(exec));
             return None;
         }
-        self.end_transaction(&mut held);
+        self.collect_pushes(&mut held);
         self.clients.answer_exec(&mut self.cx, connection, exec);
         Some(held)
     }

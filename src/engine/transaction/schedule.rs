@@ -106,6 +106,12 @@ impl Core {
         };
         let keeps = step.may_share(connection);
         match self.run_task(connection, step, held) {
+            // Like any local command, it is logged at the end of the round.
+            Some(mut held) if keeps && participants == [self.cx.index as u16] => {
+                self.collect_pushes(&mut held);
+                held.into_iter()
+                    .for_each(|home| self.on_shard_returned(home));
+            }
             Some(mut held) if keeps => {
                 self.end_transaction(&mut held);
                 let until = ticks() + self.cx.observatory.scale.ticks(KEEP_NS);
