@@ -1,4 +1,4 @@
-//! One shard's databases: each has a table for every slot of the shard, allocated when the database is first written to.
+//! One shard's databases: each has a table for every slot of the shard that is in use.
 //!
 //! Slot `s` is on shard `s % shards`, as table `s / shards`. With a table for each slot it is simple to count, list, move and
 //! flush a slot; a bitmap of used slots lets walks skip the empty ones.
@@ -13,11 +13,36 @@ use crate::structures::stream::{Extras, Producers};
 use crate::structures::table::{self, Found, Table};
 use crate::structures::times::NEVER;
 
+use super::per_slot::{PerSlot, Vacant};
 use super::sizes::{SizeClass, Sizes};
 use super::value::{Remains, Value};
 
 /// A key with its value.
 pub type KeyEntry = Entry<Value>;
+
+/// A database's tables by slot.
+pub(super) type Tables = PerSlot<Table<KeyEntry>>;
+
+impl Vacant for Table<KeyEntry> {
+    fn vacant() -> Self {
+        Table::new()
+    }
+
+    fn is_vacant(&self) -> bool {
+        self.is_empty()
+    }
+}
+
+/// A time of expiry.
+impl Vacant for i64 {
+    fn vacant() -> Self {
+        NEVER
+    }
+
+    fn is_vacant(&self) -> bool {
+        *self == NEVER
+    }
+}
 
 /// A key that will be looked up soon; from [`Keyspace::hint`].
 #[derive(Clone, Copy)]
@@ -33,16 +58,15 @@ const TRIES_MEAN_MAX: usize = 16;
 /// One shard's part of a database.
 #[derive(Default)]
 pub struct Db {
-    /// A table per slot owned; empty until the first key.
-    pub(super) tables: Vec<Table<KeyEntry>>,
+    pub(super) tables: Tables,
     pub(super) counts: Counts,
 }
 
 /// What a database knows about its tables without reading them.
 #[derive(Default)]
 pub(super) struct Counts {
-    /// Keys with an expiry, per slot; empty until the first one.
-    pub(super) volatile: Vec<u32>,
+    /// Keys with an expiry, per slot.
+    pub(super) volatile: PerSlot<u32>,
     /// Bit per slot: its table is not empty.
     used: Vec<u64>,
     keys: usize,
@@ -61,7 +85,7 @@ pub(super) struct Counts {
 #[derive(Default)]
 pub(super) struct FieldTimes {
     /// By place; empty until the first such field.
-    earliest: Vec<i64>,
+    earliest: PerSlot<i64>,
     /// The earliest of all, or a time before it.
     next: i64,
     /// The place that is being searched, the cursor there, and the earliest time found there so far.
@@ -77,10 +101,10 @@ impl FieldTimes {
             return;
         }
         if self.earliest.is_empty() {
-            self.earliest.resize(slots, NEVER);
             self.next = NEVER;
         }
-        self.earliest[place] = self.earliest[place].min(time);
+        let earliest = self.earliest.entry(place, slots);
+        *earliest = time.min(*earliest);
         self.next = self.next.min(time);
     }
 
@@ -108,10 +132,7 @@ impl Counts {
 
     /// Notes that a key of the table at `place` has an expiry now, out of `slots` tables.
     fn add_volatile(&mut self, place: usize, slots: usize) {
-        if self.volatile.is_empty() {
-            self.volatile.resize(slots, 0);
-        }
-        self.volatile[place] += 1;
+        *self.volatile.entry(place, slots) += 1;
         self.expires += 1;
     }
 
@@ -134,10 +155,7 @@ impl Counts {
     ) {
         self.fields.expect(place, slots, fields);
         if volatile > 0 {
-            if self.volatile.is_empty() {
-                self.volatile.resize(slots, 0);
-            }
-            self.volatile[place] = volatile;
+            *self.volatile.entry(place, slots) = volatile;
         }
         self.keys += keys;
         self.fullest = self.fullest.max(keys);
@@ -269,11 +287,13 @@ impl<'a> FoundKey<'a> {
 }
 
 impl Db {
-    /// Creates the tables if there are none yet.
+    /// Prepares database `number` for its first key. Database 0, which most servers use alone, gets the fastest lookup at once.
     #[inline]
-    pub(super) fn make_tables(&mut self, slots: usize) {
-        if self.tables.is_empty() {
-            self.tables.resize_with(slots, Table::new);
+    pub(super) fn prepare(&mut self, number: usize, slots: usize) {
+        if self.counts.used.is_empty() {
+            if number == 0 {
+                self.tables.make_dense(slots);
+            }
             self.counts.used.resize(slots.div_ceil(64), 0);
             self.counts.sizes = Sizes::new();
         }
@@ -480,15 +500,16 @@ impl Keyspace {
     fn forget_field_times(&mut self, mut budget: usize) {
         for Db { tables, counts } in &mut self.dbs {
             let fields = &mut counts.fields;
-            for (place, time) in fields.earliest.iter_mut().enumerate() {
+            for (place, time) in fields.earliest.indexed_mut() {
                 if *time == NEVER || fields.looking.is_some() {
                     continue;
                 }
-                let seen = tables[place].len();
+                let seen = tables.get(place).map_or(0, Table::len);
                 if seen > budget
-                    || tables[place]
-                        .iter()
-                        .any(|entry| earliest_field(entry) < NEVER)
+                    || seen > 0
+                        && tables[place]
+                            .iter()
+                            .any(|entry| earliest_field(entry) < NEVER)
                 {
                     return;
                 }
@@ -496,7 +517,7 @@ impl Keyspace {
                 *time = NEVER;
             }
             if fields.looking.is_none() && fields.earliest.iter().all(|time| *time == NEVER) {
-                (fields.earliest, fields.after) = (Vec::new(), 0);
+                (fields.earliest, fields.after) = (PerSlot::default(), 0);
             }
         }
     }
@@ -522,19 +543,21 @@ impl Keyspace {
         now: i64,
         mut give: impl FnMut(&[u8]),
     ) -> bool {
+        let slots = self.slots();
         let Db { tables, counts } = &mut self.dbs[db];
         let fields = &mut counts.fields;
         if fields.looking.is_none() {
             if fields.earliest.is_empty() || fields.next > now {
                 return false;
             }
-            let (passed, ahead) = fields.earliest.split_at(fields.after);
-            let is_due = |time: &i64| *time <= now;
-            let found = ahead.iter().position(is_due).map(|at| fields.after + at);
-            let Some(place) = found.or_else(|| passed.iter().position(is_due)) else {
+            let due_from = |from| {
+                let mut times = fields.earliest.indexed_from(from);
+                times.find_map(|(place, time)| (*time <= now).then_some(place))
+            };
+            let Some(place) = due_from(fields.after).or_else(|| due_from(0)) else {
                 fields.next = fields.earliest.iter().copied().min().unwrap_or(NEVER);
                 if fields.next == NEVER {
-                    (fields.earliest, fields.after) = (Vec::new(), 0);
+                    (fields.earliest, fields.after) = (PerSlot::default(), 0);
                 }
                 return false;
             };
@@ -545,14 +568,16 @@ impl Keyspace {
         let Some((place, cursor, passed)) = &mut fields.looking else {
             return false;
         };
-        *cursor = tables[*place].scan(*cursor, |entry| match earliest_field(entry) {
-            time if time <= now => give(entry.key()),
-            time => *passed = time.min(*passed),
+        *cursor = tables.get(*place).map_or(0, |table| {
+            table.scan(*cursor, |entry| match earliest_field(entry) {
+                time if time <= now => give(entry.key()),
+                time => *passed = time.min(*passed),
+            })
         });
         if *cursor == 0 {
             let (place, passed) = (*place, *passed);
             fields.looking = None;
-            fields.earliest[place] = fields.earliest[place].min(passed);
+            fields.expect(place, slots, passed);
         }
         true
     }
@@ -690,11 +715,11 @@ impl Keyspace {
     #[inline]
     fn vacant(&mut self, db: usize, key: &Key<'_>) -> VacantKey<'_> {
         let (place, slots, stamp) = (self.place(key.slot), self.slots(), self.stamp);
-        self.dbs[db].make_tables(slots);
+        self.dbs[db].prepare(db, slots);
         let Db { tables, counts } = &mut self.dbs[db];
         counts.sizes.settle(tables);
         VacantKey {
-            table: &mut tables[place],
+            table: tables.entry(place, slots),
             counts,
             place,
             slots,
@@ -752,8 +777,8 @@ impl Keyspace {
 
     /// The first place at or after `from` that holds a key with an expiry.
     pub fn next_volatile(&self, db: usize, from: usize) -> Option<usize> {
-        let volatile = &self.dbs[db].counts.volatile;
-        (from..volatile.len()).find(|&place| volatile[place] > 0)
+        let mut volatile = self.dbs[db].counts.volatile.indexed_from(from);
+        volatile.find_map(|(place, keys)| (*keys > 0).then_some(place))
     }
 
     /// Visits one bucket of the table at `place`; returns the next cursor, which is zero at the end.
@@ -791,7 +816,7 @@ impl Keyspace {
     /// Gives all existing entries the present stamp. This takes time in proportion to the number of keys.
     pub fn stamp_all(&mut self) {
         let stamp = self.stamp;
-        for table in self.dbs.iter_mut().flat_map(|db| &mut db.tables) {
+        for (_, table) in self.dbs.iter_mut().flat_map(|db| db.tables.indexed_mut()) {
             table.iter_mut().for_each(|entry| entry.set_stamp(stamp));
         }
     }
@@ -813,17 +838,19 @@ impl Keyspace {
         self.table(db, slot).map_or(0, Table::len)
     }
 
-    /// Empties a database and returns its content, to be freed in steps. Its tables are replaced by empty ones at once, so that
+    /// Empties a database and returns its content, to be freed in steps. Database 0's arrays are replaced at once, so that
     /// under `maxmemory` the next key needs no more memory than a key.
     pub fn take_db(&mut self, db: usize) -> Db {
         if self.dbs[db].keys() == 0 {
             return Db::default();
         }
         let taken = std::mem::take(&mut self.dbs[db]);
+        let slots = self.slots();
         let fresh = &mut self.dbs[db];
-        let slots = taken.tables.len();
-        fresh.make_tables(slots);
-        fresh.counts.volatile.resize(slots, 0);
+        fresh.prepare(db, slots);
+        if taken.counts.volatile.is_dense() && db == 0 {
+            fresh.counts.volatile.make_dense(slots);
+        }
         taken
     }
 

@@ -8,10 +8,10 @@
 use std::cell::Cell;
 
 use crate::structures::entry::Payload;
-use crate::structures::table::{Element, Table};
+use crate::structures::table::Element;
 use crate::structures::times::NEVER;
 
-use super::db::KeyEntry;
+use super::db::{KeyEntry, Tables};
 use super::value::Value;
 
 /// Buckets in a histogram. Bucket 0 counts empty values, bucket `n` sizes from `2^(n-1)`; the last has no upper bound.
@@ -130,14 +130,14 @@ impl Sizes {
 
     /// Accounts for the last edit. Must precede every change to `tables`.
     #[inline]
-    pub(super) fn settle(&self, tables: &[Table<KeyEntry>]) {
+    pub(super) fn settle(&self, tables: &Tables) {
         if self.edit.get().is_some() {
             self.finish_edit(tables);
         }
     }
 
     #[inline(never)]
-    fn finish_edit(&self, tables: &[Table<KeyEntry>]) {
+    fn finish_edit(&self, tables: &Tables) {
         // The keyed 64-bit hash identifies the entry, which saves copying its key. A collision would only skew a count.
         if let Some(edit) = self.edit.take()
             && let Some(entry) =
@@ -166,7 +166,7 @@ impl Sizes {
     }
 
     /// Compares the histograms with a full count. For tests.
-    pub(super) fn check(&self, tables: &[Table<KeyEntry>], used: impl Iterator<Item = usize>) {
+    pub(super) fn check(&self, tables: &Tables, used: impl Iterator<Item = usize>) {
         self.settle(tables);
         let expected = Sizes::new();
         for entry in used.flat_map(|place| tables[place].iter()) {

@@ -54,8 +54,11 @@ impl Keyspace {
         let (place, slots) = (self.place(taken.slot), self.slots());
         for (number, table, volatile) in taken.tables {
             let db = &mut self.dbs[number];
-            db.make_tables(slots);
-            assert!(db.tables[place].is_empty(), "the slot holds no key");
+            db.prepare(number, slots);
+            assert!(
+                db.tables.entry(place, slots).is_empty(),
+                "the slot holds no key"
+            );
             db.counts.put_slot(place, slots, table.len(), volatile);
             for entry in table.iter() {
                 db.counts.sizes.add(SizeClass::of(entry), 1);
