@@ -438,11 +438,7 @@ mod tests {
     fn listening(topic: Topic, names: &[&str]) -> Harness {
         let mut harness = Harness::new(2);
         for (core, name) in names.iter().enumerate() {
-            let change = Subscription {
-                topic,
-                begins: true,
-                name: name.as_bytes().into(),
-            };
+            let change = Subscription::new(topic, true, name.as_bytes().into());
             for shard in &mut harness.shards {
                 shard.news.audience.apply(core as u16, &change);
             }

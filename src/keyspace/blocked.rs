@@ -263,6 +263,9 @@ impl Blocked {
         if queue.waiters.len() > 2 * queue.live + COMPACT_MIN {
             queue.waiters.retain(|waiter| !waiter.is_over());
         }
+        if queue.waiters.is_empty() {
+            queue.waiters.reserve_exact(1); // most keys have one waiter
+        }
         queue.waiters.push_back(waiter.clone());
         queue.live += 1;
         queue.awaits |= waiter.wait.awaits.bit();
@@ -291,6 +294,9 @@ impl Blocked {
                 self.timed.remove(&(at, db, key.into()));
             }
             self.by_key.remove(&Name(db, key));
+            if crate::base::maps::is_sparse(self.by_key.len(), self.by_key.capacity()) {
+                self.by_key.shrink_to_fit();
+            }
         }
     }
 

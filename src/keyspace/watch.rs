@@ -74,7 +74,10 @@ impl Watched {
 
     /// The same. `was_due` tells that the key has expired but still exists: during a pause, or on a replica.
     pub fn begin(&mut self, db: usize, key: &[u8], token: &Arc<WatchToken>, was_due: bool) {
-        let watches = self.by_key.entry((db as u32, key.into())).or_default();
+        let watches = self
+            .by_key
+            .entry((db as u32, key.into()))
+            .or_insert_with(|| Vec::with_capacity(1));
         if !watches.iter().any(|known| Arc::ptr_eq(&known.token, token)) {
             let token = token.clone();
             watches.push(Watch { token, was_due });
@@ -93,6 +96,9 @@ impl Watched {
         let watch = at.map(|at| watches.swap_remove(at));
         if watches.is_empty() {
             self.by_key.remove(&place);
+            if crate::base::maps::is_sparse(self.by_key.len(), self.by_key.capacity()) {
+                self.by_key.shrink_to_fit();
+            }
         }
         watch.is_some_and(|watch| !watch.was_due)
     }

@@ -3,63 +3,121 @@
 //!
 //! Every shard has a copy. Each core tells all shards of each subscription that begins or ends. The changes of
 //! different cores arrive in any order, so counts may be below zero for a moment.
+//!
+//! Entries are immutable, and shards that arrive at the same counts share one. A copy then costs a pointer per name.
 
-use hashbrown::HashMap;
+use std::borrow::Borrow;
+use std::hash::{Hash, Hasher};
+use std::sync::{Arc, OnceLock};
+
+use hashbrown::HashSet;
 use smallvec::SmallVec;
 
 use super::subscriptions::Topic;
 use crate::base::glob;
+use crate::base::maps::is_sparse;
 
 /// Cores, ascending.
 pub type Cores = SmallVec<[u16; 4]>;
 
 /// A subscription that begins or ends.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug)]
 pub struct Subscription {
-    /// Its kind.
-    pub topic: Topic,
-    /// Begins or ends.
-    pub begins: bool,
-    /// Channel or pattern.
-    pub name: Box<[u8]>,
+    topic: Topic,
+    begins: bool,
+    name: Box<[u8]>,
+    /// The entry that the first shard to apply this change has made.
+    entry: OnceLock<Entry>,
+}
+
+impl Subscription {
+    /// A subscription to a channel or pattern begins or ends.
+    pub fn new(topic: Topic, begins: bool, name: Box<[u8]>) -> Self {
+        Subscription {
+            topic,
+            begins,
+            name,
+            entry: OnceLock::new(),
+        }
+    }
 }
 
 /// Subscribers of one name by core; a core with none is not listed.
-type Counts = SmallVec<[(u16, i32); 2]>;
+type Counts = SmallVec<[(u16, i32); 1]>;
+
+/// A name with its counts, which is looked up by the name.
+#[derive(Clone, Debug)]
+struct Entry(Arc<(Box<[u8]>, Counts)>);
+
+impl Entry {
+    fn name(&self) -> &[u8] {
+        &self.0.0
+    }
+
+    fn counts(&self) -> &Counts {
+        &self.0.1
+    }
+}
+
+impl Borrow<[u8]> for Entry {
+    fn borrow(&self) -> &[u8] {
+        self.name()
+    }
+}
+
+impl Hash for Entry {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.name().hash(state);
+    }
+}
+
+impl PartialEq for Entry {
+    fn eq(&self, other: &Self) -> bool {
+        self.name() == other.name()
+    }
+}
+
+impl Eq for Entry {}
 
 /// How many subscribers each core has.
 #[derive(Debug, Default)]
 pub struct Audience {
-    topics: [HashMap<Box<[u8]>, Counts>; 3],
+    topics: [HashSet<Entry>; 3],
 }
 
 impl Audience {
     /// Applies a change on `core`.
     pub fn apply(&mut self, core: u16, change: &Subscription) {
         let names = &mut self.topics[change.topic as usize];
-        let counts = names.entry(change.name.clone()).or_default();
+        let mut counts = names
+            .get(&*change.name)
+            .map_or_else(Counts::new, |entry| Counts::from_slice(entry.counts()));
         let by = if change.begins { 1 } else { -1 };
-        match counts.iter().position(|(of, _)| *of == core) {
-            Some(at) => {
-                counts[at].1 += by;
-                if counts[at].1 == 0 {
-                    counts.remove(at);
-                }
-            }
-            None => {
-                let at = counts.partition_point(|(of, _)| *of < core);
-                counts.insert(at, (core, by));
-            }
+        match counts.binary_search_by_key(&core, |(of, _)| *of) {
+            Ok(at) if counts[at].1 + by == 0 => drop(counts.remove(at)),
+            Ok(at) => counts[at].1 += by,
+            Err(at) => counts.insert(at, (core, by)),
         }
         if counts.is_empty() {
-            names.remove(&change.name);
+            names.remove(&*change.name);
+            if is_sparse(names.len(), names.capacity()) {
+                names.shrink_to_fit();
+            }
+            return;
         }
+        let new = || Entry(Arc::new((change.name.clone(), counts.clone())));
+        let shared = change.entry.get_or_init(new);
+        names.replace(if *shared.counts() == counts {
+            shared.clone()
+        } else {
+            new()
+        });
     }
 
     /// Whether there is no subscription at all.
     #[inline]
     pub fn is_empty(&self) -> bool {
-        self.topics.iter().all(HashMap::is_empty)
+        self.topics.iter().all(HashSet::is_empty)
     }
 
     /// The cores that a message on `channel` must go to.
@@ -84,7 +142,9 @@ impl Audience {
 
     /// How many clients have subscribed to just this name (PUBSUB NUMSUB, SHARDNUMSUB).
     pub fn subscribers(&self, topic: Topic, name: &[u8]) -> usize {
-        self.topics[topic as usize].get(name).map_or(0, sum)
+        self.topics[topic as usize]
+            .get(name)
+            .map_or(0, |entry| sum(entry.counts()))
     }
 
     /// How many names of a topic have subscribers.
@@ -94,21 +154,21 @@ impl Audience {
 
     /// The names of a topic that have subscribers.
     pub fn names(&self, topic: Topic) -> impl Iterator<Item = &[u8]> {
-        self.topics[topic as usize].keys().map(|name| &**name)
+        self.topics[topic as usize].iter().map(Entry::name)
     }
 
     /// Calls `on` for the counts of the channel itself and of each pattern that fits it.
     fn each(&self, topic: Topic, channel: &[u8], mut on: impl FnMut(&Counts)) {
         let names = &self.topics[topic as usize];
         if !names.is_empty()
-            && let Some(counts) = names.get(channel)
+            && let Some(entry) = names.get(channel)
         {
-            on(counts);
+            on(entry.counts());
         }
         if topic == Topic::Channel {
-            for (pattern, counts) in &self.topics[Topic::Pattern as usize] {
-                if glob::matches(pattern, channel, false) {
-                    on(counts);
+            for pattern in &self.topics[Topic::Pattern as usize] {
+                if glob::matches(pattern.name(), channel, false) {
+                    on(pattern.counts());
                 }
             }
         }
@@ -125,11 +185,26 @@ mod tests {
     use super::*;
 
     fn change(topic: Topic, begins: bool, name: &[u8]) -> Subscription {
-        Subscription {
-            topic,
-            begins,
-            name: name.into(),
+        Subscription::new(topic, begins, name.into())
+    }
+
+    #[test]
+    fn shards_share_an_entry_unless_they_have_seen_other_changes() {
+        let mut copies = [(); 3].map(|()| Audience::default());
+        let [first, second] = [(); 2].map(|()| change(Topic::Channel, true, b"c"));
+        for copy in &mut copies[..2] {
+            copy.apply(1, &first);
+            copy.apply(2, &second);
         }
+        copies[2].apply(2, &second);
+        assert_eq!(
+            copies
+                .each_ref()
+                .map(|copy| copy.receivers(Topic::Channel, b"c")),
+            [2, 2, 1]
+        );
+        let entry = |copy: usize| &copies[copy].topics[0].iter().next().unwrap().0;
+        assert!(Arc::ptr_eq(entry(0), entry(1)));
     }
 
     #[test]

@@ -231,11 +231,7 @@ mod tests {
 
     fn listening() -> News {
         let mut news = News::default();
-        let all = Subscription {
-            topic: Topic::Pattern,
-            begins: true,
-            name: Box::from(&b"*"[..]),
-        };
+        let all = Subscription::new(Topic::Pattern, true, Box::from(&b"*"[..]));
         news.audience.apply(0, &all);
         news
     }

@@ -8,13 +8,20 @@ use hashbrown::{HashMap, HashSet};
 
 use super::subscriptions::Topic;
 use crate::base::glob;
+use crate::base::maps::is_sparse;
 
 /// Subscribers of one name that are kept in a list at most; more are kept in a set, from which removing one is quick.
 const LIST_MAX: usize = 16;
 
-/// Subscribers of one name.
+/// Subscribers of one name. Most names have one, which needs no allocation and keeps the table's entries small.
 #[derive(Debug)]
 enum Subscribers<S> {
+    One(S),
+    Several(Box<Several<S>>),
+}
+
+#[derive(Debug)]
+enum Several<S> {
     Few(Vec<S>),
     Many(HashSet<S>),
 }
@@ -22,44 +29,43 @@ enum Subscribers<S> {
 impl<S: Copy + Eq + Hash> Subscribers<S> {
     fn add(&mut self, subscriber: S) {
         match self {
-            Subscribers::Few(list) if list.len() < LIST_MAX => list.push(subscriber),
-            Subscribers::Few(list) => {
-                let mut set: HashSet<S> = list.drain(..).collect();
-                set.insert(subscriber);
-                *self = Subscribers::Many(set);
+            Subscribers::One(first) => {
+                *self = Subscribers::Several(Box::new(Several::Few(vec![*first, subscriber])))
             }
-            Subscribers::Many(set) => {
-                set.insert(subscriber);
-            }
+            Subscribers::Several(several) => match &mut **several {
+                Several::Few(list) if list.len() < LIST_MAX => list.push(subscriber),
+                Several::Few(list) => {
+                    **several = Several::Many(list.drain(..).chain([subscriber]).collect())
+                }
+                Several::Many(set) => drop(set.insert(subscriber)),
+            },
         }
     }
 
     /// Removes a subscriber. True when none is left.
     fn remove(&mut self, subscriber: S) -> bool {
         match self {
-            Subscribers::Few(list) => {
-                list.retain(|one| *one != subscriber);
-                list.is_empty()
-            }
-            Subscribers::Many(set) => {
-                set.remove(&subscriber);
-                set.is_empty()
-            }
-        }
-    }
-
-    #[cfg(test)]
-    fn len(&self) -> usize {
-        match self {
-            Subscribers::Few(list) => list.len(),
-            Subscribers::Many(set) => set.len(),
+            Subscribers::One(only) => *only == subscriber,
+            Subscribers::Several(several) => match &mut **several {
+                Several::Few(list) => {
+                    list.retain(|one| *one != subscriber);
+                    list.is_empty()
+                }
+                Several::Many(set) => {
+                    set.remove(&subscriber);
+                    set.is_empty()
+                }
+            },
         }
     }
 
     fn copy_to(&self, out: &mut Vec<S>) {
         match self {
-            Subscribers::Few(list) => out.extend_from_slice(list),
-            Subscribers::Many(set) => out.extend(set),
+            Subscribers::One(only) => out.push(*only),
+            Subscribers::Several(several) => match &**several {
+                Several::Few(list) => out.extend_from_slice(list),
+                Several::Many(set) => out.extend(set),
+            },
         }
     }
 }
@@ -83,8 +89,8 @@ impl<S: Copy + Eq + Hash> Registry<S> {
     pub fn add(&mut self, topic: Topic, name: &[u8], subscriber: S) {
         self.topics[topic as usize]
             .entry(name.into())
-            .or_insert_with(|| Subscribers::Few(Vec::with_capacity(1)))
-            .add(subscriber);
+            .and_modify(|subscribers| subscribers.add(subscriber))
+            .or_insert(Subscribers::One(subscriber));
     }
 
     /// Removes a subscriber.
@@ -94,6 +100,9 @@ impl<S: Copy + Eq + Hash> Registry<S> {
             && subscribers.remove(subscriber)
         {
             names.remove(name);
+            if is_sparse(names.len(), names.capacity()) {
+                names.shrink_to_fit();
+            }
         }
     }
 
@@ -116,9 +125,9 @@ impl<S: Copy + Eq + Hash> Registry<S> {
     #[cfg(test)]
     pub fn receivers(&self, topic: Topic, channel: &[u8]) -> usize {
         let of = |topic: Topic, name: &[u8]| {
-            self.topics[topic as usize]
-                .get(name)
-                .map_or(0, Subscribers::len)
+            let mut all = Vec::new();
+            self.subscribers(topic, name, &mut all);
+            all.len()
         };
         let mut receivers = of(topic, channel);
         if topic == Topic::Channel {

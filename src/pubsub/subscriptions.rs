@@ -2,6 +2,8 @@
 
 use hashbrown::HashSet;
 
+use crate::base::maps::is_sparse;
+
 /// The kind of a subscription.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Topic {
@@ -35,7 +37,11 @@ impl Subscriptions {
 
     /// Removes one; false when there is none.
     pub fn remove(&mut self, topic: Topic, name: &[u8]) -> bool {
-        let was_there = self.names[topic as usize].remove(name);
+        let names = &mut self.names[topic as usize];
+        let was_there = names.remove(name);
+        if is_sparse(names.len(), names.capacity()) {
+            names.shrink_to_fit();
+        }
         if was_there {
             self.bytes -= name.len() + EACH;
         }
@@ -44,7 +50,7 @@ impl Subscriptions {
 
     /// Removes all of a topic and returns them.
     pub fn take(&mut self, topic: Topic) -> Vec<Box<[u8]>> {
-        let names: Vec<Box<[u8]>> = self.names[topic as usize].drain().collect();
+        let names = Vec::from_iter(std::mem::take(&mut self.names[topic as usize]));
         self.bytes -= names.iter().map(|name| name.len() + EACH).sum::<usize>();
         names
     }

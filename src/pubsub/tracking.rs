@@ -12,6 +12,7 @@ use hashbrown::{HashMap, HashTable};
 use smallvec::SmallVec;
 
 use crate::base::hash::hash;
+use crate::base::maps::is_sparse;
 use crate::resp::Reply;
 
 /// Random places to look at for an entry to drop. After that the first entry found is dropped.
@@ -195,6 +196,9 @@ impl Tracking {
         let entry = self.table.find_entry(hash(key), same).ok()?;
         let (entry, _) = entry.remove();
         self.items -= entry.clients.len();
+        if is_sparse(self.table.len(), self.table.capacity()) {
+            self.table.shrink_to_fit(|entry| hash(&entry.key));
+        }
         let known = entry.clients.iter().filter_map(|id| self.trackers.get(id));
         Some(known.filter(|tracker| !tracker.bcast).cloned().collect())
     }

@@ -152,11 +152,7 @@ impl Subscribers {
         connection.unconfirmed = true;
         self.note(
             cx,
-            Change::Subscription(Subscription {
-                topic,
-                begins,
-                name,
-            }),
+            Change::Subscription(Subscription::new(topic, begins, name)),
             held,
         );
     }
