@@ -210,6 +210,7 @@ impl Core {
                 .stream_tick(&mut self.cx, &mut self.following);
         }
         self.feed_tick();
+        self.cx.scripting.scripts().follow_flush(); // an idle core frees evicted scripts too
         self.expiry
             .begin_expiry(&mut self.cx, &mut self.long_replies);
         self.aof

@@ -318,6 +318,7 @@ impl Core {
                 }
                 if self.cx.index == 0 {
                     self.cx.observatory.replication.reset_counts();
+                    self.cx.observatory.scripts.reset_stats();
                 }
             }
         }

@@ -621,7 +621,7 @@ fn stats(lines: &mut Lines, facts: &Facts<'_>) {
         "evicted_clients",
         observatory.sum(|core| core.evicted_clients.get()),
     );
-    lines.put("evicted_scripts", 0); // only SCRIPT FLUSH removes scripts
+    lines.put("evicted_scripts", observatory.scripts.evicted());
     lines.put(
         "client_query_buffer_limit_disconnections",
         observatory.sum(|core| core.input_limit_closed.get()),

@@ -42,13 +42,9 @@ impl Stage {
         }
     }
 
-    /// Compiles a script from EVAL or SCRIPT LOAD; returns its name.
+    /// Compiles a script from EVAL or SCRIPT LOAD; returns its name. None is evicted: a later EVALSHA may need it.
     pub fn add(&self, text: &[u8]) -> Result<Sha, ErrorReply> {
-        let sha = Sha::of(text);
-        if self.scripting.find(&sha)?.is_none() {
-            self.scripting.learn(sha, text)?;
-        }
-        Ok(sha)
+        self.scripting.load(text)
     }
 
     /// Runs a command that concerns the client; returns the database selected afterwards.

@@ -12,7 +12,7 @@ use super::flags::{Flags, Shebang};
 use super::interpreter::{Interpreter, Kind};
 use super::libraries::{Libraries, Library, Metadata};
 use super::reach::Reach;
-use super::store::{Script, Scripts, Sha};
+use super::store::{Origin, Script, Scripts, Sha};
 
 /// Memory of one interpreter at most, in bytes.
 const MEMORY_MAX: usize = 512 << 20;
@@ -62,6 +62,8 @@ pub struct CoreScripts {
     /// Some of them, at places given by the hash of their text.
     recent: RefCell<Vec<Option<Recent>>>,
     generation: Cell<u64>,
+    /// The count of evictions when evicted scripts were last dropped here.
+    evictions: Cell<u64>,
     functions: RefCell<Option<Box<Interpreter>>>,
     /// The libraries loaded by it, as of `library_generation`.
     loaded: RefCell<Arc<Libraries>>,
@@ -77,14 +79,15 @@ impl CoreScripts {
             compiled: RefCell::default(),
             recent: RefCell::new(vec![None; RECENT]),
             generation: Cell::new(0),
+            evictions: Cell::new(0),
             functions: RefCell::new(None),
             loaded: RefCell::default(),
             library_generation: Cell::new(0),
         }
     }
 
-    /// Drops what was compiled before the last flush, and the interpreter with it.
-    fn follow_flush(&self) {
+    /// Drops the scripts that were flushed or evicted. A flush drops the interpreter too.
+    pub fn follow_flush(&self) {
         let generation = self.scripts.generation();
         if generation != self.generation.get() {
             self.generation.set(generation);
@@ -92,17 +95,42 @@ impl CoreScripts {
             self.recent.borrow_mut().fill(None);
             *self.eval.borrow_mut() = None;
         }
+        if self.scripts.evictions() != self.evictions.get() {
+            self.drop_evicted();
+        }
+    }
+
+    #[cold]
+    fn drop_evicted(&self) {
+        let mut eval = self.eval.borrow_mut();
+        let Some(interpreter) = eval.as_mut() else {
+            return; // nothing is compiled, or a script is running and `put_back` will get here
+        };
+        self.evictions.set(self.scripts.evictions());
+        for (sha, _) in self
+            .compiled
+            .borrow_mut()
+            .extract_if(|_, script| script.is_evicted())
+        {
+            interpreter.forget(sha.as_str());
+        }
+        // Must not name a script that is no longer compiled, though more may be evicted meanwhile.
+        for recent in self.recent.borrow_mut().iter_mut() {
+            recent.take_if(|recent| recent.script.is_evicted());
+        }
     }
 
     /// A cached script, compiled here.
     pub fn find(&self, sha: &Sha) -> Result<Option<Arc<Script>>, ErrorReply> {
         self.follow_flush();
         if let Some(script) = self.compiled.borrow().get(sha) {
+            self.scripts.touch(script);
             return Ok(Some(script.clone()));
         }
         let Some(script) = self.scripts.find(sha) else {
             return Ok(None);
         };
+        self.scripts.touch(&script);
         self.compile(*sha, &script)?;
         Ok(Some(script))
     }
@@ -112,7 +140,10 @@ impl CoreScripts {
         self.follow_flush();
         let recent = self.recent.borrow();
         let found = recent[place_of(body)].as_ref()?;
-        (found.script.body == body).then(|| (found.sha, found.script.known()))
+        (found.script.body == body).then(|| {
+            self.scripts.touch(&found.script);
+            (found.sha, found.script.known())
+        })
     }
 
     /// Remembers a script that is compiled here.
@@ -121,19 +152,34 @@ impl CoreScripts {
         self.recent.borrow_mut()[place] = Some(Recent { sha, script });
     }
 
-    /// Compiles a new script for this core, and adds it to those of all cores.
+    /// Compiles a new script of EVAL for this core, and adds it to those of all cores.
     pub fn learn(&self, sha: Sha, text: &[u8]) -> Result<Known, ErrorReply> {
+        self.add(sha, text, Origin::Eval)
+    }
+
+    /// SCRIPT LOAD: caches a script until SCRIPT FLUSH, even if EVAL has added it before.
+    pub fn load(&self, text: &[u8]) -> Result<Sha, ErrorReply> {
+        let sha = Sha::of(text);
+        match self.scripts.find(&sha) {
+            // A script that is evicted just now must not come back marked.
+            Some(known) => drop(self.scripts.add(
+                sha,
+                Arc::new(Script::new(known.body.clone(), known.flags, known.skip)),
+                Origin::Load,
+            )),
+            None => drop(self.add(sha, text, Origin::Load)?),
+        }
+        Ok(sha)
+    }
+
+    fn add(&self, sha: Sha, text: &[u8], origin: Origin) -> Result<Known, ErrorReply> {
         let Shebang { flags, length } = Shebang::of_script(text)
             .map_err(|text| ErrorReply::text([b"ERR ", &text[..]].concat()))?;
-        let script = Arc::new(Script {
-            body: text.to_vec(),
-            flags,
-            skip: length,
-            reach: Reach::default(),
-        });
+        let script = Arc::new(Script::new(text.to_vec(), flags, length));
         self.compile(sha, &script)?;
+        let script = self.scripts.add(sha, script, origin);
         let known = script.known();
-        self.scripts.add(sha, script);
+        self.compiled.borrow_mut().insert(sha, script);
         Ok(known)
     }
 
@@ -152,6 +198,9 @@ impl CoreScripts {
             script.reach.set_confined();
         }
         self.compiled.borrow_mut().insert(sha, script.clone());
+        if script.is_evicted() {
+            self.evictions.set(0); // evicted since it was found: the next check has to drop it
+        }
         Ok(())
     }
 
@@ -290,15 +339,7 @@ mod tests {
     fn a_script_is_found_by_its_whole_text_until_scripts_are_flushed() {
         let scripts = Arc::new(Scripts::default());
         let core = CoreScripts::new(scripts.clone());
-        let script = |body: &[u8]| {
-            let body = body.to_vec();
-            Arc::new(Script {
-                body,
-                flags: Flags::COMPATIBLE,
-                skip: 0,
-                reach: Reach::default(),
-            })
-        };
+        let script = |body: &[u8]| Arc::new(Script::new(body.to_vec(), Flags::COMPATIBLE, 0));
         let names: Vec<Vec<u8>> = (0..500)
             .map(|n| format!("return {n}").into_bytes())
             .collect();
@@ -312,5 +353,35 @@ mod tests {
         assert!((1..=RECENT).contains(&kept.count()));
         scripts.flush();
         assert!(names.iter().all(|body| core.find_recent(body).is_none()));
+    }
+
+    #[test]
+    fn every_core_drops_the_least_recently_used_scripts_of_eval() {
+        let scripts = Arc::new(Scripts::default());
+        let [one, other] = [(); 2].map(|()| CoreScripts::new(scripts.clone()));
+        let eval = |text: &str| {
+            let sha = Sha::of(text.as_bytes());
+            one.learn(sha, text.as_bytes()).unwrap();
+            sha
+        };
+        let (idle, used, promoted) = (
+            eval("return 'idle'"),
+            eval("return 'used'"),
+            eval("return 'promoted'"),
+        );
+        let loaded = one.load(b"return 'loaded'").unwrap();
+        other.load(b"return 'promoted'").unwrap();
+        assert!(other.find(&idle).unwrap().is_some());
+        for number in 0..1000 {
+            eval(&format!("return {number}"));
+            assert!(other.find(&used).unwrap().is_some());
+        }
+        assert_eq!((scripts.count(), scripts.evicted()), (502, 502));
+        for core in [one, other] {
+            let found =
+                [idle, used, promoted, loaded].map(|sha| core.find(&sha).unwrap().is_some());
+            assert_eq!(found, [false, true, true, true]);
+            assert!(core.compiled.borrow().len() <= 502);
+        }
     }
 }

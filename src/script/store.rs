@@ -3,6 +3,9 @@
 //! Cores keep what they have compiled. A number that rises with every flush tells them when to drop it, so a reply to
 //! SCRIPT LOAD or SCRIPT FLUSH is true on every core at once. The lock is taken when a core meets a script for the
 //! first time, never for one that it knows.
+//!
+//! Of the scripts that only EVAL has added, the 500 most recently used are kept (Redis 7.4). An evicted script is marked, and
+//! each core drops its compiled copy when it sees that the count of evictions has changed.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -15,6 +18,9 @@ use super::analysis::CallCheck;
 use super::flags::Flags;
 use super::libraries::Libraries;
 use super::reach::Reach;
+
+/// Scripts that are kept without SCRIPT LOAD.
+const EVAL_SCRIPTS_MAX: usize = 500;
 
 /// The name of a script: forty hexadecimal digits in lower case.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -49,6 +55,48 @@ pub struct Script {
     pub skip: usize,
     /// Whether it uses only the shards of its keys.
     pub reach: Reach,
+    /// [`Scripts::clock`] at its last use.
+    used: AtomicU64,
+    is_evicted: AtomicBool,
+}
+
+impl Script {
+    /// A script that has not run yet.
+    pub fn new(body: Vec<u8>, flags: Flags, skip: usize) -> Self {
+        Script {
+            body,
+            flags,
+            skip,
+            reach: Reach::default(),
+            used: AtomicU64::new(0),
+            is_evicted: AtomicBool::new(false),
+        }
+    }
+
+    /// Whether it has been evicted from the cache.
+    pub fn is_evicted(&self) -> bool {
+        self.is_evicted.load(Ordering::Relaxed)
+    }
+
+    fn bytes(&self) -> u64 {
+        self.body.len() as u64 + 128
+    }
+}
+
+/// The command that adds a script, which decides whether it may be evicted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Origin {
+    /// EVAL.
+    Eval,
+    /// SCRIPT LOAD: the script stays until SCRIPT FLUSH.
+    Load,
+}
+
+#[derive(Debug, Default)]
+struct Cache {
+    by_sha: HashMap<Sha, Arc<Script>>,
+    /// Those that may be evicted, oldest first.
+    evictable: Vec<(Sha, Arc<Script>)>,
 }
 
 /// A script or function that has run for longer than its time limit.
@@ -75,7 +123,12 @@ pub struct Running {
 /// What all cores share of scripting.
 #[derive(Debug, Default)]
 pub struct Scripts {
-    scripts: Mutex<HashMap<Sha, Arc<Script>>>,
+    scripts: Mutex<Cache>,
+    /// Advances only when a script is added, so that running known scripts writes no shared memory.
+    clock: AtomicU64,
+    evictions: AtomicU64,
+    /// `evictions` at the last CONFIG RESETSTAT.
+    evictions_at_reset: AtomicU64,
     /// Rises with every SCRIPT FLUSH.
     generation: AtomicU64,
     count: AtomicU64,
@@ -95,7 +148,7 @@ pub struct Scripts {
 }
 
 impl Scripts {
-    fn scripts(&self) -> MutexGuard<'_, HashMap<Sha, Arc<Script>>> {
+    fn scripts(&self) -> MutexGuard<'_, Cache> {
         self.scripts
             .lock()
             .unwrap_or_else(|broken| broken.into_inner())
@@ -173,16 +226,73 @@ impl Scripts {
 
     /// The cached script of that name.
     pub fn find(&self, sha: &Sha) -> Option<Arc<Script>> {
-        self.scripts().get(sha).cloned()
+        self.scripts().by_sha.get(sha).cloned()
     }
 
-    /// Keeps a script that has compiled.
-    pub fn add(&self, sha: Sha, script: Arc<Script>) {
-        let bytes = script.body.len() as u64 + 128;
-        if self.scripts().insert(sha, script).is_none() {
-            self.count.fetch_add(1, Ordering::Relaxed);
-            self.bytes.fetch_add(bytes, Ordering::Relaxed);
+    /// Keeps a script that has compiled. Returns the cached one, which another core may have added meanwhile.
+    pub fn add(&self, sha: Sha, script: Arc<Script>, origin: Origin) -> Arc<Script> {
+        let mut cache = self.scripts();
+        if let Some(known) = cache.by_sha.get(&sha).cloned() {
+            if origin == Origin::Load {
+                cache
+                    .evictable
+                    .retain(|(_, other)| !Arc::ptr_eq(other, &known));
+            }
+            return known;
         }
+        if origin == Origin::Eval {
+            if cache.evictable.len() == EVAL_SCRIPTS_MAX {
+                self.evict(&mut cache);
+            }
+            cache.evictable.push((sha, script.clone()));
+        }
+        script.used.store(
+            self.clock.fetch_add(2, Ordering::Relaxed) + 1,
+            Ordering::Relaxed,
+        );
+        self.count.fetch_add(1, Ordering::Relaxed);
+        self.bytes.fetch_add(script.bytes(), Ordering::Relaxed);
+        cache.by_sha.insert(sha, script.clone());
+        script
+    }
+
+    /// Evicts the least recently used script.
+    fn evict(&self, cache: &mut Cache) {
+        let used = |at: &usize| cache.evictable[*at].1.used.load(Ordering::Relaxed);
+        let oldest = (0..cache.evictable.len()).min_by_key(used);
+        let (sha, script) = cache.evictable.remove(oldest.expect("the cache is full"));
+        cache.by_sha.remove(&sha);
+        script.is_evicted.store(true, Ordering::Relaxed);
+        self.count.fetch_sub(1, Ordering::Relaxed);
+        self.bytes.fetch_sub(script.bytes(), Ordering::Relaxed);
+        self.evictions.fetch_add(1, Ordering::Release);
+    }
+
+    /// Records a use of a script.
+    #[inline]
+    pub(super) fn touch(&self, script: &Script) {
+        let now = self.clock.load(Ordering::Relaxed);
+        if script.used.load(Ordering::Relaxed) != now {
+            script.used.store(now, Ordering::Relaxed);
+        }
+    }
+
+    /// How many scripts have been evicted since startup.
+    #[inline]
+    pub(super) fn evictions(&self) -> u64 {
+        self.evictions.load(Ordering::Acquire)
+    }
+
+    /// INFO's `evicted_scripts`.
+    pub fn evicted(&self) -> u64 {
+        self.evictions()
+            .saturating_sub(self.evictions_at_reset.load(Ordering::Relaxed))
+    }
+
+    /// CONFIG RESETSTAT.
+    pub fn reset_stats(&self) {
+        self.evictions_at_reset
+            .store(self.evictions(), Ordering::Relaxed);
     }
 
     /// Drops all scripts, everywhere.

@@ -239,11 +239,7 @@ pub(super) fn kill(context: &mut Context<'_>, reply: &mut Reply<'_>, eval: bool)
 }
 
 fn script_load(context: &mut Context<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let body = args.get(2);
-    let sha = Sha::of(body);
-    if context.core.scripting.scripts.find(&sha).is_none() {
-        context.core.scripting.learn(sha, body)?;
-    }
+    let sha = context.core.scripting.load(args.get(2))?;
     reply.bulk(&sha.0);
     Ok(Step::Done)
 }
