@@ -114,6 +114,8 @@ pub struct Weights {
     of: Option<Among>,
     population: usize,
     draws_left: u32,
+    /// Most tables in use have as many keys as a bucket holds.
+    are_tables_large: bool,
 }
 
 impl Weights {
@@ -142,6 +144,12 @@ impl Weights {
         // The group has been emptied since the sums were computed; new sums contain no empty group.
         self.sum(keyspace, among, population);
         self.draw_live(keyspace, among, random)
+    }
+
+    /// How many of `wanted` keys to sample from one table. While most tables are small it is one: otherwise the keys of a large
+    /// table (a hash tag) would make up most of each sample.
+    pub fn keys_per_draw(&self, wanted: usize) -> usize {
+        if self.are_tables_large { wanted } else { 1 }
     }
 
     fn draw_live(
@@ -176,21 +184,23 @@ impl Weights {
     #[cold]
     fn sum(&mut self, keyspace: &Keyspace, among: Among, population: usize) {
         self.groups.clear();
-        let mut sum = 0;
+        let (mut sum, mut small, mut large) = (0, 0, 0);
         for db in 0..keyspace.databases() {
-            if keyspace.db(db).keys() == 0 {
-                continue;
-            }
-            for first in (0..keyspace.slots()).step_by(GROUP_SLOTS) {
-                let of_group: u64 = (first..first + GROUP_SLOTS)
-                    .map(|place| keyspace.weight(db, place, among))
-                    .sum();
-                if of_group > 0 {
-                    sum += of_group;
+            let mut from = 0;
+            while let Some(used) = keyspace.next_used(db, from) {
+                let (first, before) = (used - used % GROUP_SLOTS, sum);
+                from = first + GROUP_SLOTS;
+                for weight in (first..from).map(|place| keyspace.weight(db, place, among)) {
+                    sum += weight;
+                    small += usize::from((1..BUCKET_KEYS as u64).contains(&weight));
+                    large += usize::from(weight >= BUCKET_KEYS as u64);
+                }
+                if sum > before {
                     self.groups.push((db as u32, first as u32, sum));
                 }
             }
         }
+        self.are_tables_large = large > small;
         self.of = Some(among);
         self.population = population;
         self.draws_left = DRAWS_MAX;

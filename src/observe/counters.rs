@@ -129,6 +129,8 @@ macro_rules! core_counters {
             pub(super) sizes: Vec<Histograms>,
             /// Each client that began a WATCH on this core holds a clone until the watch ends, wherever that happens.
             pub watchers: Arc<()>,
+            /// Quantiles of the shard's eviction scores, zero until it has sampled: `shard/evict.rs`.
+            pub evict_quantiles: [Counter; crate::shard::QUANTILES],
             /// Errors by kind.
             pub error_kinds: ErrorKinds,
         }

@@ -3,6 +3,13 @@
 //! Scores are absolute: they mean the same on every shard and do not change with time alone, so a core can compare its best
 //! candidate with what another core published a while ago. The engine decides when and where to evict; see
 //! `engine/memory/evict.rs`.
+//!
+//! A shard also publishes quantiles of the scores that it has sampled. From those of all shards follows the [`threshold`] below
+//! which no shard evicts, so that the keys evicted are among the coldest of the server, however keys and load are distributed.
+
+use std::cmp::Reverse;
+
+use smallvec::SmallVec;
 
 use crate::config::{Config, MaxmemoryPolicy};
 use crate::keyspace::{Among, KeyEntry, Keyspace, Pool, Weights};
@@ -13,6 +20,10 @@ use super::own::Shard;
 
 /// Samples taken to find a valid candidate before the search is continued later.
 const ROUNDS_MAX: usize = 4;
+/// Quantiles that a shard publishes. A key may be evicted if it is in the coldest of as many parts of all keys.
+pub const QUANTILES: usize = 8;
+/// Sampled scores from which the quantiles are estimated.
+const HISTORY: usize = 4 * QUANTILES;
 /// The score of an expired key.
 const SCORE_DUE: u64 = u64::MAX;
 /// Scores by time are counted down from here: later than any Unix time in milliseconds.
@@ -27,6 +38,9 @@ pub(super) struct Evictor {
     pool: Pool,
     /// Under a random policy: the highest random number among this shard's keys; zero if it must be drawn.
     lot: u64,
+    /// The last scores sampled, as a ring buffer, and how many were sampled under this policy.
+    history: [u64; HISTORY],
+    sampled: usize,
 }
 
 /// The result of an attempt to evict.
@@ -36,8 +50,25 @@ pub enum Eviction {
     Evicted,
     /// There are keys that may be evicted, but this search has found none.
     Missed,
+    /// The best candidate is below the threshold.
+    Spared,
     /// No key may be evicted.
     Nothing,
+}
+
+/// The lowest score that may be evicted, from each shard's number of keys and its quantiles. The shard with the highest quantile
+/// always reaches it.
+pub fn threshold(shards: impl Iterator<Item = (u64, [u64; QUANTILES])>) -> u64 {
+    let weighted = shards.flat_map(|(keys, quantiles)| quantiles.map(|score| (score, keys)));
+    let mut weighted: SmallVec<[(u64, u64); 16 * QUANTILES]> = weighted.collect();
+    weighted.sort_unstable_by_key(|(score, _)| Reverse(*score));
+    let wanted = weighted.iter().map(|(_, keys)| keys).sum::<u64>() / QUANTILES as u64;
+    let mut colder = 0;
+    let reached = weighted.iter().find(|(_, keys)| {
+        colder += keys;
+        colder >= wanted
+    });
+    reached.map_or(0, |(score, _)| *score)
 }
 
 /// The keys that may be evicted under a policy.
@@ -129,13 +160,45 @@ impl Shard {
         self.settle().unwrap_or(0)
     }
 
-    /// Evicts the best candidate known, after one more search for a better one.
-    pub fn evict_one(&mut self) -> Eviction {
+    /// Samples enough keys to replace all scores that the quantiles are estimated from.
+    pub fn resample(&mut self) {
+        for _ in 0..HISTORY.div_ceil(self.config.maxmemory_samples as usize) {
+            self.look_for_candidates();
+        }
+    }
+
+    /// Estimated quantiles of the scores, coldest first, and at least 1. None exceeds `best`, the score of the best candidate.
+    ///
+    /// Random policies have no order of keys. There the measure is the size of the shard, which keeps small shards from being emptied.
+    pub fn score_quantiles(&self, best: u64) -> [u64; QUANTILES] {
+        if is_random(self.config.maxmemory_policy) {
+            return [(self.evictable() as u64 / 2).max(1); QUANTILES];
+        }
+        let mut history = self.evictor.history;
+        let known = &mut history[..self.evictor.sampled.clamp(1, HISTORY)];
+        known.sort_unstable_by_key(|score| Reverse(*score));
+        std::array::from_fn(|part| {
+            known[((part + 1) * known.len() - 1) / QUANTILES]
+                .min(best)
+                .max(1)
+        })
+    }
+
+    /// Evicts the best candidate known if it reaches `threshold`, after one more search for a better one.
+    pub fn evict_one(&mut self, threshold: u64) -> Eviction {
         if self.expiry_paused || !self.look_for_candidates() {
             return Eviction::Nothing;
         }
-        if self.settle().is_none() {
-            return Eviction::Missed;
+        match self.settle() {
+            None => return Eviction::Missed,
+            Some(_) if is_random(self.config.maxmemory_policy) => {
+                if (self.evictable() as u64) < threshold {
+                    self.evictor.lot = 0;
+                    return Eviction::Spared;
+                }
+            }
+            Some(score) if score < threshold => return Eviction::Spared,
+            Some(_) => {}
         }
         let Some(candidate) = self.evictor.pool.take_worst() else {
             return Eviction::Missed;
@@ -162,7 +225,7 @@ impl Shard {
         if evictor.policy != Some(policy) {
             evictor.policy = Some(policy);
             evictor.pool.clear();
-            evictor.lot = 0;
+            (evictor.lot, evictor.sampled) = (0, 0);
         }
         let keyspace: &Keyspace = &self.keyspace;
         let Some(among) = among(policy) else {
@@ -176,8 +239,11 @@ impl Shard {
             let Some((db, place)) = evictor.weights.draw(keyspace, among, &mut self.random) else {
                 return false;
             };
-            let met = keyspace.sample(db, place, among, wanted, &mut self.random, |entry| {
+            let count = evictor.weights.keys_per_draw(wanted);
+            let met = keyspace.sample(db, place, among, count, &mut self.random, |entry| {
                 let score = score(config, now, entry, lots.next_u64() >> 2 | 1);
+                evictor.history[evictor.sampled % HISTORY] = score;
+                evictor.sampled += 1;
                 evictor.pool.offer(score, db, entry.key());
             });
             if met == 0 {
@@ -258,14 +324,42 @@ mod tests {
         let mut missed = 0;
         let goal = shard.stats.evicted + keys;
         while shard.stats.evicted < goal {
-            match shard.evict_one() {
+            match shard.evict_one(0) {
                 Eviction::Evicted => {}
-                Eviction::Missed => missed += 1,
+                Eviction::Missed | Eviction::Spared => missed += 1,
                 Eviction::Nothing => panic!("{} keys left", shard.keyspace.db(0).keys()),
             }
             assert!(missed < 10_000, "eviction makes progress");
         }
         shard.keyspace.check();
+    }
+
+    #[test]
+    fn the_threshold_weighs_shards_by_their_keys() {
+        let even = [80, 70, 60, 50, 40, 30, 20, 10];
+        assert_eq!(threshold([(100, even); 4].into_iter()), 80);
+        assert_eq!(threshold([(1, [5; 8]), (1000, even)].into_iter()), 70);
+        assert_eq!(threshold([(800, [5; 8]), (200, even)].into_iter()), 40);
+        assert_eq!(threshold([(1000, [5; 8]), (1, even)].into_iter()), 5);
+        assert_eq!(threshold([(0, [99; 8]), (10, even)].into_iter()), 80);
+    }
+
+    #[test]
+    fn a_shard_of_recent_keys_spares_them_while_another_has_idle_ones() {
+        let mut shards = [0, 60_000].map(|later_ms| {
+            let mut shard = shard(MaxmemoryPolicy::AllkeysLru);
+            shard.set_now(START_MS + later_ms);
+            (0..100).for_each(|n| set(&mut shard, n, None));
+            shard
+        });
+        let threshold = threshold(shards.iter_mut().map(|shard| {
+            let best = shard.worst_score();
+            (100, shard.score_quantiles(best))
+        }));
+        assert_eq!(
+            shards.map(|mut shard| shard.evict_one(threshold)),
+            [Eviction::Evicted, Eviction::Spared]
+        );
     }
 
     #[test]
@@ -370,7 +464,7 @@ mod tests {
                 set(&mut shard, n, (n % 10 == 0).then_some(1_000_000));
             }
             evict(&mut shard, 300);
-            assert_eq!(shard.evict_one(), Eviction::Nothing);
+            assert_eq!(shard.evict_one(0), Eviction::Nothing);
             assert_eq!((shard.evictable(), shard.worst_score()), (0, 0));
             let there = survivors(&shard, 3000);
             assert!((0..3000).all(|n| there[n] == (n % 10 != 0)));
@@ -387,12 +481,12 @@ mod tests {
         let there = survivors(&shard, 1000);
         assert!((0.35..0.65).contains(&share(&there[..500])));
         evict(&mut shard, 500);
-        assert_eq!(shard.evict_one(), Eviction::Nothing);
+        assert_eq!(shard.evict_one(0), Eviction::Nothing);
 
         let mut shard = self::shard(MaxmemoryPolicy::Noeviction);
         set(&mut shard, 1, Some(1));
         assert_eq!(
-            (shard.evict_one(), shard.evictable()),
+            (shard.evict_one(0), shard.evictable()),
             (Eviction::Nothing, 0)
         );
     }
@@ -444,7 +538,7 @@ mod tests {
         for _ in 0..20 {
             shard.look_for_candidates();
         }
-        assert_eq!(shard.evict_one(), Eviction::Evicted);
+        assert_eq!(shard.evict_one(0), Eviction::Evicted);
         assert_eq!((shard.stats.evicted, shard.stats.expired), (0, 1));
         assert!(!survivors(&shard, 8)[5]);
     }
@@ -454,7 +548,7 @@ mod tests {
         let mut shard = shard(MaxmemoryPolicy::AllkeysLru);
         set(&mut shard, 1, None);
         shard.expiry_paused = true;
-        assert_eq!(shard.evict_one(), Eviction::Nothing);
+        assert_eq!(shard.evict_one(0), Eviction::Nothing);
         assert_eq!(shard.keyspace.db(0).keys(), 1);
     }
 }

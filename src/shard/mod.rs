@@ -41,7 +41,7 @@ mod walk;
 mod weight;
 
 pub use access::{ExpiryChange, Ttl, usage};
-pub use evict::Eviction;
+pub use evict::{Eviction, QUANTILES, threshold};
 pub use hot_keys::{Cost, HotKeys, HotKeysWanted};
 pub use hottest::{Hot, Hottest};
 pub use own::{Class, FORGET_STEP, Shard};

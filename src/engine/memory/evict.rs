@@ -1,81 +1,113 @@
-//! Keeps memory within `maxmemory`: when keys are evicted, by which core, and what happens to commands that need memory.
+//! Enforces `maxmemory`: decides which core evicts, and whether a command that needs memory runs, waits or is refused.
 //!
-//! Every core sums up the memory used by all cores once a turn, and again whenever its own thread has allocated some more; in
-//! between, a command that may need memory costs one comparison with the thread's own counter. Each core publishes how good a
-//! candidate its best key for eviction is. The core with the best candidate of all evicts. A core that needs memory and sees a
-//! better candidate elsewhere wakes that core, and evicts its own keys only when the excess gets close to what is tolerated. A
-//! command that would exceed that waits until keys were evicted somewhere; it is refused only when no shard has a key left to
-//! evict.
+//! A core sums the memory of all cores once per iteration, and again after its thread has allocated some more; in between, a
+//! command costs one comparison. Each shard publishes the score of its best candidate and quantiles of its scores
+//! (`shard/evict.rs`). A small excess is left to the core with the best candidate. For a larger one all cores evict, but only
+//! keys that are among the coldest of the whole server; a core that has none wakes the cores that do.
 //!
-//! When the limit has just been set below the memory in use, the present excess is tolerated, and the tolerance shrinks with
-//! it: writers continue at the pace of eviction instead of waiting for its end.
+//! Backpressure bounds the excess: beyond a tolerance, commands wait. They are refused only when no key is left to evict.
 
 use crate::base::allocator::Allocation;
 use crate::base::clock::ticks;
-use crate::command::admit::needs_memory;
-use crate::command::client::Client;
-use crate::command::table::Registered;
 use crate::mesh::message::CoreMessage;
 use crate::net::{Awaited, Connection};
-use crate::shard::{Eviction, Shard};
+use crate::observe::CoreCounters;
+use crate::shard::{Eviction, QUANTILES, Shard, threshold};
 
 use crate::engine::clients::Clients;
 use crate::engine::clients::memory::ClientMemory;
 use crate::engine::context::Context;
 
-/// How far beyond the limit memory may go, for each shard.
-const EXCESS_PER_SHARD: u64 = 1 << 20;
-/// A core that sees a better candidate elsewhere leaves eviction to that core, up to this share of the tolerated excess.
-const LEAVE_SHARE: u64 = 4;
-/// Most bytes that a thread allocates before it reads the sum again: several cores share the room that is left.
-const ROOM_MAX: u64 = 256 << 10;
-/// The same while memory is over the limit.
-const ROOM_OVER: u64 = 16 << 10;
-/// Eviction continues to this many bytes below the limit, so that not every command has to evict.
-const SPARE_MAX: u64 = 32 << 10;
-/// The same as a part of the limit, for small ones.
-const SPARE_SHARE: u64 = 2048;
-/// Attempts between two reads of the clock (Redis: 16 keys).
-const ATTEMPTS: u32 = 16;
-/// Elements of big values freed at once while memory is short.
-const FREE_STEP: usize = 256;
+/// The tolerated excess, for each shard.
+const TOLERANCE_PER_SHARD: u64 = 1 << 20;
+/// Up to this fraction of the tolerance, only the core with the best candidate evicts.
+const SMALL_EXCESS_DIVISOR: u64 = 4;
+/// Commands that cannot wait evict keys of any score when the excess is this fraction of the limit beyond the tolerance.
+const EMERGENCY_DIVISOR: u64 = 8;
+/// Bytes that a thread allocates before it reads the sum again, while memory is below and above the limit.
+const RECHECK_BYTES: (u64, u64) = (256 << 10, 16 << 10);
+/// Eviction continues to this fraction below the limit, at most `HEADROOM_MAX` bytes, so that not every command has to evict.
+const HEADROOM_DIVISOR: u64 = 2048;
+const HEADROOM_MAX: u64 = 32 << 10;
+/// Attempts between two reads of the clock and of the other shards' scores (Redis: 16 keys).
+const BATCH: u32 = 16;
+/// Attempts of a batch that may find only keys below the threshold before other cores take over.
+const SPARED_MAX: u32 = 4;
+/// Elements of large values freed in one attempt.
+const FREE_ELEMENTS: usize = 256;
+/// How often a shard that does not evict refreshes its published scores, in milliseconds.
+const RESAMPLE_MS: i64 = 250;
 
-/// What this core knows about the limit.
+/// Whether there is memory for a command.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Room {
+    /// It may run.
+    #[default]
+    Enough,
+    /// Keys are being evicted: it must wait.
+    Later,
+    /// No key is left to evict.
+    Nothing,
+}
+
+/// The excess up to which commands need not wait.
+///
+/// When the limit is set below the memory in use, the present excess is tolerated, and the tolerance shrinks with it: writers
+/// continue at the pace of eviction instead of waiting for its end.
+#[derive(Default)]
+struct Tolerance {
+    bytes: u64,
+    bytes_min: u64,
+}
+
+impl Tolerance {
+    fn new(shards: usize) -> Self {
+        Tolerance {
+            bytes: u64::MAX,
+            bytes_min: TOLERANCE_PER_SHARD * shards as u64,
+        }
+    }
+
+    fn admit(&mut self, excess: u64) -> Room {
+        if excess > self.bytes {
+            return Room::Later;
+        }
+        self.bytes = excess.max(self.bytes_min);
+        Room::Enough
+    }
+}
+
+/// One core's part in enforcing the limit.
 pub(crate) struct Memory {
-    /// What the core's thread has allocated.
     allocation: Allocation,
-
-    /// `maxmemory` is set.
-    limited: bool,
-    /// When the thread's own counter exceeds this, the sum must be read again.
-    ceiling: u64,
-    /// Commands that need memory have to wait or are refused, so each of them checks again.
-    closed: bool,
-    /// Excess that does not make writers wait.
-    tolerated: u64,
+    /// `maxmemory` applies.
+    is_limited: bool,
+    /// The sum is read again when the thread's own counter exceeds this.
+    recheck_at: u64,
+    /// The last decision. Unless there was enough, every command checks again.
+    room: Room,
+    tolerance: Tolerance,
     /// This core has keys to evict before it may sleep.
-    pressing: bool,
+    is_pressing: bool,
+    /// Other cores were woken in this iteration.
+    has_delegated: bool,
     /// Connections whose command waits for memory.
     waiting: Vec<u32>,
-    /// Another core was asked to evict in this turn.
-    asked: bool,
-    /// When memory exceeded the limit, in milliseconds on the steady clock; zero while it does not.
-    since_ms: i64,
+    resample_at_ms: i64,
 }
 
 impl Default for Memory {
     fn default() -> Self {
         Memory {
             allocation: Allocation::of_this_thread(),
-
-            limited: false,
-            ceiling: 0,
-            closed: false,
-            tolerated: 0,
-            pressing: false,
+            is_limited: false,
+            recheck_at: 0,
+            room: Room::Enough,
+            tolerance: Tolerance::default(),
+            is_pressing: false,
+            has_delegated: false,
             waiting: Vec::new(),
-            asked: false,
-            since_ms: 0,
+            resample_at_ms: 0,
         }
     }
 }
@@ -83,12 +115,12 @@ impl Default for Memory {
 impl Memory {
     /// Whether `maxmemory` applies.
     pub fn is_limited(&self) -> bool {
-        self.limited
+        self.is_limited
     }
 
     /// Whether this core has keys to evict before it may sleep.
     pub fn is_pressing(&self) -> bool {
-        self.pressing
+        self.is_pressing
     }
 
     /// Whether commands wait for memory.
@@ -96,51 +128,37 @@ impl Memory {
         !self.waiting.is_empty()
     }
 
+    /// Whether a command that needs memory has to call [`Memory::make_room`] first.
+    #[inline]
+    pub fn is_short(&self) -> bool {
+        let allocated = || self.allocation.balance().wrapping_sub(self.recheck_at) as i64;
+        self.is_limited && (self.room != Room::Enough || allocated() > 0)
+    }
+
     /// Applies the configured limit.
     pub fn memory_configured(&mut self, cx: &mut Context, clients: &mut Clients) {
         // A replica does not evict. Its primary does, and sends the deletions.
-        let leaves_it = cx.role.is_replica && cx.config.replica_ignore_maxmemory;
-        self.limited = cx.config.maxmemory > 0 && !leaves_it;
-        self.ceiling = 0;
-        self.tolerated = u64::MAX;
-        if !self.limited {
-            self.pressing = false;
-            self.note_excess(cx, 0);
+        let is_exempt = cx.role.is_replica && cx.config.replica_ignore_maxmemory;
+        self.is_limited = cx.config.maxmemory > 0 && !is_exempt;
+        self.tolerance = Tolerance::new(cx.shards);
+        (self.recheck_at, self.resample_at_ms) = (0, 0);
+        if !self.is_limited {
+            self.is_pressing = false;
+            record_excess(cx, 0);
             self.resume_waiting(cx, clients);
         }
     }
 
-    /// Whether the sum must be read before a command that needs memory runs here.
-    #[inline]
-    pub fn is_short(&self) -> bool {
-        self.limited
-            && (self.closed || self.allocation.balance().wrapping_sub(self.ceiling) as i64 > 0)
-    }
-
-    /// Whether a client's command may run, when memory may be short.
+    /// Evicts for a limited time if memory is used up, or has other cores evict.
     #[cold]
-    pub fn room_for(
-        &mut self,
-        cx: &mut Context,
-        clients: &mut Clients,
-        command: &Registered,
-        client: &Client,
-    ) -> Room {
-        if !client.authenticated || !needs_memory(command, client) {
-            return Room::Enough;
-        }
-        self.make_room(cx, clients)
-    }
-
-    /// Evicts for a limited time if memory is used up, or asks another core to.
     pub fn make_room(&mut self, cx: &mut Context, clients: &mut Clients) -> Room {
         let mut shard = cx.shard.take();
-        let room = self.make_room_with(cx, clients, shard.as_deref_mut());
+        self.enforce(cx, clients, shard.as_deref_mut(), u64::MAX);
         cx.shard = shard;
-        room
+        self.room
     }
 
-    /// Makes room on a shard for a command that cannot wait for it. False if memory is used up and no key can be evicted.
+    /// Makes room on a held shard for a command that cannot wait. False if memory is used up and no key can be evicted.
     #[cold]
     pub fn make_room_on(
         &mut self,
@@ -148,215 +166,170 @@ impl Memory {
         clients: &mut Clients,
         shard: &mut Shard,
     ) -> bool {
+        let margin = (cx.config.maxmemory / EMERGENCY_DIVISOR).max(self.tolerance.bytes_min);
+        let emergency = self.tolerance.bytes.saturating_add(margin);
         loop {
             let evicted = shard.stats.evicted;
-            let room = self.make_room_with(cx, clients, Some(shard));
-            // This ends soon: the excess beyond the tolerated one is what the last commands have allocated.
-            if room != Room::Later || shard.stats.evicted == evicted {
-                return room != Room::Nothing;
+            self.enforce(cx, clients, Some(shard), emergency);
+            // This ends soon: the excess beyond the tolerance is what the last commands have allocated.
+            if self.room != Room::Later || shard.stats.evicted == evicted {
+                return self.room != Room::Nothing;
             }
         }
     }
 
-    /// Makes room before a script runs, which holds all shards.
-    #[cold]
-    pub fn make_room_for_script(
-        &mut self,
-        cx: &mut Context,
-        clients: &mut Clients,
-        shard: &mut Shard,
-    ) -> Room {
-        self.make_room_with(cx, clients, Some(shard))
+    /// Makes a connection's command wait until memory has been freed.
+    pub fn wait_for_memory(&mut self, connection: &mut Connection) {
+        connection.state.wait_for(Awaited::Memory);
+        self.waiting.push(connection.place.index);
     }
 
-    fn make_room_with(
-        &mut self,
-        cx: &mut Context,
-        clients: &mut Clients,
-        mut shard: Option<&mut Shard>,
-    ) -> Room {
-        let mut over = excess_without_clients(cx, clients);
-        if over > 0
-            && let Some(shard) = &mut shard
-        {
-            over = self.evict_from(cx, &mut clients.memory, shard, over);
-        }
-        let room = self.judge(cx, over, shard.is_some_and(|shard| shard.expiry_paused));
-        self.closed = room != Room::Enough;
-        self.set_ceiling(cx, &mut clients.memory, over);
-        room
-    }
-
-    /// What an excess means for commands that need memory.
-    fn judge(&mut self, cx: &Context, over: u64, paused: bool) -> Room {
-        if over == 0 {
-            self.tolerated = excess_max(cx);
-            return Room::Enough;
-        }
-        if paused || cx.pause.until_ms() > cx.clock.steady_ms() {
-            return Room::Enough; // as in Redis: a paused server evicts nothing and refuses nothing for it
-        }
-        if cx.observatory.sum(|core| core.evictable.get()) == 0 {
-            return Room::Nothing;
-        }
-        if over > self.tolerated {
-            return Room::Later;
-        }
-        self.tolerated = over.max(excess_max(cx));
-        Room::Enough
-    }
-
-    fn set_ceiling(&mut self, cx: &Context, memory: &mut ClientMemory, over: u64) {
-        let room = if over > 0 {
-            ROOM_OVER
-        } else {
-            cx.config
-                .maxmemory
-                .saturating_sub(used_memory(cx, memory))
-                .min(ROOM_MAX)
-        };
-        self.ceiling = self.allocation.balance().wrapping_add(room);
-    }
-
-    /// Evicts keys of a shard at hand until memory is below the limit, the time is up, or another core has better candidates.
-    /// Returns the remaining excess.
-    fn evict_from(
-        &mut self,
-        cx: &mut Context,
-        memory: &mut ClientMemory,
-        shard: &mut Shard,
-        mut over: u64,
-    ) -> u64 {
-        let limit = cx.config.maxmemory;
-        let goal = limit - (limit / SPARE_SHARE).min(SPARE_MAX);
-        let scale = cx.observatory.scale;
-        let time = scale.ticks(time_limit_ns(cx.config.maxmemory_eviction_tenacity));
-        let (start, evicted_before) = (ticks(), shard.stats.evicted);
-        let mut used = limit + over;
-        // Messages about evicted keys are sent at the end of this turn. Their memory must not cause more evictions.
-        let said = shard.news.outbox_bytes();
-        while used > goal {
-            if self.leaves_to_another(cx, shard, over) {
-                break;
-            }
-            let mut nothing = false;
-            for _ in 0..ATTEMPTS {
-                if shard.has_garbage() {
-                    shard.free_some(FREE_STEP);
-                } else if shard.evict_one() == Eviction::Nothing {
-                    nothing = true;
-                    break;
-                }
-                let saying = shard.news.outbox_bytes().saturating_sub(said) as u64;
-                used = used_memory(cx, memory).saturating_sub(saying);
-                if used <= goal {
-                    break;
-                }
-            }
-            over = used.saturating_sub(limit);
-            if nothing || ticks().wrapping_sub(start) >= time {
-                break;
-            }
-        }
-        let counters = cx.observatory.core(shard.index);
-        cx.publish_shard(shard);
-        counters.evict_score.set(shard.worst_score());
-        if shard.stats.evicted > evicted_before {
-            let ms = scale.ns(ticks().wrapping_sub(start)) / 1_000_000;
-            let threshold = cx.config.latency_monitor_threshold_ms;
-            cx.observatory
-                .latency
-                .record("eviction-cycle", cx.clock.unix_ms(), ms, threshold);
-        }
-        over
-    }
-
-    /// Whether another shard has a better candidate for eviction, and there is time to leave it to that core. If so, that core
-    /// is woken.
-    fn leaves_to_another(&mut self, cx: &mut Context, shard: &mut Shard, over: u64) -> bool {
-        if cx.shards == 1 || shard.has_garbage() {
-            return false;
-        }
-        let own = shard.worst_score();
-        if own > 0 && over > excess_max(cx) / LEAVE_SHARE {
-            return false;
-        }
-        let Some(worse) = core_with_worse(cx, shard.index, own) else {
-            return false;
-        };
-        self.ask_to_evict(cx, worse);
-        true
-    }
-
-    /// Wakes another core, which checks its memory every turn.
-    fn ask_to_evict(&mut self, cx: &mut Context, core: usize) {
-        if core != cx.index && !self.asked {
-            self.asked = true;
-            cx.send(core, CoreMessage::Evict);
-        }
-    }
-
-    /// Once a turn: evicts for a limited time if memory is used up, and resumes the commands that waited for that.
+    /// Once per iteration: evicts for a limited time if memory is used up, and resumes the commands that waited for that.
     #[inline]
     pub fn memory_tick(&mut self, cx: &mut Context, clients: &mut Clients) {
-        if self.limited {
-            self.memory_tick_with_limit(cx, clients);
+        if self.is_limited {
+            self.tick_with_limit(cx, clients);
         }
     }
 
     #[cold]
-    fn memory_tick_with_limit(&mut self, cx: &mut Context, clients: &mut Clients) {
-        self.asked = false;
-        let mut over = excess_without_clients(cx, clients);
-        self.pressing = false;
-        if over > 0 {
-            let mut shard = cx.shard.take();
-            match &mut shard {
-                Some(shard) => {
-                    over = self.evict_from(cx, &mut clients.memory, shard, over);
-                    self.pressing = over > 0
-                        && !shard.expiry_paused
-                        && (shard.has_garbage() || shard.evictable() > 0)
-                        && !self.leaves_to_another(cx, shard, over);
-                }
-                None => {
-                    if let Some(worse) = core_with_worse(cx, cx.index, 0) {
-                        self.ask_to_evict(cx, worse);
-                    }
-                }
-            }
-            cx.shard = shard;
+    fn tick_with_limit(&mut self, cx: &mut Context, clients: &mut Clients) {
+        self.has_delegated = false;
+        let mut shard = cx.shard.take();
+        if let Some(shard) = shard.as_deref_mut()
+            && cx.clock.steady_ms() >= self.resample_at_ms
+            && cx.shards > 1
+        {
+            self.resample_at_ms = cx.clock.steady_ms() + RESAMPLE_MS;
+            shard.resample();
+            publish_scores(cx, shard);
         }
-        self.note_excess(cx, over);
-        self.set_ceiling(cx, &mut clients.memory, over);
-        let room = self.judge(cx, over, false);
-        self.closed = room != Room::Enough;
-        if self.has_waiting() && room != Room::Later {
+        let excess = self.enforce(cx, clients, shard.as_deref_mut(), u64::MAX);
+        let can_free =
+            |shard: &Shard| !shard.expiry_paused && (shard.has_garbage() || shard.evictable() > 0);
+        self.is_pressing =
+            excess > 0 && !self.has_delegated && shard.as_deref().is_some_and(can_free);
+        cx.shard = shard;
+        record_excess(cx, excess);
+        if self.has_waiting() && self.room != Room::Later {
             self.resume_waiting(cx, clients);
         }
     }
 
-    /// Records how long memory has been over the limit (`total_eviction_exceeded_time`).
-    fn note_excess(&mut self, cx: &Context, over: u64) {
-        match (self.since_ms, over) {
-            (0, 0) => return,
-            (0, _) => self.since_ms = cx.clock.steady_ms(),
-            (since, 0) => {
-                let passed = (cx.clock.steady_ms() - since).max(0) as u64;
-                self.since_ms = 0;
-                cx.counters().eviction_exceeded_ms.add(passed);
-            }
-            _ => return,
+    /// Frees memory if there is an excess, decides `room`, and returns the remaining excess.
+    fn enforce(
+        &mut self,
+        cx: &mut Context,
+        clients: &mut Clients,
+        shard: Option<&mut Shard>,
+        emergency: u64,
+    ) -> u64 {
+        let limit = cx.config.maxmemory;
+        let mut used = used_memory(cx, &clients.memory);
+        if used > limit && clients.memory.are_limited() {
+            clients.limit_clients(cx); // `maxmemory-clients` comes before keys
+            used = used_memory(cx, &clients.memory);
         }
-        cx.counters()
-            .eviction_exceeding_since_ms
-            .set(self.since_ms as u64);
+        let is_paused = shard.as_ref().is_some_and(|shard| shard.expiry_paused)
+            || cx.pause.until_ms() > cx.clock.steady_ms();
+        match shard {
+            _ if used <= limit => {}
+            Some(shard) => used = self.evict(cx, &clients.memory, shard, used, emergency),
+            None => self.delegate(cx, better_core(cx, cx.index, 0).into_iter()),
+        }
+        let excess = used.saturating_sub(limit);
+        self.room = match excess {
+            1.. if is_paused => Room::Enough, // as in Redis: a paused server evicts nothing and refuses nothing for it
+            1.. if cx.observatory.sum(|core| core.evictable.get()) == 0 => Room::Nothing,
+            _ => self.tolerance.admit(excess),
+        };
+        let unchecked = limit
+            .checked_sub(used)
+            .map_or(RECHECK_BYTES.1, |free| free.min(RECHECK_BYTES.0));
+        self.recheck_at = self.allocation.balance().wrapping_add(unchecked);
+        excess
     }
 
-    /// Makes a connection's command wait for memory. It is tried again when some has been freed.
-    pub fn wait_for_memory(&mut self, connection: &mut Connection) {
-        connection.state.wait_for(Awaited::Memory);
-        self.waiting.push(connection.place.index);
+    /// Evicts from `shard` until memory is below the limit, the time is up, or other cores take over. Returns the memory used.
+    fn evict(
+        &mut self,
+        cx: &mut Context,
+        clients: &ClientMemory,
+        shard: &mut Shard,
+        mut used: u64,
+        emergency: u64,
+    ) -> u64 {
+        let (limit, scale) = (cx.config.maxmemory, cx.observatory.scale);
+        let goal = limit - (limit / HEADROOM_DIVISOR).min(HEADROOM_MAX);
+        let time = scale.ticks(time_limit_ns(cx.config.maxmemory_eviction_tenacity));
+        let (start, evicted_before) = (ticks(), shard.stats.evicted);
+        // Messages about evicted keys are sent at the end of the iteration. Their memory must not cause more evictions.
+        let messages_before = shard.news.outbox_bytes();
+        'cycle: loop {
+            let (excess, mut threshold, mut spared) = (used.saturating_sub(limit), 0, 0);
+            if cx.shards > 1 && excess <= emergency {
+                let best = publish_scores(cx, shard);
+                let is_small =
+                    best == 0 || excess <= self.tolerance.bytes_min / SMALL_EXCESS_DIVISOR;
+                if let Some(core) =
+                    better_core(cx, shard.index, best).filter(|_| is_small && !shard.has_garbage())
+                {
+                    self.delegate(cx, [core].into_iter());
+                    break;
+                }
+                threshold = self::threshold(cx.observatory.cores().iter().map(published_scores));
+            }
+            for _ in 0..BATCH {
+                if shard.has_garbage() {
+                    shard.free_some(FREE_ELEMENTS);
+                } else {
+                    match shard.evict_one(threshold) {
+                        Eviction::Evicted | Eviction::Missed => {}
+                        Eviction::Spared => spared += 1,
+                        Eviction::Nothing => break 'cycle,
+                    }
+                }
+                let messages = shard.news.outbox_bytes().saturating_sub(messages_before);
+                used = used_memory(cx, clients).saturating_sub(messages as u64);
+                if used <= goal {
+                    break 'cycle;
+                }
+                if spared == SPARED_MAX {
+                    let observatory = cx.observatory.clone();
+                    let is_cold = |core: &usize| matches!(published_scores(observatory.core(*core)), (1.., [top, ..]) if top >= threshold);
+                    self.delegate(
+                        cx,
+                        (0..cx.shards)
+                            .filter(|core| *core != shard.index)
+                            .filter(is_cold),
+                    );
+                    break 'cycle;
+                }
+            }
+            if ticks().wrapping_sub(start) >= time {
+                break;
+            }
+        }
+        publish_scores(cx, shard);
+        if shard.stats.evicted > evicted_before {
+            let ms = scale.ns(ticks().wrapping_sub(start)) / 1_000_000;
+            let (now, from_ms) = (cx.clock.unix_ms(), cx.config.latency_monitor_threshold_ms);
+            cx.observatory
+                .latency
+                .record("eviction-cycle", now, ms, from_ms);
+        }
+        used
+    }
+
+    /// Wakes other cores, which then check the limit. It does so once per iteration.
+    fn delegate(&mut self, cx: &mut Context, cores: impl Iterator<Item = usize>) {
+        if !self.has_delegated {
+            let own = cx.index;
+            for core in cores.filter(|core| *core != own) {
+                self.has_delegated = true;
+                cx.send(core, CoreMessage::Evict);
+            }
+        }
     }
 
     fn resume_waiting(&mut self, cx: &mut Context, clients: &mut Clients) {
@@ -365,17 +338,6 @@ impl Memory {
             clients.wake_up(cx, connection, Awaited::Memory);
         }
     }
-}
-
-/// Whether there is memory for a command.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Room {
-    /// It may run.
-    Enough,
-    /// Keys are being evicted: it must wait.
-    Later,
-    /// No key is left to evict.
-    Nothing,
 }
 
 /// How long eviction may take at a time, by `maxmemory-eviction-tenacity`, in nanoseconds.
@@ -387,60 +349,80 @@ fn time_limit_ns(tenacity: u8) -> u64 {
     }
 }
 
-/// Excess that is always tolerated.
-fn excess_max(cx: &Context) -> u64 {
-    EXCESS_PER_SHARD * cx.shards as u64
-}
-
-/// Memory that counts for eviction: without the part of the backlog that only slow replicas need, and without what clients
-/// hold that are about to be closed.
-fn used_memory(cx: &Context, memory: &ClientMemory) -> u64 {
+/// Memory that counts for eviction: without the backlog that only slow replicas need, and clients that are about to be closed.
+fn used_memory(cx: &Context, clients: &ClientMemory) -> u64 {
     cx.publish_memory();
-    // Other cores change both sums while they are read. Use the larger reading, so that freed client memory is not taken
-    // for data.
-    let before = memory.excess_of_clients(cx);
+    // Other cores change both sums meanwhile. Use the larger reading, so that freed client memory is not taken for data.
+    let before = clients.excess_of_clients(cx);
     let used = cx.observatory.used_memory();
-    let of_clients = before.max(memory.excess_of_clients(cx));
-    let uncounted = cx.observatory.replication.uncounted_bytes() + of_clients;
-    used.saturating_sub(uncounted)
+    let of_clients = before.max(clients.excess_of_clients(cx));
+    used.saturating_sub(cx.observatory.replication.uncounted_bytes() + of_clients)
 }
 
-/// Bytes above the limit.
-fn excess(cx: &Context, memory: &ClientMemory) -> u64 {
-    used_memory(cx, memory).saturating_sub(cx.config.maxmemory)
-}
-
-/// The same after closing clients that exceed `maxmemory-clients`: that comes before evicting keys.
-fn excess_without_clients(cx: &mut Context, clients: &mut Clients) -> u64 {
-    let over = excess(cx, &clients.memory);
-    if over == 0 || !clients.memory.are_limited() {
-        return over;
+/// Records how long memory has been over the limit (`total_eviction_exceeded_time`).
+fn record_excess(cx: &Context, excess: u64) {
+    let (counters, now_ms) = (cx.counters(), cx.clock.steady_ms() as u64);
+    match (counters.eviction_exceeding_since_ms.get(), excess) {
+        (0, 1..) => counters.eviction_exceeding_since_ms.set(now_ms),
+        (since_ms @ 1.., 0) => {
+            counters
+                .eviction_exceeded_ms
+                .add(now_ms.saturating_sub(since_ms));
+            counters.eviction_exceeding_since_ms.set(0);
+        }
+        _ => {}
     }
-    clients.limit_clients(cx);
-    excess(cx, &clients.memory)
 }
 
-/// The core that has published the best candidate, if that is better than `own`. A core that has keys but has published
-/// none yet comes first, so that it does.
-fn core_with_worse(cx: &Context, except: usize, own: u64) -> Option<usize> {
-    (0..cx.shards)
-        .filter(|&core| core != except)
-        .filter_map(|index| {
-            let core = cx.observatory.core(index);
-            let score = match (core.evictable.get(), core.evict_score.get()) {
-                (0, _) => return None,
-                (_, 0) => u64::MAX,
-                (_, score) => score,
-            };
-            (score > own).then_some((score, index))
-        })
-        .max()
-        .map(|(_, index)| index)
+/// Publishes a shard's key count and scores, and returns the score of its best candidate.
+fn publish_scores(cx: &Context, shard: &mut Shard) -> u64 {
+    let (counters, best) = (cx.observatory.core(shard.index), shard.worst_score());
+    counters.evict_score.set(best);
+    for (counter, score) in counters
+        .evict_quantiles
+        .iter()
+        .zip(shard.score_quantiles(best))
+    {
+        counter.set(score);
+    }
+    cx.publish_shard(shard);
+    best
+}
+
+/// A shard's key count and quantiles. Keys that it has not sampled yet count as the coldest, so that it is woken to do so.
+fn published_scores(core: &CoreCounters) -> (u64, [u64; QUANTILES]) {
+    let quantiles = core
+        .evict_quantiles
+        .each_ref()
+        .map(|score| or_coldest(score.get()));
+    (core.evictable.get(), quantiles)
+}
+
+fn or_coldest(score: u64) -> u64 {
+    if score == 0 { u64::MAX } else { score }
+}
+
+/// The core with the best candidate, if that is better than `own`, the score of shard `except`.
+fn better_core(cx: &Context, except: usize, own: u64) -> Option<usize> {
+    let cores = cx.observatory.cores().iter().enumerate();
+    let cores = cores.filter(|(index, core)| *index != except && core.evictable.get() > 0);
+    let (score, index) = cores
+        .map(|(index, core)| (or_coldest(core.evict_score.get()), index))
+        .max()?;
+    (score > own).then_some(index)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn writers_follow_the_pace_of_eviction_after_the_limit_is_lowered() {
+        let mut tolerance = Tolerance::new(2);
+        let rooms =
+            [50, 51, 40, 41, 0, 2, 3].map(|mib: u64| tolerance.admit(mib << 20) == Room::Enough);
+        assert_eq!(rooms, [true, false, true, false, true, true, false]);
+    }
 
     #[test]
     fn tenacity_gives_the_time_that_redis_gives() {

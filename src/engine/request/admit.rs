@@ -63,9 +63,11 @@ impl Core {
         previous: Option<&'static Registered>,
     ) -> Result<bool, Flow> {
         let command = found.command;
-        let room = if self.memory.is_short() {
-            self.memory
-                .room_for(&mut self.cx, &mut self.clients, command, &connection.client)
+        let room = if self.memory.is_short()
+            && connection.client.authenticated
+            && admit::needs_memory(command, &connection.client)
+        {
+            self.memory.make_room(&mut self.cx, &mut self.clients)
         } else {
             Room::Enough
         };

@@ -25,7 +25,6 @@ use crate::engine::cluster::slot_costs::charge;
 use crate::engine::cluster::slots::redirection_on_held;
 use crate::engine::context::{Context, Held};
 use crate::engine::core::Core;
-use crate::engine::memory::evict::Room;
 use crate::engine::persistence::log::{begin_unit_on, end_unit_on};
 use crate::engine::transaction::pending::ShardsTask;
 use host::{Leaving, ScriptHost, log_line};
@@ -420,10 +419,9 @@ impl Core {
             .unwrap_or(0);
         let short = !(declared && flags.any(allow_oom))
             && self.memory.is_short()
-            && self
+            && !self
                 .memory
-                .make_room_for_script(&mut self.cx, &mut self.clients, &mut held[own])
-                == Room::Nothing;
+                .make_room_on(&mut self.cx, &mut self.clients, &mut held[own]);
         if short && declared {
             return Err(ErrorReply::SCRIPT_OUT_OF_MEMORY);
         }

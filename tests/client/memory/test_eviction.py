@@ -286,3 +286,29 @@ def test_shards_rarely_wake_while_idle_below_maxmemory(servers, shards):
         wakes = (sleeps() - woken) / (time.monotonic() - began) / shards
         assert woken > 0, "no shard thread was found"
         assert wakes < 4, f"each shard wakes {wakes:.1f} times a second"
+
+
+@pytest.mark.shards(2, 16)
+@pytest.mark.parametrize("name", ["a", "b"])
+def test_a_growing_list_outlives_idle_keys_on_other_shards(servers, name):
+    server, value = fresh(servers, "allkeys-lru", room=50 * MIB), b"v" * 8000
+    with server.client() as client:
+        write(client, [("SET", f"idle:{n}", value) for n in range(5500)])
+        time.sleep(1.05)  # the clock of LRU counts seconds
+        for _ in range(15):
+            client.pipeline([("RPUSH", name, value)] * 250)
+        assert client.must("LLEN", name) == 3750
+        support.wait_until(lambda: used(client) <= server.limit, 10, "memory below the limit")
+
+
+@pytest.mark.shards(4, 16)
+@pytest.mark.parametrize("policy", ["allkeys-lru", "allkeys-lfu"])
+def test_a_hot_hash_tag_displaces_idle_keys_on_other_shards(servers, policy):
+    server, value = fresh(servers, policy, room=40 * MIB), b"v" * 8000
+    hot = [f"{{hot}}:{n}" for n in range(2000)]
+    with server.client() as client:
+        write(client, [("SET", f"idle:{n}", value) for n in range(5000)])
+        time.sleep(1.05)  # the clock of LRU counts seconds
+        for start in range(0, len(hot), 500):
+            client.pipeline([command for name in hot[start:start + 500] for command in (("SET", name, value), ("STRLEN", name))])
+        assert alive(client, hot) / len(hot) > 0.97
