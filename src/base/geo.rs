@@ -62,6 +62,7 @@ impl Point {
     }
 
     /// The middle of the smallest cell that a score stands for. Any score gives a valid point.
+    #[inline]
     pub fn of_score(score: f64) -> Point {
         let area = Cell::of_bits(score_bits(score)).area();
         Point {
@@ -120,6 +121,7 @@ impl Point {
     }
 }
 
+#[inline]
 fn radians(degrees: f64) -> f64 {
     degrees * RADIANS_PER_DEGREE
 }
@@ -156,11 +158,13 @@ impl Origin {
 }
 
 /// Metres between two latitudes.
+#[inline]
 fn meridian_distance(one: f64, other: f64) -> f64 {
     EARTH_RADIUS_METRES * (other * RADIANS_PER_DEGREE - one * RADIANS_PER_DEGREE).abs()
 }
 
 /// A score as the integer that C makes of it: anybody can ZADD what is no geohash.
+#[inline]
 fn score_bits(score: f64) -> u64 {
     const HALF: f64 = (1_u64 << 63) as f64;
     match score {
@@ -213,6 +217,7 @@ impl Cell {
         }
     }
 
+    #[inline]
     fn of_bits(bits: u64) -> Cell {
         Cell {
             longitude: gather(bits >> 1),
@@ -234,6 +239,7 @@ impl Cell {
         )
     }
 
+    #[inline]
     fn area(self) -> Area {
         let edge = |at: f64, max: f64| -max + at * 1.0 / (1_u64 << self.steps) as f64 * (max + max);
         let (x, y) = (f64::from(self.longitude), f64::from(self.latitude));
@@ -280,6 +286,7 @@ fn spread(bits: u32) -> u64 {
 }
 
 /// Takes every other bit: the inverse of `spread`.
+#[inline]
 fn gather(bits: u64) -> u32 {
     let mut narrow = bits & 0x5555_5555_5555_5555;
     for (shift, mask) in [
@@ -362,6 +369,7 @@ pub struct Probe<'a> {
 
 impl Probe<'_> {
     /// The distance of a point from the centre in metres, when the point is inside.
+    #[inline]
     pub fn distance_inside(&self, point: Point) -> Option<f64> {
         let center = self.origin.point;
         let unit_metres = self.shape.unit_metres;

@@ -24,6 +24,14 @@ pub fn matches(pattern: &[u8], string: &[u8], ignore_case: bool) -> bool {
             if at_pattern == pattern.len() {
                 return true;
             }
+            let rest = &pattern[at_pattern..];
+            if !ignore_case
+                && !rest
+                    .iter()
+                    .any(|byte| matches!(byte, b'*' | b'?' | b'[' | b'\\'))
+            {
+                return string[at_string..].ends_with(rest);
+            }
             last_star = Some((at_pattern, at_string));
             continue;
         }
@@ -51,6 +59,7 @@ pub fn is_pattern(text: &[u8]) -> bool {
     text.iter().any(|byte| matches!(byte, b'*' | b'?' | b'['))
 }
 
+#[inline]
 fn skip_stars(pattern: &[u8], mut at: usize) -> usize {
     while pattern.get(at) == Some(&b'*') {
         at += 1;
@@ -58,6 +67,7 @@ fn skip_stars(pattern: &[u8], mut at: usize) -> usize {
     at
 }
 
+#[inline]
 fn fold(byte: u8, ignore_case: bool) -> u8 {
     if ignore_case {
         byte.to_ascii_lowercase()
@@ -67,6 +77,7 @@ fn fold(byte: u8, ignore_case: bool) -> u8 {
 }
 
 /// Matches one character against the element at `at`; the place behind that element when it fits.
+#[inline]
 fn step(pattern: &[u8], at: usize, byte: u8, ignore_case: bool) -> Option<usize> {
     let same = |wanted: u8| fold(wanted, ignore_case) == fold(byte, ignore_case);
     match *pattern.get(at)? {

@@ -227,7 +227,9 @@ impl LongDouble {
         }
         let (whole, fraction) = self.split_rounded();
         match whole {
-            Whole::Small(value) => text.extend_from_slice(value.to_string().as_bytes()),
+            Whole::Small(value) => {
+                text.extend_from_slice(itoa::Buffer::new().format(value).as_bytes())
+            }
             Whole::Large => {
                 let mut big = Big::from_u128(u128::from(self.significand));
                 big.shift_left(self.exponent as usize);
@@ -236,7 +238,10 @@ impl LongDouble {
         }
         if fraction != 0 {
             text.push(b'.');
-            text.extend_from_slice(format!("{fraction:017}").trim_end_matches('0').as_bytes());
+            // A leading one keeps the zeros after the point.
+            let mut digits = itoa::Buffer::new();
+            let digits = &digits.format(fraction + 100_000_000_000_000_000)[1..];
+            text.extend_from_slice(digits.trim_end_matches('0').as_bytes());
         }
         if text == b"-0" {
             text.remove(0);

@@ -2,6 +2,7 @@
 //!
 //! - `allocator.rs`: what only the allocator can do: report on itself and give unused memory back
 //! - `bits.rs`: sets of named bits: one declaration gives the constants, their words and the set operations
+//! - `bytes.rs`: copying and loading short byte strings without a call to `memcpy`
 //! - `clock.rs`: time
 //! - `collate.rs`: texts in the order of a language: what SORT with ALPHA compares by (`locale-collate`)
 //! - `control_group.rs`: the limits that control groups put on this process
@@ -16,6 +17,7 @@
 //! - `seeds.rs`: the seeds of tests with chance in them
 //! - `seldom.rs`: log lines that anybody can cause who reaches a port
 //! - `sha1.rs`: SHA-1 (FIPS 180-4): the names of scripts
+//! - `simd.rs`: vector instructions, detected at run time
 //! - `slot.rs`: key to hash slot, as Redis Cluster defines it: CRC16 (XMODEM) of the key, or of its hash tag, modulo
 //!   16384
 //! - `sys.rs`: system calls that the standard library has no safe form for
@@ -25,6 +27,7 @@
 
 pub mod allocator;
 pub mod bits;
+pub mod bytes;
 pub mod clock;
 pub mod collate;
 pub mod control_group;
@@ -44,6 +47,7 @@ pub mod sha1;
 pub mod sim_scheduler;
 #[cfg(test)]
 pub mod sim_sockets;
+pub mod simd;
 pub mod slot;
 pub mod sys;
 pub mod system;

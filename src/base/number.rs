@@ -15,6 +15,8 @@
 
 use std::ops::Deref;
 
+use super::bytes;
+
 /// A number as text, held in place: no allocation for what is about to be copied into a reply.
 #[derive(Clone, Copy)]
 pub struct NumberText {
@@ -26,6 +28,7 @@ pub struct NumberText {
 const NUMBER_TEXT_BYTES_MAX: usize = 32;
 
 impl NumberText {
+    #[inline]
     fn new() -> NumberText {
         NumberText {
             bytes: [0; NUMBER_TEXT_BYTES_MAX],
@@ -33,21 +36,36 @@ impl NumberText {
         }
     }
 
+    #[inline]
     fn from_bytes(text: &[u8]) -> NumberText {
         let mut number = NumberText::new();
         number.push_all(text);
         number
     }
 
+    #[inline]
     fn push(&mut self, byte: u8) {
         self.bytes[self.len as usize] = byte;
         self.len += 1;
     }
 
+    #[inline]
     fn push_all(&mut self, text: &[u8]) {
         let start = self.len as usize;
-        self.bytes[start..start + text.len()].copy_from_slice(text);
+        bytes::copy(&mut self.bytes[start..start + text.len()], text);
         self.len += text.len() as u8;
+    }
+
+    #[inline]
+    fn push_digits(&mut self, value: u64) {
+        each_digits_word(
+            value,
+            #[inline(always)]
+            |word, count| {
+                bytes::put(&mut self.bytes[self.len as usize..], word.to_le_bytes());
+                self.len += count as u8;
+            },
+        );
     }
 
     fn push_zeros(&mut self, count: usize) {
@@ -57,6 +75,7 @@ impl NumberText {
     }
 
     /// The text, always ASCII.
+    #[inline]
     pub fn as_bytes(&self) -> &[u8] {
         &self.bytes[..self.len as usize]
     }
@@ -65,6 +84,7 @@ impl NumberText {
 impl Deref for NumberText {
     type Target = [u8];
 
+    #[inline]
     fn deref(&self) -> &[u8] {
         self.as_bytes()
     }
@@ -78,6 +98,7 @@ impl std::fmt::Debug for NumberText {
 
 /// Reads an integer that is spelled the one way Redis would print it: no spaces, no `+`, no leading zeros, no `-0`.
 /// Because of that, a string for which this succeeds can be stored as the integer and printed back unchanged.
+#[inline]
 pub fn parse_i64(text: &[u8]) -> Option<i64> {
     match text {
         [b'-', digits @ ..] => {
@@ -94,12 +115,13 @@ pub fn parse_i64(text: &[u8]) -> Option<i64> {
 }
 
 /// The unsigned twin of [`parse_i64`]: digits only, without leading zeros, up to `u64::MAX`.
+#[inline]
 pub fn parse_u64(digits: &[u8]) -> Option<u64> {
     let (&first, rest) = digits.split_first()?;
     if first == b'0' {
         return rest.is_empty().then_some(0);
     }
-    if digits.len() > 20 {
+    if digits.len() > 20 || !first.is_ascii_digit() {
         return None;
     }
     // 19 digits always fit 64 bits, so only a twentieth needs checked arithmetic.
@@ -155,7 +177,38 @@ pub fn parse_u64_loose(text: &[u8]) -> Option<u64> {
 /// Reads a double as ZADD, ZRANGEBYSCORE and the like do: the whole string must be one C floating-point number
 /// (decimal, hexadecimal or any case of `inf`/`infinity`). Refused: leading or trailing spaces, NaN, and numbers
 /// that overflow to infinity or vanish to zero; subnormal results pass.
+#[inline]
 pub fn parse_f64(text: &[u8]) -> Option<f64> {
+    parse_short_decimal(text).or_else(|| parse_any_f64(text))
+}
+
+/// Any decimal number with this many digits is exact as a double without its point, and no other one reads as the same double.
+const EXACT_DIGITS: usize = 15;
+
+/// Reads the usual number: a few digits, with a minus sign or a point perhaps. The digits and the power of ten are both exact
+/// doubles, so their quotient is correctly rounded (Clinger's fast path).
+#[inline]
+fn parse_short_decimal(text: &[u8]) -> Option<f64> {
+    const POWERS: [f64; EXACT_DIGITS] = [
+        1e0, 1e1, 1e2, 1e3, 1e4, 1e5, 1e6, 1e7, 1e8, 1e9, 1e10, 1e11, 1e12, 1e13, 1e14,
+    ];
+    let (negative, magnitude) = split_sign(text);
+    if magnitude.len() > EXACT_DIGITS || !magnitude.first()?.is_ascii_digit() {
+        return None;
+    }
+    let (mut digits, mut decimals) = (0_i64, None);
+    for (at, &byte) in magnitude.iter().enumerate() {
+        if byte.is_ascii_digit() {
+            digits = digits * 10 + i64::from(byte - b'0');
+        } else if byte != b'.' || decimals.replace(magnitude.len() - at - 1).is_some() {
+            return None;
+        }
+    }
+    let value = decimals.map_or(digits as f64, |decimals| digits as f64 / POWERS[decimals]);
+    Some(if negative { -value } else { value })
+}
+
+fn parse_any_f64(text: &[u8]) -> Option<f64> {
     let (negative, magnitude) = split_sign(text);
     let first = *magnitude.first()?;
     if first == b'0' && matches!(magnitude.get(1), Some(b'x' | b'X')) {
@@ -214,6 +267,7 @@ pub fn parse_f64_bound(text: &[u8]) -> Option<f64> {
 
 /// The integer a double stands for, when it stands for one within +-2^62. Scores of that kind print as integers and
 /// are stored as integers in a listpack (Redis: double2ll).
+#[inline]
 pub fn f64_as_i64(value: f64) -> Option<i64> {
     const LIMIT: f64 = (1_u64 << 62) as f64;
     if !(-LIMIT..=LIMIT).contains(&value) {
@@ -223,14 +277,74 @@ pub fn f64_as_i64(value: f64) -> Option<i64> {
     (integer as f64 == value).then_some(integer)
 }
 
+/// Numbers below this have their digits in one word: see [`digits_word`].
+pub const WORD_DIGITS_LIMIT: u64 = 100_000_000;
+
+const ZEROS: u64 = u64::from_ne_bytes([b'0'; 8]);
+
+/// The eight digits of a number below [`WORD_DIGITS_LIMIT`], as bytes from 0 to 9, the first digit in the lowest byte. The number is
+/// split in halves three times, and each multiplication divides all parts at once.
+#[inline(always)]
+fn eight_digits(value: u64) -> u64 {
+    debug_assert!(value < WORD_DIGITS_LIMIT);
+    let fours = (value / 10_000) | ((value % 10_000) << 32);
+    let hundreds = ((fours * 10_486) >> 20) & 0x0000_007f_0000_007f;
+    let twos = hundreds | ((fours - 100 * hundreds) << 16);
+    let tens = ((twos * 103) >> 10) & 0x000f_000f_000f_000f;
+    tens | ((twos - 10 * tens) << 8)
+}
+
+/// The text of a number below [`WORD_DIGITS_LIMIT`] as a little-endian word, and its length.
+#[inline(always)]
+pub fn digits_word(value: u64) -> (u64, usize) {
+    if value < 100 {
+        let (tens, ones) = (value / 10, value % 10);
+        return match tens {
+            0 => (ones | ZEROS >> 56, 1),
+            _ => (tens | ones << 8 | ZEROS >> 48, 2),
+        };
+    }
+    // The length does not wait for the digits: what is written next depends only on it.
+    let count = (value as u32).ilog10() as usize + 1;
+    ((eight_digits(value) | ZEROS) >> (64 - 8 * count), count)
+}
+
+/// Passes the text of any number to `push` in up to three such words, with their lengths.
+#[inline(always)]
+pub fn each_digits_word(value: u64, mut push: impl FnMut(u64, usize)) {
+    const LIMIT: u64 = WORD_DIGITS_LIMIT;
+    let (head, more) = match value {
+        ..LIMIT => (value, 0),
+        _ if value < LIMIT * LIMIT => (value / LIMIT, 1),
+        _ => (value / (LIMIT * LIMIT), 2),
+    };
+    let (word, count) = digits_word(head);
+    push(word, count);
+    if more == 2 {
+        push(eight_digits(value / LIMIT % LIMIT) | ZEROS, 8);
+    }
+    if more >= 1 {
+        push(eight_digits(value % LIMIT) | ZEROS, 8);
+    }
+}
+
 /// The decimal text of an integer.
+#[inline]
 pub fn format_i64(value: i64) -> NumberText {
-    NumberText::from_bytes(itoa::Buffer::new().format(value).as_bytes())
+    let mut text = NumberText::new();
+    if value < 0 {
+        text.push(b'-');
+    }
+    text.push_digits(value.unsigned_abs());
+    text
 }
 
 /// The decimal text of an unsigned integer.
+#[inline]
 pub fn format_u64(value: u64) -> NumberText {
-    NumberText::from_bytes(itoa::Buffer::new().format(value).as_bytes())
+    let mut text = NumberText::new();
+    text.push_digits(value);
+    text
 }
 
 /// Appends the decimal text of an integer: the form for replies and protocol headers.
@@ -240,7 +354,48 @@ pub fn append_i64(out: &mut Vec<u8>, value: i64) {
 
 /// The text of a double as Redis 7.2 replies it (ZSCORE, 7.2): integers in full, else the shortest digits that read
 /// back the same, as a plain fraction for moderate exponents and as `1.5e+300` otherwise.
+#[inline]
 pub fn format_f64(value: f64) -> NumberText {
+    match short_decimal_word(value) {
+        Some((word, count)) => {
+            let mut text = NumberText::new();
+            bytes::put(&mut text.bytes, word.to_le_bytes());
+            text.len = count as u8;
+            text
+        }
+        None => format_any_f64(value),
+    }
+}
+
+/// The text of [`format_f64`] as a little-endian word, and its length, for the usual double: below 10^8, with at most six
+/// decimals. Such a text has at most [`EXACT_DIGITS`] digits, so if it reads back as the double, it is the shortest that does.
+#[inline(always)]
+pub fn short_decimal_word(value: f64) -> Option<(u128, usize)> {
+    const SCALE: u64 = 1_000_000;
+    let magnitude = value.abs();
+    if !(0.0..WORD_DIGITS_LIMIT as f64).contains(&magnitude) {
+        return None;
+    }
+    let whole = magnitude as i64;
+    let (word, mut count) = digits_word(whole as u64);
+    let mut word = u128::from(word);
+    if whole as f64 != magnitude {
+        let scaled = (magnitude * SCALE as f64 + 0.5) as i64;
+        if scaled as f64 / SCALE as f64 != magnitude {
+            return None;
+        }
+        // The first two of the eight digits are zeros.
+        let decimals = eight_digits(scaled as u64 % SCALE) >> 16;
+        word |= u128::from((decimals | ZEROS) << 8 | u64::from(b'.')) << (8 * count);
+        count += 9 - decimals.leading_zeros() as usize / 8;
+    }
+    if value.is_sign_negative() {
+        (word, count) = (word << 8 | u128::from(b'-'), count + 1);
+    }
+    Some((word, count))
+}
+
+fn format_any_f64(value: f64) -> NumberText {
     if value.is_nan() {
         return NumberText::from_bytes(b"nan");
     }
@@ -476,6 +631,7 @@ pub(super) fn parse_exponent(text: &[u8]) -> Option<i64> {
 }
 
 /// Splits one leading sign off: (is it negative, the rest).
+#[inline]
 pub(super) fn split_sign(text: &[u8]) -> (bool, &[u8]) {
     match text {
         [b'-', rest @ ..] => (true, rest),
@@ -504,6 +660,60 @@ fn is_c_space(byte: u8) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn integers_are_formatted_as_by_the_standard_library() {
+        let mut random = crate::base::random::Random::new(5);
+        let powers = (0..20).flat_map(|power| [10_u64.pow(power) - 1, 10_u64.pow(power)]);
+        let drawn = (0..20_000).map(|round| random.next_u64() >> (round % 64));
+        for value in (0..20_000)
+            .chain(powers)
+            .chain(drawn)
+            .chain([u64::MAX, 1 << 63])
+        {
+            assert_eq!(*format_u64(value), *value.to_string().as_bytes());
+            let signed = (value as i64).wrapping_neg();
+            assert_eq!(*format_i64(signed), *signed.to_string().as_bytes());
+        }
+    }
+
+    #[test]
+    fn the_fast_paths_for_short_decimals_agree_with_the_general_ones() {
+        let mut random = crate::base::random::Random::new(6);
+        for _ in 0..50_000 {
+            let (whole, decimals) = (random.below(11) as u32, random.below(9) as usize);
+            let text = format!(
+                "{}{}.{:0decimals$}",
+                ["", "-"][random.below(2) as usize],
+                random.below(10_u64.pow(whole)),
+                random.below(10_u64.pow(decimals as u32))
+            );
+            let value = parse_any_f64(text.as_bytes()).unwrap();
+            assert_eq!(
+                parse_f64(text.as_bytes()).map(f64::to_bits),
+                Some(value.to_bits()),
+                "{text}"
+            );
+            for value in [value, value.next_up(), value.next_down()] {
+                assert_eq!(*format_f64(value), *format_any_f64(value), "{value:?}");
+            }
+        }
+        for text in [
+            "1.",
+            "+1",
+            "1..",
+            "1.2.3",
+            "-",
+            ".",
+            "007",
+            "1-",
+            "-0",
+            "999999999999999",
+        ] {
+            let bits = |parse: fn(&[u8]) -> Option<f64>| parse(text.as_bytes()).map(f64::to_bits);
+            assert_eq!(bits(parse_f64), bits(parse_any_f64), "{text}");
+        }
+    }
 
     #[test]
     fn integers_have_exactly_one_spelling() {

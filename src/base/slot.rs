@@ -57,19 +57,17 @@ fn crc16(bytes: &[u8]) -> u16 {
         }
         crc = next;
     }
-    let mut rest = chunks.remainder();
-    if rest.len() >= 4 {
-        let (chunk, tail) = rest.split_at(4);
-        crc = TABLES[3][(chunk[0] ^ (crc >> 8) as u8) as usize]
-            ^ TABLES[2][(chunk[1] ^ crc as u8) as usize]
-            ^ TABLES[1][chunk[2] as usize]
-            ^ TABLES[0][chunk[3] as usize];
-        rest = tail;
+    // The lookups of the rest are independent too. Only its first two bytes meet the checksum so far.
+    match *chunks.remainder() {
+        [] => crc,
+        [byte] => (crc << 8) ^ TABLES[0][((crc >> 8) as u8 ^ byte) as usize],
+        [first, second, ref rest @ ..] => {
+            let head = TABLES[rest.len() + 1][(first ^ (crc >> 8) as u8) as usize]
+                ^ TABLES[rest.len()][(second ^ crc as u8) as usize];
+            let lanes = rest.iter().rev().zip(&TABLES);
+            lanes.fold(head, |crc, (byte, table)| crc ^ table[*byte as usize])
+        }
     }
-    for &byte in rest {
-        crc = (crc << 8) ^ TABLES[0][((crc >> 8) as u8 ^ byte) as usize];
-    }
-    crc
 }
 
 /// The slot of a key: of the bytes between the first `{` and the first `}` after it when there are any, else of all.

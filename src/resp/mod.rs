@@ -1,10 +1,12 @@
 //! The protocol of clients: bytes to requests, replies to bytes, and every error text a client can read.
 //!
+//! - `encode.rs`: appends lines with a number, and bulk strings
 //! - `error.rs`: every error text a client can read, in one place, because clients match on them byte for byte
 //! - `parser.rs`: requests out of bytes, in place
 //! - `reply.rs`: a reply on its way into the output buffer, in RESP2 or RESP3
 //! - `request.rs`: a request as a handler sees it: arguments that point into the bytes as they arrived, copied nowhere
 
+mod encode;
 pub mod error;
 pub mod parser;
 pub mod reply;

@@ -3,10 +3,12 @@
 //! A handler says what it means (a map, a double, nothing); how that looks in the client's protocol version is decided
 //! here and nowhere else.
 
+use super::encode;
 use super::error::ErrorReply;
 use crate::base::number;
 use crate::structures::entry::Text;
-use crate::structures::listpack::{Item, TextBuffer};
+use crate::structures::listpack::Item;
+use crate::structures::stream::StreamId;
 
 /// Strings from this length on are lent to a reply where the caller can take them, which spares copying them into it.
 pub const LENT_MIN: usize = 64 * 1024;
@@ -57,6 +59,7 @@ impl<'a> Reply<'a> {
     }
 
     /// The bytes so far, replies before this one included.
+    #[inline]
     pub fn buffer(&mut self) -> &mut Vec<u8> {
         self.out
     }
@@ -108,10 +111,7 @@ impl<'a> Reply<'a> {
     /// A bulk string.
     #[inline]
     pub fn bulk(&mut self, bytes: &[u8]) {
-        self.out.reserve(bytes.len() + 16);
-        self.header(b'$', bytes.len() as i64);
-        self.out.extend_from_slice(bytes);
-        self.out.extend_from_slice(b"\r\n");
+        encode::bulk(self.out, bytes);
     }
 
     /// The beginning of a bulk string of so many bytes, which are to follow with their line end.
@@ -131,14 +131,27 @@ impl<'a> Reply<'a> {
     /// An integer as a bulk string of its digits.
     #[inline]
     pub fn bulk_integer(&mut self, value: i64) {
-        let mut digits = itoa::Buffer::new();
-        self.bulk(digits.format(value).as_bytes());
+        if (value as u64) < number::WORD_DIGITS_LIMIT {
+            let (word, count) = number::digits_word(value as u64);
+            encode::bulk_word(self.out, word.into(), count);
+        } else {
+            self.bulk(&number::format_i64(value));
+        }
+    }
+
+    /// The ID of a stream entry as a bulk string.
+    #[inline]
+    pub fn bulk_id(&mut self, id: StreamId) {
+        encode::bulk_dashed(self.out, id.ms, id.seq);
     }
 
     /// An element of a list, a set or a hash as a bulk string.
     #[inline]
     pub fn bulk_item(&mut self, item: Item<'_>) {
-        self.bulk(item.text(&mut TextBuffer::new()));
+        match item {
+            Item::Int(value) => self.bulk_integer(value),
+            Item::Bytes(bytes) => self.bulk(bytes),
+        }
     }
 
     /// Nothing where a string was asked for.
@@ -167,6 +180,7 @@ impl<'a> Reply<'a> {
     }
 
     /// Opens a map of `pairs`; in RESP2 an array of twice as many replies.
+    #[inline]
     pub fn map(&mut self, pairs: usize) {
         if self.resp3 {
             self.header(b'%', pairs as i64);
@@ -176,6 +190,7 @@ impl<'a> Reply<'a> {
     }
 
     /// Opens a set of `count`; in RESP2 an array.
+    #[inline]
     pub fn set(&mut self, count: usize) {
         self.header(if self.resp3 { b'~' } else { b'*' }, count as i64);
     }
@@ -187,6 +202,11 @@ impl<'a> Reply<'a> {
 
     /// A float: a double in RESP3, a bulk string in RESP2.
     pub fn double(&mut self, value: f64) {
+        if !self.resp3
+            && let Some((word, count)) = number::short_decimal_word(value)
+        {
+            return encode::bulk_word(self.out, word, count);
+        }
         self.double_text(&number::format_f64(value));
     }
 
@@ -283,31 +303,15 @@ impl<'a> Reply<'a> {
     }
 
     fn insert_header(&mut self, deferred: Deferred, kind: u8, count: i64) {
-        let mut header = Vec::with_capacity(24);
-        Reply::new(&mut header, self.resp3).header(kind, count);
-        self.out.splice(deferred.at..deferred.at, header);
+        let end = self.out.len();
+        self.header(kind, count);
+        let length = self.out.len() - end;
+        self.out[deferred.at..].rotate_right(length);
     }
 
     #[inline]
     fn header(&mut self, kind: u8, value: i64) {
-        // Most lengths and counts have one or two digits; they skip the general formatter.
-        if (0..10).contains(&value) {
-            self.out
-                .extend_from_slice(&[kind, b'0' + value as u8, b'\r', b'\n']);
-        } else if (10..100).contains(&value) {
-            self.out.extend_from_slice(&[
-                kind,
-                b'0' + (value / 10) as u8,
-                b'0' + (value % 10) as u8,
-                b'\r',
-                b'\n',
-            ]);
-        } else {
-            self.out.push(kind);
-            let mut digits = itoa::Buffer::new();
-            self.out.extend_from_slice(digits.format(value).as_bytes());
-            self.out.extend_from_slice(b"\r\n");
-        }
+        encode::line(self.out, kind, value);
     }
 }
 

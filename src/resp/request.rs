@@ -2,8 +2,8 @@
 
 use std::ops::Range;
 
+use super::encode;
 use crate::base::hash::hash;
-use crate::base::number::format_i64;
 use crate::base::slot::{Slot, key_slot, shard_of};
 use crate::structures::entry::Text;
 
@@ -262,6 +262,7 @@ impl<'a> Args<'a> {
     }
 
     /// Some of the arguments as a command of their own.
+    #[inline]
     pub fn part(&self, places: Range<usize>) -> Args<'a> {
         Args::new(self.bytes, &self.spans[places], self.caller).with_apart(self.apart)
     }
@@ -317,6 +318,7 @@ impl OwnedArgs {
     }
 
     /// Views them as the arguments of a request by `caller`.
+    #[inline]
     pub fn args(&self, caller: Caller) -> Args<'_> {
         Args::new(&self.bytes, &self.spans, caller).with_apart(&self.apart)
     }
@@ -330,6 +332,7 @@ impl OwnedArgs {
     }
 
     /// Appends an argument.
+    #[inline]
     pub fn push(&mut self, part: &[u8]) {
         self.spans.push(Span {
             start: self.bytes.len() as u32,
@@ -339,6 +342,7 @@ impl OwnedArgs {
     }
 
     /// Takes all arguments out; the memory stays for the next ones.
+    #[inline]
     pub fn clear(&mut self) {
         self.bytes.clear();
         self.spans.clear();
@@ -388,16 +392,8 @@ fn wire_bytes(spans: &[Span]) -> usize {
 
 /// Appends a command of so many parts as RESP.
 pub fn write_parts<'a>(out: &mut Vec<u8>, count: usize, parts: impl Iterator<Item = &'a [u8]>) {
-    out.push(b'*');
-    out.extend_from_slice(&format_i64(count as i64));
-    out.extend_from_slice(b"\r\n");
-    for part in parts {
-        out.push(b'$');
-        out.extend_from_slice(&format_i64(part.len() as i64));
-        out.extend_from_slice(b"\r\n");
-        out.extend_from_slice(part);
-        out.extend_from_slice(b"\r\n");
-    }
+    encode::line(out, b'*', count as i64);
+    parts.for_each(|part| encode::bulk(out, part));
 }
 
 /// The same for parts that lie side by side.

@@ -37,6 +37,7 @@ use std::alloc::{Layout, alloc, dealloc, handle_alloc_error, realloc};
 use std::marker::PhantomData;
 use std::ptr::NonNull;
 
+use crate::base::bytes::equal;
 use bucket::{BUCKET_BYTES, Bits, Meta, Node, SMALL, SMALL_BYTES, SMALL_ENTRIES, tag_of};
 
 /// What a table holds: an owned handle of eight bytes (a thin box, as it were) that knows its key and its hash.
@@ -102,6 +103,15 @@ pub fn prefetch(address: *const u8) {
     }
     #[cfg(not(all(target_arch = "x86_64", not(miri))))]
     let _ = address;
+}
+
+/// Prefetches all of a slice.
+#[inline]
+pub fn prefetch_all<T>(items: &[T]) {
+    const CACHE_LINE: usize = 64;
+    for line in 0..size_of_val(items).div_ceil(CACHE_LINE) {
+        prefetch(items.as_ptr().cast::<u8>().wrapping_add(line * CACHE_LINE));
+    }
 }
 
 /// Whether a scan that now stands at `cursor` has visited the element with this hash, or would have. At cursor 0 the
@@ -320,7 +330,7 @@ impl<E: Element> Table<E> {
     /// The element with this key.
     #[inline]
     pub fn find(&self, hash: u64, key: &[u8]) -> Option<&E> {
-        self.find_by(hash, |element| element.key() == key)
+        self.find_by(hash, |element| equal(element.key(), key))
     }
 
     /// The first element under this hash for which `is_it` answers yes. It is asked about others too, whose hash only
@@ -335,7 +345,7 @@ impl<E: Element> Table<E> {
     /// The element with this key, to change; its key must stay.
     #[inline]
     pub fn find_mut(&mut self, hash: u64, key: &[u8]) -> Option<&mut E> {
-        let (_, node, entry) = self.locate(hash, |element| element.key() == key)?;
+        let (_, node, entry) = self.locate(hash, |element| equal(element.key(), key))?;
         // SAFETY: as in `find_by`, and the table is borrowed exclusively.
         Some(unsafe { &mut *node.entry(entry) })
     }
@@ -343,7 +353,7 @@ impl<E: Element> Table<E> {
     /// The place of this key, from which the element can be read, replaced or removed without another search.
     #[inline]
     pub fn found(&mut self, hash: u64, key: &[u8]) -> Option<Found<'_, E>> {
-        let (bucket, node, entry) = self.locate(hash, |element| element.key() == key)?;
+        let (bucket, node, entry) = self.locate(hash, |element| equal(element.key(), key))?;
         Some(Found {
             table: self,
             bucket,
@@ -355,7 +365,7 @@ impl<E: Element> Table<E> {
     /// The place of this key, or the chance to insert it: one search for both.
     #[inline]
     pub fn entry(&mut self, hash: u64, key: &[u8]) -> Entry<'_, E> {
-        match self.locate(hash, |element| element.key() == key) {
+        match self.locate(hash, |element| equal(element.key(), key)) {
             Some((bucket, node, entry)) => Entry::Found(Found {
                 table: self,
                 bucket,
@@ -391,7 +401,7 @@ impl<E: Element> Table<E> {
     /// Removes the element with this key.
     #[inline]
     pub fn remove(&mut self, hash: u64, key: &[u8]) -> Option<E> {
-        self.remove_by(hash, |element| element.key() == key)
+        self.remove_by(hash, |element| equal(element.key(), key))
     }
 
     /// Removes the first element under this hash for which `is_it` answers yes (see [`Table::find_by`]).

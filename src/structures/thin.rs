@@ -30,6 +30,7 @@ pub const PREFIX: usize = 4;
 pub const LEN_MAX: usize = u32::MAX as usize;
 
 /// What is allocated for a run of `len` bytes: the allocator's size class.
+#[inline]
 pub const fn capacity(len: usize) -> usize {
     if len <= 8 {
         8
@@ -112,6 +113,7 @@ impl ThinBytes {
     ///
     /// # Panics
     /// If `len` is below [`PREFIX`] or above [`LEN_MAX`].
+    #[inline]
     pub fn resize(&mut self, len: usize) {
         assert!((PREFIX..=LEN_MAX).contains(&len), "a run of {len} bytes");
         let old = self.len();
@@ -139,6 +141,7 @@ impl ThinBytes {
     ///
     /// # Panics
     /// If the range touches the prefix or leaves the run, or the result would be longer than [`LEN_MAX`].
+    #[inline]
     pub fn splice(&mut self, at: usize, removed: usize, inserted: usize) {
         let len = self.len();
         assert!(at >= PREFIX && at + removed <= len, "a splice out of range");

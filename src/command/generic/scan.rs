@@ -9,7 +9,7 @@
 //! there all the time is shown, whatever grows or shrinks meanwhile.
 
 use crate::base::glob;
-use crate::base::number::parse_i64;
+use crate::base::number::{format_u64, parse_i64};
 use crate::base::slot::{SLOTS, Slot};
 use crate::keyspace::KeyEntry;
 use crate::resp::request::{Args, Key};
@@ -108,6 +108,8 @@ const SLOT_BITS: u32 = SLOTS.trailing_zeros();
 const COUNT: u64 = 10;
 /// Parts of tables that a call looks at for each key it wants, before it gives up on finding that many (SCAN, 2.8).
 const PARTS_PER_KEY: u64 = 10;
+/// A guess of what a key takes in the reply.
+const NAME_BYTES: usize = 32;
 /// Tries of RANDOMKEY while expired keys must stay where they are.
 const DRAWS_MAX: usize = 100;
 
@@ -209,7 +211,7 @@ struct Shown {
 impl Shown {
     fn new(filter: &Filter<'_>) -> Self {
         Shown {
-            names: Vec::new(),
+            names: Vec::with_capacity(filter.count.min(1024) as usize * NAME_BYTES),
             count: 0,
             left: filter.count,
         }
@@ -217,7 +219,7 @@ impl Shown {
 
     fn reply(&self, next: u64, reply: &mut Reply<'_>) {
         reply.array(2);
-        reply.bulk(next.to_string().as_bytes());
+        reply.bulk(&format_u64(next));
         reply.array(self.count);
         reply.buffer().extend_from_slice(&self.names);
     }

@@ -54,13 +54,16 @@ const ANY: Argument = Argument::word("any", "ANY").optional();
 
 /// Metres of a unit.
 fn unit_metres(word: &[u8]) -> Result<f64, ErrorReply> {
-    match word.to_ascii_lowercase().as_slice() {
-        b"m" => Ok(1.0),
-        b"km" => Ok(1000.0),
-        b"ft" => Ok(0.3048),
-        b"mi" => Ok(1609.34),
-        _ => Err(ErrorReply::GEO_UNIT),
-    }
+    const UNITS: [(&[u8], f64); 4] = [
+        (b"m", 1.0),
+        (b"km", 1000.0),
+        (b"ft", 0.3048),
+        (b"mi", 1609.34),
+    ];
+    let unit = UNITS
+        .iter()
+        .find(|(name, _)| name.eq_ignore_ascii_case(word));
+    unit.map(|(_, metres)| *metres).ok_or(ErrorReply::GEO_UNIT)
 }
 
 /// Longitude and latitude, from argument `at` on.
@@ -80,7 +83,7 @@ fn point(args: &Args<'_>, at: usize) -> Result<Point, ErrorReply> {
 /// A distance with four digits behind the point, as text in both versions of the protocol.
 fn reply_distance(reply: &mut Reply<'_>, distance: f64) {
     let units = (distance * 10_000.0).round_ties_even() as u64;
-    let mut text = format_u64(units / 10_000).to_vec();
+    let mut text = smallvec::SmallVec::<[u8; 32]>::from_slice(&format_u64(units / 10_000));
     let fraction = format_u64(10_000 + units % 10_000);
     text.push(b'.');
     text.extend_from_slice(&fraction[1..]);

@@ -10,9 +10,9 @@ use crate::structures::stream::{Stream, StreamId};
 use super::super::spec::{Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run};
 use super::delete::{REFERENCES, References};
 use super::id::{self, NewId};
+use super::limits;
 use super::producers::{ContentId, SENDER};
 use super::trim::{self, TRIM};
-use super::{limits, write_id};
 
 pub(super) const XADD: Command = Command {
     name: "XADD",
@@ -110,7 +110,7 @@ fn xadd(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(),
     if let Some(sent) = &sent
         && let Some(known) = sent.find(shard, args, options.at)?
     {
-        write_id(reply, known);
+        reply.bulk_id(known);
         return Ok(());
     }
     let (key, limits, now) = (args.key(1), limits(shard), shard.now);
@@ -166,7 +166,7 @@ fn xadd(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(),
         let threshold = threshold.as_ref().map(|(place, text)| (*place, &text[..]));
         trim::record_exactly(shard, args, Some((options.at, id)), threshold);
     }
-    write_id(reply, id);
+    reply.bulk_id(id);
     Ok(())
 }
 

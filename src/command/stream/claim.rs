@@ -11,7 +11,7 @@ use crate::structures::stream::{ConsumerPlace, Group as StreamGroup, Pending, St
 use super::super::spec::{
     Access, Acl, Argument, ArgumentKind, Arity, Command, Docs, Flags, Group, KeySpec, Run,
 };
-use super::{id, write_entry, write_id};
+use super::{id, write_entry};
 
 /// How many entries XAUTOCLAIM looks at for each that it may claim.
 const ATTEMPTS: usize = 10;
@@ -302,7 +302,7 @@ fn xclaim(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(
             group.assign(id, consumer, delivery_time, count);
             group.consumer_mut(consumer).active_time = now;
             if options.just_id {
-                write_id(reply, id);
+                reply.bulk_id(id);
             } else {
                 write_entry(reply, &entry);
             }
@@ -416,7 +416,7 @@ fn xautoclaim(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Resu
             group.assign(id, consumer, now, deliveries);
             group.consumer_mut(consumer).active_time = now;
             if just_id {
-                write_id(&mut claimed, id);
+                claimed.bulk_id(id);
             } else {
                 write_entry(&mut claimed, &entry);
             }
@@ -428,12 +428,12 @@ fn xautoclaim(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Resu
     });
     claims.finish(shard, &key);
     reply.array(3);
-    write_id(reply, next.flatten().unwrap_or(StreamId::MIN));
+    reply.bulk_id(next.flatten().unwrap_or(StreamId::MIN));
     reply.array(written);
     reply.buffer().extend_from_slice(&entries);
     reply.array(deleted.len());
     for id in deleted {
-        write_id(reply, id);
+        reply.bulk_id(id);
     }
     Ok(())
 }

@@ -12,7 +12,7 @@ use crate::structures::stream::{
 
 use super::super::spec::{Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run};
 use super::range::write_entries;
-use super::{producers, write_entry, write_id};
+use super::{producers, write_entry};
 
 /// Entries of each kind that FULL shows without COUNT.
 const FULL_DEFAULT: usize = 10;
@@ -161,7 +161,7 @@ fn xinfo_consumers(
 /// Writes what GROUPS and FULL both show of a group's progress.
 fn write_progress(reply: &mut Reply<'_>, stream: &Stream, group: &StreamGroup) {
     reply.bulk(b"last-delivered-id");
-    write_id(reply, group.last_id);
+    reply.bulk_id(group.last_id);
     reply.bulk(b"entries-read");
     match group.entries_read {
         READ_UNKNOWN => reply.null(),
@@ -234,13 +234,13 @@ fn xinfo_stream(
     reply.bulk(b"radix-tree-nodes");
     reply.count(stream.node_rows() + 1);
     reply.bulk(b"last-generated-id");
-    write_id(reply, stream.last_id);
+    reply.bulk_id(stream.last_id);
     reply.bulk(b"max-deleted-entry-id");
-    write_id(reply, stream.max_deleted_id);
+    reply.bulk_id(stream.max_deleted_id);
     reply.bulk(b"entries-added");
     reply.integer(stream.entries_added as i64);
     reply.bulk(b"recorded-first-entry-id");
-    write_id(reply, stream.first_id());
+    reply.bulk_id(stream.first_id());
     if shows_producers {
         write_producers(reply, stream, memory, now);
     }
@@ -309,7 +309,7 @@ fn write_full(reply: &mut Reply<'_>, stream: &Stream, count: usize, is_redis_8: 
         reply.array(group.pending_len().min(count));
         for (id, pending) in group.pending_from(StreamId::MIN).take(count) {
             reply.array(4);
-            write_id(reply, id);
+            reply.bulk_id(id);
             let owner = pending.owner();
             reply.bulk(owner.map_or(b"", |owner| group.consumer(owner).name()));
             reply.integer(pending.delivery_time());
@@ -338,7 +338,7 @@ fn write_consumer(reply: &mut Reply<'_>, group: &StreamGroup, consumer: &Consume
     for id in consumer.pending_from(StreamId::MIN).take(count) {
         let pending = group.pending(id).expect("what a consumer owns is pending");
         reply.array(3);
-        write_id(reply, id);
+        reply.bulk_id(id);
         reply.integer(pending.delivery_time());
         reply.integer(pending.deliveries as i64);
     }

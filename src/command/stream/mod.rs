@@ -26,7 +26,7 @@ mod trim;
 
 use crate::resp::Reply;
 use crate::shard::Shard;
-use crate::structures::stream::{NodeLimits, StreamEntry, StreamId};
+use crate::structures::stream::{NodeLimits, StreamEntry};
 
 use super::spec::Command;
 
@@ -59,11 +59,6 @@ fn limits(shard: &Shard) -> NodeLimits {
     NodeLimits::new(config.stream_node_max_bytes, config.stream_node_max_entries)
 }
 
-/// Writes an id.
-fn write_id(reply: &mut Reply<'_>, id: StreamId) {
-    reply.bulk(id.text().as_bytes());
-}
-
 /// Writes an entry: its id, then names and values.
 fn write_entry(reply: &mut Reply<'_>, entry: &StreamEntry<'_>) {
     reply.array(2);
@@ -72,7 +67,7 @@ fn write_entry(reply: &mut Reply<'_>, entry: &StreamEntry<'_>) {
 
 /// The same without the array around the two.
 fn write_content(reply: &mut Reply<'_>, entry: &StreamEntry<'_>) {
-    write_id(reply, entry.id);
+    reply.bulk_id(entry.id);
     reply.array(2 * entry.len());
     for (name, value) in entry.pairs() {
         reply.bulk_item(name);

@@ -12,7 +12,7 @@ use super::super::parse;
 use super::super::spec::{Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run};
 use super::claim::Claims;
 use super::delete::IDS;
-use super::{id, write_id};
+use super::id;
 
 pub(super) const XACK: Command = Command {
     name: "XACK",
@@ -287,8 +287,8 @@ fn write_summary(reply: &mut Reply<'_>, group: &StreamGroup) {
         reply.null_array();
         return;
     };
-    write_id(reply, first);
-    write_id(reply, last);
+    reply.bulk_id(first);
+    reply.bulk_id(last);
     let waiting = |consumer: &&Consumer| consumer.pending_len() > 0;
     let consumers = group.consumers().filter(waiting);
     reply.array(consumers.clone().count());
@@ -307,7 +307,7 @@ fn write_list(reply: &mut Reply<'_>, group: &StreamGroup, filter: &Filter<'_>, n
     let mut write = |(id, pending): (StreamId, &Pending)| {
         written += 1;
         reply.array(4);
-        write_id(reply, id);
+        reply.bulk_id(id);
         match pending.owner() {
             Some(owner) => {
                 reply.bulk(group.consumer(owner).name());

@@ -19,7 +19,7 @@ use super::super::spec::{
 };
 use super::claim::Claims;
 use super::range::write_entries;
-use super::{id, write_content, write_entry, write_id};
+use super::{id, write_content, write_entry};
 
 /// Options before the word STREAMS, with the number of arguments each takes.
 const PAST: &[(&str, u8)] = &[("BLOCK", 1), ("CLAIM", 1), ("COUNT", 1), ("GROUP", 2)];
@@ -495,7 +495,7 @@ impl Reading<'_, '_, '_> {
                 None => {
                     // The entry was deleted: the consumer is told so.
                     self.reply.array(2);
-                    write_id(self.reply, id);
+                    self.reply.bulk_id(id);
                     self.reply.null_array();
                 }
             }
