@@ -202,8 +202,7 @@ impl Hash {
                     return false;
                 }
                 if pack.len() / 2 < limits.listpack_entries {
-                    pack.insert(pack.end(), &needle);
-                    pack.push_back(value);
+                    pack.extend_back(&[needle, Needle::new(value)]);
                     return true;
                 }
             }
@@ -596,7 +595,7 @@ pub enum Fields<'a> {
 impl<'a> Iterator for Fields<'a> {
     type Item = (Item<'a>, Item<'a>, Option<i64>);
 
-    #[inline]
+    #[inline(always)]
     fn next(&mut self) -> Option<Self::Item> {
         match self {
             Fields::Listpack(iter) => Some((iter.next()?, iter.next()?, None)),

@@ -10,6 +10,7 @@
 use std::fmt;
 
 use super::thin::{self, ThinBytes};
+use crate::base::bytes;
 
 /// Where the form begins in the run.
 const START: usize = thin::PREFIX;
@@ -67,6 +68,7 @@ impl fmt::Display for IntsetError {
 impl std::error::Error for IntsetError {}
 
 /// The width that holds `value`, in bytes.
+#[inline]
 fn width_of(value: i64) -> usize {
     if i16::try_from(value).is_ok() {
         2
@@ -88,7 +90,10 @@ fn read(members: &[u8], width: usize, index: usize) -> i64 {
 }
 
 fn write(members: &mut [u8], width: usize, index: usize, value: i64) {
-    members[index * width..][..width].copy_from_slice(&value.to_le_bytes()[..width]);
+    bytes::copy(
+        &mut members[index * width..][..width],
+        &value.to_le_bytes()[..width],
+    );
 }
 
 /// An intset; see the head of the file.
@@ -155,6 +160,7 @@ impl Intset {
     }
 
     /// The whole intset, as it goes into a DUMP payload.
+    #[inline]
     pub fn bytes(&self) -> &[u8] {
         &self.run.as_slice()[START..]
     }
@@ -198,25 +204,21 @@ impl Intset {
     /// Where `value` is, or where it belongs.
     #[inline]
     fn search(&self, value: i64) -> Result<usize, usize> {
-        let (members, width) = (self.members(), self.width());
-        let (mut low, mut high) = (0, self.len());
-        // Sets tend to be filled in ascending order: the last member answers most insertions.
-        if high > 0 && value > read(members, width, high - 1) {
-            return Err(high);
-        }
-        while low < high {
-            let middle = low.midpoint(high);
-            let found = read(members, width, middle);
-            if found == value {
-                return Ok(middle);
-            }
-            if found < value {
-                low = middle + 1;
-            } else {
-                high = middle;
+        /// One search for each width, so that its steps need no branch.
+        #[inline]
+        fn among<const WIDTH: usize>(members: &[u8], value: i64) -> Result<usize, usize> {
+            let members = members.as_chunks::<WIDTH>().0;
+            match members.last() {
+                // Sets tend to be filled in ascending order: the last member answers most insertions.
+                Some(last) if value > read(last, WIDTH, 0) => Err(members.len()),
+                _ => members.binary_search_by(|member| read(member, WIDTH, 0).cmp(&value)),
             }
         }
-        Err(low)
+        match self.width() {
+            2 => among::<2>(self.members(), value),
+            4 => among::<4>(self.members(), value),
+            _ => among::<8>(self.members(), value),
+        }
     }
 
     /// Whether `value` is a member.
@@ -288,6 +290,7 @@ impl Intset {
     }
 
     /// The members in ascending order.
+    #[inline]
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = i64> + ExactSizeIterator + '_ {
         let (members, width) = (self.members(), self.width());
         (0..self.len()).map(move |index| read(members, width, index))

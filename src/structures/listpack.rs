@@ -20,14 +20,20 @@
 //! A listpack grows in the size classes of the allocator behind an 8-byte handle (`thin.rs`, which see for the slack).
 //! Positions are byte offsets (`Pos`) and stay valid until the listpack is next written.
 
+mod build;
 mod error;
+mod needle;
+mod search;
 
 use std::fmt;
 use std::ops::ControlFlow;
 
+pub use build::Builder;
 pub use error::ListpackError;
+pub use needle::Needle;
 
 use super::thin::{self, ThinBytes};
+use crate::base::bytes::{equal, first_word};
 use crate::base::number::parse_i64;
 
 const HEADER: usize = 6;
@@ -46,10 +52,12 @@ pub const BYTES_MAX: usize = 1 << 30;
 pub struct Pos(u32);
 
 impl Pos {
+    #[inline]
     fn new(offset: usize) -> Self {
         Self(offset as u32) // offsets are below the u32 total
     }
 
+    #[inline]
     fn offset(self) -> usize {
         self.0 as usize
     }
@@ -87,6 +95,7 @@ impl<'a> Item<'a> {
     }
 
     /// Bytes of the element as text.
+    #[inline]
     pub fn text_len(&self) -> usize {
         match self {
             Self::Int(value) => {
@@ -109,151 +118,8 @@ impl<'a> Item<'a> {
     #[inline]
     pub fn is(&self, bytes: &[u8]) -> bool {
         match self {
-            // The lengths tell most apart without formatting.
-            Self::Int(value) => self.text_len() == bytes.len() && parse_i64(bytes) == Some(*value),
-            Self::Bytes(own) => *own == bytes,
-        }
-    }
-}
-
-/// An element in its encoded form, without back length: what is written and what a search looks for.
-#[derive(Clone, Copy)]
-pub struct Needle<'a> {
-    /// The encoding byte with lengths or the whole integer.
-    head: [u8; 9],
-    head_len: u8,
-    data: &'a [u8],
-    /// The first encoded bytes (at most eight) as a little-endian word, and the mask of those that count.
-    word: u64,
-    mask: u64,
-}
-
-impl<'a> Needle<'a> {
-    /// The form of the element that `bytes` spell.
-    #[inline]
-    pub fn new(bytes: &'a [u8]) -> Self {
-        Self::from_item(Item::of(bytes))
-    }
-
-    /// The form of an item. Bytes that spell an integer are encoded as one, so a hand-made item cannot break the
-    /// canonical form.
-    #[inline]
-    pub fn from_item(item: Item<'a>) -> Self {
-        let item = match item {
-            Item::Bytes(bytes) => Item::of(bytes),
-            Item::Int(_) => item,
-        };
-        let mut head = [0u8; 9];
-        let mut data: &[u8] = &[];
-        let head_len = match item {
-            Item::Int(value) => encode_int(value, &mut head),
-            Item::Bytes(bytes) => {
-                data = bytes;
-                encode_len(bytes.len(), &mut head)
-            }
-        };
-        let mut first = [0u8; 8];
-        let from_head = head_len.min(8);
-        first[..from_head].copy_from_slice(&head[..from_head]);
-        let from_data = data.len().min(8 - from_head);
-        first[from_head..from_head + from_data].copy_from_slice(&data[..from_data]);
-        let counted = from_head + from_data;
-        Self {
-            head,
-            head_len: head_len as u8, // at most nine
-            data,
-            word: u64::from_le_bytes(first),
-            mask: if counted == 8 {
-                u64::MAX
-            } else {
-                (1 << (8 * counted)) - 1
-            },
-        }
-    }
-
-    /// Bytes that the encoded element takes, back length included.
-    pub fn entry_bytes(&self) -> usize {
-        let l = self.encoded_len();
-        l + backlen_size(l)
-    }
-
-    #[inline]
-    fn encoded_len(&self) -> usize {
-        self.head_len as usize + self.data.len()
-    }
-
-    fn head(&self) -> &[u8] {
-        &self.head[..self.head_len as usize]
-    }
-
-    /// Whether the well-formed entry at the start of `entry` (which goes on to the end of the listpack) is this one.
-    /// The head contains the length, so one masked word settles nearly all cases; it is followed by the last word of
-    /// the text, because the members of one collection tend to begin alike and to end differently.
-    #[inline]
-    fn matches(&self, entry: &[u8]) -> bool {
-        let l = self.encoded_len();
-        if let Some(first) = entry.first_chunk::<8>() {
-            if (u64::from_le_bytes(*first) ^ self.word) & self.mask != 0 {
-                return false;
-            }
-            if l <= 8 {
-                return true;
-            }
-            if let (Some(tail), Some(own)) = (
-                entry.get(l - 8..l).and_then(<[u8]>::last_chunk::<8>),
-                self.data.last_chunk::<8>(),
-            ) && tail != own
-            {
-                return false;
-            }
-        }
-        let head_len = self.head_len as usize;
-        entry.len() > l && entry[..head_len] == *self.head() && entry[head_len..l] == *self.data
-    }
-}
-
-#[inline]
-fn encode_int(value: i64, head: &mut [u8; 9]) -> usize {
-    let bytes = value.to_le_bytes();
-    let (tag, width) = match value {
-        0..=127 => {
-            head[0] = value as u8;
-            return 1;
-        }
-        -4096..=4095 => {
-            let bits = (value as u16) & 0x1FFF;
-            head[0] = 0xC0 | (bits >> 8) as u8;
-            head[1] = bits as u8;
-            return 2;
-        }
-        -0x8000..=0x7FFF => (0xF1, 2),
-        -0x80_0000..=0x7F_FFFF => (0xF2, 3),
-        -0x8000_0000..=0x7FFF_FFFF => (0xF3, 4),
-        _ => (0xF4, 8),
-    };
-    head[0] = tag;
-    head[1..=width].copy_from_slice(&bytes[..width]);
-    1 + width
-}
-
-#[inline]
-fn encode_len(len: usize, head: &mut [u8; 9]) -> usize {
-    match len {
-        0..64 => {
-            head[0] = 0x80 | len as u8;
-            1
-        }
-        64..4096 => {
-            head[0] = 0xE0 | (len >> 8) as u8;
-            head[1] = len as u8;
-            2
-        }
-        _ => {
-            let len =
-                u32::try_from(len).expect("an element beyond 4 GiB is refused before it gets here");
-            head[0] = 0xF0;
-            head[1..5].copy_from_slice(&len.to_le_bytes());
-            5
+            Self::Int(value) => parse_i64(bytes) == Some(*value),
+            Self::Bytes(own) => equal(own, bytes),
         }
     }
 }
@@ -299,17 +165,17 @@ const ENTRY_BYTES: [u8; 256] = {
 };
 
 /// Bytes of the entry that begins at `at`, back length included.
-#[inline]
+#[inline(always)]
 fn entry_bytes(buf: &[u8], at: usize) -> usize {
-    let first = buf[at];
-    // A walk waits for each size before it can load the next byte. Short strings, the most frequent kind, are spared
-    // the second load.
-    if first & 0xC0 == 0x80 {
-        return (first & 0x3F) as usize + 2;
-    }
-    match ENTRY_BYTES[first as usize] {
-        0 => entry_bytes_long(buf, at),
-        size => size as usize,
+    // A walk waits for each size before it can load the next byte. Small integers and short strings, the most frequent kinds,
+    // are spared the second load.
+    match buf[at] {
+        0..0x80 => 2,
+        first @ 0x80..0xC0 => first as usize - 0x80 + 2,
+        first => match ENTRY_BYTES[first as usize] {
+            0 => entry_bytes_long(buf, at),
+            size => size as usize,
+        },
     }
 }
 
@@ -328,8 +194,15 @@ fn long_len(buf: &[u8], at: usize) -> usize {
 }
 
 /// The entry that ends right before `at`: where it begins.
-#[inline]
+#[inline(always)]
 fn entry_before(buf: &[u8], at: usize) -> usize {
+    match buf[at - 1] {
+        l @ 0..0x80 => at - 1 - l as usize,
+        _ => entry_before_long(buf, at),
+    }
+}
+
+fn entry_before_long(buf: &[u8], at: usize) -> usize {
     let (mut l, mut size) = (0usize, 0usize);
     loop {
         let byte = buf[at - 1 - size];
@@ -341,21 +214,29 @@ fn entry_before(buf: &[u8], at: usize) -> usize {
     }
 }
 
-#[inline]
-fn decode(buf: &[u8], at: usize) -> Item<'_> {
-    let signed = |width: usize| {
-        let mut bytes = [0u8; 8];
-        bytes[..width].copy_from_slice(&buf[at + 1..=at + width]);
-        let shift = 64 - 8 * width as u32;
-        (i64::from_le_bytes(bytes) << shift) >> shift
-    };
+/// The entry that begins at `at`, and where the next one does.
+#[inline(always)]
+fn decode(buf: &[u8], at: usize) -> (Item<'_>, usize) {
     match buf[at] {
-        first @ 0..0x80 => Item::Int(first.into()),
-        first @ 0x80..0xC0 => Item::Bytes(&buf[at + 1..at + 1 + (first & 0x3F) as usize]),
+        first @ 0..0x80 => (Item::Int(first.into()), at + 2),
+        first @ 0x80..0xC0 => {
+            let end = at + 1 + (first as usize - 0x80);
+            (Item::Bytes(&buf[at + 1..end]), end + 1)
+        }
         first @ 0xC0..0xE0 => {
             let bits = ((first & 0x1F) as i64) << 8 | buf[at + 1] as i64;
-            Item::Int((bits << 51) >> 51)
+            (Item::Int((bits << 51) >> 51), at + 3)
         }
+        _ => (decode_long(buf, at), at + entry_bytes(buf, at)),
+    }
+}
+
+fn decode_long(buf: &[u8], at: usize) -> Item<'_> {
+    let signed = |width: usize| {
+        let shift = 64 - 8 * width as u32;
+        ((first_word(&buf[at + 1..]) as i64) << shift) >> shift
+    };
+    match buf[at] {
         first @ 0xE0..0xF0 => {
             let len = ((first & 0x0F) as usize) << 8 | buf[at + 1] as usize;
             Item::Bytes(&buf[at + 2..at + 2 + len])
@@ -457,7 +338,7 @@ impl Listpack {
         let (mut at, mut found, mut canonical) = (HEADER, 0usize, true);
         while at < end {
             let size = checked_entry_bytes(bytes, at, end)?;
-            canonical = canonical && Needle::from_item(decode(bytes, at)).entry_bytes() == size;
+            canonical = canonical && Needle::from_item(decode(bytes, at).0).entry_bytes() == size;
             at += size;
             found += 1;
         }
@@ -496,20 +377,24 @@ impl Listpack {
     }
 
     /// Whether there are no entries.
+    #[inline]
     pub fn is_empty(&self) -> bool {
         self.byte_len() == EMPTY_BYTES
     }
 
     /// Whether elements of `added` bytes together may still be put in. Whoever adds unbounded data asks first; an entry
     /// that would not fit into the format panics.
+    #[inline]
     pub fn has_room(&self, added: usize) -> bool {
         self.byte_len().saturating_add(added) <= BYTES_MAX
     }
 
+    #[inline]
     fn header_count(&self) -> u16 {
         u16::from_le_bytes(self.bytes()[4..6].try_into().expect("two bytes"))
     }
 
+    #[inline]
     fn set_header_count(&mut self, count: usize) {
         let count = u16::try_from(count).unwrap_or(COUNT_UNKNOWN);
         self.run.body_mut()[..2].copy_from_slice(&count.to_le_bytes());
@@ -517,6 +402,7 @@ impl Listpack {
 
     /// Counts entries in and out. Once the count is unknown it stays so, as in Redis, until few enough bytes are left
     /// that a count is quick.
+    #[inline]
     fn adjust_count(&mut self, added: usize, removed: usize) {
         match self.header_count() {
             COUNT_UNKNOWN => {
@@ -561,6 +447,7 @@ impl Listpack {
     }
 
     /// The position of the last entry.
+    #[inline]
     pub fn last(&self) -> Option<Pos> {
         self.before(self.end())
     }
@@ -583,7 +470,15 @@ impl Listpack {
     /// At the end, and maybe at a position of another listpack or an earlier state.
     #[inline]
     pub fn at(&self, pos: Pos) -> Item<'_> {
-        decode(self.bytes(), pos.offset())
+        decode(self.bytes(), pos.offset()).0
+    }
+
+    /// The entry at `pos`, which then moves on to the next one.
+    #[inline(always)]
+    pub fn read(&self, pos: &mut Pos) -> Item<'_> {
+        let (item, next) = decode(self.bytes(), pos.offset());
+        *pos = Pos::new(next);
+        item
     }
 
     /// The position of the entry with this index, from the nearer end; a negative index counts from the last (-1).
@@ -608,23 +503,25 @@ impl Listpack {
                 }
             }
         };
-        let end = self.end();
+        let buf = self.bytes();
+        let end = buf.len() - 1;
+        let mut at = if forward { HEADER } else { end };
         if forward {
-            let mut pos = self.first();
             for _ in 0..steps {
-                if pos == end {
+                if at == end {
                     return None;
                 }
-                pos = self.after(pos);
+                at += entry_bytes(buf, at);
             }
-            (pos != end).then_some(pos)
         } else {
-            let mut pos = self.before(end)?;
-            for _ in 0..steps {
-                pos = self.before(pos)?;
+            for _ in 0..=steps {
+                if at == HEADER {
+                    return None;
+                }
+                at = entry_before(buf, at);
             }
-            Some(pos)
         }
+        (at != end).then(|| Pos::new(at))
     }
 
     /// The entry with this index; a negative one counts from the last (-1).
@@ -633,6 +530,7 @@ impl Listpack {
     }
 
     /// All entries, first to last; turn it round with `rev`.
+    #[inline]
     pub fn iter(&self) -> Iter<'_> {
         Iter {
             buf: self.bytes(),
@@ -642,6 +540,7 @@ impl Listpack {
     }
 
     /// The entries from `pos` on to the last.
+    #[inline]
     pub fn iter_from(&self, pos: Pos) -> Iter<'_> {
         Iter {
             front: pos.offset(),
@@ -650,33 +549,12 @@ impl Listpack {
     }
 
     /// The entries before `pos`, meant to be read from the back: `iter_to(p).rev()` starts right before `p`.
+    #[inline]
     pub fn iter_to(&self, pos: Pos) -> Iter<'_> {
         Iter {
             back: pos.offset(),
             ..self.iter()
         }
-    }
-
-    /// The first entry from `from` on that equals `needle`, looking at one entry and passing over the next `skip`, and
-    /// so on: the fields of a hash are found with skip 1.
-    #[inline]
-    pub fn find(&self, needle: &Needle<'_>, from: Pos, skip: usize) -> Option<Pos> {
-        let buf = self.bytes();
-        let end = buf.len() - 1;
-        let mut at = from.offset();
-        while at < end {
-            if needle.matches(&buf[at..]) {
-                return Some(Pos::new(at));
-            }
-            at += entry_bytes(buf, at);
-            for _ in 0..skip {
-                if at >= end {
-                    return None;
-                }
-                at += entry_bytes(buf, at);
-            }
-        }
-        None
     }
 
     /// Whether the entry at `pos` is the needle.
@@ -707,14 +585,9 @@ impl Listpack {
         }
     }
 
+    #[inline]
     fn write_entry(&mut self, at: usize, needle: &Needle<'_>) {
-        let l = needle.encoded_len();
-        let size = needle.entry_bytes();
-        let (start, head_len) = (at - thin::PREFIX, needle.head_len as usize);
-        let entry = &mut self.run.body_mut()[start..start + size];
-        entry[..head_len].copy_from_slice(needle.head());
-        entry[head_len..l].copy_from_slice(needle.data);
-        write_backlen(&mut entry[l..], l);
+        needle.write(&mut self.run.body_mut()[at - thin::PREFIX..][..needle.entry_bytes()]);
     }
 
     /// Puts an element before the entry at `pos`, or last at the end. The new entry is then at `pos`.
@@ -753,8 +626,13 @@ impl Listpack {
 
     /// Appends several elements, growing once: how a stream's entry is written.
     pub fn extend_back(&mut self, needles: &[Needle<'_>]) {
+        self.insert_all(self.end(), needles);
+    }
+
+    /// Puts several elements before the entry at `pos`, moving the rest once.
+    pub fn insert_all(&mut self, pos: Pos, needles: &[Needle<'_>]) {
         let added = needles.iter().map(Needle::entry_bytes).sum();
-        let mut at = self.end().offset();
+        let mut at = pos.offset();
         self.run.splice(at, 0, added);
         for needle in needles {
             self.write_entry(at, needle);
@@ -773,9 +651,13 @@ impl Listpack {
         self.replace_with(pos, Needle::from_item(item));
     }
 
-    fn replace_with(&mut self, pos: Pos, needle: Needle<'_>) {
+    /// Puts an encoded element in place of the one at `pos`, where it then stands.
+    #[inline]
+    pub fn replace_with(&mut self, pos: Pos, needle: Needle<'_>) {
         let old = entry_bytes(self.bytes(), pos.offset());
-        self.run.splice(pos.offset(), old, needle.entry_bytes());
+        if old != needle.entry_bytes() {
+            self.run.splice(pos.offset(), old, needle.entry_bytes());
+        }
         self.write_entry(pos.offset(), &needle);
     }
 
@@ -810,8 +692,8 @@ impl Listpack {
             let buf = self.bytes();
             let (mut at, mut kept) = (HEADER, Vec::<(usize, usize)>::new());
             while at < buf.len() - 1 {
-                let next = at + entry_bytes(buf, at);
-                if keep(decode(buf, at)) {
+                let (item, next) = decode(buf, at);
+                if keep(item) {
                     match kept.last_mut() {
                         Some(run) if run.1 == at => run.1 = next,
                         _ => kept.push((at, next)),
@@ -892,11 +774,11 @@ impl Listpack {
 
 impl<'a> FromIterator<Item<'a>> for Listpack {
     fn from_iter<I: IntoIterator<Item = Item<'a>>>(items: I) -> Self {
-        let mut pack = Self::new();
+        let mut builder = Builder::with_capacity(0);
         for item in items {
-            pack.push_item(item);
+            builder.push(&Needle::from_item(item));
         }
-        pack
+        builder.finish()
     }
 }
 
@@ -911,13 +793,14 @@ pub struct Iter<'a> {
 impl<'a> Iterator for Iter<'a> {
     type Item = Item<'a>;
 
-    #[inline]
+    #[inline(always)]
     fn next(&mut self) -> Option<Item<'a>> {
-        (self.front < self.back).then(|| {
-            let at = self.front;
-            self.front += entry_bytes(self.buf, at);
-            decode(self.buf, at)
-        })
+        if self.front >= self.back {
+            return None;
+        }
+        let (item, next) = decode(self.buf, self.front);
+        self.front = next;
+        Some(item)
     }
 }
 
@@ -926,7 +809,7 @@ impl<'a> DoubleEndedIterator for Iter<'a> {
     fn next_back(&mut self) -> Option<Item<'a>> {
         (self.front < self.back).then(|| {
             self.back = entry_before(self.buf, self.back);
-            decode(self.buf, self.back)
+            decode(self.buf, self.back).0
         })
     }
 }

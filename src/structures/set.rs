@@ -166,6 +166,7 @@ impl Set {
     }
 
     /// Whether the element is a member. For items of other sets this is quicker than [`Set::contains`].
+    #[inline]
     pub fn contains_item(&self, item: Item<'_>) -> bool {
         match self {
             Set::Intset(intset) => integer(item).is_some_and(|value| intset.contains(value)),
@@ -484,7 +485,7 @@ pub enum Iter<'a> {
 impl<'a> Iterator for Iter<'a> {
     type Item = Item<'a>;
 
-    #[inline]
+    #[inline(always)]
     fn next(&mut self) -> Option<Item<'a>> {
         match self {
             Iter::Intset { intset, next } => {
@@ -510,6 +511,7 @@ impl<'a> Iterator for Iter<'a> {
 }
 
 /// The integer that the item's text spells.
+#[inline]
 fn integer(item: Item<'_>) -> Option<i64> {
     let value = match item {
         Item::Bytes(bytes) => Item::of(bytes),

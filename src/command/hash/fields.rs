@@ -346,15 +346,17 @@ fn hincrby(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<
         hash = shard.write_as::<Hash>(&args.caller.again(), &key)?;
     }
     let time = hash.as_ref().and_then(|hash| time_kept(hash, field));
-    let old = match hash.and_then(|hash| hash.get(field, now)) {
+    let old = match hash.as_ref().and_then(|hash| hash.get(field, now)) {
         None => 0,
         Some(Item::Int(number)) => number,
         Some(Item::Bytes(text)) => parse_i64(text).ok_or(ErrorReply::HASH_NOT_INTEGER)?,
     };
     let new = old.checked_add(increment).ok_or(ErrorReply::OVERFLOW)?;
-    shard
-        .create_as(&args.caller.again(), &key, Hash::new)?
-        .set_until(field, format_i64(new).as_bytes(), time, limits);
+    let hash = match hash {
+        Some(hash) => hash,
+        None => shard.create_as(&args.caller.again(), &key, Hash::new)?,
+    };
+    hash.set_until(field, &format_i64(new), time, limits);
     shard.changed(args.db(), &key, Class::Hash, "hincrby");
     reply.integer(new);
     Ok(())

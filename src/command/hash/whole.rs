@@ -63,8 +63,11 @@ fn reply_all(
         values,
     };
     if hash.len() <= AT_ONCE_MAX {
-        hash.living(now)
-            .for_each(|(name, value)| fields.write_one(name, value, reply));
+        for (name, value, time) in hash.fields() {
+            if is_there(time, now) {
+                fields.write_one(name, value, reply);
+            }
+        }
         return Ok(());
     }
     let full = Full::of(&args.caller, reply);

@@ -101,19 +101,15 @@ pub struct Pairs<'a> {
 impl<'a> Iterator for Pairs<'a> {
     type Item = (Item<'a>, Item<'a>);
 
-    #[inline]
+    #[inline(always)]
     fn next(&mut self) -> Option<Self::Item> {
         self.left = self.left.checked_sub(1)?;
-        let name_at = if self.same { self.name } else { self.value };
-        let name = self.pack.at(name_at);
-        let after_name = self.pack.after(name_at);
-        if self.same {
-            self.name = after_name;
+        let name = self.pack.read(if self.same {
+            &mut self.name
         } else {
-            self.value = after_name;
-        }
-        let value = self.pack.at(self.value);
-        self.value = self.pack.after(self.value);
+            &mut self.value
+        });
+        let value = self.pack.read(&mut self.value);
         Some((name, value))
     }
 
@@ -126,8 +122,14 @@ impl ExactSizeIterator for Pairs<'_> {}
 
 /// The number at `pos`. That there is one was settled when the node was made or taken in.
 #[inline]
-fn number(pack: &Listpack, pos: Pos) -> i64 {
-    match pack.at(pos) {
+fn number(pack: &Listpack, mut pos: Pos) -> i64 {
+    read_number(pack, &mut pos)
+}
+
+/// The same, and moves `pos` on to the next item.
+#[inline(always)]
+fn read_number(pack: &Listpack, pos: &mut Pos) -> i64 {
+    match pack.read(pos) {
         Item::Int(number) => number,
         Item::Bytes(_) => unreachable!("a node's frame is made of numbers"),
     }
@@ -264,11 +266,10 @@ impl Node {
         let master = self.master();
         let same = master.fields == count && {
             let mut at = master.names;
-            fields.clone().step_by(2).all(|name| {
-                let equal = self.pack.at(at).is(name);
-                at = self.pack.after(at);
-                equal
-            })
+            fields
+                .clone()
+                .step_by(2)
+                .all(|name| self.pack.read(&mut at).is(name))
         };
         let int = |number: i64| Needle::from_item(Item::Int(number));
         let mut items = SmallVec::<[Needle<'_>; 24]>::new();
@@ -293,17 +294,14 @@ impl Node {
     #[inline]
     fn entry(&self, own: StreamId, master: Master, start: Pos) -> StreamEntry<'_> {
         let pack = &self.pack;
-        let flags = number(pack, start);
-        let mut at = pack.after(start);
-        let ms = own.ms.wrapping_add(number(pack, at) as u64);
-        at = pack.after(at);
-        let seq = own.seq.wrapping_add(number(pack, at) as u64);
-        at = pack.after(at);
+        let mut at = start;
+        let flags = read_number(pack, &mut at);
+        let ms = own.ms.wrapping_add(read_number(pack, &mut at) as u64);
+        let seq = own.seq.wrapping_add(read_number(pack, &mut at) as u64);
         let (fields, items, names) = if flags & SAME_FIELDS != 0 {
             (master.fields, master.fields, master.names)
         } else {
-            let fields = number(pack, at) as usize;
-            at = pack.after(at);
+            let fields = read_number(pack, &mut at) as usize;
             (fields, 2 * fields, at)
         };
         let body = at;
