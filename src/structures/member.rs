@@ -59,11 +59,13 @@ impl Member {
     }
 
     /// The member's score.
+    #[inline]
     pub fn score(&self) -> f64 {
         f64::from_bits(self.score_cell().load(Ordering::Relaxed))
     }
 
     /// The member's name.
+    #[inline]
     pub fn bytes(&self) -> &[u8] {
         // SAFETY: `new` wrote that many bytes there, nothing changes them, and they live as long as any handle.
         unsafe { NonNull::slice_from_raw_parts(self.blob.add(BYTES_OFFSET), self.len()).as_ref() }
@@ -88,19 +90,23 @@ impl Member {
     }
 
     /// Whether both are handles of the same member, not only of equal ones.
+    #[inline]
     pub fn is_same(&self, other: &Member) -> bool {
         self.blob == other.blob
     }
 
+    #[inline]
     fn len(&self) -> usize {
         (self.tag_cell().load(Ordering::Relaxed) & !SHARED) as usize
     }
 
+    #[inline]
     fn score_cell(&self) -> &AtomicU64 {
         // SAFETY: 8 initialized bytes at an address that is a multiple of 8, only ever used as this atomic.
         unsafe { AtomicU64::from_ptr(self.blob.as_ptr().cast()) }
     }
 
+    #[inline]
     fn tag_cell(&self) -> &AtomicU32 {
         // SAFETY: 4 initialized bytes at an address that is a multiple of 4, only ever used as this atomic.
         unsafe { AtomicU32::from_ptr(self.blob.as_ptr().add(TAG_OFFSET).cast()) }
@@ -114,14 +120,17 @@ impl Member {
 }
 
 impl Element for Member {
+    #[inline]
     fn key(&self) -> &[u8] {
         self.bytes()
     }
 
+    #[inline]
     fn hash(&self) -> u64 {
         hash(self.bytes())
     }
 
+    #[inline]
     fn address(&self) -> *const u8 {
         self.blob.as_ptr()
     }

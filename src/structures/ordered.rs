@@ -16,11 +16,14 @@
 //!
 //! See `member.rs` for the handles and `ordered_walk.rs` for walks that writers may interrupt.
 
+mod leaf;
+
 use std::cmp::Ordering;
 use std::ops::{ControlFlow, Range};
 
 use super::member::Member;
-use super::table::{Element, prefetch};
+use super::table::prefetch_all;
+use leaf::Leaf;
 
 /// Pairs in a leaf: with its length a leaf then fills an allocator class of 1024 bytes.
 const LEAF_MAX: usize = 63;
@@ -77,15 +80,6 @@ enum Node {
 }
 
 #[derive(Debug)]
-struct Leaf {
-    len: usize,
-    scores: [f64; LEAF_MAX],
-    members: [Option<Member>; LEAF_MAX],
-}
-
-const _: () = assert!(size_of::<Leaf>() <= 1024);
-
-#[derive(Debug)]
 struct Inner {
     /// `separators[i]` and `texts[i]` stand between `children[i]` and `children[i + 1]`.
     separators: Vec<f64>,
@@ -121,6 +115,7 @@ impl Ordered {
     }
 
     /// How many members there are.
+    #[inline]
     pub fn len(&self) -> usize {
         self.len
     }
@@ -145,15 +140,15 @@ impl Ordered {
 
     /// Takes a member out. It must be in here.
     pub fn remove(&mut self, member: &Member) {
-        let rank = self.rank_of(member.score(), member.bytes());
-        let rank = rank.expect("a member to be removed is in the order");
-        self.take_at_rank(rank, 1, |_| {});
+        self.root.remove(member);
+        self.len -= 1;
+        self.shrink_root();
     }
 
     /// Moves a member to the place of a new score and notes the score in the member. It must be in here.
     pub fn update(&mut self, member: &Member, score: f64) {
         assert!(!score.is_nan(), "a score is never NaN");
-        if self.root.update_in_place(member, score) {
+        if self.root.move_within_leaf(member, score) {
             member.set_score(score);
             return;
         }
@@ -167,6 +162,12 @@ impl Ordered {
         let rank = self.rank_at(score, Edge::Before(bytes));
         let found = self.get(rank)?;
         (found.score() == score && found.bytes() == bytes).then_some(rank)
+    }
+
+    /// The rank of a member, which must be in here.
+    pub fn rank(&self, member: &Member) -> usize {
+        let (before, leaf) = self.leaf_at(member.score(), Edge::Before(member.bytes()));
+        before + leaf.index_of(member)
     }
 
     /// The member of a rank.
@@ -223,6 +224,7 @@ impl Ordered {
     }
 
     /// The members of a range of ranks, in order; `.rev()` gives them from the highest. Ranks past the end are cut.
+    #[inline]
     pub fn iter(&self, ranks: Range<usize>) -> Iter<'_> {
         let end = ranks.end.min(self.len);
         Iter {
@@ -277,7 +279,8 @@ impl Ordered {
         !self.is_empty()
     }
 
-    /// Bytes of heap that the order itself holds, members excluded. Looks at every node but not into the leaves.
+    /// Bytes of heap that the order itself holds, members excluded. An estimate from one node of each level: it is asked for
+    /// periodically, so it must not take time in proportion to the set.
     pub fn heap_bytes(&self) -> usize {
         self.root.heap_bytes()
     }
@@ -347,14 +350,19 @@ impl Ordered {
 
     /// How many members lie before this place; its leaf, and where it is in there: behind the last one, perhaps.
     fn place_at(&self, score: f64, edge: Edge<'_>) -> (usize, &Leaf, usize) {
+        let (before, leaf) = self.leaf_at(score, edge);
+        let at = leaf.position(score, edge);
+        (before + at, leaf, at)
+    }
+
+    /// The leaf in which this place lies, and how many members lie before that leaf.
+    #[inline]
+    fn leaf_at(&self, score: f64, edge: Edge<'_>) -> (usize, &Leaf) {
         let mut node = &self.root;
         let mut rank = 0;
         loop {
             match node {
-                Node::Leaf(leaf) => {
-                    let at = leaf.position(score, edge);
-                    return (rank + at, leaf, at);
-                }
+                Node::Leaf(leaf) => return (rank, leaf),
                 Node::Inner(inner) => {
                     let at = inner.child_of(score, edge);
                     rank += inner.counts[..at].iter().sum::<usize>();
@@ -403,6 +411,7 @@ impl Ordered {
 
 impl Edge<'_> {
     /// Whether a name (among members of equal score) lies before this place.
+    #[inline]
     fn is_above(self, name: &[u8]) -> bool {
         match self {
             Edge::Lowest => false,
@@ -436,6 +445,7 @@ pub struct Iter<'a> {
 impl<'a> Iterator for Iter<'a> {
     type Item = &'a Member;
 
+    #[inline]
     fn next(&mut self) -> Option<&'a Member> {
         if self.ranks.is_empty() {
             return None;
@@ -463,6 +473,7 @@ impl<'a> Iterator for Iter<'a> {
 }
 
 impl DoubleEndedIterator for Iter<'_> {
+    #[inline]
     fn next_back(&mut self) -> Option<Self::Item> {
         if self.ranks.is_empty() {
             return None;
@@ -492,17 +503,30 @@ impl Node {
         match self {
             Node::Leaf(_) => size_of::<Leaf>(),
             Node::Inner(inner) => {
+                // The fullest child stands for all.
+                let children = inner.counts.iter().zip(&inner.children);
+                let (count, child) = children
+                    .max_by_key(|(count, _)| **count)
+                    .expect("an inner node has children");
+                let below = match child {
+                    Node::Leaf(_) => inner.children.len() * size_of::<Leaf>(),
+                    Node::Inner(_) => {
+                        (child.heap_bytes() as u128 * self.count() as u128 / *count as u128)
+                            as usize
+                    }
+                };
                 size_of::<Inner>()
                     + inner.separators.capacity() * size_of::<f64>()
                     + inner.texts.capacity() * size_of::<Box<[u8]>>()
                     + inner.counts.capacity() * size_of::<usize>()
                     + inner.children.capacity() * size_of::<Node>()
                     + inner.texts.iter().map(|text| text.len()).sum::<usize>()
-                    + inner.children.iter().map(Node::heap_bytes).sum::<usize>()
+                    + below
             }
         }
     }
 
+    #[inline]
     fn len(&self) -> usize {
         match self {
             Node::Leaf(leaf) => leaf.len,
@@ -548,8 +572,23 @@ impl Node {
         }
     }
 
-    /// Gives a member its new score where it stands, if its neighbours in the leaf allow that.
-    fn update_in_place(&mut self, member: &Member, score: f64) -> bool {
+    /// Takes out a member that lies below this node.
+    fn remove(&mut self, member: &Member) {
+        match self {
+            Node::Leaf(leaf) => {
+                leaf.take(leaf.index_of(member), 1, &mut drop);
+            }
+            Node::Inner(inner) => {
+                let at = inner.child_of(member.score(), Edge::Before(member.bytes()));
+                inner.children[at].remove(member);
+                inner.counts[at] -= 1;
+                inner.mend(at);
+            }
+        }
+    }
+
+    /// Moves a member to the place of a new score, if that is within its leaf.
+    fn move_within_leaf(&mut self, member: &Member, score: f64) -> bool {
         let (old, bytes) = (member.score(), member.bytes());
         let mut node = self;
         loop {
@@ -559,20 +598,7 @@ impl Node {
                     node = &mut inner.children[at];
                 }
                 Node::Leaf(leaf) => {
-                    let at = leaf.position(old, Edge::Before(bytes));
-                    assert!(
-                        at < leaf.len && leaf.member(at).is_same(member),
-                        "a member to be updated is in the order"
-                    );
-                    // At a rim of the leaf a separator may stand closer than the next member.
-                    let fits = at > 0
-                        && at + 1 < leaf.len
-                        && compare(leaf.member(at - 1), score, bytes) == Ordering::Less
-                        && compare(leaf.member(at + 1), score, bytes) == Ordering::Greater;
-                    if fits {
-                        leaf.scores[at] = score;
-                    }
-                    return fits;
+                    return leaf.move_to(member, score);
                 }
             }
         }
@@ -638,109 +664,6 @@ impl Node {
     }
 }
 
-impl Leaf {
-    fn new() -> Box<Leaf> {
-        Box::new(Leaf {
-            len: 0,
-            scores: [0.0; LEAF_MAX],
-            members: [const { None }; LEAF_MAX],
-        })
-    }
-
-    fn member(&self, at: usize) -> &Member {
-        self.members[at]
-            .as_ref()
-            .expect("places below the length are taken")
-    }
-
-    /// Asks for the memory of the member at `at`, if there is one.
-    fn prefetch(&self, at: usize) {
-        if let Some(Some(member)) = self.members.get(at) {
-            prefetch(member.address());
-        }
-    }
-
-    /// How many members of the leaf lie before this place.
-    fn position(&self, score: f64, edge: Edge<'_>) -> usize {
-        let scores = &self.scores[..self.len];
-        let low = scores.partition_point(|&other| other < score);
-        if matches!(edge, Edge::Lowest) || scores.get(low).is_none_or(|&other| other != score) {
-            return low;
-        }
-        let high = low + scores[low..].partition_point(|&other| other <= score);
-        let (mut low, mut high) = (low, high);
-        while low < high {
-            let middle = (low + high) / 2;
-            if edge.is_above(self.member(middle).bytes()) {
-                low = middle + 1;
-            } else {
-                high = middle;
-            }
-        }
-        low
-    }
-
-    fn insert(&mut self, member: Member, rim: Rim) -> Option<(Separator, Node)> {
-        let at = self.position(member.score(), Edge::Before(member.bytes()));
-        if self.len < LEAF_MAX {
-            self.insert_at(at, member);
-            return None;
-        }
-        let mut right = Leaf::new();
-        let cut = split_place(self.len, at, rim);
-        self.move_tail(cut, &mut right);
-        if at < cut || (at == cut && right.len >= self.len) {
-            self.insert_at(at, member);
-        } else {
-            right.insert_at(at - cut, member);
-        }
-        let separator = separate(self.member(self.len - 1), right.member(0));
-        Some((separator, Node::Leaf(right)))
-    }
-
-    fn insert_at(&mut self, at: usize, member: Member) {
-        self.scores.copy_within(at..self.len, at + 1);
-        self.scores[at] = member.score();
-        // The place at the old length is free, so the rotation brings it to `at`.
-        self.members[at..=self.len].rotate_right(1);
-        let replaced = self.members[at].replace(member);
-        debug_assert!(replaced.is_none());
-        self.len += 1;
-    }
-
-    fn take(&mut self, at: usize, count: usize, take: &mut impl FnMut(Member)) -> usize {
-        let count = count.min(self.len - at);
-        for place in &mut self.members[at..at + count] {
-            take(place.take().expect("places below the length are taken"));
-        }
-        self.scores.copy_within(at + count..self.len, at);
-        self.members[at..self.len].rotate_left(count);
-        self.len -= count;
-        count
-    }
-
-    /// Moves what stands at `cut` and after to the empty front of `right`.
-    fn move_tail(&mut self, cut: usize, right: &mut Leaf) {
-        let count = self.len - cut;
-        right.scores.copy_within(0..right.len, count);
-        right.members[..right.len + count].rotate_right(count);
-        right.scores[..count].copy_from_slice(&self.scores[cut..self.len]);
-        right.members[..count].swap_with_slice(&mut self.members[cut..self.len]);
-        right.len += count;
-        self.len = cut;
-    }
-
-    /// Moves the first `count` pairs of `right` to the end.
-    fn move_head(&mut self, right: &mut Leaf, count: usize) {
-        self.scores[self.len..self.len + count].copy_from_slice(&right.scores[..count]);
-        self.members[self.len..self.len + count].swap_with_slice(&mut right.members[..count]);
-        self.len += count;
-        right.scores.copy_within(count..right.len, 0);
-        right.members[..right.len].rotate_left(count);
-        right.len -= count;
-    }
-}
-
 impl Inner {
     fn empty() -> Box<Inner> {
         Box::new(Inner {
@@ -761,7 +684,11 @@ impl Inner {
     }
 
     /// The child in which this place lies: as many as there are separators not above it.
+    #[inline]
     fn child_of(&self, score: f64, edge: Edge<'_>) -> usize {
+        // A binary search would otherwise wait for one cache line after another.
+        prefetch_all(&self.separators);
+        prefetch_all(&self.children);
         let low = self.separators.partition_point(|&other| other < score);
         if matches!(edge, Edge::Lowest)
             || self.separators.get(low).is_none_or(|&other| other != score)
@@ -908,26 +835,6 @@ impl Inner {
     }
 }
 
-impl Leaf {
-    /// Joins two neighbours into the left one (None) or makes them about equal (the new separator).
-    fn level(left: &mut Leaf, right: &mut Leaf) -> Option<Separator> {
-        let total = left.len + right.len;
-        if total <= LEAF_MAX {
-            let count = right.len;
-            left.move_head(right, count);
-            return None;
-        }
-        let half = total / 2;
-        if left.len > half {
-            left.move_tail(half, right);
-        } else {
-            let count = half - left.len;
-            left.move_head(right, count);
-        }
-        Some(separate(left.member(left.len - 1), right.member(0)))
-    }
-}
-
 /// Where to cut a full node that is to take one more at `at`: in the middle, except that a node at the rim of the
 /// tree which grows outwards stays full.
 fn split_place(len: usize, at: usize, rim: Rim) -> usize {
@@ -938,20 +845,6 @@ fn split_place(len: usize, at: usize, rim: Rim) -> usize {
     } else {
         len / 2
     }
-}
-
-/// The shortest key that is above `left` and not above `right`.
-fn separate(left: &Member, right: &Member) -> Separator {
-    if left.score() < right.score() {
-        return (right.score(), Box::default());
-    }
-    let (left, bytes) = (left.bytes(), right.bytes());
-    let common = left
-        .iter()
-        .zip(bytes)
-        .take_while(|(one, other)| one == other)
-        .count();
-    (right.score(), bytes[..common + 1].into())
 }
 
 #[cfg(test)]

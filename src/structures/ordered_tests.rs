@@ -330,3 +330,24 @@ fn a_deep_tree_swells_and_shrinks_in_good_order() {
     }
     assert!(order.is_empty());
 }
+
+#[test]
+fn the_estimate_of_the_heap_is_near_the_sum_over_all_leaves() {
+    fn leaves(node: &Node) -> usize {
+        match node {
+            Node::Leaf(_) => 1,
+            Node::Inner(inner) => inner.children.iter().map(leaves).sum(),
+        }
+    }
+    for step in [1, 7919] {
+        let mut order = Ordered::new();
+        for number in 0..200_000_u64 {
+            order.insert(&Member::new((number * step % 200_003) as f64, b""));
+            if number % 9973 == 0 {
+                let ratio =
+                    order.heap_bytes() as f64 / (leaves(&order.root) * size_of::<Leaf>()) as f64;
+                assert!((0.7..1.4).contains(&ratio), "{ratio} at {number}");
+            }
+        }
+    }
+}

@@ -11,6 +11,9 @@
 //!
 //! Invariants: packed scores are numbers and pairs strictly rise; table and order hold the same members.
 
+mod packed;
+
+use std::cmp::Ordering;
 use std::ops::{ControlFlow, Range};
 
 use super::listpack::{Item, Listpack, Needle, Pos, TextBuffer};
@@ -20,7 +23,7 @@ use super::ordered_walk::{Direction, OrderedWalk};
 use super::table::{Element, Table, prefetch};
 
 use crate::base::hash::hash;
-use crate::base::number::{f64_as_i64, format_f64, parse_f64};
+use packed::{score_checked, score_of};
 
 /// A sorted set.
 #[derive(Debug)]
@@ -123,6 +126,16 @@ pub enum Added {
 /// A member's name, and its score.
 pub type Pair<'a> = (Item<'a>, f64);
 
+/// The order of a sorted set: by score, then by name.
+#[inline]
+pub fn compare_pairs((name, score): &Pair<'_>, (other_name, other_score): &Pair<'_>) -> Ordering {
+    let scores = score.partial_cmp(other_score).unwrap_or(Ordering::Equal);
+    scores.then_with(|| {
+        name.text(&mut TextBuffer::new())
+            .cmp(other_name.text(&mut TextBuffer::new()))
+    })
+}
+
 /// A member that has been found. Its name lies elsewhere in memory, perhaps, and is fetched when it is asked for.
 #[derive(Clone, Copy, Debug)]
 pub enum Found<'a> {
@@ -186,11 +199,10 @@ impl Zset {
     /// A packed set of a listpack from outside; None if it is not pairs in rising order with numbers for scores.
     pub fn from_listpack(pack: Listpack) -> Option<Zset> {
         let mut entries = pack.iter();
-        let mut previous: Option<(Vec<u8>, f64)> = None;
+        let mut previous: Option<Pair<'_>> = None;
         while let Some(name) = entries.next() {
-            let pair = (name.to_vec(), score_checked(entries.next()?)?);
-            let rises = previous
-                .is_none_or(|(name, score)| score < pair.1 || (score == pair.1 && name < pair.0));
+            let pair = (name, score_checked(entries.next()?)?);
+            let rises = previous.is_none_or(|previous| compare_pairs(&previous, &pair).is_lt());
             if !rises {
                 return None;
             }
@@ -218,14 +230,7 @@ impl Zset {
         if let Form::Packed(pack) = &mut set.form
             && pack.has_room(bytes)
         {
-            for (name, score) in pairs {
-                match name {
-                    // A tree's names are bytes even where they spell integers.
-                    Item::Bytes(name) => pack.push_back(name),
-                    Item::Int(_) => pack.push_item(name),
-                }
-                pack_score(pack, None, score);
-            }
+            *pack = packed::build(pairs, entries, bytes);
             return set;
         }
         let tree = set.unpack();
@@ -242,14 +247,10 @@ impl Zset {
                 form: Form::Packed(pack.clone()),
             },
             Form::Tree(_) => {
-                let limits = PackLimits {
-                    entries_max: 0,
-                    value_bytes_max: 0,
-                };
-                let mut copy = Zset::for_contents(self.len(), 0, limits);
+                let mut copy = Zset::new();
+                let tree = copy.unpack();
                 for (name, score) in self.iter(0..self.len()) {
-                    let mut digits = TextBuffer::new();
-                    copy.add(name.text(&mut digits), score, AddOptions::default(), limits);
+                    tree.insert(name.text(&mut TextBuffer::new()), score);
                 }
                 copy
             }
@@ -265,6 +266,7 @@ impl Zset {
     }
 
     /// How many members there are.
+    #[inline]
     pub fn len(&self) -> usize {
         match &self.form {
             Form::Packed(pack) => pack.len() / 2,
@@ -282,6 +284,15 @@ impl Zset {
         match &self.form {
             Form::Packed(pack) => Some(pack),
             Form::Tree(_) => None,
+        }
+    }
+
+    /// The table of a tree's members by name.
+    #[inline]
+    pub fn as_table(&self) -> Option<&Table<Member>> {
+        match &self.form {
+            Form::Packed(_) => None,
+            Form::Tree(tree) => Some(&tree.table),
         }
     }
 
@@ -304,16 +315,15 @@ impl Zset {
                     let room =
                         limits.admit(pack.len() / 2 + 1, name.len()) && pack.has_room(name.len());
                     if room {
-                        pack_insert(pack, name, score);
+                        packed::insert(pack, name, score);
                     } else {
                         self.unpack().insert(name, score);
                     }
                     return Added::New(score);
                 };
                 let added = options.judge(score_of(pack.at(pack.after(pos))), score);
-                if let Added::Updated { new, .. } = added {
-                    pack.remove_at(pos, 2);
-                    pack_insert(pack, name, new);
+                if let Added::Updated { old, new } = added {
+                    packed::update(pack, pos, name, old, new);
                 }
                 added
             }
@@ -351,14 +361,13 @@ impl Zset {
     /// The rank from the lowest, and the score, of a member (ZRANK).
     pub fn rank(&self, name: &[u8]) -> Option<(usize, f64)> {
         match &self.form {
-            Form::Packed(_) => {
-                let mut pairs = self.iter(0..usize::MAX).enumerate();
-                pairs.find_map(|(rank, (other, score))| other.is(name).then_some((rank, score)))
+            Form::Packed(pack) => {
+                let (pos, index) = pack.find_indexed(&Needle::new(name), pack.first(), 1)?;
+                Some((index / 2, score_of(pack.at(pack.after(pos)))))
             }
             Form::Tree(tree) => {
-                let score = tree.table.find(hash(name), name)?.score();
-                let rank = tree.order.rank_of(score, name);
-                Some((rank.expect("table and order hold the same members"), score))
+                let member = tree.table.find(hash(name), name)?;
+                Some((tree.order.rank(member), member.score()))
             }
         }
     }
@@ -413,6 +422,14 @@ impl Zset {
     pub fn ranks_by_score(&self, min: ScoreBound, max: ScoreBound) -> Range<usize> {
         if let Form::Tree(tree) = &self.form {
             return tree.order.ranks_by_score(min, max);
+        }
+        if (min, max)
+            == (
+                ScoreBound::Inclusive(f64::NEG_INFINITY),
+                ScoreBound::Inclusive(f64::INFINITY),
+            )
+        {
+            return 0..self.len();
         }
         let below_min = |(_, score): &Pair<'_>| match min {
             ScoreBound::Inclusive(min) => *score < min,
@@ -533,15 +550,12 @@ impl Zset {
                 .map(|member| member.bytes().len())
         };
         let longest = names().max().unwrap_or(0);
-        let mut pack = Listpack::new();
-        if longest > limits.value_bytes_max || !pack.has_room(names().sum()) {
+        let bytes = names().sum();
+        if longest > limits.value_bytes_max || !Listpack::new().has_room(bytes) {
             return;
         }
-        for member in order.iter(0..order.len()) {
-            pack.push_back(member.bytes());
-            pack_score(&mut pack, None, member.score());
-        }
-        self.form = Form::Packed(pack);
+        let pairs = order.iter(0..order.len()).map(pair_of);
+        self.form = Form::Packed(packed::build(pairs, order.len(), bytes));
     }
 
     /// Bytes of heap (MEMORY USAGE). For a tree `samples` members, evenly spaced, stand for all; 0 looks at all of them.
@@ -705,18 +719,16 @@ impl Zset {
         below_min: impl Fn(&Pair<'_>) -> bool,
         within_max: impl Fn(&Pair<'_>) -> bool,
     ) -> Range<usize> {
-        let mut pairs = self
-            .iter(0..usize::MAX)
-            .enumerate()
-            .skip_while(|(_, pair)| below_min(pair));
-        let Some((start, first)) = pairs.next() else {
-            let len = self.len();
-            return len..len;
-        };
-        if !within_max(&first) {
-            return start..start;
+        let (mut start, mut end) = (0, 0);
+        for pair in self.iter(0..usize::MAX) {
+            if start == end && below_min(&pair) {
+                start += 1;
+            } else if !within_max(&pair) {
+                break;
+            }
+            end += 1;
         }
-        start..start + 1 + pairs.take_while(|(_, pair)| within_max(pair)).count()
+        start..end
     }
 
     /// Makes the set a tree, whatever it was.
@@ -753,6 +765,7 @@ impl Tree {
 
 impl AddOptions {
     /// What becomes of a member that has a score already.
+    #[inline]
     fn judge(self, old: f64, score: f64) -> Added {
         if self.only_new {
             return Added::Refused;
@@ -788,16 +801,14 @@ enum IterForm<'a> {
 impl<'a> Iterator for Iter<'a> {
     type Item = Pair<'a>;
 
+    #[inline(always)]
     fn next(&mut self) -> Option<Pair<'a>> {
         match &mut self.0 {
             IterForm::Packed { pack, front, back } => {
                 if front == back {
                     return None;
                 }
-                let name = pack.at(*front);
-                let at = pack.after(*front);
-                *front = pack.after(at);
-                Some((name, score_of(pack.at(at))))
+                Some((pack.read(front), score_of(pack.read(front))))
             }
             IterForm::Tree(members) => members.next().map(pair_of),
         }
@@ -805,6 +816,7 @@ impl<'a> Iterator for Iter<'a> {
 }
 
 impl DoubleEndedIterator for Iter<'_> {
+    #[inline(always)]
     fn next_back(&mut self) -> Option<Self::Item> {
         match &mut self.0 {
             IterForm::Packed { pack, front, back } => {
@@ -820,43 +832,9 @@ impl DoubleEndedIterator for Iter<'_> {
     }
 }
 
+#[inline]
 fn pair_of(member: &Member) -> Pair<'_> {
     (Item::Bytes(member.bytes()), member.score())
-}
-
-fn score_of(item: Item<'_>) -> f64 {
-    score_checked(item).expect("scores were checked when they came in")
-}
-
-fn score_checked(item: Item<'_>) -> Option<f64> {
-    match item {
-        Item::Int(score) => Some(score as f64),
-        Item::Bytes(text) => parse_f64(text),
-    }
-}
-
-/// Puts a pair before the first that is above it, as Redis does.
-fn pack_insert(pack: &mut Listpack, name: &[u8], score: f64) {
-    let mut pos = pack.first();
-    while pos != pack.end() {
-        let score_pos = pack.after(pos);
-        let other = score_of(pack.at(score_pos));
-        if other > score || (other == score && pack.at(pos).text(&mut itoa::Buffer::new()) > name) {
-            break;
-        }
-        pos = pack.after(score_pos);
-    }
-    pack.insert_before(pos, name);
-    pack_score(pack, Some(pos), score);
-}
-
-/// Writes a score after the entry at `after`, or at the end. Whole scores become integer entries: -0 becomes 0 here.
-fn pack_score(pack: &mut Listpack, after: Option<Pos>, score: f64) {
-    let pos = after.map_or_else(|| pack.end(), |pos| pack.after(pos));
-    match f64_as_i64(score) {
-        Some(score) => pack.insert(pos, &Needle::from_item(Item::Int(score))),
-        None => pack.insert_before(pos, &format_f64(score)),
-    }
 }
 
 #[cfg(test)]
