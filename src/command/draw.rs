@@ -1,12 +1,11 @@
 //! Drawing elements at random: what HRANDFIELD, SRANDMEMBER and ZRANDMEMBER have in common.
 
-use hashbrown::HashSet;
-
 use crate::base::random::Random;
 use crate::config::Config;
 use crate::resp::request::Caller;
 use crate::resp::{ErrorReply, Reply};
-use crate::structures::listpack::{Item, TextBuffer};
+use crate::structures::item_map::ItemMap;
+use crate::structures::listpack::Item;
 
 /// Drawing one by one must leave at least this part of the elements out: else too many draws hit what was drawn before.
 pub(super) const SPARSE_PART: usize = 3;
@@ -61,8 +60,8 @@ pub(super) fn repeated(
 /// Shows `count` different elements out of `total`, each choice of so many being as likely as any other.
 ///
 /// `draw` gives one element at random, and `all` shows every element once. Few out of many are drawn one by one;
-/// otherwise one pass over all decides for each (selection sampling, Knuth's algorithm S), so nothing is copied but the
-/// names of those that were drawn. A pass is also the way out when draws keep hitting the same elements. So `total` may be
+/// otherwise one pass over all decides for each (selection sampling, Knuth's algorithm S), so nothing is
+/// copied. A pass is also the way out when draws keep hitting the same elements. So `total` may be
 /// less than there are if `count` is at most a [`SPARSE_PART`]th of it.
 pub(super) fn different<'a, T>(
     total: usize,
@@ -75,16 +74,14 @@ pub(super) fn different<'a, T>(
 ) {
     assert!(count <= total, "no more elements than there are");
     if count <= total / SPARSE_PART {
-        let mut seen: HashSet<Vec<u8>> = HashSet::with_capacity(count);
+        let mut seen = ItemMap::with_capacity(count);
         let mut drawn = Vec::with_capacity(count);
         for _ in 0..8 * count + 64 {
             if drawn.len() == count {
                 break;
             }
             let Some(element) = draw(random) else { break };
-            let text = name(&element);
-            let text = text.text(&mut TextBuffer::new()).to_vec();
-            if seen.insert(text) {
+            if seen.add(name(&element), ()).is_none() {
                 drawn.push(element);
             }
         }

@@ -8,8 +8,8 @@ use crate::resp::request::{Args, Key};
 use crate::resp::{ErrorReply, Reply};
 use crate::shard::{Class, Shards};
 use crate::structures::entry::NewValue;
+use crate::structures::item_map::ItemMap;
 use crate::structures::listpack::Item;
-use crate::structures::members::Members;
 use crate::structures::set::{Set, SetLimits};
 
 use super::super::parse;
@@ -55,6 +55,17 @@ impl<'a> Sources<'a> {
             .collect()
     }
 
+    /// The sets that exist.
+    fn present<'s>(&self, shards: &'s Shards<'_>) -> Vec<&'s Set> {
+        self.sets(shards).into_iter().flatten().collect()
+    }
+
+    /// The first set and those of the others that exist, or nothing if the first is missing.
+    fn sets_to_subtract<'s>(&self, shards: &'s Shards<'_>) -> Option<(&'s Set, Vec<&'s Set>)> {
+        let mut sets = self.sets(shards).into_iter();
+        Some((sets.next()??, sets.flatten().collect()))
+    }
+
     /// All sets, the smallest first, or nothing if one is missing: then nothing is in all of them.
     fn sets_to_intersect<'s>(&self, shards: &'s Shards<'_>) -> Option<Vec<&'s Set>> {
         let mut sets: Vec<&Set> = self.sets(shards).into_iter().collect::<Option<_>>()?;
@@ -70,64 +81,148 @@ impl<'a> Sources<'a> {
     }
 }
 
-/// What all of these sets have, the smallest of which is the first.
-fn intersection<'s>(sets: &'s [&'s Set]) -> impl Iterator<Item = Item<'s>> {
+/// A set that is asked about many elements.
+enum Lookup<'s> {
+    Direct(&'s Set),
+    Mapped(ItemMap<'s, ()>),
+}
+
+impl<'s> Lookup<'s> {
+    fn of_each(sets: &[&'s Set], lookups: usize) -> Vec<Self> {
+        let of_one = |(index, set): (usize, &&'s Set)| match set {
+            Set::Listpack(_) if index < MAPPED_MAX && set.len().min(lookups) >= MAPPED_FROM => {
+                Lookup::Mapped(members_of(&[set]))
+            }
+            _ => Lookup::Direct(set),
+        };
+        sets.iter().enumerate().map(of_one).collect()
+    }
+
+    #[inline(always)]
+    fn contains(&self, member: Item<'_>) -> bool {
+        match self {
+            Lookup::Direct(set) => set.contains_item(member),
+            Lookup::Mapped(members) => members.get(member).is_some(),
+        }
+    }
+}
+
+/// From this many members and lookups on, mapping a listpack is faster than searching it each time.
+const MAPPED_FROM: usize = 16;
+/// Sets of one command that are mapped at most. Few members get as far as the later ones.
+const MAPPED_MAX: usize = 4;
+
+/// What any of the sets has.
+fn members_of<'s>(sets: &[&'s Set]) -> ItemMap<'s, ()> {
+    let (total, largest) = sets.iter().fold((0, 0), |(total, largest), set| {
+        (total + set.len(), set.len().max(largest))
+    });
+    let mut members = ItemMap::with_capacity(total.min(2 * largest));
+    for set in sets {
+        for member in set.iter() {
+            members.add(member, ());
+        }
+    }
+    members
+}
+
+/// The same in ascending order, if all sets are intsets.
+fn integers_of(sets: &[&Set]) -> Option<Vec<i64>> {
+    let mut integers = Vec::new();
+    for set in sets {
+        let Set::Intset(intset) = set else {
+            return None;
+        };
+        integers.extend(intset.iter());
+    }
+    integers.sort(); // the stable sort merges the ascending runs
+    integers.dedup();
+    Some(integers)
+}
+
+/// Shows up to `limit` members that all of these sets have, the smallest of which is the first. Returns their number.
+#[inline]
+fn intersection<'s>(sets: &[&'s Set], limit: usize, mut show: impl FnMut(Item<'s>)) -> usize {
     let (smallest, others) = sets.split_first().expect("a set at least is intersected");
-    smallest
-        .iter()
-        .filter(move |member| others.iter().all(|set| set.contains_item(*member)))
-}
-
-/// Adds to `result`, which is empty, what any of the sets has.
-fn union(sets: &[Option<&Set>], mut result: Set, limits: SetLimits) -> Set {
-    for member in sets.iter().flatten().flat_map(|set| set.iter()) {
-        result.add_item(member, limits);
-    }
-    result
-}
-
-/// Adds to `result`, which is empty, what the first set has and no other.
-///
-/// Either each member of the first set is looked up in the others, or the first set is copied and the members of the
-/// others are taken out of the copy. The first way costs at most the first set's size times the number of sets, the second
-/// the sizes of all. Redis halves the first figure, since a look-up that hits ends the search; a stored result shows by
-/// its encoding which way was taken, so the choice is the same here.
-fn difference(sets: &[Option<&Set>], mut result: Set, limits: SetLimits) -> Set {
-    let Some((Some(first), others)) = sets.split_first() else {
-        return result;
-    };
-    let mut others: Vec<&Set> = others.iter().copied().flatten().collect();
-    if others.iter().any(|set| std::ptr::eq(*set, *first)) {
-        return result;
-    }
-    let looking_up = first.len() * (others.len() + 1) / 2;
-    let taking_out = first.len() + others.iter().map(|set| set.len()).sum::<usize>();
-    if looking_up <= taking_out {
-        // The biggest one is the likeliest to have a member.
-        others.sort_by_key(|set| std::cmp::Reverse(set.len()));
-        for member in first.iter() {
-            if !others.iter().any(|set| set.contains_item(member)) {
-                result.add_item(member, limits);
+    let others = Lookup::of_each(others, smallest.len().min(limit));
+    let mut count = 0;
+    'members: for member in smallest.iter() {
+        for set in &others {
+            if !set.contains(member) {
+                continue 'members;
             }
         }
-    } else {
-        for member in first.iter() {
+        show(member);
+        count += 1;
+        if count == limit {
+            break;
+        }
+    }
+    count
+}
+
+/// The set of what any of the sets has.
+fn union(sets: &[&Set], limits: SetLimits) -> Set {
+    let mut result = Set::new();
+    if let Some(integers) = integers_of(sets) {
+        for integer in integers {
+            result.add_item(Item::Int(integer), limits);
+        }
+        return result;
+    }
+    for set in sets {
+        for member in set.iter() {
             result.add_item(member, limits);
         }
-        for member in others.into_iter().flat_map(|set| set.iter()) {
-            result.remove_item(member);
-            if result.is_empty() {
-                break;
-            }
-        }
     }
     result
 }
 
-/// Replies a result that is not kept. A big one is freed in steps.
-fn reply_and_discard(shards: &mut Shards<'_>, result: Set, reply: &mut Reply<'_>) {
-    reply_all(&result, reply);
-    shards.any().discard(Box::new(Value::Set(result)));
+/// Whether a difference is cheaper by looking up each member of the first set in the others than by passing over all sets once.
+/// The first way costs at most the first set's size times the number of sets. Redis halves that figure, since a look-up that hits ends
+/// the search; a stored result shows by its encoding which way was taken, so the choice is the same here.
+fn is_lookup_cheaper(first: &Set, others: &[&Set]) -> bool {
+    let all = first.len() + others.iter().map(|set| set.len()).sum::<usize>();
+    first.len() * (others.len() + 1) / 2 <= all
+}
+
+/// Shows the members of `first` that none of the others has.
+fn difference<'s>(first: &'s Set, others: &mut [&'s Set], mut show: impl FnMut(Item<'s>)) {
+    if others.iter().any(|set| std::ptr::eq(*set, first)) {
+        return;
+    }
+    // The biggest one is the likeliest to have a member.
+    others.sort_by_key(|set| std::cmp::Reverse(set.len()));
+    let others = match is_lookup_cheaper(first, others) {
+        true => Lookup::of_each(others, first.len()),
+        false => vec![Lookup::Mapped(members_of(others))],
+    };
+    for member in first.iter() {
+        if !others.iter().any(|set| set.contains(member)) {
+            show(member);
+        }
+    }
+}
+
+/// The same as a set. Unless lookups are cheaper, the first set is copied and the members of the others are taken out of the copy.
+fn difference_set<'s>(first: &'s Set, others: &mut [&'s Set], limits: SetLimits) -> Set {
+    let mut result = Set::new();
+    if is_lookup_cheaper(first, others) {
+        difference(first, others, |member| {
+            result.add_item(member, limits);
+        });
+        return result;
+    }
+    for member in first.iter() {
+        result.add_item(member, limits);
+    }
+    for member in others.iter().flat_map(|set| set.iter()) {
+        result.remove_item(member);
+        if result.is_empty() {
+            break;
+        }
+    }
+    result
 }
 
 /// Makes `result` the value of the first argument, or deletes that key when nothing is in it, and replies its size.
@@ -191,11 +286,7 @@ fn sinter(
         Some([set]) => reply_all(set, reply),
         Some(sets) => {
             let header = reply.deferred();
-            let mut count = 0;
-            for member in intersection(sets) {
-                reply.bulk_item(member);
-                count += 1;
-            }
+            let count = intersection(sets, usize::MAX, |member| reply.bulk_item(member));
             reply.set_at(header, count);
         }
     }
@@ -249,7 +340,7 @@ fn sintercard(
     let count = match sources.sets_to_intersect(shards).as_deref() {
         None => 0,
         Some([set]) => set.len().min(limit),
-        Some(sets) => intersection(sets).take(limit).count(),
+        Some(sets) => intersection(sets, limit, |_| {}),
     };
     reply.count(count);
     Ok(())
@@ -290,9 +381,9 @@ fn sinterstore(
         None => Set::new(),
         Some(sets) => {
             let mut result = Set::for_intersection(sets[0]);
-            for member in intersection(&sets) {
+            intersection(&sets, usize::MAX, |member| {
                 result.add_item(member, limits);
-            }
+            });
             result.into_intset_if_integers(limits)
         }
     };
@@ -324,17 +415,20 @@ fn sunion(
     args: &Args<'_>,
     reply: &mut Reply<'_>,
 ) -> Result<(), ErrorReply> {
-    let limits = limits(shards.any());
-    let sources = Sources::look_up(shards, args, 1, args.len())?;
-    let sets = sources.sets(shards);
-    let mut present = sets.iter().flatten();
-    match (present.next(), present.next()) {
-        (None, _) => reply.set(0),
-        (Some(set), None) => reply_all(set, reply),
-        _ => {
-            let result = union(&sets, Set::Table(Members::new()), limits);
-            reply_and_discard(shards, result, reply);
-        }
+    let sets = Sources::look_up(shards, args, 1, args.len())?.present(shards);
+    if let [set] = sets[..] {
+        reply_all(set, reply);
+    } else if let Some(integers) = integers_of(&sets) {
+        reply.set(integers.len());
+        integers
+            .into_iter()
+            .for_each(|integer| reply.bulk_integer(integer));
+    } else {
+        let members = members_of(&sets).into_entries();
+        reply.set(members.len());
+        members
+            .into_iter()
+            .for_each(|(member, ())| reply.bulk_item(member));
     }
     Ok(())
 }
@@ -370,7 +464,7 @@ fn sunionstore(
 ) -> Result<(), ErrorReply> {
     let limits = limits(shards.any());
     let sources = Sources::look_up(shards, args, 2, args.len())?;
-    let result = union(&sources.sets(shards), Set::new(), limits);
+    let result = union(&sources.present(shards), limits);
     store(shards, args, &sources, result, "sunionstore", reply);
     Ok(())
 }
@@ -399,18 +493,15 @@ fn sdiff(
     args: &Args<'_>,
     reply: &mut Reply<'_>,
 ) -> Result<(), ErrorReply> {
-    let limits = limits(shards.any());
     let sources = Sources::look_up(shards, args, 1, args.len())?;
-    let sets = sources.sets(shards);
-    match sets.split_first() {
-        Some((Some(first), others)) if others.iter().all(Option::is_none) => {
-            reply_all(first, reply);
-        }
-        _ => {
-            let result = difference(&sets, Set::Table(Members::new()), limits);
-            reply_and_discard(shards, result, reply);
-        }
+    let (header, mut count) = (reply.deferred(), 0);
+    if let Some((first, mut others)) = sources.sets_to_subtract(shards) {
+        difference(first, &mut others, |member| {
+            reply.bulk_item(member);
+            count += 1;
+        });
     }
+    reply.set_at(header, count);
     Ok(())
 }
 
@@ -445,7 +536,10 @@ fn sdiffstore(
 ) -> Result<(), ErrorReply> {
     let limits = limits(shards.any());
     let sources = Sources::look_up(shards, args, 2, args.len())?;
-    let result = difference(&sources.sets(shards), Set::new(), limits);
+    let result = match sources.sets_to_subtract(shards) {
+        Some((first, mut others)) => difference_set(first, &mut others, limits),
+        None => Set::new(),
+    };
     store(shards, args, &sources, result, "sdiffstore", reply);
     Ok(())
 }

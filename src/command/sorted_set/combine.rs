@@ -3,12 +3,8 @@
 //! All shards concerned are at hand, so the inputs are read where they lie; only the result is gathered, as names that
 //! still point into the inputs.
 
-use std::cmp::Ordering;
+use std::ops::ControlFlow;
 
-use hashbrown::HashTable;
-use hashbrown::hash_table::Entry;
-
-use crate::base::hash::hash;
 use crate::base::number::parse_f64;
 use crate::command::spec::{
     Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run,
@@ -18,9 +14,10 @@ use crate::keyspace::{KeyEntry, Value};
 use crate::resp::request::{Args, Key};
 use crate::resp::{ErrorReply, Reply};
 use crate::shard::{Shard, Shards};
+use crate::structures::item_map::ItemMap;
 use crate::structures::listpack::{Item, TextBuffer};
 use crate::structures::set::Set;
-use crate::structures::zset::{Pair, Zset};
+use crate::structures::zset::{Pair, Zset, compare_pairs};
 
 use super::bounds::{open_members, pack_limits, write_member};
 use super::store::store;
@@ -412,12 +409,22 @@ fn combine(
         }
         Operation::Inter => {
             sort_inputs(&mut inputs);
-            let members = inter(&inputs, options.aggregate);
+            let (mut count, mut members) = (0, Vec::new());
+            inter(&inputs, options.aggregate, |member| {
+                count += 1;
+                if target != Target::Count {
+                    members.push(member);
+                }
+                match count < options.limit {
+                    true => ControlFlow::Continue(()),
+                    false => ControlFlow::Break(()),
+                }
+            });
             if target == Target::Count {
-                reply.count(members.take(options.limit).count());
+                reply.count(count);
                 return Ok(());
             }
-            members.collect()
+            members
         }
     };
     let result = in_order(result);
@@ -583,20 +590,22 @@ impl<'a> Source<'a> {
         }
     }
 
-    /// The members, integers as such wherever they lie, so that names of different inputs compare.
-    fn members(self) -> Box<dyn Iterator<Item = Pair<'a>> + 'a> {
-        let named = |name| match name {
-            Item::Bytes(bytes) => Item::of(bytes),
-            integer => integer,
+    /// Shows the members until `visit` breaks off.
+    #[inline]
+    fn try_each(self, mut visit: impl FnMut(Pair<'a>) -> ControlFlow<()>) {
+        let _ = match self {
+            Source::Missing => ControlFlow::Continue(()),
+            Source::Zset(zset) => zset.iter(0..zset.len()).try_for_each(visit),
+            Source::Set(set) => set.iter().try_for_each(|name| visit((name, 1.0))),
         };
-        match self {
-            Source::Missing => Box::new(std::iter::empty()),
-            Source::Zset(zset) => Box::new(
-                zset.iter(0..zset.len())
-                    .map(move |(name, score)| (named(name), score)),
-            ),
-            Source::Set(set) => Box::new(set.iter().map(move |name| (named(name), 1.0))),
-        }
+    }
+
+    #[inline]
+    fn each(self, mut visit: impl FnMut(Pair<'a>)) {
+        self.try_each(|member| {
+            visit(member);
+            ControlFlow::Continue(())
+        });
     }
 
     fn score(self, name: Item<'_>) -> Option<f64> {
@@ -614,63 +623,55 @@ fn sort_inputs(inputs: &mut [Input<'_>]) {
 }
 
 fn union<'a>(inputs: &[Input<'a>], aggregate: Aggregate) -> Vec<Pair<'a>> {
-    let largest = inputs.last().map_or(0, |input| input.source.len());
-    let mut all: HashTable<Pair<'a>> = HashTable::with_capacity(largest);
-    let hash_of = |(name, _): &Pair<'_>| hash(name.text(&mut TextBuffer::new()));
+    let two_largest = inputs.iter().rev().take(2);
+    let mut all = ItemMap::with_capacity(two_largest.map(|input| input.source.len()).sum());
     for input in inputs {
-        for (name, score) in input.source.members() {
+        input.source.each(|(name, score)| {
             let score = number_or_zero(aggregate.weigh(input.weight, score));
-            let member = (name, score);
-            match all.entry(hash_of(&member), |(other, _)| *other == name, hash_of) {
-                Entry::Occupied(mut known) => {
-                    let known = &mut known.get_mut().1;
-                    *known = aggregate.join(*known, score);
-                }
-                Entry::Vacant(place) => {
-                    place.insert(member);
-                }
+            if let Some(known) = all.add(name, score) {
+                *known = aggregate.join(*known, score);
             }
-        }
+        });
     }
-    all.into_iter().collect()
+    all.into_entries()
 }
 
-/// Members that are in all inputs.
-fn inter<'a>(inputs: &[Input<'a>], aggregate: Aggregate) -> impl Iterator<Item = Pair<'a>> {
+/// Shows the members that are in all inputs, until `visit` breaks off.
+fn inter<'a>(
+    inputs: &[Input<'a>],
+    aggregate: Aggregate,
+    mut visit: impl FnMut(Pair<'a>) -> ControlFlow<()>,
+) {
     let (first, others) = inputs.split_first().expect("numkeys is 1 or more");
-    first.source.members().filter_map(move |(name, score)| {
+    first.source.try_each(|(name, score)| {
         let mut joined = number_or_zero(aggregate.weigh(first.weight, score));
         for other in others {
-            let score = other.source.score(name)?;
+            let Some(score) = other.source.score(name) else {
+                return ControlFlow::Continue(());
+            };
             joined = aggregate.join(joined, aggregate.weigh(other.weight, score));
         }
-        Some((name, joined))
-    })
+        visit((name, joined))
+    });
 }
 
 /// Members of the first input that are in none of the others.
 fn diff<'a>(inputs: &[Input<'a>]) -> Vec<Pair<'a>> {
     let (first, others) = inputs.split_first().expect("numkeys is 1 or more");
-    first
-        .source
-        .members()
-        .filter(|(name, _)| {
-            others
-                .iter()
-                .all(|other| other.source.score(*name).is_none())
-        })
-        .collect()
+    let mut members = Vec::new();
+    first.source.each(|(name, score)| {
+        if others
+            .iter()
+            .all(|other| other.source.score(name).is_none())
+        {
+            members.push((name, score));
+        }
+    });
+    members
 }
 
-/// Sorts by score and then by name.
+/// Sorts by score and then by name. The stable sort makes use of the runs that sorted inputs leave.
 pub(in crate::command) fn in_order(mut members: Vec<Pair<'_>>) -> Vec<Pair<'_>> {
-    members.sort_unstable_by(|(name, score), (other_name, other_score)| {
-        let scores = score.partial_cmp(other_score).unwrap_or(Ordering::Equal);
-        scores.then_with(|| {
-            let (mut buffer, mut other_buffer) = (TextBuffer::new(), TextBuffer::new());
-            name.text(&mut buffer)
-                .cmp(other_name.text(&mut other_buffer))
-        })
-    });
+    members.sort_by(compare_pairs);
     members
 }
