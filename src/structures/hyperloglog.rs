@@ -20,7 +20,11 @@
 //!
 //! Anybody can SET such a string, so every walk over runs is checked: whatever does not add up is `Corrupted`.
 
+mod dense;
+
 use smallvec::SmallVec;
+
+use crate::base::bytes::first_word;
 
 /// How many registers there are.
 pub const REGISTERS: usize = 1 << INDEX_BITS;
@@ -70,6 +74,7 @@ pub enum Run {
 
 impl Run {
     /// The run that begins a string of codes; nothing when it is cut off.
+    #[inline]
     fn first(codes: &[u8]) -> Option<Run> {
         let code = *codes.first()?;
         Some(match code >> 6 {
@@ -83,6 +88,7 @@ impl Run {
     }
 
     /// How many registers it covers.
+    #[inline]
     fn registers(self) -> usize {
         match self {
             Run::Zeros(count) | Run::ManyZeros(count) | Run::Values(_, count) => count,
@@ -90,6 +96,7 @@ impl Run {
     }
 
     /// Their value.
+    #[inline]
     fn value(self) -> u8 {
         match self {
             Run::Zeros(_) | Run::ManyZeros(_) => 0,
@@ -98,6 +105,7 @@ impl Run {
     }
 
     /// Bytes of its code.
+    #[inline]
     fn code_bytes(self) -> usize {
         match self {
             Run::ManyZeros(_) => 2,
@@ -127,6 +135,7 @@ fn values_code(value: u8, count: usize) -> u8 {
 pub const EMPTY: [u8; HEADER + 2] = *b"HYLL\x01\0\0\0\0\0\0\0\0\0\0\0\x7f\xff";
 
 /// Whether a string looks like a HyperLogLog; of a sparse one the runs may still be wrong.
+#[inline]
 pub fn is_one(bytes: &[u8]) -> bool {
     bytes.len() >= HEADER
         && bytes.starts_with(MAGIC)
@@ -138,6 +147,7 @@ pub fn is_one(bytes: &[u8]) -> bool {
 }
 
 /// Whether a HyperLogLog is dense.
+#[inline]
 pub fn is_dense(bytes: &[u8]) -> bool {
     bytes[ENCODING_AT] == DENSE
 }
@@ -170,9 +180,7 @@ fn murmur(bytes: &[u8]) -> u64 {
         hash = (hash ^ word).wrapping_mul(FACTOR);
     }
     if !rest.is_empty() {
-        let mut last = [0; 8];
-        last[..rest.len()].copy_from_slice(rest);
-        hash = (hash ^ u64::from_le_bytes(last)).wrapping_mul(FACTOR);
+        hash = (hash ^ first_word(rest)).wrapping_mul(FACTOR);
     }
     hash = (hash ^ hash >> SHIFT).wrapping_mul(FACTOR);
     hash ^ hash >> SHIFT
@@ -187,6 +195,7 @@ pub fn place(element: &[u8]) -> (usize, u8) {
 }
 
 /// The value of a register of a dense HyperLogLog.
+#[inline]
 fn dense_register(registers: &[u8], index: usize) -> u8 {
     let bit = index * 6;
     let low = registers[bit / 8];
@@ -205,6 +214,7 @@ fn set_dense_register(registers: &mut [u8], index: usize, value: u8) {
 }
 
 /// Raises a register of a dense HyperLogLog; true when it was lower.
+#[inline]
 fn raise_dense(bytes: &mut [u8], index: usize, value: u8) -> bool {
     let registers = &mut bytes[HEADER..];
     let lower = dense_register(registers, index) < value;
@@ -283,10 +293,46 @@ struct Place {
     run: Run,
 }
 
+/// Of the codes that lie wholly within these bytes: how many registers they cover, how many
+/// bytes they take, and the offset of the last one. The kinds of codes follow no pattern, so nothing branches on them.
+#[inline]
+fn span_of(bytes: &[u8; 8]) -> (usize, usize, usize) {
+    const ONES: u64 = u64::from_ne_bytes([1; 8]);
+    let word = u64::from_le_bytes(*bytes);
+    let is_values = word >> 7 & ONES;
+    let mut is_long = word >> 6 & !is_values & ONES;
+    // The second byte of a long code may look like a first. Of a row of such bytes, every other one is a first.
+    while is_long & is_long << 8 != 0 {
+        let pairs = is_long & is_long << 8;
+        is_long ^= pairs & pairs.wrapping_neg();
+    }
+    let is_second = is_long << 8;
+    // A long code in the last byte is left for the next call.
+    let cut = is_long >> 56;
+    let is_first = ONES & !is_second & !(cut << 56);
+    let is_long = is_long & is_first;
+    let sum = |bytes: u64| {
+        const EVEN: u64 = 0x00ff_00ff_00ff_00ff;
+        (((bytes & EVEN) + (bytes >> 8 & EVEN)).wrapping_mul(0x0001_0001_0001_0001) >> 48) as usize
+    };
+    let low_bits = ((is_first & is_values) * 3)
+        | ((is_first & !is_values & !is_long) * 63)
+        | (is_second * 255);
+    let registers = sum(word & low_bits) + sum(is_first) + (sum(word & (is_long * 63)) << 8);
+    (registers, 8 - cut as usize, is_first.ilog2() as usize / 8)
+}
+
 fn locate(codes: &[u8], index: usize) -> Result<Place, Corrupted> {
     let (mut at, mut previous, mut first) = (0, 0, 0);
+    // Pass over eight bytes at a time while the register lies beyond them.
+    while let Some(word) = codes[at..].first_chunk() {
+        let (registers, bytes, last) = span_of(word);
+        if first + registers > index {
+            break;
+        }
+        (at, previous, first) = (at + bytes, at + last, first + registers);
+    }
     loop {
-        // Values and short zeros are one byte each and most of what there is.
         let run = Run::first(&codes[at..]).ok_or(Corrupted)?;
         let behind = first + run.registers();
         if index < behind {
@@ -372,25 +418,13 @@ pub fn make_dense(bytes: &mut Vec<u8>) -> Result<bool, Corrupted> {
     Ok(true)
 }
 
-/// Calls `show` with four registers at a time of a dense HyperLogLog.
-fn each_four(bytes: &[u8], mut show: impl FnMut(usize, [u8; 4])) {
-    let (groups, _) = bytes[HEADER..].as_chunks::<3>();
-    for (at, [a, b, c]) in groups.iter().enumerate() {
-        let four = u32::from_le_bytes([*a, *b, *c, 0]);
-        let register = |place: u32| (four >> (6 * place)) as u8 & 63;
-        show(at * 4, [register(0), register(1), register(2), register(3)]);
-    }
-}
-
 /// Raises each register to that of a HyperLogLog where that is higher.
 pub fn merge(registers: &mut Registers, bytes: &[u8]) -> Result<(), Corrupted> {
     if is_dense(bytes) {
-        each_four(bytes, |first, four| {
-            let targets = registers[first..first + 4].iter_mut();
-            targets
-                .zip(four)
-                .for_each(|(target, other)| *target = (*target).max(other));
-        });
+        dense::merge(
+            registers,
+            bytes[HEADER..].try_into().map_err(|_| Corrupted)?,
+        );
         return Ok(());
     }
     each_run(bytes, |first, run| {
@@ -401,41 +435,57 @@ pub fn merge(registers: &mut Registers, bytes: &[u8]) -> Result<(), Corrupted> {
     })
 }
 
+/// Stores `registers`, none of which is lower than its counterpart in `bytes`. With `as_dense` the result is dense. Otherwise the
+/// registers are raised one after another as Redis does it, so that the bytes are the same.
+pub fn store(
+    bytes: &mut Vec<u8>,
+    registers: &Registers,
+    as_dense: bool,
+    sparse_bytes_max: usize,
+) -> Result<(), Corrupted> {
+    if as_dense || is_dense(bytes) {
+        make_dense(bytes)?;
+        dense::pack(
+            registers,
+            (&mut bytes[HEADER..]).try_into().map_err(|_| Corrupted)?,
+        );
+        return Ok(());
+    }
+    let mut own = [0; REGISTERS];
+    merge(&mut own, bytes)?;
+    let eights = registers
+        .as_chunks::<8>()
+        .0
+        .iter()
+        .zip(own.as_chunks::<8>().0);
+    for (eight, (new, old)) in eights.enumerate().filter(|(_, (new, old))| new != old) {
+        for at in (0..8).filter(|&at| new[at] > old[at]) {
+            raise(bytes, 8 * eight + at, new[at], sparse_bytes_max)?;
+        }
+    }
+    Ok(())
+}
+
 /// How many registers have each value.
 type Histogram = [u32; REGISTER_MAX + 1];
 
 /// The estimate of a HyperLogLog, from its registers.
 pub fn estimate(bytes: &[u8]) -> Result<u64, Corrupted> {
-    // Neighbours are counted apart, since equal ones would wait for each other.
-    let mut counts: [Histogram; 4] = [[0; REGISTER_MAX + 1]; 4];
     if is_dense(bytes) {
-        each_four(bytes, |_, four| {
-            for (counts, register) in counts.iter_mut().zip(four) {
-                counts[usize::from(register)] += 1;
-            }
-        });
-    } else {
-        each_run(bytes, |_, run| {
-            counts[0][usize::from(run.value())] += run.registers() as u32;
-        })?;
+        let mut registers = [0; REGISTERS];
+        merge(&mut registers, bytes)?;
+        return Ok(estimate_registers(&registers));
     }
-    let mut histogram = counts[0];
-    for other in &counts[1..] {
-        histogram
-            .iter_mut()
-            .zip(other)
-            .for_each(|(sum, count)| *sum += count);
-    }
+    let mut histogram = [0; REGISTER_MAX + 1];
+    each_run(bytes, |_, run| {
+        histogram[usize::from(run.value())] += run.registers() as u32
+    })?;
     Ok(estimate_of(&histogram))
 }
 
 /// The estimate for registers that were merged.
 pub fn estimate_registers(registers: &Registers) -> u64 {
-    let mut histogram = [0; REGISTER_MAX + 1];
-    for &register in registers {
-        histogram[usize::from(register)] += 1;
-    }
-    estimate_of(&histogram)
+    estimate_of(&dense::histogram(registers))
 }
 
 fn estimate_of(histogram: &Histogram) -> u64 {
@@ -487,6 +537,19 @@ fn tau(mut x: f64) -> f64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn eight_bytes_span_what_their_codes_add_up_to() {
+        let mut random = crate::base::random::Random::new(4);
+        for _ in 0..20_000 {
+            let bytes = random.next_u64().to_le_bytes();
+            let (mut registers, mut at, mut last) = (0, 0, 0);
+            while let Some(run) = Run::first(&bytes[at..]) {
+                (registers, at, last) = (registers + run.registers(), at + run.code_bytes(), at);
+            }
+            assert_eq!(span_of(&bytes), (registers, at, last), "{bytes:x?}");
+        }
+    }
     use crate::base::random::Random;
 
     fn add(bytes: &mut Vec<u8>, element: &[u8], sparse_bytes_max: usize) -> bool {
@@ -494,6 +557,7 @@ mod tests {
         raise(bytes, index, value, sparse_bytes_max).unwrap()
     }
 
+    #[inline]
     fn registers(bytes: &[u8]) -> Box<Registers> {
         let mut registers = Box::new([0; REGISTERS]);
         merge(&mut registers, bytes).unwrap();

@@ -262,7 +262,7 @@ fn pfmerge(
     let (entry, _) = shard.write_or_put(&args.caller, &key, || NewValue::Bytes(&hll::EMPTY));
     let mut merged = Ok(());
     edit(entry, |bytes| {
-        merged = write_registers(bytes, &registers, any_dense, sparse_bytes_max)
+        merged = hll::store(bytes, &registers, any_dense, sparse_bytes_max)
     });
     merged?;
     outdate(entry);
@@ -271,24 +271,6 @@ fn pfmerge(
         shard.made_from_afar(args.db(), &key);
     }
     reply.ok();
-    Ok(())
-}
-
-/// Raises all registers that are not zero, one after another as Redis does it, so that the bytes are the same.
-fn write_registers(
-    bytes: &mut Vec<u8>,
-    registers: &Registers,
-    dense: bool,
-    sparse_bytes_max: usize,
-) -> Result<(), Corrupted> {
-    if dense {
-        hll::make_dense(bytes)?;
-    }
-    for (index, &value) in registers.iter().enumerate() {
-        if value > 0 {
-            hll::raise(bytes, index, value, sparse_bytes_max)?;
-        }
-    }
     Ok(())
 }
 

@@ -1,7 +1,8 @@
-//! LCS: the longest common subsequence of two strings, by the textbook table of lengths of prefixes.
+//! LCS: the longest common subsequence of two strings, by the bit-parallel form of the table of lengths of prefixes
+//! (Crochemore et al., 2001).
 //!
-//! Redis keeps four bytes for each pair of places and refuses when they pass `proto-max-bulk-len`. Here two rows of
-//! lengths are enough, with one bit for each pair to find the way back; the bound is kept all the same, because it
+//! Redis keeps four bytes for each pair of places and refuses when they pass `proto-max-bulk-len`. Here one bit for
+//! each pair is enough, and 64 are computed at once; the bound is kept all the same, because it
 //! bounds the time as well.
 
 use crate::base::number::parse_i64;
@@ -139,10 +140,11 @@ fn check_size(a: &[u8], b: &[u8], bytes_max: u64) -> Result<(), ErrorReply> {
 /// What the table of lengths leaves behind.
 struct Table {
     length: usize,
-    columns: usize,
-    /// Bit `row * columns + column`: the common subsequence without this byte of `a` is longer than the one without this
-    /// byte of `b`. Empty when nobody asks for the way.
-    without_a: Vec<u64>,
+    /// Words of each row.
+    words: usize,
+    /// A row for each byte of `a`, with a bit for each byte of `b`. It is zero where the common subsequence of both prefixes is
+    /// longer with this byte of `b` than without it. Empty when nobody asks for the way.
+    rows: Vec<u64>,
 }
 
 /// Bytes that stand together in both strings.
@@ -154,28 +156,36 @@ struct RunOfBytes {
 
 impl Table {
     fn fill(a: &[u8], b: &[u8], way: bool) -> Table {
-        let columns = b.len();
-        let bits = if way { a.len() * columns } else { 0 };
-        let mut without_a = vec![0u64; bits.div_ceil(64)];
-        let (mut above, mut row) = (vec![0u32; columns + 1], vec![0u32; columns + 1]);
-        for (i, byte_a) in a.iter().enumerate() {
-            for (j, byte_b) in b.iter().enumerate() {
-                row[j + 1] = if byte_a == byte_b {
-                    above[j] + 1
-                } else {
-                    if way && above[j + 1] > row[j] {
-                        let bit = i * columns + j;
-                        without_a[bit / 64] |= 1 << (bit % 64);
-                    }
-                    above[j + 1].max(row[j])
-                };
+        let words = b.len().div_ceil(64);
+        // For each distinct byte of `a`, the places where `b` has it.
+        let (mut mask_of, mut masks) = ([None; 256], Vec::new());
+        for &byte in a {
+            mask_of[usize::from(byte)].get_or_insert_with(|| {
+                masks.resize(masks.len() + words, 0_u64);
+                masks.len() - words
+            });
+        }
+        for (j, &byte) in b.iter().enumerate() {
+            if let Some(mask) = mask_of[usize::from(byte)] {
+                masks[mask + j / 64] |= 1 << (j % 64);
             }
-            std::mem::swap(&mut above, &mut row);
+        }
+        let mut rows = Vec::with_capacity(if way { a.len() * words } else { 0 });
+        let mut row = vec![u64::MAX; words];
+        for mask in a.iter().filter_map(|&byte| mask_of[usize::from(byte)]) {
+            let mut carry = 0;
+            for (bits, matches) in row.iter_mut().zip(&masks[mask..]) {
+                let sum = u128::from(*bits) + u128::from(*bits & matches) + carry;
+                (*bits, carry) = (sum as u64 | (*bits & !matches), sum >> 64);
+            }
+            if way {
+                rows.extend_from_slice(&row);
+            }
         }
         Table {
-            length: above[columns] as usize,
-            columns,
-            without_a,
+            length: row.iter().map(|bits| bits.count_zeros() as usize).sum(),
+            words,
+            rows,
         }
     }
 
@@ -202,8 +212,7 @@ impl Table {
                 continue;
             }
             open = false;
-            let bit = (i - 1) * self.columns + j - 1;
-            if self.without_a[bit / 64] >> (bit % 64) & 1 == 1 {
+            if self.rows[(i - 1) * self.words + (j - 1) / 64] >> ((j - 1) % 64) & 1 == 0 {
                 i -= 1;
             } else {
                 j -= 1;
@@ -217,6 +226,32 @@ impl Table {
 mod tests {
     use crate::command::harness::Harness;
     use crate::command::string::tests::set_list;
+
+    #[test]
+    fn the_bits_agree_with_the_textbook_table_across_words() {
+        let mut random = crate::base::random::Random::new(2);
+        for round in 0..60 {
+            let mut text = || -> Vec<u8> {
+                (0..random.below(200))
+                    .map(|_| random.below(2 + round) as u8)
+                    .collect()
+            };
+            let (a, b) = (text(), text());
+            let table = super::Table::fill(&a, &b, true);
+            let mut lengths = vec![vec![0; b.len() + 1]; a.len() + 1];
+            for (i, j) in (0..a.len()).flat_map(|i| (0..b.len()).map(move |j| (i, j))) {
+                let (without_a, without_b) = (lengths[i][j + 1], lengths[i + 1][j]);
+                if a[i] == b[j] {
+                    lengths[i + 1][j + 1] = lengths[i][j] + 1;
+                } else {
+                    lengths[i + 1][j + 1] = without_a.max(without_b);
+                    let bit = table.rows[i * table.words + j / 64] >> (j % 64) & 1;
+                    assert_eq!(bit == 0, without_a > without_b);
+                }
+            }
+            assert_eq!(table.length, lengths[a.len()][b.len()]);
+        }
+    }
 
     #[test]
     fn the_subsequence_its_length_and_its_places() {
