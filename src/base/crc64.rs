@@ -3,44 +3,15 @@
 //! Width 64, polynomial AD93D23594C935A9, input and output reflected, initial value and final xor 0. A zero stored in a
 //! file means that nobody computed it.
 //!
-//! The method is slicing by 16: sixteen tables, made at compile time, turn sixteen bytes into sixteen independent
-//! look-ups. Measured: 2.7 GB/s on one core, more than a snapshot is written or parsed at; carry-less multiplication would
-//! be several times faster and need `unsafe`.
+//! The crate `crc-fast` computes it by carry-less multiplication, with the widest instructions that it detects.
 //!
 //! With initial value and final xor both 0 the checksum is linear, so those of two parts give that of the whole
 //! ([`combine`]): shards write their parts of a file side by side, and nobody reads them again to join them.
 
+use crc_fast::{CrcAlgorithm, Digest};
+
 /// The polynomial, bits reversed, without its highest term.
 const POLYNOMIAL: u64 = 0x95ac_9329_ac4b_c9b5;
-/// Bytes taken together.
-const SLICE: usize = 16;
-
-const fn tables() -> [[u64; 256]; SLICE] {
-    let mut tables = [[0u64; 256]; SLICE];
-    let mut byte = 0;
-    while byte < 256 {
-        let (mut crc, mut bit) = (byte as u64, 0);
-        while bit < 8 {
-            crc = times_x(crc);
-            bit += 1;
-        }
-        tables[0][byte] = crc;
-        byte += 1;
-    }
-    let mut table = 1;
-    while table < SLICE {
-        let mut byte = 0;
-        while byte < 256 {
-            let before = tables[table - 1][byte];
-            tables[table][byte] = tables[0][(before & 0xff) as usize] ^ before >> 8;
-            byte += 1;
-        }
-        table += 1;
-    }
-    tables
-}
-
-static TABLES: [[u64; 256]; SLICE] = tables();
 
 /// The product with x modulo the polynomial; the lowest bit stands for the highest power.
 const fn times_x(value: u64) -> u64 {
@@ -64,23 +35,10 @@ fn times(a: u64, mut b: u64) -> u64 {
 }
 
 /// The checksum of what `crc` is the checksum of, followed by `bytes`. Begin with 0.
-pub fn update(mut crc: u64, bytes: &[u8]) -> u64 {
-    let (slices, rest) = bytes.as_chunks::<SLICE>();
-    for slice in slices {
-        let (low, high) = slice.split_at(8);
-        let low = crc ^ u64::from_le_bytes(low.try_into().expect("eight bytes"));
-        let high = u64::from_le_bytes(high.try_into().expect("eight bytes"));
-        let mut sum = 0;
-        for at in 0..8 {
-            sum ^= TABLES[15 - at][(low >> (8 * at) & 0xff) as usize];
-            sum ^= TABLES[7 - at][(high >> (8 * at) & 0xff) as usize];
-        }
-        crc = sum;
-    }
-    for byte in rest {
-        crc = TABLES[0][usize::from(crc as u8 ^ byte)] ^ crc >> 8;
-    }
-    crc
+pub fn update(crc: u64, bytes: &[u8]) -> u64 {
+    let mut digest = Digest::new_with_init_state(CrcAlgorithm::Crc64Redis, crc);
+    digest.update(bytes);
+    digest.finalize()
 }
 
 /// The checksum of `bytes`.
@@ -132,7 +90,7 @@ mod tests {
     #[test]
     fn any_length_in_any_pieces_gives_what_the_definition_gives() {
         let mut random = Random::new(11);
-        for len in (0..100).chain([1000, 4096]) {
+        for len in (0..600).chain([1000, 4096, 70_001]) {
             let bytes = random_bytes(&mut random, len);
             let expected = slowly(&bytes);
             assert_eq!(crc64(&bytes), expected, "{len} bytes");

@@ -11,6 +11,10 @@
 //! than compressing. We have our own implementation because the available crates either allocate such a table for each string
 //! or refuse lengths that Redis writes.
 
+use std::cell::Cell;
+
+use crate::base::bytes;
+
 /// The longest run of literal bytes.
 const LITERALS_MAX: usize = 32;
 /// How far back a copy may reach.
@@ -86,18 +90,56 @@ pub fn decompress(input: &[u8], len: usize) -> Result<Vec<u8>, LzfError> {
     }
 }
 
-/// Compresses strings, one after another.
-#[derive(Default)]
-pub struct Compressor {
+/// Where each hash of three bytes was last seen.
+struct History {
     /// For each hash the last place, counted from the first string ever, plus one.
-    places: Box<[u32]>,
-    /// The place of the present string's first byte.
+    places: Box<[u32; 1 << HASH_BITS]>,
+    /// The place of the next string's first byte.
     base: u32,
 }
 
-fn hash(bytes: &[u8]) -> usize {
-    let word = u32::from(bytes[0]) << 16 | u32::from(bytes[1]) << 8 | u32::from(bytes[2]);
-    (word.wrapping_mul(0x9e37_79b1) >> (32 - HASH_BITS)) as usize
+thread_local! {
+    /// The history of the last compressor that was dropped. What it holds never affects the output.
+    static SPARE: Cell<Option<History>> = const { Cell::new(None) };
+}
+
+impl History {
+    fn new() -> Self {
+        let places = vec![0; 1 << HASH_BITS].try_into();
+        History {
+            places: places.expect("the vector has the array's length"),
+            base: 0,
+        }
+    }
+}
+
+/// Compresses strings, one after another.
+#[derive(Default)]
+pub struct Compressor {
+    history: Option<History>,
+}
+
+impl Drop for Compressor {
+    /// DUMP makes a compressor for each value, and clearing a new table would take longer than compressing a small one.
+    fn drop(&mut self) {
+        if let Some(history) = self.history.take() {
+            let _ = SPARE.try_with(|spare| spare.set(Some(history))); // the thread may be ending
+        }
+    }
+}
+
+/// The three bytes at `at` as a number.
+#[inline(always)]
+fn three_at(input: &[u8], at: usize) -> u32 {
+    match input[at..].first_chunk() {
+        Some(four) => u32::from_be_bytes(*four) >> 8,
+        None => u32::from_be_bytes([0, input[at], input[at + 1], input[at + 2]]),
+    }
+}
+
+#[inline(always)]
+fn hash(three: u32) -> usize {
+    (three.wrapping_mul(0x9e37_79b1) >> (32 - HASH_BITS)) as usize
 }
 
 impl Compressor {
@@ -105,20 +147,26 @@ impl Compressor {
     /// false.
     pub fn compress(&mut self, input: &[u8], max: usize, out: &mut Vec<u8>) -> bool {
         let start = out.len();
-        let fits = self.try_compress(input, max, out);
-        if !fits {
-            out.truncate(start);
-        }
+        let history = self
+            .history
+            .get_or_insert_with(|| SPARE.take().unwrap_or_else(History::new));
+        let mut output = Output {
+            len: start,
+            buffer: out,
+        };
+        let fits = history.compress(input, max, &mut output);
+        let end = if fits { output.len } else { start };
+        out.truncate(end);
         fits
     }
+}
 
-    fn try_compress(&mut self, input: &[u8], max: usize, out: &mut Vec<u8>) -> bool {
+impl History {
+    #[inline]
+    fn compress(&mut self, input: &[u8], max: usize, out: &mut Output<'_>) -> bool {
         let Ok(len) = u32::try_from(input.len()) else {
             return false;
         };
-        if self.places.is_empty() {
-            self.places = vec![0; 1 << HASH_BITS].into();
-        }
         if self.base.checked_add(len).is_none_or(|end| end == u32::MAX) {
             self.places.fill(0);
             self.base = 0;
@@ -126,53 +174,52 @@ impl Compressor {
                 return false;
             }
         }
-        let base = self.base;
+        let (places, first) = (&mut *self.places, self.base + 1);
         self.base += len;
-        let limit = out.len() + max;
+        let limit = out.len + max;
         let (mut at, mut literals_from) = (0, 0);
         while at + COPY_MIN <= input.len() {
-            let place = &mut self.places[hash(&input[at..])];
-            let before = place.checked_sub(base + 1);
-            *place = base + at as u32 + 1;
-            let found = before.map(|before| before as usize).filter(|before| {
-                at - before <= DISTANCE_MAX && input[*before..][..3] == input[at..][..3]
-            });
-            let Some(before) = found else {
+            let three = three_at(input, at);
+            let here = first + at as u32;
+            let distance = (here - std::mem::replace(&mut places[hash(three)], here)) as usize;
+            // A place in an earlier string is farther back than this one's beginning.
+            if distance > at.min(DISTANCE_MAX) || three_at(input, at - distance) != three {
                 at += 1;
                 // Write a full run at once: that shows early that the string does not shrink.
                 if at - literals_from == LITERALS_MAX {
-                    push_literals(&input[literals_from..at], out);
+                    out.literals(&input[literals_from..], LITERALS_MAX);
                     literals_from = at;
-                    if out.len() > limit {
+                    if out.len > limit {
                         return false;
                     }
                 }
                 continue;
-            };
-            push_literals(&input[literals_from..at], out);
-            let most = (input.len() - at).min(COPY_MAX);
-            let count = 3 + common_length(&input[at + 3..at + most], &input[before + 3..]);
-            push_copy(count, at - before, out);
-            if out.len() > limit {
-                return false;
             }
-            // Remember the last places of a copy: the next one often begins there.
-            for inside in (at + count).saturating_sub(2).max(at + 1)..at + count {
-                if inside + COPY_MIN <= input.len() {
-                    self.places[hash(&input[inside..])] = base + inside as u32 + 1;
-                }
+            out.literals(&input[literals_from..], at - literals_from);
+            let most = (input.len() - at).min(COPY_MAX);
+            let count = 3 + common_length(&input[at + 3..at + most], &input[at - distance + 3..]);
+            out.copy(count, distance);
+            if out.len > limit {
+                return false;
             }
             at += count;
             literals_from = at;
+            // Remember the last places of a copy: the next one often begins there.
+            for inside in [at - 2, at - 1] {
+                if inside + COPY_MIN <= input.len() {
+                    places[hash(three_at(input, inside))] = first + inside as u32;
+                }
+            }
         }
-        input[literals_from..]
-            .chunks(LITERALS_MAX)
-            .for_each(|run| push_literals(run, out));
-        out.len() <= limit
+        for run in input[literals_from..].chunks(LITERALS_MAX) {
+            out.literals(run, run.len());
+        }
+        out.len <= limit
     }
 }
 
 /// The length of the common beginning of `a` and `b`, which is not shorter.
+#[inline(always)]
 fn common_length(a: &[u8], b: &[u8]) -> usize {
     const WORD: usize = size_of::<u64>();
     let word = |bytes: &[u8], at: usize| {
@@ -193,22 +240,43 @@ fn common_length(a: &[u8], b: &[u8]) -> usize {
         .count()
 }
 
-fn push_literals(run: &[u8], out: &mut Vec<u8>) {
-    if !run.is_empty() {
-        out.push(run.len() as u8 - 1);
-        out.extend_from_slice(run);
-    }
+/// The end of a buffer. The buffer is extended ahead, so that each piece is written by moves of a fixed size.
+struct Output<'a> {
+    buffer: &'a mut Vec<u8>,
+    /// Bytes in use.
+    len: usize,
 }
 
-fn push_copy(count: usize, distance: usize, out: &mut Vec<u8>) {
-    let (length, offset) = (count - 2, distance - 1);
-    if length < 7 {
-        out.push((length << 5 | offset >> 8) as u8);
-    } else {
-        out.push((7 << 5 | offset >> 8) as u8);
-        out.push((length - 7) as u8);
+impl Output<'_> {
+    #[inline(always)]
+    fn room(&mut self) -> &mut [u8] {
+        const STEP: usize = 1024;
+        if self.buffer.len() <= self.len + LITERALS_MAX {
+            self.buffer.resize(self.len + STEP, 0);
+        }
+        &mut self.buffer[self.len..]
     }
-    out.push(offset as u8);
+
+    /// Appends the first `count` bytes of `from` as a run of literals.
+    #[inline(always)]
+    fn literals(&mut self, from: &[u8], count: usize) {
+        let room = self.room();
+        room[0] = (count as u8).wrapping_sub(1);
+        match from.first_chunk::<LITERALS_MAX>() {
+            Some(longest) => bytes::put(&mut room[1..], *longest),
+            None => bytes::copy(&mut room[1..=from.len()], from),
+        }
+        self.len += count + usize::from(count > 0);
+    }
+
+    #[inline(always)]
+    fn copy(&mut self, count: usize, distance: usize) {
+        let (length, offset) = (count - 2, distance - 1);
+        let control = (length.min(7) << 5 | offset >> 8) as u8;
+        let second = length.checked_sub(7).unwrap_or(offset) as u8;
+        bytes::put(self.room(), [control, second, offset as u8]);
+        self.len += 2 + usize::from(length >= 7);
+    }
 }
 
 #[cfg(test)]
@@ -257,6 +325,21 @@ mod tests {
         let mut out = Vec::new();
         assert!(compressor.compress(&[b'x'; 100_000], 2000, &mut out));
         assert_eq!(decompress(&out, 100_000), Ok(vec![b'x'; 100_000]));
+    }
+
+    #[test]
+    fn the_output_does_not_depend_on_what_was_compressed_before() {
+        let mut random = Random::new(7);
+        for _ in 0..300 {
+            let text: Vec<u8> = (0..random.below(3000))
+                .map(|_| random.below(4) as u8)
+                .collect();
+            let (mut reused, mut fresh) = (Vec::new(), Vec::new());
+            assert!(Compressor::default().compress(&text, 4000, &mut reused));
+            SPARE.take();
+            assert!(Compressor::default().compress(&text, 4000, &mut fresh));
+            assert_eq!(reused, fresh);
+        }
     }
 
     #[test]

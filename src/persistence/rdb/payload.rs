@@ -14,6 +14,9 @@ use crate::structures::entry::Payload;
 /// Version and checksum.
 pub(super) const FOOTER_BYTES: usize = 10;
 
+/// A payload of up to this size is written without growing its buffer.
+const SMALL_PAYLOAD_BYTES: usize = 1024;
+
 /// Why a payload is refused.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PayloadError {
@@ -31,6 +34,7 @@ pub fn dump(payload: &Payload<'_, Value>, compress: bool) -> Vec<u8> {
 /// The same for a reader of this kind.
 pub fn dump_for(payload: &Payload<'_, Value>, compress: bool, dialect: Dialect) -> Vec<u8> {
     let mut writer = Writer::new(compress).speaking(dialect);
+    writer.out.reserve(SMALL_PAYLOAD_BYTES);
     let kind = writer.own_type_of(payload);
     writer.out.push(code::byte_of(kind));
     writer.value(payload, |_| {});
