@@ -118,6 +118,34 @@ static unsigned int hash_of_long (const char *str, size_t l) {
         times: 1,
         to: "step = l > BYTEWISE_MAX ? l + 1 : 1;",
     },
+    // Most numbers in scripts are integers. With up to 14 digits they are converted without sprintf and strtod, which take
+    // ten times as long.
+    Edit {
+        file: "lvm.c",
+        from: "lua_number2str(s, n);",
+        times: 1,
+        to: "if (n >= 1 && n < 1e14 && n == (lua_Number)(long long)n) {
+      char *first = s + sizeof(s);
+      long long rest;
+      for (rest = (long long)n; rest > 0; rest /= 10) *--first = (char)('0' + rest % 10);
+      setsvalue2s(L, obj, luaS_newlstr(L, first, (size_t)(s + sizeof(s) - first)));
+      return 1;
+    }
+    lua_number2str(s, n);",
+    },
+    Edit {
+        file: "lobject.c",
+        from: "*result = lua_str2number(s, &endptr);",
+        times: 1,
+        to: "long long whole = 0;
+  int digits = 0;
+  while (digits < 14 && s[digits] >= '0' && s[digits] <= '9') whole = whole * 10 + (s[digits++] - '0');
+  if (digits > 0 && s[digits] == 0) {
+    *result = (lua_Number)whole;
+    return 1;
+  }
+  *result = lua_str2number(s, &endptr);",
+    },
 ];
 
 fn main() {

@@ -1,6 +1,6 @@
 //! The table `redis` of scripts, and the functions that the prelude needs.
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::ffi::c_int;
 use std::rc::Rc;
 
@@ -15,9 +15,9 @@ use super::environments::environment_function;
 use super::host::Pulse;
 use super::interpreter::Kind;
 use super::lent::Lent;
-use super::raised::{error_table, raise, raise_argument, raise_text, untangle, with_code};
+use super::raised::{error_table, raise, untangle, with_code};
 use super::register::{Loading, register};
-use super::stack;
+use super::{frame, guards, random, stack};
 
 /// What passes between a function that a script calls and the server, while a script runs.
 #[derive(Default)]
@@ -243,24 +243,10 @@ pub(super) fn host_table(lua: &Lua, shared: &Shared, kind: Kind) -> mlua::Result
     }
     host.set("untangle", lua.create_function(untangle)?)?;
     host.set("raised_at", lua.create_function(raised_at)?)?;
-    host.set("name_at", lua.create_function(name_at)?)?;
     host.set("getfenv", environment_function(lua, false)?)?;
     host.set("setfenv", environment_function(lua, true)?)?;
-    // What drand48 begins with; every interpreter draws the same numbers, as every Redis does.
-    let state = Rc::new(Cell::new(0x1234_ABCD_330E_u64));
-    let of = state.clone();
-    host.set(
-        "random",
-        lua.create_function(move |lua, args: MultiValue| random(lua, &of, &args))?,
-    )?;
-    host.set(
-        "randomseed",
-        lua.create_function(move |lua, args: MultiValue| {
-            let seed = integer(lua, &args, 1)?;
-            state.set(u64::from(seed as u32) << 16 | 0x330E);
-            Ok(())
-        })?,
-    )?;
+    host.set("math", frame::library(lua, random::push_library)?)?;
+    guards::add_makers(lua, &host)?;
     Ok(host)
 }
 
@@ -296,12 +282,6 @@ fn raised_at(lua: &Lua, (): ()) -> mlua::Result<MultiValue> {
         values.push_back(Value::Integer(line));
     }
     Ok(values)
-}
-
-/// The name that the caller of a function uses for it: of the function `level` levels above this one.
-fn name_at(lua: &Lua, level: usize) -> mlua::Result<String> {
-    let name = lua.inspect_stack(level, |debug| Some(debug.names().name?.into_owned()));
-    Ok(name.flatten().unwrap_or_else(|| "?".to_owned()))
 }
 
 /// A number as an argument of a command.
@@ -438,48 +418,5 @@ fn acl_check_cmd(shared: &Shared, values: &MultiValue) -> mlua::Result<bool> {
         Answer::Done => Ok(true),
         Answer::No => Ok(false),
         Answer::Refused => Err(raise(b"Invalid command passed to redis.acl_check_cmd()")),
-    }
-}
-
-/// Argument `place` as a C int.
-fn integer(lua: &Lua, values: &MultiValue, place: usize) -> mlua::Result<i32> {
-    let value = values.get(place - 1).cloned().unwrap_or(Value::Nil);
-    let given = values.len() >= place;
-    match lua.coerce_number(value.clone())? {
-        Some(number) => Ok(number as i64 as i32),
-        None => {
-            let got = if given { value.type_name() } else { "no value" };
-            let problem = format!("number expected, got {got}");
-            Err(raise_argument(lua, place, &problem))
-        }
-    }
-}
-
-/// math.random as Redis has it: the same numbers on every machine.
-fn random(lua: &Lua, state: &Cell<u64>, values: &MultiValue) -> mlua::Result<f64> {
-    const MASK: u64 = (1 << 48) - 1;
-    let next = state.get().wrapping_mul(0x5_DEEC_E66D).wrapping_add(0xB) & MASK;
-    state.set(next);
-    let largest = i32::MAX as u64;
-    let drawn = ((next >> 17) % largest) as f64 / largest as f64;
-    match values.len() {
-        0 => Ok(drawn),
-        1 => {
-            let most = integer(lua, values, 1)?;
-            if most < 1 {
-                return Err(raise_argument(lua, 1, "interval is empty"));
-            }
-            Ok((drawn * f64::from(most)).floor() + 1.0)
-        }
-        2 => {
-            let least = integer(lua, values, 1)?;
-            let most = integer(lua, values, 2)?;
-            if least > most {
-                return Err(raise_argument(lua, 2, "interval is empty"));
-            }
-            let span = f64::from(most.wrapping_sub(least).wrapping_add(1));
-            Ok((drawn * span).floor() + f64::from(least))
-        }
-        _ => Err(raise_text(lua, "wrong number of arguments")),
     }
 }

@@ -19,7 +19,7 @@ use super::lent::Lent;
 use super::raised::{self, raise};
 use super::register::Loading;
 use super::stack::{Outcome, Runner, Sandbox};
-use super::{analysis, bits, convert, json, msgpack, structs};
+use super::{analysis, bits, convert, frame, json, msgpack, structs};
 
 /// Instructions between two checks of the time.
 const PULSE_INSTRUCTIONS: u32 = 10_000;
@@ -90,10 +90,10 @@ impl Interpreter {
         let host = shared.borrow().host.clone();
         let libraries = lua.create_table()?;
         libraries.set("redis", api::redis_table(&lua, &shared, kind)?)?;
-        libraries.set("bit", bits::library(&lua)?)?;
-        libraries.set("cjson", json::library(&lua)?)?;
-        libraries.set("cmsgpack", msgpack::library(&lua)?)?;
-        libraries.set("struct", structs::library(&lua)?)?;
+        libraries.set("bit", frame::library(&lua, bits::push_library)?)?;
+        libraries.set("cjson", frame::library(&lua, json::push_library)?)?;
+        libraries.set("cmsgpack", frame::library(&lua, msgpack::push_library)?)?;
+        libraries.set("struct", frame::library(&lua, structs::push_library)?)?;
         let prelude = lua
             .load(include_str!("prelude.lua"))
             .set_name("=prelude")
@@ -277,6 +277,7 @@ impl Interpreter {
         exchange.resp3 = false;
         // An error may have ended the script while Lua read the exchange.
         exchange.shrink();
+        frame::shrink_buffer();
         if std::mem::take(&mut exchange.doomed) {
             drop(exchange);
             // It assigns a variable, for which no memory is needed.

@@ -1,13 +1,11 @@
 //! The library `cjson`: Lua values as JSON and back, as Mark Pulford's library defines it, its settings included.
 
-use std::cell::RefCell;
-use std::rc::Rc;
+use std::ffi::c_int;
 
-use mlua::{Lua, MultiValue, Table, Value};
+use crate::base::number::format_f64;
 
-use super::arguments::{Arguments, type_name};
+use super::frame::{Frame, Native, Slot};
 use super::json_read::Parser;
-use super::raised::raise_text;
 
 /// Most tables within one another, whatever the settings allow: the thread's own stack is bounded.
 pub(super) const DEPTH_LIMIT: usize = 1000;
@@ -16,7 +14,7 @@ pub(super) const DEPTH_LIMIT: usize = 1000;
 pub(super) const ARRAY_METATABLE: &str = "cjson.array";
 
 /// What scripts can set.
-#[derive(Clone)]
+#[derive(Clone, Copy)]
 pub(super) struct Settings {
     sparse_convert: bool,
     sparse_ratio: i64,
@@ -47,326 +45,360 @@ impl Default for Settings {
     }
 }
 
-type Shared = Rc<RefCell<Settings>>;
+const FUNCTIONS: &[(&str, Native<Settings>)] = &[
+    ("encode", encode),
+    ("decode", decode),
+    ("decode_array_with_array_mt", |frame, settings, _| {
+        configure(frame, &mut [Setting::Switch(&mut settings.mark_arrays)])
+    }),
+    ("encode_sparse_array", |frame, settings, _| {
+        let convert = Setting::Switch(&mut settings.sparse_convert);
+        let ratio = Setting::Integer(&mut settings.sparse_ratio, 0, i32::MAX);
+        let safe = Setting::Integer(&mut settings.sparse_safe, 0, i32::MAX);
+        configure(frame, &mut [convert, ratio, safe])
+    }),
+    ("encode_max_depth", |frame, settings, _| {
+        configure(
+            frame,
+            &mut [Setting::Integer(
+                &mut settings.encode_max_depth,
+                1,
+                i32::MAX,
+            )],
+        )
+    }),
+    ("decode_max_depth", |frame, settings, _| {
+        configure(
+            frame,
+            &mut [Setting::Integer(
+                &mut settings.decode_max_depth,
+                1,
+                i32::MAX,
+            )],
+        )
+    }),
+    ("encode_number_precision", |frame, settings, _| {
+        configure(
+            frame,
+            &mut [Setting::Integer(&mut settings.precision, 1, 14)],
+        )
+    }),
+    ("encode_keep_buffer", |frame, settings, _| {
+        configure(frame, &mut [Setting::Switch(&mut settings.keep_buffer)])
+    }),
+    ("encode_invalid_numbers", |frame, settings, _| {
+        configure(
+            frame,
+            &mut [Setting::SwitchOrNull(&mut settings.encode_invalid)],
+        )
+    }),
+    ("decode_invalid_numbers", |frame, settings, _| {
+        configure(frame, &mut [Setting::Switch(&mut settings.decode_invalid)])
+    }),
+    ("new", |frame, _, _| {
+        push_library(frame);
+        1
+    }),
+];
 
-/// Builds the library with settings of its own.
-pub(super) fn library(lua: &Lua) -> mlua::Result<Table> {
-    let table = lua.create_table()?;
-    let shared = Shared::default();
-    type Function = fn(&Arguments<'_>, &mut Settings) -> mlua::Result<MultiValue>;
-    let functions: [(&'static str, Function); 10] = [
-        ("encode", encode),
-        ("decode", decode),
-        ("decode_array_with_array_mt", |args, settings| {
-            at_most(args, 1)?;
-            one(on_or_off(args, 1, &mut settings.mark_arrays)?)
-        }),
-        ("encode_sparse_array", |args, settings| {
-            at_most(args, 3)?;
-            let convert = on_or_off(args, 1, &mut settings.sparse_convert)?;
-            let ratio = whole(args, 2, &mut settings.sparse_ratio, 0, i32::MAX)?;
-            let safe = whole(args, 3, &mut settings.sparse_safe, 0, i32::MAX)?;
-            Ok([convert, ratio, safe].into_iter().collect())
-        }),
-        ("encode_max_depth", |args, settings| {
-            at_most(args, 1)?;
-            one(whole(args, 1, &mut settings.encode_max_depth, 1, i32::MAX)?)
-        }),
-        ("decode_max_depth", |args, settings| {
-            at_most(args, 1)?;
-            one(whole(args, 1, &mut settings.decode_max_depth, 1, i32::MAX)?)
-        }),
-        ("encode_number_precision", |args, settings| {
-            at_most(args, 1)?;
-            one(whole(args, 1, &mut settings.precision, 1, 14)?)
-        }),
-        ("encode_keep_buffer", |args, settings| {
-            at_most(args, 1)?;
-            one(on_or_off(args, 1, &mut settings.keep_buffer)?)
-        }),
-        ("encode_invalid_numbers", |args, settings| {
-            at_most(args, 1)?;
-            match args.value(1) {
-                Value::Nil => {}
-                Value::Boolean(on) => settings.encode_invalid = on.into(),
-                _ => settings.encode_invalid = option(args, 1, &["off", "on", "null"])? as u8,
+/// Pushes the library, with settings of its own.
+pub(super) fn push_library(frame: Frame<'_>) {
+    frame.push_library(Settings::default(), FUNCTIONS);
+    frame.set_field("null", Slot::Null);
+    frame.set_field("_NAME", Slot::String(b"cjson"));
+    frame.set_field("_VERSION", Slot::String(b"2.1.0"));
+}
+
+/// A setting that an argument may change.
+enum Setting<'a> {
+    Switch(&'a mut bool),
+    /// 0 is off, 1 is on, and 2 is `null`.
+    SwitchOrNull(&'a mut u8),
+    /// With its lowest and highest value.
+    Integer(&'a mut i64, i32, i32),
+}
+
+/// Changes each setting whose argument is not nil, and returns the values of all.
+fn configure(frame: Frame<'_>, settings: &mut [Setting<'_>]) -> c_int {
+    let (count, given) = (settings.len() as c_int, frame.top());
+    if given > count {
+        frame.fail_argument(count + 1, format_args!("found too many arguments"));
+    }
+    for (at, setting) in (1..=given).zip(&mut *settings) {
+        match setting {
+            _ if matches!(frame.get(at), Slot::Nil) => {}
+            Setting::Switch(on) => **on = option(frame, at, &["off", "on"]) == 1,
+            Setting::SwitchOrNull(choice) => **choice = option(frame, at, &["off", "on", "null"]),
+            Setting::Integer(setting, min, max) => {
+                let value = frame.number_argument(at) as i64 as i32;
+                if !(*min..=*max).contains(&value) {
+                    frame
+                        .fail_argument(1, format_args!("expected integer between {min} and {max}"));
+                }
+                **setting = value.into();
             }
-            one(match settings.encode_invalid {
-                2 => Value::String(args.lua.create_string("null")?),
-                on => Value::Boolean(on == 1),
-            })
-        }),
-        ("decode_invalid_numbers", |args, settings| {
-            at_most(args, 1)?;
-            one(on_or_off(args, 1, &mut settings.decode_invalid)?)
-        }),
-    ];
-    for (name, function) in functions {
-        let shared = shared.clone();
-        let function = lua.create_function(move |lua, values: MultiValue| {
-            let args = Arguments::new(lua, &values);
-            // Neither encoding nor decoding calls a metamethod of Lua, so this function is never entered twice.
-            function(&args, &mut shared.borrow_mut())
-        })?;
-        table.raw_set(name, function)?;
-    }
-    let new = lua.create_function(|lua, _: MultiValue| library(lua))?;
-    table.raw_set("new", new)?;
-    table.raw_set("null", Value::NULL)?;
-    table.raw_set("_NAME", "cjson")?;
-    table.raw_set("_VERSION", "2.1.0")?;
-    Ok(table)
-}
-
-fn one(value: Value) -> mlua::Result<MultiValue> {
-    Ok([value].into_iter().collect())
-}
-
-fn at_most(args: &Arguments<'_>, count: usize) -> mlua::Result<()> {
-    if args.len() > count {
-        return Err(args.problem(count + 1, "found too many arguments"));
-    }
-    Ok(())
-}
-
-/// Sets a number if one is given, and returns its present value.
-fn whole(
-    args: &Arguments<'_>,
-    place: usize,
-    setting: &mut i64,
-    min: i32,
-    max: i32,
-) -> mlua::Result<Value> {
-    if !matches!(args.value(place), Value::Nil) {
-        let value = args.integer(place)? as i32;
-        if !(min..=max).contains(&value) {
-            let problem = format!("expected integer between {min} and {max}");
-            return Err(args.problem(1, &problem));
         }
-        *setting = value.into();
     }
-    Ok(Value::Integer(*setting))
+    for setting in settings {
+        frame.push(match setting {
+            Setting::Switch(on) => Slot::Boolean(**on),
+            Setting::SwitchOrNull(2) => Slot::String(b"null"),
+            Setting::SwitchOrNull(choice) => Slot::Boolean(**choice == 1),
+            Setting::Integer(value, ..) => Slot::Number(**value as f64),
+        });
+    }
+    count
 }
 
-fn on_or_off(args: &Arguments<'_>, place: usize, setting: &mut bool) -> mlua::Result<Value> {
-    match args.value(place) {
-        Value::Nil => {}
-        Value::Boolean(on) => *setting = on,
-        _ => *setting = option(args, place, &["off", "on"])? == 1,
+/// The index of the option that an argument names. A boolean names one of the first two.
+fn option(frame: Frame<'_>, at: c_int, options: &[&str]) -> u8 {
+    if let Slot::Boolean(on) = frame.get(at) {
+        return on.into();
     }
-    Ok(Value::Boolean(*setting))
-}
-
-fn option(args: &Arguments<'_>, place: usize, options: &[&str]) -> mlua::Result<usize> {
-    let text = args.string(place)?;
+    let text = frame.string_argument(at);
     let found = options.iter().position(|option| option.as_bytes() == text);
-    found.ok_or_else(|| {
-        let problem = format!("invalid option '{}'", String::from_utf8_lossy(&text));
-        args.problem(place, &problem)
-    })
+    found.unwrap_or_else(|| {
+        let shown = text.utf8_chunks().next().map_or("", |chunk| chunk.valid());
+        frame.fail_argument(at, format_args!("invalid option '{shown}'"))
+    }) as u8
 }
 
-fn decode(args: &Arguments<'_>, settings: &mut Settings) -> mlua::Result<MultiValue> {
-    if args.len() != 1 {
-        return Err(args.problem(1, "expected 1 argument"));
+fn expect_one_argument(frame: Frame<'_>) {
+    if frame.top() != 1 {
+        frame.fail_argument(1, format_args!("expected 1 argument"));
     }
-    let text = args.string(1)?;
+}
+
+fn decode(frame: Frame<'_>, settings: &mut Settings, buffer: &mut Vec<u8>) -> c_int {
+    expect_one_argument(frame);
+    let text = frame.string_argument(1);
     if text.len() >= 2 && (text[0] == 0 || text[1] == 0) {
-        return Err(raise_text(
-            args.lua,
-            "JSON parser does not support UTF-16 or UTF-32",
+        frame.fail(format_args!(
+            "JSON parser does not support UTF-16 or UTF-32"
         ));
     }
-    one(Parser::new(args.lua, &text, settings).whole()?)
+    Parser::new(frame, text, settings, buffer).push_whole();
+    1
 }
 
 // Encoding.
 
+/// For each byte, the letter of its escape sequence; zero if it stands for itself.
+const ESCAPES: [u8; 256] = {
+    let mut escapes = [0; 256];
+    let mut byte = 0;
+    while byte < escapes.len() {
+        escapes[byte] = match byte as u8 {
+            own @ (b'"' | b'\\' | b'/') => own,
+            0x08 => b'b',
+            b'\t' => b't',
+            b'\n' => b'n',
+            0x0c => b'f',
+            b'\r' => b'r',
+            0..=0x1f | 0x7f => b'u',
+            _ => 0,
+        };
+        byte += 1;
+    }
+    escapes
+};
+
 struct Writer<'a> {
-    lua: &'a Lua,
+    frame: Frame<'a>,
     settings: &'a Settings,
-    out: Vec<u8>,
+    out: &'a mut Vec<u8>,
 }
 
-fn encode(args: &Arguments<'_>, settings: &mut Settings) -> mlua::Result<MultiValue> {
-    if args.len() != 1 {
-        return Err(args.problem(1, "expected 1 argument"));
-    }
-    let mut writer = Writer {
-        lua: args.lua,
+fn encode(frame: Frame<'_>, settings: &mut Settings, out: &mut Vec<u8>) -> c_int {
+    expect_one_argument(frame);
+    Writer {
+        frame,
         settings,
-        out: Vec::new(),
-    };
-    writer.value(&args.value(1), 0)?;
-    one(Value::String(args.lua.create_string(writer.out)?))
+        out,
+    }
+    .value(0);
+    frame.push_string(out);
+    1
 }
 
 impl Writer<'_> {
-    fn cannot(&self, value: &Value, reason: &str) -> mlua::Error {
-        let text = format!("Cannot serialise {}: {reason}", type_name(value));
-        raise_text(self.lua, text)
+    fn cannot(&self, at: c_int, reason: &str) -> ! {
+        let kind = self.frame.type_name(at);
+        self.frame
+            .fail(format_args!("Cannot serialise {kind}: {reason}"))
     }
 
-    fn value(&mut self, value: &Value, depth: usize) -> mlua::Result<()> {
-        match value {
-            Value::String(text) => self.string(&text.as_bytes()),
-            Value::Integer(number) => self.number(value, *number as f64)?,
-            Value::Number(number) => self.number(value, *number)?,
-            Value::Boolean(truth) => {
-                let word: &[u8] = if *truth { b"true" } else { b"false" };
-                self.out.extend_from_slice(word);
-            }
-            Value::Table(table) => self.table(table, depth + 1)?,
-            Value::Nil => self.out.extend_from_slice(b"null"),
-            value if value.is_null() => self.out.extend_from_slice(b"null"),
-            other => return Err(self.cannot(other, "type not supported")),
+    /// Writes the value on top of the stack.
+    fn value(&mut self, depth: usize) {
+        self.frame.limit(self.out);
+        match self.frame.get(-1) {
+            Slot::String(text) => self.string(text),
+            Slot::Number(number) => self.number(-1, number),
+            Slot::Boolean(true) => self.out.extend_from_slice(b"true"),
+            Slot::Boolean(false) => self.out.extend_from_slice(b"false"),
+            Slot::Table => self.table(self.frame.top(), depth + 1),
+            Slot::Nil | Slot::Null => self.out.extend_from_slice(b"null"),
+            Slot::Other => self.cannot(-1, "type not supported"),
         }
-        Ok(())
     }
 
-    fn table(&mut self, table: &Table, depth: usize) -> mlua::Result<()> {
-        if depth as i64 > self.settings.encode_max_depth || depth > DEPTH_LIMIT {
-            let text = format!("Cannot serialise, excessive nesting ({depth})");
-            return Err(raise_text(self.lua, text));
+    fn table(&mut self, table: c_int, depth: usize) {
+        let frame = self.frame;
+        if depth as i64 > self.settings.encode_max_depth || depth > DEPTH_LIMIT || !frame.reserve(4)
+        {
+            frame.fail(format_args!(
+                "Cannot serialise, excessive nesting ({depth})"
+            ));
         }
-        let length = match self.is_marked_as_array(table)? {
-            true => Some(self.marked_length(table)?),
-            false => self.array_length(table)?.filter(|length| *length > 0),
+        let length = match self.is_marked_as_array(table) {
+            true => Some(self.marked_length(table)),
+            false => self.array_length(table).filter(|length| *length > 0),
         };
-        match length {
-            Some(length) => {
-                self.out.push(b'[');
-                for place in 1..=length {
-                    if place > 1 {
-                        self.out.push(b',');
-                    }
-                    self.value(&table.raw_get(place)?, depth)?;
-                }
-                self.out.push(b']');
+        let Some(length) = length else {
+            return self.object(table, depth);
+        };
+        self.out.push(b'[');
+        for index in 1..=length {
+            if index > 1 {
+                self.out.push(b',');
             }
-            None => self.object(table, depth)?,
+            frame.push_element(table, index);
+            self.value(depth);
+            frame.pop(1);
         }
-        Ok(())
+        self.out.push(b']');
     }
 
     /// Whether the table's metatable has `__is_cjson_array`. Ours is a proxy, whose fields a raw lookup does not find.
-    fn is_marked_as_array(&self, table: &Table) -> mlua::Result<bool> {
-        let Some(metatable) = table.metatable() else {
-            return Ok(false);
-        };
-        let ours: Option<Table> = self.lua.named_registry_value(ARRAY_METATABLE)?;
-        Ok(metatable.raw_get::<bool>("__is_cjson_array")? || Some(metatable) == ours)
+    fn is_marked_as_array(&self, table: c_int) -> bool {
+        let frame = self.frame;
+        if !frame.push_metatable(table) {
+            return false;
+        }
+        let metatable = frame.top();
+        frame.push_registered(ARRAY_METATABLE);
+        frame.push_field(metatable, "__is_cjson_array");
+        let is_marked = frame.are_same(metatable, -2)
+            || !matches!(frame.get(-1), Slot::Nil | Slot::Boolean(false));
+        frame.pop(3);
+        is_marked
     }
 
-    fn object(&mut self, table: &Table, depth: usize) -> mlua::Result<()> {
+    fn object(&mut self, table: c_int, depth: usize) {
+        let (frame, mut first) = (self.frame, true);
         self.out.push(b'{');
-        let mut first = true;
-        for pair in table.pairs::<Value, Value>() {
-            let (key, value) = pair?;
+        frame.all_entries(table, || {
             if !std::mem::take(&mut first) {
                 self.out.push(b',');
             }
-            match &key {
-                Value::String(text) => self.string(&text.as_bytes()),
-                Value::Integer(_) | Value::Number(_) => {
+            match frame.get(-2) {
+                Slot::String(text) => self.string(text),
+                Slot::Number(number) => {
                     self.out.push(b'"');
-                    self.value(&key, depth)?;
+                    self.number(-2, number);
                     self.out.push(b'"');
                 }
-                other => {
-                    return Err(self.cannot(other, "table key must be a number or string"));
-                }
+                _ => self.cannot(-2, "table key must be a number or string"),
             }
             self.out.push(b':');
-            self.value(&value, depth)?;
-        }
+            self.value(depth);
+            true
+        });
         self.out.push(b'}');
-        Ok(())
     }
 
     /// The length of a marked array. Lua's `#` can be huge for a table with few elements, so the holes are limited.
-    fn marked_length(&self, table: &Table) -> mlua::Result<i64> {
+    fn marked_length(&self, table: c_int) -> usize {
         const HOLES_MAX: usize = 1 << 20;
-        let length = table.raw_len();
-        if length > HOLES_MAX && length - HOLES_MAX > table.pairs::<Value, Value>().count() {
-            return Err(self.cannot(&Value::Table(table.clone()), "excessively sparse array"));
+        let length = self.frame.length(table);
+        if length > HOLES_MAX {
+            let mut count = 0;
+            self.frame.all_entries(table, || {
+                count += 1;
+                true
+            });
+            if length - HOLES_MAX > count {
+                self.cannot(table, "excessively sparse array");
+            }
         }
-        Ok(length as i64)
+        length
     }
 
     /// How long an array a table is, `None` for an object.
-    fn array_length(&self, table: &Table) -> mlua::Result<Option<i64>> {
+    fn array_length(&self, table: c_int) -> Option<usize> {
         let (mut largest, mut count) = (0, 0);
-        for pair in table.pairs::<Value, Value>() {
-            let (Value::Integer(place @ 1..), _) = pair? else {
-                return Ok(None);
-            };
-            largest = largest.max(place);
-            count += 1;
-        }
+        let is_array = self.frame.all_entries(table, || match self.frame.get(-2) {
+            Slot::Number(key)
+                if (1.0..i64::MAX as f64).contains(&key) && key as i64 as f64 == key =>
+            {
+                (largest, count) = (largest.max(key as i64), count + 1);
+                true
+            }
+            _ => false,
+        });
         let Settings {
             sparse_ratio,
             sparse_safe,
             sparse_convert,
             ..
         } = *self.settings;
-        if sparse_ratio > 0 && largest > count * sparse_ratio && largest > sparse_safe {
-            if !sparse_convert {
-                let text = "Cannot serialise table: excessively sparse array";
-                return Err(raise_text(self.lua, text));
-            }
-            return Ok(None);
+        let is_sparse = sparse_ratio > 0 && largest > count * sparse_ratio && largest > sparse_safe;
+        if is_array && is_sparse && !sparse_convert {
+            self.cannot(table, "excessively sparse array");
         }
-        Ok(Some(largest))
+        (is_array && !is_sparse).then_some(largest as usize)
     }
 
-    fn number(&mut self, value: &Value, number: f64) -> mlua::Result<()> {
-        if !number.is_finite() {
-            match self.settings.encode_invalid {
-                0 => return Err(self.cannot(value, "must not be NaN or Inf")),
-                1 if number.is_nan() => self.out.extend_from_slice(b"nan"),
-                1 if number > 0.0 => self.out.extend_from_slice(b"inf"),
-                1 => self.out.extend_from_slice(b"-inf"),
-                _ => self.out.extend_from_slice(b"null"),
-            }
-            return Ok(());
+    /// Writes the number that is at `at` on the stack.
+    #[inline(never)] // its buffers stay out of the recursion
+    fn number(&mut self, at: c_int, number: f64) {
+        if number.is_finite() {
+            return append_general(self.out, number, self.settings.precision as usize);
         }
-        let text = general(number, self.settings.precision as usize);
-        self.out.extend_from_slice(text.as_bytes());
-        Ok(())
+        let text: &[u8] = match self.settings.encode_invalid {
+            0 => self.cannot(at, "must not be NaN or Inf"),
+            1 if number.is_nan() => b"nan",
+            1 if number > 0.0 => b"inf",
+            1 => b"-inf",
+            _ => b"null",
+        };
+        self.out.extend_from_slice(text);
     }
 
-    fn string(&mut self, text: &[u8]) {
-        self.out.reserve(text.len() + 2);
+    fn string(&mut self, mut text: &[u8]) {
         self.out.push(b'"');
-        for &byte in text {
-            match byte {
-                b'"' => self.out.extend_from_slice(b"\\\""),
-                b'\\' => self.out.extend_from_slice(b"\\\\"),
-                b'/' => self.out.extend_from_slice(b"\\/"),
-                0x08 => self.out.extend_from_slice(b"\\b"),
-                b'\t' => self.out.extend_from_slice(b"\\t"),
-                b'\n' => self.out.extend_from_slice(b"\\n"),
-                0x0c => self.out.extend_from_slice(b"\\f"),
-                b'\r' => self.out.extend_from_slice(b"\\r"),
-                0..=0x1f | 0x7f => {
-                    let digits = b"0123456789abcdef";
-                    let (high, low) = (
-                        digits[usize::from(byte >> 4)],
-                        digits[usize::from(byte & 15)],
-                    );
-                    self.out
-                        .extend_from_slice(&[b'\\', b'u', b'0', b'0', high, low]);
-                }
-                other => self.out.push(other),
+        while let Some(at) = text
+            .iter()
+            .position(|byte| ESCAPES[usize::from(*byte)] != 0)
+        {
+            let (byte, letter) = (usize::from(text[at]), ESCAPES[usize::from(text[at])]);
+            self.out.extend_from_slice(&text[..at]);
+            self.out.extend_from_slice(&[b'\\', letter]);
+            if letter == b'u' {
+                let digits = b"0123456789abcdef";
+                self.out
+                    .extend_from_slice(&[b'0', b'0', digits[byte >> 4], digits[byte & 15]]);
             }
+            text = &text[at + 1..];
         }
+        self.out.extend_from_slice(text);
         self.out.push(b'"');
     }
 }
 
+/// Appends a finite number as [`general`] formats it. If its shortest text has no more digits than the precision, that is the same.
+fn append_general(out: &mut Vec<u8>, number: f64, precision: usize) {
+    let shortest = format_f64(number);
+    let digits = shortest.iter().filter(|byte| byte.is_ascii_digit()).count();
+    if digits <= precision && !shortest.contains(&b'e') && (number == 0.0 || number.abs() >= 1e-4) {
+        out.extend_from_slice(&shortest);
+    } else {
+        out.extend_from_slice(general(number, precision).as_bytes());
+    }
+}
+
 /// A finite number as C's `%.{precision}g`.
-pub(super) fn general(number: f64, precision: usize) -> String {
+fn general(number: f64, precision: usize) -> String {
     if number == 0.0 {
         return if number.is_sign_negative() { "-0" } else { "0" }.to_owned();
     }
@@ -393,7 +425,25 @@ fn without_zeros(text: &str) -> &str {
 
 #[cfg(test)]
 mod tests {
-    use super::general;
+    use super::{append_general, general};
+
+    #[test]
+    fn the_shortest_text_is_used_only_where_printf_writes_the_same() {
+        let mut random = crate::base::random::Random::new(9);
+        for _ in 0..20_000 {
+            let digits = random.below(17) as u32;
+            let number = (random.below(10_u64.pow(digits)) as f64 - 2.0)
+                / 10_f64.powi(random.below(12) as i32);
+            let precision = [14, 14, 1, 3, 8][random.below(5) as usize];
+            let mut text = Vec::new();
+            append_general(&mut text, number, precision);
+            assert_eq!(
+                text,
+                general(number, precision).as_bytes(),
+                "{number:?} at {precision}"
+            );
+        }
+    }
 
     #[test]
     fn numbers_look_as_printf_writes_them() {

@@ -1,17 +1,19 @@
 //! JSON text as Lua values, with the words of cjson's errors.
 
-use mlua::{Lua, Table, Value};
+use crate::base::number::parse_f64;
 
+use super::frame::{Frame, Slot};
 use super::json::{ARRAY_METATABLE, DEPTH_LIMIT, Settings};
-use super::raised::raise_text;
 
 /// The parts of a JSON text.
+#[derive(Clone, Copy)]
 enum Token {
     ObjectBegin,
     ObjectEnd,
     ArrayBegin,
     ArrayEnd,
-    Text(Vec<u8>),
+    /// A string, which has been pushed.
+    Text,
     Number(f64),
     Boolean(bool),
     Null,
@@ -29,7 +31,7 @@ impl Token {
             Token::ObjectEnd => "T_OBJ_END",
             Token::ArrayBegin => "T_ARR_BEGIN",
             Token::ArrayEnd => "T_ARR_END",
-            Token::Text(_) => "T_STRING",
+            Token::Text => "T_STRING",
             Token::Number(_) => "T_NUMBER",
             Token::Boolean(_) => "T_BOOLEAN",
             Token::Null => "T_NULL",
@@ -43,7 +45,9 @@ impl Token {
 
 /// A text that is being read.
 pub(super) struct Parser<'a> {
-    lua: &'a Lua,
+    frame: Frame<'a>,
+    /// For a string with escape sequences.
+    unescaped: &'a mut Vec<u8>,
     text: &'a [u8],
     settings: &'a Settings,
     at: usize,
@@ -53,9 +57,15 @@ pub(super) struct Parser<'a> {
 }
 
 impl<'a> Parser<'a> {
-    pub fn new(lua: &'a Lua, text: &'a [u8], settings: &'a Settings) -> Self {
+    pub fn new(
+        frame: Frame<'a>,
+        text: &'a [u8],
+        settings: &'a Settings,
+        unescaped: &'a mut Vec<u8>,
+    ) -> Self {
         Parser {
-            lua,
+            frame,
+            unescaped,
             text,
             settings,
             at: 0,
@@ -64,23 +74,23 @@ impl<'a> Parser<'a> {
         }
     }
 
-    /// The value that the whole text is.
-    pub fn whole(mut self) -> mlua::Result<Value> {
+    /// Pushes the value that the whole text is.
+    pub fn push_whole(mut self) {
         let token = self.token();
-        let value = self.value(token)?;
+        self.push_value(token);
         match self.token() {
-            Token::End => Ok(value),
-            other => Err(self.expected("the end", &other)),
+            Token::End => {}
+            other => self.expected("the end", other),
         }
     }
 
-    fn expected(&self, what: &str, found: &Token) -> mlua::Error {
-        let text = format!(
-            "Expected {what} but found {} at character {}",
-            found.name(),
-            self.token_at + 1
-        );
-        raise_text(self.lua, text)
+    #[cold]
+    #[inline(never)]
+    fn expected(&self, what: &str, found: Token) -> ! {
+        let (found, at) = (found.name(), self.token_at + 1);
+        self.frame.fail(format_args!(
+            "Expected {what} but found {found} at character {at}"
+        ))
     }
 
     /// The byte at a place; zero past the end.
@@ -171,17 +181,26 @@ impl<'a> Parser<'a> {
 
     fn string(&mut self) -> Token {
         self.at += 1;
-        let mut text = Vec::new();
+        self.unescaped.clear();
         loop {
+            let rest = self.rest();
+            let plain = &rest[..memchr::memchr3(b'"', b'\\', 0, rest).unwrap_or(rest.len())];
+            self.at += plain.len();
             match self.byte(self.at) {
                 b'"' => {
                     self.at += 1;
-                    return Token::Text(text);
+                    if self.unescaped.is_empty() {
+                        self.frame.push_string(plain);
+                    } else {
+                        self.unescaped.extend_from_slice(plain);
+                        self.frame.push_string(self.unescaped);
+                    }
+                    return Token::Text;
                 }
-                0 => return self.error("unexpected end of string"),
                 b'\\' => {
+                    self.unescaped.extend_from_slice(plain);
                     let plain = match self.byte(self.at + 1) {
-                        b'u' => match self.unicode(&mut text) {
+                        b'u' => match self.unicode() {
                             Some(()) => continue,
                             None => return self.error("invalid unicode escape code"),
                         },
@@ -193,13 +212,10 @@ impl<'a> Parser<'a> {
                         b'r' => b'\r',
                         _ => return self.error("invalid escape code"),
                     };
-                    text.push(plain);
+                    self.unescaped.push(plain);
                     self.at += 2;
                 }
-                plain => {
-                    text.push(plain);
-                    self.at += 1;
-                }
+                _ => return self.error("unexpected end of string"),
             }
         }
     }
@@ -213,7 +229,7 @@ impl<'a> Parser<'a> {
     }
 
     /// An escape of `\u` and four digits, or two of them for what UTF-16 writes in two.
-    fn unicode(&mut self, text: &mut Vec<u8>) -> Option<()> {
+    fn unicode(&mut self) -> Option<()> {
         let first = self.unit(self.at + 2)?;
         let (point, length) = match first {
             0xdc00..=0xdfff => return None,
@@ -230,89 +246,84 @@ impl<'a> Parser<'a> {
             other => (other, 6),
         };
         let point = char::from_u32(point)?;
-        text.extend_from_slice(point.encode_utf8(&mut [0; 4]).as_bytes());
+        self.unescaped
+            .extend_from_slice(point.encode_utf8(&mut [0; 4]).as_bytes());
         self.at += length;
         Some(())
     }
 
-    fn value(&mut self, token: Token) -> mlua::Result<Value> {
-        Ok(match token {
-            Token::Text(text) => Value::String(self.lua.create_string(text)?),
-            Token::Number(number) => Value::Number(number),
-            Token::Boolean(truth) => Value::Boolean(truth),
-            Token::Null => Value::NULL,
-            Token::ObjectBegin => Value::Table(self.object()?),
-            Token::ArrayBegin => Value::Table(self.array()?),
-            other => return Err(self.expected("value", &other)),
-        })
-    }
-
-    fn descend(&mut self) -> mlua::Result<()> {
-        self.depth += 1;
-        if self.depth as i64 > self.settings.decode_max_depth || self.depth > DEPTH_LIMIT {
-            let text = format!(
-                "Found too many nested data structures ({}) at character {}",
-                self.depth, self.at
-            );
-            return Err(raise_text(self.lua, text));
+    /// Pushes the value that begins with `token`.
+    fn push_value(&mut self, token: Token) {
+        match token {
+            Token::Text => {}
+            Token::Number(number) => self.frame.push(Slot::Number(number)),
+            Token::Boolean(truth) => self.frame.push(Slot::Boolean(truth)),
+            Token::Null => self.frame.push(Slot::Null),
+            Token::ObjectBegin => self.push_nested(Self::fill_object),
+            Token::ArrayBegin => self.push_nested(Self::fill_array),
+            other => self.expected("value", other),
         }
-        Ok(())
     }
 
-    fn object(&mut self) -> mlua::Result<Table> {
-        self.descend()?;
-        let table = self.lua.create_table()?;
+    fn push_nested(&mut self, fill: impl FnOnce(&mut Self)) {
+        self.depth += 1;
+        let (depth, at) = (self.depth, self.at);
+        // The table, a key, a value, and a string where none may be.
+        if depth as i64 > self.settings.decode_max_depth
+            || depth > DEPTH_LIMIT
+            || !self.frame.reserve(4)
+        {
+            self.frame.fail(format_args!(
+                "Found too many nested data structures ({depth}) at character {at}"
+            ));
+        }
+        self.frame.push_table();
+        fill(self);
+        self.depth -= 1;
+    }
+
+    fn fill_object(&mut self) {
         let mut token = self.token();
         if matches!(token, Token::ObjectEnd) {
-            self.depth -= 1;
-            return Ok(table);
+            return;
         }
         loop {
-            let Token::Text(key) = token else {
-                return Err(self.expected("object key string", &token));
-            };
+            if !matches!(token, Token::Text) {
+                self.expected("object key string", token);
+            }
             let colon = self.token();
             if !matches!(colon, Token::Colon) {
-                return Err(self.expected("colon", &colon));
-            }
-            let token_of_value = self.token();
-            let value = self.value(token_of_value)?;
-            table.raw_set(self.lua.create_string(key)?, value)?;
-            match self.token() {
-                Token::ObjectEnd => {
-                    self.depth -= 1;
-                    return Ok(table);
-                }
-                Token::Comma => {}
-                other => return Err(self.expected("comma or object end", &other)),
+                self.expected("colon", colon);
             }
             token = self.token();
+            self.push_value(token);
+            self.frame.set_entry();
+            match self.token() {
+                Token::ObjectEnd => return,
+                Token::Comma => token = self.token(),
+                other => self.expected("comma or object end", other),
+            }
         }
     }
 
-    fn array(&mut self) -> mlua::Result<Table> {
-        self.descend()?;
-        let table = self.lua.create_table()?;
+    fn fill_array(&mut self) {
         if self.settings.mark_arrays {
-            table.set_metatable(self.lua.named_registry_value(ARRAY_METATABLE)?)?;
+            self.frame.push_registered(ARRAY_METATABLE);
+            self.frame.set_metatable();
         }
         let mut token = self.token();
         if matches!(token, Token::ArrayEnd) {
-            self.depth -= 1;
-            return Ok(table);
+            return;
         }
-        for place in 1_usize.. {
-            let value = self.value(token)?;
-            table.raw_set(place, value)?;
+        for index in 1.. {
+            self.push_value(token);
+            self.frame.set_element(index);
             match self.token() {
-                Token::ArrayEnd => break,
-                Token::Comma => {}
-                other => return Err(self.expected("comma or array end", &other)),
+                Token::ArrayEnd => return,
+                Token::Comma => token = self.token(),
+                other => self.expected("comma or array end", other),
             }
-            token = self.token();
         }
-        self.depth -= 1;
-        Ok(table)
     }
 }
 
@@ -367,7 +378,9 @@ fn leading_decimal(text: &[u8]) -> Option<(f64, usize)> {
             end += 1 + sign + exponent;
         }
     }
-    let value = std::str::from_utf8(&text[..end]).ok()?.parse().ok()?;
+    // `parse_f64` refuses what overflows or underflows, and strtod does not.
+    let value =
+        parse_f64(&text[..end]).or_else(|| std::str::from_utf8(&text[..end]).ok()?.parse().ok())?;
     Some((value, end))
 }
 

@@ -6,13 +6,14 @@
 //!
 //! - `analysis.rs`: static analysis: which keys a script can access, and whether a library keeps state
 //! - `api.rs`: the table `redis` of scripts, and the functions that the prelude needs
-//! - `arguments.rs`: arguments of library functions, read and refused as Lua's own library does it
 //! - `bits.rs`: the library `bit`: operations on 32-bit integers, as LuaJIT's BitOp defines them
 //! - `bytecode.rs`: reads compiled Lua functions
 //! - `convert.rs`: what a script returns as a reply
 //! - `core_scripts.rs`: scripting as one core has it: its interpreters, and what they have compiled and loaded
 //! - `environments.rs`: getfenv and setfenv of scripts: Lua's, but for three things
 //! - `flags.rs`: the first line of a script (`#!lua flags=no-writes`) and the flags of scripts and functions
+//! - `frame.rs`: library functions that work directly on Lua's stack
+//! - `guards.rs`: `pairs`, `table.insert` and `pcall`, with the checks of the sandbox
 //! - `host.rs`: what a running script needs of the server
 //! - `json.rs`: the library `cjson`: Lua values as JSON and back, as Mark Pulford's library defines it, its settings
 //!   included
@@ -21,19 +22,21 @@
 //! - `libraries.rs`: function libraries: one immutable snapshot that all cores share and persistence saves
 //! - `msgpack.rs`: the library `cmsgpack`: Lua values as MessagePack, as Salvatore Sanfilippo's library defines it
 //! - `raised.rs`: errors that functions of the server raise within Lua, on their way through mlua
+//! - `random.rs`: `math.random` and `math.randomseed`
 //! - `reach.rs`: remembers whether a script or function uses only the shards of the keys that it declares
 //! - `register.rs`: redis.register_function: how the code of a library registers its functions
 //! - `structs.rs`: the library `struct`
 
 mod analysis;
 mod api;
-mod arguments;
 mod bits;
 mod bytecode;
 mod convert;
 mod core_scripts;
 mod environments;
 mod flags;
+mod frame;
+mod guards;
 mod host;
 mod interpreter;
 mod json;
@@ -42,6 +45,7 @@ mod lent;
 mod libraries;
 mod msgpack;
 mod raised;
+mod random;
 mod reach;
 mod register;
 mod stack;

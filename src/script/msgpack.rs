@@ -1,57 +1,54 @@
 //! The library `cmsgpack`: Lua values as MessagePack, as Salvatore Sanfilippo's library defines it.
 
-use mlua::{Lua, MultiValue, Table, Value};
+use std::ffi::c_int;
 
-use super::arguments::Arguments;
 use super::convert::truncated;
-use super::raised::raise_text;
+use super::frame::{Frame, Native, Slot};
 
 /// Most tables within tables that are packed; deeper ones become nil.
 const PACK_DEPTH_MAX: usize = 16;
 /// Most arrays and maps within one another that are unpacked: what Lua's stack has room for.
 const UNPACK_DEPTH_MAX: usize = 1000;
 /// Most values that a call returns.
-const RESULTS_MAX: usize = 7000;
+const RESULTS_MAX: c_int = 7000;
 
-/// Builds the library.
-pub(super) fn library(lua: &Lua) -> mlua::Result<Table> {
-    let table = lua.create_table()?;
-    table.raw_set("pack", lua.create_function(pack)?)?;
-    table.raw_set(
-        "unpack",
-        lua.create_function(|lua, values: MultiValue| unpack(&Arguments::new(lua, &values), 0, 0))?,
-    )?;
-    table.raw_set(
-        "unpack_one",
-        lua.create_function(|lua, values: MultiValue| {
-            let args = Arguments::new(lua, &values);
-            unpack(&args, 1, args.integer_or(2, 0)?)
-        })?,
-    )?;
-    table.raw_set(
-        "unpack_limit",
-        lua.create_function(|lua, values: MultiValue| {
-            let args = Arguments::new(lua, &values);
-            unpack(&args, args.integer(2)?, args.integer_or(3, 0)?)
-        })?,
-    )?;
-    table.raw_set("_NAME", "cmsgpack")?;
-    table.raw_set("_VERSION", "lua-cmsgpack 0.4.0")?;
-    table.raw_set("_COPYRIGHT", "Copyright (C) 2012, Salvatore Sanfilippo")?;
-    table.raw_set("_DESCRIPTION", "MessagePack C implementation for Lua")?;
-    Ok(table)
+const FUNCTIONS: &[(&str, Native<()>)] = &[
+    ("pack", |frame, _, out| pack(frame, out)),
+    ("unpack", |frame, _, _| unpack(frame, 0, 0)),
+    ("unpack_one", |frame, _, _| {
+        unpack(frame, 1, frame.integer_argument_or(2, 0))
+    }),
+    ("unpack_limit", |frame, _, _| {
+        unpack(
+            frame,
+            frame.number_argument(2) as i64,
+            frame.integer_argument_or(3, 0),
+        )
+    }),
+];
+
+/// Pushes the library.
+pub(super) fn push_library(frame: Frame<'_>) {
+    frame.push_library((), FUNCTIONS);
+    for (name, text) in [
+        ("_NAME", "cmsgpack"),
+        ("_VERSION", "lua-cmsgpack 0.4.0"),
+        ("_COPYRIGHT", "Copyright (C) 2012, Salvatore Sanfilippo"),
+        ("_DESCRIPTION", "MessagePack C implementation for Lua"),
+    ] {
+        frame.set_field(name, Slot::String(text.as_bytes()));
+    }
 }
 
-fn pack(lua: &Lua, values: MultiValue) -> mlua::Result<mlua::LuaString> {
-    if values.is_empty() {
-        let args = Arguments::new(lua, &values);
-        return Err(args.problem(0, "MessagePack pack needs input."));
+fn pack(frame: Frame<'_>, out: &mut Vec<u8>) -> c_int {
+    if frame.top() == 0 {
+        frame.fail_argument(0, format_args!("MessagePack pack needs input."));
     }
-    let mut out = Vec::new();
-    for value in &values {
-        pack_value(&mut out, value, 0)?;
+    for at in 1..=frame.top() {
+        pack_value(frame, out, at, 0);
     }
-    lua.create_string(out)
+    frame.push_string(out);
+    1
 }
 
 /// The kind byte and the length of something, in the shortest form. `small` holds up to 15 or 31.
@@ -117,217 +114,180 @@ fn pack_number(out: &mut Vec<u8>, number: f64) {
     }
 }
 
-fn pack_value(out: &mut Vec<u8>, value: &Value, depth: usize) -> mlua::Result<()> {
-    match value {
-        Value::String(text) => {
-            let text = text.as_bytes();
+/// Packs the value at `at`, an index from the bottom of the stack.
+fn pack_value(frame: Frame<'_>, out: &mut Vec<u8>, at: c_int, depth: usize) {
+    frame.limit(out);
+    match frame.get(at) {
+        Slot::String(text) => {
             pack_length(out, text.len(), (0xa0, 31), Some(0xd9), 0xda);
-            out.extend_from_slice(&text);
+            out.extend_from_slice(text);
         }
-        Value::Boolean(truth) => out.push(if *truth { 0xc3 } else { 0xc2 }),
-        Value::Integer(number) => pack_integer(out, *number),
-        Value::Number(number) => pack_number(out, *number),
-        Value::Table(table) if depth < PACK_DEPTH_MAX => pack_table(out, table, depth)?,
+        Slot::Boolean(truth) => out.push(if truth { 0xc3 } else { 0xc2 }),
+        Slot::Number(number) => pack_number(out, number),
+        Slot::Table if depth < PACK_DEPTH_MAX => pack_table(frame, out, at, depth),
         _ => out.push(0xc0),
     }
-    Ok(())
 }
 
 /// A table with the keys 1 to N and no other is an array.
-fn array_length(table: &Table) -> mlua::Result<Result<usize, usize>> {
+fn pack_table(frame: Frame<'_>, out: &mut Vec<u8>, table: c_int, depth: usize) {
+    if !frame.reserve(3) {
+        frame.fail(format_args!("stack overflow"));
+    }
     let (mut count, mut largest, mut is_array) = (0, 0, true);
-    for pair in table.pairs::<Value, Value>() {
-        let (key, _) = pair?;
+    frame.all_entries(table, || {
         count += 1;
-        match key {
-            Value::Integer(place @ 1..=0x7fff_ffff) => largest = largest.max(place as usize),
+        match frame.get(-2) {
+            Slot::Number(key) if key >= 1.0 && f64::from(key as i32) == key => {
+                largest = largest.max(key as usize)
+            }
             _ => is_array = false,
         }
-    }
-    Ok(if is_array && largest == count {
-        Ok(count)
+        true
+    });
+    let top = frame.top();
+    if is_array && largest == count {
+        pack_length(out, count, (0x90, 15), None, 0xdc);
+        for index in 1..=count {
+            frame.push_element(table, index);
+            pack_value(frame, out, top + 1, depth + 1);
+            frame.pop(1);
+        }
     } else {
-        Err(count)
-    })
-}
-
-fn pack_table(out: &mut Vec<u8>, table: &Table, depth: usize) -> mlua::Result<()> {
-    match array_length(table)? {
-        Ok(length) => {
-            pack_length(out, length, (0x90, 15), None, 0xdc);
-            for place in 1..=length {
-                pack_value(out, &table.raw_get(place)?, depth + 1)?;
-            }
-        }
-        Err(count) => {
-            pack_length(out, count, (0x80, 15), None, 0xde);
-            for pair in table.pairs::<Value, Value>() {
-                let (key, value) = pair?;
-                pack_value(out, &key, depth + 1)?;
-                pack_value(out, &value, depth + 1)?;
-            }
-        }
+        pack_length(out, count, (0x80, 15), None, 0xde);
+        frame.all_entries(table, || {
+            pack_value(frame, out, top + 1, depth + 1);
+            pack_value(frame, out, top + 2, depth + 1);
+            true
+        });
     }
-    Ok(())
 }
 
-/// Why bytes are not MessagePack.
-enum Fault {
-    /// They end too early.
-    Missing,
-    /// They begin no value.
-    Bad,
-    /// They are nested too deep.
-    Deep,
-    /// Lua has failed.
-    Lua(mlua::Error),
-}
-
-impl From<mlua::Error> for Fault {
-    fn from(error: mlua::Error) -> Self {
-        Fault::Lua(error)
-    }
+fn fail_too_many(frame: Frame<'_>) -> ! {
+    frame.fail(format_args!(
+        "stack overflow (too many return values at once; use unpack_one or unpack_limit instead.)"
+    ))
 }
 
 struct Reader<'a> {
-    lua: &'a Lua,
+    frame: Frame<'a>,
     rest: &'a [u8],
 }
 
 impl<'a> Reader<'a> {
-    fn take(&mut self, count: usize) -> Result<&'a [u8], Fault> {
-        let (taken, rest) = self.rest.split_at_checked(count).ok_or(Fault::Missing)?;
+    fn take(&mut self, count: usize) -> &'a [u8] {
+        let Some((taken, rest)) = self.rest.split_at_checked(count) else {
+            self.frame.fail(format_args!("Missing bytes in input."));
+        };
         self.rest = rest;
-        Ok(taken)
+        taken
     }
 
     /// A big-endian number of `bytes` bytes.
-    fn number(&mut self, bytes: usize) -> Result<u64, Fault> {
-        let taken = self.take(bytes)?.iter();
-        Ok(taken.fold(0, |number, byte| number << 8 | u64::from(*byte)))
+    fn number(&mut self, bytes: usize) -> u64 {
+        let taken = self.take(bytes).iter();
+        taken.fold(0, |number, byte| number << 8 | u64::from(*byte))
     }
 
-    fn value(&mut self, depth: usize) -> Result<Value, Fault> {
-        let kind = self.take(1)?[0];
-        Ok(match kind {
-            0x00..=0x7f => Value::Integer(kind.into()),
-            0x80..=0x8f => self.map(usize::from(kind & 15), depth)?,
-            0x90..=0x9f => self.array(usize::from(kind & 15), depth)?,
-            0xa0..=0xbf => self.string(usize::from(kind & 31))?,
-            0xc0 => Value::Nil,
-            0xc2 => Value::Boolean(false),
-            0xc3 => Value::Boolean(true),
-            0xca => Value::Number(f32::from_bits(self.number(4)? as u32).into()),
-            0xcb => Value::Number(f64::from_bits(self.number(8)?)),
-            0xcc => Value::Number(self.number(1)? as f64),
-            0xcd => Value::Number(self.number(2)? as f64),
-            0xce => Value::Number(self.number(4)? as f64),
+    fn push_value(&mut self, depth: usize) {
+        let kind = self.take(1)[0];
+        let value = match kind {
+            0x00..=0x7f | 0xe0..=0xff => Slot::Number((kind as i8).into()),
+            0x80..=0x8f => return self.push_map(u64::from(kind & 15), depth),
+            0x90..=0x9f => return self.push_array(u64::from(kind & 15), depth),
+            0xa0..=0xbf => Slot::String(self.take(usize::from(kind & 31))),
+            0xc0 => Slot::Nil,
+            0xc2 => Slot::Boolean(false),
+            0xc3 => Slot::Boolean(true),
+            0xca => Slot::Number(f32::from_bits(self.number(4) as u32).into()),
+            0xcb => Slot::Number(f64::from_bits(self.number(8))),
+            0xcc..=0xce => Slot::Number(self.number(1 << (kind - 0xcc)) as f64),
             // Lua's integers have a sign: the largest come out negative.
-            0xcf | 0xd3 => Value::Number(self.number(8)? as i64 as f64),
-            0xd0 => Value::Number((self.number(1)? as i8).into()),
-            0xd1 => Value::Number((self.number(2)? as i16).into()),
-            0xd2 => Value::Number((self.number(4)? as i32).into()),
+            0xcf | 0xd3 => Slot::Number(self.number(8) as i64 as f64),
+            0xd0 => Slot::Number((self.number(1) as i8).into()),
+            0xd1 => Slot::Number((self.number(2) as i16).into()),
+            0xd2 => Slot::Number((self.number(4) as i32).into()),
             0xd9..=0xdb => {
-                let length = self.number(1 << (kind - 0xd9))? as usize;
-                self.string(length)?
+                let length = self.number(1 << (kind - 0xd9));
+                Slot::String(self.take(length as usize))
             }
             0xdc | 0xdd => {
-                let length = self.number(2 << (kind - 0xdc))? as usize;
-                self.array(length, depth)?
+                let length = self.number(2 << (kind - 0xdc));
+                return self.push_array(length, depth);
             }
             0xde | 0xdf => {
-                let length = self.number(2 << (kind - 0xde))? as usize;
-                self.map(length, depth)?
+                let length = self.number(2 << (kind - 0xde));
+                return self.push_map(length, depth);
             }
-            0xe0..=0xff => Value::Integer((kind as i8).into()),
-            _ => return Err(Fault::Bad),
-        })
+            _ => self.frame.fail(format_args!("Bad data format in input.")),
+        };
+        self.frame.push(value);
     }
 
-    fn string(&mut self, length: usize) -> Result<Value, Fault> {
-        let bytes = self.take(length)?;
-        Ok(Value::String(self.lua.create_string(bytes)?))
+    /// Pushes an empty table, with room on the stack for an entry.
+    fn push_table(&self, depth: usize) {
+        if depth >= UNPACK_DEPTH_MAX || !self.frame.reserve(3) {
+            fail_too_many(self.frame);
+        }
+        self.frame.push_table();
     }
 
-    fn array(&mut self, length: usize, depth: usize) -> Result<Value, Fault> {
-        if depth >= UNPACK_DEPTH_MAX {
-            return Err(Fault::Deep);
+    fn push_array(&mut self, length: u64, depth: usize) {
+        self.push_table(depth);
+        // No string has bytes for more elements than this.
+        for index in 1..=c_int::try_from(length).unwrap_or(c_int::MAX) {
+            self.push_value(depth + 1);
+            self.frame.set_element(index);
         }
-        let table = self.lua.create_table()?;
-        for place in 1..=length {
-            let value = self.value(depth + 1)?;
-            table.raw_set(place, value)?;
-        }
-        Ok(Value::Table(table))
     }
 
-    fn map(&mut self, length: usize, depth: usize) -> Result<Value, Fault> {
-        if depth >= UNPACK_DEPTH_MAX {
-            return Err(Fault::Deep);
-        }
-        let table = self.lua.create_table()?;
+    fn push_map(&mut self, length: u64, depth: usize) {
+        self.push_table(depth);
         for _ in 0..length {
-            let key = self.value(depth + 1)?;
-            let value = self.value(depth + 1)?;
-            match key {
-                Value::Nil => return Err(raise_text(self.lua, "table index is nil").into()),
-                Value::Number(key) if key.is_nan() => {
-                    return Err(raise_text(self.lua, "table index is NaN").into());
+            self.push_value(depth + 1);
+            self.push_value(depth + 1);
+            match self.frame.get(-2) {
+                Slot::Nil => self.frame.fail(format_args!("table index is nil")),
+                Slot::Number(key) if key.is_nan() => {
+                    self.frame.fail(format_args!("table index is NaN"))
                 }
-                key => table.raw_set(key, value)?,
+                _ => self.frame.set_entry(),
             }
         }
-        Ok(Value::Table(table))
     }
 }
 
 /// Unpacks up to `limit` values from `offset` on; both zero mean all.
-fn unpack(args: &Arguments<'_>, limit: i64, offset: i64) -> mlua::Result<MultiValue> {
-    let lua = args.lua;
-    let data = args.string(1)?;
+fn unpack(frame: Frame<'_>, limit: i64, offset: i64) -> c_int {
+    let data = frame.string_argument(1);
+    let (shown_offset, length) = (offset as i32, data.len() as i32);
     if offset < 0 || limit < 0 {
-        let text = format!(
-            "Invalid request to unpack with offset of {} and limit of {}.",
-            offset as i32,
-            data.len() as i32
-        );
-        return Err(raise_text(lua, text));
+        frame.fail(format_args!(
+            "Invalid request to unpack with offset of {shown_offset} and limit of {length}."
+        ));
     }
-    if offset as u64 > data.len() as u64 {
-        let text = format!(
-            "Start offset {} greater than input length {}.",
-            offset as i32,
-            data.len() as i32
-        );
-        return Err(raise_text(lua, text));
-    }
-    let all = limit == 0 && offset == 0;
-    let limit = if all { i64::MAX } else { limit };
-    let mut reader = Reader {
-        lua,
-        rest: &data[offset as usize..],
+    let Some(rest) = data.get(offset as usize..) else {
+        frame.fail(format_args!(
+            "Start offset {shown_offset} greater than input length {length}."
+        ));
     };
-    let mut results = MultiValue::new();
-    const TOO_MANY: &str =
-        "stack overflow (too many return values at once; use unpack_one or unpack_limit instead.)";
-    while !reader.rest.is_empty() && (results.len() as i64) < limit {
-        if results.len() >= RESULTS_MAX {
-            return Err(raise_text(lua, TOO_MANY));
+    let all = limit == 0 && offset == 0;
+    let (mut reader, mut count) = (Reader { frame, rest }, 0);
+    while !reader.rest.is_empty() && (all || i64::from(count) < limit) {
+        // Room for this value, and for the next offset.
+        if count == RESULTS_MAX || !frame.reserve(2) {
+            fail_too_many(frame);
         }
-        let value = reader.value(0).map_err(|fault| match fault {
-            Fault::Missing => raise_text(lua, "Missing bytes in input."),
-            Fault::Bad => raise_text(lua, "Bad data format in input."),
-            Fault::Deep => raise_text(lua, TOO_MANY),
-            Fault::Lua(error) => error,
-        })?;
-        results.push_back(value);
+        reader.push_value(0);
+        count += 1;
     }
-    if !all {
-        let next = match reader.rest.len() {
-            0 => -1,
-            left => (data.len() - left) as i64,
-        };
-        results.push_front(Value::Integer(next));
+    if all {
+        return count;
     }
-    Ok(results)
+    frame.push(Slot::Number(match reader.rest.len() {
+        0 => -1.0,
+        left => (data.len() - left) as f64,
+    }));
+    frame.move_top_to(-count - 1);
+    count + 1
 }

@@ -11,14 +11,13 @@ local builtins = getfenv(0)
 local shown = {}
 setfenv(1, shown)
 
-local error, type, tostring, tonumber, next, rawset, rawget, select =
-  builtins.error, builtins.type, builtins.tostring, builtins.tonumber, builtins.next, builtins.rawset, builtins.rawget,
-  builtins.select
+local error, type, tostring, next, rawset, rawget =
+  builtins.error, builtins.type, builtins.tostring, builtins.next, builtins.rawset, builtins.rawget
 local real_pcall, real_xpcall, real_pairs, real_setmetatable =
   builtins.pcall, builtins.xpcall, builtins.pairs, builtins.setmetatable
 local real_load, real_loadstring = builtins.load, builtins.loadstring
 local resume = builtins.coroutine.resume
-local untangle, raised_at, name_at = host.untangle, host.raised_at, host.name_at
+local untangle, raised_at = host.untangle, host.raised_at
 
 -- `doomed` is the error that ends the running script, whatever the script does to catch it.
 local doomed = nil
@@ -54,11 +53,8 @@ local function plain(e)
   return e
 end
 
-local function after_pcall(ok, ...)
-  if ok then
-    return true, ...
-  end
-  local e = plain((...))
+local function caught_by_pcall(e)
+  e = plain(e)
   -- Errors of commands are tables since 7.0; pcall goes on giving their text.
   if type(e) == "table" then
     local text = e.err
@@ -66,7 +62,7 @@ local function after_pcall(ok, ...)
       e = text
     end
   end
-  return false, e
+  return e
 end
 
 local function after_xpcall(ok, ...)
@@ -100,9 +96,7 @@ end
 
 local globals = {}
 
-function globals.pcall(...)
-  return after_pcall(real_pcall(...))
-end
+globals.pcall = host.make_pcall(caught_by_pcall)
 
 function globals.xpcall(f, handler)
   return after_xpcall(real_xpcall(f, function(e)
@@ -116,15 +110,7 @@ local function next_of_proxy(proxy, key)
   return field, value
 end
 
-function globals.pairs(t)
-  if type(t) ~= "table" then
-    type_error(1, "pairs", "table", t)
-  end
-  if reals[t] then
-    return next_of_proxy, t, nil
-  end
-  return real_pairs(t)
-end
+globals.pairs = host.make_pairs((real_pairs({})), reals, next_of_proxy)
 
 function globals.rawset(t, key, value)
   if type(t) ~= "table" then
@@ -209,37 +195,11 @@ function routines.resume(...)
 end
 
 local maths = copy(builtins.math)
-maths.random, maths.randomseed = host.random, host.randomseed
+maths.random, maths.randomseed = host.math.random, host.math.randomseed
 
 -- table.insert writes past metatables.
 local tables = copy(builtins.table)
-local insert = tables.insert
-
--- As the C library words it: the function has the name that its caller uses.
-local function insert_error(place, wanted, got)
-  local name = name_at(2)
-  error("bad argument #" .. place .. " to '" .. name .. "' (" .. wanted .. " expected, got " .. got .. ")", 3)
-end
-
-function tables.insert(...)
-  local count, t, place, value = select("#", ...), ...
-  if type(t) ~= "table" then
-    insert_error(1, "table", count == 0 and "no value" or type(t))
-  end
-  if reals[t] then
-    error(READ_ONLY, 0)
-  end
-  if count == 2 then
-    return insert(t, place)
-  end
-  if count ~= 3 then
-    error("wrong number of arguments to 'insert'", 2)
-  end
-  if not tonumber(place) then
-    insert_error(2, "number", type(place))
-  end
-  return insert(t, place, value)
-end
+tables.insert = host.make_insert(tables.insert, reals, READ_ONLY)
 
 globals.string = (protect(strings))
 globals.table = (protect(tables))

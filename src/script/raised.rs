@@ -2,24 +2,16 @@
 
 use mlua::{Error, Lua, Value};
 
-/// What was raised.
+/// What was raised. A script sees it as a table with the field `err`.
 #[derive(Debug)]
-pub(super) enum Raised {
-    /// A table with the field `err`: the error of a command.
-    Table {
-        /// The text, code included.
-        text: Vec<u8>,
-        /// It has been counted as an error reply already.
-        counted: bool,
-    },
-    /// A plain text with its place: the error of a library function.
-    Text(Vec<u8>),
+struct Raised {
+    /// The text, code included.
+    text: Vec<u8>,
 }
 
 impl std::fmt::Display for Raised {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let (Raised::Table { text, .. } | Raised::Text(text)) = self;
-        f.write_str(&String::from_utf8_lossy(text))
+        f.write_str(&String::from_utf8_lossy(&self.text))
     }
 }
 
@@ -27,37 +19,9 @@ impl std::error::Error for Raised {}
 
 /// The error with a text as `redis.call` and its kin raise it: `ERR` is added, or the code behind a `-` is taken.
 pub(super) fn raise(text: &[u8]) -> Error {
-    Error::external(Raised::Table {
+    Error::external(Raised {
         text: with_code(text),
-        counted: false,
     })
-}
-
-/// An error of a library function: `bad argument` and the like, with the place of the call before it.
-pub(super) fn raise_text(lua: &Lua, text: impl AsRef<[u8]>) -> Error {
-    let mut whole = place(lua, 1);
-    whole.extend_from_slice(text.as_ref());
-    Error::external(Raised::Text(whole))
-}
-
-/// An error about an argument of the library function that runs, which has the name that its caller uses for it.
-pub(super) fn raise_argument(lua: &Lua, number: usize, problem: &str) -> Error {
-    let name = lua.inspect_stack(0, |debug| Some(debug.names().name?.into_owned()));
-    let name = name.flatten().unwrap_or_else(|| "?".to_owned());
-    raise_text(
-        lua,
-        format!("bad argument #{number} to '{name}' ({problem})"),
-    )
-}
-
-/// `source:line: ` of the function at a level of the stack, as Lua's own errors open.
-fn place(lua: &Lua, level: usize) -> Vec<u8> {
-    let found = lua.inspect_stack(level, |debug| {
-        let line = debug.current_line()?;
-        let source = debug.source().short_src?.into_owned();
-        Some(format!("{source}:{line}: "))
-    });
-    found.flatten().unwrap_or_default().into_bytes()
 }
 
 /// An error text as tables hold it: `-CODE text` loses the dash, any other gets `ERR`.
@@ -81,16 +45,13 @@ pub(super) fn with_code(text: &[u8]) -> Vec<u8> {
     [code, b" ", &rest[from..to]].concat()
 }
 
-/// An error as a script sees it: one that the server raised becomes a table or a text, and one of mlua itself a text.
+/// An error as a script sees it: one that the server raised becomes a table, and one of mlua itself a text.
 pub(super) fn untangle(lua: &Lua, value: Value) -> mlua::Result<Value> {
     let Value::Error(error) = value else {
         return Ok(value);
     };
     match found_in(&error) {
-        Some(Raised::Table { text, counted }) => {
-            Ok(Value::Table(error_table(lua, text, *counted)?))
-        }
-        Some(Raised::Text(text)) => Ok(Value::String(lua.create_string(text)?)),
+        Some(Raised { text }) => Ok(Value::Table(error_table(lua, text, false)?)),
         None => Ok(Value::String(lua.create_string(shown(&error))?)),
     }
 }

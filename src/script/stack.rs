@@ -3,7 +3,7 @@
 //!
 //! The crate `mlua` does all of that safely, at a price: a protected call for each table, string and entry, and a place
 //! on a second stack for each value. With it a script of one GET took 1.9 times the processor time of Redis's, with this
-//! file less than Redis's (bench/compare.sh types, `EVAL`). Everything that not every script needs is left to the crate.
+//! file less than Redis's (bench/commands.py, `EVAL`). Everything that not every script needs is left to the crate.
 //!
 //! What makes it sound is the same everywhere: Lua's errors are long jumps, so
 //! - every function here runs below a protected call, which `Lua::exec_raw` makes, or is called by Lua;
@@ -572,7 +572,10 @@ unsafe fn write_status(state: *mut lua_State, reply: &mut Reply<'_>) -> bool {
         if ffi::lua_next(state, -4) != 0 {
             return false;
         }
-        reply.status(&one_line(&until_zero(string_at(state, -1))));
+        match string_at(state, -1) {
+            text if text.iter().all(|byte| *byte >= b' ') => reply.status(text),
+            text => reply.status(&one_line(&until_zero(text))),
+        }
         ffi::lua_settop(state, -3);
         true
     }

@@ -1,30 +1,31 @@
 //! The library `struct`: values packed into binary strings by a format, as Roberto Ierusalimschy's library defines it.
 
-use mlua::{Lua, MultiValue, Table, Value};
+use std::ffi::c_int;
 
-use super::arguments::Arguments;
 use super::convert::truncated;
-use super::raised::raise_text;
+use super::frame::{Frame, Native, Slot};
 
 /// Bytes of an integer at most.
 const INTEGER_BYTES_MAX: usize = 32;
 /// Alignment that `!` alone asks for.
 const NATIVE_ALIGN: usize = 8;
 /// Most values that a call returns: what Lua's stack has room for.
-const RESULTS_MAX: usize = 7000;
+const RESULTS_MAX: c_int = 7000;
 
-/// Builds the library.
-pub(super) fn library(lua: &Lua) -> mlua::Result<Table> {
-    let table = lua.create_table()?;
-    table.raw_set("pack", lua.create_function(pack)?)?;
-    table.raw_set("unpack", lua.create_function(unpack)?)?;
-    table.raw_set("size", lua.create_function(size)?)?;
-    Ok(table)
+const FUNCTIONS: &[(&str, Native<()>)] = &[
+    ("pack", |frame, _, out| pack(frame, out)),
+    ("unpack", |frame, _, _| unpack(frame)),
+    ("size", |frame, _, _| size(frame)),
+];
+
+/// Pushes the library.
+pub(super) fn push_library(frame: Frame<'_>) {
+    frame.push_library((), FUNCTIONS);
 }
 
 /// A format as it is read.
 struct Format<'a> {
-    args: &'a Arguments<'a>,
+    frame: Frame<'a>,
     rest: &'a [u8],
     big_endian: bool,
     align: usize,
@@ -39,50 +40,50 @@ struct Item {
 }
 
 impl<'a> Format<'a> {
-    fn new(args: &'a Arguments<'a>, text: &'a [u8]) -> Self {
+    /// The format that is the first argument.
+    fn new(frame: Frame<'a>) -> Self {
+        let text = frame.string_argument(1);
         // Like a C string it ends at a zero byte.
         let end = memchr::memchr(0, text).unwrap_or(text.len());
         Format {
-            args,
+            frame,
             rest: &text[..end],
             big_endian: false,
             align: 1,
         }
     }
 
-    fn number(&mut self, default: usize) -> mlua::Result<usize> {
+    fn number(&mut self, default: usize) -> usize {
         if !self.rest.first().is_some_and(u8::is_ascii_digit) {
-            return Ok(default);
+            return default;
         }
         let mut value = 0_i32;
         while let Some(digit) = self.rest.first().filter(|byte| byte.is_ascii_digit()) {
             value = value
                 .checked_mul(10)
                 .and_then(|value| value.checked_add(i32::from(digit - b'0')))
-                .ok_or_else(|| raise_text(self.args.lua, "integral size overflow"))?;
+                .unwrap_or_else(|| self.frame.fail(format_args!("integral size overflow")));
             self.rest = &self.rest[1..];
         }
-        Ok(value as usize)
+        value as usize
     }
 
     /// The next item, with `at` bytes before it.
-    fn next(&mut self, at: usize) -> mlua::Result<Option<Item>> {
-        let Some((&option, rest)) = self.rest.split_first() else {
-            return Ok(None);
-        };
+    fn next(&mut self, at: usize) -> Option<Item> {
+        let (&option, rest) = self.rest.split_first()?;
         self.rest = rest;
         let size = match option {
             b'B' | b'b' | b'x' => 1,
             b'H' | b'h' => 2,
             b'L' | b'l' | b'T' | b'd' => 8,
             b'f' => 4,
-            b'c' => self.number(1)?,
+            b'c' => self.number(1),
             b'i' | b'I' => {
-                let size = self.number(4)?;
+                let size = self.number(4);
                 if size > INTEGER_BYTES_MAX {
-                    let text =
-                        format!("integral size {size} is larger than limit of {INTEGER_BYTES_MAX}");
-                    return Err(raise_text(self.args.lua, text));
+                    self.frame.fail(format_args!(
+                        "integral size {size} is larger than limit of {INTEGER_BYTES_MAX}"
+                    ));
                 }
                 size
             }
@@ -94,33 +95,32 @@ impl<'a> Format<'a> {
             let unit = size.min(self.align);
             unit.wrapping_sub(at & (unit - 1)) & (unit - 1)
         };
-        Ok(Some(Item {
+        Some(Item {
             option,
             size,
             padding,
-        }))
+        })
     }
 
     /// Handles an option that is no value.
-    fn control(&mut self, option: u8) -> mlua::Result<()> {
+    fn control(&mut self, option: u8) {
         match option {
             b' ' => {}
             b'>' => self.big_endian = true,
             b'<' => self.big_endian = false,
             b'!' => {
-                let align = self.number(NATIVE_ALIGN)?;
+                let align = self.number(NATIVE_ALIGN);
                 if !align.is_power_of_two() {
-                    let text = format!("alignment {align} is not a power of 2");
-                    return Err(raise_text(self.args.lua, text));
+                    self.frame
+                        .fail(format_args!("alignment {align} is not a power of 2"));
                 }
                 self.align = align;
             }
-            other => {
-                let problem = format!("invalid format option '{}'", char::from(other));
-                return Err(self.args.problem(1, &problem));
-            }
+            other => self.frame.fail_argument(
+                1,
+                format_args!("invalid format option '{}'", char::from(other)),
+            ),
         }
-        Ok(())
     }
 }
 
@@ -142,23 +142,21 @@ fn bits_of(number: f64) -> u64 {
     }
 }
 
-fn pack(lua: &Lua, values: MultiValue) -> mlua::Result<mlua::LuaString> {
-    let args = Arguments::new(lua, &values);
-    let text = args.string(1)?;
-    let mut format = Format::new(&args, &text);
-    let mut out = Vec::new();
+fn pack(frame: Frame<'_>, out: &mut Vec<u8>) -> c_int {
+    let mut format = Format::new(frame);
     let mut next = 2;
     while let Some(Item {
         option,
         size,
         padding,
-    }) = format.next(out.len())?
+    }) = format.next(out.len())
     {
+        frame.limit(out);
         out.resize(out.len() + padding, 0);
         let start = out.len();
         match option {
             _ if is_integer(option) => {
-                let number = args.number(next)?;
+                let number = frame.number_argument(next);
                 next += 1;
                 let bits = bits_of(number);
                 let mut bytes = [0; INTEGER_BYTES_MAX];
@@ -170,7 +168,7 @@ fn pack(lua: &Lua, values: MultiValue) -> mlua::Result<mlua::LuaString> {
             }
             b'x' => out.push(0),
             b'f' => {
-                let bytes = (args.number(next)? as f32).to_le_bytes();
+                let bytes = (frame.number_argument(next) as f32).to_le_bytes();
                 next += 1;
                 out.extend_from_slice(&bytes);
                 if format.big_endian {
@@ -178,7 +176,7 @@ fn pack(lua: &Lua, values: MultiValue) -> mlua::Result<mlua::LuaString> {
                 }
             }
             b'd' => {
-                let bytes = args.number(next)?.to_le_bytes();
+                let bytes = frame.number_argument(next).to_le_bytes();
                 next += 1;
                 out.extend_from_slice(&bytes);
                 if format.big_endian {
@@ -186,21 +184,22 @@ fn pack(lua: &Lua, values: MultiValue) -> mlua::Result<mlua::LuaString> {
                 }
             }
             b'c' | b's' => {
-                let text = args.string(next)?;
+                let text = frame.string_argument(next);
                 next += 1;
                 let size = if size == 0 { text.len() } else { size };
                 if text.len() < size {
-                    return Err(args.problem(next, "string too short"));
+                    frame.fail_argument(next, format_args!("string too short"));
                 }
                 out.extend_from_slice(&text[..size]);
                 if option == b's' {
                     out.push(0);
                 }
             }
-            other => format.control(other)?,
+            other => format.control(other),
         }
     }
-    lua.create_string(out)
+    frame.push_string(out);
+    1
 }
 
 /// Bytes as an integer. More than eight keep the low ones, as shifts of a C long do.
@@ -222,37 +221,35 @@ fn integer_of(bytes: &[u8], big_endian: bool, signed: bool) -> f64 {
     value as i64 as f64
 }
 
-fn unpack(lua: &Lua, values: MultiValue) -> mlua::Result<MultiValue> {
-    let args = Arguments::new(lua, &values);
-    let text = args.string(1)?;
-    let data = args.string(2)?;
-    let mut at = args.integer_or(3, 1)? as usize;
+fn unpack(frame: Frame<'_>) -> c_int {
+    let (mut format, data) = (Format::new(frame), frame.string_argument(2));
+    let mut at = frame.integer_argument_or(3, 1) as usize;
     if at == 0 {
-        return Err(args.problem(3, "offset must be 1 or greater"));
+        frame.fail_argument(3, format_args!("offset must be 1 or greater"));
     }
     at -= 1;
-    let mut format = Format::new(&args, &text);
-    let mut results = MultiValue::new();
-    let too_short = || args.problem(2, "data string too short");
+    let arguments = frame.top();
+    let results = || frame.top() - arguments;
+    let too_short = || frame.fail_argument(2, format_args!("data string too short"));
     let fits = |at: usize, size: usize| size <= data.len() && at <= data.len() - size;
     while let Some(Item {
         option,
         mut size,
         padding,
-    }) = format.next(at)?
+    }) = format.next(at)
     {
         at = at.wrapping_add(padding);
         if !fits(at, size) {
-            return Err(too_short());
+            too_short();
         }
-        if results.len() >= RESULTS_MAX {
-            return Err(raise_text(lua, "stack overflow (too many results)"));
+        if results() >= RESULTS_MAX || !frame.reserve(2) {
+            frame.fail(format_args!("stack overflow (too many results)"));
         }
         match option {
             _ if is_integer(option) => {
                 let signed = option.is_ascii_lowercase();
                 let value = integer_of(&data[at..at + size], format.big_endian, signed);
-                results.push_back(Value::Number(value));
+                frame.push(Slot::Number(value));
             }
             b'x' => {}
             b'f' => {
@@ -260,63 +257,60 @@ fn unpack(lua: &Lua, values: MultiValue) -> mlua::Result<MultiValue> {
                 if format.big_endian {
                     bytes.reverse();
                 }
-                results.push_back(Value::Number(f32::from_le_bytes(bytes).into()));
+                frame.push(Slot::Number(f32::from_le_bytes(bytes).into()));
             }
             b'd' => {
                 let mut bytes: [u8; 8] = data[at..at + 8].try_into().unwrap_or_default();
                 if format.big_endian {
                     bytes.reverse();
                 }
-                results.push_back(Value::Number(f64::from_le_bytes(bytes)));
+                frame.push(Slot::Number(f64::from_le_bytes(bytes)));
             }
             b'c' => {
                 if size == 0 {
-                    let before = results.pop_back().unwrap_or(Value::Nil);
-                    let Some(number) = lua.coerce_number(before)? else {
-                        return Err(raise_text(lua, "format 'c0' needs a previous size"));
+                    let Some(number) = frame.to_number(-1).filter(|_| results() > 0) else {
+                        frame.fail(format_args!("format 'c0' needs a previous size"));
                     };
+                    frame.pop(1);
                     size = if number < 0.0 {
                         usize::MAX
                     } else {
                         number as usize
                     };
                     if !fits(at, size) {
-                        return Err(too_short());
+                        too_short();
                     }
                 }
-                let bytes = lua.create_string(&data[at..at + size])?;
-                results.push_back(Value::String(bytes));
+                frame.push_string(&data[at..at + size]);
             }
             b's' => {
                 let Some(length) = memchr::memchr(0, &data[at..]) else {
-                    return Err(raise_text(lua, "unfinished string in data"));
+                    frame.fail(format_args!("unfinished string in data"));
                 };
-                let bytes = lua.create_string(&data[at..at + length])?;
-                results.push_back(Value::String(bytes));
+                frame.push_string(&data[at..at + length]);
                 size = length + 1;
             }
-            other => format.control(other)?,
+            other => format.control(other),
         }
         at += size;
     }
-    results.push_back(Value::Integer(at as i64 + 1));
-    Ok(results)
+    frame.push(Slot::Number(at.wrapping_add(1) as i64 as f64));
+    results()
 }
 
-fn size(lua: &Lua, values: MultiValue) -> mlua::Result<i64> {
-    let args = Arguments::new(lua, &values);
-    let text = args.string(1)?;
-    let mut format = Format::new(&args, &text);
+fn size(frame: Frame<'_>) -> c_int {
+    let mut format = Format::new(frame);
     let mut at = 0_usize;
-    while let Some(item) = format.next(at)? {
+    while let Some(item) = format.next(at) {
         at = at.wrapping_add(item.padding);
         match (item.option, item.size) {
-            (b's', _) => return Err(args.problem(1, "option 's' has no fixed size")),
-            (b'c', 0) => return Err(args.problem(1, "option 'c0' has no fixed size")),
-            (option, _) if !option.is_ascii_alphanumeric() => format.control(option)?,
+            (b's', _) => frame.fail_argument(1, format_args!("option 's' has no fixed size")),
+            (b'c', 0) => frame.fail_argument(1, format_args!("option 'c0' has no fixed size")),
+            (option, _) if !option.is_ascii_alphanumeric() => format.control(option),
             _ => {}
         }
         at = at.wrapping_add(item.size);
     }
-    Ok(at as i64)
+    frame.push(Slot::Number(at as i64 as f64));
+    1
 }

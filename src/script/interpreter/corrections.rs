@@ -137,3 +137,17 @@ fn long_strings_are_the_same_string_when_their_bytes_are() {
         return 'all'";
     assert_eq!(run(code), "$3\r\nall\r\n");
 }
+
+#[test]
+fn integers_convert_to_and_from_strings_as_the_c_library_does_it() {
+    let code = "for power = 0, 17 do
+            for _, n in ipairs({10 ^ power - 1, 10 ^ power, 10 ^ power + 0.5, -10 ^ power, 7 * 10 ^ power}) do
+                local text = string.format('%.14g', n)
+                if tostring(n) ~= text or n .. '' ~= text then return text end
+                local digits = string.format('%.0f', n)
+                if tonumber(digits) ~= tonumber(digits .. '.0') then return digits end
+            end
+        end
+        return {tonumber('007'), tonumber('0x10'), tonumber('12 '), tostring(tonumber('12a'))}";
+    assert_eq!(run(code), "*4\r\n:7\r\n:16\r\n:12\r\n$3\r\nnil\r\n");
+}

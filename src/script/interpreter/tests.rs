@@ -715,6 +715,7 @@ fn environments_are_told_and_set_as_in_redis() {
         );
     }
     assert_eq!(run("setfenv(1, {}) return x"), "$-1\r\n");
+    assert_eq!(run("pcall(setfenv, 2, {x = 3}) return x"), ":3\r\n");
     assert_eq!(
         run("return setfenv(function() return x end, {x = 5})()"),
         ":5\r\n"
