@@ -224,7 +224,9 @@ impl Control {
     pub fn run(mut self) {
         self.held_before = self.allocation.balance();
         while !self.stopping {
+            self.observatory.replication.set_steady_report(None);
             self.turn();
+            self.publish_steady_report();
             self.replication.yield_processor();
             self.links.control().sleep.going_to_sleep();
             let is_wanted = !self.mail.is_empty()

@@ -5,9 +5,8 @@
 
 use std::cell::OnceCell;
 use std::collections::BTreeMap;
-use std::fmt::Write;
-use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, LazyLock};
 
 use crate::base::system::{self, CpuTime, Whose};
 use crate::config::Config;
@@ -18,8 +17,11 @@ use super::certificates;
 use super::counters::{CommandTotals, CoreCounters, Observatory};
 use super::keyspace::{keysizes, keyspace};
 use super::latencies::{self, Durations};
+pub(super) use super::lines::Lines;
+use super::lines::{FieldValue, Fixed, Human};
 use super::memory::{AllocatorFacts, MemoryFacts, STARTUP_BYTES, ratio};
 use super::rates::Rate;
+use super::sample::Sample;
 
 /// A section of INFO.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -108,7 +110,7 @@ pub struct Facts<'a> {
     /// The same moment on the steady clock, in milliseconds, from which durations are computed.
     pub steady_ms: i64,
     /// Name of the operating system.
-    pub system: String,
+    pub system: &'static str,
     /// Where memory goes.
     pub memory: MemoryFacts,
     /// CPU time of the process, its children, and its first thread.
@@ -129,18 +131,20 @@ impl<'a> Facts<'a> {
         commands: &'a [&'a str],
         (now_us, steady_ms): (i64, i64),
     ) -> Self {
+        static SYSTEM_NAME: LazyLock<String> = LazyLock::new(system::system_name);
+        let sample = Sample::recent();
         Facts {
             observatory,
             config,
             commands,
             now_us,
             steady_ms,
-            system: system::system_name(),
-            memory: MemoryFacts::now(observatory),
+            system: &SYSTEM_NAME,
+            memory: MemoryFacts::of(observatory, &sample),
             cpu: [
                 system::cpu_time(Whose::Process),
-                system::cpu_time(Whose::Children),
-                system::main_thread_cpu_time(),
+                sample.children_cpu,
+                sample.main_thread_cpu,
             ],
             replication: None,
             durations: None,
@@ -158,50 +162,9 @@ impl<'a> Facts<'a> {
     }
 }
 
-/// Lines of `name:value`.
-#[derive(Default)]
-pub(super) struct Lines {
-    text: String,
-}
-
-impl Lines {
-    fn heading(&mut self, name: &str) {
-        if !self.text.is_empty() {
-            self.text.push_str("\r\n");
-        }
-        self.text.push_str("# ");
-        self.text.push_str(name);
-        self.text.push_str("\r\n");
-    }
-
-    pub(super) fn put(&mut self, name: &str, value: impl std::fmt::Display) {
-        // Writing to a String cannot fail.
-        let _ = write!(self.text, "{name}:{value}\r\n");
-    }
-
-    #[cfg(test)]
-    pub(super) fn text(&self) -> &str {
-        &self.text
-    }
-
-    fn all(&mut self, fields: &[(&str, &str)]) {
-        for (name, value) in fields {
-            self.put(name, value);
-        }
-    }
-
-    /// Writes bytes, and again in a unit for people.
-    fn bytes(&mut self, name: &str, bytes: u64) {
-        self.put(name, bytes);
-        self.put(&format!("{name}_human"), human(bytes));
-    }
-}
-
 /// The sections as text.
 pub fn render(sections: &[Section], facts: &Facts<'_>) -> String {
-    let mut lines = Lines {
-        text: String::new(),
-    };
+    let mut lines = Lines::default();
     for section in sections {
         let (heading, write): (_, fn(&mut Lines, &Facts<'_>)) = match section {
             Server => ("Server", server),
@@ -228,22 +191,14 @@ pub fn render(sections: &[Section], facts: &Facts<'_>) -> String {
         lines.heading(heading);
         write(&mut lines, facts);
     }
-    lines.text
+    lines.into_text()
 }
 
 /// Bytes with a unit, as Redis writes them for people.
 pub fn human(bytes: u64) -> String {
-    const UNITS: [(u64, &str); 5] = [
-        (1 << 50, "P"),
-        (1 << 40, "T"),
-        (1 << 30, "G"),
-        (1 << 20, "M"),
-        (1 << 10, "K"),
-    ];
-    match UNITS.iter().find(|(size, _)| bytes >= *size) {
-        Some((size, unit)) => format!("{:.2}{unit}", bytes as f64 / *size as f64),
-        None => format!("{bytes}B"),
-    }
+    let mut text = String::new();
+    Human(bytes).append_to(&mut text);
+    text
 }
 
 fn server(lines: &mut Lines, facts: &Facts<'_>) {
@@ -264,7 +219,7 @@ fn server(lines: &mut Lines, facts: &Facts<'_>) {
             },
         ),
     ]);
-    lines.put("os", &facts.system);
+    lines.put("os", facts.system);
     lines.put("arch_bits", usize::BITS);
     lines.all(&[
         ("multiplexing_api", observatory.about.io_backend),
@@ -374,14 +329,14 @@ fn scripting(lines: &mut Lines, facts: &Facts<'_>) {
     let library_bytes = libraries.bytes() as u64;
     lines.put("used_memory_lua", eval);
     lines.put("used_memory_vm_eval", eval);
-    lines.put("used_memory_lua_human", human(eval));
+    lines.put("used_memory_lua_human", Human(eval));
     lines.put("used_memory_scripts_eval", scripts.bytes());
     lines.put("number_of_cached_scripts", scripts.count());
     lines.put("number_of_functions", libraries.functions());
     lines.put("number_of_libraries", libraries.len());
     lines.put("used_memory_vm_functions", functions);
     lines.put("used_memory_vm_total", eval + functions);
-    lines.put("used_memory_vm_total_human", human(eval + functions));
+    lines.put("used_memory_vm_total_human", Human(eval + functions));
     lines.put("used_memory_functions", library_bytes);
     lines.bytes("used_memory_scripts", scripts.bytes() + library_bytes);
 }
@@ -396,14 +351,14 @@ fn memory(lines: &mut Lines, facts: &Facts<'_>) {
     lines.put("used_memory_peak_time", peak_time);
     lines.put(
         "used_memory_peak_perc",
-        format!("{:.2}%", memory.peak_percentage()),
+        (Fixed(memory.peak_percentage(), 2), "%"),
     );
     lines.put("used_memory_overhead", memory.overhead());
     lines.put("used_memory_startup", STARTUP_BYTES);
     lines.put("used_memory_dataset", memory.dataset());
     lines.put(
         "used_memory_dataset_perc",
-        format!("{:.2}%", memory.dataset_percentage()),
+        (Fixed(memory.dataset_percentage(), 2), "%"),
     );
     lines.put("allocator_allocated", allocator.allocated);
     lines.put("allocator_active", allocator.active);
@@ -421,8 +376,8 @@ fn memory(lines: &mut Lines, facts: &Facts<'_>) {
         ("mem_fragmentation", memory.resident, memory.used),
     ] {
         let (times, bytes) = ratio(whole, part);
-        lines.put(&format!("{name}_ratio"), format!("{times:.2}"));
-        lines.put(&format!("{name}_bytes"), bytes);
+        lines.put_joined(name, "_ratio", Fixed(times, 2));
+        lines.put_joined(name, "_bytes", bytes);
     }
     let links = &facts.observatory.replication;
     let beyond = links.beyond_backlog_bytes.load(Relaxed);
@@ -466,7 +421,7 @@ fn persistence(lines: &mut Lines, facts: &Facts<'_>) {
     lines.put("current_cow_size", copied);
     lines.put("current_cow_size_age", 0);
     let share = 100.0 * done as f64 / total.max(1) as f64;
-    lines.put("current_fork_perc", format!("{share:.2}"));
+    lines.put("current_fork_perc", Fixed(share, 2));
     lines.put("current_save_keys_processed", done);
     lines.put("current_save_keys_total", total);
     lines.put(
@@ -554,7 +509,7 @@ fn loading_progress(lines: &mut Lines, facts: &Facts<'_>, snapshots: &Status) {
     );
     lines.put("loading_loaded_bytes", done);
     let share = 100.0 * done as f64 / total.max(1) as f64;
-    lines.put("loading_loaded_perc", format!("{share:.2}"));
+    lines.put("loading_loaded_perc", Fixed(share, 2));
     lines.put("loading_eta_seconds", left);
 }
 
@@ -582,7 +537,7 @@ fn stats(lines: &mut Lines, facts: &Facts<'_>) {
         ("instantaneous_input_repl_kbps", rate.repl_kb_in),
         ("instantaneous_output_repl_kbps", rate.repl_kb_out),
     ] {
-        lines.put(name, format_args!("{kb:.2}"));
+        lines.put(name, Fixed(kb, 2));
     }
     lines.put(
         "rejected_connections",
@@ -607,7 +562,7 @@ fn stats(lines: &mut Lines, facts: &Facts<'_>) {
     // The control core expires nothing.
     let shards = stale.len().saturating_sub(1).max(1);
     let stale = stale.iter().sum::<u64>() as f64 / 100.0 / shards as f64;
-    lines.put("expired_stale_perc", format!("{stale:.2}"));
+    lines.put("expired_stale_perc", Fixed(stale, 2));
     lines.put(
         "expired_time_cap_reached_count",
         observatory.sum(|core| core.expire_capped.get()),
@@ -715,7 +670,7 @@ fn stats(lines: &mut Lines, facts: &Facts<'_>) {
         "eventloop_duration_sum",
         observatory.sum(|core| core.busy_ns.get()) / 1000,
     );
-    let ticks = facts.command_totals().iter().map(|one| one.ticks).sum();
+    let ticks = observatory.sum(|core| core.commands.iter().map(|one| one.ticks.get()).sum());
     lines.put(
         "eventloop_duration_cmd_sum",
         observatory.scale.ns(ticks) / 1000,
@@ -761,14 +716,8 @@ fn replication(lines: &mut Lines, facts: &Facts<'_>) {
 
 fn cpu(lines: &mut Lines, facts: &Facts<'_>) {
     for (suffix, time) in ["", "_children", "_main_thread"].iter().zip(facts.cpu) {
-        lines.put(
-            &format!("used_cpu_sys{suffix}"),
-            format!("{:.6}", time.system.as_secs_f64()),
-        );
-        lines.put(
-            &format!("used_cpu_user{suffix}"),
-            format!("{:.6}", time.user.as_secs_f64()),
-        );
+        lines.put_joined("used_cpu_sys", suffix, Fixed(time.system.as_secs_f64(), 6));
+        lines.put_joined("used_cpu_user", suffix, Fixed(time.user.as_secs_f64(), 6));
     }
 }
 
@@ -791,7 +740,7 @@ fn command_stats(lines: &mut Lines, facts: &Facts<'_>) {
         };
         lines.put(
             &format!("cmdstat_{}", plain(name)),
-            format!(
+            format_args!(
                 "calls={calls},usec={us},usec_per_call={us_per_call:.2},rejected_calls={rejected},failed_calls={failed}"
             ),
         );
@@ -823,7 +772,7 @@ fn threads(lines: &mut Lines, facts: &Facts<'_>) {
         let (clients, reads, writes) = (core.connected.get(), core.reads.get(), core.writes.get());
         lines.put(
             &format!("io_thread_{index}"),
-            format!("clients={clients},reads={reads},writes={writes}"),
+            format_args!("clients={clients},reads={reads},writes={writes}"),
         );
     }
 }

@@ -7,6 +7,7 @@ use crate::keyspace::sizes::{BUCKETS, GROUPS, Group};
 
 use super::counters::{CoreCounters, Counter};
 use super::info::{Facts, Lines};
+use super::lines::FieldValue;
 
 /// The published size histograms of one database of a shard. Only valid while that database has keys.
 pub(super) type Histograms = OnceLock<Box<[Counter]>>;
@@ -54,21 +55,22 @@ pub(super) fn keyspace(lines: &mut Lines, facts: &Facts<'_>) {
         let subexpiry: u64 = histogram(facts, db, &[Group::ExpiringHashes]).iter().sum();
         lines.put(
             &format!("db{db}"),
-            format!("keys={keys},expires={expires},avg_ttl={avg_ttl},subexpiry={subexpiry}"),
+            format_args!("keys={keys},expires={expires},avg_ttl={avg_ttl},subexpiry={subexpiry}"),
         );
     }
 }
 
 pub(super) fn keysizes(lines: &mut Lines, facts: &Facts<'_>) {
     for (db, _) in databases_in_use(facts) {
+        let stem = format!("db{db}_distrib_");
         for (name, groups) in DISTRIBUTIONS {
-            let buckets = histogram(facts, db, groups).into_iter().enumerate();
-            let buckets: Vec<String> = buckets
-                .filter(|(_, keys)| *keys > 0)
-                .map(|(bucket, keys)| format!("{}={keys}", label(bucket)))
-                .collect();
-            if !buckets.is_empty() {
-                lines.put(&format!("db{db}_distrib_{name}"), buckets.join(","));
+            let histogram = histogram(facts, db, groups);
+            let mut buckets = String::with_capacity(256);
+            for (bucket, keys) in histogram.iter().enumerate().filter(|(_, keys)| **keys > 0) {
+                ((",", label(bucket)), ("=", keys)).append_to(&mut buckets);
+            }
+            if let Some(buckets) = buckets.strip_prefix(',') {
+                lines.put_joined(&stem, name, buckets);
             }
         }
     }
@@ -99,9 +101,9 @@ fn histogram(facts: &Facts<'_>, db: usize, groups: &[Group]) -> [u64; BUCKETS] {
 }
 
 /// The lower bound of a bucket: `0`, `1`, `2`, ... `512`, `1K`, `2K`, ...
-fn label(bucket: usize) -> String {
+fn label(bucket: usize) -> (u32, &'static str) {
     match bucket.checked_sub(1) {
-        None => "0".to_owned(),
-        Some(power) => format!("{}{}", 1 << (power % 10), ["", "K", "M", "G"][power / 10]),
+        None => (0, ""),
+        Some(power) => (1 << (power % 10), ["", "K", "M", "G"][power / 10]),
     }
 }

@@ -2,9 +2,10 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use crate::base::{allocator, system};
+use crate::base::allocator;
 
 use super::counters::Observatory;
+use super::sample::Sample;
 
 /// The part of `used_memory` that the server needs for itself before it serves: nothing. So a small `maxmemory` is
 /// there for data, however many cores the server has.
@@ -76,6 +77,11 @@ pub struct MemoryFacts {
 impl MemoryFacts {
     /// Reads all counters, and asks the allocator and the system.
     pub fn now(observatory: &Observatory) -> Self {
+        Self::of(observatory, &Sample::now())
+    }
+
+    /// Reads all counters, and takes the rest from a sample.
+    pub(super) fn of(observatory: &Observatory, sample: &Sample) -> Self {
         MemoryFacts {
             used: observatory.used_memory(),
             peak: observatory.memory_peak(),
@@ -84,9 +90,9 @@ impl MemoryFacts {
             replicas: observatory.replication.uncounted_bytes()
                 + observatory.replication.replica_bytes.load(Relaxed),
             tables: observatory.sum(|core| core.table_bytes.get()),
-            resident: system::resident_bytes(),
-            machine: system::machine_bytes(),
-            allocator: AllocatorFacts::now(),
+            resident: sample.resident_bytes,
+            machine: sample.machine_bytes,
+            allocator: sample.allocator,
             keys: observatory.sum(|core| core.keys.iter().map(|keys| keys.get()).sum()),
         }
     }

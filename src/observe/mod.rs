@@ -7,12 +7,14 @@
 //! - `info.rs`: the text of INFO, section by section: a pure function of counters and facts
 //! - `keyspace.rs`: the INFO sections `keyspace` and `keysizes`
 //! - `latency.rs`: latency events
+//! - `lines.rs`: the text of INFO as it is written
 //! - `memory.rs`: where memory goes, for INFO and MEMORY STATS
 //! - `metric_names.rs`: which field of INFO becomes which metric
 //! - `metrics.rs`: metrics for Prometheus, with the names and labels of the widely used Redis exporter
 //! - `primary_link.rs`: statistics of a replica's link to its primary
 //! - `rates.rs`: rates: how much happens each second now
 //! - `replication.rs`: INFO's section on replication, from the report of the control core
+//! - `sample.rs`: the figures of INFO that come from /proc and from the allocator
 //! - `sentinel_metrics.rs`: the metrics that only a Sentinel has
 //! - `slowlog.rs`: the command logs: the last commands that took long, or whose request or reply was large
 //! - `window.rs`: what the control core publishes for the thread that serves metrics and the web page
@@ -26,12 +28,14 @@ pub mod info;
 mod keyspace;
 pub mod latencies;
 pub mod latency;
+mod lines;
 mod memory;
 mod metric_names;
 pub mod metrics;
 mod primary_link;
 mod rates;
 mod replication;
+mod sample;
 mod sentinel_metrics;
 pub mod slowlog;
 mod window;

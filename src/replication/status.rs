@@ -51,6 +51,8 @@ pub struct Status {
     pub failing_over: AtomicBool,
     /// The last report, for readers that cannot wait for the control core's answer.
     last_report: Mutex<Option<Arc<Report>>>,
+    /// See [`Status::steady_report`].
+    steady_report: Mutex<Option<Report>>,
 }
 
 impl Status {
@@ -95,6 +97,19 @@ impl Status {
         // A panic ends the process, so a poisoned lock is never met.
         let last = self.last_report.lock();
         last.unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// A report that is exact without asking the control core. There is one while that core is between two turns, on a server that
+    /// does not replicate: nothing else can change it.
+    pub fn steady_report(&self) -> Option<Report> {
+        let steady = self.steady_report.lock();
+        steady.unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Publishes or withdraws that report.
+    pub fn set_steady_report(&self, report: Option<Report>) {
+        let steady = self.steady_report.lock();
+        *steady.unwrap_or_else(PoisonError::into_inner) = report;
     }
 
     /// Publishes a report of the control core.

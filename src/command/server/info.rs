@@ -1,5 +1,7 @@
 //! INFO. The text is made in `observe/info.rs`; this gathers what it is made of. How replication stands is asked of the
-//! control core, so that it is exact; a script, which cannot wait, sees what was reported last.
+//! control core, so that it is exact, unless it cannot have changed; a script, which cannot wait, sees what was reported last.
+
+use std::sync::LazyLock;
 
 use crate::base::clock::unix_us;
 use crate::command::client::{Context, Step};
@@ -16,6 +18,13 @@ use super::Outcome;
 pub(super) fn info(context: &mut Context<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let wanted = sections(args.iter_from(1));
     if wanted.contains(&Section::Replication) && !args.caller.from_script {
+        // Within EXEC the answer must show a role that an earlier command has only requested.
+        if !args.caller.deny_blocking
+            && let Some(report) = context.core.observatory.replication.steady_report()
+        {
+            write(context, &wanted, Some(&report), reply);
+            return Ok(Step::Done);
+        }
         return Ok(Step::Ask {
             ask: Ask::Control(ControlAsk::Replication {
                 note: as_note(&wanted),
@@ -61,13 +70,15 @@ fn write(
         return;
     }
     let core = context.core;
-    let names: Vec<&str> = commands()
-        .all()
-        .iter()
-        .map(|command| command.name.as_str())
-        .collect();
+    static NAMES: LazyLock<Vec<&str>> = LazyLock::new(|| {
+        commands()
+            .all()
+            .iter()
+            .map(|command| command.name.as_str())
+            .collect()
+    });
     let now = (unix_us(), core.steady_ms);
-    let mut facts = Facts::now(core.observatory, core.config, &names, now);
+    let mut facts = Facts::now(core.observatory, core.config, &NAMES, now);
     facts.replication = report;
     let text = render(sections, &facts);
     reply.verbatim("txt", text.as_bytes());

@@ -86,6 +86,15 @@ impl Control {
         }
     }
 
+    /// Lets INFO do without this core until its next turn, if there is no stream, no replica and no primary.
+    pub(in crate::control) fn publish_steady_report(&mut self) {
+        let has_stream = self.replication.has_flows() || self.replication.backlog.is_some();
+        if !has_stream && self.replicas.count() == 0 && self.link_report().is_none() {
+            let report = self.report();
+            self.observatory.replication.set_steady_report(Some(report));
+        }
+    }
+
     /// CLIENT LIST.
     pub(in crate::control) fn list_replicas(
         &self,
