@@ -13,6 +13,7 @@
 //! - `merge.rs`: replies of parts made into the reply of the whole
 //! - `parse.rs`: numbers among the arguments, with the bounds and the errors that several groups share
 //! - `permit.rs`: whether a user may run a command
+//! - `prefetch.rs`: prefetches the elements that the requests of a pipeline will read
 //! - `pubsub.rs`: publish and subscribe
 //! - `scan.rs`: what HSCAN and SSCAN have in common: the cursor, the options and when a call has shown enough
 //! - `sentinel.rs`: the commands of a Sentinel: SENTINEL, and the others that it serves
@@ -46,6 +47,7 @@ pub mod connection;
 pub mod keys;
 pub mod merge;
 pub mod permit;
+pub(crate) mod prefetch;
 pub mod server;
 pub mod spec;
 pub mod table;

@@ -4,9 +4,11 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::acl::{Catalog, Entry, is_foreign_command};
+use crate::base::bytes::first_word;
 use crate::config::Config;
 use crate::resp::request::Args;
 
+use super::prefetch::Reads;
 use super::spec::{Command, Flags, Run};
 
 /// A command in the table.
@@ -28,14 +30,35 @@ pub struct Registered {
     pub quick: bool,
     /// For one key, and its effect may come before that of earlier commands of a pipeline on other shards.
     pub plain: bool,
+    /// What is prefetched for it besides its key.
+    pub(crate) reads: Reads,
 }
 
 /// All commands by id and by name.
 pub struct CommandTable {
     by_id: Vec<&'static Registered>,
     /// Open addressing over names; a power of two, at most half full.
-    places: Vec<Option<(Box<[u8]>, &'static Registered)>>,
+    places: Vec<Option<Name>>,
     top: Vec<&'static Registered>,
+}
+
+/// A name under which a command is served.
+struct Name {
+    /// The first eight bytes in lower case: all of most names.
+    head: u64,
+    text: Box<[u8]>,
+    command: &'static Registered,
+}
+
+/// The first eight bytes of a name as a word, with ASCII letters in lower case.
+#[inline]
+fn head_of(name: &[u8]) -> u64 {
+    const ONES: u64 = u64::from_ne_bytes([1; 8]);
+    let word = first_word(name);
+    // Each sum carries into the high bit of the bytes that reach a bound.
+    let at_least = |bound: u8| (word & (0x7f * ONES)) + u64::from(0x80 - bound) * ONES;
+    let upper_case = at_least(b'A') & !at_least(b'Z' + 1) & !word & (0x80 * ONES);
+    word | upper_case >> 2
 }
 
 static TABLE: OnceLock<CommandTable> = OnceLock::new();
@@ -178,38 +201,41 @@ impl CommandTable {
             parent,
             quick: spec.docs.complexity.starts_with("O(1)"),
             plain: matches!(spec.run, Run::Shard(_)) && !spec.flags.has(Flags::WAKES),
+            reads: Reads::of(spec),
         }));
         self.by_id.push(registered);
         registered
     }
 
     fn add_name(&mut self, name: &[u8], registered: &'static Registered) {
-        let mut place = Self::place(name) & (self.places.len() - 1);
+        let mut place = Self::place(head_of(name), name.len()) & (self.places.len() - 1);
         while self.places[place].is_some() {
             place = (place + 1) & (self.places.len() - 1);
         }
-        self.places[place] = Some((name.to_ascii_lowercase().into(), registered));
+        self.places[place] = Some(Name {
+            head: head_of(name),
+            text: name.into(),
+            command: registered,
+        });
     }
 
-    /// Case-blind and cheap: the first eight bytes, the last one and the length decide.
     #[inline]
-    fn place(name: &[u8]) -> usize {
-        let mut word = name.len() as u64;
-        for &byte in name.iter().take(8) {
-            word = word << 7 ^ word >> 57 ^ u64::from(byte | 0x20);
-        }
-        let last = name.last().copied().unwrap_or(0) | 0x20;
-        (word ^ u64::from(last) << 32).wrapping_mul(0x9E37_79B9_7F4A_7C15) as usize >> 40
+    fn place(head: u64, len: usize) -> usize {
+        ((head ^ len as u64).wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 48) as usize
     }
 
     /// The command of that name, in any case.
     #[inline]
     pub fn find(&self, name: &[u8]) -> Option<&'static Registered> {
         let mask = self.places.len() - 1;
-        let mut place = Self::place(name) & mask;
-        while let Some((known, registered)) = &self.places[place] {
-            if known.len() == name.len() && known.eq_ignore_ascii_case(name) {
-                return Some(registered);
+        let head = head_of(name);
+        let mut place = Self::place(head, name.len()) & mask;
+        while let Some(known) = &self.places[place] {
+            if known.head == head
+                && known.text.len() == name.len()
+                && (name.len() <= 8 || known.text[8..].eq_ignore_ascii_case(&name[8..]))
+            {
+                return Some(known.command);
             }
             place = (place + 1) & mask;
         }
@@ -267,6 +293,14 @@ impl Registered {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_ascii_letters_are_folded() {
+        for byte in 0..=u8::MAX {
+            let name = [byte, b'Z', byte, 0xff, b'@', b'a', b'A', byte];
+            assert_eq!(head_of(&name).to_le_bytes(), *name.to_ascii_lowercase());
+        }
+    }
 
     #[test]
     fn every_name_finds_its_command_in_any_case_and_ids_are_places() {

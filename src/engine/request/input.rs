@@ -17,7 +17,7 @@ use crate::engine::context::Context;
 use crate::engine::core::{COMMANDS_MAX, Core};
 use crate::engine::request::long_input::{begin_long, resume_reading};
 use crate::engine::request::long_reply::Home;
-use crate::engine::request::parse::{Found, Item, Stop, resolve_command};
+use crate::engine::request::parse::{Found, Item, Stop, prefetch_collections, resolve_command};
 use crate::engine::request::plan::{Path, needs_home_shard};
 
 /// Unexecuted bytes of a connection above which it is not read any further: the kernel's buffers then hold the client back. An
@@ -181,6 +181,8 @@ impl Core {
                 *budget = budget.saturating_sub(begun as u32);
             } else if let Some(shard) = self.cx.shard.as_ref().filter(|_| items.len() > 1) {
                 self.reading.prefetch(shard);
+                let all = Args::new(bytes, &spans, connection.client.caller()).with_apart(apart);
+                prefetch_collections(&self.cx, shard, &all, &items);
             }
             let mut ran = 0;
             let mut planned = if self.cx.shards == 1 { runs.len() } else { 0 };

@@ -5,6 +5,7 @@
 use crate::base::seldom::Seldom;
 use crate::base::slot::{Slot, shard_of};
 use crate::command::admit;
+use crate::command::prefetch::{Reads, prefetch_elements};
 use crate::command::spec::Run;
 use crate::command::table::Registered;
 use crate::keyspace::{Hint, Keyspace};
@@ -248,6 +249,25 @@ impl Reading {
             }
         }
         self.prefetch(shard);
+    }
+}
+
+/// Prefetches what these requests will read within collections of this core's shard, once their keys have been prefetched.
+#[inline]
+pub fn prefetch_collections(cx: &Context, shard: &Shard, all: &Args<'_>, items: &[Item]) {
+    let reads = |item: &Item| item.command.map_or(Reads::Nothing, |command| command.reads);
+    let is_wanted = |item: &&Item| {
+        reads(item) != Reads::Nothing && item.key == 1 && shard_of(item.slot, cx.shards) == cx.index
+    };
+    if let Some(first) = items.iter().position(|item| is_wanted(&item)) {
+        let wanted = items[first..].iter().filter(is_wanted);
+        let requests = wanted.map(|item| {
+            (
+                reads(item),
+                item.args(all).with_key(1, item.hash, item.slot),
+            )
+        });
+        prefetch_elements(&shard.keyspace, requests);
     }
 }
 

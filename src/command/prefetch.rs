@@ -1,0 +1,154 @@
+//! Prefetches what the requests of a pipeline will read within their hashes, sets and sorted sets, after their keys have been
+//! prefetched. Like that it goes stage by stage, so that the cache misses of all requests overlap. It is only a hint: nothing is
+//! changed or counted, and a wrong guess costs only time.
+
+use smallvec::SmallVec;
+
+use crate::base::hash::hash;
+use crate::keyspace::{KeyEntry, Keyspace, Kind};
+use crate::resp::request::Args;
+use crate::structures::blob::Blob;
+use crate::structures::hash::{Hash, Small};
+use crate::structures::listpack::Listpack;
+use crate::structures::member::Member;
+use crate::structures::set::Set;
+use crate::structures::table::{Element, Table};
+use crate::structures::zset::Zset;
+
+use super::spec::{Argument, Command, Group};
+
+/// What a command reads of the collection at its first key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Reads {
+    /// Nothing that is worth prefetching.
+    Nothing,
+    /// Elements that it does not name.
+    Elements,
+    /// The element that argument 2 names.
+    Second,
+    /// The element that the last argument names.
+    Last,
+}
+
+impl Reads {
+    /// Derives it from a command's declaration.
+    pub(super) fn of(command: &Command) -> Reads {
+        fn names_element(argument: &Argument) -> bool {
+            matches!(argument.name, "field" | "member")
+        }
+        let arguments = command.docs.arguments;
+        let is_collection = matches!(
+            command.docs.group,
+            Group::Hash | Group::Set | Group::SortedSet
+        );
+        let (true, Some(1), Some(last)) = (is_collection, command.first_key(), arguments.last())
+        else {
+            return Reads::Nothing;
+        };
+        if arguments
+            .get(1)
+            .is_some_and(|second| names_element(second.parts.first().unwrap_or(second)))
+        {
+            Reads::Second
+        } else if names_element(last.parts.last().unwrap_or(last)) {
+            Reads::Last
+        } else if command.docs.complexity == "O(1)" {
+            Reads::Nothing
+        } else {
+            Reads::Elements
+        }
+    }
+}
+
+/// Lookups in tables whose buckets have been prefetched.
+struct Lookups<'a, E: Element>(SmallVec<[(&'a Table<E>, u64); 32]>);
+
+impl<'a, E: Element> Lookups<'a, E> {
+    /// A smaller table that a pipeline uses is likely to be in the cache, or not worth hashing a name twice.
+    const ELEMENTS_MIN: usize = 1024;
+
+    fn begin(&mut self, table: &'a Table<E>, name: Option<&[u8]>) {
+        if let Some(name) = name.filter(|_| table.len() >= Self::ELEMENTS_MIN) {
+            let hash = hash(name);
+            table.prefetch_bucket(hash);
+            self.0.push((table, hash));
+        }
+    }
+
+    fn finish(&self) {
+        for (table, hash) in &self.0 {
+            table.prefetch_element(*hash);
+        }
+        for (table, hash) in &self.0 {
+            table.prefetch_rest(*hash);
+        }
+    }
+}
+
+/// Prefetches for requests whose first keys belong to this keyspace.
+#[inline(never)]
+pub fn prefetch_elements<'a>(
+    keyspace: &Keyspace,
+    requests: impl Iterator<Item = (Reads, Args<'a>)>,
+) {
+    let mut in_tables = Lookups::<Blob>(SmallVec::new());
+    let mut in_sorted_sets = Lookups::<Member>(SmallVec::new());
+    for (reads, args) in requests {
+        let Some(value) = keyspace
+            .find(args.db(), &args.key(1))
+            .and_then(KeyEntry::boxed)
+        else {
+            continue;
+        };
+        let name = match reads {
+            Reads::Second => args.opt(2),
+            Reads::Last => args.opt(args.len() - 1),
+            Reads::Elements | Reads::Nothing => None,
+        };
+        match (Hash::of(value), Set::of(value), Zset::of(value)) {
+            (Some(Hash::Small(Small::Listpack(pack))), ..) | (_, Some(Set::Listpack(pack)), _) => {
+                pack.prefetch()
+            }
+            (Some(Hash::Table(members)), ..) | (_, Some(Set::Table(members)), _) => {
+                in_tables.begin(members, name)
+            }
+            (.., Some(zset)) => match zset.as_table() {
+                Some(table) => in_sorted_sets.begin(table, name),
+                None => zset.as_listpack().into_iter().for_each(Listpack::prefetch),
+            },
+            _ => {}
+        }
+    }
+    in_tables.finish();
+    in_sorted_sets.finish();
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Reads;
+    use crate::command::table::commands;
+
+    #[test]
+    fn the_named_element_follows_from_the_declaration() {
+        for (names, reads) in [
+            (
+                "HGET HSET HINCRBY HDEL SADD SISMEMBER ZSCORE ZRANK ZREM",
+                Reads::Second,
+            ),
+            ("ZADD ZINCRBY HEXPIRE HTTL", Reads::Last),
+            ("HGETALL SMEMBERS ZRANGE SINTER", Reads::Elements),
+            (
+                "GET SET LPUSH HLEN SCARD ZCARD SINTERCARD PING",
+                Reads::Nothing,
+            ),
+        ] {
+            for name in names.split(' ') {
+                assert_eq!(
+                    commands().find(name.as_bytes()).unwrap().reads,
+                    reads,
+                    "{name}"
+                );
+            }
+        }
+    }
+}
