@@ -18,7 +18,6 @@ import json
 import math
 import os
 import platform
-import random
 import re
 import statistics
 import sys
@@ -53,32 +52,6 @@ def get_set(bench):
                 arguments = ["-t", test, "-c", str(clients), "-P", str(depth), "-r", str(keys), "-d", "64"]
                 in_turn(bench, "get_set", f"{test.upper()} c={clients} P={depth}", servers, arguments,
                         bench.requests(requests))
-
-
-def mget(bench):
-    """MGET and MSET of ten random keys."""
-    with Started(bench.servers()) as servers:
-        for server in servers:
-            preload(server, KEYS // 5)
-        print_head("mget: ten random keys in a command, 64-byte values")
-        many = ["key:__rand_int__"] * 10
-        pairs = [word for key in many for word in (key, VALUE.decode())]
-        for depth, requests in [(1, 100_000), (16, 300_000)]:
-            load = ["-c", "50", "-P", str(depth), "-r", str(KEYS // 5)]
-            in_turn(bench, "mget", f"MGET 10 P={depth}", servers, [*load, "MGET", *many], bench.requests(requests))
-            in_turn(bench, "mget", f"MSET 10 P={depth}", servers, [*load, "MSET", *pairs], bench.requests(requests))
-
-
-def big(bench):
-    """Values of 10 KB."""
-    with Started(bench.servers()) as servers:
-        for server in servers:
-            preload(server, 10_000, b"v" * 10_240)
-        print_head("big: 10 KB values, 10,000 keys")
-        for depth, requests in [(1, 100_000), (16, 200_000)]:
-            for test in ("set", "get"):
-                arguments = ["-t", test, "-c", "50", "-P", str(depth), "-r", "10000", "-d", "10240"]
-                in_turn(bench, "big", f"{test.upper()} 10KB P={depth}", servers, arguments, bench.requests(requests))
 
 
 def conns5000(bench):
@@ -322,61 +295,6 @@ def two_shards(bench):
                 own = rows["two-shards"]["cpu_us"] / rows["one-shard"]["cpu_us"]
                 bench.record("two_shards", {"test": title + " two/one", "cpu_us_ratio": round(own, 3)})
                 print(f"{title:<26} two shards cost {own:.2f} times one shard's CPU per request", flush=True)
-
-
-def fill_big(client, members=100_000, batch=1_000):
-    """The big keys of `types`, so that any of its tests can run alone. Points lie 100 degrees by 10 far apart."""
-    draw = random.Random(7)
-    for start in range(0, members, batch):
-        some = [b"%012d" % n for n in range(start, start + batch)]
-        drawn = [b"%d" % draw.randrange(members) for _ in range(2 * batch)]
-        pairs = list(zip(some, drawn, drawn[batch:]))
-        client.must("HSET", "hash", *(word for n in some for word in (b"field:" + n, b"value")))
-        client.must("SADD", "set", *(b"member:" + n for n in some))
-        client.must("ZADD", "zset", *(word for n, score, _ in pairs for word in (score, b"member:" + n)))
-        client.must("GEOADD", "geo", *(word for n, x, y in pairs for word in (x + b"e-3", y + b"e-4", b"member:" + n)))
-        client.must("PFADD", "hll", *some)
-        client.pipeline([("XADD", "stream", "*", "field", "value")] * batch)
-
-
-def types(bench):
-    """One or two commands of each type over 100,000 random keys."""
-    key = "__rand_int__"
-    tests = [
-        ("INCR", ["INCR", f"count:{key}"]), ("APPEND", ["SETRANGE", f"text:{key}", "3", "abc"]),
-        ("EXPIRE", ["EXPIRE", f"count:{key}", "100"]), ("HSET", ["HSET", f"hash:{key}", "field", "value"]),
-        ("HGET", ["HGET", f"hash:{key}", "field"]), ("HSET one big", ["HSET", "hash", f"field:{key}", "value"]),
-        ("HGET one big", ["HGET", "hash", f"field:{key}"]),
-        ("LPUSH", ["LPUSH", f"list:{key}", "element"]), ("LRANGE 0 9", ["LRANGE", f"list:{key}", "0", "9"]),
-        ("RPOP", ["RPOP", f"list:{key}"]), ("SADD", ["SADD", f"set:{key}", "member"]),
-        ("SADD one big", ["SADD", "set", f"member:{key}"]), ("SISMEMBER one big", ["SISMEMBER", "set", f"member:{key}"]),
-        ("ZADD", ["ZADD", f"zset:{key}", "1.5", "member"]), ("ZADD one big", ["ZADD", "zset", key, f"member:{key}"]),
-        ("ZSCORE one big", ["ZSCORE", "zset", f"member:{key}"]), ("ZRANK one big", ["ZRANK", "zset", f"member:{key}"]),
-        ("ZRANGE 0 9 one big", ["ZRANGE", "zset", "0", "9"]),
-        ("ZRANGEBYSCORE one big", ["ZRANGEBYSCORE", "zset", key, "+inf", "LIMIT", "0", "10"]), ("DEL", ["DEL", f"set:{key}"]),
-        ("SETBIT", ["SETBIT", f"bits:{key}", "100", "1"]), ("BITCOUNT of 4 KB", ["BITCOUNT", "bits"]),
-        ("PFADD one big", ["PFADD", "hll", f"element:{key}"]), ("PFADD", ["PFADD", f"hll:{key}", "element"]),
-        ("PFCOUNT one big", ["PFCOUNT", "hll"]),
-        ("GEOADD one big", ["GEOADD", "geo", f"{key}e-3", f"{key}e-4", f"member:{key}"]),
-        ("GEOSEARCH 10 of 65", ["GEOSEARCH", "geo", "FROMLONLAT", f"{key}e-3", f"{key}e-4", "BYRADIUS", "50", "km", "COUNT", "10"]),
-        ("SORT 10", ["SORT", "sorted", "LIMIT", "0", "10"]),
-        ("XADD", ["XADD", f"stream:{key}", "*", "field", "value"]), ("XADD one big", ["XADD", "stream", "*", "field", "value"]),
-        ("XADD MAXLEN ~", ["XADD", "trimmed", "MAXLEN", "~", "10000", "*", "field", "value"]),
-        ("XRANGE 10 of many", ["XRANGE", "stream", "-", "+", "COUNT", "10"]),
-        ("EVAL return 1", ["EVAL", "return 1", "0"]),
-        ("EVAL of one GET", ["EVAL", "return redis.call('GET', KEYS[1])", "1", f"key:{key}"]),
-    ]
-    with Started(bench.servers()) as servers:
-        for server in servers:
-            preload(server, 10_000)
-            with server.client() as client:
-                client.must("SET", "bits", bytes(range(256)) * 16)
-                client.must("RPUSH", "sorted", *(str(n * 7919 % 100) for n in range(100)))
-                fill_big(client)
-        print_head("types: P=16, c=50, 100,000 random keys or members")
-        for title, command in tests:
-            in_turn(bench, "types", title, servers, ["-c", "50", "-P", "16", "-r", "100000", *command],
-                    bench.requests(500_000))
 
 
 def groups(bench):
@@ -757,7 +675,7 @@ def whole_list(bench, server, arguments, unix):
 
 
 WORKLOADS = {function.__name__: function for function in
-             (get_set, mget, types, groups, publish, big, conns5000, default_list, two_shards, shards.shards,
+             (get_set, groups, publish, conns5000, default_list, two_shards, shards.shards,
               memory, memory_types, grow, bgsave, aof, startup, replica, sync, apply, flows, idle_link,
               cluster_on, cluster3, reshard, first.first, first.backends, first.idle)}
 
