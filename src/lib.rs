@@ -26,6 +26,9 @@ pub mod tls;
 /// Effects: the commands that reproduce a shard's writes in the AOF and on replicas.
 pub(crate) mod effect;
 
+/// The RDB encoding of strings and of each value type.
+pub(crate) mod codec;
+
 /// Databases: values and their encodings, expiry, eviction, watched keys.
 pub mod keyspace;
 

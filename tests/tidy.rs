@@ -13,6 +13,7 @@ const PURE: &[&str] = &[
     "resp",
     "config",
     "effect",
+    "codec",
     "keyspace",
     "acl",
     "cluster",
@@ -82,6 +83,7 @@ const UNSAFE: &[(&str, &str)] = &[
         "tags compared together; chains of nodes",
     ),
     ("structures/table/growth.rs", "the buckets' memory"),
+    ("structures/unaligned.rs", "a box without alignment"),
     (
         "structures/thin.rs",
         "a slice whose length lies before its bytes",

@@ -11,6 +11,7 @@
 //! - `glob.rs`: glob patterns as KEYS, SCAN MATCH, PSUBSCRIBE and CONFIG GET read them
 //! - `hash.rs`: the one hash function of keys and members
 //! - `long_double.rs`: the 80-bit floating-point number of x86, in software
+//! - `lzf.rs`: LZF, the compression of strings in snapshots and of the inner nodes of lists
 //! - `number.rs`: numbers as text, exactly as Redis 7.2 reads and writes them
 //! - `random.rs`: the random numbers of one shard
 //! - `seeds.rs`: the seeds of tests with chance in them
@@ -34,6 +35,7 @@ pub mod geo;
 pub mod glob;
 pub mod hash;
 pub mod long_double;
+pub mod lzf;
 pub mod number;
 pub mod random;
 #[cfg(test)]

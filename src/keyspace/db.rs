@@ -9,7 +9,7 @@ use crate::base::random::Random;
 use crate::base::slot::{SLOTS, Slot};
 use crate::resp::request::Key;
 use crate::structures::entry::{Entry, NewValue};
-use crate::structures::stream::{Extras, Producers};
+use crate::structures::stream::Extras;
 use crate::structures::table::{self, Found, Table};
 use crate::structures::times::NEVER;
 
@@ -98,12 +98,10 @@ impl FieldTimes {
 impl Counts {
     /// Notes what a value from elsewhere contains that has to be found again.
     fn take_note(&mut self, place: usize, slots: usize, entry: &KeyEntry) {
-        match entry.boxed() {
-            Some(Value::Stream(stream)) => self.streams = self.streams.and(stream.extras()),
-            Some(Value::Hash(_)) => {}
-            _ => return,
+        if let Some(value) = entry.boxed() {
+            self.streams = self.streams.and(value.extras());
+            self.fields.expect(place, slots, value.earliest_expiry());
         }
-        self.fields.expect(place, slots, earliest_field(entry));
     }
 
     /// Notes that a key of the table at `place` has an expiry now, out of `slots` tables.
@@ -378,19 +376,12 @@ impl<'a> VacantKey<'a> {
 
 /// A time before which no field of a hash expires, and nothing is forgotten that producers have added to a stream.
 pub(super) fn earliest_field(entry: &KeyEntry) -> i64 {
-    match entry.boxed() {
-        Some(Value::Hash(hash)) => hash.earliest(),
-        Some(Value::Stream(stream)) => stream.producers().map_or(NEVER, Producers::earliest),
-        _ => NEVER,
-    }
+    entry.boxed().map_or(NEVER, Value::earliest_expiry)
 }
 
 /// The parts of a stream that not every format of snapshots holds. Other values have none.
 fn stream_extras(entry: &KeyEntry) -> Extras {
-    match entry.boxed() {
-        Some(Value::Stream(stream)) => stream.extras(),
-        _ => Extras::default(),
-    }
+    entry.boxed().map(Value::extras).unwrap_or_default()
 }
 
 /// The result of [`Keyspace::entry`].
@@ -692,7 +683,7 @@ impl Keyspace {
         let (place, slots, stamp) = (self.place(key.slot), self.slots(), self.stamp);
         self.dbs[db].make_tables(slots);
         let Db { tables, counts } = &mut self.dbs[db];
-        counts.sizes.settle(tables);
+        counts.sizes.settle_before(tables, key.hash);
         VacantKey {
             table: &mut tables[place],
             counts,
@@ -708,7 +699,7 @@ impl Keyspace {
     pub fn found(&mut self, db: usize, key: &Key<'_>) -> Option<FoundKey<'_>> {
         let (place, slots, stamp) = (self.place(key.slot), self.slots(), self.stamp);
         let Db { tables, counts } = &mut self.dbs[db];
-        counts.sizes.settle(tables);
+        counts.sizes.settle_before(tables, key.hash);
         let found = tables.get_mut(place)?.found(key.hash, key.bytes)?;
         Some(FoundKey {
             found,

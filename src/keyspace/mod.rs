@@ -2,21 +2,30 @@
 //!
 //! - `blocked.rs`: blocked keys
 //! - `db.rs`: one shard's databases
+//! - `digest.rs`: the digest of DEBUG DIGEST
 //! - `evict.rs`: finds keys to evict: which slot to search, and the best candidates so far
 //! - `sizes.rs`: histograms of the sizes of values
 //! - `slots.rs`: moves whole slots when the number of shards changes
+//! - `types/`: each value type's implementation of `ValueType`
 //! - `value.rs`: values other than strings
+//! - `value_type.rs`: what a value type must provide
 //! - `watch.rs`: watched keys: which clients' EXEC must fail because a key changed
 
 pub mod blocked;
 mod db;
+mod digest;
 mod evict;
 pub mod sizes;
 mod slots;
+mod types;
 mod value;
+mod value_type;
 pub mod watch;
 
 pub use db::{Db, FoundKey, Hint, KeyEntry, KeyPlace, Keyspace};
+pub use digest::Digest;
 pub use evict::{Among, Candidate, Pool, Weights};
 pub use slots::SlotTables;
 pub use value::{Kind, Remains, TEXT_AT_ONCE_MAX, Value};
+pub(crate) use value::{for_each_type, with_type};
+pub use value_type::ValueType;

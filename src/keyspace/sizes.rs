@@ -4,15 +4,16 @@
 //! entry that it last handed out for editing, and [`Sizes::settle`] reclassifies that entry before the next key is changed
 //! or the histograms are read. The entry is still in the CPU cache then. Rejected: a call in every handler, where one
 //! omission makes the counts drift, and a scan during INFO, which takes time in proportion to the number of keys.
+//!
+//! The same lookup ends the edit for the entry's memory: a small collection is embedded again ([`KeyEntry::compact`]). That
+//! waits until another key is used, so that consecutive writes to one key copy nothing.
 
 use std::cell::Cell;
 
 use crate::structures::entry::Payload;
 use crate::structures::table::{Element, Table};
-use crate::structures::times::NEVER;
 
 use super::db::KeyEntry;
-use super::value::Value;
 
 /// Buckets in a histogram. Bucket 0 counts empty values, bucket `n` sizes from `2^(n-1)`; the last has no upper bound.
 pub const BUCKETS: usize = 36;
@@ -48,14 +49,7 @@ impl SizeClass {
         let (group, size) = match entry.payload() {
             Payload::Bytes(bytes) => (Group::Strings, bytes.len()),
             Payload::Int(number) => (Group::Strings, digits_rounded_down(number)),
-            Payload::Boxed(Value::List(list)) => (Group::Lists, list.len()),
-            Payload::Boxed(Value::Set(set)) => (Group::Sets, set.len()),
-            Payload::Boxed(Value::Zset(zset)) => (Group::Zsets, zset.len()),
-            Payload::Boxed(Value::Hash(hash)) => match hash.earliest() {
-                NEVER => (Group::Hashes, hash.len()),
-                _ => (Group::ExpiringHashes, hash.len()),
-            },
-            Payload::Boxed(Value::Stream(_)) => (Group::Streams, 0),
+            Payload::Boxed(value) => value.size_group(),
         };
         let bucket = (usize::BITS - size.leading_zeros()) as usize;
         SizeClass(group as usize * BUCKETS + bucket.min(BUCKETS - 1))
@@ -77,7 +71,16 @@ fn digits_rounded_down(number: i64) -> usize {
 struct Edit {
     table: usize,
     hash: u64,
-    counted_as: SizeClass,
+    /// `None` once it has been counted again, and only its compaction is left.
+    counted_as: Option<SizeClass>,
+}
+
+impl Edit {
+    /// The keyed 64-bit hash identifies the entry, which saves copying its key. A collision would only skew a count.
+    #[inline]
+    fn is_of(&self, entry: &KeyEntry) -> bool {
+        entry.hash() == self.hash
+    }
 }
 
 /// The histograms of one database. The cells let a reader settle them through a shared reference.
@@ -120,30 +123,57 @@ impl Sizes {
     /// Remembers an entry that is about to be edited.
     #[inline]
     pub(super) fn begin_edit(&self, table: usize, hash: u64, entry: &KeyEntry) {
-        debug_assert!(self.edit.get().is_none(), "the lookup has settled");
+        let is_settled = |edit: Edit| edit.counted_as.is_none();
+        debug_assert!(
+            self.edit.get().is_none_or(is_settled),
+            "the lookup has settled"
+        );
         self.edit.set(Some(Edit {
             table,
             hash,
-            counted_as: SizeClass::of(entry),
+            counted_as: Some(SizeClass::of(entry)),
         }));
     }
 
-    /// Accounts for the last edit. Must precede every change to `tables`.
+    /// Accounts for the last edit, before the histograms are read.
     #[inline]
     pub(super) fn settle(&self, tables: &[Table<KeyEntry>]) {
+        if let Some(mut edit) = self.edit.get()
+            && let Some(counted_as) = edit.counted_as.take()
+        {
+            if let Some(entry) = tables[edit.table].find_by(edit.hash, |entry| edit.is_of(entry)) {
+                self.reclassify(counted_as, entry);
+            }
+            self.edit.set(Some(edit));
+        }
+    }
+
+    /// Ends the last edit, before the key with `hash` is looked up. Must precede every change to `tables`.
+    #[inline]
+    pub(super) fn settle_before(&self, tables: &mut [Table<KeyEntry>], hash: u64) {
         if self.edit.get().is_some() {
-            self.finish_edit(tables);
+            self.finish_edit(tables, hash);
         }
     }
 
     #[inline(never)]
-    fn finish_edit(&self, tables: &[Table<KeyEntry>]) {
-        // The keyed 64-bit hash identifies the entry, which saves copying its key. A collision would only skew a count.
-        if let Some(edit) = self.edit.take()
-            && let Some(entry) =
-                tables[edit.table].find_by(edit.hash, |entry| entry.hash() == edit.hash)
-        {
-            self.reclassify(edit.counted_as, entry);
+    fn finish_edit(&self, tables: &mut [Table<KeyEntry>], next_hash: u64) {
+        let is_due = |edit: &Edit| edit.counted_as.is_some() || edit.hash != next_hash;
+        let Some(mut edit) = self.edit.get().filter(is_due) else {
+            return;
+        };
+        self.edit.set(None);
+        let Some(entry) = tables[edit.table].find_mut_by(edit.hash, |entry| edit.is_of(entry))
+        else {
+            return;
+        };
+        if let Some(counted_as) = edit.counted_as.take() {
+            self.reclassify(counted_as, entry);
+        }
+        if edit.hash == next_hash {
+            self.edit.set(Some(edit));
+        } else {
+            entry.compact();
         }
     }
 

@@ -1,15 +1,22 @@
 //! The value of a key, if it is not a string.
+//!
+//! This file lists the value types. What each must provide is in `value_type.rs`.
 
 use std::sync::Arc;
 
 use super::db::KeyEntry;
+use super::sizes::Group;
+use super::value_type::ValueType;
 use crate::base::sys;
-use crate::structures::entry::Payload;
+use crate::codec::Limits;
+use crate::structures::entry::{Held, Payload};
 use crate::structures::hash::Hash;
 use crate::structures::list::List;
 use crate::structures::quicklist;
 use crate::structures::set::Set;
-use crate::structures::stream::Stream;
+use crate::structures::stream::{Extras, Stream};
+use crate::structures::thin::{Packed, ThinBytes};
+use crate::structures::unaligned::UnalignedBox;
 use crate::structures::zset::Zset;
 
 /// Elements sampled to estimate the size of a value.
@@ -26,155 +33,163 @@ pub enum Value {
     /// ZADD and friends.
     Zset(Zset),
     /// XADD and friends.
-    Stream(Box<Stream>),
+    Stream(UnalignedBox<Stream>),
 }
 
-impl Value {
-    /// The word that TYPE replies.
-    pub fn type_name(&self) -> &'static str {
-        match self {
-            Value::List(_) => "list",
-            Value::Set(_) => "set",
-            Value::Hash(_) => "hash",
-            Value::Zset(_) => "zset",
-            Value::Stream(_) => "stream",
-        }
-    }
+const _: () = assert!(size_of::<Value>() == 10, "it lies in its key's entry");
 
-    /// The word that OBJECT ENCODING replies.
-    pub fn encoding_name(&self) -> &'static str {
-        match self {
-            Value::List(list) => list.encoding_name(),
-            Value::Set(set) => set.encoding_name(),
-            Value::Hash(hash) => hash.encoding_name(),
-            Value::Zset(zset) => zset.encoding_name(),
-            Value::Stream(_) => "stream",
-        }
-    }
-
-    /// Number of elements, or of nodes and the like for a stream: a measure of what freeing the value costs.
-    pub fn elements(&self) -> usize {
-        match self {
-            Value::List(list) => list.len(),
-            Value::Set(set) => set.len(),
-            Value::Hash(hash) => hash.len(),
-            Value::Zset(zset) => zset.len(),
-            Value::Stream(stream) => stream.weight(),
-        }
-    }
-
-    /// A second, independent instance in the same encoding (COPY).
-    pub fn copy(&self) -> Value {
-        match self {
-            Value::List(list) => Value::List(list.clone()),
-            Value::Set(Set::Intset(intset)) => Value::Set(Set::Intset(intset.clone())),
-            Value::Set(Set::Listpack(pack)) => Value::Set(Set::Listpack(pack.clone())),
-            Value::Set(Set::Table(table)) => Value::Set(Set::Table(table.copy())),
-            Value::Hash(Hash::Small(small)) => Value::Hash(Hash::Small(small.clone())),
-            Value::Hash(Hash::Table(table)) => Value::Hash(Hash::Table(table.copy())),
-            Value::Zset(zset) => Value::Zset(zset.copy()),
-            Value::Stream(stream) => Value::Stream(stream.clone()),
-        }
-    }
-
-    /// Bytes on the heap, estimated from `samples` elements or nodes (0: all of them): MEMORY USAGE.
-    pub fn allocated(&self, samples: usize) -> usize {
-        match self {
-            Value::List(list) => list.allocated(samples),
-            Value::Set(set) => set.allocated(samples),
-            Value::Hash(hash) => hash.allocated(samples),
-            Value::Zset(zset) => zset.allocated(samples),
-            Value::Stream(stream) => stream.allocated(samples),
-        }
-    }
-
-    // The walk of a value after a cut: what is written of it in steps is its content when the walk began, while commands keep
-    // changing it. Small encodings have no walk.
-
-    /// Whether the value is small enough to be written at once: a packed encoding, or few elements of few bytes.
-    pub fn is_small(&self, elements_max: usize, bytes_max: usize) -> bool {
-        match self {
-            Value::List(List::Packed(_))
-            | Value::Set(Set::Intset(_) | Set::Listpack(_))
-            | Value::Hash(Hash::Small(_)) => true,
-            Value::Zset(zset) if zset.as_listpack().is_some() => true,
-            _ => self.elements() <= elements_max && self.allocated(SIZE_SAMPLES) <= bytes_max,
-        }
-    }
-
-    /// Begins a walk: the cut is now.
-    pub fn begin_walk(&mut self) {
-        match self {
-            Value::List(List::Quick(list)) => list.begin_walk(),
-            Value::Set(Set::Table(members)) | Value::Hash(Hash::Table(members)) => {
-                members.begin_walk();
+/// Evaluates `$body` with `$T` as the type of a value and `$it` as a reference that coerces to it.
+macro_rules! with_type {
+    ($value:expr, $T:ident, $it:ident => $body:expr) => {
+        match $value {
+            $crate::keyspace::Value::List($it) => {
+                type $T = $crate::structures::list::List;
+                $body
             }
-            Value::Zset(zset) => zset.begin_walk(),
-            Value::Stream(stream) => stream.begin_walk(),
-            Value::List(_) | Value::Set(_) | Value::Hash(_) => {}
+            $crate::keyspace::Value::Set($it) => {
+                type $T = $crate::structures::set::Set;
+                $body
+            }
+            $crate::keyspace::Value::Hash($it) => {
+                type $T = $crate::structures::hash::Hash;
+                $body
+            }
+            $crate::keyspace::Value::Zset($it) => {
+                type $T = $crate::structures::zset::Zset;
+                $body
+            }
+            $crate::keyspace::Value::Stream($it) => {
+                type $T = $crate::structures::stream::Stream;
+                $body
+            }
         }
+    };
+}
+
+/// Runs `$body` with `$T` as each value type in turn.
+macro_rules! for_each_type {
+    ($T:ident => $body:expr) => {
+        for_each_type!($T => $body; list::List, set::Set, hash::Hash, zset::Zset, stream::Stream)
+    };
+    ($T:ident => $body:expr; $($module:ident::$type:ident),*) => {$({
+        type $T = $crate::structures::$module::$type;
+        $body
+    })*};
+}
+
+pub(crate) use {for_each_type, with_type};
+
+/// Except for `is_small` and `into_remains`, each method calls its namesake in [`ValueType`], which describes it.
+impl Value {
+    /// The reply of TYPE.
+    pub fn type_name(&self) -> &'static str {
+        with_type!(self, T, _it => T::NAME)
+    }
+
+    /// The reply of OBJECT ENCODING.
+    pub fn encoding_name(&self) -> &'static str {
+        with_type!(self, T, it => T::encoding(it))
+    }
+
+    /// A measure of what freeing the value costs.
+    pub fn elements(&self) -> usize {
+        with_type!(self, T, it => T::elements(it))
+    }
+
+    /// An independent copy in the same encoding.
+    pub fn copy(&self) -> Value {
+        with_type!(self, T, it => <T as ValueType>::copy(it).into_value())
+    }
+
+    /// Bytes on the heap, estimated from `samples` elements (0: all of them).
+    pub fn allocated(&self, samples: usize) -> usize {
+        with_type!(self, T, it => <T as ValueType>::allocated(it, samples))
+    }
+
+    #[inline]
+    pub(super) fn size_group(&self) -> (Group, usize) {
+        with_type!(self, T, it => T::size_group(it))
+    }
+
+    /// A time before which no part of the value expires.
+    pub fn earliest_expiry(&self) -> i64 {
+        with_type!(self, T, it => T::earliest_expiry(it))
+    }
+
+    /// Parts that not every RDB version holds.
+    pub fn extras(&self) -> Extras {
+        with_type!(self, T, it => <T as ValueType>::extras(it))
+    }
+
+    /// What identifies a value that can be walked; `None` for other encodings.
+    #[inline]
+    pub fn address(&self) -> Option<usize> {
+        with_type!(self, T, it => <T as ValueType>::address(it))
+    }
+
+    /// Whether the value is written or copied at once: it has no walk, or few elements of few bytes.
+    pub fn is_small(&self, elements_max: usize, bytes_max: usize) -> bool {
+        self.address().is_none()
+            || self.elements() <= elements_max && self.allocated(SIZE_SAMPLES) <= bytes_max
+    }
+
+    /// Begins a walk.
+    pub fn begin_walk(&mut self) {
+        with_type!(self, T, it => <T as ValueType>::begin_walk(it));
     }
 
     /// Whether a walk is running.
     pub fn is_walking(&self) -> bool {
-        match self {
-            Value::List(List::Quick(list)) => list.is_walking(),
-            Value::Set(set) => set.is_walking(),
-            Value::Hash(hash) => hash.is_walking(),
-            Value::Zset(zset) => zset.is_walking(),
-            Value::Stream(stream) => stream.is_walked(),
-            Value::List(List::Packed(_)) => false,
-        }
+        with_type!(self, T, it => <T as ValueType>::is_walking(it))
     }
 
     /// Bytes that are only kept for a walk.
     pub fn walk_kept_bytes(&self) -> usize {
-        match self {
-            Value::List(List::Quick(list)) => list.walk_kept_bytes(),
-            Value::Set(Set::Table(members)) | Value::Hash(Hash::Table(members)) => {
-                members.walk_kept_bytes()
-            }
-            Value::Zset(zset) => zset.walk_kept_bytes(),
-            Value::Stream(stream) => stream.walk_kept_bytes(),
-            Value::List(_) | Value::Set(_) | Value::Hash(_) => 0,
-        }
+        with_type!(self, T, it => <T as ValueType>::walk_kept_bytes(it))
     }
 
     /// Aborts a walk, or ends a complete one. Returns what was kept for it, if that takes time to free.
-    pub fn end_walk(&mut self) -> Option<Box<Value>> {
-        match self {
-            Value::List(List::Quick(list)) => list.end_walk(),
-            Value::Set(Set::Table(members)) | Value::Hash(Hash::Table(members)) => {
-                members.end_walk();
-            }
-            Value::Zset(zset) => zset.end_walk(),
-            Value::Stream(stream) => {
-                return Some(Box::new(Value::Stream(Box::new(stream.end_walk()))));
-            }
-            Value::List(_) | Value::Set(_) | Value::Hash(_) => {}
-        }
-        None
+    pub fn end_walk(&mut self, limits: &Limits) -> Option<Box<Value>> {
+        with_type!(self, T, it => <T as ValueType>::end_walk(it, limits).map(T::into_value))
+            .map(Box::new)
     }
 
-    /// Restores the value to the cut of its walk, which must not have given anything yet.
+    /// Restores the value to the beginning of its walk, which must not have written anything yet.
     pub fn take_back(&mut self) {
-        match self {
-            Value::List(List::Quick(list)) => list.take_back(),
-            Value::Set(Set::Table(members)) | Value::Hash(Hash::Table(members)) => {
-                members.take_back();
-            }
-            Value::Zset(zset) => zset.take_back(),
-            Value::Stream(stream) => stream.take_back(),
-            Value::List(_) | Value::Set(_) | Value::Hash(_) => {}
-        }
+        with_type!(self, T, it => <T as ValueType>::take_back(it));
+    }
+
+    /// Whether `begin_walk` has to copy more than `elements_max` elements.
+    pub fn is_costly_to_walk(&self, elements_max: usize) -> bool {
+        with_type!(self, T, it => T::is_costly_to_walk(it, elements_max))
     }
 
     /// Converts the value to something that can be freed in steps.
     pub fn into_remains(self) -> Remains {
-        match self {
-            Value::List(list) => Remains::Nodes(list.into_remains()),
-            other => Remains::Value(Box::new(other)),
-        }
+        Remains::Value(self)
+    }
+}
+
+impl Packed for Value {
+    /// None for an empty value: it is about to be filled or deleted, so embedding it would be wasted.
+    #[inline]
+    fn run(&self) -> Option<&ThinBytes> {
+        with_type!(self, T, it => T::run(it).filter(|_| !<T as Kind>::is_empty(it)))
+    }
+
+    #[inline]
+    fn run_mut(&mut self) -> Option<&mut ThinBytes> {
+        with_type!(self, T, it => T::run_mut(it))
+    }
+}
+
+impl Held for Value {
+    #[inline]
+    fn heap_address(&self) -> usize {
+        with_type!(self, T, it => match T::run(it) {
+            Some(run) => run.address(),
+            None => <T as ValueType>::address(it).unwrap_or(0),
+        })
     }
 }
 
@@ -194,10 +209,10 @@ const TEXT_BYTES_PER_ELEMENT: usize = 4096;
 pub enum Remains {
     /// A string, from its end.
     Text(Vec<u8>),
-    /// A list's nodes.
+    /// Nodes that were removed from a list.
     Nodes(quicklist::Remains),
-    /// Anything else, emptied from within.
-    Value(Box<Value>),
+    /// A value of another type, emptied from within.
+    Value(Value),
 }
 
 impl Remains {
@@ -237,14 +252,7 @@ impl Remains {
                 bytes.is_empty()
             }
             Remains::Nodes(nodes) => nodes.drain_some(budget / 16 + 1),
-            Remains::Value(value) => match &mut **value {
-                Value::List(_) => true, // lists are freed as nodes
-                Value::Set(set) => set.drain_some(budget),
-                Value::Hash(hash) => hash.drain_some(budget),
-                // A sorted set returns whether something is left.
-                Value::Zset(zset) => !zset.drain_some(budget),
-                Value::Stream(stream) => stream.drain_some(budget / 16 + 1),
-            },
+            Remains::Value(value) => with_type!(value, T, it => T::free_some(it, budget)),
         }
     }
 }
@@ -262,59 +270,38 @@ pub trait Kind: Sized {
 }
 
 macro_rules! kind {
-    ($type:ident) => {
+    ($type:ident, $is_empty:expr) => {
         impl Kind for $type {
+            #[inline]
             fn of(value: &Value) -> Option<&Self> {
-                match value {
-                    Value::$type(inner) => Some(inner),
-                    _ => None,
-                }
+                let Value::$type(inner) = value else {
+                    return None;
+                };
+                Some(inner)
             }
 
+            #[inline]
             fn of_mut(value: &mut Value) -> Option<&mut Self> {
-                match value {
-                    Value::$type(inner) => Some(inner),
-                    _ => None,
-                }
+                let Value::$type(inner) = value else {
+                    return None;
+                };
+                Some(inner)
             }
 
             fn into_value(self) -> Value {
-                Value::$type(self)
+                Value::$type(self.into())
             }
 
             fn is_empty(&self) -> bool {
-                self.len() == 0
+                $is_empty(self)
             }
         }
     };
 }
 
-kind!(List);
-kind!(Set);
-kind!(Hash);
-kind!(Zset);
-
-impl Kind for Stream {
-    fn of(value: &Value) -> Option<&Self> {
-        match value {
-            Value::Stream(stream) => Some(stream),
-            _ => None,
-        }
-    }
-
-    fn of_mut(value: &mut Value) -> Option<&mut Self> {
-        match value {
-            Value::Stream(stream) => Some(stream),
-            _ => None,
-        }
-    }
-
-    fn into_value(self) -> Value {
-        Value::Stream(Box::new(self))
-    }
-
-    /// Never: a stream without entries still has its last ID and its groups.
-    fn is_empty(&self) -> bool {
-        false
-    }
-}
+kind!(List, List::is_empty);
+kind!(Set, Set::is_empty);
+kind!(Hash, Hash::is_empty);
+kind!(Zset, Zset::is_empty);
+// A stream without entries still has its last ID and its groups.
+kind!(Stream, |_| false);

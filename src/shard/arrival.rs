@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use super::own::Shard;
 use crate::base::number::format_i64;
 use crate::effect::Effects;
-use crate::keyspace::{KeyPlace, Value};
+use crate::keyspace::{KeyPlace, Kind};
 use crate::persistence::load::LoadError;
 use crate::persistence::rdb::{self, Dialect, Loaded, code::FIELD_TIME_MAX};
 use crate::resp::request::Key;
@@ -61,15 +61,13 @@ impl Shard {
                     }
                 };
                 restore(Dialect::Untimed);
-                match entry.boxed() {
-                    Some(Value::Hash(hash)) if hash.has_times() => {
-                        record_field_expiry(effects, db, key, hash)
-                    }
-                    // A replica that rejects the newer format keeps the stream from the first RESTORE.
-                    Some(Value::Stream(stream)) if stream.extras() != Extras::default() => {
-                        restore(Dialect::Redis)
-                    }
-                    _ => {}
+                let value = entry.boxed();
+                // A replica that rejects the newer format keeps the value from the first RESTORE.
+                if value.is_some_and(|value| value.extras() != Extras::default()) {
+                    restore(Dialect::Redis);
+                }
+                if let Some(hash) = value.and_then(Hash::of).filter(|hash| hash.has_times()) {
+                    record_field_expiry(effects, db, key, hash);
                 }
             }
         }

@@ -97,7 +97,7 @@ impl Shard {
         } else {
             self.unfinished_walks + 1
         };
-        let (values, dbs) = walk.end(&mut self.keyspace);
+        let (values, dbs) = walk.end(&mut self.keyspace, &self.config);
         for value in values {
             self.discard(value);
         }

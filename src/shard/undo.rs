@@ -6,8 +6,8 @@
 //! say. A second note about a key does no harm, because the first one is applied last.
 //!
 //! **The cost of a note** does not grow with the value. A small value is copied. A replaced or deleted entry is kept. A big value
-//! keeps its own changes, as it does for a snapshot (`Value::begin_walk`); its note finds it by the address of its box, because
-//! RENAME and MOVE move the box. Of a long string only the bytes are copied that a command is about to change. The engine
+//! keeps its own changes, as it does for a snapshot (`Value::begin_walk`); its note finds it by `Value::address`, which
+//! RENAME and MOVE keep. Of a long string only the bytes are copied that a command is about to change. The engine
 //! checks for the exceptions before a command ([`Shard::is_dear_to_keep`], [`Shard::is_costly_to_undo`]) and starts the script
 //! again with all shards instead.
 //!
@@ -50,7 +50,7 @@ enum Note {
     Copy(usize, KeyEntry),
     /// Its entry, which has been replaced or deleted.
     Whole(usize, KeyEntry),
-    /// A big value that keeps its own changes: the address of its box, and the key's expiry.
+    /// A big value that keeps its own changes: its address, and the key's expiry.
     Big(Place, usize, Option<i64>),
     /// The expiry, if nothing else has changed.
     Expiry(Place, Option<i64>),
@@ -74,7 +74,7 @@ impl Note {
 pub(super) struct Undo {
     is_on: bool,
     notes: Vec<Note>,
-    /// Big values that keep their changes for this log: the address of the box, and each key that has held it.
+    /// Big values that keep their changes for this log: its address, and each key that has held it.
     big: Vec<(usize, Place)>,
     /// Removed entries with such values.
     gone: Vec<(usize, KeyEntry)>,
@@ -85,8 +85,9 @@ pub(super) struct Undo {
     changes: u64,
 }
 
+/// What identifies a big value. Zero for a packed one, which no note refers to.
 fn address_of(value: &Value) -> usize {
-    std::ptr::from_ref(value).addr()
+    value.address().unwrap_or(0)
 }
 
 /// Whether a value keeps its own changes instead of being copied.
@@ -261,13 +262,9 @@ impl Shard {
     pub fn is_costly_to_undo(&self, db: usize, key: &[u8], may_move: bool) -> bool {
         let entry = self.keyspace.find(db, &Key::new(key));
         let value = entry.and_then(KeyEntry::boxed);
-        value.is_some_and(|value| match value {
-            _ if may_move => is_big(value),
-            Value::Stream(stream) => {
-                let groups = stream.groups().take(COPIED_ELEMENTS + 1);
-                groups.map(|it| 1 + it.consumers_len()).sum::<usize>() > COPIED_ELEMENTS
-            }
-            _ => false,
+        value.is_some_and(|value| match may_move {
+            true => is_big(value),
+            false => value.is_costly_to_walk(COPIED_ELEMENTS),
         })
     }
 
@@ -283,13 +280,13 @@ impl Shard {
             if let Some(value) = entry.and_then(KeyEntry::boxed_mut)
                 && address_of(value) == address
             {
-                let left = end_walk(value, &self.config);
+                let left = value.end_walk(&Limits::of(&self.config));
                 left.into_iter().for_each(|left| self.discard(left));
             }
         }
         for (db, mut entry) in gone {
             if let Some(value) = entry.boxed_mut() {
-                let left = end_walk(value, &self.config);
+                let left = value.end_walk(&Limits::of(&self.config));
                 left.into_iter().for_each(|left| self.discard(left));
             }
             self.release(db, entry);
@@ -314,15 +311,6 @@ impl Shard {
         }
         undo
     }
-}
-
-/// Makes a value stop keeping its changes. Returns what takes time to free.
-fn end_walk(value: &mut Value, config: &crate::config::Config) -> Option<Box<Value>> {
-    if let Value::List(list) = value {
-        list.end_walk(Limits::of(config).list);
-        return None;
-    }
-    value.end_walk()
 }
 
 /// Undoes everything done on these shards since [`Shard::begin_undo`].

@@ -15,7 +15,7 @@
 //! change. A flushed database is passed to the walk as a whole.
 //!
 //! **Names.** Databases have the numbers that they had at the cut (`numbers`), regardless of SWAPDB. Open values are found by
-//! database and name, and by the address of their box if they move: RENAME and MOVE keep the box.
+//! database and name, and by `Value::address` if they move: RENAME and MOVE keep it.
 //!
 //! Only the core that owns a shard makes steps; any core that holds the shard may make the walk copy. All output goes to the
 //! `Feed`, which also counts what is kept: blocks, what structures keep, and a part of the values that were removed whole (but
@@ -32,10 +32,6 @@ use crate::persistence::background::{Chunk, Feed, Part};
 use crate::persistence::rdb::{Limits, Writer};
 use crate::resp::request::Key;
 use crate::structures::entry::{Payload, STAMPS};
-use crate::structures::hash::Hash;
-use crate::structures::list::List;
-use crate::structures::listpack::Item;
-use crate::structures::set::Set;
 
 use super::access::usage;
 
@@ -95,7 +91,7 @@ struct Open {
     head: Vec<u8>,
     head_sent: bool,
     source: Source,
-    /// Address of the boxed value, or zero.
+    /// `Value::address`, or zero for a string.
     address: usize,
     /// Number of bytes of a string that have been written.
     at: usize,
@@ -151,7 +147,9 @@ pub struct Walk {
 }
 
 fn address_of(value: &Value) -> usize {
-    std::ptr::from_ref(value).addr()
+    value
+        .address()
+        .expect("a value that is walked has an address")
 }
 
 /// Whether a string is written in pieces.
@@ -432,14 +430,14 @@ impl Walk {
             None => None,
         };
         let Some(mut open) = open else {
-            self.trash.extend(value.end_walk());
+            self.trash.extend(value.end_walk(&Limits::of(config)));
             return;
         };
         open.keeps(&self.feed, 0); // it is written now, not kept
         if claimed {
             // Part of it has been sent: the rest follows as pieces.
             while !self.piece(value, &mut open, config, usize::MAX) {}
-            self.trash.extend(value.end_walk());
+            self.trash.extend(value.end_walk(&Limits::of(config)));
             return;
         }
         // No other value can claim the output before this record is complete, so it can be among the other records.
@@ -449,8 +447,8 @@ impl Walk {
         records.append(&mut open.head);
         self.writer.out = records;
         self.writer.put_off = strings;
-        while !write_step(value, &mut self.writer, config, usize::MAX) {}
-        self.trash.extend(value.end_walk());
+        while !self.writer.walked(value, usize::MAX, &Limits::of(config)) {}
+        self.trash.extend(value.end_walk(&Limits::of(config)));
         self.keys += 1;
         self.flush_if(CHUNK);
     }
@@ -736,7 +734,7 @@ impl Walk {
                     .expect("an open value is where it is said to be");
                 let over = self.piece(value, &mut open, config, PIECE_ELEMENTS);
                 if over {
-                    self.trash.extend(value.end_walk());
+                    self.trash.extend(value.end_walk(&Limits::of(config)));
                 }
                 over
             }
@@ -773,7 +771,7 @@ impl Walk {
             return Some(open);
         }
         if let Source::Kept(mut value) = source {
-            self.trash.extend(value.end_walk());
+            self.trash.extend(value.end_walk(&Limits::of(config)));
             self.trash.push(value);
         }
         None
@@ -792,7 +790,7 @@ impl Walk {
         if !std::mem::replace(&mut open.head_sent, true) {
             self.writer.out = std::mem::take(&mut open.head);
         }
-        let over = write_step(value, &mut self.writer, config, elements);
+        let over = self.writer.walked(value, elements, &Limits::of(config));
         let bytes = std::mem::replace(&mut self.writer.out, records);
         let strings = std::mem::replace(&mut self.writer.put_off, strings);
         self.send_piece(bytes, strings, None, over);
@@ -847,7 +845,11 @@ impl Walk {
     // The end.
 
     /// Aborts a walk, or ends a complete one; returns what takes time to free.
-    pub(super) fn end(mut self: Box<Self>, keyspace: &mut Keyspace) -> (Vec<Box<Value>>, Vec<Db>) {
+    pub(super) fn end(
+        mut self: Box<Self>,
+        keyspace: &mut Keyspace,
+        config: &Config,
+    ) -> (Vec<Box<Value>>, Vec<Db>) {
         for open in self.open.drain(..).chain(self.current.take()) {
             match open.source {
                 Source::Live(db, key) => {
@@ -855,11 +857,11 @@ impl Walk {
                         .find_mut(db, &Key::new(&key))
                         .and_then(KeyEntry::boxed_mut);
                     if let Some(value) = value {
-                        self.trash.extend(value.end_walk());
+                        self.trash.extend(value.end_walk(&Limits::of(config)));
                     }
                 }
                 Source::Kept(mut value) => {
-                    self.trash.extend(value.end_walk());
+                    self.trash.extend(value.end_walk(&Limits::of(config)));
                     self.trash.push(value);
                 }
                 Source::LiveString(..) | Source::KeptString(_) | Source::KeptBlocks => {}
@@ -902,15 +904,7 @@ fn begin_entry<'a>(
 fn begin_record(writer: &mut Writer, entry: &KeyEntry, config: &Config, now: i64) {
     let payload = begin_entry(writer, entry, config, now);
     if let Payload::Boxed(value) = payload {
-        match value {
-            Value::List(List::Quick(list)) => writer.count(list.nodes()),
-            Value::Stream(_) => {} // its walk writes the count
-            Value::Hash(hash) => {
-                writer.begin_times(hash);
-                writer.count(hash.len());
-            }
-            other => writer.count(other.elements()),
-        }
+        writer.begin_walked(value);
     }
 }
 
@@ -918,36 +912,4 @@ fn begin_record(writer: &mut Writer, entry: &KeyEntry, config: &Config, now: i64
 fn write_entry(writer: &mut Writer, entry: &KeyEntry, config: &Config, now: i64) {
     let payload = begin_entry(writer, entry, config, now);
     writer.value(&payload, |_| {});
-}
-
-/// Continues the walk of a value by about `elements` elements, and writes them. True when it is complete.
-fn write_step(value: &mut Value, writer: &mut Writer, config: &Config, elements: usize) -> bool {
-    match value {
-        Value::List(list) => {
-            let fill = Limits::of(config).list;
-            let bytes = if elements == usize::MAX {
-                usize::MAX
-            } else {
-                CHUNK / 2
-            };
-            list.walk_step(bytes, fill, |node| writer.node(&node))
-        }
-        Value::Set(Set::Table(members)) => {
-            members.walk_step(elements, |blob| writer.member(blob.key()))
-        }
-        Value::Hash(Hash::Table(members)) => {
-            let earliest = members.walk_earliest();
-            members.walk_step(elements, |blob| {
-                let (name, value) = (Item::Bytes(blob.key()), Item::Bytes(blob.value()));
-                writer.field((name, value, blob.time()), earliest);
-            })
-        }
-        Value::Zset(zset) => zset.walk_step(elements, |name, score| writer.scored(name, score)),
-        Value::Stream(stream) => {
-            // A node has a hundred entries.
-            let extras = stream.walked_extras();
-            stream.walk_step(elements.div_ceil(4), |walked| writer.piece(extras, walked))
-        }
-        Value::Set(_) | Value::Hash(_) => true,
-    }
 }

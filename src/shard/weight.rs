@@ -4,7 +4,7 @@
 //! frees values that another has allocated. Counting with every write would slow down each of them. So from time to time a few
 //! keys are drawn, each with the same probability, and the mean of their sizes is kept.
 
-use crate::keyspace::{Among, KeyEntry, Value};
+use crate::keyspace::{Among, KeyEntry};
 
 use super::own::Shard;
 
@@ -26,9 +26,8 @@ pub(super) struct Weight {
 
 /// Bytes that a key takes with its value, estimated from `samples` elements (0: all of them): MEMORY USAGE.
 pub fn key_bytes(entry: &KeyEntry, samples: usize) -> usize {
-    let value = entry
-        .boxed()
-        .map_or(0, |value| size_of::<Value>() + value.allocated(samples));
+    let apart = entry.boxed().filter(|_| !entry.is_embedded());
+    let value = apart.map_or(0, |value| value.allocated(samples));
     entry.allocated_bytes() + value + PLACE_BYTES
 }
 

@@ -10,16 +10,21 @@
 //!
 //! - `clock`: LRU or LFU clock, as the keyspace wants it. `flags`: has an expiry, string made by an edit ("raw"),
 //!   and in its upper half the stamp of a walk.
-//! - `kind`: what `value` is: an `i64`, `inline` bytes, a pointer to a [`Text`] (long strings), a pointer to a `V`.
+//! - `kind`: what `value` is: an `i64`, `inline` bytes, a pointer to a [`Text`] (long strings), or a `V` followed by
+//!   `inline` bytes of room.
 //! - `klen` is 255 when the length needs the long field.
+//!
+//! **Embedding.** If a `V` is one short run of bytes (a small listpack or intset), that run lies in the room behind it, so a
+//! small collection takes one allocation and one cache miss. An embedded value is read in place, but never changed or dropped:
+//! [`Entry::boxed_mut`] first copies the run to the heap, and [`Entry::compact`] embeds it again when the edit is over.
 //!
 //! The size asked of the allocator is rounded up to its size class by `class_size`, so an overwrite that stays in
 //! the class happens in place: a SET of an existing key costs neither malloc nor free. Expiry lies in the same
 //! allocation and is there only when set. Rejected: a separate expiry table (two more cache misses and 40 bytes for a
 //! volatile key), a value pointer always (one more miss for a GET).
 //!
-//! Unsafe is here because safe Rust has no such variable layout behind one pointer; `bench/compare.sh memory` and
-//! `get_set` are what it buys (96 bytes for a 20-byte key with 64 bytes of value, two misses for a GET).
+//! Unsafe is here because safe Rust has no such variable layout behind one pointer; `bench/memory.py` and
+//! `bench/compare.sh get_set` are what it buys (96 bytes for a 20-byte key with 64 bytes of value, two misses for a GET).
 #![allow(unsafe_code)]
 
 use std::alloc::{Layout, alloc, dealloc, handle_alloc_error};
@@ -31,9 +36,13 @@ use std::sync::Arc;
 use crate::base::hash::hash;
 
 use super::table::{Element, prefetch};
+use super::thin::Packed;
 
 /// Strings up to this many bytes lie beside their key; longer ones in an allocation of their own.
 pub const INLINE_MAX: usize = 512;
+
+/// The longest run that is embedded. Each write copies it twice, and the longer it is, the less embedding saves.
+const EMBEDDED_MAX: usize = 256;
 
 /// Bytes of a cache line.
 const LINE: usize = 64;
@@ -57,16 +66,30 @@ pub const STAMPS: u8 = 16;
 const KIND_INT: u8 = 0;
 const KIND_INLINE: u8 = 1;
 const KIND_LONG: u8 = 2;
-const KIND_BOXED: u8 = 3;
+const KIND_VALUE: u8 = 3;
+const KIND_EMBEDDED: u8 = 4;
+
+/// What a key of a type other than string holds. It must need no alignment.
+pub trait Held: Packed {
+    /// The address that a command reads after the entry, for prefetching.
+    fn heap_address(&self) -> usize;
+}
+
+/// Bytes that are embedded behind a value; 0 if it keeps its own memory.
+#[inline]
+fn embedded_len(value: &impl Held) -> usize {
+    let len = value.run().map_or(0, |run| run.len());
+    if len <= EMBEDDED_MAX { len } else { 0 }
+}
 
 /// The owning handle of an entry: eight bytes, never null. `V` is what a key of a type other than string holds.
-pub struct Entry<V> {
+pub struct Entry<V: Held> {
     at: NonNull<u8>,
     holds: PhantomData<V>,
 }
 
 // SAFETY: an entry owns everything it points to, so it may move to another thread whenever its value may.
-unsafe impl<V: Send> Send for Entry<V> {}
+unsafe impl<V: Held + Send> Send for Entry<V> {}
 
 /// What a key holds.
 #[derive(Debug, PartialEq, Eq)]
@@ -91,7 +114,7 @@ pub enum NewValue<'a, V> {
     Boxed(Box<V>),
 }
 
-impl<V> NewValue<'_, V> {
+impl<V: Held> NewValue<'_, V> {
     /// What the entry will hold.
     pub fn payload(&self) -> Payload<'_, V> {
         match self {
@@ -107,14 +130,15 @@ impl<V> NewValue<'_, V> {
             NewValue::Int(_) => KIND_INT,
             NewValue::Bytes(bytes) if bytes.len() <= INLINE_MAX => KIND_INLINE,
             NewValue::Bytes(_) | NewValue::Long(_) => KIND_LONG,
-            NewValue::Boxed(_) => KIND_BOXED,
+            NewValue::Boxed(_) => KIND_VALUE,
         }
     }
 
     fn tail(&self) -> usize {
         match self {
             NewValue::Bytes(bytes) if bytes.len() <= INLINE_MAX => bytes.len(),
-            _ => 8,
+            NewValue::Boxed(value) => size_of::<V>() + embedded_len(&**value),
+            NewValue::Int(_) | NewValue::Bytes(_) | NewValue::Long(_) => 8,
         }
     }
 }
@@ -135,15 +159,19 @@ fn layout(size: usize) -> Layout {
         .expect("an entry is far smaller than the address space")
 }
 
-impl<V> Entry<V> {
+#[inline]
+fn allocate(size: usize) -> NonNull<u8> {
+    // SAFETY: the layout is never empty, since every entry has a header.
+    NonNull::new(unsafe { alloc(layout(size)) }).unwrap_or_else(|| handle_alloc_error(layout(size)))
+}
+
+impl<V: Held> Entry<V> {
     /// A key with a value. `clock` is cut to 24 bits; `expire_at` is in Unix milliseconds.
     pub fn new(key: &[u8], value: NewValue<'_, V>, clock: u32, expire_at: Option<i64>) -> Self {
         assert!(u32::try_from(key.len()).is_ok(), "a key is at most 4 GiB");
         let size = HEADER + prefix(key.len(), expire_at.is_some()) + key.len() + value.tail();
-        // SAFETY: the layout is never empty.
-        let Some(at) = NonNull::new(unsafe { alloc(layout(size)) }) else {
-            handle_alloc_error(layout(size));
-        };
+        const { assert!(align_of::<V>() == 1, "a value lies directly behind its key") };
+        let at = allocate(size);
         let mut entry = Entry {
             at,
             holds: PhantomData,
@@ -186,7 +214,7 @@ impl<V> Entry<V> {
     #[inline]
     pub fn payload(&self) -> Payload<'_, V> {
         let offset = self.value_offset();
-        // SAFETY: `kind` says what lies at the value's offset; pointers there came from `Box::into_raw` and are owned.
+        // SAFETY: `kind` says what lies at the value's offset; a pointer there is owned.
         unsafe {
             match self.kind() {
                 KIND_INT => Payload::Int(self.take(offset)),
@@ -195,7 +223,7 @@ impl<V> Entry<V> {
                     self.inline_len(),
                 )),
                 KIND_LONG => Payload::Bytes(&*self.take::<*const Vec<u8>>(offset)), // as `Arc::into_raw` gave it
-                _ => Payload::Boxed(&*self.take::<*const V>(offset)),
+                _ => Payload::Boxed(&*self.value_at(offset)),
             }
         }
     }
@@ -212,16 +240,88 @@ impl<V> Entry<V> {
     /// The value of a type other than string, to change.
     #[inline]
     pub fn boxed_mut(&mut self) -> Option<&mut V> {
-        if self.kind() != KIND_BOXED {
+        if self.is_string() {
             return None;
         }
-        // SAFETY: the kind says that an owned `V` pointer lies here; `&mut self` makes the access exclusive.
-        unsafe { Some(&mut *self.take::<*mut V>(self.value_offset())) }
+        // SAFETY: the kind says that a `V` lies here; `&mut self` makes the access exclusive. It owns its memory when it is
+        // handed out.
+        unsafe {
+            let value = &mut *self.value_at(self.value_offset());
+            if self.is_embedded() {
+                value.run_mut().expect("it was embedded").unembed();
+                self.put(4, KIND_VALUE);
+            }
+            Some(value)
+        }
     }
 
-    /// Takes the value of a type other than string out and leaves an integer: the caller is about to drop the entry.
+    /// Whether the value is of a type other than string and has no memory outside the entry.
+    #[inline]
+    pub fn is_embedded(&self) -> bool {
+        self.kind() == KIND_EMBEDDED
+    }
+
+    /// Embeds a value that has been edited, or gives up the room of one that no longer fits. The entry may move.
+    #[inline]
+    pub fn compact(&mut self) {
+        if self.kind() != KIND_VALUE {
+            return;
+        }
+        let offset = self.value_offset();
+        // SAFETY: the kind says that a `V` lies here, which owns its memory and may be moved as bytes. The allocation has the
+        // class of `size` before the room is used.
+        unsafe {
+            let room = embedded_len(&*self.value_at(offset));
+            let (old, size) = (self.size(), offset + size_of::<V>() + room);
+            if class_size(size) != class_size(old) {
+                let at = allocate(size);
+                at.copy_from_nonoverlapping(self.at, size - room);
+                dealloc(self.at.as_ptr(), layout(old));
+                self.at = at;
+            }
+            self.embed(offset, room);
+        }
+    }
+
+    /// Notes that `room` bytes follow the value at `offset`, and moves its run there unless they are none.
+    ///
+    /// # Safety
+    /// A `V` that owns its memory lies at `offset`, `room` is its `embedded_len`, and the allocation has the class of that size.
+    #[inline]
+    unsafe fn embed(&mut self, offset: usize, room: usize) {
+        // SAFETY: promised by the caller. The kind keeps the run from being changed or dropped.
+        unsafe {
+            self.put(6, room as u16);
+            if room > 0 {
+                let run = (*self.value_at(offset)).run_mut();
+                let run = run.filter(|run| run.len() == room);
+                let run = run.expect("`run` and `run_mut` agree");
+                run.embed(self.at.add(offset + size_of::<V>()));
+                self.put(4, KIND_EMBEDDED);
+            }
+        }
+    }
+
+    /// Points an embedded value to its run again, after the entry's bytes have moved.
+    fn follow_move(&mut self) {
+        if self.is_embedded() {
+            let offset = self.value_offset();
+            // SAFETY: the kind says that a `V` lies here, followed by its run.
+            unsafe {
+                let run = (*self.value_at(offset)).run_mut().expect("it was embedded");
+                run.embedded_at(self.at.add(offset + size_of::<V>()));
+            }
+        }
+    }
+
+    #[inline]
+    fn value_at(&self, offset: usize) -> *mut V {
+        self.at.as_ptr().wrapping_add(offset).cast()
+    }
+
+    /// Takes the value of a type other than string out and leaves a string: the caller is about to drop the entry.
     pub fn take_boxed(&mut self) -> Option<Box<V>> {
-        if self.kind() != KIND_BOXED {
+        if self.is_string() {
             return None;
         }
         match self.take_value() {
@@ -230,16 +330,16 @@ impl<V> Entry<V> {
         }
     }
 
-    /// Whether the value has memory of its own: a long string, or another type.
+    /// Whether the value has memory of its own: a long string, or another type that is not embedded.
     #[inline]
     pub fn lies_apart(&self) -> bool {
-        self.kind() >= KIND_LONG
+        matches!(self.kind(), KIND_LONG | KIND_VALUE)
     }
 
     /// Whether the entry holds a string.
     #[inline]
     pub fn is_string(&self) -> bool {
-        self.kind() != KIND_BOXED
+        self.kind() < KIND_VALUE
     }
 
     /// The LRU or LFU clock, 24 bits.
@@ -270,8 +370,31 @@ impl<V> Entry<V> {
             (false, None) => {}
             // SAFETY: the flag says that the field is there.
             (true, Some(at)) => unsafe { self.put(HEADER, at) },
-            _ => self.rebuild(None, expire_at),
+            _ => self.add_or_remove_expiry(expire_at),
         }
+    }
+
+    /// Moves the entry to an allocation with the expiry field if it has none, and without it otherwise.
+    fn add_or_remove_expiry(&mut self, expire_at: Option<i64>) {
+        let (from, to) = match expire_at {
+            Some(_) => (HEADER, HEADER + 8),
+            None => (HEADER + 8, HEADER),
+        };
+        let old = self.size();
+        let at = allocate(old - from + to);
+        // SAFETY: the header and what follows the expiry are copied within both sizes, and only the copy is used from here on.
+        unsafe {
+            at.copy_from_nonoverlapping(self.at, HEADER);
+            at.add(to)
+                .copy_from_nonoverlapping(self.at.add(from), old - from);
+            dealloc(self.at.as_ptr(), layout(old));
+            self.at = at;
+            if let Some(expire_at) = expire_at {
+                self.put(HEADER, expire_at);
+            }
+        }
+        self.set_flag(FLAG_EXPIRE, expire_at.is_some());
+        self.follow_move();
     }
 
     /// The string was made by an edit and reports encoding `raw` however short it is.
@@ -314,7 +437,7 @@ impl<V> Entry<V> {
                 self.put_value(offset, value);
             }
         } else {
-            self.rebuild(Some(value), self.expire_at());
+            self.rebuild(value);
         }
     }
 
@@ -471,30 +594,19 @@ impl<V> Entry<V> {
         class_size(self.size()) + long
     }
 
-    /// Moves everything into an allocation that fits the new value (or the old one) and expiry.
+    /// Moves everything into an allocation that fits the new value.
     #[cold]
-    fn rebuild(&mut self, value: Option<NewValue<'_, V>>, expire_at: Option<i64>) {
-        let (clock, flags) = (self.clock(), self.flags());
-        let new = match value {
-            Some(value) => Entry::new(self.key(), value, clock, expire_at),
-            None => match self.take_value() {
-                Taken::Owned(value) => Entry::new(self.key(), value, clock, expire_at),
-                Taken::Inline(bytes) => {
-                    Entry::new(self.key(), NewValue::Bytes(&bytes), clock, expire_at)
-                }
-            },
-        };
+    fn rebuild(&mut self, value: NewValue<'_, V>) {
+        let mut new = Entry::new(self.key(), value, 0, self.expire_at());
+        new.set_word(self.word());
         *self = new;
-        let expire = self.flags() & FLAG_EXPIRE;
-        // SAFETY: the flags are a byte of the header.
-        unsafe { self.put(3, flags & !FLAG_EXPIRE | expire) };
     }
 
-    /// Takes the value out and leaves an integer, so that dropping the entry frees the value no second time.
+    /// Takes the value out and leaves a string of the same size, so that dropping the entry frees the value no second time.
     fn take_value(&mut self) -> Taken<V> {
         let offset = self.value_offset();
-        // SAFETY: the kind says what lies at the offset; owned pointers are turned into a harmless integer, which
-        // needs the same eight bytes.
+        // SAFETY: the kind says what lies at the offset; what is owned there is turned into a harmless integer or zero bytes
+        // of the same size.
         unsafe {
             match self.kind() {
                 KIND_INT => Taken::Owned(NewValue::Int(self.take(offset))),
@@ -508,8 +620,12 @@ impl<V> Entry<V> {
                     Taken::Owned(NewValue::Long(long))
                 }
                 _ => {
-                    let boxed = Box::from_raw(self.take::<*mut V>(offset));
-                    self.put(4, KIND_INT);
+                    let value = self.boxed_mut().expect("it is no string");
+                    let boxed = Box::new(std::ptr::read(value));
+                    let len = size_of::<V>() + self.inline_len();
+                    self.at.add(offset).write_bytes(0, len);
+                    self.put(4, KIND_INLINE);
+                    self.put(6, len as u16);
                     Taken::Owned(NewValue::Boxed(boxed))
                 }
             }
@@ -537,7 +653,11 @@ impl<V> Entry<V> {
                     self.put(offset, Arc::into_raw(Arc::new(bytes.to_vec())));
                 }
                 NewValue::Long(long) => self.put(offset, Arc::into_raw(long)),
-                NewValue::Boxed(boxed) => self.put(offset, Box::into_raw(boxed)),
+                NewValue::Boxed(boxed) => {
+                    let room = embedded_len(&*boxed);
+                    self.value_at(offset).write(*boxed);
+                    self.embed(offset, room);
+                }
             }
         }
     }
@@ -564,7 +684,8 @@ impl<V> Entry<V> {
         self.value_offset()
             + match self.kind() {
                 KIND_INLINE => self.inline_len(),
-                _ => 8,
+                KIND_INT | KIND_LONG => 8,
+                _ => size_of::<V>() + self.inline_len(),
             }
     }
 
@@ -642,22 +763,21 @@ const fn prefix(key_len: usize, expires: bool) -> usize {
     (if expires { 8 } else { 0 }) + (if key_len >= LONG_KEY as usize { 4 } else { 0 })
 }
 
-impl<V> Drop for Entry<V> {
+impl<V: Held> Drop for Entry<V> {
     fn drop(&mut self) {
         let size = self.size();
-        drop(self.take_value_if_owned());
+        match self.kind() {
+            KIND_LONG => drop(self.take_text()),
+            // SAFETY: the kind says that a `V` lies here that owns its memory. An embedded one owns nothing.
+            KIND_VALUE => unsafe { self.value_at(self.value_offset()).drop_in_place() },
+            _ => {}
+        }
         // SAFETY: every allocation is made with the layout of its class, and every change of size keeps the class.
         unsafe { dealloc(self.at.as_ptr(), layout(size)) };
     }
 }
 
-impl<V> Entry<V> {
-    fn take_value_if_owned(&mut self) -> Option<Taken<V>> {
-        (self.kind() >= KIND_LONG).then(|| self.take_value())
-    }
-}
-
-impl<V> Element for Entry<V> {
+impl<V: Held> Element for Entry<V> {
     fn key(&self) -> &[u8] {
         Entry::key(self)
     }
@@ -680,14 +800,17 @@ impl<V> Element for Entry<V> {
             prefetch(start.wrapping_add(behind));
             behind += LINE;
         }
-        if self.kind() >= KIND_LONG && size <= here {
-            // SAFETY: the kind says that a pointer lies at the value's offset.
-            prefetch(unsafe { self.take::<*const u8>(size - 8) });
+        if self.lies_apart() && size <= here {
+            prefetch(match self.boxed() {
+                Some(value) => std::ptr::without_provenance(value.heap_address()),
+                // SAFETY: the kind says that a pointer lies at the value's offset.
+                None => unsafe { self.take(size - 8) },
+            });
         }
     }
 }
 
-impl<V: std::fmt::Debug> std::fmt::Debug for Entry<V> {
+impl<V: Held + std::fmt::Debug> std::fmt::Debug for Entry<V> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Entry")
             .field("key", &String::from_utf8_lossy(self.key()))
@@ -698,94 +821,4 @@ impl<V: std::fmt::Debug> std::fmt::Debug for Entry<V> {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::base::random::Random;
-
-    type Tested = Entry<String>;
-
-    #[test]
-    fn a_short_key_and_value_take_one_allocation_of_the_right_class() {
-        let entry = Tested::new(&[b'k'; 20], NewValue::Bytes(&[b'v'; 64]), 1, None);
-        assert_eq!(entry.allocated_bytes(), 96);
-        assert_eq!(class_size(128), 128);
-        assert_eq!(class_size(129), 160);
-        assert_eq!(class_size(256), 256);
-        assert_eq!(class_size(257), 320);
-        assert_eq!(class_size(1025), 1280);
-    }
-
-    #[test]
-    fn any_sequence_of_changes_reads_back_as_the_model_says() {
-        #[derive(Clone, PartialEq, Debug)]
-        enum Model {
-            Int(i64),
-            Bytes(Vec<u8>),
-            Text(String),
-        }
-        let mut random = Random::new(3);
-        for round in 0..if cfg!(miri) { 20 } else { 500 } {
-            let key = vec![b'k'; [0, 1, 20, 254, 255, 300, 70_000][round % 7]];
-            let mut model = Model::Int(5);
-            let (mut expire, mut clock) = (None, 9);
-            let mut entry = Tested::new(&key, NewValue::Int(5), clock, None);
-            for _ in 0..40 {
-                match random.below(9) {
-                    0 => {
-                        expire = (random.below(2) == 0).then(|| random.next_u64() as i64);
-                        entry.set_expire_at(expire);
-                    }
-                    1 => {
-                        clock = random.next_u64() as u32 & 0xff_ffff;
-                        entry.set_clock(clock);
-                    }
-                    2 => {
-                        let value = random.next_u64() as i64;
-                        model = Model::Int(value);
-                        entry.set_value(NewValue::Int(value));
-                    }
-                    3 => {
-                        let text = format!("{}", random.next_u64());
-                        model = Model::Text(text.clone());
-                        entry.set_value(NewValue::Boxed(Box::new(text)));
-                    }
-                    4 => {
-                        if let Some(mut bytes) = entry.take_string() {
-                            bytes.extend_from_slice(b"more");
-                            model = Model::Bytes(bytes.clone());
-                            entry.set_string(bytes);
-                            entry.set_raw(true);
-                            assert!(entry.is_raw());
-                        }
-                    }
-                    5 => {
-                        let mut other = key.clone();
-                        other.push(b'x');
-                        entry = entry.renamed(&other);
-                        assert_eq!(entry.key(), other);
-                        entry = entry.renamed(&key);
-                    }
-                    6 => {
-                        if entry.set_int_in_place(77) {
-                            model = Model::Int(77);
-                        }
-                    }
-                    _ => {
-                        let bytes = vec![b'v'; random.below(700) as usize];
-                        model = Model::Bytes(bytes.clone());
-                        entry.set_value(NewValue::Bytes(&bytes));
-                        assert_eq!(entry.is_raw(), bytes.len() > INLINE_MAX);
-                    }
-                }
-                assert_eq!(entry.key(), key);
-                assert_eq!((entry.expire_at(), entry.clock()), (expire, clock));
-                match (entry.payload(), &model) {
-                    (Payload::Int(a), Model::Int(b)) => assert_eq!(a, *b),
-                    (Payload::Bytes(a), Model::Bytes(b)) => assert_eq!(a, b),
-                    (Payload::Boxed(a), Model::Text(b)) => assert_eq!(a, b),
-                    (is, should) => panic!("{is:?} is not {should:?}"),
-                }
-            }
-        }
-    }
-}
+mod tests;

@@ -14,6 +14,7 @@
 //! **Walks** are those of `set.rs`: a small form is one step, and [`Hash::walked`] tells which fields of a table a walk
 //! has passed.
 
+mod memory;
 mod timed;
 
 use std::fmt;
@@ -27,6 +28,7 @@ use super::members::Members;
 use super::set::table_allocated;
 use super::table;
 use super::times::{NEVER, Times};
+use super::unaligned::UnalignedBox;
 use crate::base::hash::hash;
 
 /// Bytes that a time takes in a listpack, at most.
@@ -60,7 +62,7 @@ pub enum Hash {
     /// Few short fields.
     Small(Small),
     /// Anything.
-    Table(Members),
+    Table(UnalignedBox<Members>),
 }
 
 /// The forms of a small hash. They are a type of their own so that no value takes more memory for there being two.
@@ -71,8 +73,6 @@ pub enum Small {
     /// The same with the time at which each expires.
     Timed(Timed),
 }
-
-const _: () = assert!(size_of::<Hash>() == 24, "a value has no more room");
 
 impl Default for Hash {
     fn default() -> Self {
@@ -100,7 +100,7 @@ impl Hash {
             }
         }
         Some(if fields.len() > limits.listpack_entries {
-            Hash::Table(fields)
+            Hash::Table(fields.into())
         } else {
             Hash::Small(Small::Listpack(pack))
         })
@@ -530,7 +530,7 @@ impl Hash {
             let field = field.text(&mut buffer);
             table.set_until(field, value.text(&mut value_buffer), time);
         }
-        *self = Hash::Table(table);
+        *self = Hash::Table(table.into());
     }
 
     /// Verifies the form and that no field occurs twice. Whether the limits are kept cannot be told: they may have been

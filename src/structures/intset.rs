@@ -7,6 +7,8 @@
 //! The width is that of the widest member there ever was: a wider one widens all, and none ever narrows them. A member is
 //! found by binary search. The run sits behind an 8-byte handle (`thin.rs`) whose length prefix is not part of the form.
 
+mod memory;
+
 use std::fmt;
 
 use super::thin::{self, ThinBytes};

@@ -11,8 +11,11 @@
 //! One difference: while a walk is under way the quicklist stays one, because the walk has its place in it; the step
 //! that ends the walk makes up for it.
 
+mod memory;
+
 use super::listpack::{self, Item, Listpack, Needle};
 use super::quicklist::{self, End, Fill, Quicklist, Remains, Walked, count_matches, resolve};
+use super::unaligned::UnalignedBox;
 
 /// A list; see the head of the file.
 #[derive(Clone)]
@@ -20,7 +23,7 @@ pub enum List {
     /// Small: one listpack.
     Packed(Listpack),
     /// Bigger: nodes.
-    Quick(Box<Quicklist>),
+    Quick(UnalignedBox<Quicklist>),
 }
 
 impl Default for List {
@@ -82,7 +85,7 @@ impl List {
         {
             let mut list = Quicklist::new();
             list.append_listpack(std::mem::take(pack));
-            *self = Self::Quick(Box::new(list));
+            *self = Self::Quick(list.into());
         }
     }
 
@@ -112,7 +115,7 @@ impl List {
     /// The list that a loaded quicklist makes: a listpack if it is one within the limit.
     pub fn loaded(list: Quicklist, fill: Fill) -> Self {
         let (bytes_max, entries_max) = fill.limits();
-        let mut list = Self::Quick(Box::new(list));
+        let mut list = Self::Quick(list.into());
         list.pack_within(bytes_max, entries_max);
         list
     }
@@ -339,26 +342,7 @@ impl List {
         removed
     }
 
-    /// The whole list, to be freed in steps.
-    pub fn into_remains(self) -> Remains {
-        match self {
-            Self::Packed(_) => Remains::default(),
-            Self::Quick(list) => list.into_remains(),
-        }
-    }
-
     // The walk.
-
-    /// The nodes in order, for whoever writes the list as it is now.
-    pub fn walk_now(&self) -> impl Iterator<Item = Walked<'_>> {
-        let (pack, list) = match self {
-            Self::Packed(pack) => (Some(pack), None),
-            Self::Quick(list) => (None, Some(list)),
-        };
-        pack.map(Walked::Packed)
-            .into_iter()
-            .chain(list.into_iter().flat_map(|list| list.walk_now()))
-    }
 
     /// [`Quicklist::walk_step`] for a list whose quicklist [began a walk](Quicklist::begin_walk). A listpack has none: it
     /// is small enough to be shown at once.
@@ -423,11 +407,6 @@ mod tests {
         list.iter()
             .map(|item| String::from_utf8(item.to_vec()).unwrap())
             .collect()
-    }
-
-    #[test]
-    fn a_value_is_two_words() {
-        assert_eq!(size_of::<List>(), 16);
     }
 
     #[test]

@@ -21,6 +21,7 @@
 //! Positions are byte offsets (`Pos`) and stay valid until the listpack is next written.
 
 mod error;
+mod memory;
 
 use std::fmt;
 use std::ops::ControlFlow;

@@ -19,6 +19,7 @@
 //! - `table.rs`: the hash table that carries the keyspace, one per hash slot and database, and the big hashes
 //! - `thin.rs`: an owned run of bytes behind an 8-byte handle
 //! - `times.rs`: when the fields of a big hash expire
+//! - `unaligned.rs`: a box whose handle needs no alignment
 //! - `zset.rs`: a sorted set in either of its forms, behind one set of operations
 //! - `top_keys.rs`: the keys with the largest sums, in bounded memory, by the space-saving algorithm
 
@@ -42,4 +43,5 @@ pub mod table;
 pub mod thin;
 pub mod times;
 pub(crate) mod top_keys;
+pub mod unaligned;
 pub mod zset;

@@ -113,6 +113,13 @@ impl Body {
         Self::Packed(pack)
     }
 
+    fn walked(&self) -> Walked<'_> {
+        match self {
+            Self::Packed(pack) => Walked::Packed(pack),
+            Self::Plain(element) => Walked::Plain(element),
+        }
+    }
+
     fn bytes(&self) -> usize {
         match self {
             Self::Packed(pack) => pack.byte_len(),
@@ -296,12 +303,11 @@ impl Quicklist {
             + size_of::<Self>()
     }
 
-    /// The nodes in order, for whoever writes the list as it is now.
-    pub fn walk_now(&self) -> impl Iterator<Item = Walked<'_>> {
-        self.live_nodes().map(|node| match &node.body {
-            Body::Packed(pack) => Walked::Packed(pack),
-            Body::Plain(element) => Walked::Plain(element),
-        })
+    /// The nodes with their numbers of elements, from the one that holds the element at `index` to the tail.
+    pub fn nodes_from(&self, index: usize) -> impl Iterator<Item = (usize, Walked<'_>)> {
+        let first = self.locate(index).map(|(at, _)| at);
+        std::iter::successors(first, |at| self.live_neighbour(*at, End::Tail))
+            .map(|at| (self.node(at).count as usize, self.node(at).body.walked()))
     }
 
     fn live_nodes(&self) -> impl Iterator<Item = &Node> {
@@ -729,18 +735,17 @@ impl Quicklist {
         }
     }
 
-    /// The whole list as remains, to be freed in steps. What a walk kept goes with it.
-    pub fn into_remains(self) -> Remains {
-        let mut remains = Remains {
-            chunks: self.chunks.into(),
-        };
-        if let Some(walk) = self.walk {
-            walk.head
-                .into_iter()
-                .chain(walk.tail)
-                .for_each(|ghost| remains.keep(ghost));
+    /// Frees up to `nodes` nodes from the tail; true when none is left. For a list that nobody can reach any more.
+    pub fn drain_some(&mut self, nodes: usize) -> bool {
+        self.end_walk();
+        let mut remains = Remains::default();
+        for _ in 0..nodes {
+            match self.end_place(End::Tail) {
+                Some(last) => self.remove_node(last, &mut remains),
+                None => break,
+            };
         }
-        remains
+        self.is_empty()
     }
 
     // The walk.
@@ -819,10 +824,8 @@ impl Quicklist {
         let (mut passed, silent) = (0, walk.cancelled);
         let mut show = |body: &Body| {
             passed += body.bytes();
-            match body {
-                _ if silent => {}
-                Body::Packed(pack) => visit(Walked::Packed(pack)),
-                Body::Plain(element) => visit(Walked::Plain(element)),
+            if !silent {
+                visit(body.walked());
             }
             passed < bytes
         };

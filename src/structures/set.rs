@@ -15,6 +15,8 @@
 //! during a walk was either walked whole or not at all. Inside a table, [`Set::walked`] tells which members the walk
 //! has passed. Whoever must hand members to a walker before a write asks it first.
 
+mod memory;
+
 use std::fmt;
 
 use super::blob::Blob;
@@ -22,7 +24,8 @@ use super::draw::{below, choose, distinct};
 use super::intset::{self, Intset};
 use super::listpack::{self, Item, Listpack, Needle, TextBuffer};
 use super::members::Members;
-use super::table::{self, Table};
+use super::table;
+use super::unaligned::UnalignedBox;
 use crate::base::hash::hash;
 
 /// Where a small set stops being one: `set-max-intset-entries`, `set-max-listpack-entries` and
@@ -56,7 +59,7 @@ pub enum Set {
     /// Few short members in the order of their arrival.
     Listpack(Listpack),
     /// Anything.
-    Table(Members),
+    Table(UnalignedBox<Members>),
 }
 
 impl Default for Set {
@@ -79,7 +82,7 @@ impl Set {
         } else if hint <= limits.listpack_entries {
             Set::Listpack(Listpack::new())
         } else {
-            Set::Table(Members::new())
+            Set::Table(Members::new().into())
         }
     }
 
@@ -111,7 +114,7 @@ impl Set {
             }
         }
         Some(if members.len() > limits.listpack_entries {
-            Set::Table(members)
+            Set::Table(members.into())
         } else {
             Set::Listpack(pack)
         })
@@ -397,7 +400,7 @@ impl Set {
         for item in self.iter() {
             table.add(item.text(&mut TextBuffer::new()), b"");
         }
-        *self = Set::Table(table);
+        *self = Set::Table(table.into());
     }
 
     /// The set as an intset, if all members are integers and not too many: the last step of SINTERSTORE. Looks at members
@@ -541,14 +544,14 @@ fn listpack_of(intset: &Intset, added: usize, limits: SetLimits) -> Option<Listp
 }
 
 /// Bytes of heap of a table with its blobs, `samples` of which (0: all) stand for the others.
-pub(super) fn table_allocated(table: &Table<Blob>, samples: usize) -> usize {
+pub(super) fn table_allocated(table: &Members, samples: usize) -> usize {
     let samples = if samples == 0 { usize::MAX } else { samples };
     let looked_at = samples.min(table.len());
     let bytes: usize = table.iter().take(looked_at).map(Blob::allocated).sum();
     let all = (bytes as u128 * table.len() as u128)
         .checked_div(looked_at as u128)
         .unwrap_or(0);
-    table.heap_bytes() + all as usize
+    size_of::<Members>() + table.heap_bytes() + all as usize
 }
 
 #[cfg(test)]

@@ -186,6 +186,11 @@ impl Stream {
         self.nodes.iter()
     }
 
+    /// The same, from the first node whose ID is not below `id`.
+    pub fn nodes_from(&self, id: StreamId) -> Iter<'_, Node> {
+        self.nodes.iter_from(id)
+    }
+
     /// Whether an entry whose names and values take `bytes` together can be stored at all.
     pub fn can_store(bytes: usize) -> bool {
         bytes <= listpack::BYTES_MAX

@@ -335,7 +335,13 @@ impl<E: Element> Table<E> {
     /// The element with this key, to change; its key must stay.
     #[inline]
     pub fn find_mut(&mut self, hash: u64, key: &[u8]) -> Option<&mut E> {
-        let (_, node, entry) = self.locate(hash, |element| element.key() == key)?;
+        self.find_mut_by(hash, |element| element.key() == key)
+    }
+
+    /// The same for the element that [`Table::find_by`] finds.
+    #[inline]
+    pub fn find_mut_by(&mut self, hash: u64, is_it: impl FnMut(&E) -> bool) -> Option<&mut E> {
+        let (_, node, entry) = self.locate(hash, is_it)?;
         // SAFETY: as in `find_by`, and the table is borrowed exclusively.
         Some(unsafe { &mut *node.entry(entry) })
     }

@@ -14,10 +14,11 @@
 //! one by one costs O(n) copies, and a shrinking run gives its memory back class by class.
 //!
 //! What `unsafe` buys here is memory and nothing else: 16 bytes for each collection against a `Vec`, 8 against a boxed
-//! slice, and a value enum of two words. A property test holds a run equal to a `Vec`.
+//! slice. The handle needs no alignment (`unaligned.rs` says why). A property test holds a run equal to a `Vec`.
 //!
 //! The invariant on which every `unsafe` below rests: `ptr` is an allocation of `capacity(len)` bytes, all of them
-//! initialised up to `len`, and nobody but `ThinBytes::resize` writes the first four bytes.
+//! initialised up to `len`, and nobody but `ThinBytes::resize` writes the first four bytes. The exception
+//! is an *embedded* run, which lies in its key's entry: `entry.rs` lets nobody change or drop it.
 #![allow(unsafe_code)]
 
 use std::alloc::{Layout, alloc, dealloc, handle_alloc_error, realloc};
@@ -41,7 +42,21 @@ pub const fn capacity(len: usize) -> usize {
     }
 }
 
+/// A structure that may be one run of bytes: a listpack, an intset, or a value in such an encoding.
+pub trait Packed {
+    /// The run, if the structure owns no other memory.
+    fn run(&self) -> Option<&ThinBytes> {
+        None
+    }
+
+    /// The same run, to move it.
+    fn run_mut(&mut self) -> Option<&mut ThinBytes> {
+        None
+    }
+}
+
 /// An owned run of bytes that begins with its own length; see the head of the file.
+#[repr(C, packed)]
 pub struct ThinBytes {
     ptr: NonNull<u8>,
 }
@@ -85,6 +100,12 @@ impl ThinBytes {
     /// Never: a run holds at least its prefix.
     pub fn is_empty(&self) -> bool {
         false
+    }
+
+    /// Where the run is, without reading it.
+    #[inline]
+    pub fn address(&self) -> usize {
+        self.ptr.as_ptr().addr()
     }
 
     /// Bytes allocated.
@@ -153,13 +174,48 @@ impl ThinBytes {
             self.resize(len + inserted - removed);
         }
     }
+
+    /// Moves the bytes to `room` and frees their allocation.
+    ///
+    /// # Safety
+    /// `room` has space for `len` bytes. The run must not be changed or dropped until [`ThinBytes::unembed`].
+    #[inline]
+    pub(super) unsafe fn embed(&mut self, room: NonNull<u8>) {
+        let len = self.len();
+        // SAFETY: both have `len` bytes, and the run still owns its allocation.
+        unsafe {
+            room.copy_from_nonoverlapping(self.ptr, len);
+            dealloc(self.ptr.as_ptr(), layout(len));
+        }
+        self.ptr = room;
+    }
+
+    /// Tells an embedded run that its bytes are at `room` now.
+    ///
+    /// # Safety
+    /// They are.
+    pub(super) unsafe fn embedded_at(&mut self, room: NonNull<u8>) {
+        self.ptr = room;
+    }
+
+    /// Gives an embedded run an allocation of its own again.
+    #[inline]
+    pub(super) fn unembed(&mut self) {
+        std::mem::forget(std::mem::replace(self, self.clone()));
+    }
 }
 
 impl Clone for ThinBytes {
     fn clone(&self) -> Self {
-        let mut copy = Self::zeroed(self.len());
-        copy.body_mut().copy_from_slice(&self.as_slice()[PREFIX..]);
-        copy
+        let len = self.len();
+        // SAFETY: the layout has at least eight bytes, and at least `len`, which are all copied.
+        unsafe {
+            let Some(ptr) = NonNull::new(alloc(layout(len))) else {
+                handle_alloc_error(layout(len))
+            };
+            ptr.copy_from_nonoverlapping(self.ptr, len);
+            Self { ptr }
+        }
     }
 }
 

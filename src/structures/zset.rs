@@ -11,6 +11,8 @@
 //!
 //! Invariants: packed scores are numbers and pairs strictly rise; table and order hold the same members.
 
+mod memory;
+
 use std::ops::{ControlFlow, Range};
 
 use super::listpack::{Item, Listpack, Needle, Pos, TextBuffer};
@@ -18,6 +20,7 @@ use super::member::Member;
 use super::ordered::{self, LexBound, Ordered, ScoreBound};
 use super::ordered_walk::{Direction, OrderedWalk};
 use super::table::{Element, Table, prefetch};
+use super::unaligned::UnalignedBox;
 
 use crate::base::hash::hash;
 use crate::base::number::{f64_as_i64, format_f64, parse_f64};
@@ -31,7 +34,7 @@ pub struct Zset {
 #[derive(Debug)]
 enum Form {
     Packed(Listpack),
-    Tree(Box<Tree>),
+    Tree(UnalignedBox<Tree>),
 }
 
 struct Tree {
@@ -318,6 +321,7 @@ impl Zset {
                 added
             }
             Form::Tree(tree) => {
+                let tree = &mut **tree;
                 let Some(member) = tree.table.find(hash(name), name) else {
                     if options.only_existing {
                         return Added::Refused;
@@ -722,7 +726,7 @@ impl Zset {
     /// Makes the set a tree, whatever it was.
     fn unpack(&mut self) -> &mut Tree {
         if let Form::Packed(_) = self.form {
-            let mut tree = Box::new(Tree {
+            let mut tree = UnalignedBox::from(Tree {
                 table: Table::new(),
                 order: Ordered::new(),
                 walk: None,

@@ -50,7 +50,10 @@ fn canonical(payload: &Payload<'_, Value>) -> Vec<u8> {
         _ => return rdb::dump(payload, false),
     };
     rows.sort();
-    rows.insert(0, Vec::from(rdb::Writer::type_of(payload).to_string()));
+    rows.insert(
+        0,
+        Vec::from(rdb::Writer::new(false).own_type_of(payload).to_string()),
+    );
     if matches!(payload, Payload::Boxed(Value::Hash(hash)) if hash.has_times()) {
         rows[0].clear(); // the form of Valkey does not tell a row from a table
     }

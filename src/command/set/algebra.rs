@@ -332,7 +332,7 @@ fn sunion(
         (None, _) => reply.set(0),
         (Some(set), None) => reply_all(set, reply),
         _ => {
-            let result = union(&sets, Set::Table(Members::new()), limits);
+            let result = union(&sets, Set::Table(Members::new().into()), limits);
             reply_and_discard(shards, result, reply);
         }
     }
@@ -407,7 +407,7 @@ fn sdiff(
             reply_all(first, reply);
         }
         _ => {
-            let result = difference(&sets, Set::Table(Members::new()), limits);
+            let result = difference(&sets, Set::Table(Members::new().into()), limits);
             reply_and_discard(shards, result, reply);
         }
     }

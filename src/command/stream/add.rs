@@ -149,7 +149,7 @@ fn xadd(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(),
     if let Some(trimmed) = trimmed {
         if trimmed.count > 0 {
             shard.notify(args.db(), &key, Class::Stream, "xtrim");
-            shard.discard(Box::new(Value::Stream(Box::new(trimmed.gone))));
+            shard.discard(Box::new(Value::Stream(trimmed.gone.into())));
             removal = trimmed.removal;
         }
         threshold = trimmed.threshold;

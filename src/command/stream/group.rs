@@ -276,7 +276,7 @@ fn xgroup_destroy(
         reply.integer(0);
         return Ok(());
     };
-    shard.discard(Box::new(Value::Stream(Box::new(group))));
+    shard.discard(Box::new(Value::Stream(group.into())));
     shard.changed_aside(args.db(), &key, Class::Stream, "xgroup-destroy", 1);
     // Consumers that wait for entries of this group have to be woken.
     shard.wake(args.db(), &key);

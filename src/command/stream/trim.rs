@@ -283,7 +283,7 @@ fn xtrim(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<()
     let count = trimmed.count;
     if count > 0 {
         shard.changed_by(args.db(), &key, Class::Stream, "xtrim", count);
-        shard.discard(Box::new(Value::Stream(Box::new(trimmed.gone))));
+        shard.discard(Box::new(Value::Stream(trimmed.gone.into())));
         if let Some((place, threshold)) = &trimmed.threshold {
             record_exactly(shard, args, None, Some((*place, threshold)));
         }

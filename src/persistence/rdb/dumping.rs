@@ -4,26 +4,18 @@
 //! The value must not change between the first and the last step of [`Dumping`], so its caller watches the key. [`Restoring`]
 //! gets the same payload each time. Neither divides a string within a value, nor a compressed one.
 
+use super::Limits;
 use super::code::{self, value_type};
 use super::input::Input;
 use super::payload::{FOOTER_BYTES, PayloadError, has_checksum, refused, restored};
 use super::problem::Halt;
-use super::stream::GroupsAt;
-use super::value::{Building, Content, Limits};
+use super::value::{Building, Content};
 use super::write::{Dialect, Writer};
 use crate::base::crc64;
-use crate::keyspace::Value;
+use crate::codec::BATCH_BYTES as STEP_BYTES;
+use crate::keyspace::{Value, ValueType, with_type};
 use crate::structures::entry::Payload;
-use crate::structures::hash::Hash;
-use crate::structures::list::List;
-use crate::structures::listpack::TextBuffer;
-use crate::structures::set::Set;
 
-/// Bytes, and elements, after which a step ends.
-const STEP_BYTES: usize = 64 * 1024;
-const STEP_ELEMENTS: usize = 512;
-/// The same for the pending entries of a stream's groups, which are small and of one form.
-const STEP_PENDING: usize = 2048;
 /// A longer string is copied in pieces, uncompressed.
 const LONG_STRING: usize = 256 * 1024;
 /// Longer elements are not compressed: that takes a hundred times as long as copying.
@@ -38,16 +30,19 @@ const LENGTH_32: u8 = 0x80;
 enum At {
     /// Bytes of a string.
     Byte(usize),
-    /// The cursor in a hash's or a set's table.
-    Cursor(u64),
-    /// Remaining members of a sorted set, which is written from the highest down.
-    Rank(usize),
-    /// Nodes of a list.
-    Node(usize),
-    /// Nodes of a stream.
-    StreamNode(usize),
-    /// Its consumer groups.
-    Groups(GroupsAt),
+    /// Writes the next batch of a value's elements; true after the last.
+    Elements(Box<dyn FnMut(&Value, &mut Writer) -> bool + Send>),
+}
+
+impl At {
+    /// Writes what precedes the elements of a value that is not packed.
+    fn first_element<T: ValueType>(value: &T, writer: &mut Writer) -> Option<At> {
+        let mut cursor = value.begin_write(writer)?;
+        Some(At::Elements(Box::new(move |value, writer| {
+            let value = T::of(value).expect("a value that is dumped in steps keeps its type");
+            value.write_batch(writer, &mut cursor)
+        })))
+    }
 }
 
 /// The payload of a large value, partly written.
@@ -57,8 +52,6 @@ pub struct Dumping {
     sum: u64,
     /// The version that its type needs.
     version: u16,
-    /// For a hash with expiring fields: none expires before this time.
-    earliest: Option<i64>,
 }
 
 impl Dumping {
@@ -68,37 +61,34 @@ impl Dumping {
         compress: bool,
         dialect: Dialect,
     ) -> Option<Dumping> {
-        let (count, at) = match payload {
-            Payload::Bytes(bytes) if bytes.len() > LONG_STRING => (bytes.len(), At::Byte(0)),
-            Payload::Boxed(Value::Hash(hash @ Hash::Table(_))) => (hash.len(), At::Cursor(0)),
-            Payload::Boxed(Value::Set(set @ Set::Table(_))) => (set.len(), At::Cursor(0)),
-            Payload::Boxed(Value::Zset(zset)) if zset.as_listpack().is_none() => {
-                (zset.len(), At::Rank(zset.len()))
-            }
-            Payload::Boxed(Value::List(list @ List::Quick(_))) => {
-                (list.walk_now().count(), At::Node(0))
-            }
-            Payload::Boxed(Value::Stream(stream)) => {
-                (stream.nodes_len() - stream.empty_nodes(), At::StreamNode(0))
-            }
-            _ => return None,
+        let is_large = match *payload {
+            Payload::Int(_) => false,
+            Payload::Bytes(bytes) => bytes.len() > LONG_STRING,
+            Payload::Boxed(value) => value.address().is_some(),
         };
+        if !is_large {
+            return None;
+        }
         let mut writer = Writer::new(compress)
             .compressing_up_to(COMPRESSED_MAX)
             .speaking(dialect);
         let kind = writer.own_type_of(payload);
         writer.out.push(code::byte_of(kind));
-        let earliest = match payload {
-            Payload::Boxed(Value::Hash(hash)) => writer.begin_times(hash),
-            _ => None,
+        let at = match *payload {
+            Payload::Int(_) => return None,
+            Payload::Bytes(bytes) => {
+                writer.count(bytes.len());
+                At::Byte(0)
+            }
+            Payload::Boxed(value) => {
+                with_type!(value, T, it => At::first_element::<T>(it, &mut writer))?
+            }
         };
-        writer.count(count);
         Some(Dumping {
             writer,
             at,
             sum: 0,
             version: Writer::version_of(kind),
-            earliest,
         })
     }
 
@@ -124,7 +114,7 @@ impl Dumping {
     /// # Panics
     /// If the value is of another form than at the beginning.
     fn step(&mut self, payload: &Payload<'_, Value>) -> bool {
-        let (writer, earliest) = (&mut self.writer, self.earliest);
+        let writer = &mut self.writer;
         match (payload, &mut self.at) {
             (Payload::Bytes(bytes), At::Byte(at)) => {
                 let end = bytes.len().min(*at + STEP_BYTES);
@@ -132,66 +122,7 @@ impl Dumping {
                 *at = end;
                 end == bytes.len()
             }
-            (Payload::Boxed(Value::Hash(hash)), At::Cursor(cursor)) => {
-                let mut seen = 0;
-                loop {
-                    *cursor = hash.scan(*cursor, |field, value, time| {
-                        writer.field((field, value, time), earliest);
-                        seen += 2;
-                    });
-                    if *cursor == 0 || seen >= STEP_ELEMENTS || writer.out.len() >= STEP_BYTES {
-                        return *cursor == 0;
-                    }
-                }
-            }
-            (Payload::Boxed(Value::Set(set)), At::Cursor(cursor)) => {
-                let mut seen = 0;
-                loop {
-                    *cursor = set.scan(*cursor, |member| {
-                        writer.item(member);
-                        seen += 1;
-                    });
-                    if *cursor == 0 || seen >= STEP_ELEMENTS || writer.out.len() >= STEP_BYTES {
-                        return *cursor == 0;
-                    }
-                }
-            }
-            (Payload::Boxed(Value::Zset(zset)), At::Rank(left)) => {
-                let first = left.saturating_sub(STEP_ELEMENTS);
-                for (member, score) in zset.iter(first..*left).rev() {
-                    writer.scored(member.text(&mut TextBuffer::new()), score);
-                    *left -= 1;
-                    if writer.out.len() >= STEP_BYTES {
-                        break;
-                    }
-                }
-                *left == 0
-            }
-            (Payload::Boxed(Value::List(list)), At::Node(at)) => {
-                let mut nodes = list.walk_now().skip(*at).peekable();
-                for node in nodes.by_ref() {
-                    writer.node(&node);
-                    *at += 1;
-                    if writer.out.len() >= STEP_BYTES {
-                        break;
-                    }
-                }
-                nodes.peek().is_none()
-            }
-            (Payload::Boxed(Value::Stream(stream)), At::StreamNode(at)) => {
-                if *at < stream.nodes_len() {
-                    *at += writer.stream_nodes(stream, *at, STEP_BYTES);
-                    return false;
-                }
-                writer.stream_numbers(stream);
-                let mut groups = GroupsAt::default();
-                let is_done = writer.stream_groups(stream, &mut groups, STEP_PENDING);
-                self.at = At::Groups(groups);
-                is_done
-            }
-            (Payload::Boxed(Value::Stream(stream)), At::Groups(at)) => {
-                writer.stream_groups(stream, at, STEP_PENDING)
-            }
+            (Payload::Boxed(value), At::Elements(write_batch)) => write_batch(value, writer),
             _ => panic!("a value that is dumped in steps stays as it is"),
         }
     }
@@ -344,7 +275,10 @@ mod tests {
     use super::super::{dump, dump_for, restore};
     use super::*;
     use crate::config::Config;
-    use crate::structures::hash::HashLimits;
+    use crate::structures::hash::{Hash, HashLimits};
+    use crate::structures::list::List;
+    use crate::structures::listpack::TextBuffer;
+    use crate::structures::set::Set;
 
     fn in_steps(payload: &Payload<'_, Value>) -> (Vec<u8>, usize) {
         in_steps_for(payload, Dialect::Redis)
@@ -460,7 +394,7 @@ mod tests {
             }
         }
         let stream = builder.finish().unwrap();
-        round(&Value::Stream(Box::new(stream)), 10);
+        round(&Value::Stream(stream.into()), 10);
     }
 
     #[test]

@@ -10,34 +10,25 @@
 //! it is version 12, or Valkey's for a server that is a Valkey 9. We read every version up to that of Redis 8.10, and that of
 //! Valkey 9, and convert older encodings while reading.
 //!
-//! `code.rs` has the numbers, `write.rs` the writer, `input.rs` the input of the reader, `value.rs` its values, `stream.rs`
-//! streams, `old.rs` encodings that are no longer written, `payload.rs` DUMP payloads, `dumping.rs` those of large values in
-//! steps, `read.rs` whole files, and `outline.rs` only checks whether a file can be read.
+//! `crate::codec` encodes strings and each value type. Here `value.rs` dispatches to those, `payload.rs` handles DUMP payloads,
+//! `dumping.rs` those of large values incrementally, `read.rs` whole files, and `outline.rs` only checks whether a file can be read.
 //!
 //! The reader trusts nothing: no length allocates more than the bytes that are there, every packed form is walked to its end,
 //! and errors are reported with their offset ([`Problem`]).
-//!
-//! - `lzf.rs`: LZF, the compression of strings in snapshots
-//! - `problem.rs`: what can be wrong with bytes from outside
 
-pub mod code;
 mod dumping;
-mod input;
-mod lzf;
-mod old;
 mod outline;
 mod payload;
-mod problem;
 mod read;
-mod stream;
 mod value;
-mod write;
 
 #[cfg(test)]
 mod tests;
 
+pub use crate::base::lzf::Compressor;
+pub use crate::codec::{Limits, code};
+use crate::codec::{input, problem, write};
 pub use dumping::{Dumping, Restoring};
-pub use lzf::Compressor;
 pub use outline::Outline;
 pub use payload::{
     PayloadError, dump, dump_bytes, dump_for, dump_functions, has_checksum, portable, restore,
@@ -45,5 +36,5 @@ pub use payload::{
 };
 pub use problem::{Problem, What};
 pub use read::{Event, Loaded, Reader};
-pub use value::{Content, Limits, Raw};
+pub use value::{Content, Raw};
 pub use write::{Dialect, Newer, Usage, Writer};

@@ -9,110 +9,9 @@ use super::code::{self, CHECKSUM_SINCE, VERSION_VALKEY, opcode, value_type};
 use super::input::Input;
 use super::problem::{Halt, Problem, What};
 use super::read::version_of;
-use super::value::module_name;
+use super::value::{module_name, outline_of};
 use crate::base::crc64;
-
-/// The parts of a value, or of something between keys.
-#[derive(Clone, Copy, Debug)]
-enum Part {
-    /// A string of any encoding.
-    Text,
-    /// This many numbers, encoded as lengths.
-    Numbers(u8),
-    /// This many bytes.
-    Bytes(u64),
-    /// A score as text.
-    Score,
-    /// A number, followed by these parts that many times.
-    Each(&'static [Part]),
-    /// The number of the database of the following keys.
-    Database,
-    /// The source of a function library.
-    Library,
-    /// A module's name, at the beginning of its value.
-    ModuleValue,
-    /// A module's data up to their end.
-    ModuleData,
-}
-
-use Part::*;
-
-/// Pending entries of a group: id, time of delivery, number of deliveries.
-const PENDING: Part = Each(&[Bytes(16 + 8), Numbers(1)]);
-/// The pending entries of one consumer: their ids.
-const OWN: Part = Each(&[Bytes(16)]);
-
-/// What follows the type of a value, beginning with its key.
-fn parts_of(kind: u8) -> Option<&'static [Part]> {
-    use value_type::*;
-    Some(match kind {
-        // One string, which may hold a packed form.
-        STRING | HASH_ZIPMAP | LIST_ZIPLIST | SET_INTSET | ZSET_ZIPLIST | HASH_ZIPLIST
-        | HASH_LISTPACK | ZSET_LISTPACK | SET_LISTPACK => &[Text, Text],
-        LIST | SET | LIST_QUICKLIST => &[Text, Each(&[Text])],
-        HASH => &[Text, Each(&[Text, Text])],
-        ZSET => &[Text, Each(&[Text, Score])],
-        ZSET_2 => &[Text, Each(&[Text, Bytes(8)])],
-        LIST_QUICKLIST_2 => &[Text, Each(&[Numbers(1), Text])],
-        // Nodes; length and last id; groups, each with its consumers.
-        STREAM => &[
-            Text,
-            Each(&[Text, Text]),
-            Numbers(3),
-            Each(&[Text, Numbers(2), PENDING, Each(&[Text, Bytes(8), OWN])]),
-        ],
-        // Since Redis 7.0 also the first id, the greatest deleted one, entries added, and entries read by a group.
-        STREAM_2 => &[
-            Text,
-            Each(&[Text, Text]),
-            Numbers(8),
-            Each(&[Text, Numbers(3), PENDING, Each(&[Text, Bytes(8), OWN])]),
-        ],
-        // Since Redis 7.2 also when a consumer was last active.
-        STREAM_3 => &[
-            Text,
-            Each(&[Text, Text]),
-            Numbers(8),
-            Each(&[Text, Numbers(3), PENDING, Each(&[Text, Bytes(8 + 8), OWN])]),
-        ],
-        // Since Redis 8.6 also producers with what each has added, and four numbers.
-        STREAM_4 => &[
-            Text,
-            Each(&[Text, Text]),
-            Numbers(8),
-            Each(&[Text, Numbers(3), PENDING, Each(&[Text, Bytes(8 + 8), OWN])]),
-            Numbers(2),
-            PRODUCERS,
-            Numbers(2),
-        ],
-        // Since Redis 8.8 groups have entries that were given back.
-        STREAM_5 => &[
-            Text,
-            Each(&[Text, Text]),
-            Numbers(8),
-            Each(&[
-                Text,
-                Numbers(3),
-                PENDING,
-                Each(&[Text, Bytes(8 + 8), OWN]),
-                OWN,
-            ]),
-            Numbers(2),
-            PRODUCERS,
-            Numbers(2),
-        ],
-        HASH_TIMED_OLD => &[Text, Each(&[Numbers(1), Text, Text])],
-        HASH_LISTPACK_TIMED_OLD => &[Text, Text],
-        HASH_TIMED => &[Text, Bytes(8), Each(&[Numbers(1), Text, Text])],
-        HASH_LISTPACK_TIMED => &[Text, Bytes(8), Text],
-        HASH_VALKEY => &[Text, Each(&[Text, Text, Bytes(8)])],
-        MODULE | MODULE_2 => &[Text, ModuleValue],
-        _ => return None,
-    })
-}
-
-/// Producers of a stream, with the names and ids of what each has added.
-const PRODUCERS: Part = Each(&[Text, Each(&[Text, Numbers(2)])]);
+use crate::codec::Part::{self, *};
 
 /// The parts being read, the index of the next one, and how often they repeat.
 #[derive(Clone, Copy, Debug)]
@@ -319,10 +218,19 @@ impl Outline {
             byte => {
                 self.keys += 1;
                 let kind = code::type_of(byte, self.version);
-                parts_of(kind).ok_or_else(|| {
-                    let what = code::foreign_name(kind).map_or(What::Type(byte), What::Foreign);
-                    input.bad_at(0, what)
-                })?
+                let value = match kind {
+                    value_type::MODULE | value_type::MODULE_2 => &[ModuleValue],
+                    _ => outline_of(kind).ok_or_else(|| {
+                        let what = code::foreign_name(kind).map_or(What::Type(byte), What::Foreign);
+                        input.bad_at(0, what)
+                    })?,
+                };
+                self.frames.push(Frame {
+                    parts: value,
+                    at: 0,
+                    left: 1,
+                });
+                &[Text] // the key, which is read first
             }
         };
         self.frames.push(Frame {

@@ -2,10 +2,11 @@
 
 use std::borrow::Cow;
 
+use super::Limits;
 use super::code::{self, VERSION, opcode, value_type};
 use super::input::Input;
 use super::problem::{Halt, Problem, What};
-use super::value::{Building, Content, Limits};
+use super::value::{Building, Content};
 use super::write::{Dialect, Writer};
 use crate::base::crc64::crc64;
 use crate::keyspace::Value;

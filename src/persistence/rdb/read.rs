@@ -3,10 +3,11 @@
 //! The caller feeds bytes in chunks of any size and asks for the next event until the reader needs more. Memory is bounded by
 //! the largest value, plus a chunk: a big value is built while its bytes arrive.
 
+use super::Limits;
 use super::code::{self, CHECKSUM_SINCE, MAGIC, MAGIC_VALKEY, VERSION_VALKEY, opcode};
 use super::input::Input;
 use super::problem::{Halt, Problem, What};
-use super::value::{Building, Content, Limits, Raw, module_name};
+use super::value::{Building, Content, Raw, module_name};
 use crate::base::crc64;
 
 /// Digits of the version.

@@ -454,7 +454,7 @@ fn random_value(random: &mut Random) -> NewValue<'static, Value> {
     let config = Config::default();
     let limits = Limits::of(&config);
     match random.below(8) {
-        7 => NewValue::Boxed(Box::new(Value::Stream(Box::new(random_stream(random))))),
+        7 => NewValue::Boxed(Box::new(Value::Stream(random_stream(random).into()))),
         0 => NewValue::Int(random.next_u64() as i64 >> random.below(60)),
         1 => NewValue::Long(Arc::new([&b"x"[..], &word()].concat())),
         2 => {
@@ -610,7 +610,7 @@ fn entries_that_were_given_back_read_back_from_a_form_for_older_servers() {
         if stream.producers().is_some() {
             stream = Stream::new(); // they are left out
         }
-        let value = Value::Stream(Box::new(stream));
+        let value = Value::Stream(stream.into());
         let payload = Payload::Boxed(&value);
         let newest = dump(&payload, true);
         seen += u32::from(newest[0] == 27);

@@ -13,7 +13,7 @@ const NONE: i64 = 0;
 
 /// See the head of the file.
 #[derive(Clone)]
-pub struct Timed(Listpack);
+pub struct Timed(pub(super) Listpack);
 
 /// A field with its value and its time.
 type Entry<'a> = (Item<'a>, Item<'a>, Option<i64>);

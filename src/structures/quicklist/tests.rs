@@ -299,7 +299,9 @@ fn remains_go_in_bounded_steps() {
     list.begin_walk();
     list.pop(End::Head, |_| ());
     list.set(3, b"y", Fill::new(1));
-    assert_eq!(list.into_remains().nodes(), 9 + 2);
+    assert!(!list.drain_some(8));
+    list.check();
+    assert!(list.drain_some(1));
 }
 
 #[test]
@@ -331,5 +333,8 @@ fn nodes_are_as_big_as_the_directive_says() {
     (0..10).for_each(|_| list.push(End::Tail, &[b'x'; 4000], Fill::new(100)));
     assert_eq!(list.nodes(), 5);
     list.push(End::Head, &[b'x'; 8193], Fill::new(100));
-    assert!(matches!(list.walk_now().next(), Some(Walked::Plain(_))));
+    assert!(matches!(
+        list.nodes_from(0).next(),
+        Some((1, Walked::Plain(_)))
+    ));
 }

@@ -1,22 +1,14 @@
 //! The writer appends to a buffer that its owner empties, so that a snapshot can be written piece by piece.
 //!
-//! A value that does not change is written in one call ([`Writer::value`]), which lets the owner empty the buffer after each
-//! element or node. A value that changes during a walk is written in pieces: its type and count first ([`Writer::entry`],
-//! [`Writer::count`]), then as many of [`Writer::node`], [`Writer::member`], [`Writer::field`] or [`Writer::scored`] as the
-//! count says, in as many steps as the walk takes.
+//! It writes the records of a file, lengths and strings. Each value type writes itself with these ([`Codec`](super::Codec)).
 
 use super::code::{
-    MAGIC, MAGIC_VALKEY, NODE_PACKED, NODE_PLAIN, VERSION, VERSION_GIVEN_BACK, VERSION_PRODUCERS,
-    VERSION_TIMED, VERSION_VALKEY, byte_of, lead, opcode, value_type,
+    MAGIC, MAGIC_VALKEY, VERSION, VERSION_GIVEN_BACK, VERSION_PRODUCERS, VERSION_TIMED,
+    VERSION_VALKEY, byte_of, lead, opcode, value_type,
 };
-use super::lzf::Compressor;
+use crate::base::lzf::Compressor;
 use crate::base::number::{format_i64, parse_i64};
-use crate::keyspace::Value;
-use crate::structures::entry::Payload;
-use crate::structures::hash::{Hash, Small};
-use crate::structures::listpack::{Item, TextBuffer};
-use crate::structures::quicklist::Walked;
-use crate::structures::set::Set;
+use crate::structures::listpack::Item;
 use crate::structures::stream::Extras;
 
 /// Longer strings cannot be integers of 32 bits.
@@ -76,7 +68,7 @@ pub struct Writer {
     pub put_off: Vec<(usize, Box<[u8]>)>,
     /// Strings of at least this length are encoded elsewhere.
     put_off_from: usize,
-    pub(super) dialect: Dialect,
+    pub(crate) dialect: Dialect,
     /// Compress strings (`rdbcompression`).
     compress: bool,
     /// Longer strings are not compressed.
@@ -276,50 +268,6 @@ impl Writer {
         true
     }
 
-    // Values.
-
-    /// The type under which a value is written that contains nothing but what Redis 7 knows, fields that expire excepted.
-    pub fn type_of(payload: &Payload<'_, Value>) -> u8 {
-        match payload {
-            Payload::Int(_) | Payload::Bytes(_) => value_type::STRING,
-            Payload::Boxed(value) => match value {
-                Value::List(_) => value_type::LIST_QUICKLIST_2,
-                Value::Set(Set::Intset(_)) => value_type::SET_INTSET,
-                Value::Set(_) => value_type::SET,
-                Value::Hash(Hash::Small(Small::Listpack(_))) => value_type::HASH_LISTPACK,
-                Value::Hash(hash) if !hash.has_times() => value_type::HASH,
-                Value::Hash(Hash::Small(Small::Timed(_))) => value_type::HASH_LISTPACK_TIMED,
-                Value::Hash(Hash::Table(_)) => value_type::HASH_TIMED,
-                Value::Zset(zset) if zset.as_listpack().is_some() => value_type::ZSET_LISTPACK,
-                Value::Zset(_) => value_type::ZSET_2,
-                Value::Stream(_) => value_type::STREAM_2,
-            },
-        }
-    }
-
-    /// The type under which this writer writes a value.
-    pub fn own_type_of(&self, payload: &Payload<'_, Value>) -> u8 {
-        if let Payload::Boxed(Value::Stream(stream)) = payload {
-            return self.stream_type(stream.extras());
-        }
-        let kind = Writer::type_of(payload);
-        match (kind, self.dialect) {
-            (_, Dialect::Redis) => kind,
-            (value_type::HASH_TIMED | value_type::HASH_LISTPACK_TIMED, Dialect::Valkey) => {
-                value_type::HASH_VALKEY
-            }
-            (value_type::HASH_TIMED | value_type::HASH_LISTPACK_TIMED, Dialect::Untimed) => {
-                value_type::HASH
-            }
-            _ => kind,
-        }
-    }
-
-    /// Whether it writes when fields of this hash expire.
-    fn is_timed(&self, hash: &Hash) -> bool {
-        self.dialect != Dialect::Untimed && hash.has_times()
-    }
-
     /// The lowest version that supports a type.
     pub fn version_of(kind: u8) -> u16 {
         match kind {
@@ -331,117 +279,11 @@ impl Writer {
         }
     }
 
-    /// Writes what precedes the number of fields if any field of a hash expires: a time before which none does.
-    pub fn begin_times(&mut self, hash: &Hash) -> Option<i64> {
-        let earliest = self.is_timed(hash).then(|| hash.earliest())?;
-        if self.dialect == Dialect::Redis {
-            self.out.extend_from_slice(&earliest.to_le_bytes());
-        }
-        Some(earliest)
-    }
-
-    /// Writes a field of a hash, with its time if any field of the hash has one. None expires before `earliest`.
-    pub fn field(
-        &mut self,
-        (field, value, time): (Item<'_>, Item<'_>, Option<i64>),
-        earliest: Option<i64>,
-    ) {
-        if let (Some(earliest), Dialect::Redis) = (earliest, self.dialect) {
-            self.length(time.map_or(0, |time| (time - earliest + 1) as u64));
-        }
-        self.item(field);
-        self.item(value);
-        if earliest.is_some() && self.dialect == Dialect::Valkey {
-            let time = time.unwrap_or(-1);
-            self.out.extend_from_slice(&time.to_le_bytes());
-        }
-    }
-
-    /// Writes a value in one call. After each element or node `spill` may empty the buffer.
-    pub fn value(&mut self, payload: &Payload<'_, Value>, mut spill: impl FnMut(&mut Vec<u8>)) {
-        match payload {
-            Payload::Int(value) => self.integer(*value),
-            Payload::Bytes(bytes) => self.string(bytes),
-            Payload::Boxed(Value::List(list)) => {
-                self.count(list.walk_now().count());
-                for node in list.walk_now() {
-                    self.node(&node);
-                    spill(&mut self.out);
-                }
-            }
-            Payload::Boxed(Value::Set(set)) => match set {
-                Set::Intset(intset) => self.string(intset.bytes()),
-                _ => {
-                    self.count(set.len());
-                    for member in set.iter() {
-                        self.item(member);
-                        spill(&mut self.out);
-                    }
-                }
-            },
-            Payload::Boxed(Value::Hash(hash)) => match hash {
-                Hash::Small(Small::Listpack(pack)) => self.string(pack.bytes()),
-                Hash::Small(Small::Timed(timed))
-                    if self.is_timed(hash) && self.dialect == Dialect::Redis =>
-                {
-                    self.begin_times(hash);
-                    self.string(timed.row().bytes());
-                }
-                _ => {
-                    let earliest = self.begin_times(hash);
-                    self.count(hash.len());
-                    for field in hash.fields() {
-                        self.field(field, earliest);
-                        spill(&mut self.out);
-                    }
-                }
-            },
-            Payload::Boxed(Value::Zset(zset)) => match zset.as_listpack() {
-                Some(pack) => self.string(pack.bytes()),
-                None => {
-                    self.count(zset.len());
-                    // From the highest down, as Redis does: this is fastest for a loader that inserts at the head.
-                    for (member, score) in zset.iter(0..zset.len()).rev() {
-                        self.scored(member.text(&mut TextBuffer::new()), score);
-                        spill(&mut self.out);
-                    }
-                }
-            },
-            Payload::Boxed(Value::Stream(stream)) => self.stream(stream, &mut spill),
-        }
-        spill(&mut self.out);
-    }
-
     /// One element, field or value.
     pub(super) fn item(&mut self, item: Item<'_>) {
         match item {
             Item::Int(value) => self.integer(value),
             Item::Bytes(bytes) => self.string(bytes),
         }
-    }
-
-    /// One node of a list.
-    pub fn node(&mut self, node: &Walked<'_>) {
-        match node {
-            Walked::Packed(pack) => {
-                self.length(NODE_PACKED);
-                self.string(pack.bytes());
-            }
-            Walked::Plain(element) => {
-                self.length(NODE_PLAIN);
-                self.string(element);
-            }
-        }
-    }
-
-    /// One member of a set that is written member by member.
-    pub fn member(&mut self, member: &[u8]) {
-        self.string(member);
-    }
-
-    /// One member of a sorted set that is written member by member.
-    pub fn scored(&mut self, member: &[u8], score: f64) {
-        self.string(member);
-        self.out.extend_from_slice(&score.to_le_bytes());
     }
 }

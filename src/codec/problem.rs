@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use super::lzf::LzfError;
+use crate::base::lzf::LzfError;
 use crate::structures::intset::IntsetError;
 use crate::structures::listpack::ListpackError;
 use crate::structures::stream::StreamError;
@@ -117,7 +117,7 @@ impl std::error::Error for Problem {}
 
 /// Why a step of the reader has stopped early.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Halt {
+pub enum Halt {
     /// At least this many more bytes are needed.
     More(usize),
     /// The bytes are wrong.

@@ -18,7 +18,9 @@
 
 use super::code::value_type;
 use super::input::Input;
+use super::limits::Limits;
 use super::problem::{Halt, What};
+use super::value::{BATCH_BYTES, Codec, Part};
 use super::write::{Dialect, Writer};
 use crate::structures::listpack::TextBuffer;
 use crate::structures::stream::{
@@ -26,8 +28,143 @@ use crate::structures::stream::{
     StreamBuilder, StreamId, Walked,
 };
 
+/// The position in a stream that is being written.
+pub enum Cursor {
+    /// Before the number of nodes.
+    Start,
+    /// At the node with this ID.
+    Node(StreamId),
+    /// In the consumer groups.
+    Groups(GroupsAt),
+}
+
+impl Codec for Stream {
+    type Cursor = Cursor;
+    type Reader = Reading;
+
+    fn rdb_type(&self, dialect: Dialect) -> u8 {
+        stream_type(dialect, self.extras())
+    }
+
+    /// Writes nothing: the walk gives the number of nodes itself.
+    fn begin_write(&self, _: &mut Writer) -> Option<Cursor> {
+        Some(Cursor::Start)
+    }
+
+    fn write_batch(&self, writer: &mut Writer, cursor: &mut Cursor) -> bool {
+        let from = match cursor {
+            Cursor::Start => {
+                writer.count(self.nodes_len() - self.empty_nodes());
+                StreamId::MIN
+            }
+            Cursor::Node(id) => *id,
+            Cursor::Groups(at) => return writer.stream_groups(self, at, BATCH_PENDING),
+        };
+        let full = writer.out.len() + BATCH_BYTES;
+        for (id, node) in self.nodes_from(from) {
+            if writer.out.len() >= full {
+                *cursor = Cursor::Node(id);
+                return false;
+            }
+            writer.stream_node(id, node);
+        }
+        writer.stream_numbers(self);
+        *cursor = Cursor::Groups(GroupsAt::default());
+        self.write_batch(writer, cursor)
+    }
+
+    fn write_walked(&mut self, writer: &mut Writer, elements: usize, _: &Limits) -> bool {
+        // A node has a hundred entries.
+        let extras = self.walked_extras();
+        self.walk_step(elements.div_ceil(4), |walked| writer.piece(extras, walked))
+    }
+
+    fn outline(kind: u8) -> Option<&'static [Part]> {
+        use Part::{Bytes, Each, Numbers, Text};
+        use value_type::{STREAM, STREAM_2, STREAM_3, STREAM_4, STREAM_5};
+        /// Pending entries of a group: id, time of delivery, number of deliveries.
+        const PENDING: Part = Each(&[Bytes(16 + 8), Numbers(1)]);
+        /// The pending entries of one consumer: their ids.
+        const OWN: Part = Each(&[Bytes(16)]);
+        /// Producers of a stream, with the names and ids of what each has added.
+        const PRODUCERS: Part = Each(&[Text, Each(&[Text, Numbers(2)])]);
+        Some(match kind {
+            // Nodes; length and last id; groups, each with its consumers.
+            STREAM => &[
+                Each(&[Text, Text]),
+                Numbers(3),
+                Each(&[Text, Numbers(2), PENDING, Each(&[Text, Bytes(8), OWN])]),
+            ],
+            // Since Redis 7.0 also the first id, the greatest deleted one, entries added, and entries read by a group.
+            STREAM_2 => &[
+                Each(&[Text, Text]),
+                Numbers(8),
+                Each(&[Text, Numbers(3), PENDING, Each(&[Text, Bytes(8), OWN])]),
+            ],
+            // Since Redis 7.2 also when a consumer was last active.
+            STREAM_3 => &[
+                Each(&[Text, Text]),
+                Numbers(8),
+                Each(&[Text, Numbers(3), PENDING, Each(&[Text, Bytes(8 + 8), OWN])]),
+            ],
+            // Since Redis 8.6 also producers with what each has added, and four numbers.
+            STREAM_4 => &[
+                Each(&[Text, Text]),
+                Numbers(8),
+                Each(&[Text, Numbers(3), PENDING, Each(&[Text, Bytes(8 + 8), OWN])]),
+                Numbers(2),
+                PRODUCERS,
+                Numbers(2),
+            ],
+            // Since Redis 8.8 groups have entries that were given back.
+            STREAM_5 => &[
+                Each(&[Text, Text]),
+                Numbers(8),
+                Each(&[
+                    Text,
+                    Numbers(3),
+                    PENDING,
+                    Each(&[Text, Bytes(8 + 8), OWN]),
+                    OWN,
+                ]),
+                Numbers(2),
+                PRODUCERS,
+                Numbers(2),
+            ],
+            _ => return None,
+        })
+    }
+
+    fn begin_read(kind: u8, input: &mut Input<'_>, _: &Limits) -> Result<Reading, Halt> {
+        Reading::begin(kind, input)
+    }
+
+    fn read_element(
+        reader: &mut Reading,
+        input: &mut Input<'_>,
+        _: &Limits,
+    ) -> Result<Option<Stream>, Halt> {
+        if !reader.step(input)? {
+            return Ok(None);
+        }
+        let built = std::mem::replace(&mut reader.builder, StreamBuilder::new()).finish();
+        built
+            .map(Some)
+            .map_err(|error| input.bad(What::Stream(error)))
+    }
+}
+
+/// The type under which a stream is written: the oldest that holds what it contains, if the reader knows that.
+fn stream_type(dialect: Dialect, extras: Extras) -> u8 {
+    match dialect {
+        Dialect::Redis if extras.given_back => value_type::STREAM_5,
+        Dialect::Redis if extras.producers => value_type::STREAM_4,
+        _ => value_type::STREAM_2,
+    }
+}
+
 /// A partly read stream.
-pub(super) struct Reading {
+pub struct Reading {
     builder: StreamBuilder,
     kind: u8,
     phase: Phase,
@@ -64,7 +201,7 @@ enum Phase {
 
 /// How much of a stream's groups has been written.
 #[derive(Default)]
-pub(super) struct GroupsAt {
+pub struct GroupsAt {
     group: usize,
     part: GroupPart,
     /// The producers, once the groups have been written.
@@ -87,11 +224,11 @@ enum GroupPart {
     GivenBack(StreamId),
 }
 
-/// Elements of groups after which the buffer may be spilled.
-const SPILLED: usize = 1024;
+/// Pending entries after which a batch ends. They are small and of one form.
+const BATCH_PENDING: usize = 2048;
 
 impl Reading {
-    pub fn begin(kind: u8, input: &mut Input<'_>) -> Result<Reading, Halt> {
+    fn begin(kind: u8, input: &mut Input<'_>) -> Result<Reading, Halt> {
         Ok(Reading {
             builder: StreamBuilder::new(),
             kind,
@@ -104,7 +241,7 @@ impl Reading {
     }
 
     /// Reads one element; true when the stream is complete. If bytes are missing nothing changes.
-    pub fn step(&mut self, input: &mut Input<'_>) -> Result<bool, Halt> {
+    fn step(&mut self, input: &mut Input<'_>) -> Result<bool, Halt> {
         let at = input.at;
         let has_history = self.kind != value_type::STREAM;
         self.phase = match self.phase {
@@ -246,12 +383,6 @@ impl Reading {
         };
         Ok(false)
     }
-
-    pub fn finish(self, input: &Input<'_>) -> Result<Stream, Halt> {
-        self.builder
-            .finish()
-            .map_err(|error| input.bad(What::Stream(error)))
-    }
 }
 
 fn id(input: &mut Input<'_>) -> Result<StreamId, Halt> {
@@ -268,30 +399,6 @@ impl Writer {
         self.length(id.seq);
     }
 
-    /// The type under which a stream is written: the oldest that holds what it contains, if the reader knows that.
-    pub(super) fn stream_type(&self, extras: Extras) -> u8 {
-        match self.dialect {
-            Dialect::Redis if extras.given_back => value_type::STREAM_5,
-            Dialect::Redis if extras.producers => value_type::STREAM_4,
-            _ => value_type::STREAM_2,
-        }
-    }
-
-    /// Writes a stream in one call; `spill` as in [`Writer::value`].
-    pub(super) fn stream(&mut self, stream: &Stream, spill: &mut impl FnMut(&mut Vec<u8>)) {
-        self.count(stream.nodes_len() - stream.empty_nodes());
-        for (id, node) in stream.nodes() {
-            self.stream_node(id, node);
-            spill(&mut self.out);
-        }
-        self.stream_numbers(stream);
-        let mut at = GroupsAt::default();
-        while !self.stream_groups(stream, &mut at, SPILLED) {
-            spill(&mut self.out);
-        }
-        spill(&mut self.out);
-    }
-
     fn stream_node(&mut self, id: StreamId, node: &Node) {
         if node.live() > 0 {
             self.string(&id.to_bytes());
@@ -299,21 +406,8 @@ impl Writer {
         }
     }
 
-    /// Writes nodes from index `from` on until `bytes` or more are in the buffer, and returns their number.
-    pub(super) fn stream_nodes(&mut self, stream: &Stream, from: usize, bytes: usize) -> usize {
-        let mut written = 0;
-        for (id, node) in stream.nodes().skip(from) {
-            self.stream_node(id, node);
-            written += 1;
-            if self.out.len() >= bytes {
-                break;
-            }
-        }
-        written
-    }
-
     /// Writes what comes between a stream's nodes and its groups.
-    pub(super) fn stream_numbers(&mut self, stream: &Stream) {
+    fn stream_numbers(&mut self, stream: &Stream) {
         let numbers = Numbers {
             length: stream.length(),
             last_id: stream.last_id,
@@ -327,12 +421,7 @@ impl Writer {
 
     /// Writes up to `most` elements of a stream's groups, beginning at `at`; true when there are no more. The stream must not
     /// change between the calls.
-    pub(super) fn stream_groups(
-        &mut self,
-        stream: &Stream,
-        at: &mut GroupsAt,
-        most: usize,
-    ) -> bool {
+    fn stream_groups(&mut self, stream: &Stream, at: &mut GroupsAt, most: usize) -> bool {
         let (extras, mut left) = (stream.extras(), most);
         while let Some(group) = stream.group_at(at.group) {
             let given_back = group.given_back_cut();
@@ -413,8 +502,8 @@ impl Writer {
     }
 
     /// Writes a piece of a stream that contains `extras`, in the order in which a walk produces them.
-    pub fn piece(&mut self, extras: Extras, walked: Walked<'_>) {
-        let kind = self.stream_type(extras);
+    fn piece(&mut self, extras: Extras, walked: Walked<'_>) {
+        let kind = stream_type(self.dialect, extras);
         let has_given_back = kind == value_type::STREAM_5;
         let has_producers = kind != value_type::STREAM_2;
         match walked {

@@ -3,15 +3,16 @@
 use std::borrow::Cow;
 
 use super::code::lead;
-use super::lzf;
+use super::old;
 use super::problem::{Halt, Problem, What};
-use crate::structures::listpack::{Item, TextBuffer};
+use crate::base::lzf;
+use crate::structures::listpack::{Item, Listpack, TextBuffer};
 
 /// The longest string accepted: far above `proto-max-bulk-len`, and within what keys and elements can be.
-pub(super) const STRING_MAX: u64 = i32::MAX as u64;
+pub const STRING_MAX: u64 = i32::MAX as u64;
 
 /// A window on the input.
-pub(super) struct Input<'a> {
+pub struct Input<'a> {
     bytes: &'a [u8],
     /// Number of its bytes that have been read.
     pub at: usize,
@@ -28,7 +29,7 @@ enum Head {
 }
 
 /// A string as it was found.
-pub(super) enum Text<'a> {
+pub enum Text<'a> {
     Bytes(Cow<'a, [u8]>),
     Int(i64),
 }
@@ -219,6 +220,18 @@ impl<'a> Input<'a> {
             Text::Bytes(bytes) => bytes,
             integer => Cow::Owned(integer.into_vec()),
         })
+    }
+
+    /// A string that holds a listpack. Errors are reported at `at`.
+    pub fn listpack(&mut self, at: usize) -> Result<Listpack, Halt> {
+        let blob = self.blob()?;
+        Listpack::from_bytes(&blob).map_err(|error| self.bad_at(at, What::Listpack(error)))
+    }
+
+    /// A string that holds a ziplist, converted to a listpack. Errors are reported at `at`.
+    pub fn ziplist(&mut self, at: usize) -> Result<Listpack, Halt> {
+        let blob = self.blob()?;
+        old::ziplist(&blob).map_err(|error| self.bad_at(at, What::Ziplist(error)))
     }
 
     /// A score as text, of the oldest sorted sets.

@@ -1,0 +1,42 @@
+//! The configured limits of the compact encodings.
+
+use crate::config::Config;
+use crate::structures::hash::HashLimits;
+use crate::structures::quicklist::Fill;
+use crate::structures::set::SetLimits;
+use crate::structures::zset::PackLimits;
+
+/// The limits of the compact encodings, which decide how a value is stored.
+#[derive(Clone, Copy, Debug)]
+pub struct Limits {
+    /// Lists.
+    pub list: Fill,
+    /// Sets.
+    pub set: SetLimits,
+    /// Hashes.
+    pub hash: HashLimits,
+    /// Sorted sets.
+    pub zset: PackLimits,
+}
+
+impl Limits {
+    /// The limits of a configuration.
+    pub fn of(config: &Config) -> Self {
+        Limits {
+            list: Fill::new(config.list_max_listpack_size.into()),
+            set: SetLimits {
+                intset_entries: config.set_max_intset_entries,
+                listpack_entries: config.set_max_listpack_entries,
+                listpack_value: config.set_max_listpack_value,
+            },
+            hash: HashLimits {
+                listpack_entries: config.hash_max_listpack_entries,
+                listpack_value: config.hash_max_listpack_value,
+            },
+            zset: PackLimits {
+                entries_max: config.zset_max_listpack_entries,
+                value_bytes_max: config.zset_max_listpack_value,
+            },
+        }
+    }
+}

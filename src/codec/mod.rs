@@ -1,0 +1,26 @@
+//! The RDB encoding of strings and of each value type. `persistence/rdb/` builds files and DUMP payloads from it.
+//!
+//! - `code.rs`: the numbers of the format
+//! - `input.rs`: the input of all decoders
+//! - `limits.rs`: the configured limits of the compact encodings
+//! - `old.rs`: ziplists and zipmaps, which are read but no longer written
+//! - `problem.rs`: what can be wrong with bytes from outside
+//! - `value.rs`: [`Codec`], what a value type provides to be written and read
+//! - `write.rs`: the writer of records, lengths and strings
+//! - `hash.rs`, `list.rs`, `set.rs`, `stream.rs`, `zset.rs`: all RDB code of one type each
+
+pub mod code;
+mod hash;
+pub mod input;
+mod limits;
+mod list;
+mod old;
+pub mod problem;
+mod set;
+mod stream;
+mod value;
+pub mod write;
+mod zset;
+
+pub use limits::Limits;
+pub use value::{BATCH_BYTES, Codec, Part};

@@ -1,0 +1,93 @@
+//! What a value type must provide. docs/contributing.md has the recipe for a new one.
+//!
+//! The trait is never used as `dyn`: `Value` dispatches with a `match`, and command handlers work on the concrete type.
+
+use super::digest::Digest;
+use super::sizes::Group;
+use super::value::Kind;
+use crate::codec::{Codec, Limits};
+use crate::structures::stream::Extras;
+use crate::structures::thin::Packed;
+use crate::structures::times::NEVER;
+
+/// A type of value other than string.
+///
+/// | Concern | Provided by |
+/// |---|---|
+/// | size | `elements`, `allocated`, `size_group`; [`Packed`] lets a small value share its key's allocation |
+/// | snapshot and undo | `copy` by default; `address` and the methods after it for large values |
+/// | RDB | [`Codec`] |
+/// | digest | `DIGEST_TYPE`, `digest` |
+/// | lazy free | `free_some` |
+pub trait ValueType: Kind + Packed + Codec + Send + 'static {
+    /// The reply of TYPE.
+    const NAME: &'static str;
+    /// Redis's number for the type, which DEBUG DIGEST includes.
+    const DIGEST_TYPE: u32;
+
+    /// The reply of OBJECT ENCODING.
+    fn encoding(&self) -> &'static str;
+
+    /// The number of elements, or another measure of what freeing the value costs.
+    fn elements(&self) -> usize;
+
+    /// Bytes on the heap, estimated from `samples` elements (0: all of them).
+    fn allocated(&self, samples: usize) -> usize;
+
+    /// The histogram of INFO keysizes that counts the value, and its size there. Called after every write.
+    fn size_group(&self) -> (Group, usize);
+
+    /// An independent copy in the same encoding.
+    fn copy(&self) -> Self;
+
+    /// Adds the content to a digest. The result must not depend on the encoding.
+    fn digest(&self, digest: &mut Digest);
+
+    /// Frees about `budget` elements of a value that nobody can reach any more; true when dropping the rest is cheap.
+    fn free_some(&mut self, budget: usize) -> bool;
+
+    /// A time before which no part of the value expires.
+    fn earliest_expiry(&self) -> i64 {
+        NEVER
+    }
+
+    /// Parts that not every RDB version holds.
+    fn extras(&self) -> Extras {
+        Extras::default()
+    }
+
+    // Snapshot and undo. By default, the first write to a value makes a running snapshot write it whole and an undo log copy
+    // it. A type whose values can be large avoids that with a *walk*: from `begin_walk` on, the value keeps what writes change.
+
+    /// The address of the header of an encoding that has a walk. It identifies the value when its key is renamed, so neither
+    /// it nor the encoding may change during a walk.
+    fn address(&self) -> Option<usize> {
+        None
+    }
+
+    /// Begins a walk. [`Codec::write_walked`] then writes the value as it is now.
+    fn begin_walk(&mut self) {}
+
+    /// Whether a walk is running.
+    fn is_walking(&self) -> bool {
+        false
+    }
+
+    /// Bytes that are only kept for the walk.
+    fn walk_kept_bytes(&self) -> usize {
+        0
+    }
+
+    /// Aborts a walk, or ends a complete one. Returns what was kept for it, if that takes time to free.
+    fn end_walk(&mut self, _limits: &Limits) -> Option<Self> {
+        None
+    }
+
+    /// Ends a walk that has written nothing, and restores the value to its beginning.
+    fn take_back(&mut self) {}
+
+    /// Whether `begin_walk` has to copy more than `elements_max` elements.
+    fn is_costly_to_walk(&self, _elements_max: usize) -> bool {
+        false
+    }
+}

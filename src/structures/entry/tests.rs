@@ -1,0 +1,129 @@
+//! An entry against a model of its key, value and metadata.
+
+use super::*;
+use crate::base::random::Random;
+use crate::structures::listpack::Listpack;
+
+type Tested = Entry<Listpack>;
+
+impl Held for Listpack {
+    fn heap_address(&self) -> usize {
+        self.bytes().as_ptr().addr()
+    }
+}
+
+fn pack_of(element: &[u8]) -> Listpack {
+    let mut pack = Listpack::new();
+    pack.push_back(element);
+    pack
+}
+
+#[test]
+fn a_small_collection_shares_the_allocation_of_its_key_except_during_an_edit() {
+    let value = NewValue::Boxed(Box::new(pack_of(&[b'v'; 40])));
+    let mut entry = Tested::new(b"key", value, 1, None);
+    assert_eq!((entry.is_embedded(), entry.allocated_bytes()), (true, 80));
+    entry.boxed_mut().unwrap().push_back(&[b'w'; 40]);
+    assert!(!entry.is_embedded());
+    entry.compact();
+    assert_eq!((entry.is_embedded(), entry.allocated_bytes()), (true, 112));
+    entry.boxed_mut().unwrap().push_back(&[b'x'; EMBEDDED_MAX]);
+    entry.compact();
+    assert_eq!((entry.is_embedded(), entry.allocated_bytes()), (false, 32));
+}
+
+#[test]
+fn a_short_key_and_value_take_one_allocation_of_the_right_class() {
+    let entry = Tested::new(&[b'k'; 20], NewValue::Bytes(&[b'v'; 64]), 1, None);
+    assert_eq!(entry.allocated_bytes(), 96);
+    assert_eq!(class_size(128), 128);
+    assert_eq!(class_size(129), 160);
+    assert_eq!(class_size(256), 256);
+    assert_eq!(class_size(257), 320);
+    assert_eq!(class_size(1025), 1280);
+}
+
+#[test]
+fn any_sequence_of_changes_reads_back_as_the_model_says() {
+    #[derive(Clone, PartialEq, Debug)]
+    enum Model {
+        Int(i64),
+        Bytes(Vec<u8>),
+        Pack(Listpack),
+    }
+    let mut random = Random::new(3);
+    for round in 0..if cfg!(miri) { 20 } else { 500 } {
+        let key = vec![b'k'; [0, 1, 20, 254, 255, 300, 70_000][round % 7]];
+        let mut model = Model::Int(5);
+        let (mut expire, mut clock) = (None, 9);
+        let mut entry = Tested::new(&key, NewValue::Int(5), clock, None);
+        for _ in 0..40 {
+            match random.below(13) {
+                0 => {
+                    expire = (random.below(2) == 0).then(|| random.next_u64() as i64);
+                    entry.set_expire_at(expire);
+                }
+                1 => {
+                    clock = random.next_u64() as u32 & 0xff_ffff;
+                    entry.set_clock(clock);
+                }
+                2 => {
+                    let value = random.next_u64() as i64;
+                    model = Model::Int(value);
+                    entry.set_value(NewValue::Int(value));
+                }
+                3 => {
+                    let pack = pack_of(&vec![b'p'; random.below(300) as usize]);
+                    model = Model::Pack(pack.clone());
+                    entry.set_value(NewValue::Boxed(Box::new(pack)));
+                }
+                7 | 8 => {
+                    if let (Some(pack), Model::Pack(expected)) = (entry.boxed_mut(), &mut model) {
+                        let element = vec![b'e'; random.below(200) as usize];
+                        pack.replace(pack.first(), &element);
+                        *expected = pack_of(&element);
+                    }
+                }
+                9 => entry.compact(),
+                10 => {
+                    entry = entry.duplicate(|pack| Box::new(pack.clone()));
+                }
+                4 => {
+                    if let Some(mut bytes) = entry.take_string() {
+                        bytes.extend_from_slice(b"more");
+                        model = Model::Bytes(bytes.clone());
+                        entry.set_string(bytes);
+                        entry.set_raw(true);
+                        assert!(entry.is_raw());
+                    }
+                }
+                5 => {
+                    let mut other = key.clone();
+                    other.push(b'x');
+                    entry = entry.renamed(&other);
+                    assert_eq!(entry.key(), other);
+                    entry = entry.renamed(&key);
+                }
+                6 => {
+                    if entry.set_int_in_place(77) {
+                        model = Model::Int(77);
+                    }
+                }
+                _ => {
+                    let bytes = vec![b'v'; random.below(700) as usize];
+                    model = Model::Bytes(bytes.clone());
+                    entry.set_value(NewValue::Bytes(&bytes));
+                    assert_eq!(entry.is_raw(), bytes.len() > INLINE_MAX);
+                }
+            }
+            assert_eq!(entry.key(), key);
+            assert_eq!((entry.expire_at(), entry.clock()), (expire, clock));
+            match (entry.payload(), &model) {
+                (Payload::Int(a), Model::Int(b)) => assert_eq!(a, *b),
+                (Payload::Bytes(a), Model::Bytes(b)) => assert_eq!(a, b),
+                (Payload::Boxed(a), Model::Pack(b)) => assert_eq!(a, b),
+                (is, should) => panic!("{is:?} is not {should:?}"),
+            }
+        }
+    }
+}
