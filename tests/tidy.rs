@@ -45,6 +45,7 @@ const UNSAFE: &[(&str, &str)] = &[
     ("base/clock.rs", "the processor's time stamp counter"),
     ("base/collate.rs", "the C library's orders of texts"),
     ("base/fault.rs", "a handler of signals"),
+    ("base/relocate.rs", "moving allocations"),
     ("base/sys.rs", "system calls without a safe form"),
     ("base/system.rs", "system calls without a safe form"),
     ("base/title.rs", "the memory of the process's arguments"),
@@ -84,6 +85,7 @@ const UNSAFE: &[(&str, &str)] = &[
     ),
     ("structures/table/growth.rs", "the buckets' memory"),
     ("structures/unaligned.rs", "a box without alignment"),
+    ("structures/table/relocate.rs", "moving the buckets' memory"),
     (
         "structures/thin.rs",
         "a slice whose length lies before its bytes",

@@ -1,12 +1,14 @@
 //! What only the allocator can do: report on itself and give unused memory back.
 #![allow(unsafe_code)]
 
+use std::alloc::Layout;
 use std::cell::Cell;
-use std::ffi::CString;
-use std::sync::Arc;
+use std::ffi::{CString, c_int};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, LazyLock};
 
-use tikv_jemalloc_ctl::{arenas, raw, stats_print, thread};
+use tikv_jemalloc_ctl::{arenas, epoch, raw, stats, stats_print, thread};
+use tikv_jemalloc_sys as jemalloc;
 
 /// The simulator needs the allocation counters.
 #[cfg(all(test, not(asan), not(miri)))]
@@ -15,10 +17,80 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 /// Bytes in unused pages that the kernel may reclaim, as of the last statistics epoch.
 pub fn muzzy_bytes() -> u64 {
-    // SAFETY: both entries below have the type `size_t`.
-    let read = |name: &[u8]| unsafe { raw::read::<usize>(name) }.unwrap_or(0) as u64;
     // Arena 4096 stands for the sum of all arenas.
-    read(b"stats.arenas.4096.pmuzzy\0") * read(b"arenas.page\0")
+    (read_size("stats.arenas.4096.pmuzzy\0") * read_size("arenas.page\0")) as u64
+}
+
+/// Whether jemalloc is the global allocator. It is not under AddressSanitizer, or in most test programs.
+pub fn is_jemalloc() -> bool {
+    if cfg!(miri) {
+        return false;
+    }
+    let before = thread_balance();
+    let _probe = std::hint::black_box(Box::new(0_u64));
+    thread_balance() != before
+}
+
+/// A size class whose allocations share slabs.
+pub struct SizeClass {
+    /// The size of each allocation.
+    pub region_bytes: usize,
+    slab_bytes: usize,
+    /// Names of the statistics of all arenas together: slabs, and allocations in them.
+    slabs: String,
+    regions: String,
+}
+
+/// Reads a `size_t` by a name that ends in a zero byte; 0 if there is none.
+fn read_size(name: &str) -> usize {
+    // SAFETY: every bit pattern is a `usize`, and jemalloc rejects a read of another size.
+    unsafe { raw::read(name.as_bytes()) }.unwrap_or(0)
+}
+
+/// The size classes with slabs, in ascending order.
+pub fn size_classes() -> &'static [SizeClass] {
+    static CLASSES: LazyLock<Vec<SizeClass>> = LazyLock::new(|| {
+        // SAFETY: the entry has the type `unsigned`.
+        let count: u32 = unsafe { raw::read(b"arenas.nbins\0") }.unwrap_or(0);
+        let class = |bin| SizeClass {
+            region_bytes: read_size(&format!("arenas.bin.{bin}.size\0")),
+            slab_bytes: read_size(&format!("arenas.bin.{bin}.slab_size\0")),
+            slabs: format!("stats.arenas.4096.bins.{bin}.curslabs\0"),
+            regions: format!("stats.arenas.4096.bins.{bin}.curregs\0"),
+        };
+        (0..count).map(class).collect()
+    });
+    &CLASSES
+}
+
+/// The memory that defragmentation could release.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Fragmentation {
+    /// Unused bytes in slabs.
+    pub bytes: u64,
+    /// The same as a percentage of all allocated bytes.
+    pub percent: u64,
+}
+
+impl Fragmentation {
+    /// Asks jemalloc, which has to add up the statistics of all arenas.
+    pub fn measure() -> Fragmentation {
+        if epoch::advance().is_err() {
+            return Fragmentation::default();
+        }
+        let unused = |class: &SizeClass| {
+            let used = read_size(&class.regions) * class.region_bytes;
+            (read_size(&class.slabs) * class.slab_bytes).saturating_sub(used) as u64
+        };
+        let allocated = stats::allocated::read().unwrap_or(0) as u64;
+        Fragmentation::of(size_classes().iter().map(unused).sum(), allocated)
+    }
+
+    /// So many unused bytes beside `allocated` ones.
+    pub fn of(bytes: u64, allocated: u64) -> Fragmentation {
+        let percent = bytes * 100 / allocated.max(1);
+        Fragmentation { bytes, percent }
+    }
 }
 
 /// jemalloc's own report.
@@ -84,8 +156,79 @@ impl Drop for Announced {
     }
 }
 
-/// Whether threads of the allocator give back what has not been used for ten seconds, a little at a time. Else those that
-/// allocate do, and only when they do: one that rests keeps what it has freed.
+/// For how long empty pages stay resident, to be used again without a page fault. jemalloc's default is ten seconds.
+const DIRTY_DECAY_MS: isize = 500;
+
+/// Makes all arenas, present and future, return empty pages after [`DIRTY_DECAY_MS`].
+pub fn shorten_decay() {
+    let present = (0..arenas::narenas::read().unwrap_or(0)).map(|arena| format!("arena.{arena}"));
+    for prefix in present.chain(["arenas".to_owned()]) {
+        let name = format!("{prefix}.dirty_decay_ms\0");
+        // SAFETY: the value is a `ssize_t`; an arena not in use answers with an error.
+        let _ = unsafe { raw::write(name.as_bytes(), DIRTY_DECAY_MS) };
+    }
+}
+
+/// A second cache of the thread. jemalloc fills a cache with runs of neighbouring regions, so what is allocated through it shares
+/// few slabs with other data.
+struct SecondCache(Option<u32>);
+
+thread_local! {
+    static SECOND_CACHE: SecondCache = {
+        // SAFETY: the entry has the type `unsigned`.
+        let create = || unsafe { raw::read(b"tcache.create\0") }.ok();
+        SecondCache(is_jemalloc().then(create).flatten())
+    };
+}
+
+impl Drop for SecondCache {
+    fn drop(&mut self) {
+        if let Some(cache) = self.0 {
+            // SAFETY: the entry has the type `unsigned`, and the cache is not used again.
+            let _ = unsafe { raw::write(b"tcache.destroy\0", cache) };
+        }
+    }
+}
+
+#[inline]
+fn second_cache_flags(layout: Layout) -> Option<c_int> {
+    let cache = SECOND_CACHE.try_with(|cache| cache.0).ok()??;
+    Some(jemalloc::MALLOCX_TCACHE(cache as usize) | jemalloc::MALLOCX_ALIGN(layout.align()))
+}
+
+/// Like `std::alloc::alloc`, for the few index nodes that are allocated among many keys and outlive them. Scattered, each would
+/// keep a slab of otherwise freed keys resident. The result belongs to the global allocator.
+///
+/// # Safety
+/// As for `std::alloc::alloc`.
+#[inline]
+pub unsafe fn alloc_apart(layout: Layout) -> *mut u8 {
+    // SAFETY: the layout has a size. There is a second cache only if jemalloc is the global allocator.
+    unsafe {
+        match second_cache_flags(layout) {
+            Some(flags) => jemalloc::mallocx(layout.size(), flags).cast(),
+            None => std::alloc::alloc(layout),
+        }
+    }
+}
+
+/// Like `std::alloc::dealloc`, and keeps the region for [`alloc_apart`].
+///
+/// # Safety
+/// As for `std::alloc::dealloc`.
+#[inline]
+pub unsafe fn dealloc_apart(at: *mut u8, layout: Layout) {
+    // SAFETY: promised by the caller; any cache of jemalloc takes any of its allocations.
+    unsafe {
+        match second_cache_flags(layout) {
+            Some(flags) => jemalloc::sdallocx(at.cast(), layout.size(), flags),
+            None => std::alloc::dealloc(at, layout),
+        }
+    }
+}
+
+/// Whether the allocator's own threads return empty pages. Otherwise threads do so when they allocate, and an idle one keeps
+/// what it has freed.
 pub fn free_in_background(on: bool) {
     // An allocator without such threads refuses, and goes on as it did.
     let _ = tikv_jemalloc_ctl::background_thread::write(on);

@@ -14,6 +14,7 @@
 //! - `lzf.rs`: LZF, the compression of strings in snapshots and of the inner nodes of lists
 //! - `number.rs`: numbers as text, exactly as Redis 7.2 reads and writes them
 //! - `random.rs`: the random numbers of one shard
+//! - `relocate.rs`: moves allocations out of sparsely used slabs, for active defragmentation
 //! - `seeds.rs`: the seeds of tests with chance in them
 //! - `seldom.rs`: log lines that anybody can cause who reaches a port
 //! - `sha1.rs`: SHA-1 (FIPS 180-4): the names of scripts
@@ -38,6 +39,7 @@ pub mod long_double;
 pub mod lzf;
 pub mod number;
 pub mod random;
+pub mod relocate;
 #[cfg(test)]
 pub mod seeds;
 pub mod seldom;

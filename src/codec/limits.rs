@@ -23,7 +23,8 @@ impl Limits {
     /// The limits of a configuration.
     pub fn of(config: &Config) -> Self {
         Limits {
-            list: Fill::new(config.list_max_listpack_size.into()),
+            list: Fill::new(config.list_max_listpack_size.into())
+                .compressing(config.list_compress_depth),
             set: SetLimits {
                 intset_entries: config.set_max_intset_entries,
                 listpack_entries: config.set_max_listpack_entries,

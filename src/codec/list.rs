@@ -1,5 +1,7 @@
 //! Lists in RDB: written as quicklist nodes; also read element by element and as ziplists.
 
+use std::ops::ControlFlow;
+
 use super::code::value_type::{LIST, LIST_QUICKLIST, LIST_QUICKLIST_2, LIST_ZIPLIST};
 use super::code::{NODE_PACKED, NODE_PLAIN};
 use super::input::Input;
@@ -48,13 +50,13 @@ impl Codec for List {
             panic!("a list that is written in batches stays a quicklist")
         };
         let full = writer.out.len() + BATCH_BYTES;
-        for (elements, node) in list.nodes_from(*index) {
+        *index += list.visit_nodes(*index, |node| {
             write_node(writer, node);
-            *index += elements;
-            if writer.out.len() >= full {
-                break;
+            match writer.out.len() >= full {
+                true => ControlFlow::Break(()),
+                false => ControlFlow::Continue(()),
             }
-        }
+        });
         *index >= list.len()
     }
 
@@ -97,7 +99,9 @@ impl Codec for List {
                 limits.list,
             );
         } else {
+            let nodes_before = list.nodes();
             read_node(*kind, input, list)?;
+            list.compress_after_push(End::Tail, nodes_before, limits.list);
         }
         *left -= 1;
         Ok(None)

@@ -283,6 +283,22 @@ fields! {
     lfu_decay_minutes: u32 = "lfu-decay-time";
     /// Whether the allocator has threads that give unused memory back to the system.
     jemalloc_bg_thread: bool = "jemalloc-bg-thread";
+    /// Whether active defragmentation is on.
+    activedefrag: bool = "activedefrag";
+    /// Fragmented bytes from which it starts.
+    active_defrag_ignore_bytes: u64 = "active-defrag-ignore-bytes";
+    /// Percent of fragmentation from which it starts.
+    active_defrag_threshold_lower: u64 = "active-defrag-threshold-lower";
+    /// Percent of fragmentation from which it takes the most time.
+    active_defrag_threshold_upper: u64 = "active-defrag-threshold-upper";
+    /// Percent of a core's time that it takes at the lower threshold.
+    active_defrag_cycle_min: u64 = "active-defrag-cycle-min";
+    /// Percent of a core's time that it takes at the upper threshold.
+    active_defrag_cycle_max: u64 = "active-defrag-cycle-max";
+    /// Microseconds for which it runs before requests are served again.
+    active_defrag_cycle_us: u64 = "active-defrag-cycle-us";
+    /// Allocations that it examines between two reads of the clock.
+    active_defrag_max_scan_fields: usize = "active-defrag-max-scan-fields";
     /// How much time active expiry may take, 1 to 10.
     active_expire_effort: u8 = "active-expire-effort";
 
@@ -293,7 +309,7 @@ fields! {
     /// Size of a list's nodes: entries when positive, -1 to -5 for 4 KB to 64 KB.
     list_max_listpack_size: i32 = "list-max-listpack-size";
     /// Nodes at each end of a list that stay uncompressed; 0 means all.
-    list_compress_depth: i32 = "list-compress-depth";
+    list_compress_depth: u32 = "list-compress-depth";
     /// Members of a set of integers kept as an intset, at most.
     set_max_intset_entries: usize = "set-max-intset-entries";
     /// Members of a set kept as a listpack, at most.

@@ -289,7 +289,7 @@ fn a_real_redis_conf_is_read() {
     assert_eq!(shown(&config, "notify-keyspace-events"), "AKE");
     assert_eq!(config.dir.to_str().unwrap(), "/srv/data");
     assert_eq!(loaded.warnings.len(), 1, "{:?}", loaded.warnings);
-    assert!(loaded.warnings[0].ends_with("list-compress-depth"));
+    assert!(loaded.warnings[0].ends_with("activerehashing"));
 }
 
 #[test]

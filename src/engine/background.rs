@@ -156,6 +156,7 @@ impl Core {
         if !self.long_replies.is_empty() {
             self.continue_long_replies();
         }
+        self.defrag.run_if_due(&mut self.cx);
         self.memory.memory_tick(&mut self.cx, &mut self.clients);
         limit_tracking(&mut self.cx);
         if self.clients.memory.are_limited() {

@@ -21,6 +21,7 @@ use crate::engine::clients::monitor::CommandLog;
 use crate::engine::cluster::migrate::Migrations;
 use crate::engine::cluster::target_links::TargetLinks;
 use crate::engine::context::{Context, Held};
+use crate::engine::memory::defrag::Defrag;
 use crate::engine::memory::evict::Memory;
 use crate::engine::memory::expire::Expiry;
 use crate::engine::messages::has_mail;
@@ -89,6 +90,7 @@ pub struct Core {
     pub(super) command_log: CommandLog,
     pub(super) popular: Popular,
     pub(super) expiry: Expiry,
+    pub(super) defrag: Defrag,
     pub(super) memory: Memory,
     pub(super) aof: Aof,
     pub(super) saving: Saving,
@@ -128,6 +130,7 @@ impl Core {
             long_replies: LongReplies::default(),
             command_log: CommandLog::default(),
             expiry: Expiry::default(),
+            defrag: Defrag::default(),
             memory: Memory::default(),
             aof: Aof::default(),
             saving: Saving::default(),

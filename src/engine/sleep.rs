@@ -77,7 +77,8 @@ impl Core {
             false => limit,
         };
         // The clocks were read at the beginning of the turn, which may have been long.
-        limit.saturating_sub(Duration::from_nanos(self.cx.clock.spent_ns()))
+        let limit = limit.saturating_sub(Duration::from_nanos(self.cx.clock.spent_ns()));
+        limit.min(self.defrag.sleep_limit(self.cx.observatory.scale))
     }
 
     /// Puts the shard into its berth, announces that the core sleeps, and checks for work once more. False if there is some:

@@ -2,6 +2,7 @@
 //!
 //! - `blocked.rs`: blocked keys
 //! - `db.rs`: one shard's databases
+//! - `defrag.rs`: one pass of active defragmentation over all keys
 //! - `digest.rs`: the digest of DEBUG DIGEST
 //! - `evict.rs`: finds keys to evict: which slot to search, and the best candidates so far
 //! - `sizes.rs`: histograms of the sizes of values
@@ -13,6 +14,7 @@
 
 pub mod blocked;
 mod db;
+mod defrag;
 mod digest;
 mod evict;
 pub mod sizes;
@@ -23,6 +25,7 @@ mod value_type;
 pub mod watch;
 
 pub use db::{Db, FoundKey, Hint, KeyEntry, KeyPlace, Keyspace};
+pub use defrag::DefragPass;
 pub use digest::Digest;
 pub use evict::{Among, Candidate, Pool, Weights};
 pub use slots::SlotTables;

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use super::db::KeyEntry;
 use super::sizes::Group;
 use super::value_type::ValueType;
+use crate::base::relocate::{Cursor, Relocate, Relocator};
 use crate::base::sys;
 use crate::codec::Limits;
 use crate::structures::entry::{Held, Payload};
@@ -180,6 +181,13 @@ impl Packed for Value {
     #[inline]
     fn run_mut(&mut self) -> Option<&mut ThinBytes> {
         with_type!(self, T, it => T::run_mut(it))
+    }
+}
+
+impl Relocate for Value {
+    /// Skips a value during its walk, which needs [`Value::address`] to stay the same.
+    fn relocate(&mut self, cursor: &mut Cursor, relocator: &mut Relocator) -> bool {
+        self.is_walking() || with_type!(self, _T, it => it.relocate(cursor, relocator))
     }
 }
 

@@ -5,6 +5,7 @@
 use super::digest::Digest;
 use super::sizes::Group;
 use super::value::Kind;
+use crate::base::relocate::Relocate;
 use crate::codec::{Codec, Limits};
 use crate::structures::stream::Extras;
 use crate::structures::thin::Packed;
@@ -19,7 +20,8 @@ use crate::structures::times::NEVER;
 /// | RDB | [`Codec`] |
 /// | digest | `DIGEST_TYPE`, `digest` |
 /// | lazy free | `free_some` |
-pub trait ValueType: Kind + Packed + Codec + Send + 'static {
+/// | defragmentation | [`Relocate`] |
+pub trait ValueType: Kind + Packed + Codec + Relocate + Send + 'static {
     /// The reply of TYPE.
     const NAME: &'static str;
     /// Redis's number for the type, which DEBUG DIGEST includes.

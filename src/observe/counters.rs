@@ -205,6 +205,20 @@ core_counters! {
     evicted,
     /// Values and databases freed in steps.
     lazy_freed,
+    /// Allocations that active defragmentation has moved.
+    defrag_hits,
+    /// Allocations that it has examined and left.
+    defrag_misses,
+    /// Keys of which it has moved something.
+    defrag_key_hits,
+    /// Keys of which it has moved nothing.
+    defrag_key_misses,
+    /// Milliseconds for which its cycles have lasted.
+    defrag_ms,
+    /// The same for the running cycle (a gauge).
+    defrag_cycle_ms,
+    /// Percent of the core's time that the running cycle may take (a gauge).
+    defrag_effort,
     /// Keys of values waiting to be freed (a gauge).
     garbage,
     /// Changes to data.
@@ -327,6 +341,8 @@ impl CoreCounters {
             &self.blocked,
             &self.timed,
             &self.garbage,
+            &self.defrag_cycle_ms,
+            &self.defrag_effort,
             &self.lua_eval_bytes,
             &self.lua_function_bytes,
             &self.allocated,
@@ -465,6 +481,11 @@ impl Observatory {
     /// A counter summed over all cores.
     pub fn sum(&self, of: impl Fn(&CoreCounters) -> u64) -> u64 {
         self.cores.iter().map(of).fold(0, u64::wrapping_add)
+    }
+
+    /// The highest value of a counter on any core.
+    pub fn max(&self, of: impl Fn(&CoreCounters) -> u64) -> u64 {
+        self.cores.iter().map(of).max().unwrap_or(0)
     }
 
     /// Bytes received and sent. As in Redis, replication is included and the cluster bus is not.

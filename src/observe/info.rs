@@ -1,7 +1,7 @@
 //! The text of INFO, section by section: a pure function of counters and facts.
 //!
 //! Names and order of the fields are Redis 8.2's, because tools read them. Fields for parts that this build does not
-//! have (defragmentation, modules) stand with the value they have in a Redis that does not use them. `shards` is ours.
+//! have (forks, modules) stand with the value they have in a Redis that does not use them. `shards` is ours.
 
 use std::cell::OnceCell;
 use std::collections::BTreeMap;
@@ -18,7 +18,7 @@ use super::certificates;
 use super::counters::{CommandTotals, CoreCounters, Observatory};
 use super::keyspace::{keysizes, keyspace};
 use super::latencies::{self, Durations};
-use super::memory::{AllocatorFacts, MemoryFacts, STARTUP_BYTES, ratio};
+use super::memory::{AllocatorFacts, MemoryFacts, STARTUP_BYTES, defrag_stats, ratio};
 use super::rates::Rate;
 
 /// A section of INFO.
@@ -437,7 +437,8 @@ fn memory(lines: &mut Lines, facts: &Facts<'_>) {
     lines.put("mem_aof_buffer", 0);
     lines.put("mem_allocator", AllocatorFacts::name());
     lines.put("mem_overhead_db_hashtable_rehashing", 0); // tables grow without a second copy
-    lines.put("active_defrag_running", 0);
+    let defrag_effort = facts.observatory.max(|core| core.defrag_effort.get());
+    lines.put("active_defrag_running", defrag_effort);
     lines.put(
         "lazyfree_pending_objects",
         facts.observatory.sum(|core| core.garbage.get()),
@@ -667,15 +668,10 @@ fn stats(lines: &mut Lines, facts: &Facts<'_>) {
         "migrate_cached_sockets",
         observatory.sum(|core| core.migrate_links.get()),
     );
-    lines.all(&[
-        ("slave_expires_tracked_keys", "0"),
-        ("active_defrag_hits", "0"),
-        ("active_defrag_misses", "0"),
-        ("active_defrag_key_hits", "0"),
-        ("active_defrag_key_misses", "0"),
-        ("total_active_defrag_time", "0"),
-        ("current_active_defrag_time", "0"),
-    ]);
+    lines.put("slave_expires_tracked_keys", 0);
+    for (name, value) in defrag_stats(observatory) {
+        lines.put(name, value);
+    }
     lines.put(
         "tracking_total_keys",
         observatory.sum(|core| core.tracking_keys.get()),

@@ -117,6 +117,33 @@ impl MemoryFacts {
     }
 }
 
+/// The fields of INFO stats about active defragmentation. Shards work in parallel, so times are those of the longest.
+pub(super) fn defrag_stats(all: &Observatory) -> [(&'static str, u64); 6] {
+    [
+        ("active_defrag_hits", all.sum(|core| core.defrag_hits.get())),
+        (
+            "active_defrag_misses",
+            all.sum(|core| core.defrag_misses.get()),
+        ),
+        (
+            "active_defrag_key_hits",
+            all.sum(|core| core.defrag_key_hits.get()),
+        ),
+        (
+            "active_defrag_key_misses",
+            all.sum(|core| core.defrag_key_misses.get()),
+        ),
+        (
+            "total_active_defrag_time",
+            all.max(|core| core.defrag_ms.get()),
+        ),
+        (
+            "current_active_defrag_time",
+            all.max(|core| core.defrag_cycle_ms.get()),
+        ),
+    ]
+}
+
 fn percentage(part: u64, whole: u64) -> f64 {
     if whole == 0 {
         0.0

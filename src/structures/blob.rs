@@ -30,6 +30,7 @@ use std::ptr::{self, NonNull};
 use super::table::Element;
 use super::thin::capacity;
 use crate::base::hash::hash;
+use crate::base::relocate::Relocator;
 
 /// Keys of at most this many bytes, without a value, lie in the handle itself.
 const INSIDE_MAX: usize = 7;
@@ -152,6 +153,18 @@ impl Blob {
     #[must_use]
     pub fn copy(&self) -> Self {
         Blob::until(self.key(), self.value(), self.time())
+    }
+
+    /// Offers the allocation for defragmentation, if there is one.
+    pub fn relocate(&mut self, relocator: &mut Relocator) {
+        let len = self.heap_len();
+        let Some(at) = NonNull::new(self.at()).filter(|_| len > 0) else {
+            return;
+        };
+        // SAFETY: it was allocated with this layout, and is borrowed exclusively.
+        let moved = unsafe { relocator.raw(at, layout(len)) };
+        let beside_address = self.word.addr() ^ at.addr().get();
+        self.word = pack(moved, 0, 0).map_addr(|address| address | beside_address);
     }
 
     /// Says that a time follows the value.

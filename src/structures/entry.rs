@@ -34,6 +34,7 @@ use std::ptr::NonNull;
 use std::sync::Arc;
 
 use crate::base::hash::hash;
+use crate::base::relocate::Relocator;
 
 use super::table::{Element, prefetch};
 use super::thin::Packed;
@@ -298,6 +299,21 @@ impl<V: Held> Entry<V> {
                 let run = run.expect("`run` and `run_mut` agree");
                 run.embed(self.at.add(offset + size_of::<V>()));
                 self.put(4, KIND_EMBEDDED);
+            }
+        }
+    }
+
+    /// Offers the entry and a long string for defragmentation, but not the memory of a `V`.
+    pub fn relocate(&mut self, relocator: &mut Relocator) {
+        // SAFETY: it was allocated with this layout and is borrowed exclusively; only an embedded value points into it.
+        self.at = unsafe { relocator.raw(self.at, layout(self.size())) };
+        self.follow_move();
+        if let Some(mut text) = self.take_text() {
+            relocator.unshared(&mut text);
+            // SAFETY: the pointer goes back to where it was, over the integer that took its place.
+            unsafe {
+                self.put(4, KIND_LONG);
+                self.put_value(self.value_offset(), NewValue::Long(text));
             }
         }
     }

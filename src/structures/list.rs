@@ -13,8 +13,12 @@
 
 mod memory;
 
-use super::listpack::{self, Item, Listpack, Needle};
-use super::quicklist::{self, End, Fill, Quicklist, Remains, Walked, count_matches, resolve};
+use std::ops::ControlFlow;
+
+use super::listpack::{Item, Listpack, Needle};
+use super::quicklist::{
+    End, Fill, Quicklist, Remains, Walked, count_matches, resolve, visit_listpack,
+};
 use super::unaligned::UnalignedBox;
 
 /// A list; see the head of the file.
@@ -130,56 +134,85 @@ impl List {
 
     // Reading.
 
-    /// The element with this index.
-    pub fn get(&self, index: usize) -> Option<Item<'_>> {
+    /// Shows the element with this index to `read`.
+    pub fn read<R>(&self, index: usize, read: impl FnOnce(Item<'_>) -> R) -> Option<R> {
         match self {
-            Self::Packed(pack) => pack.get(index.try_into().ok()?),
-            Self::Quick(list) => list.get(index),
+            Self::Packed(pack) => pack.get(index.try_into().ok()?).map(read),
+            Self::Quick(list) => list.read(index, read),
         }
     }
 
-    /// The elements from `index` (included) towards an end. Out of range: none.
-    pub fn iter_from(&self, index: usize, towards: End) -> Iter<'_> {
-        match self {
-            Self::Packed(pack) => {
-                let pos = index.try_into().ok().and_then(|index| pack.seek(index));
-                match (pos, towards) {
-                    (None, _) => Iter::Forward(pack.iter_from(pack.end())),
-                    (Some(pos), End::Tail) => Iter::Forward(pack.iter_from(pos)),
-                    (Some(pos), End::Head) => Iter::Backward(pack.iter_to(pack.after(pos))),
-                }
+    /// Shows up to `count` elements from `index` (included) towards an end, until `visit` breaks off. Out of range: none.
+    #[inline]
+    pub fn visit(
+        &self,
+        index: usize,
+        towards: End,
+        mut count: usize,
+        mut visit: impl FnMut(Item<'_>) -> ControlFlow<()>,
+    ) {
+        if count == 0 || index >= self.len() {
+            return;
+        }
+        let counted = |item: Item<'_>| {
+            visit(item)?;
+            count -= 1;
+            match count {
+                0 => ControlFlow::Break(()),
+                _ => ControlFlow::Continue(()),
             }
-            Self::Quick(list) => Iter::Quick(list.iter_from(index, towards)),
+        };
+        match self {
+            Self::Packed(pack) => _ = visit_listpack(pack, Some(index), towards, counted),
+            Self::Quick(list) => list.visit(index, towards, counted),
         }
     }
 
-    /// All elements, head to tail.
-    pub fn iter(&self) -> Iter<'_> {
-        self.iter_from(0, End::Tail)
+    /// The same, without breaking off.
+    #[inline]
+    pub fn for_each(
+        &self,
+        index: usize,
+        towards: End,
+        count: usize,
+        mut each: impl FnMut(Item<'_>),
+    ) {
+        self.visit(index, towards, count, |item| {
+            each(item);
+            ControlFlow::Continue(())
+        });
     }
 
-    /// The indexes of the elements equal to `element`, from one end to the other, among the first `compared` looked at
-    /// (0: all): LPOS, whose RANK is `skip` and whose COUNT is `take`.
-    pub fn positions<'a>(
-        &'a self,
-        element: &'a [u8],
+    /// Passes the indexes of the elements equal to `element` to `found` until it breaks off, from one end to the other, among
+    /// the first `compared` elements (0: all): LPOS.
+    pub fn positions(
+        &self,
+        element: &[u8],
         from: End,
         compared: usize,
-    ) -> impl Iterator<Item = usize> + 'a {
-        let len = self.len();
-        let (start, towards) = match from {
-            End::Head => (0, End::Tail),
-            End::Tail => (len.saturating_sub(1), End::Head),
+        mut found: impl FnMut(usize) -> ControlFlow<()>,
+    ) {
+        let start = match from {
+            End::Head => 0,
+            End::Tail => self.len().saturating_sub(1),
         };
         let compared = if compared == 0 { usize::MAX } else { compared };
-        self.iter_from(start, towards)
-            .take(compared)
-            .enumerate()
-            .filter(move |(_, item)| item.is(element))
-            .map(move |(step, _)| match from {
-                End::Head => step,
-                End::Tail => len - 1 - step,
-            })
+        let mut passed = 0;
+        self.visit(start, from.opposite(), compared, |item| {
+            if item.is(element) {
+                found(start.abs_diff(passed))?;
+            }
+            passed += 1;
+            ControlFlow::Continue(())
+        });
+    }
+
+    /// The elements from `index` towards an end, as text.
+    #[cfg(test)]
+    pub fn texts_from(&self, index: usize, towards: End) -> Vec<Vec<u8>> {
+        let mut texts = Vec::new();
+        self.for_each(index, towards, usize::MAX, |item| texts.push(item.to_vec()));
+        texts
     }
 
     // Writing.
@@ -369,33 +402,10 @@ impl List {
     }
 }
 
-/// Elements of a list from some index on, towards one end.
-#[derive(Clone)]
-pub enum Iter<'a> {
-    /// Of a listpack, towards the tail.
-    Forward(listpack::Iter<'a>),
-    /// Of a listpack, towards the head.
-    Backward(listpack::Iter<'a>),
-    /// Of a quicklist.
-    Quick(quicklist::Iter<'a>),
-}
-
-impl<'a> Iterator for Iter<'a> {
-    type Item = Item<'a>;
-
-    #[inline]
-    fn next(&mut self) -> Option<Item<'a>> {
-        match self {
-            Self::Forward(entries) => entries.next(),
-            Self::Backward(entries) => entries.next_back(),
-            Self::Quick(elements) => elements.next(),
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::structures::listpack;
 
     fn of(elements: &[&str], fill: Fill) -> List {
         let mut list = List::new();
@@ -404,9 +414,8 @@ mod tests {
     }
 
     fn texts(list: &List) -> Vec<String> {
-        list.iter()
-            .map(|item| String::from_utf8(item.to_vec()).unwrap())
-            .collect()
+        let texts = list.texts_from(0, End::Tail).into_iter();
+        texts.map(|text| String::from_utf8(text).unwrap()).collect()
     }
 
     #[test]
@@ -470,12 +479,20 @@ mod tests {
     fn positions_go_either_way_and_stop_after_enough_comparisons() {
         for fill in [Fill::new(100), Fill::new(2)] {
             let list = of(&["a", "1", "a", "b", "a"], fill);
-            let find = |from, compared| list.positions(b"a", from, compared).collect::<Vec<_>>();
+            let find_of = |element: &[u8], from, compared| {
+                let mut found = Vec::new();
+                list.positions(element, from, compared, |index| {
+                    found.push(index);
+                    ControlFlow::Continue(())
+                });
+                found
+            };
+            let find = |from, compared| find_of(b"a", from, compared);
             assert_eq!(find(End::Head, 0), [0, 2, 4]);
             assert_eq!(find(End::Tail, 0), [4, 2, 0]);
             assert_eq!(find(End::Head, 3), [0, 2]);
             assert_eq!(find(End::Tail, 2), [4]);
-            assert_eq!(list.positions(b"1", End::Head, 0).next(), Some(1));
+            assert_eq!(find_of(b"1", End::Head, 0), [1]);
         }
     }
 
@@ -519,11 +536,11 @@ mod tests {
                         _ => list.pop(side, fill, |item| item.text_len()).unwrap_or(0),
                     };
                     list.check();
-                    let back: Vec<_> = list.iter_from(at, End::Head).map(|i| i.to_vec()).collect();
-                    let forth: Vec<_> = list.iter_from(at, End::Tail).map(|i| i.to_vec()).collect();
+                    let back = list.texts_from(at, End::Head);
+                    let forth = list.texts_from(at, End::Tail);
                     (
                         answer,
-                        list.get(at).map(|item| item.to_vec()),
+                        list.read(at, |item| item.to_vec()),
                         back,
                         forth,
                         texts(list),

@@ -17,8 +17,9 @@ use std::alloc::{Layout, alloc, dealloc, handle_alloc_error};
 use std::ptr::NonNull;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
-use super::table::Element;
+use super::table::{Element, Table};
 use crate::base::hash::hash;
+use crate::base::relocate::Relocator;
 
 /// A handle to a member. At most two exist for the same member (see [`Member::share`]).
 pub struct Member {
@@ -85,6 +86,16 @@ impl Member {
     /// Changes the score, for all handles. Only the ordered index does so, when it has moved the member.
     pub(super) fn set_score(&self, score: f64) {
         self.score_cell().store(score.to_bits(), Ordering::Relaxed);
+    }
+
+    /// Offers the allocation for defragmentation. The member's other handle must be in `table`.
+    pub(super) fn relocate(&mut self, table: &mut Table<Member>, relocator: &mut Relocator) {
+        // The handle is found first, so that it cannot be left dangling.
+        let other = table.find_mut_by(self.hash(), |other| other.is_same(self));
+        let other = other.expect("table and order hold the same members");
+        // SAFETY: it was allocated with this layout, and both of its handles are borrowed exclusively.
+        self.blob = unsafe { relocator.raw(self.blob, Member::layout(self.len())) };
+        other.blob = self.blob;
     }
 
     /// Whether both are handles of the same member, not only of equal ones.

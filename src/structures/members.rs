@@ -12,6 +12,8 @@
 //! Everything that reads goes to the table straight; whatever changes it goes through here. Rejected: a mark in each
 //! element, which takes time to make alike before the next walk.
 
+mod memory;
+
 use std::collections::HashSet;
 use std::ops::Deref;
 

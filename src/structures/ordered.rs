@@ -16,6 +16,8 @@
 //!
 //! See `member.rs` for the handles and `ordered_walk.rs` for walks that writers may interrupt.
 
+mod memory;
+
 use std::cmp::Ordering;
 use std::ops::{ControlFlow, Range};
 

@@ -20,6 +20,8 @@
 //!
 //! Whole chunks leave by being moved into `Remains`, which frees them in steps.
 //!
+//! With `list-compress-depth`, inner nodes are compressed (`quicklist/compress.rs`).
+//!
 //! # The walk against a cut
 //!
 //! `Quicklist::begin_walk` fixes a cut; `Quicklist::walk_step` then hands over the nodes *as they were at the cut, in
@@ -35,11 +37,18 @@
 //! Invariants, verified by `Quicklist::check`: no chunk is empty or too long; counts are right; the first and the last
 //! node of the row have elements; ghosts exist during a walk only; nothing unwalked stands before `Walk::chunk`.
 
+mod body;
+mod compress;
+mod read;
 mod write;
 
 use std::collections::VecDeque;
 
+pub(super) use read::visit_listpack;
+
 use super::listpack::{self, Item, Listpack, Needle};
+use crate::base::relocate::{Cursor, Relocate, Relocator};
+use body::Body;
 
 /// Nodes in a chunk; few in tests, so that chunks part and join all the time.
 const CHUNK_MAX: usize = if cfg!(test) { 8 } else { 128 };
@@ -48,25 +57,37 @@ const ENTRY_OVERHEAD: usize = 8;
 /// Bytes in a node when the limit is a number of entries.
 const SAFE_BYTES: usize = 8192;
 
-/// How big a node may be: `list-max-listpack-size`. Positive: that many entries (and 8 KiB); -1 to -5: 4 to 64 KiB.
+/// How big a node may be: `list-max-listpack-size`. Positive: that many entries (and 8 KiB); -1 to -5: 4 to 64 KiB. Also
+/// which nodes are compressed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Fill(i16);
+pub struct Fill {
+    size: i16,
+    /// Nodes at each end that stay uncompressed; 0 for all.
+    depth: u16,
+}
 
 impl Fill {
     /// The directive's value. As in Redis, what lies outside -5 to 32767 is taken for the nearest, and 0 for 1.
     pub fn new(value: i64) -> Self {
-        Self(match value {
+        let size = match value {
             0 => 1,
             value => value.clamp(-5, i16::MAX.into()) as i16,
-        })
+        };
+        Self { size, depth: 0 }
+    }
+
+    /// Adds `list-compress-depth`, which is limited to 65535 as in Redis.
+    pub fn compressing(self, depth: u32) -> Self {
+        let depth = u16::try_from(depth).unwrap_or(u16::MAX);
+        Self { depth, ..self }
     }
 
     /// The most bytes and the most entries; one of them is unbounded.
     pub fn limits(self) -> (usize, usize) {
-        if self.0 > 0 {
-            (usize::MAX, self.0 as usize)
+        if self.size > 0 {
+            (usize::MAX, self.size as usize)
         } else {
-            (4096 << (-1 - self.0), usize::MAX)
+            (4096 << (-1 - self.size), usize::MAX)
         }
     }
 
@@ -96,34 +117,12 @@ pub enum End {
     Tail,
 }
 
-/// What a node holds. Another kind (compressed, say) would be a further variant.
-#[derive(Clone)]
-enum Body {
-    Packed(Listpack),
-    Plain(Box<[u8]>),
-}
-
-impl Body {
-    fn of(element: &[u8], fill: Fill) -> Self {
-        if fill.is_large(element.len()) {
-            return Self::Plain(element.into());
-        }
-        let mut pack = Listpack::new();
-        pack.push_back(element);
-        Self::Packed(pack)
-    }
-
-    fn walked(&self) -> Walked<'_> {
+impl End {
+    /// The other end.
+    pub fn opposite(self) -> End {
         match self {
-            Self::Packed(pack) => Walked::Packed(pack),
-            Self::Plain(element) => Walked::Plain(element),
-        }
-    }
-
-    fn bytes(&self) -> usize {
-        match self {
-            Self::Packed(pack) => pack.byte_len(),
-            Self::Plain(element) => element.len(),
+            End::Head => End::Tail,
+            End::Tail => End::Head,
         }
     }
 }
@@ -136,28 +135,30 @@ struct Node {
     /// The walk that has passed this node, or during or after which it was made. Numbers of walks come round after 2^32; see
     /// `Quicklist::passed`.
     stamp: u32,
+    /// Compression has been tried on this content, without gain.
+    is_incompressible: bool,
 }
 
 impl Node {
+    fn new(body: Body, count: u32, stamp: u32) -> Node {
+        Node {
+            body,
+            count,
+            stamp,
+            is_incompressible: false,
+        }
+    }
+
     fn is_ghost(&self) -> bool {
         self.count == 0
     }
 
     fn has_room(&self, element: usize, fill: Fill) -> bool {
-        match &self.body {
-            Body::Packed(pack) if !self.is_ghost() && !fill.is_large(element) => !fill.exceeded_by(
-                pack.byte_len() + element + ENTRY_OVERHEAD,
-                self.count as usize + 1,
-            ),
-            _ => false,
-        }
-    }
-
-    fn item(&self, offset: usize) -> Item<'_> {
-        match &self.body {
-            Body::Packed(pack) => pack.get(offset as i64).expect("an offset below the count"),
-            Body::Plain(element) => Item::Bytes(element),
-        }
+        let bytes = self.body.bytes() + element + ENTRY_OVERHEAD;
+        self.body.is_listpack()
+            && !self.is_ghost()
+            && !fill.is_large(element)
+            && !fill.exceeded_by(bytes, self.count as usize + 1)
     }
 }
 
@@ -175,12 +176,29 @@ struct At {
     node: usize,
 }
 
-/// A node as it was at the cut.
+/// The content of a node, uncompressed.
+#[derive(Clone, Copy)]
 pub enum Walked<'a> {
     /// Many elements.
     Packed(&'a Listpack),
     /// One big element.
     Plain(&'a [u8]),
+}
+
+impl<'a> Walked<'a> {
+    fn item(self, offset: usize) -> Item<'a> {
+        match self {
+            Walked::Packed(pack) => pack.get(offset as i64).expect("an offset below the count"),
+            Walked::Plain(element) => Item::Bytes(element),
+        }
+    }
+
+    fn len(self) -> usize {
+        match self {
+            Walked::Packed(pack) => pack.len(),
+            Walked::Plain(_) => 1,
+        }
+    }
 }
 
 struct Walk {
@@ -243,13 +261,18 @@ pub struct Quicklist {
     epoch: u32,
     /// The number of the last walk that has passed all nodes: no stamp is older. Half of all numbers later another one does.
     passed: u32,
+    /// `list-compress-depth` at the last insertion.
+    depth: u16,
     walk: Option<Box<Walk>>,
 }
 
 impl Clone for Quicklist {
     /// The elements; a walk stays with the original.
     fn clone(&self) -> Self {
-        let mut copy = Self::default();
+        let mut copy = Self {
+            depth: self.depth,
+            ..Self::default()
+        };
         for chunk in &self.chunks {
             for node in chunk.nodes.iter().filter(|node| !node.is_ghost()) {
                 copy.append_node(Node {
@@ -283,15 +306,19 @@ impl Quicklist {
         self.nodes
     }
 
-    /// Bytes on the heap, scaled up from the first `samples` nodes (0: all of them): MEMORY USAGE.
+    /// Bytes on the heap, scaled up from `samples` nodes (0: all of them): MEMORY USAGE.
     pub fn allocated(&self, samples: usize) -> usize {
         let limit = if samples == 0 { usize::MAX } else { samples };
+        // The uncompressed nodes at the head are not typical of a long compressed list.
+        let depth = usize::from(self.depth);
+        let is_long = self.nodes.saturating_sub(2 * depth) >= limit;
         let (mut bytes, mut seen) = (0, 0);
-        for node in self.live_nodes().take(limit) {
-            bytes += match &node.body {
-                Body::Packed(pack) => pack.allocated(),
-                Body::Plain(element) => element.len(),
-            };
+        for node in self
+            .live_nodes()
+            .skip(if is_long { depth } else { 0 })
+            .take(limit)
+        {
+            bytes += node.body.allocated();
             seen += 1;
         }
         let of_nodes = (bytes as u128 * self.nodes as u128)
@@ -301,13 +328,6 @@ impl Quicklist {
             + self.nodes * size_of::<Node>()
             + self.chunks.capacity() * size_of::<Chunk>()
             + size_of::<Self>()
-    }
-
-    /// The nodes with their numbers of elements, from the one that holds the element at `index` to the tail.
-    pub fn nodes_from(&self, index: usize) -> impl Iterator<Item = (usize, Walked<'_>)> {
-        let first = self.locate(index).map(|(at, _)| at);
-        std::iter::successors(first, |at| self.live_neighbour(*at, End::Tail))
-            .map(|at| (self.node(at).count as usize, self.node(at).body.walked()))
     }
 
     fn live_nodes(&self) -> impl Iterator<Item = &Node> {
@@ -321,21 +341,13 @@ impl Quicklist {
     pub fn append_listpack(&mut self, pack: Listpack) {
         let count = u32::try_from(pack.len()).expect("a listpack below 4 GiB");
         if count > 0 {
-            self.append_node(Node {
-                body: Body::Packed(pack),
-                count,
-                stamp: self.epoch,
-            });
+            self.append_node(Node::new(Body::Packed(pack), count, self.epoch));
         }
     }
 
     /// Appends an element as a node of its own, as loading does.
     pub fn append_plain(&mut self, element: Box<[u8]>) {
-        self.append_node(Node {
-            body: Body::Plain(element),
-            count: 1,
-            stamp: self.epoch,
-        });
+        self.append_node(Node::new(Body::Plain(element), 1, self.epoch));
     }
 
     /// The only node's listpack, if there is one node and it is one.
@@ -346,7 +358,7 @@ impl Quicklist {
         }
         match &self.live_nodes().next()?.body {
             Body::Packed(pack) => Some(pack),
-            Body::Plain(_) => None,
+            Body::Plain(_) | Body::Compressed(_) => None,
         }
     }
 
@@ -366,7 +378,7 @@ impl Quicklist {
                 };
                 Some(pack)
             }
-            Body::Plain(_) => {
+            Body::Plain(_) | Body::Compressed(_) => {
                 self.chunks[0].nodes.push(node);
                 None
             }
@@ -481,67 +493,6 @@ impl Quicklist {
         resolve(index, self.len)
     }
 
-    // Reading.
-
-    /// The element with this index.
-    pub fn get(&self, index: usize) -> Option<Item<'_>> {
-        let (at, offset) = self.locate(index)?;
-        Some(self.node(at).item(offset))
-    }
-
-    /// All elements, head to tail.
-    pub fn iter(&self) -> Iter<'_> {
-        self.iter_from(0, End::Tail)
-    }
-
-    /// The elements from `index` (included) towards an end. Out of range: none.
-    pub fn iter_from(&self, index: usize, towards: End) -> Iter<'_> {
-        let Some((at, offset)) = self.locate(index) else {
-            return Iter {
-                list: self,
-                at: None,
-                entries: Entries::Plain(None),
-                towards,
-            };
-        };
-        let entries = match &self.node(at).body {
-            Body::Packed(pack) => {
-                let pos = pack.seek(offset as i64).expect("an offset below the count");
-                Entries::Packed(match towards {
-                    End::Tail => pack.iter_from(pos),
-                    End::Head => pack.iter_to(pack.after(pos)),
-                })
-            }
-            Body::Plain(element) => Entries::Plain(Some(element)),
-        };
-        Iter {
-            list: self,
-            at: Some(at),
-            entries,
-            towards,
-        }
-    }
-
-    /// Where the first element equal to `element` is, from the head.
-    fn find(&self, element: &[u8]) -> Option<(At, usize)> {
-        let needle = Needle::new(element);
-        for (chunk, held) in self.chunks.iter().enumerate() {
-            for (node, held) in held.nodes.iter().enumerate() {
-                let offset = match &held.body {
-                    _ if held.is_ghost() => None,
-                    Body::Packed(pack) => pack
-                        .find(&needle, pack.first(), 0)
-                        .map(|pos| pack.iter_to(pos).count()),
-                    Body::Plain(own) => (**own == *element).then_some(0),
-                };
-                if let Some(offset) = offset {
-                    return Some((At { chunk, node }, offset));
-                }
-            }
-        }
-        None
-    }
-
     // The row. These keep the counts and the walk's place right and know nothing of elements.
 
     fn insert_chunk(&mut self, index: usize, chunk: Chunk) {
@@ -652,11 +603,22 @@ impl Quicklist {
         self.walk.as_ref().is_some_and(|walk| !walk.cancelled) && self.node(at).stamp != self.epoch
     }
 
-    /// Must be called before the content of a node changes; returns what its place has become.
+    /// Must be called before the content of a node changes. Decompresses it, and returns what its place has become.
+    #[inline]
     fn before_write(&mut self, at: At) -> At {
-        if !self.is_unwalked(at) {
-            return at;
-        }
+        let at = if self.is_unwalked(at) {
+            self.keep_ghost(at)
+        } else {
+            at
+        };
+        let node = self.node_mut(at);
+        node.is_incompressible = false;
+        node.body.decompress();
+        at
+    }
+
+    #[cold]
+    fn keep_ghost(&mut self, at: At) -> At {
         let epoch = self.epoch;
         let node = self.node_mut(at);
         node.stamp = epoch;
@@ -804,15 +766,13 @@ impl Quicklist {
         (self.len, self.nodes) = (0, 0);
         for mut node in walk.head.into_iter().chain(row).chain(walk.tail) {
             if node.is_ghost() {
-                node.count = match &node.body {
-                    Body::Packed(pack) => pack.len() as u32, // it was a number of this size before
-                    Body::Plain(_) => 1,
-                };
+                node.count = node.body.read(|content| content.len()) as u32; // it was a number of this size before
             } else if node.stamp == self.epoch {
                 continue; // it has come since, or stands for what it was before as a ghost
             }
             self.append_node(node);
         }
+        self.decompress_ends();
     }
 
     /// Hands over the next nodes of the cut, in order, until at least `bytes` bytes have passed. True when the walk is
@@ -825,7 +785,7 @@ impl Quicklist {
         let mut show = |body: &Body| {
             passed += body.bytes();
             if !silent {
-                visit(body.walked());
+                body.read(&mut visit);
             }
             passed < bytes
         };
@@ -884,13 +844,12 @@ impl Quicklist {
             len += elements;
             for node in &chunk.nodes {
                 nodes += usize::from(!node.is_ghost());
-                match &node.body {
-                    Body::Packed(pack) => {
+                node.body.read(|content| {
+                    if let Walked::Packed(pack) = content {
                         pack.check();
-                        assert!(node.is_ghost() || node.count as usize == pack.len());
                     }
-                    Body::Plain(_) => assert!(node.count <= 1),
-                }
+                    assert!(node.is_ghost() || node.count as usize == content.len());
+                });
                 if node.is_ghost() {
                     assert!(self.walk.is_some(), "a ghost outside of a walk");
                     kept += node.body.bytes();
@@ -935,41 +894,31 @@ pub(super) fn count_matches(pack: &Listpack, needle: &Needle<'_>) -> usize {
     matches
 }
 
-#[derive(Clone)]
-enum Entries<'a> {
-    Packed(listpack::Iter<'a>),
-    Plain(Option<&'a [u8]>),
-}
-
-/// Elements of a quicklist from some index on, towards one end.
-#[derive(Clone)]
-pub struct Iter<'a> {
-    list: &'a Quicklist,
-    at: Option<At>,
-    entries: Entries<'a>,
-    towards: End,
-}
-
-impl<'a> Iterator for Iter<'a> {
-    type Item = Item<'a>;
-
-    #[inline]
-    fn next(&mut self) -> Option<Item<'a>> {
-        loop {
-            let item = match (&mut self.entries, self.towards) {
-                (Entries::Packed(entries), End::Tail) => entries.next(),
-                (Entries::Packed(entries), End::Head) => entries.next_back(),
-                (Entries::Plain(element), _) => element.take().map(Item::Bytes),
-            };
-            if item.is_some() {
-                return item;
-            }
-            self.at = self.list.live_neighbour(self.at?, self.towards);
-            self.entries = match &self.list.node(self.at?).body {
-                Body::Packed(pack) => Entries::Packed(pack.iter()),
-                Body::Plain(element) => Entries::Plain(Some(element)),
-            };
+/// From the tail to the head. The cursor's position is the place behind the next node: its chunk, then its index there.
+impl Relocate for Quicklist {
+    fn relocate(&mut self, cursor: &mut Cursor, relocator: &mut Relocator) -> bool {
+        if cursor.is_start() {
+            relocator.deque(&mut self.chunks);
         }
+        let position = cursor.position.unwrap_or(u128::MAX);
+        let (last_chunk, last_end) = ((position >> 64) as usize, position as usize);
+        let chunks = self.chunks.iter_mut().enumerate();
+        for (index, chunk) in chunks.take(last_chunk.saturating_add(1)).rev() {
+            let end = if index == last_chunk {
+                last_end
+            } else {
+                usize::MAX
+            };
+            for (at, node) in chunk.nodes.iter_mut().enumerate().take(end).rev() {
+                node.body.relocate(relocator);
+                if !relocator.has_budget() {
+                    cursor.position = Some((index as u128) << 64 | at as u128);
+                    return false;
+                }
+            }
+            relocator.vec(&mut chunk.nodes);
+        }
+        true
     }
 }
 

@@ -39,6 +39,7 @@ pub use walk::{
 };
 
 use super::listpack::{self, ListpackError};
+use crate::base::relocate::{Cursor, Relocate, Relocator};
 use id_map::{IdMap, Iter, IterBack};
 use node::{Entries, EntriesBack};
 
@@ -137,6 +138,35 @@ impl Clone for Stream {
                     walk: None,
                 })
             }),
+        }
+    }
+}
+
+/// Part 0 is the nodes, and each further part a group. What producers have added expires by itself, and is not moved.
+impl Relocate for Stream {
+    fn relocate(&mut self, cursor: &mut Cursor, relocator: &mut Relocator) -> bool {
+        if cursor.is_start() {
+            relocator.vec(&mut self.groups);
+        }
+        loop {
+            let is_part_done = if cursor.part == 0 {
+                self.nodes
+                    .relocate(&mut cursor.position, relocator, Node::relocate)
+            } else if let Some(group) = self.groups.get_mut(cursor.part - 1) {
+                if (cursor.item, cursor.position) == (0, None) {
+                    relocator.boxed(group);
+                }
+                group.relocate_item(cursor, relocator)
+            } else {
+                true
+            };
+            if is_part_done {
+                (cursor.part, cursor.item) = (cursor.part + 1, 0);
+            }
+            let is_done = cursor.part > self.groups.len();
+            if is_done || !relocator.has_budget() {
+                return is_done;
+            }
         }
     }
 }

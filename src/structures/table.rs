@@ -30,6 +30,7 @@
 
 mod bucket;
 mod growth;
+mod relocate;
 #[cfg(test)]
 mod tests;
 

@@ -24,6 +24,8 @@
 use std::alloc::{Layout, alloc, dealloc, handle_alloc_error, realloc};
 use std::ptr::NonNull;
 
+use crate::base::relocate::Relocator;
+
 /// Bytes of the length prefix.
 pub const PREFIX: usize = 4;
 
@@ -39,6 +41,15 @@ pub const fn capacity(len: usize) -> usize {
     } else {
         let step = 1usize << ((len - 1).ilog2() - 2);
         (len + step - 1) & !(step - 1)
+    }
+}
+
+/// The largest size class that is not above `len`, which is at least 8.
+pub const fn class_below(len: usize) -> usize {
+    match len {
+        ..16 => 8,
+        16..128 => len & !15,
+        _ => len & !((1 << (len.ilog2() - 2)) - 1),
     }
 }
 
@@ -88,6 +99,13 @@ impl ThinBytes {
             ptr.cast::<[u8; PREFIX]>().write((len as u32).to_le_bytes());
         }
         Self { ptr }
+    }
+
+    /// A run with a copy of `body` behind its prefix.
+    pub fn with_body(body: &[u8]) -> Self {
+        let mut run = Self::zeroed(PREFIX + body.len());
+        run.body_mut().copy_from_slice(body);
+        run
     }
 
     /// Bytes in the run, prefix included.
@@ -175,6 +193,12 @@ impl ThinBytes {
         }
     }
 
+    /// Offers the allocation for defragmentation.
+    pub fn relocate(&mut self, relocator: &mut Relocator) {
+        // SAFETY: it was allocated with this layout, and is borrowed exclusively.
+        self.ptr = unsafe { relocator.raw(self.ptr, layout(self.len())) };
+    }
+
     /// Moves the bytes to `room` and frees their allocation.
     ///
     /// # Safety
@@ -253,6 +277,10 @@ mod tests {
             (LEN_MAX, 1 << 32),
         ] {
             assert_eq!(capacity(len), class, "for {len}");
+        }
+        for len in 8..5000 {
+            let class = class_below(len);
+            assert!(capacity(class) == class && class <= len && capacity(class + 1) > len);
         }
     }
 

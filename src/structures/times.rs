@@ -8,6 +8,7 @@
 //! Rejected: fields in the order of their times, which would cost each of them twice what the time itself takes.
 
 use super::table::CURSOR_BITS;
+use crate::base::relocate::Relocator;
 
 /// Nothing expires.
 pub const NEVER: i64 = i64::MAX;
@@ -123,6 +124,11 @@ impl Times {
     /// What has been found in a range that was looked through: the earliest time of those that are not due.
     pub fn settle(&mut self, range: usize, earliest: i64) {
         self.earliest[range] = earliest;
+    }
+
+    /// Offers the allocation for defragmentation.
+    pub fn relocate(&mut self, relocator: &mut Relocator) {
+        relocator.vec(&mut self.earliest);
     }
 
     /// Bytes on the heap.

@@ -4,9 +4,12 @@
 //! 24, and lies directly behind its key (`entry.rs`). `bench/memory.py` measures what that saves.
 #![allow(unsafe_code)]
 
+use std::alloc::Layout;
 use std::marker::PhantomData;
 use std::ops::{Deref, DerefMut};
 use std::ptr::NonNull;
+
+use crate::base::relocate::{Cursor, Relocate, Relocator};
 
 /// Owns a `T` on the heap, as `Box<T>` does.
 #[repr(C, packed)]
@@ -26,6 +29,17 @@ impl<T> UnalignedBox<T> {
     #[inline]
     pub fn address(&self) -> usize {
         { self.pointer }.addr().get()
+    }
+}
+
+impl<T: Relocate> Relocate for UnalignedBox<T> {
+    fn relocate(&mut self, cursor: &mut Cursor, relocator: &mut Relocator) -> bool {
+        const { assert!(size_of::<T>() > 0, "it has an allocation") };
+        if cursor.is_start() {
+            // SAFETY: a Box has allocated it with the layout of its content, and it is borrowed exclusively.
+            self.pointer = unsafe { relocator.raw(self.pointer, Layout::new::<T>()) };
+        }
+        T::relocate(self, cursor, relocator)
     }
 }
 

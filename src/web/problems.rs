@@ -263,8 +263,8 @@ impl Problems {
             self.add(
                 Warning,
                 format!("Memory fragmentation is high: {unused} of the {active} in the allocator's pages is unused."),
-                "New values of similar sizes will reuse the space. To return it to the system, save the data or fail over to a \
-                 replica, then restart.",
+                "New values of similar sizes will reuse the space. Active defragmentation returns it to the system if \
+                 activedefrag is yes and it exceeds active-defrag-ignore-bytes.",
             );
         }
     }

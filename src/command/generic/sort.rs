@@ -520,8 +520,7 @@ fn load(
                 true => (len - 1 - wanted.start, End::Head),
                 false => (wanted.start, End::Tail),
             };
-            let items = list.iter_from(start, towards).take(wanted.len());
-            items.for_each(|item| elements.push(item));
+            list.for_each(start, towards, wanted.len(), |item| elements.push(item));
         }
         Value::Zset(zset) if backwards => {
             let items = zset.iter(len - wanted.end..len - wanted.start).rev();

@@ -308,9 +308,7 @@ pub(super) fn pop_many(
         End::Tail => (len - 1, End::Head, len - count),
     };
     reply.array(count);
-    for item in list.iter_from(from, towards).take(count) {
-        reply.bulk_item(item);
-    }
+    list.for_each(from, towards, count, |item| reply.bulk_item(item));
     let remains = list.remove_range(first, count, fill);
     shard.discard_nodes(remains);
     popped(shard, args, key, end, count, count == len);

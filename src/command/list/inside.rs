@@ -1,5 +1,7 @@
 //! What reaches into lists: reading, replacing, inserting, removing and finding elements wherever they are.
 
+use std::ops::ControlFlow;
+
 use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
 use crate::shard::{Class, Elements, Full, Shard};
@@ -96,13 +98,14 @@ impl Elements for Stretch {
 
     fn write(&mut self, list: &List, reply: &mut Reply<'_>, full: Full) -> bool {
         let from = self.at;
-        for item in list.iter_from(from, End::Tail).take(self.left) {
+        list.visit(from, End::Tail, self.left, |item| {
             reply.bulk_item(item);
             self.at += 1;
-            if full.is_reached(reply) {
-                break;
+            match full.is_reached(reply) {
+                true => ControlFlow::Break(()),
+                false => ControlFlow::Continue(()),
             }
-        }
+        });
         self.left -= self.at - from;
         self.left == 0
     }
@@ -132,9 +135,9 @@ fn lindex(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(
         return Ok(());
     };
     let index = list.resolve(parse::integer(args, 2)?);
-    match index.and_then(|index| list.get(index)) {
-        Some(item) => reply.bulk_item(item),
-        None => reply.null(),
+    let found = index.and_then(|index| list.read(index, |item| reply.bulk_item(item)));
+    if found.is_none() {
+        reply.null();
     }
     Ok(())
 }
@@ -368,30 +371,28 @@ fn lpos(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(),
     }
     let list = shard.read_as::<List>(&args.caller, &args.key(1))?;
     let from = if rank < 0 { End::Tail } else { End::Head };
-    let (skipped, compared) = (rank.unsigned_abs() as usize - 1, compared as usize);
-    let mut found = list
-        .into_iter()
-        .flat_map(|list| list.positions(args.get(2), from, compared))
-        .skip(skipped);
-    match count {
-        None => match found.next() {
-            Some(index) => reply.count(index),
-            None => reply.null(),
-        },
-        Some(count) => {
-            let count = if count == 0 {
-                usize::MAX
-            } else {
-                count as usize
-            };
-            let header = reply.deferred();
-            let mut shown = 0;
-            for index in found.take(count) {
-                reply.count(index);
-                shown += 1;
+    let (mut skipped, compared) = (rank.unsigned_abs() as usize - 1, compared as usize);
+    let header = count.map(|_| reply.deferred());
+    let mut shown = 0;
+    if let Some(list) = list {
+        list.positions(args.get(2), from, compared, |index| {
+            if skipped > 0 {
+                skipped -= 1;
+                return ControlFlow::Continue(());
             }
-            reply.array_at(header, shown);
-        }
+            reply.count(index);
+            shown += 1;
+            // COUNT 0 is never reached: it means all.
+            match shown == count.unwrap_or(1) as usize {
+                true => ControlFlow::Break(()),
+                false => ControlFlow::Continue(()),
+            }
+        });
+    }
+    match header {
+        Some(header) => reply.array_at(header, shown),
+        None if shown == 0 => reply.null(),
+        None => {}
     }
     Ok(())
 }

@@ -41,6 +41,7 @@ pub(super) const COMMANDS: &[Command] = &[
 /// The limit of a node, from the configuration.
 pub(super) fn fill(shard: &Shard) -> Fill {
     Fill::new(shard.config.list_max_listpack_size.into())
+        .compressing(shard.config.list_compress_depth)
 }
 
 #[cfg(test)]

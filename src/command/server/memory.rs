@@ -258,7 +258,7 @@ fn memory_doctor(context: &mut Context<'_>, _: &Args<'_>, reply: &mut Reply<'_>)
         let fragmentation = ratio(memory.allocator.active, memory.allocator.allocated);
         if fragmentation.0 > 1.1 && fragmentation.1 > 10 << 20 {
             report.push_str("- High fragmentation: allocator pages are only partly used, typically after many values of \
-             different sizes were deleted.\n");
+             different sizes were deleted. See activedefrag and active-defrag-ignore-bytes.\n");
         }
         let overhead = ratio(memory.resident, memory.allocator.resident);
         if overhead.0 > 1.1 && overhead.1 > 10 << 20 {

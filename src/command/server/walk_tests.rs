@@ -44,7 +44,7 @@ fn canonical(payload: &Payload<'_, Value>) -> Vec<u8> {
             .map(|(name, score)| [name.text(&mut TextBuffer::new()), &score.to_le_bytes()].concat())
             .collect(),
         Payload::Boxed(Value::List(list)) => {
-            let items: Vec<Vec<u8>> = list.iter().map(|item| item.to_vec()).collect();
+            let items = list.texts_from(0, crate::structures::quicklist::End::Tail);
             return [b"list".to_vec(), items.join(&b"\x00,\x00"[..])].concat();
         }
         _ => return rdb::dump(payload, false),

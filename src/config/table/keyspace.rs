@@ -12,7 +12,6 @@ const FREED_AND_TOLD: Role = Accepted(
 );
 const FREED_IN_STEPS: Role =
     Accepted("large values are always freed incrementally, whichever command removed them");
-const NO_DEFRAGMENTATION: Role = Accepted("there is no active defragmentation");
 
 pub(super) const DIRECTIVES: &[Directive] = &[
     Directive::new(
@@ -118,9 +117,9 @@ pub(super) const DIRECTIVES: &[Directive] = &[
         "activedefrag",
         None,
         Kind::YesNo,
-        "no",
+        "yes",
         AtRunTime,
-        NO_DEFRAGMENTATION,
+        Honoured,
     ),
     Directive::new(
         "active-defrag-ignore-bytes",
@@ -128,7 +127,7 @@ pub(super) const DIRECTIVES: &[Directive] = &[
         Kind::Memory(1, i64::MAX as u64),
         "100mb",
         AtRunTime,
-        NO_DEFRAGMENTATION,
+        Honoured,
     ),
     Directive::new(
         "active-defrag-threshold-lower",
@@ -136,7 +135,7 @@ pub(super) const DIRECTIVES: &[Directive] = &[
         Kind::Number(0, 1000),
         "10",
         AtRunTime,
-        NO_DEFRAGMENTATION,
+        Honoured,
     ),
     Directive::new(
         "active-defrag-threshold-upper",
@@ -144,7 +143,7 @@ pub(super) const DIRECTIVES: &[Directive] = &[
         Kind::Number(0, 1000),
         "100",
         AtRunTime,
-        NO_DEFRAGMENTATION,
+        Honoured,
     ),
     Directive::new(
         "active-defrag-cycle-min",
@@ -152,7 +151,7 @@ pub(super) const DIRECTIVES: &[Directive] = &[
         Kind::Number(1, 99),
         "1",
         AtRunTime,
-        NO_DEFRAGMENTATION,
+        Honoured,
     ),
     Directive::new(
         "active-defrag-cycle-max",
@@ -160,7 +159,7 @@ pub(super) const DIRECTIVES: &[Directive] = &[
         Kind::Number(1, 99),
         "25",
         AtRunTime,
-        NO_DEFRAGMENTATION,
+        Honoured,
     ),
     Directive::new(
         "active-defrag-max-scan-fields",
@@ -168,7 +167,7 @@ pub(super) const DIRECTIVES: &[Directive] = &[
         Kind::Number(1, i64::MAX),
         "1000",
         AtRunTime,
-        NO_DEFRAGMENTATION,
+        Honoured,
     ),
     Directive::new(
         "jemalloc-bg-thread",
@@ -203,14 +202,7 @@ pub(super) const DIRECTIVES: &[Directive] = &[
         AtRunTime,
         Honoured,
     ),
-    Directive::new(
-        "list-compress-depth",
-        None,
-        COUNT,
-        "0",
-        AtRunTime,
-        Accepted("the inner nodes of lists are not compressed"),
-    ),
+    Directive::new("list-compress-depth", None, COUNT, "0", AtRunTime, Honoured),
     Directive::new(
         "set-max-intset-entries",
         None,

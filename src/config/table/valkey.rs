@@ -188,7 +188,7 @@ pub(super) const DIRECTIVES: &[Directive] = &[
         Kind::Number(0, 100_000),
         "500",
         AtRunTime,
-        Accepted("there is no active defragmentation"),
+        Honoured,
     )
     .hidden(),
     // Replication and cluster.

@@ -102,6 +102,7 @@ fn commands(bytes: &[u8]) -> Verdict<Vec<Command>> {
 impl Server {
     pub fn start(seed: u64, mut config: Config, quantum: u64, has_replica: bool) -> Self {
         (config.save, config.auto_aof_rewrite_percentage) = (Vec::new(), 0);
+        config.activedefrag = false; // the heap of the test process is not part of the seed
         let (shards, config) = (config.shards as usize, Arc::new(config));
         let (count, users) = (
             table::commands().all().len(),

@@ -4,6 +4,7 @@ use crate::codec::Limits;
 use crate::keyspace::sizes::Group;
 use crate::keyspace::{Digest, ValueType};
 use crate::structures::list::List;
+use crate::structures::quicklist::End;
 
 impl ValueType for List {
     const NAME: &'static str = "list";
@@ -32,7 +33,7 @@ impl ValueType for List {
     }
 
     fn digest(&self, digest: &mut Digest) {
-        self.iter().for_each(|item| digest.mix_item(item));
+        self.for_each(0, End::Tail, usize::MAX, |item| digest.mix_item(item));
     }
 
     fn free_some(&mut self, budget: usize) -> bool {

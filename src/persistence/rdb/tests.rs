@@ -57,7 +57,8 @@ fn show_value(value: &Value) -> String {
     };
     match value {
         Value::List(list) => {
-            let all: Vec<String> = list.iter().map(|item| text(&item)).collect();
+            let mut all = Vec::new();
+            list.for_each(0, End::Tail, usize::MAX, |item| all.push(text(&item)));
             format!("list[{}]", all.join(" "))
         }
         Value::Set(set) => {
@@ -459,7 +460,8 @@ fn random_value(random: &mut Random) -> NewValue<'static, Value> {
         1 => NewValue::Long(Arc::new([&b"x"[..], &word()].concat())),
         2 => {
             let mut list = List::new();
-            let fill = Fill::new([-2, 1, 5, -1][random.below(4) as usize]);
+            let fill =
+                Fill::new([-2, 1, 5, -1][random.below(4) as usize]).compressing(count as u32 % 3);
             (0..count).for_each(|_| list.push(End::Tail, &word(), fill));
             NewValue::Boxed(Box::new(Value::List(list)))
         }

@@ -1,5 +1,7 @@
 //! The quicklist against a deque of strings, with and without a walk under way.
 
+use std::ops::ControlFlow;
+
 use super::*;
 
 struct Seeded(u64);
@@ -25,6 +27,19 @@ impl Seeded {
 
 fn texts<'a>(items: impl Iterator<Item = Item<'a>>) -> Vec<Vec<u8>> {
     items.map(|item| item.to_vec()).collect()
+}
+
+fn texts_from(list: &Quicklist, index: usize, towards: End) -> Vec<Vec<u8>> {
+    let mut texts = Vec::new();
+    list.visit(index, towards, |item| {
+        texts.push(item.to_vec());
+        ControlFlow::Continue(())
+    });
+    texts
+}
+
+fn contents(list: &Quicklist) -> Vec<Vec<u8>> {
+    texts_from(list, 0, End::Tail)
 }
 
 fn show(node: Walked<'_>, out: &mut Vec<Vec<u8>>) {
@@ -126,11 +141,51 @@ fn write(
 
 const FILLS: [i64; 6] = [1, 2, 5, 100, -1, -2];
 
+/// Each node size with each of the compression depths 0 to 2.
+fn fill_of(seed: u64) -> Fill {
+    let (size, depth) = (seed as usize % FILLS.len(), seed as usize / FILLS.len() % 3);
+    Fill::new(FILLS[size]).compressing(depth as u32)
+}
+
+#[test]
+fn exactly_the_inner_nodes_are_compressed_after_any_write() {
+    for seed in 0..24 {
+        let mut random = Seeded(seed);
+        let depth = 1 + seed as usize % 3;
+        let fill = Fill::new(FILLS[seed as usize / 4]).compressing(depth as u32);
+        let mut list = Quicklist::new();
+        for step in 0..400 {
+            let (at, side) = (
+                random.below(list.len()),
+                [End::Head, End::Tail][random.below(2)],
+            );
+            let element = vec![b'a' + random.below(3) as u8; [100, 1500, 9000][random.below(3)]];
+            match random.below(12) {
+                0..3 => list.push(side, &element, fill),
+                3 => list.push_back_all([&element[..]; 7].into_iter(), fill),
+                4 | 5 => _ = list.set(at, &element, fill),
+                6..9 => _ = list.insert(at, side, &element, fill),
+                9 => _ = list.remove_matching(&element, side, 3),
+                10 => _ = list.trim(random.below(3), list.len().saturating_sub(2)),
+                _ => _ = list.pop(side, |_| ()),
+            }
+            for (index, node) in list.live_nodes().enumerate() {
+                let is_inner = index >= depth && index + depth < list.nodes();
+                let is_compressed = matches!(node.body, Body::Compressed(_));
+                assert_eq!(
+                    is_compressed, is_inner,
+                    "seed {seed}, step {step}, node {index}"
+                );
+            }
+        }
+    }
+}
+
 #[test]
 fn every_operation_equals_that_of_a_vector() {
     for seed in 0..60 {
         let mut random = Seeded(seed);
-        let fill = Fill::new(FILLS[seed as usize % FILLS.len()]);
+        let fill = fill_of(seed);
         let (mut list, mut model) = (Quicklist::new(), Vec::new());
         for step in 0..900 {
             write(
@@ -144,20 +199,17 @@ fn every_operation_equals_that_of_a_vector() {
             if step % 16 == 0 {
                 list.check();
                 let at = random.below(model.len());
-                assert_eq!(
-                    list.get(at).map(|item| item.to_vec()).as_ref(),
-                    model.get(at)
-                );
-                assert_eq!(texts(list.iter_from(at, End::Tail)), model[at..]);
-                let mut back = texts(list.iter_from(at, End::Head));
+                assert_eq!(list.read(at, |item| item.to_vec()).as_ref(), model.get(at));
+                assert_eq!(texts_from(&list, at, End::Tail), model[at..]);
+                let mut back = texts_from(&list, at, End::Head);
                 back.reverse();
                 assert_eq!(back, model[..model.len().min(at + 1)]);
             }
         }
         list.check();
-        assert_eq!(texts(list.iter()), model);
+        assert_eq!(contents(&list), model);
         list.clone().check();
-        assert_eq!(texts(list.clone().iter()), model);
+        assert_eq!(contents(&list.clone()), model);
     }
 }
 
@@ -165,7 +217,7 @@ fn every_operation_equals_that_of_a_vector() {
 fn a_walk_shows_the_list_of_its_cut_in_order_whatever_is_written_meanwhile() {
     for seed in 0..240 {
         let mut random = Seeded(seed);
-        let fill = Fill::new(FILLS[seed as usize % FILLS.len()]);
+        let fill = fill_of(seed);
         let (mut list, mut model) = (Quicklist::new(), Vec::new());
         for _ in 0..6 {
             for _ in 0..random.below(400) {
@@ -198,7 +250,7 @@ fn a_walk_shows_the_list_of_its_cut_in_order_whatever_is_written_meanwhile() {
             assert_eq!(shown_nodes, nodes);
             assert_eq!(list.walk_kept_bytes(), 0);
             list.check();
-            assert_eq!(texts(list.iter()), model);
+            assert_eq!(contents(&list), model);
         }
     }
 }
@@ -225,7 +277,7 @@ fn a_walk_that_is_given_up_leaves_nothing_behind_and_the_next_one_is_right() {
             list.end_walk();
             list.check();
             assert!(!list.is_walking());
-            assert_eq!(texts(list.iter()), model);
+            assert_eq!(contents(&list), model);
         }
         list.passed = list.epoch.wrapping_sub(1 << 31);
         list.begin_walk();
@@ -242,7 +294,7 @@ fn a_walk_that_is_given_up_leaves_nothing_behind_and_the_next_one_is_right() {
 fn what_has_changed_since_a_cut_can_be_taken_back() {
     for seed in 0..120 {
         let mut random = Seeded(seed);
-        let fill = Fill::new(FILLS[seed as usize % FILLS.len()]);
+        let fill = fill_of(seed);
         let (mut list, mut model) = (Quicklist::new(), Vec::new());
         for _ in 0..8 {
             for _ in 0..random.below(100) {
@@ -255,10 +307,7 @@ fn what_has_changed_since_a_cut_can_be_taken_back() {
             }
             list.take_back();
             list.check();
-            assert_eq!(
-                (texts(list.iter()), list.len()),
-                (model.clone(), model.len())
-            );
+            assert_eq!((contents(&list), list.len()), (model.clone(), model.len()));
         }
     }
 }
@@ -280,7 +329,7 @@ fn a_list_that_vanishes_during_a_walk_is_walked_all_the_same() {
         while !list.walk_step(200, |node| show(node, &mut shown)) {}
         let all: Vec<Vec<u8>> = (0..500).map(|i: u32| i.to_string().into_bytes()).collect();
         assert_eq!(shown, all);
-        assert_eq!(texts(list.iter()), [b"new"]);
+        assert_eq!(contents(&list), [b"new"]);
     }
 }
 
@@ -311,13 +360,15 @@ fn elements_pushed_together_part_into_the_nodes_that_they_would_alone() {
         let (mut alone, mut together) = (Quicklist::new(), Quicklist::new());
         for _ in 0..20 {
             let elements: Vec<_> = (0..random.below(300)).map(|_| random.element()).collect();
-            let all = elements.iter().map(Vec::as_slice);
-            all.clone().for_each(|it| alone.push(End::Tail, it, fill));
-            together.push_back_all(all, fill);
+            let slices = elements.iter().map(Vec::as_slice);
+            slices
+                .clone()
+                .for_each(|it| alone.push(End::Tail, it, fill));
+            together.push_back_all(slices, fill);
             together.check();
             assert_eq!(together.nodes(), alone.nodes());
         }
-        assert_eq!(texts(together.iter()), texts(alone.iter()));
+        assert_eq!(contents(&together), contents(&alone));
     }
 }
 
@@ -333,8 +384,5 @@ fn nodes_are_as_big_as_the_directive_says() {
     (0..10).for_each(|_| list.push(End::Tail, &[b'x'; 4000], Fill::new(100)));
     assert_eq!(list.nodes(), 5);
     list.push(End::Head, &[b'x'; 8193], Fill::new(100));
-    assert!(matches!(
-        list.nodes_from(0).next(),
-        Some((1, Walked::Plain(_)))
-    ));
+    assert!(matches!(list.chunks[0].nodes[0].body, Body::Plain(_)));
 }

@@ -12,24 +12,21 @@ impl Quicklist {
             self.put(at, end, element);
             return;
         }
-        let node = Node {
-            body: Body::of(element, fill),
-            count: 1,
-            stamp: self.epoch,
-        };
+        let node = Node::new(Body::of(element, fill), 1, self.epoch);
         match end {
             End::Head => self.insert_node(At { chunk: 0, node: 0 }, node),
             End::Tail => self.append_node(node),
         };
+        self.compress_after_push(end, self.nodes - 1, fill);
     }
 
     /// Pushes elements at the tail. Nodes part where they would if each was pushed alone, but each grows only once.
     pub fn push_back_all<'a>(&mut self, elements: impl Iterator<Item = &'a [u8]>, fill: Fill) {
-        let mut waiting = Vec::new();
+        let (mut waiting, nodes_before) = (Vec::new(), self.nodes);
         // Bytes and elements of the node that takes what waits; it is the last one until it is full.
         let mut open = self.end_place(End::Tail).and_then(|at| {
             let node = self.node(at);
-            let takes_more = matches!(node.body, Body::Packed(_)) && !node.is_ghost();
+            let takes_more = node.body.is_listpack() && !node.is_ghost();
             takes_more.then(|| (node.body.bytes(), node.count as usize))
         });
         let mut is_last = open.is_some();
@@ -56,6 +53,7 @@ impl Quicklist {
             waiting.push(needle);
         }
         self.append_waiting(&mut waiting, is_last);
+        self.compress_after_push(End::Tail, nodes_before, fill);
     }
 
     /// Puts elements into the last node, or into a new one.
@@ -116,9 +114,13 @@ impl Quicklist {
             End::Head => 0,
             End::Tail => node.count as usize - 1,
         };
-        let answer = take(node.item(offset));
+        let answer = node.body.read(|content| take(content.item(offset)));
+        let is_last_of_node = node.count == 1;
         let chunk = self.remove_entries(at, offset, 1, &mut Remains::default());
         self.settle(chunk.chunk);
+        if is_last_of_node {
+            self.decompress_ends();
+        }
         Some(answer)
     }
 
@@ -150,16 +152,11 @@ impl Quicklist {
         let Some((at, offset)) = self.locate(index) else {
             return false;
         };
+        self.node_mut(at).body.decompress();
         let node = self.node(at);
-        let fits = match &node.body {
-            _ if node.count == 1 => false, // the whole body is replaced
-            Body::Packed(pack) => {
-                let grown = pack.byte_len() + element.len();
-                let bytes = grown.saturating_sub(node.item(offset).text_len());
-                !fill.is_large(element.len()) && !fill.exceeded_by(bytes, node.count as usize)
-            }
-            Body::Plain(_) => unreachable!("a plain node has one element"),
-        };
+        let old = node.body.read(|content| content.item(offset).text_len());
+        let bytes = (node.body.bytes() + element.len()).saturating_sub(old);
+        let fits = !fill.is_large(element.len()) && !fill.exceeded_by(bytes, node.count as usize);
         if node.count == 1 {
             let at = self.before_write(at);
             self.node_mut(at).body = Body::of(element, fill);
@@ -174,6 +171,7 @@ impl Quicklist {
             let at = self.remove_entries(at, offset, 1, &mut Remains::default());
             self.insert_at(at, offset, element, fill);
         }
+        self.compress_around(index, fill);
         true
     }
 
@@ -182,17 +180,16 @@ impl Quicklist {
         let Some((at, offset)) = self.locate(index) else {
             return false;
         };
-        self.insert_at(at, offset + usize::from(side == End::Tail), element, fill);
+        let behind = usize::from(side == End::Tail);
+        self.insert_at(at, offset + behind, element, fill);
+        self.compress_around(index + behind, fill);
         true
     }
 
     /// Puts an element before ([`End::Head`]) or after the first one equal to `pivot`; false if there is none: LINSERT.
     pub fn insert_pivot(&mut self, pivot: &[u8], side: End, element: &[u8], fill: Fill) -> bool {
-        let Some((at, offset)) = self.find(pivot) else {
-            return false;
-        };
-        self.insert_at(at, offset + usize::from(side == End::Tail), element, fill);
-        true
+        let index = self.find(pivot);
+        index.is_some_and(|index| self.insert(index, side, element, fill))
     }
 
     /// Inserts at an offset of a node, which may be its count.
@@ -201,11 +198,7 @@ impl Quicklist {
         if self.node(at).has_room(size, fill) {
             return self.put_at(at, offset, element);
         }
-        let node = Node {
-            body: Body::of(element, fill),
-            count: 1,
-            stamp: self.epoch,
-        };
+        let node = Node::new(Body::of(element, fill), 1, self.epoch);
         if offset == 0 || offset == count {
             let (side, place) = if offset == 0 {
                 (End::Head, at)
@@ -220,12 +213,7 @@ impl Quicklist {
             };
             match self.live_neighbour(at, side) {
                 Some(next) if self.node(next).has_room(size, fill) => {
-                    let inner = if side == End::Head {
-                        End::Tail
-                    } else {
-                        End::Head
-                    };
-                    self.put(next, inner, element);
+                    self.put(next, side.opposite(), element);
                 }
                 _ => {
                     self.insert_node(place, node);
@@ -241,11 +229,7 @@ impl Quicklist {
         let pos = pack.seek(offset as i64).expect("an offset below the count");
         let rest = Body::Packed(pack.split_off(pos));
         self.lose(at, count - offset);
-        let right = Node {
-            body: rest,
-            count: (count - offset) as u32,
-            stamp: self.epoch,
-        };
+        let right = Node::new(rest, (count - offset) as u32, self.epoch);
         let (left_room, right_room) = (
             self.node(at).has_room(size, fill),
             right.has_room(size, fill),
@@ -285,15 +269,20 @@ impl Quicklist {
         }
         let count = nodes[at.node].count + nodes[next.node].count;
         let (left, right) = nodes.split_at_mut(next.node);
-        let (Body::Packed(left), Body::Packed(right)) = (&mut left[at.node].body, &right[0].body)
-        else {
+        let (left, right) = (&mut left[at.node].body, &right[0].body);
+        if !left.is_listpack() || !right.is_listpack() {
             return;
-        };
-        let bytes = left.byte_len() + right.byte_len() - listpack::EMPTY_BYTES;
+        }
+        let bytes = left.bytes() + right.bytes() - listpack::EMPTY_BYTES;
         if fill.exceeded_by(bytes, count as usize) {
             return;
         }
-        left.append(right);
+        left.decompress();
+        right.read(|right| match (left, right) {
+            (Body::Packed(left), Walked::Packed(right)) => left.append(right),
+            _ => unreachable!("both are listpacks"),
+        });
+        nodes[at.node].is_incompressible = false;
         nodes[at.node].count = count;
         nodes.remove(next.node);
         self.nodes -= 1;
@@ -307,7 +296,7 @@ impl Quicklist {
             return remains;
         };
         let mut next = Some(first);
-        let mut around = first.chunk;
+        let (mut around, nodes_before) = (first.chunk, self.nodes);
         while left > 0 {
             let at = next.expect("as many elements as were counted");
             around = at.chunk;
@@ -340,6 +329,9 @@ impl Quicklist {
             offset = 0;
         }
         self.settle(around.min(self.chunks.len()));
+        if self.nodes < nodes_before {
+            self.decompress_ends();
+        }
         remains
     }
 
@@ -362,10 +354,12 @@ impl Quicklist {
             && removed < max
         {
             let node = self.node(at);
-            let matches = match &node.body {
-                _ if node.is_ghost() => 0,
-                Body::Packed(pack) => count_matches(pack, &needle),
-                Body::Plain(own) => usize::from(**own == *element),
+            let matches = match node.is_ghost() {
+                true => 0,
+                false => node.body.read(|content| match content {
+                    Walked::Packed(pack) => count_matches(pack, &needle),
+                    Walked::Plain(own) => usize::from(own == element),
+                }),
             };
             let taken = matches.min(max - removed);
             removed += taken;
@@ -395,6 +389,7 @@ impl Quicklist {
                     });
                 }
                 self.lose(place, taken);
+                self.compress_if_inner(place);
             }
             next = match from {
                 End::Head => self.next_place(place),
@@ -403,6 +398,7 @@ impl Quicklist {
         }
         let around = next.map_or(self.chunks.len().saturating_sub(1), |at| at.chunk);
         self.settle(around);
+        self.decompress_ends();
         removed
     }
 }

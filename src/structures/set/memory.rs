@@ -1,6 +1,7 @@
 //! Access to the memory of a set, to move it.
 
 use super::Set;
+use crate::base::relocate::{Cursor, Relocate, Relocator};
 use crate::structures::thin::{Packed, ThinBytes};
 
 impl Packed for Set {
@@ -20,5 +21,16 @@ impl Packed for Set {
             Set::Listpack(pack) => pack.run_mut(),
             Set::Table(_) => None,
         }
+    }
+}
+
+impl Relocate for Set {
+    fn relocate(&mut self, cursor: &mut Cursor, relocator: &mut Relocator) -> bool {
+        match self {
+            Set::Intset(intset) => intset.relocate(relocator),
+            Set::Listpack(pack) => pack.relocate(relocator),
+            Set::Table(members) => return members.relocate(cursor, relocator),
+        }
+        true
     }
 }

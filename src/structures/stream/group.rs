@@ -12,6 +12,7 @@ use std::collections::{BTreeSet, VecDeque};
 use super::id_map::{IdMap, Iter};
 use super::walk::{ConsumerCut, GivenBackCut, GroupCut};
 use super::{StreamError, StreamId};
+use crate::base::relocate::{Cursor, Relocator};
 
 /// `entries_read` when nobody can say (-1 on every wire).
 pub const READ_UNKNOWN: i64 = -1;
@@ -171,6 +172,39 @@ impl Group {
     /// Its name.
     pub fn name(&self) -> &[u8] {
         &self.name
+    }
+
+    /// Relocates `cursor.item` and advances the cursor; true after the last item. Items 0 and 1 are the group's own maps, the
+    /// others its consumers.
+    pub(super) fn relocate_item(&mut self, cursor: &mut Cursor, relocator: &mut Relocator) -> bool {
+        let is_new = cursor.position.is_none();
+        let position = &mut cursor.position;
+        let is_done = match cursor.item {
+            0 => self.pending.relocate(position, relocator, |_, _| {}),
+            1 => {
+                if is_new {
+                    relocator.slice(&mut self.name);
+                    relocator.vec(&mut self.places);
+                    relocator.vec(&mut self.free);
+                    relocator.vec(&mut self.order);
+                }
+                self.given_back.relocate(position, relocator, |_, _| {})
+            }
+            item => match self.places.get_mut(item - 2).and_then(Option::as_mut) {
+                Some(consumer) => {
+                    if is_new {
+                        relocator.slice(&mut consumer.name);
+                    }
+                    consumer.pending.relocate(position, relocator, |_, _| {})
+                }
+                None => {
+                    *position = None;
+                    true
+                }
+            },
+        };
+        cursor.item += usize::from(is_done);
+        cursor.item >= 2 + self.places.len()
     }
 
     // Consumers.

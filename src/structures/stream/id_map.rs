@@ -24,6 +24,7 @@ use std::collections::{BTreeMap, BTreeSet, btree_map};
 use std::ops::Bound;
 
 use super::StreamId;
+use crate::base::relocate::Relocator;
 
 /// Entries in a row; few in tests, so that rows part and join all the time.
 const ROW_MAX: usize = if cfg!(test) { 8 } else { 64 };
@@ -495,6 +496,38 @@ impl<V: Clone> IdMap<V> {
             }
         }
         self.is_empty()
+    }
+
+    /// Offers rows to `relocator` and passes their values to `visit`, from `position` down, until the budget is spent; true
+    /// after the lowest row, when `position` is `None` again. The nodes of std's tree cannot be moved.
+    pub fn relocate(
+        &mut self,
+        position: &mut Option<u128>,
+        relocator: &mut Relocator,
+        mut visit: impl FnMut(&mut V, &mut Relocator),
+    ) -> bool {
+        let mut relocate = |row: &mut Row<V>, relocator: &mut Relocator| {
+            relocator.spend(1);
+            relocator.vec(&mut row.ids);
+            relocator.vec(&mut row.values);
+            row.values
+                .iter_mut()
+                .for_each(|value| visit(value, relocator));
+        };
+        let highest = StreamId::from_bytes(position.take().unwrap_or(u128::MAX).to_be_bytes());
+        match &mut self.rows {
+            Rows::One(row) => relocate(row, relocator),
+            Rows::Many(rows) => {
+                for (bound, row) in rows.range_mut(..=highest).rev() {
+                    relocate(row, relocator);
+                    if !relocator.has_budget() {
+                        *position = u128::from_be_bytes(bound.to_bytes()).checked_sub(1);
+                        break;
+                    }
+                }
+            }
+        }
+        position.is_none()
     }
 
     /// Bytes of heap that the map itself holds, what values point to excluded; full rows are assumed.

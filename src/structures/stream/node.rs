@@ -13,6 +13,7 @@
 use smallvec::SmallVec;
 
 use super::{StreamError, StreamId};
+use crate::base::relocate::Relocator;
 use crate::structures::listpack::{Item, Listpack, Needle, Pos};
 
 const DELETED: i64 = 1;
@@ -134,6 +135,11 @@ fn number(pack: &Listpack, pos: Pos) -> i64 {
 }
 
 impl Node {
+    /// Offers the allocation for defragmentation.
+    pub(super) fn relocate(&mut self, relocator: &mut Relocator) {
+        self.pack.relocate(relocator);
+    }
+
     /// A node with its first entry, whose id becomes the node's: names and values alternate in `fields`.
     pub fn new<'f>(fields: impl ExactSizeIterator<Item = &'f [u8]> + Clone) -> Node {
         let count = fields.len() / 2;

@@ -34,11 +34,13 @@
 
 #![allow(unsafe_code)]
 
-use std::alloc::{Layout, alloc, dealloc, handle_alloc_error};
+use std::alloc::{Layout, handle_alloc_error};
 use std::marker::PhantomData;
 use std::ptr::{self, NonNull};
 
 use super::{Element, prefetch};
+use crate::base::allocator::{alloc_apart, dealloc_apart};
+use crate::base::relocate::Relocator;
 
 /// Entries of a bucket, and of a full overflow node.
 pub(super) const ENTRIES: usize = 7;
@@ -58,7 +60,7 @@ pub(super) const SMALL: u8 = 1;
 pub(super) const BUCKET_BYTES: usize = 64;
 const BUCKET_LAYOUT: Layout = layout(BUCKET_BYTES);
 pub(super) const SMALL_BYTES: usize = 32;
-const SMALL_LAYOUT: Layout = layout(SMALL_BYTES);
+pub(super) const SMALL_LAYOUT: Layout = layout(SMALL_BYTES);
 
 const _: () = assert!(BUCKET_BYTES == 8 * (1 + ENTRIES));
 const _: () = assert!(SMALL_BYTES == 8 * (1 + SMALL_ENTRIES));
@@ -320,7 +322,7 @@ impl<E: Element> Node<E> {
     pub(super) fn allocate(kind: u8) -> Self {
         let layout = layout_of(kind);
         // SAFETY: the layout has a size.
-        let Some(address) = NonNull::new(unsafe { alloc(layout) }) else {
+        let Some(address) = NonNull::new(unsafe { alloc_apart(layout) }) else {
             handle_alloc_error(layout)
         };
         let node = Node::at(address);
@@ -333,7 +335,7 @@ impl<E: Element> Node<E> {
     pub(super) unsafe fn free(self, kind: u8) {
         // SAFETY: overflow nodes come from `allocate` with the kind that is kept in their parent; an only bucket has the
         // layout of its kind, too.
-        unsafe { dealloc(self.words.as_ptr().cast(), layout_of(kind)) }
+        unsafe { dealloc_apart(self.words.as_ptr().cast(), layout_of(kind)) }
     }
 
     /// A full node in the place of this small one, with all that is in it.
@@ -480,6 +482,20 @@ impl<E: Element> Node<E> {
             }
         }
         bytes
+    }
+
+    /// Offers the overflow nodes behind this bucket for defragmentation.
+    pub(super) unsafe fn relocate_chain(self, relocator: &mut Relocator) {
+        let mut node = self;
+        // SAFETY: the chain is live. An overflow node has the layout of the kind in its parent, which alone points to it.
+        unsafe {
+            while let Some(next) = node.next(node.meta()) {
+                let kind = node.meta().tag(LAST);
+                let next = Node::at(relocator.raw(next.root(), layout_of(kind)));
+                node.link(next, kind);
+                node = next;
+            }
+        }
     }
 
     /// Adds an element to the chain of this bucket; answers where it stands now.

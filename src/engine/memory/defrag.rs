@@ -1,0 +1,295 @@
+//! Active defragmentation: when a core works on its shard's memory, and for how long.
+//!
+//! A *cycle* begins when the fragmentation of the process exceeds `active-defrag-ignore-bytes` and
+//! `active-defrag-threshold-lower`. It consists of passes over the shard (`keyspace/defrag.rs`), in slices of
+//! `active-defrag-cycle-us` with pauses between them. It continues down to a fraction of `active-defrag-ignore-bytes`, because
+//! deletions during a pass leave new holes behind it. A pass that moves almost nothing ends the cycle, and the next one waits
+//! until fragmentation has grown: the holes are then in another shard, or in memory that cannot be moved.
+//!
+//! Outside a cycle, an event-loop iteration pays one comparison, and the process reads its resident size at most twice a second.
+
+use std::sync::Mutex;
+use std::time::Duration;
+
+use crate::base::allocator::Fragmentation;
+use crate::base::clock::{TickScale, ticks};
+use crate::base::relocate::Relocator;
+use crate::base::system;
+use crate::config::Config;
+use crate::engine::context::Context;
+use crate::keyspace::{DefragPass, Keyspace};
+use crate::observe::{CoreCounters, Observatory};
+
+/// How often a core looks at the fragmentation. An idle core wakes once a second.
+const CHECK_MS: i64 = 900;
+/// For how long the cores share a measurement.
+const MEASUREMENT_MS: i64 = 500;
+/// A running cycle continues down to `active-defrag-ignore-bytes` divided by this.
+const HYSTERESIS: u64 = 16;
+/// A pass is futile unless it moves more than one in this many allocations.
+const FUTILE: u64 = 100;
+/// After a futile pass, the next cycle waits this long, unless fragmentation grows by an eighth.
+const BACKOFF_MS: i64 = 60_000;
+/// The pause when the shard is lent at the time of a slice.
+const RETRY_NS: u64 = 1_000_000;
+
+/// Active defragmentation of one core's shard.
+#[derive(Default)]
+pub(crate) struct Defrag {
+    policy: Policy,
+    /// The next check, on the steady clock.
+    check_ms: i64,
+    pass: Option<Box<Pass>>,
+    /// The time up to which the running cycle has been counted, on the steady clock.
+    counted_ms: i64,
+}
+
+struct Pass {
+    keys: DefragPass,
+    relocator: Relocator,
+    /// Clock ticks at which the next slice is due.
+    due: u64,
+}
+
+impl Defrag {
+    /// Checks the fragmentation and runs a slice, each if it is due.
+    #[inline]
+    pub(crate) fn run_if_due(&mut self, cx: &mut Context) {
+        if self.pass.is_some() || cx.clock.steady_ms() >= self.check_ms {
+            self.run(cx);
+        }
+    }
+
+    /// How long the core may sleep before the next slice.
+    #[inline]
+    pub(crate) fn sleep_limit(&self, scale: TickScale) -> Duration {
+        let pause = |pass: &Pass| Duration::from_nanos(scale.ns(pass.due.saturating_sub(ticks())));
+        self.pass.as_deref().map_or(Duration::MAX, pause)
+    }
+
+    fn run(&mut self, cx: &mut Context) {
+        let (config, observatory, now_ms) = (&*cx.config, &*cx.observatory, cx.clock.steady_ms());
+        let keyspace = cx.shard.as_mut().map(|shard| &mut shard.keyspace);
+        let counters = observatory.core(cx.index);
+        if self.policy.effort > 0 {
+            let elapsed = (now_ms - self.counted_ms) as u64;
+            counters.defrag_ms.add(elapsed);
+            counters.defrag_cycle_ms.add(elapsed);
+        }
+        self.counted_ms = now_ms;
+        if !config.activedefrag {
+            (self.policy, self.pass) = (Policy::default(), None);
+            self.check_ms = now_ms + CHECK_MS;
+        } else if now_ms >= self.check_ms {
+            self.check_ms = now_ms + CHECK_MS;
+            self.check(config, observatory, now_ms);
+        }
+        if let Some(pass) = &mut self.pass
+            && pass.run_slice(
+                keyspace,
+                self.policy.effort,
+                config,
+                observatory.scale,
+                counters,
+            )
+        {
+            self.policy
+                .end_pass(pass.relocator.hits, pass.relocator.misses, now_ms);
+            self.pass = None;
+        }
+        counters.defrag_effort.set(self.policy.effort);
+        if self.policy.effort == 0 {
+            counters.defrag_cycle_ms.set(0);
+        }
+    }
+
+    fn check(&mut self, config: &Config, observatory: &Observatory, now_ms: i64) {
+        let Some(fragmentation) = shared_measurement(config, observatory, now_ms) else {
+            self.check_ms = now_ms + 1;
+            return;
+        };
+        if self.pass.is_some() {
+            self.policy.raise_effort(fragmentation, config);
+        } else if self.policy.begin_pass(fragmentation, config, now_ms) {
+            self.pass = Relocator::new().map(|relocator| {
+                let (keys, due) = (DefragPass::default(), 0);
+                Box::new(Pass {
+                    keys,
+                    relocator,
+                    due,
+                })
+            });
+        }
+    }
+}
+
+impl Pass {
+    /// Runs a slice if one is due, and pauses so that slices take `effort` percent of the time. True at the end of the pass.
+    /// There is no keyspace while the shard is lent.
+    fn run_slice(
+        &mut self,
+        keyspace: Option<&mut Keyspace>,
+        effort: u64,
+        config: &Config,
+        scale: TickScale,
+        counters: &CoreCounters,
+    ) -> bool {
+        let start = ticks();
+        if start < self.due {
+            return false;
+        }
+        let Some(keyspace) = keyspace else {
+            self.due = start + scale.ticks(RETRY_NS);
+            return false;
+        };
+        let (keys, relocator) = (&mut self.keys, &mut self.relocator);
+        let (hits, misses) = (relocator.hits, relocator.misses);
+        let slice = scale.ticks(config.active_defrag_cycle_us * 1000);
+        let (is_done, spent) = loop {
+            relocator.set_budget(config.active_defrag_max_scan_fields);
+            let is_done = keys.step(keyspace, relocator);
+            let spent = ticks().saturating_sub(start);
+            if is_done || spent >= slice {
+                break (is_done, spent);
+            }
+        };
+        // The thread may have been preempted, which must not stretch the pause without limit.
+        let charged = spent.min(slice + scale.ticks(RETRY_NS));
+        self.due = start + spent + charged * (100 - effort) / effort;
+        counters.defrag_hits.add(relocator.hits - hits);
+        counters.defrag_misses.add(relocator.misses - misses);
+        counters
+            .defrag_key_hits
+            .add(std::mem::take(&mut keys.key_hits));
+        counters
+            .defrag_key_misses
+            .add(std::mem::take(&mut keys.key_misses));
+        is_done
+    }
+}
+
+/// The fragmentation of the process, or none if it is certainly below the thresholds. `None` while another core measures.
+fn shared_measurement(
+    config: &Config,
+    observatory: &Observatory,
+    now_ms: i64,
+) -> Option<Fragmentation> {
+    static LAST: Mutex<Option<(i64, Fragmentation)>> = Mutex::new(None);
+    let mut last = LAST.try_lock().ok()?;
+    if last.is_none_or(|(at_ms, _)| now_ms - at_ms >= MEASUREMENT_MS) {
+        // Holes are resident but not used, which is much cheaper to find out. The resident size is 0 if it is unknown.
+        let (resident, used) = (system::resident_bytes(), observatory.used_memory());
+        let bound = Fragmentation::of(resident.saturating_sub(used), used);
+        let is_running = observatory.sum(|core| core.defrag_effort.get()) > 0;
+        let measured = match resident == 0 || exceeds_thresholds(bound, config, is_running) {
+            true => Fragmentation::measure(),
+            false => Fragmentation::default(),
+        };
+        *last = Some((now_ms, measured));
+    }
+    last.map(|(_, fragmentation)| fragmentation)
+}
+
+fn exceeds_thresholds(fragmentation: Fragmentation, config: &Config, is_running: bool) -> bool {
+    let ignored = config.active_defrag_ignore_bytes / if is_running { HYSTERESIS } else { 1 };
+    fragmentation.bytes >= ignored.max(1)
+        && fragmentation.percent >= config.active_defrag_threshold_lower
+}
+
+/// Decides when passes run, and with what share of the core's time.
+#[derive(Default)]
+struct Policy {
+    /// Percent of the time; 0 outside a cycle.
+    effort: u64,
+    /// Fragmented bytes at the beginning of the last pass, or the fewest since.
+    bytes: u64,
+    /// The end of the wait after a futile pass, on the steady clock.
+    backoff_ms: Option<i64>,
+}
+
+impl Policy {
+    /// Whether a pass begins. If not, a running cycle ends.
+    fn begin_pass(&mut self, fragmentation: Fragmentation, config: &Config, now_ms: i64) -> bool {
+        let is_running = std::mem::take(&mut self.effort) > 0;
+        self.bytes = self.bytes.min(fragmentation.bytes);
+        let has_grown = fragmentation.bytes > self.bytes + self.bytes / 8;
+        let waits = self.backoff_ms.is_some_and(|until| now_ms < until) && !has_grown;
+        if waits || !exceeds_thresholds(fragmentation, config, is_running) {
+            return false;
+        }
+        (self.bytes, self.backoff_ms) = (fragmentation.bytes, None);
+        self.raise_effort(fragmentation, config);
+        true
+    }
+
+    /// Interpolates the effort between the thresholds. It never falls during a pass, whose progress lowers the fragmentation.
+    fn raise_effort(&mut self, fragmentation: Fragmentation, config: &Config) {
+        let (min, max) = (
+            config.active_defrag_cycle_min,
+            config.active_defrag_cycle_max,
+        );
+        let lower = config.active_defrag_threshold_lower;
+        let span = config
+            .active_defrag_threshold_upper
+            .saturating_sub(lower)
+            .max(1);
+        let excess = fragmentation.percent.saturating_sub(lower).min(span);
+        let wanted = min + max.saturating_sub(min) * excess / span;
+        self.effort = self.effort.max(wanted).min(max.max(min));
+    }
+
+    fn end_pass(&mut self, hits: u64, misses: u64, now_ms: i64) {
+        if hits * FUTILE <= hits + misses {
+            (self.effort, self.backoff_ms) = (0, Some(now_ms + BACKOFF_MS));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn fragmented(megabytes: u64, percent: u64) -> Fragmentation {
+        let bytes = megabytes << 20;
+        Fragmentation { bytes, percent }
+    }
+
+    #[test]
+    fn a_cycle_needs_both_thresholds_and_continues_below_the_ignored_bytes() {
+        let (mut policy, config) = (Policy::default(), Config::default());
+        assert!(!policy.begin_pass(fragmented(99, 500), &config, 0));
+        assert!(!policy.begin_pass(fragmented(5000, 9), &config, 0));
+        assert!(policy.begin_pass(fragmented(100, 10), &config, 0));
+        policy.end_pass(500, 500, 0);
+        assert!(policy.begin_pass(fragmented(30, 40), &config, 0));
+        policy.end_pass(500, 500, 0);
+        assert!(!policy.begin_pass(fragmented(5, 40), &config, 0));
+        assert!(!policy.begin_pass(fragmented(30, 40), &config, 0));
+    }
+
+    #[test]
+    fn effort_follows_fragmentation_upwards_within_the_configured_limits() {
+        let (mut policy, mut config) = (Policy::default(), Config::default());
+        for (percent, effort) in [(10, 1), (55, 13), (20, 13), (900, 25)] {
+            policy.raise_effort(fragmented(200, percent), &config);
+            assert_eq!(policy.effort, effort);
+        }
+        config.active_defrag_cycle_max = 5;
+        config.active_defrag_threshold_upper = 0;
+        policy.raise_effort(fragmented(200, 50), &config);
+        assert_eq!(policy.effort, 5);
+    }
+
+    #[test]
+    fn after_a_futile_pass_the_next_waits_for_growth_or_for_time() {
+        let (mut policy, config) = (Policy::default(), Config::default());
+        assert!(policy.begin_pass(fragmented(800, 50), &config, 0));
+        policy.end_pass(3, 1000, 0);
+        assert!(!policy.begin_pass(fragmented(890, 50), &config, 1000));
+        assert!(!policy.begin_pass(fragmented(400, 50), &config, 2000));
+        assert!(policy.begin_pass(fragmented(460, 50), &config, 3000));
+        policy.end_pass(0, 0, 3000);
+        assert!(!policy.begin_pass(fragmented(460, 50), &config, 4000));
+        assert!(policy.begin_pass(fragmented(460, 50), &config, 3000 + BACKOFF_MS));
+    }
+}
