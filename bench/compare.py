@@ -115,32 +115,6 @@ def conns5000(bench):
             print(f"  {server.name:<11} {each:>8.0f}", flush=True)
 
 
-def memory(bench):
-    """Resident bytes for each key of 20 bytes with 64 of value, at five sizes, fresh servers for each."""
-    sizes = [200_000, 400_000] if bench.options.quick else [1_000_000, 2_000_000, 3_000_000, 4_000_000, 6_000_000]
-    print("\n== memory: resident bytes per key, 20-byte key, 64-byte value")
-    print(f"{'keys':>9} {'server':<11} {'empty MB':>9} {'bytes/key':>10} {'ratio':>7}")
-    ratios = {}
-    for size in sizes:
-        per_key = {}
-        for server in bench.servers():
-            with server:
-                empty = settled_rss_bytes(server.pid)
-                preload(server, size, key=b"key:%016d")
-                per_key[server.name] = (settled_rss_bytes(server.pid) - empty) / size
-            ratio = per_key[server.name] / per_key[REFERENCE]
-            ratios.setdefault(server.name, []).append(ratio)
-            bench.record("memory", {"keys": size, "server": server.name, "empty_bytes": empty,
-                                    "bytes_per_key": round(per_key[server.name], 1), "ratio": round(ratio, 3)})
-            print(f"{size:>9} {server.name:<11} {empty / 1e6:>9.1f} {per_key[server.name]:>10.1f} {ratio:>7.3f}", flush=True)
-    for name, values in ratios.items():
-        if name != REFERENCE:
-            bench.record("memory", {"server": name, "mean_ratio": round(statistics.mean(values), 3),
-                                    "worst_ratio": round(max(values), 3)})
-            print(f"{'all':>9} {name:<11} mean ratio {statistics.mean(values):.3f}, worst {max(values):.3f}")
-    memory_of_sparse_slots(bench)
-
-
 def memory_of_sparse_slots(bench):
     """Bytes of a database with one key in each slot, for which a table for each slot pays most."""
     keys = {}
@@ -168,30 +142,6 @@ def warm_buffers(client):
     """Makes a server's own buffers resident: they are no key's memory, and weigh as much as a small list's."""
     for _ in range(300):
         client.must("ECHO", b"e" * 16_000)
-
-
-def memory_types(bench):
-    """Resident bytes for each member of one big set, sorted set, hash and list, fresh servers for each."""
-    size = 200_000 if bench.options.quick else 1_000_000
-    forms = [("set", "SADD", lambda n: [b"member:%d" % n]), ("sorted set", "ZADD", lambda n: [b"%d" % n, b"member:%d" % n]),
-             ("hash", "HSET", lambda n: [b"field:%d" % n, b"value:%d" % n]), ("list", "RPUSH", lambda n: [b"element:%d" % n])]
-    print(f"\n== memory_types: resident bytes per member, one key of {size}")
-    print(f"{'type':<11} {'server':<11} {'bytes/member':>13} {'ratio':>7}")
-    for title, command, words in forms:
-        if bench.options.only and bench.options.only.lower() not in title:
-            continue
-        each = {}
-        for server in bench.servers():
-            with server, server.client(timeout=60.0) as client:
-                warm_buffers(client)
-                empty = settled_rss_bytes(server.pid)
-                for start in range(0, size, 1000):
-                    client.must(command, "key", *(word for n in range(start, start + 1000) for word in words(n)))
-                each[server.name] = (settled_rss_bytes(server.pid) - empty) / size
-            ratio = each[server.name] / each[REFERENCE]
-            bench.record("memory_types", {"type": title, "members": size, "server": server.name,
-                                          "bytes_per_member": round(each[server.name], 1), "ratio": round(ratio, 3)})
-            print(f"{title:<11} {server.name:<11} {each[server.name]:>13.1f} {ratio:>7.3f}", flush=True)
 
 
 def grow(bench):
@@ -758,7 +708,7 @@ def whole_list(bench, server, arguments, unix):
 
 WORKLOADS = {function.__name__: function for function in
              (get_set, mget, types, groups, publish, big, conns5000, default_list, two_shards, shards.shards,
-              memory, memory_types, grow, bgsave, aof, startup, replica, sync, apply, flows, idle_link,
+              memory_of_sparse_slots, grow, bgsave, aof, startup, replica, sync, apply, flows, idle_link,
               cluster_on, cluster3, reshard, first.first, first.backends, first.idle)}
 
 
@@ -772,7 +722,7 @@ def parse_options():
     parser.add_argument("workloads", nargs="*", metavar="workload", help="which to run; none means all")
     parser.add_argument("--quick", action="store_true", help="a fifth of the requests and three rounds")
     parser.add_argument("--rounds", type=int, help="alternating rounds (5, or 3 with --quick)")
-    parser.add_argument("--only", metavar="TEXT", help="only tests (and types of memory_types) whose title holds this text")
+    parser.add_argument("--only", metavar="TEXT", help="only tests whose title holds this text")
     parser.add_argument("--slotwise", default=str(support.ROOT / "target" / "release" / "slotwise"), metavar="PATH",
                         help="the binary to measure (target/release/slotwise)")
     parser.add_argument("--no-slotwise", action="store_true", help="only Redis and the peers")

@@ -2,9 +2,9 @@
 //!
 //! A *cycle* begins when the fragmentation of the process exceeds `active-defrag-ignore-bytes` and
 //! `active-defrag-threshold-lower`. It consists of passes over the shard (`keyspace/defrag.rs`), in slices of
-//! `active-defrag-cycle-us` with pauses between them. It continues down to a fraction of `active-defrag-ignore-bytes`, because
-//! deletions during a pass leave new holes behind it. A pass that moves almost nothing ends the cycle, and the next one waits
-//! until fragmentation has grown: the holes are then in another shard, or in memory that cannot be moved.
+//! `active-defrag-cycle-us` with pauses between them. Deletions during a pass leave new holes behind it, so passes
+//! repeat until next to nothing is left, or one moves almost nothing. In that case the next cycle waits until fragmentation has
+//! grown: the holes are in another shard, or in memory that cannot be moved.
 //!
 //! Outside a cycle, an event-loop iteration pays one comparison, and the process reads its resident size at most twice a second.
 
@@ -25,7 +25,7 @@ const CHECK_MS: i64 = 900;
 /// For how long the cores share a measurement.
 const MEASUREMENT_MS: i64 = 500;
 /// A running cycle continues down to `active-defrag-ignore-bytes` divided by this.
-const HYSTERESIS: u64 = 16;
+const HYSTERESIS: u64 = 128;
 /// A pass is futile unless it moves more than one in this many allocations.
 const FUTILE: u64 = 100;
 /// After a futile pass, the next cycle waits this long, unless fragmentation grows by an eighth.
@@ -191,9 +191,14 @@ fn shared_measurement(
 }
 
 fn exceeds_thresholds(fragmentation: Fragmentation, config: &Config, is_running: bool) -> bool {
-    let ignored = config.active_defrag_ignore_bytes / if is_running { HYSTERESIS } else { 1 };
-    fragmentation.bytes >= ignored.max(1)
-        && fragmentation.percent >= config.active_defrag_threshold_lower
+    let ignored = config.active_defrag_ignore_bytes;
+    match is_running {
+        true => fragmentation.bytes > ignored / HYSTERESIS,
+        false => {
+            fragmentation.bytes >= ignored
+                && fragmentation.percent >= config.active_defrag_threshold_lower
+        }
+    }
 }
 
 /// Decides when passes run, and with what share of the core's time.
@@ -255,15 +260,15 @@ mod tests {
     }
 
     #[test]
-    fn a_cycle_needs_both_thresholds_and_continues_below_the_ignored_bytes() {
+    fn a_cycle_needs_both_thresholds_and_continues_below_them() {
         let (mut policy, config) = (Policy::default(), Config::default());
         assert!(!policy.begin_pass(fragmented(99, 500), &config, 0));
         assert!(!policy.begin_pass(fragmented(5000, 9), &config, 0));
         assert!(policy.begin_pass(fragmented(100, 10), &config, 0));
         policy.end_pass(500, 500, 0);
-        assert!(policy.begin_pass(fragmented(30, 40), &config, 0));
+        assert!(policy.begin_pass(fragmented(3, 4), &config, 0));
         policy.end_pass(500, 500, 0);
-        assert!(!policy.begin_pass(fragmented(5, 40), &config, 0));
+        assert!(!policy.begin_pass(fragmented(0, 0), &config, 0));
         assert!(!policy.begin_pass(fragmented(30, 40), &config, 0));
     }
 
