@@ -156,18 +156,15 @@ impl Drop for Announced {
     }
 }
 
-/// For how long empty pages stay resident, to be used again without a page fault. jemalloc's default is ten seconds.
-const DIRTY_DECAY_MS: isize = 500;
-
-/// Makes all arenas, present and future, return empty pages after [`DIRTY_DECAY_MS`].
-pub fn shorten_decay() {
-    let present = (0..arenas::narenas::read().unwrap_or(0)).map(|arena| format!("arena.{arena}"));
-    for prefix in present.chain(["arenas".to_owned()]) {
-        let name = format!("{prefix}.dirty_decay_ms\0");
-        // SAFETY: the value is a `ssize_t`; an arena not in use answers with an error.
-        let _ = unsafe { raw::write(name.as_bytes(), DIRTY_DECAY_MS) };
-    }
-}
+/// jemalloc's options, which it reads from this symbol when it starts. docs/design/memory.md gives the reasons.
+///
+/// Empty pages stay resident for half a second instead of ten. Slabs of 160 to 1024 bytes have 14 to 16 pages, a multiple of
+/// the size class, instead of 1 to 7.
+#[used]
+#[unsafe(export_name = "_rjem_malloc_conf")]
+static OPTIONS: &u8 = &c"dirty_decay_ms:500,slab_sizes:160-192:15|224-224:14|256-256:16|320-384:15|448-448:14|512-512:16|\
+    640-768:15|896-896:14|1024-1024:16"
+    .to_bytes_with_nul()[0];
 
 /// A second cache of the thread. jemalloc fills a cache with runs of neighbouring regions, so what is allocated through it shares
 /// few slabs with other data.
@@ -313,6 +310,15 @@ impl Drop for Account {
 
 #[cfg(test)]
 mod tests {
+    #[test]
+    fn the_options_are_in_effect_and_no_slab_has_a_remainder() {
+        assert_eq!(super::read_size("opt.dirty_decay_ms\0"), 500);
+        for class in super::size_classes() {
+            assert_eq!(class.slab_bytes % class.region_bytes, 0);
+            assert!(class.region_bytes != 1024 || class.slab_bytes >= 64 * 1024);
+        }
+    }
+
     #[test]
     fn the_allocator_answers() {
         super::purge();

@@ -391,7 +391,6 @@ fn run(
     let config = Arc::new(config.clone());
     // From here, where no thread is bound to a CPU yet: its threads run where there is room.
     allocator::free_in_background(config.jemalloc_bg_thread);
-    allocator::shorten_decay();
     let users = Arc::new(users);
     let links: Arc<SharedLinks> = Arc::new(Links::new(shards));
     let run_id = random_id();

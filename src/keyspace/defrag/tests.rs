@@ -194,12 +194,11 @@ fn keyspace_of(keys: u64, limits: &Limits) -> Keyspace {
             kind => NewValue::Boxed(Box::new(filled(kind, range, limits, &mut random))),
         };
         let expire_at = (number % 3 == 0).then_some(1 << 50);
-        keyspace.insert(
+        let entry = KeyEntry::new(name.as_bytes(), value, 0, expire_at);
+        keyspace.insert_entry(
             2 * usize::from(number % 11 == 0),
             &Key::new(name.as_bytes()),
-            value,
-            0,
-            expire_at,
+            entry,
         );
     }
     keyspace
@@ -251,7 +250,8 @@ fn what_a_walk_or_a_reply_refers_to_stays_in_place() {
         value.begin_walk();
         twin.begin_walk();
         let address = value.address();
-        keyspace.insert(0, &key, NewValue::Boxed(Box::new(value)), 0, None);
+        let entry = KeyEntry::new(key.bytes, NewValue::Boxed(Box::new(value)), 0, None);
+        keyspace.insert_entry(0, &key, entry);
         let text = NewValue::Bytes(&[b't'; 2000]);
         let reply = keyspace
             .insert(0, &Key::new(b"sent"), text, 0, None)

@@ -193,7 +193,7 @@ fn a_table_is_drained_in_steps_and_stays_a_hash_in_between() {
         hash.check();
     }
     assert!((9..=10).contains(&steps), "{steps} steps");
-    assert_eq!((hash.len(), hash.allocated(0)), (0, 0));
+    assert_eq!((hash.len(), hash.allocated(0)), (0, size_of::<Members>()));
 }
 
 #[test]

@@ -374,7 +374,7 @@ def config_words(d):
              b"list-compress-depth", b"proto-max-bulk-len", b"client-output-buffer-limit", b"slowlog-log-slower-than", b"nosuch",
              b"slowlog-max-len", b"hash-max-listpack-entries", b"hash-max-ziplist-entries", b"zset-max-listpack-*", b"appendfsync",
              b"notify-keyspace-events", b"lazyfree-lazy-*", b"requirepass", b"maxclients", b"lua-time-limit", b"MAXMEMORY-POLICY",
-             b"client-query-buffer-limit", b"set-max-intset-entries", b"activedefrag", b"dynamic-hz", b"latency-monitor-threshold"]
+             b"client-query-buffer-limit", b"set-max-intset-entries", b"active-defrag-cycle-max", b"dynamic-hz", b"latency-monitor-threshold"]
     return [b"GET", *(d.random.choice(names) for _ in range(d.random.choice([1, 1, 1, 2, 3])))]
 
 

@@ -94,10 +94,11 @@ def test_a_busy_script_is_reported_until_it_is_killed(servers):
 def test_fragmentation_is_reported_when_most_values_are_deleted(servers, seed):
     keys = [f"key:{number}" for number in range(40_000)]
     with Site(servers) as site, site.server.client() as client:
+        client.must("CONFIG", "SET", "activedefrag", "no")
         for first in range(0, len(keys), 1000):
             client.must("MSET", *(word for key in keys[first:first + 1000] for word in (key, b"x" * 3400)))
         assert site.problems() == {}
         client.must("DEL", *random.Random(seed).sample(keys, 30_000))
-        site.wait_for_problem("warning", "fragmentation is high.*restart")
+        site.wait_for_problem("warning", "fragmentation is high.*activedefrag")
         client.must("FLUSHALL")
         site.wait_for_no_problems()
