@@ -96,7 +96,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} has fragmented memory"
-          description: "Run MEMORY PURGE. If that is not enough, fail over and restart the server."
+          description: "Check that activedefrag is yes, and raise active-defrag-cycle-min and active-defrag-cycle-max."
 
       - alert: SlotwiseShardSaturated
         expr: rate(slotwise_shard_busy_seconds_total{job=~".*slotwise.*"}[5m]) > 0.9

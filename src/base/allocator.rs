@@ -187,6 +187,24 @@ impl Drop for SecondCache {
     }
 }
 
+/// Returns the free regions in the calling thread's caches to their slabs, which they keep from becoming empty.
+pub fn flush_thread_caches() {
+    use std::ptr::null_mut;
+    // SAFETY: the first entry takes no value, and the second the `unsigned` of a cache that only this thread uses.
+    unsafe {
+        jemalloc::mallctl(
+            c"thread.tcache.flush".as_ptr(),
+            null_mut(),
+            null_mut(),
+            null_mut(),
+            0,
+        );
+        if let Ok(Some(cache)) = SECOND_CACHE.try_with(|cache| cache.0) {
+            let _ = raw::write(b"tcache.flush\0", cache);
+        }
+    }
+}
+
 #[inline]
 fn second_cache_flags(layout: Layout) -> Option<c_int> {
     let cache = SECOND_CACHE.try_with(|cache| cache.0).ok()??;

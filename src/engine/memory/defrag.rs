@@ -11,7 +11,7 @@
 use std::sync::Mutex;
 use std::time::Duration;
 
-use crate::base::allocator::Fragmentation;
+use crate::base::allocator::{self, Fragmentation};
 use crate::base::clock::{TickScale, ticks};
 use crate::base::relocate::Relocator;
 use crate::base::system;
@@ -111,6 +111,7 @@ impl Defrag {
         if self.pass.is_some() {
             self.policy.raise_effort(fragmentation, config);
         } else if self.policy.begin_pass(fragmentation, config, now_ms) {
+            allocator::flush_thread_caches();
             self.pass = Relocator::new().map(|relocator| {
                 let (keys, due) = (DefragPass::default(), 0);
                 Box::new(Pass {
