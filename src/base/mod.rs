@@ -12,9 +12,11 @@
 //! - `glob.rs`: glob patterns as KEYS, SCAN MATCH, PSUBSCRIBE and CONFIG GET read them
 //! - `hash.rs`: the one hash function of keys and members
 //! - `long_double.rs`: the 80-bit floating-point number of x86, in software
+//! - `lzf.rs`: LZF, the compression of strings in snapshots and of the inner nodes of lists
 //! - `maps.rs`: when to shrink a hash map
 //! - `number.rs`: numbers as text, exactly as Redis 7.2 reads and writes them
 //! - `random.rs`: the random numbers of one shard
+//! - `relocate.rs`: moves allocations out of sparsely used slabs, for active defragmentation
 //! - `seeds.rs`: the seeds of tests with chance in them
 //! - `seldom.rs`: log lines that anybody can cause who reaches a port
 //! - `sha1.rs`: SHA-1 (FIPS 180-4): the names of scripts
@@ -38,9 +40,11 @@ pub mod geo;
 pub mod glob;
 pub mod hash;
 pub mod long_double;
+pub mod lzf;
 pub mod maps;
 pub mod number;
 pub mod random;
+pub mod relocate;
 #[cfg(test)]
 pub mod seeds;
 pub mod seldom;

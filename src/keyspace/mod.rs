@@ -2,23 +2,35 @@
 //!
 //! - `blocked.rs`: blocked keys
 //! - `db.rs`: one shard's databases
+//! - `defrag.rs`: one pass of active defragmentation over all keys
+//! - `digest.rs`: the digest of DEBUG DIGEST
 //! - `evict.rs`: finds keys to evict: which slot to search, and the best candidates so far
 //! - `per_slot.rs`: an array by slot that is small while few slots are in use
 //! - `sizes.rs`: histograms of the sizes of values
 //! - `slots.rs`: moves whole slots when the number of shards changes
+//! - `types/`: each value type's implementation of `ValueType`
 //! - `value.rs`: values other than strings
+//! - `value_type.rs`: what a value type must provide
 //! - `watch.rs`: watched keys: which clients' EXEC must fail because a key changed
 
 pub mod blocked;
 mod db;
+mod defrag;
+mod digest;
 mod evict;
 mod per_slot;
 pub mod sizes;
 mod slots;
+mod types;
 mod value;
+mod value_type;
 pub mod watch;
 
 pub use db::{Db, FoundKey, Hint, KeyEntry, KeyPlace, Keyspace};
+pub use defrag::DefragPass;
+pub use digest::Digest;
 pub use evict::{Among, Candidate, Pool, Weights};
 pub use slots::SlotTables;
 pub use value::{Kind, Remains, TEXT_AT_ONCE_MAX, Value};
+pub(crate) use value::{for_each_type, with_type};
+pub use value_type::ValueType;

@@ -22,6 +22,7 @@
 
 mod build;
 mod error;
+mod memory;
 mod needle;
 mod search;
 

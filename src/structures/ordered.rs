@@ -17,6 +17,7 @@
 //! See `member.rs` for the handles and `ordered_walk.rs` for walks that writers may interrupt.
 
 mod leaf;
+mod memory;
 
 use std::cmp::Ordering;
 use std::ops::{ControlFlow, Range};

@@ -39,6 +39,7 @@ pub use walk::{
 };
 
 use super::listpack::{self, ListpackError};
+use crate::base::relocate::{Cursor, Relocate, Relocator};
 use id_map::{IdMap, Iter, IterBack};
 use node::{Entries, EntriesBack};
 
@@ -141,6 +142,35 @@ impl Clone for Stream {
     }
 }
 
+/// Part 0 is the nodes, and each further part a group. What producers have added expires by itself, and is not moved.
+impl Relocate for Stream {
+    fn relocate(&mut self, cursor: &mut Cursor, relocator: &mut Relocator) -> bool {
+        if cursor.is_start() {
+            relocator.vec(&mut self.groups);
+        }
+        loop {
+            let is_part_done = if cursor.part == 0 {
+                self.nodes
+                    .relocate(&mut cursor.position, relocator, Node::relocate)
+            } else if let Some(group) = self.groups.get_mut(cursor.part - 1) {
+                if (cursor.item, cursor.position) == (0, None) {
+                    relocator.boxed(group);
+                }
+                group.relocate_item(cursor, relocator)
+            } else {
+                true
+            };
+            if is_part_done {
+                (cursor.part, cursor.item) = (cursor.part + 1, 0);
+            }
+            let is_done = cursor.part > self.groups.len();
+            if is_done || !relocator.has_budget() {
+                return is_done;
+            }
+        }
+    }
+}
+
 impl fmt::Debug for Stream {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} entries up to {}", self.length, self.last_id)
@@ -184,6 +214,11 @@ impl Stream {
     /// The nodes in order, with their ids.
     pub fn nodes(&self) -> Iter<'_, Node> {
         self.nodes.iter()
+    }
+
+    /// The same, from the first node whose ID is not below `id`.
+    pub fn nodes_from(&self, id: StreamId) -> Iter<'_, Node> {
+        self.nodes.iter_from(id)
     }
 
     /// Whether an entry whose names and values take `bytes` together can be stored at all.

@@ -44,13 +44,16 @@ fn canonical(payload: &Payload<'_, Value>) -> Vec<u8> {
             .map(|(name, score)| [name.text(&mut TextBuffer::new()), &score.to_le_bytes()].concat())
             .collect(),
         Payload::Boxed(Value::List(list)) => {
-            let items: Vec<Vec<u8>> = list.iter().map(|item| item.to_vec()).collect();
+            let items = list.texts_from(0, crate::structures::quicklist::End::Tail);
             return [b"list".to_vec(), items.join(&b"\x00,\x00"[..])].concat();
         }
         _ => return rdb::dump(payload, false),
     };
     rows.sort();
-    rows.insert(0, Vec::from(rdb::Writer::type_of(payload).to_string()));
+    rows.insert(
+        0,
+        Vec::from(rdb::Writer::new(false).own_type_of(payload).to_string()),
+    );
     if matches!(payload, Payload::Boxed(Value::Hash(hash)) if hash.has_times()) {
         rows[0].clear(); // the form of Valkey does not tell a row from a table
     }
