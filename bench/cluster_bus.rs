@@ -77,6 +77,7 @@ fn file(count: usize) -> NodesConf {
                 tls_port: 0,
                 bus_port: BUS_PORT,
             },
+            client_address: Default::default(),
             hostname: String::new(),
             node_name: String::new(),
             shard_id: Some(id(2 * group)),

@@ -5,7 +5,6 @@
 
 /// Commands of the servers themselves: a prefix, and the names that follow it.
 const SERVER_COMMANDS: &[(&str, &str)] = &[
-    ("", "clusterscan"),
     (
         "ar",
         "count del delrange get getrange grep info insert lastitems len mget mset next op ring scan seek set",

@@ -5,6 +5,8 @@
 
 use std::fmt;
 
+use crate::resp::request::Caller;
+
 /// Bytes that the wire has for an address as text, its end included.
 pub const IP_BYTES: usize = 46;
 
@@ -67,6 +69,12 @@ impl IpText {
     }
 }
 
+impl Default for IpText {
+    fn default() -> Self {
+        IpText::EMPTY
+    }
+}
+
 impl fmt::Display for IpText {
     fn fmt(&self, to: &mut fmt::Formatter<'_>) -> fmt::Result {
         to.write_str(self.as_str())
@@ -84,6 +92,60 @@ pub fn literal(text: &[u8]) -> Option<IpText> {
     let text = std::str::from_utf8(text).ok()?;
     let address: core::net::IpAddr = text.parse().ok()?;
     IpText::new(&address.to_string())
+}
+
+/// `text` as it is written, if it is a literal address of the family `A`.
+pub fn literal_of<A: std::str::FromStr>(text: &[u8]) -> Option<IpText> {
+    let text = std::str::from_utf8(text).ok()?;
+    text.parse::<A>().ok().and_then(|_| IpText::new(text))
+}
+
+/// How a client is connected, which decides the addresses that it is given.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Transport {
+    /// Over TLS.
+    pub tls: bool,
+    /// Over IPv6.
+    pub ipv6: bool,
+}
+
+impl From<&Caller> for Transport {
+    fn from(caller: &Caller) -> Self {
+        Transport {
+            tls: caller.tls,
+            ipv6: caller.ipv6,
+        }
+    }
+}
+
+/// What a node announces to clients only (`cluster-announce-client-*`). Empty and zero fields fall back to its [`Address`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ClientAddress {
+    /// For clients connected over IPv4 or a unix socket.
+    pub ipv4: IpText,
+    /// For clients connected over IPv6.
+    pub ipv6: IpText,
+    /// For clients without TLS.
+    pub port: u16,
+    /// For clients with TLS.
+    pub tls_port: u16,
+}
+
+impl ClientAddress {
+    /// The address that a client is given for a node which other nodes reach at `address`.
+    pub fn resolve(&self, address: &Address, client: Transport) -> Address {
+        let ip = if client.ipv6 { self.ipv6 } else { self.ipv4 };
+        let port = |announced, real| match (announced, real) {
+            (0, _) | (_, 0) => real,
+            _ => announced,
+        };
+        Address {
+            ip: if ip.is_empty() { address.ip } else { ip },
+            port: port(self.port, address.port),
+            tls_port: port(self.tls_port, address.tls_port),
+            bus_port: address.bus_port,
+        }
+    }
 }
 
 /// Address and ports of a node.

@@ -1,8 +1,9 @@
 //! nodes.conf: what a node knows of its cluster, as lines of text (specification, section 6; CLUSTER NODES, 8.2).
 //!
 //! ```text
-//! <id> <ip>:<port>@<bus port>,[hostname],tls-port=0[,nodename=x],shard-id=<id> <flags> <primary|-> <ping> <pong>
-//!      <epoch> <connected|disconnected>[ <slots>]...[ [<slot>->-<id>]]...[ [<slot>-<-<id>]]...
+//! <id> <ip>:<port>@<bus port>,[hostname],tls-port=0[,nodename=x][,client-...=x]...,shard-id=<id>
+//!      <flags> <primary|-> <ping> <pong> <epoch> <connected|disconnected>
+//!      [ <slots>]...[ [<slot>->-<id>]]...[ [<slot>-<-<id>]]...
 //! vars currentEpoch <n> lastVoteEpoch <n>
 //! ```
 //!
@@ -10,10 +11,13 @@
 //! the fields after the host name. A line that cannot be read prevents a start, with its number and the reason: with
 //! guessed epochs and votes a node might vote twice. Fields of newer versions are ignored, where Redis refuses to start.
 
+use core::net::{Ipv4Addr, Ipv6Addr};
 use std::fmt;
 use std::fmt::Write;
 
-use super::address::{Address, IpText, is_hostname, is_node_name};
+use super::address::{
+    Address, ClientAddress, IpText, Transport, is_hostname, is_node_name, literal_of,
+};
 use super::flags::NodeFlags;
 use super::node_id::NodeId;
 use super::slots::SlotSet;
@@ -44,6 +48,8 @@ pub struct NodeLine {
     pub id: NodeId,
     /// Where it is.
     pub address: Address,
+    /// cluster-announce-client-*.
+    pub client_address: ClientAddress,
     /// cluster-announce-hostname; empty if there is none.
     pub hostname: String,
     /// cluster-announce-human-nodename; empty if there is none.
@@ -85,11 +91,8 @@ pub enum Reader {
         /// tls-cluster.
         tls: bool,
     },
-    /// A client, which sees the port of its own kind of connection.
-    Client {
-        /// It came over TLS.
-        tls: bool,
-    },
+    /// A client, which sees the address and port for its own kind of connection.
+    Client(Transport),
 }
 
 /// A line that cannot be read.
@@ -110,13 +113,19 @@ impl fmt::Display for BadLine {
 impl NodeLine {
     /// Appends the line, without its end.
     pub fn write(&self, to: &mut String, reader: Reader) {
-        let (Reader::File { tls } | Reader::Client { tls }) = reader;
-        let port = self.address.client_port(tls);
+        let (address, tls) = match reader {
+            Reader::File { tls } => (self.address, tls),
+            Reader::Client(client) => (
+                self.client_address.resolve(&self.address, client),
+                client.tls,
+            ),
+        };
+        let port = address.client_port(tls);
         let put = &mut *to;
         let _ = write!(
             put,
             "{} {}:{port}@{}",
-            self.id, self.address.ip, self.address.bus_port
+            self.id, address.ip, address.bus_port
         );
         if reader == (Reader::File { tls }) {
             let (other, other_port) = match tls {
@@ -126,6 +135,22 @@ impl NodeLine {
             let _ = write!(put, ",{},{other}={other_port}", self.hostname);
             if !self.node_name.is_empty() {
                 let _ = write!(put, ",nodename={}", self.node_name);
+            }
+            let ClientAddress {
+                ipv4,
+                ipv6,
+                port,
+                tls_port,
+            } = self.client_address;
+            for (field, ip) in [("client-ipv4", ipv4), ("client-ipv6", ipv6)] {
+                if !ip.is_empty() {
+                    let _ = write!(put, ",{field}={ip}");
+                }
+            }
+            for (field, port) in [("client-tcp-port", port), ("client-tls-port", tls_port)] {
+                if port != 0 {
+                    let _ = write!(put, ",{field}={port}");
+                }
             }
             if let Some(shard_id) = self.shard_id {
                 let _ = write!(put, ",shard-id={shard_id}");
@@ -286,6 +311,7 @@ impl Reading {
         let mut node = NodeLine {
             id: name(id)?,
             address: Address::NONE,
+            client_address: ClientAddress::default(),
             hostname: String::new(),
             node_name: String::new(),
             shard_id: None,
@@ -354,6 +380,10 @@ impl Reading {
                 "nodename" => return Err(format!("\"{value}\" is not a valid node name")),
                 "tcp-port" => plain_port = Some(self::port(value)?),
                 "tls-port" => tls_port = Some(self::port(value)?),
+                "client-ipv4" => node.client_address.ipv4 = address_of::<Ipv4Addr>(value)?,
+                "client-ipv6" => node.client_address.ipv6 = address_of::<Ipv6Addr>(value)?,
+                "client-tcp-port" => node.client_address.port = self::port(value)?,
+                "client-tls-port" => node.client_address.tls_port = self::port(value)?,
                 _ => self.passed.push(format!("field \"{field}\"")),
             }
         }
@@ -399,6 +429,10 @@ impl Reading {
 
 fn name(text: &str) -> Result<NodeId, String> {
     NodeId::parse(text.as_bytes()).ok_or_else(|| format!("\"{text}\" is not a valid node ID"))
+}
+
+fn address_of<A: std::str::FromStr>(text: &str) -> Result<IpText, String> {
+    literal_of::<A>(text.as_bytes()).ok_or_else(|| format!("\"{text}\" is not a valid address"))
 }
 
 fn port(text: &str) -> Result<u16, String> {
@@ -484,6 +518,22 @@ mod tests {
             conf.to_text(true)
                 .starts_with(&format!("{A} 1.1.1.1:7100@17100,,tcp-port=7000 "))
         );
+    }
+
+    #[test]
+    fn client_addresses_are_stored_and_shown_by_transport() {
+        let fields = "client-ipv4=9.9.9.9,client-ipv6=::9,client-tcp-port=41,client-tls-port=42";
+        let line =
+            format!("{A} 1.1.1.1:1@2,,tls-port=3,{fields} myself,master - 0 0 0 disconnected\n");
+        let (conf, passed) = read(&line);
+        assert!(passed.is_empty() && conf.to_text(false).starts_with(&line));
+        for (tls, ipv6, expected) in [(false, false, " 9.9.9.9:41@2 "), (true, true, " ::9:42@2 ")]
+        {
+            let mut shown = String::new();
+            conf.nodes[0].write(&mut shown, Reader::Client(Transport { tls, ipv6 }));
+            assert!(shown.contains(expected), "{shown}");
+        }
+        assert!(NodesConf::parse(line.replace("9.9.9.9", "::9").as_bytes(), false).is_err());
     }
 
     #[test]

@@ -4,6 +4,7 @@
 //! the shard may have to check in between which keys exist: [`place`] walks the keys and says whether that is needed,
 //! [`decide`] gives the answer. For EXEC the walk is over the keys of all queued commands.
 
+use super::address::Transport;
 use super::slot_map::{Endpoint, MapNode, SlotMap};
 use crate::base::slot::{Slot, key_slot};
 use crate::resp::ErrorReply;
@@ -21,8 +22,8 @@ pub struct Request {
     pub is_asking: bool,
     /// The connection has sent READONLY.
     pub is_readonly: bool,
-    /// The connection came over TLS.
-    pub is_tls: bool,
+    /// How the client is connected.
+    pub transport: Transport,
 }
 
 /// Where the keys of a request are.
@@ -187,23 +188,24 @@ fn redirect(
     to: &MapNode,
     request: &Request,
 ) -> ErrorReply {
-    let port = to.address.client_port(request.is_tls);
-    ErrorReply::redirect(word, slot, endpoint(map.facts().endpoint, to), port)
-}
-
-/// The endpoint of a node, as clients are told it.
-pub fn endpoint(kind: Endpoint, node: &MapNode) -> &str {
-    match kind {
-        Endpoint::Ip => node.address.ip.as_str(),
-        Endpoint::Hostname if node.hostname.is_empty() => "?",
-        Endpoint::Hostname => &node.hostname,
+    let address = to.client_address.resolve(&to.address, request.transport);
+    let endpoint = match map.facts().endpoint {
+        Endpoint::Ip => address.ip.as_str(),
+        Endpoint::Hostname if to.hostname.is_empty() => "?",
+        Endpoint::Hostname => &to.hostname,
         Endpoint::Unknown => "",
-    }
+    };
+    ErrorReply::redirect(
+        word,
+        slot,
+        endpoint,
+        address.client_port(request.transport.tls),
+    )
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::address::{Address, IpText};
+    use super::super::address::{Address, ClientAddress, IpText};
     use super::super::node_id::NodeId;
     use super::super::slot_map::{MapFacts, OpenSlot};
     use super::*;
@@ -219,6 +221,7 @@ mod tests {
                 tls_port: port + 1,
                 bus_port: 0,
             },
+            client_address: ClientAddress::default(),
             hostname: if name == b'b' { "b.example" } else { "" }.into(),
         }
     }
@@ -264,7 +267,10 @@ mod tests {
         is_migrate: false,
         is_asking: false,
         is_readonly: false,
-        is_tls: false,
+        transport: Transport {
+            tls: false,
+            ipv6: false,
+        },
     };
     const READ: Request = Request {
         is_write: false,
@@ -291,7 +297,10 @@ mod tests {
             "MOVED 12182 10.0.0.1:7001"
         );
         let tls = Request {
-            is_tls: true,
+            transport: Transport {
+                tls: true,
+                ipv6: false,
+            },
             ..READ
         };
         assert_eq!(

@@ -1,6 +1,6 @@
 //! What an operator decides about the cluster: the cluster-* directives, and where this node can be reached.
 
-use super::address::IpText;
+use super::address::{ClientAddress, IpText};
 use super::slot_map::Endpoint;
 
 /// Upper bound of all times in directives, in milliseconds: 34 years. Sums and small multiples of it stay within 64 bits.
@@ -14,6 +14,8 @@ const TLS_MS: i64 = 20_000;
 pub struct Settings {
     /// cluster-node-timeout, milliseconds.
     pub node_timeout_ms: i64,
+    /// cluster-manual-failover-timeout, milliseconds.
+    pub manual_failover_timeout_ms: i64,
     /// cluster-ping-interval, milliseconds; 0 for half of the time-out.
     pub ping_interval_ms: i64,
     /// cluster-replica-validity-factor; 0 lets a replica stand for election however old its data is.
@@ -42,6 +44,8 @@ pub struct Settings {
     pub tls_port: u16,
     /// Announced port of the bus.
     pub bus_port: u16,
+    /// cluster-announce-client-*.
+    pub client_address: ClientAddress,
     /// cluster-announce-hostname; empty if there is none.
     pub hostname: String,
     /// cluster-announce-human-nodename; empty if there is none.
@@ -54,6 +58,7 @@ impl Default for Settings {
     fn default() -> Self {
         Settings {
             node_timeout_ms: 15000,
+            manual_failover_timeout_ms: 5000,
             ping_interval_ms: 0,
             replica_validity_factor: 10,
             repl_ping_period_s: 10,
@@ -68,6 +73,7 @@ impl Default for Settings {
             port: 6379,
             tls_port: 0,
             bus_port: 16379,
+            client_address: ClientAddress::default(),
             hostname: String::new(),
             node_name: String::new(),
             tls: false,

@@ -4,7 +4,7 @@
 //! node's, its keys are not being moved, and the cluster is up. All other requests go to `route.rs`, which reads the
 //! rest of the map. The control core replaces the map as a whole, so no core sees half of a change.
 
-use super::address::Address;
+use super::address::{Address, ClientAddress};
 use super::node_id::NodeId;
 use super::slots::SlotSet;
 use crate::base::slot::{SLOTS, Slot};
@@ -31,6 +31,8 @@ pub struct MapNode {
     pub id: NodeId,
     /// Where it is.
     pub address: Address,
+    /// Where clients reach it, if elsewhere.
+    pub client_address: ClientAddress,
     /// Its announced host name; empty if there is none.
     pub hostname: Box<str>,
 }
@@ -174,6 +176,7 @@ mod tests {
         MapNode {
             id: NodeId([digit; 40]),
             address: Address::NONE,
+            client_address: ClientAddress::default(),
             hostname: "".into(),
         }
     }

@@ -200,6 +200,8 @@ pub struct Client {
     pub unix: bool,
     /// It speaks TLS.
     pub tls: bool,
+    /// It is connected over IPv6.
+    pub ipv6: bool,
     /// Descriptor number, for CLIENT LIST.
     pub fd: i32,
     /// CLIENT SETNAME.
@@ -404,6 +406,7 @@ impl Client {
     ) -> Self {
         let mut client = Client {
             id,
+            ipv6: peer.starts_with('['),
             peer,
             local,
             unix,
@@ -539,6 +542,7 @@ impl Client {
             from_script: false,
             resp3: self.resp3,
             tls: self.tls,
+            ipv6: self.ipv6,
             remembers: self.remembers,
             primary: self.primary,
             asking: self.asking,

@@ -519,6 +519,16 @@ fields! {
     cluster_announce_port: u16 = "cluster-announce-port";
     /// The port of the bus that nodes are told; 0 means the one that is used.
     cluster_announce_bus_port: u16 = "cluster-announce-bus-port";
+    /// The address that only IPv4 clients are told; empty means the one above.
+    cluster_announce_client_ipv4: String = "cluster-announce-client-ipv4";
+    /// The same for IPv6 clients.
+    cluster_announce_client_ipv6: String = "cluster-announce-client-ipv6";
+    /// The port that only clients are told; 0 means the one that nodes are told.
+    cluster_announce_client_port: u16 = "cluster-announce-client-port";
+    /// The same for clients with TLS.
+    cluster_announce_client_tls_port: u16 = "cluster-announce-client-tls-port";
+    /// Milliseconds after which a manual failover is aborted.
+    cluster_manual_failover_timeout_ms: i64 = "cluster-manual-failover-timeout";
     /// The host name that clients are told; empty means none.
     cluster_announce_hostname: String = "cluster-announce-hostname";
     /// A name for logs; empty means none.

@@ -330,10 +330,25 @@ pub struct ClusterAsk {
     pub args: Vec<Vec<u8>>,
     /// The reply has to be in RESP3.
     pub resp3: bool,
-    /// The client uses TLS, so it gets the TLS ports.
-    pub tls: bool,
+    /// How the client is connected, which decides the addresses in the reply.
+    pub transport: crate::cluster::address::Transport,
+    /// It comes from this replica's primary.
+    pub from_primary: bool,
+    /// Whether the replicas have it.
+    pub replication: Replicated,
     /// The sender may hold shards, so the control core must not wait for any.
     pub in_transaction: bool,
+}
+
+/// How far a CLUSTER SETSLOT has been replicated.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Replicated {
+    /// It is not in the replication stream.
+    No,
+    /// It is in the stream.
+    Yes,
+    /// Some replica has not acknowledged it in time.
+    TimedOut,
 }
 
 impl ClusterAsk {

@@ -58,6 +58,8 @@ pub struct PeerFacts {
     pub is_slotwise: bool,
     /// It reads what Valkey 9.0 writes.
     pub reads_valkey: bool,
+    /// It accepts CLUSTER SETSLOT from its primary, as Valkey 8.0 does.
+    pub takes_setslot: bool,
 }
 
 impl PeerFacts {

@@ -588,6 +588,12 @@ texts! {
     SETSLOT_ON_REPLICA = "ERR Please use SETSLOT only with masters.";
     /// CLUSTER SETSLOT with a node that is a replica.
     SETSLOT_TARGET_REPLICA = "ERR Target node is not a master";
+    /// CLUSTER SETSLOT that ends with TIMEOUT.
+    SETSLOT_TIMEOUT_MISSING = "ERR Missing timeout value";
+    /// CLUSTERSCAN with a malformed cursor.
+    INVALID_CLUSTER_CURSOR = "ERR Invalid cursor";
+    /// CLUSTERSCAN with a cursor of another slot than SLOT names.
+    CURSOR_SLOT_MISMATCH = "ERR Cursor slot mismatch with SLOT argument";
     /// CLUSTER SETSLOT with other words.
     SETSLOT_ACTION = "ERR Invalid CLUSTER SETSLOT action or number of arguments. Try CLUSTER HELP";
     /// SCRIPT, EVAL etc. on a lent shard: reserved for commands this build lacks.

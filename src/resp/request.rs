@@ -95,6 +95,8 @@ pub struct Caller {
     pub resp3: bool,
     /// It speaks TLS: ports of the cluster are those for TLS.
     pub tls: bool,
+    /// It is connected over IPv6, which selects the cluster addresses that it is given.
+    pub ipv6: bool,
     /// It wants to hear when keys change that it reads: CLIENT TRACKING.
     pub remembers: bool,
     /// It is the stream of this server's primary.

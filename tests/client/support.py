@@ -365,7 +365,7 @@ class Client:
     """A blocking connection that keeps the exact bytes of each reply."""
 
     def __init__(self, address, timeout=WAIT_SECONDS_MIN, resp=2):
-        family = socket.AF_UNIX if isinstance(address, str) else socket.AF_INET
+        family = socket.AF_UNIX if isinstance(address, str) else socket.AF_INET6 if ":" in address[0] else socket.AF_INET
         self.socket = socket.socket(family, socket.SOCK_STREAM)
         self.socket.settimeout(timeout)
         try:

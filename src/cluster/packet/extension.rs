@@ -1,9 +1,11 @@
-//! What a ping may add: host name, human name, forgotten nodes, shard id (specification, 1.6).
+//! What a ping may add: host name, human name, forgotten nodes, shard id, client addresses (specification, 1.6).
 //!
 //! An extension begins with its length, so that a reader that does not know its type can skip it. Each ping carries all
 //! names of its sender: if one is missing the sender has none.
 
-use super::super::address::{is_hostname, is_node_name};
+use core::net::{Ipv4Addr, Ipv6Addr};
+
+use super::super::address::{IpText, is_hostname, is_node_name, literal_of};
 use super::super::node_id::NodeId;
 use super::layout::*;
 
@@ -11,6 +13,11 @@ const HOSTNAME: u16 = 0;
 const NODE_NAME: u16 = 1;
 const FORGOTTEN: u16 = 2;
 const SHARD_ID: u16 = 3;
+/// Valkey's numbers from here on. Redis 8 uses this one for its internal secret, which is never a valid address.
+const CLIENT_IPV4: u16 = 4;
+const CLIENT_IPV6: u16 = 5;
+const CLIENT_PORT: u16 = 6;
+const CLIENT_TLS_PORT: u16 = 7;
 
 /// One extension.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,6 +35,14 @@ pub enum Extension<'a> {
     },
     /// The sender's replica group.
     ShardId(NodeId),
+    /// cluster-announce-client-ipv4.
+    ClientIpv4(IpText),
+    /// cluster-announce-client-ipv6.
+    ClientIpv6(IpText),
+    /// cluster-announce-client-port.
+    ClientPort(u16),
+    /// cluster-announce-client-tls-port.
+    ClientTlsPort(u16),
     /// A type of another version, or one with invalid data: ignored.
     Unknown(u16),
 }
@@ -56,17 +71,24 @@ impl<'a> Extension<'a> {
                     Extension::Unknown(kind)
                 }
             }
+            CLIENT_IPV4 => literal_of::<Ipv4Addr>(text())
+                .map_or(Extension::Unknown(kind), Extension::ClientIpv4),
+            CLIENT_IPV6 => literal_of::<Ipv6Addr>(text())
+                .map_or(Extension::Unknown(kind), Extension::ClientIpv6),
+            CLIENT_PORT if data.len() >= 2 => Extension::ClientPort(u16_at(data, 0)),
+            CLIENT_TLS_PORT if data.len() >= 2 => Extension::ClientTlsPort(u16_at(data, 0)),
             _ => Extension::Unknown(kind),
         }
     }
 
     /// Bytes it takes.
     pub(super) fn length(&self) -> usize {
+        // The text, its end, and zeros up to a multiple of 8.
+        let of_text = |text: &str| EXTENSION_HEADER + (text.len() + 1).next_multiple_of(8);
         match self {
-            // The text, its end, and zeros up to a multiple of 8.
-            Extension::Hostname(text) | Extension::NodeName(text) => {
-                EXTENSION_HEADER + (text.len() + 1).next_multiple_of(8)
-            }
+            Extension::Hostname(text) | Extension::NodeName(text) => of_text(text),
+            Extension::ClientIpv4(ip) | Extension::ClientIpv6(ip) => of_text(ip.as_str()),
+            Extension::ClientPort(_) | Extension::ClientTlsPort(_) => EXTENSION_HEADER + 8,
             Extension::Forgotten { .. } => EXTENSION_FORGOTTEN,
             Extension::ShardId(_) => EXTENSION_SHARD_ID,
             Extension::Unknown(_) => EXTENSION_HEADER,
@@ -80,6 +102,10 @@ impl<'a> Extension<'a> {
             Extension::NodeName(_) => NODE_NAME,
             Extension::Forgotten { .. } => FORGOTTEN,
             Extension::ShardId(_) => SHARD_ID,
+            Extension::ClientIpv4(_) => CLIENT_IPV4,
+            Extension::ClientIpv6(_) => CLIENT_IPV6,
+            Extension::ClientPort(_) => CLIENT_PORT,
+            Extension::ClientTlsPort(_) => CLIENT_TLS_PORT,
             Extension::Unknown(kind) => *kind,
         };
         to.extend_from_slice(&(self.length() as u32).to_be_bytes());
@@ -94,6 +120,12 @@ impl<'a> Extension<'a> {
                 to.extend_from_slice(&ttl_s.to_be_bytes());
             }
             Extension::ShardId(id) => to.extend_from_slice(id.as_bytes()),
+            Extension::ClientIpv4(ip) | Extension::ClientIpv6(ip) => {
+                to.extend_from_slice(ip.as_str().as_bytes());
+            }
+            Extension::ClientPort(port) | Extension::ClientTlsPort(port) => {
+                to.extend_from_slice(&port.to_be_bytes());
+            }
             Extension::Unknown(_) => {}
         }
         to.resize(end, 0);

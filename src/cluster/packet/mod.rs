@@ -3,7 +3,7 @@
 //! `layout.rs` has every offset; `frame.rs` cuts a stream into packets; `decode.rs` reads one and refuses what real nodes
 //! refuse; `encode.rs` writes them.
 //!
-//! - `extension.rs`: what a ping may add: host name, human name, forgotten nodes, shard id (specification, 1.6)
+//! - `extension.rs`: what a ping may add: host name, human name, forgotten nodes, shard id, client addresses (specification, 1.6)
 //! - `gossip.rs`: what one node says of another: 104 bytes each, right after the header
 //! - `header.rs`: what every packet says about its sender: 2256 bytes, half a page of which are its slots
 

@@ -1,5 +1,6 @@
 //! CLUSTER SLOTS and CLUSTER SHARDS.
 
+use super::super::address::Transport;
 use super::super::node_id::NodeId;
 use super::super::slot_map::Endpoint;
 use super::super::slots::SlotSet;
@@ -7,8 +8,8 @@ use super::super::state::{Cluster, Node, NodeKey};
 use crate::base::slot::{SLOTS, Slot};
 use crate::resp::Reply;
 
-/// CLUSTER SLOTS, for a client that came with or without TLS.
-pub fn slots(cluster: &Cluster, reply: &mut Reply<'_>, tls: bool) {
+/// CLUSTER SLOTS.
+pub fn slots(cluster: &Cluster, reply: &mut Reply<'_>, client: Transport) {
     let mut runs: Vec<(Slot, Slot, NodeKey)> = Vec::new();
     for slot in 0..SLOTS as Slot {
         let Some(owner) = cluster.owner(slot) else {
@@ -32,22 +33,23 @@ pub fn slots(cluster: &Cluster, reply: &mut Reply<'_>, tls: bool) {
         reply.integer(first.into());
         reply.integer(last.into());
         for node in std::iter::once(owner).chain(replicas) {
-            entry(cluster, node, reply, tls);
+            entry(cluster, node, reply, client);
         }
     }
 }
 
 /// Where a node is: endpoint, port, name, and what else is known of its address.
-fn entry(cluster: &Cluster, node: &Node, reply: &mut Reply<'_>, tls: bool) {
+fn entry(cluster: &Cluster, node: &Node, reply: &mut Reply<'_>, client: Transport) {
     let kind = cluster.settings().endpoint;
-    let ip = node.address.ip.as_str();
+    let address = node.client_address.resolve(&node.address, client);
+    let ip = address.ip.as_str();
     reply.array(4);
     match kind {
         Endpoint::Ip => reply.bulk(ip.as_bytes()),
         Endpoint::Hostname => reply.bulk(hostname_or_mark(node).as_bytes()),
         Endpoint::Unknown => reply.null(),
     }
-    reply.integer(node.address.client_port(tls).into());
+    reply.integer(address.client_port(client.tls).into());
     reply.bulk(node.id.as_bytes());
     let shows_ip = kind != Endpoint::Ip;
     let shows_hostname = kind != Endpoint::Hostname && !node.hostname.is_empty();
@@ -63,7 +65,7 @@ fn entry(cluster: &Cluster, node: &Node, reply: &mut Reply<'_>, tls: bool) {
 }
 
 /// CLUSTER SHARDS: replica groups with their slots and nodes.
-pub fn shards(cluster: &Cluster, reply: &mut Reply<'_>) {
+pub fn shards(cluster: &Cluster, reply: &mut Reply<'_>, client: Transport) {
     // Groups in the order in which their first node came.
     let mut groups: Vec<(NodeId, Vec<NodeKey>)> = Vec::new();
     for (key, node) in cluster.nodes().iter() {
@@ -95,13 +97,14 @@ pub fn shards(cluster: &Cluster, reply: &mut Reply<'_>) {
         reply.bulk(b"nodes");
         reply.array(keys.len());
         for key in keys {
-            details(cluster, &cluster.nodes()[key], reply);
+            details(cluster, &cluster.nodes()[key], reply, client);
         }
     }
 }
 
-fn details(cluster: &Cluster, node: &Node, reply: &mut Reply<'_>) {
-    let (ports, offset) = (node.address, offset(cluster, node));
+fn details(cluster: &Cluster, node: &Node, reply: &mut Reply<'_>, client: Transport) {
+    let ports = node.client_address.resolve(&node.address, client);
+    let offset = offset(cluster, node);
     let text = |reply: &mut Reply<'_>, name: &str, value: &str| {
         reply.bulk(name.as_bytes());
         reply.bulk(value.as_bytes());

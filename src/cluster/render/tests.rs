@@ -1,6 +1,7 @@
 //! Replies as clients read them.
 
 use super::super::action::LinkId;
+use super::super::address::Transport;
 use super::super::address::literal;
 use super::super::nodes_conf::NodesConf;
 use super::super::settings::Settings;
@@ -9,6 +10,10 @@ use super::super::state::{Cluster, Observed};
 use super::*;
 use crate::resp::{ErrorReply, Reply};
 
+const PLAIN: Transport = Transport {
+    tls: false,
+    ipv6: false,
+};
 const A: &str = "aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa";
 const B: &str = "bbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbb";
 const C: &str = "cccccccccccccccccccccccccccccccccccccccc";
@@ -49,19 +54,19 @@ fn nodes_are_lines_without_the_fields_of_the_file() {
          {B} 10.0.0.2:7000@17000,b.example slave {A} 0 1000000 2 disconnected\n\
          {C} 10.0.0.3:7000@17000 master,fail - 0 0 3 disconnected 9-16383\n"
     );
-    assert_eq!(nodes(&cluster(Endpoint::Ip), false), expected);
-    let tls = nodes(&cluster(Endpoint::Ip), true);
+    assert_eq!(nodes(&cluster(Endpoint::Ip), PLAIN), expected);
+    let tls = nodes(&cluster(Endpoint::Ip), Transport { tls: true, ..PLAIN });
     assert!(tls.contains(&format!("{B} 10.0.0.2:7100@17000,b.example ")));
 }
 
 #[test]
 fn replicas_are_those_of_a_primary() {
     let cluster = cluster(Endpoint::Ip);
-    let of_a = replicas(&cluster, A.as_bytes(), false).unwrap();
+    let of_a = replicas(&cluster, A.as_bytes(), PLAIN).unwrap();
     assert!(of_a.len() == 1 && of_a[0].starts_with(B) && of_a[0].ends_with("disconnected"));
-    let of_b = replicas(&cluster, B.as_bytes(), false).unwrap_err();
+    let of_b = replicas(&cluster, B.as_bytes(), PLAIN).unwrap_err();
     assert_eq!(of_b, ErrorReply::NOT_A_PRIMARY);
-    let of_x = replicas(&cluster, b"x", false).unwrap_err();
+    let of_x = replicas(&cluster, b"x", PLAIN).unwrap_err();
     assert_eq!(of_x.as_bytes(), b"ERR Unknown node x");
 }
 
@@ -87,15 +92,15 @@ fn slots_are_runs_of_one_owner() {
     let expected = format!("*3 *3 :0 :1 {a}*3 :7 :7 {a}*3 :9 :16383 {c}");
     // The replica has not replicated anything yet, so nobody is sent to it.
     assert_eq!(
-        written(false, |reply| slots(&with_ip, reply, false)),
+        written(false, |reply| slots(&with_ip, reply, PLAIN)),
         expected
     );
     let unknown = cluster(Endpoint::Unknown);
-    let text = written(true, |reply| slots(&unknown, reply, false));
+    let text = written(true, |reply| slots(&unknown, reply, PLAIN));
     let a = format!("*4 _ :7000 $40 {A} %1 $2 ip $8 10.0.0.1 ");
     assert!(text.starts_with(&format!("*3 *3 :0 :1 {a}")), "{text}");
     let named = cluster(Endpoint::Hostname);
-    let text = written(false, |reply| slots(&named, reply, false));
+    let text = written(false, |reply| slots(&named, reply, PLAIN));
     assert!(
         text.contains(&format!("*4 $1 ? :7000 $40 {A} *2 $2 ip $8 10.0.0.1 ")),
         "{text}"
@@ -105,7 +110,7 @@ fn slots_are_runs_of_one_owner() {
 #[test]
 fn shards_are_groups_with_their_primary_first() {
     let cluster = cluster(Endpoint::Ip);
-    let text = written(false, |reply| shards(&cluster, reply));
+    let text = written(false, |reply| shards(&cluster, reply, PLAIN));
     let start = format!(
         "*2 *4 $5 slots *4 :0 :1 :7 :7 $5 nodes *2 *14 $2 id $40 {A} $4 port :7000 $2 ip $8 10.0.0.1 \
          $8 endpoint $8 10.0.0.1 $4 role $6 master $18 replication-offset :42 $6 health $6 online \

@@ -2,24 +2,29 @@
 
 use std::fmt::Write;
 
+use super::super::address::Transport;
 use super::super::flags::NodeFlags;
 use super::super::nodes_conf::Reader;
 use super::super::packet::{KINDS, Kind};
 use super::super::state::{Cluster, NodeKey};
 use crate::resp::ErrorReply;
 
-/// CLUSTER NODES, for a client that came with or without TLS.
-pub fn nodes(cluster: &Cluster, tls: bool) -> String {
+/// CLUSTER NODES.
+pub fn nodes(cluster: &Cluster, client: Transport) -> String {
     let mut text = String::new();
     for (key, _) in cluster.nodes().iter() {
-        cluster.line(key).write(&mut text, Reader::Client { tls });
+        cluster.line(key).write(&mut text, Reader::Client(client));
         text.push('\n');
     }
     text
 }
 
 /// CLUSTER REPLICAS and SLAVES: a line for each, without its end.
-pub fn replicas(cluster: &Cluster, id: &[u8], tls: bool) -> Result<Vec<String>, ErrorReply> {
+pub fn replicas(
+    cluster: &Cluster,
+    id: &[u8],
+    client: Transport,
+) -> Result<Vec<String>, ErrorReply> {
     let key = cluster.find(id);
     let key = key.ok_or_else(|| ErrorReply::unknown_node(id))?;
     let node = &cluster.nodes()[key];
@@ -28,7 +33,7 @@ pub fn replicas(cluster: &Cluster, id: &[u8], tls: bool) -> Result<Vec<String>, 
     }
     let line = |key: &NodeKey| {
         let mut text = String::new();
-        cluster.line(*key).write(&mut text, Reader::Client { tls });
+        cluster.line(*key).write(&mut text, Reader::Client(client));
         text
     };
     Ok(node.replicas.iter().map(line).collect())

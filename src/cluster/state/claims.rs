@@ -90,7 +90,7 @@ impl Cluster {
                 continue;
             }
             // A slot that is being moved here is left to the operator who has begun the move.
-            if self.importing.contains_key(&slot) {
+            if self.importing.contains_key(&slot) && !self.me().is_replica() {
                 continue;
             }
             let is_older = owner.is_some_and(|key| self.nodes[key].config_epoch < config_epoch);
@@ -99,6 +99,11 @@ impl Cluster {
             }
             if owner == Some(self.myself) {
                 taken.insert(slot);
+            }
+            // On a replica, a move is over when the slot leaves its replica group. The primary may never send that.
+            let group = |key: NodeKey| self.nodes[key].shard_id;
+            if self.me().is_replica() && owner.map(group) != Some(group(claimer)) {
+                self.close_slot(slot);
             }
             taken_from_us += usize::from(owner == Some(my_owner));
             self.unbind(slot);

@@ -116,6 +116,14 @@ impl Cluster {
         self.owner(slot) == Some(self.myself) && !self.migrating.contains_key(&slot)
     }
 
+    /// Whether this node, a primary, would accept a CLUSTER SETSLOT now.
+    pub fn check_set_slot(&self, slot: Slot, action: SetSlot<'_>) -> Result<(), ErrorReply> {
+        match self.me().is_replica() {
+            true => Err(ErrorReply::SETSLOT_ON_REPLICA),
+            false => self.set_slot_peer(slot, action).map(drop),
+        }
+    }
+
     /// CLUSTER SETSLOT.
     pub fn set_slot(
         &mut self,
@@ -124,44 +132,69 @@ impl Cluster {
         action: SetSlot<'_>,
     ) -> Result<(), ErrorReply> {
         self.now_ms = now_ms;
-        if self.me().is_replica() {
-            return Err(ErrorReply::SETSLOT_ON_REPLICA);
-        }
-        let is_mine = self.owner(slot) == Some(self.myself);
-        let other = |cluster: &Self, id: &[u8]| {
-            let key = cluster.find(id);
-            let key = key.ok_or_else(|| ErrorReply::setslot_unknown_node(id))?;
-            cluster.only_primary(key)
-        };
-        match action {
-            SetSlot::Migrating(_) if !is_mine => return Err(ErrorReply::not_the_owner(slot)),
-            SetSlot::Migrating(id) => {
-                let to = other(self, id)?;
-                self.migrating.insert(slot, to);
-            }
-            SetSlot::Importing(_) if is_mine => return Err(ErrorReply::already_the_owner(slot)),
-            SetSlot::Importing(id) => {
-                let from = other(self, id)?;
-                self.importing.insert(slot, from);
-            }
-            SetSlot::Stable => {
-                self.migrating.remove(&slot);
-                self.importing.remove(&slot);
-            }
-            SetSlot::Node { id, keys } => {
-                let key = self.find(id).ok_or_else(|| ErrorReply::unknown_node(id))?;
-                let key = self.only_primary(key)?;
-                self.assign(slot, key, keys)?;
-            }
-        }
+        self.check_set_slot(slot, action)?;
+        self.apply_set_slot(slot, action)?;
         self.changed(now_ms)
     }
 
-    fn assign(&mut self, slot: Slot, key: NodeKey, keys: usize) -> Result<(), ErrorReply> {
-        let (was_mine, is_mine) = (self.owner(slot) == Some(self.myself), key == self.myself);
-        if was_mine && !is_mine && keys > 0 {
-            return Err(ErrorReply::slot_has_keys(slot));
+    /// CLUSTER SETSLOT from this replica's primary. It is ignored if it does not fit this node's view, which the bus corrects.
+    pub fn set_slot_of_primary(&mut self, now_ms: i64, slot: Slot, action: SetSlot<'_>) {
+        self.now_ms = now_ms;
+        if self.me().primary.is_some() && self.apply_set_slot(slot, action).is_ok() {
+            self.save_by_tick();
+            self.check_health_soon();
         }
+    }
+
+    /// Validates a CLUSTER SETSLOT for this node's replica group, and returns the node that it names.
+    fn set_slot_peer(&self, slot: Slot, action: SetSlot<'_>) -> Result<NodeKey, ErrorReply> {
+        let primary = self.primary_of(self.myself);
+        let is_ours = self.owner(slot) == Some(primary);
+        match action {
+            SetSlot::Migrating(_) if !is_ours => Err(ErrorReply::not_the_owner(slot)),
+            SetSlot::Importing(_) if is_ours => Err(ErrorReply::already_the_owner(slot)),
+            SetSlot::Migrating(id) | SetSlot::Importing(id) => {
+                let key = self.find(id);
+                self.only_primary(key.ok_or_else(|| ErrorReply::setslot_unknown_node(id))?)
+            }
+            SetSlot::Stable => Ok(primary),
+            SetSlot::Node { id, keys } => {
+                let key = self.find(id).ok_or_else(|| ErrorReply::unknown_node(id))?;
+                match self.only_primary(key)? != primary && is_ours && keys > 0 {
+                    true => Err(ErrorReply::slot_has_keys(slot)),
+                    false => Ok(key),
+                }
+            }
+        }
+    }
+
+    fn apply_set_slot(&mut self, slot: Slot, action: SetSlot<'_>) -> Result<(), ErrorReply> {
+        let peer = self.set_slot_peer(slot, action)?;
+        match action {
+            SetSlot::Migrating(_) => drop(self.migrating.insert(slot, peer)),
+            SetSlot::Importing(_) => drop(self.importing.insert(slot, peer)),
+            SetSlot::Stable => self.close_slot(slot),
+            SetSlot::Node { .. } if self.me().is_replica() => self.assign_on_replica(slot, peer),
+            SetSlot::Node { keys, .. } => self.assign(slot, peer, keys),
+        }
+        Ok(())
+    }
+
+    fn assign_on_replica(&mut self, slot: Slot, key: NodeKey) {
+        let primary = self.primary_of(self.myself);
+        self.migrating.remove(&slot);
+        if key == primary {
+            self.importing.remove(&slot);
+        }
+        // The loss of the last slot is left to the new owner's claim, on which this replica follows that node.
+        if self.owner(slot) != Some(primary) || self.nodes[primary].slot_count > 1 {
+            self.unbind(slot);
+            self.bind(slot, key);
+        }
+    }
+
+    fn assign(&mut self, slot: Slot, key: NodeKey, keys: usize) {
+        let (was_mine, is_mine) = (self.owner(slot) == Some(self.myself), key == self.myself);
         if keys == 0 {
             self.migrating.remove(&slot);
         }
@@ -191,7 +224,6 @@ impl Cluster {
             }
             self.todo.pong = true; // one for all slots of this turn
         }
-        Ok(())
     }
 
     /// CLUSTER BUMPEPOCH: whether the epoch has changed, and the epoch that this node has now.

@@ -1,6 +1,6 @@
 //! What a packet tells of other nodes, and what its sender adds about itself (specification, 3.3 and 1.6).
 
-use super::super::address::Address;
+use super::super::address::{Address, ClientAddress};
 use super::super::flags::NodeFlags;
 use super::super::node_id::NodeId;
 use super::super::packet::{Extension, Extensions, GossipEntry, GossipSection, Told};
@@ -108,17 +108,24 @@ impl Cluster {
     /// Handles what the sender adds about itself. A name that is missing is one that it does not have.
     pub(super) fn on_extensions(&mut self, sender: NodeKey, extensions: Extensions<'_>) {
         let (mut hostname, mut node_name, mut shard_id) = ("", "", None);
+        let mut client = ClientAddress::default();
         for extension in extensions.iter() {
             match extension {
                 Extension::Hostname(name) => hostname = name,
                 Extension::NodeName(name) => node_name = name,
                 Extension::ShardId(id) => shard_id = Some(id),
                 Extension::Forgotten { id, ttl_s } => self.on_forgotten(sender, id, ttl_s),
+                Extension::ClientIpv4(ip) => client.ipv4 = ip,
+                Extension::ClientIpv6(ip) => client.ipv6 = ip,
+                Extension::ClientPort(port) => client.port = port,
+                Extension::ClientTlsPort(port) => client.tls_port = port,
                 Extension::Unknown(_) => {}
             }
         }
         let node = &mut self.nodes[sender];
-        if node.hostname != hostname || node.node_name != node_name {
+        if node.hostname != hostname || node.node_name != node_name || node.client_address != client
+        {
+            node.client_address = client;
             node.hostname = hostname.to_owned();
             node.node_name = node_name.to_owned();
             self.save_soon();

@@ -5,9 +5,7 @@ use super::super::packet::{self, Kind};
 use super::Cluster;
 use super::table::NodeKey;
 
-/// How long it may take, milliseconds.
-const TIMEOUT_MS: i64 = 5000;
-/// The primary pauses writes for at most this many times `TIMEOUT_MS`.
+/// The primary pauses writes for at most this many times cluster-manual-failover-timeout.
 const PAUSES: i64 = 2;
 
 /// The state of a manual failover, on either side.
@@ -57,11 +55,11 @@ impl Cluster {
             return;
         }
         self.end_manual_failover();
-        self.manual.ends_ms = Some(self.now_ms + TIMEOUT_MS);
+        self.manual.ends_ms = Some(self.now_ms + self.settings.manual_failover_timeout_ms);
         self.manual.replica = Some(sender);
         self.nodes.set_due(sender, 0);
         self.act(Action::PauseWrites {
-            until_ms: self.now_ms + TIMEOUT_MS * PAUSES,
+            until_ms: self.now_ms + self.settings.manual_failover_timeout_ms * PAUSES,
         });
         let name = self.nodes[sender].name_for_log();
         self.note(
@@ -75,7 +73,7 @@ impl Cluster {
     /// Begins a manual failover on this replica. With `force` the primary is not asked.
     pub(super) fn start_manual_failover(&mut self, primary: NodeKey, force: bool) {
         self.end_manual_failover();
-        self.manual.ends_ms = Some(self.now_ms + TIMEOUT_MS);
+        self.manual.ends_ms = Some(self.now_ms + self.settings.manual_failover_timeout_ms);
         // Do not wait for an earlier election to time out.
         self.drop_election();
         if force {

@@ -209,6 +209,10 @@ impl Cluster {
 
     /// Takes over the state of replication.
     pub fn observe(&mut self, observed: Observed) {
+        // A replica that needs a full sync may have missed the CLUSTER SETSLOT that closed a slot.
+        if observed.is_loading && !self.observed.is_loading && self.me().is_replica() {
+            self.close_slots();
+        }
         self.observed = observed;
         if self.manual.waits_for_offset() {
             self.todo.manual = true;

@@ -1,7 +1,7 @@
 //! One node as this one knows it (specification, 2.2).
 
 use super::super::action::LinkId;
-use super::super::address::Address;
+use super::super::address::{Address, ClientAddress};
 use super::super::flags::NodeFlags;
 use super::super::node_id::NodeId;
 use super::super::slots::SlotSet;
@@ -35,6 +35,8 @@ pub struct Node {
     pub primary: Option<NodeKey>,
     /// Where it is.
     pub address: Address,
+    /// Where clients reach it, if elsewhere.
+    pub client_address: ClientAddress,
     /// Its announced host name; empty if there is none.
     pub hostname: String,
     /// Its announced human name; empty if there is none.
@@ -81,6 +83,7 @@ impl Node {
             replicas: Vec::new(),
             primary: None,
             address: Address::NONE,
+            client_address: ClientAddress::default(),
             hostname: String::new(),
             node_name: String::new(),
             shard_id,

@@ -168,6 +168,8 @@ impl Cluster {
             let reads_extensions = header.message.has(MessageFlags::EXTENSIONS);
             let flags = &mut self.nodes[key].flags;
             flags.put(NodeFlags::EXTENSIONS, reads_extensions);
+            let reads_light = header.flags.has(NodeFlags::LIGHT_PUBLISH);
+            flags.put(NodeFlags::LIGHT_PUBLISH, reads_light);
         }
         if kind != Kind::Pong {
             self.learn_own_address(link, kind);
@@ -201,8 +203,6 @@ impl Cluster {
         let flags = &mut self.nodes[sender].flags;
         let no_failover = header.flags.has(NodeFlags::NO_FAILOVER);
         flags.put(NodeFlags::NO_FAILOVER, no_failover);
-        let reads_light = header.flags.has(NodeFlags::LIGHT_PUBLISH);
-        flags.put(NodeFlags::LIGHT_PUBLISH, reads_light);
         if kind == Kind::Ping {
             self.update_address(sender, link, header);
         }

@@ -169,6 +169,7 @@ impl Cluster {
         NodeLine {
             id: node.id,
             address: node.address,
+            client_address: node.client_address,
             hostname: node.hostname.clone(),
             node_name: node.node_name.clone(),
             shard_id: Some(node.shard_id),
@@ -193,8 +194,13 @@ impl Cluster {
         let (no_failover, announced) = (settings.replica_no_failover, settings.announce_ip);
         let (hostname, node_name) = (settings.hostname.clone(), settings.node_name.clone());
         let ports = (settings.port, settings.tls_port, settings.bus_port);
+        let client_address = settings.client_address;
+        let mut is_changed = self.me().client_address != client_address;
+        // Other nodes redirect clients to the old address until they hear of the new one.
+        self.todo.pong |= is_changed;
         let me = self.me_mut();
-        let mut is_changed = me.flags.put(NodeFlags::NO_FAILOVER, no_failover);
+        me.client_address = client_address;
+        is_changed |= me.flags.put(NodeFlags::NO_FAILOVER, no_failover);
         is_changed |= me.hostname != hostname || me.node_name != node_name;
         (me.hostname, me.node_name) = (hostname, node_name);
         let ip = match announced {
@@ -252,6 +258,7 @@ fn node_of(line: &NodeLine, random: &mut Random, now_ms: i64) -> Node {
     let shard_id = line.shard_id.unwrap_or_else(|| NodeId::random(random));
     let mut node = Node::new(line.id, shard_id, line.flags, now_ms);
     node.address = line.address;
+    node.client_address = line.client_address;
     node.hostname = line.hostname.clone();
     node.node_name = line.node_name.clone();
     node.config_epoch = line.config_epoch;

@@ -59,8 +59,8 @@ impl Cluster {
             me.flags
                 .put(NodeFlags::PRIMARY | NodeFlags::MIGRATE_TO, false);
             me.flags.put(NodeFlags::REPLICA, true);
-            self.close_slots();
         }
+        self.close_slots();
         self.attach(self.myself, primary);
         let shard_id = self.nodes[primary].shard_id;
         self.set_shard_id(self.myself, shard_id);

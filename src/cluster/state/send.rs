@@ -102,10 +102,9 @@ impl Cluster {
             self.nodes[key].ping_sent_ms = self.now_ms;
         }
         let entries = self.gossip_for(receiver);
-        let reads_extensions =
-            receiver.is_some_and(|key| self.nodes[key].flags.has(NodeFlags::EXTENSIONS));
-        let extensions = match reads_extensions {
-            true => self.extensions(),
+        let flags = receiver.map_or(NodeFlags::NONE, |key| self.nodes[key].flags);
+        let extensions = match flags.has(NodeFlags::EXTENSIONS) {
+            true => self.extensions(flags),
             false => Vec::new(),
         };
         let bytes = packet::gossip(kind, &self.header(), &entries, &extensions);
@@ -169,7 +168,7 @@ impl Cluster {
         }
     }
 
-    fn extensions(&self) -> Vec<Extension<'_>> {
+    fn extensions(&self, receiver: NodeFlags) -> Vec<Extension<'_>> {
         let me = self.me();
         let mut extensions = Vec::new();
         if !me.hostname.is_empty() {
@@ -177,6 +176,18 @@ impl Cluster {
         }
         if !me.node_name.is_empty() {
             extensions.push(Extension::NodeName(&me.node_name));
+        }
+        // Redis 8 would adopt the IPv4 address as its internal secret, which has the same extension type. Only Valkey 8 and
+        // later and Slotwise set this flag.
+        if receiver.has(NodeFlags::LIGHT_PUBLISH) {
+            let to = me.client_address;
+            let announced = [
+                (!to.ipv4.is_empty()).then_some(Extension::ClientIpv4(to.ipv4)),
+                (!to.ipv6.is_empty()).then_some(Extension::ClientIpv6(to.ipv6)),
+                (to.port != 0).then_some(Extension::ClientPort(to.port)),
+                (to.tls_port != 0).then_some(Extension::ClientTlsPort(to.tls_port)),
+            ];
+            extensions.extend(announced.into_iter().flatten());
         }
         for (id, until_ms) in self.forgotten.iter().take(ENTRIES_MAX - 8) {
             // In whole seconds: an entry with less than one left is not sent.

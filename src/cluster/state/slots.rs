@@ -56,6 +56,12 @@ impl Cluster {
         self.owner(slot).is_none() || self.unclaimed.contains(slot)
     }
 
+    /// Ends the move of one slot.
+    pub(super) fn close_slot(&mut self, slot: Slot) {
+        self.migrating.remove(&slot);
+        self.importing.remove(&slot);
+    }
+
     /// Ends all moves of slots.
     pub(super) fn close_slots(&mut self) {
         self.migrating.clear();
@@ -88,6 +94,8 @@ impl Cluster {
         under_way.extend(self.importing.keys());
         under_way.sort_unstable();
         under_way.dedup();
+        // A replica only remembers its primary's open slots for its promotion.
+        under_way.retain(|_| !self.me().is_replica());
         for slot in under_way {
             open.push(OpenSlot {
                 slot,
@@ -111,6 +119,7 @@ impl Cluster {
         let node = |node: &Node| MapNode {
             id: node.id,
             address: node.address,
+            client_address: node.client_address,
             hostname: node.hostname.as_str().into(),
         };
         let facts = MapFacts {

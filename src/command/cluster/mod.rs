@@ -5,11 +5,13 @@
 //!
 //! - `client.rs`: ASKING, READONLY, READWRITE
 //! - `propagated.rs`: slot commands that Redis and Valkey send to their replicas
+//! - `scan.rs`: CLUSTERSCAN (Valkey 9.1)
 //! - `slot_stats.rs`: CLUSTER SLOT-STATS (Valkey 8.0): keys, time and bytes of each slot that this node's group owns
 //! - `table.rs`: CLUSTER's subcommands as COMMAND shows them
 
 mod client;
 mod propagated;
+mod scan;
 mod slot_stats;
 mod table;
 
@@ -18,7 +20,7 @@ mod tests;
 
 use crate::base::slot::{self, SLOTS, Slot};
 use crate::config::Config;
-use crate::mesh::control_message::{ClusterAsk, ControlAsk};
+use crate::mesh::control_message::{ClusterAsk, ControlAsk, Replicated};
 use crate::mesh::message::{Ask, CoreAnswer};
 use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
@@ -31,6 +33,7 @@ use super::spec::Command;
 pub(super) const COMMANDS: &[Command] = &[
     client::ASKING,
     table::CLUSTER,
+    scan::CLUSTERSCAN,
     client::READONLY,
     client::READWRITE,
     propagated::TRIMSLOTS,
@@ -48,8 +51,8 @@ fn in_cluster(config: &Config) -> Result<(), ErrorReply> {
 
 /// Asks the control core.
 fn ask(context: &mut Context<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    if args.caller.primary {
-        // Valkey propagates CLUSTER SETSLOT. It changes no data, and slot ownership is learned from the bus.
+    if args.caller.primary && !(context.core.config.cluster_enabled && args.is(1, "SETSLOT")) {
+        // Only a cluster node has a use for its primary's SETSLOT.
         reply.ok();
         return Ok(Step::Done);
     }
@@ -58,7 +61,9 @@ fn ask(context: &mut Context<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Out
         ask: Ask::Control(ControlAsk::Cluster(Box::new(ClusterAsk {
             args: args.iter_from(0).map(<[u8]>::to_vec).collect(),
             resp3: args.caller.resp3,
-            tls: args.caller.tls,
+            transport: (&args.caller).into(),
+            from_primary: args.caller.primary,
+            replication: Replicated::No,
             in_transaction: args.caller.deny_blocking,
         }))),
         then: answered,
@@ -206,7 +211,7 @@ const HELP: &[(&str, &[&str])] = &[
         &["Set the initial config epoch of a new node."],
     ),
     (
-        "SETSLOT <slot> (IMPORTING <node-id>|MIGRATING <node-id>|STABLE|NODE <node-id>)",
+        "SETSLOT <slot> (IMPORTING <node-id>|MIGRATING <node-id>|STABLE|NODE <node-id>) [TIMEOUT <milliseconds>]",
         &["Set a slot's owner, or its migrating or importing state."],
     ),
     (

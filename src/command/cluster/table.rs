@@ -507,7 +507,12 @@ pub(super) const CLUSTER: Command = Command {
                             Argument::word("stable", "STABLE"),
                         ],
                     ),
+                    Argument::integer("timeout")
+                        .token("TIMEOUT")
+                        .optional()
+                        .since("8.0.0"),
                 ],
+                history: &[("8.0.0", "Added `TIMEOUT`.")],
                 ..Docs::PLAIN
             },
             run: Run::Client(ask),

@@ -18,7 +18,7 @@ mod expire;
 mod migrate;
 mod moves;
 mod object;
-mod scan;
+pub(super) mod scan;
 mod sort;
 mod wait;
 

@@ -150,8 +150,8 @@ fn cursor_of(text: &[u8]) -> Option<u64> {
 }
 
 /// What SCAN is asked to show.
-struct Filter<'a> {
-    pattern: Option<&'a [u8]>,
+pub(in crate::command) struct Filter<'a> {
+    pub pattern: Option<&'a [u8]>,
     type_name: Option<&'a [u8]>,
     count: u64,
 }
@@ -171,6 +171,14 @@ impl Filter<'_> {
 }
 
 fn filter<'a>(args: &Args<'a>) -> Result<Filter<'a>, ErrorReply> {
+    filter_with(args, |_| Err(ErrorReply::SYNTAX))
+}
+
+/// Parses SCAN's options. `other` gets the index of each option that SCAN does not have.
+pub(in crate::command) fn filter_with<'a>(
+    args: &Args<'a>,
+    mut other: impl FnMut(usize) -> Result<(), ErrorReply>,
+) -> Result<Filter<'a>, ErrorReply> {
     let mut filter = Filter {
         pattern: None,
         type_name: None,
@@ -190,7 +198,7 @@ fn filter<'a>(args: &Args<'a>) -> Result<Filter<'a>, ErrorReply> {
         } else if args.is(at, "TYPE") {
             filter.type_name = Some(value);
         } else {
-            return Err(ErrorReply::SYNTAX);
+            other(at)?;
         }
         at += 2;
     }
@@ -198,16 +206,16 @@ fn filter<'a>(args: &Args<'a>) -> Result<Filter<'a>, ErrorReply> {
 }
 
 /// What a call of SCAN has found.
-struct Shown {
+pub(in crate::command) struct Shown {
     /// The names, as RESP.
     names: Vec<u8>,
     count: usize,
     /// Keys to visit yet.
-    left: u64,
+    pub left: u64,
 }
 
 impl Shown {
-    fn new(filter: &Filter<'_>) -> Self {
+    pub fn new(filter: &Filter<'_>) -> Self {
         Shown {
             names: Vec::new(),
             count: 0,
@@ -215,7 +223,7 @@ impl Shown {
         }
     }
 
-    fn reply(&self, next: u64, reply: &mut Reply<'_>) {
+    pub fn reply(&self, next: impl ToString, reply: &mut Reply<'_>) {
         reply.array(2);
         reply.bulk(next.to_string().as_bytes());
         reply.array(self.count);
@@ -261,12 +269,49 @@ fn scan_shard(
     filter: &Filter<'_>,
     shown: &mut Shown,
 ) -> u64 {
+    show(shard, db, filter, shown, |shard, count, visit| {
+        walk(shard, db, cursor, count, visit)
+    })
+}
+
+/// Shows keys of one slot from `position` on, and returns the next position: 0 at the end of the slot.
+pub(in crate::command) fn scan_slot(
+    shard: &mut Shard,
+    db: usize,
+    (slot, mut position): (Slot, u64),
+    filter: &Filter<'_>,
+    shown: &mut Shown,
+) -> u64 {
+    show(shard, db, filter, shown, |shard, count, visit| {
+        let (place, mut visited) = (shard.keyspace.place(slot), 0);
+        for _ in 0..count.saturating_mul(PARTS_PER_KEY) {
+            position = shard.keyspace.scan(db, place, position, |entry| {
+                visited += 1;
+                visit(entry);
+            });
+            if position == 0 || visited >= count {
+                break;
+            }
+        }
+        (position, visited)
+    })
+}
+
+/// Shows the keys that `walk` visits and deletes the expired ones. `walk` gets the number of keys wanted, and returns the next
+/// cursor and the number visited.
+fn show(
+    shard: &mut Shard,
+    db: usize,
+    filter: &Filter<'_>,
+    shown: &mut Shown,
+    walk: impl FnOnce(&Shard, u64, &mut dyn FnMut(&KeyEntry)) -> (u64, u64),
+) -> u64 {
     let mut overdue = Vec::new();
     let (next, visited) = {
         let shard = &*shard;
         let mut names = Reply::new(&mut shown.names, false);
         let count = &mut shown.count;
-        walk(shard, db, cursor, shown.left, |entry| {
+        walk(shard, shown.left, &mut |entry| {
             if !filter.takes_name(entry) {
                 return;
             }

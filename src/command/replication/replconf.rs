@@ -15,6 +15,8 @@ use super::Outcome;
 
 /// The first version of Valkey with a form of its own for hashes in which fields expire.
 const VALKEY_FORM_SINCE: i64 = 9;
+/// The first version of Valkey whose replicas apply CLUSTER SETSLOT.
+const SETSLOT_SINCE: i64 = 8;
 /// An address must be shorter than this (Redis: NET_HOST_STR_LEN).
 const ADDRESS_MAX: usize = 256;
 
@@ -80,6 +82,7 @@ fn replconf(context: &mut Context<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -
             let major = value.split(|byte| *byte == b'.').next();
             let major = major.and_then(parse_i64);
             facts.reads_valkey = major.is_some_and(|major| major >= VALKEY_FORM_SINCE);
+            facts.takes_setslot = major.is_some_and(|major| major >= SETSLOT_SINCE);
         } else {
             return Err(ErrorReply::unrecognized_replconf(args.get(at)));
         }

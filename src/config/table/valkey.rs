@@ -1,5 +1,7 @@
 //! What a valkey.conf has beside the directives of Redis 7.2. CONFIG GET shows these when asked for by name.
 
+use core::net::{Ipv4Addr, Ipv6Addr};
+
 use super::redis8::{BY_KEYS, ONE_CONNECTION};
 use super::{COUNT, INT_MAX, LONG_COUNT, PORT, only, refused};
 use crate::config::choice::{LogFormat, LogTimestampFormat, TlsAuthClientsUser};
@@ -9,16 +11,29 @@ use crate::config::directive::Role::{self, Accepted, Honoured};
 use crate::config::value::{Kind, Value};
 
 const TEXT: Kind = Kind::OPTIONAL_TEXT;
+const IPV4: Kind = Kind::Text {
+    unset_when_empty: true,
+    check: |text| check_address::<Ipv4Addr>(text, "Invalid IPv4 address"),
+};
+const IPV6: Kind = Kind::Text {
+    unset_when_empty: true,
+    check: |text| check_address::<Ipv6Addr>(text, "Invalid IPv6 address"),
+};
+
+fn check_address<A: std::str::FromStr>(
+    text: &[u8],
+    error: &'static str,
+) -> Result<(), &'static str> {
+    let is_valid =
+        std::str::from_utf8(text).is_ok_and(|text| text.is_empty() || text.parse::<A>().is_ok());
+    is_valid.then_some(()).ok_or(error)
+}
 
 const OWN_CORE: Role =
     Accepted("a dedicated thread accepts connections, so a burst of them delays no client");
 const FOR_DEBUGGING: Role = Accepted("it exists to debug Valkey itself");
 const PLAIN_TCP: Role = Accepted("connections are plain TCP, which Multipath TCP falls back to");
 const WHOLE_REPLIES: Role = Accepted("each core sends the replies of its own connections");
-const OTHER_PORTS: Role = refused(
-    "separate announced ports for clients and cluster nodes",
-    "0",
-);
 const NO_RDMA: Role = Accepted("it only matters with an rdma-port, which is refused");
 
 pub(super) const DIRECTIVES: &[Directive] = &[
@@ -236,42 +251,29 @@ pub(super) const DIRECTIVES: &[Directive] = &[
     Directive::new(
         "cluster-manual-failover-timeout",
         None,
-        LONG_COUNT,
+        Kind::Number(1, INT_MAX),
         "5000",
         AtRunTime,
-        only(
-            |value| !matches!(value, Value::Number(5000)),
-            "a manual failover timeout other than 5 seconds",
-            "5000",
-        ),
+        Honoured,
     )
-    .refused_in_cluster_only()
     .hidden(),
     Directive::new(
         "cluster-announce-client-ipv4",
         None,
-        TEXT,
+        IPV4,
         "",
         AtRunTime,
-        refused(
-            "separate announced addresses for clients and cluster nodes",
-            "",
-        ),
+        Honoured,
     )
-    .refused_in_cluster_only()
     .hidden(),
     Directive::new(
         "cluster-announce-client-ipv6",
         None,
-        TEXT,
+        IPV6,
         "",
         AtRunTime,
-        refused(
-            "separate announced addresses for clients and cluster nodes",
-            "",
-        ),
+        Honoured,
     )
-    .refused_in_cluster_only()
     .hidden(),
     Directive::new(
         "cluster-announce-client-port",
@@ -279,9 +281,8 @@ pub(super) const DIRECTIVES: &[Directive] = &[
         PORT,
         "0",
         AtRunTime,
-        OTHER_PORTS,
+        Honoured,
     )
-    .refused_in_cluster_only()
     .hidden(),
     Directive::new(
         "cluster-announce-client-tls-port",
@@ -289,9 +290,8 @@ pub(super) const DIRECTIVES: &[Directive] = &[
         PORT,
         "0",
         AtRunTime,
-        OTHER_PORTS,
+        Honoured,
     )
-    .refused_in_cluster_only()
     .hidden(),
     Directive::new(
         "cluster-databases",

@@ -14,13 +14,14 @@ use crate::base::clock::steady_ms;
 use crate::base::number::parse_i64;
 use crate::base::slot::{SLOTS, Slot};
 use crate::cluster::render;
-use crate::cluster::state::{Failover, SetSlot};
+use crate::cluster::state::Failover;
 use crate::cluster::{Cluster, SlotSet};
 use crate::control::Control;
-use crate::mesh::control_message::ClusterAsk;
+use crate::mesh::control_message::{ClusterAsk, Replicated};
 use crate::mesh::message::{CoreAnswer, CoreAsk, CoreMessage};
 use crate::resp::{ErrorReply, Reply};
 
+use super::setslot::{self, Changes};
 use super::{BUS_PORT_OFFSET, Bus};
 
 /// Marks the tickets of questions to the cores about their keys.
@@ -31,7 +32,7 @@ const HOLD: u64 = 1 << 60;
 /// How long a reply waits at most until all cores have the latest map.
 const LATE_MS_MAX: i64 = 1000;
 
-type Asker = (u16, u64);
+pub(super) type Asker = (u16, u64);
 
 /// Replies about a map that not all cores have yet.
 #[derive(Default)]
@@ -75,19 +76,21 @@ pub(super) enum Wanted {
     Command(Box<ClusterAsk>),
     /// To run these changes of slots; and the slots with keys found so far.
     Changes(Vec<ClusterAsk>, Box<SlotSet>),
+    /// To validate these changes before they are replicated; and the slots with keys found so far.
+    Replicate(Changes, Box<SlotSet>),
     /// To find out at start which slots have keys.
     Adopt(Box<SlotSet>),
 }
 
 /// Whether the argument at this place is this word.
-fn is_word(ask: &ClusterAsk, at: usize, word: &str) -> bool {
+pub(super) fn is_word(ask: &ClusterAsk, at: usize, word: &str) -> bool {
     let arg = ask.args.get(at);
     arg.is_some_and(|arg| arg.eq_ignore_ascii_case(word.as_bytes()))
 }
 
 /// The slot to which SETSLOT ... NODE gives an owner; `None` for other subcommands.
-fn slot_given(ask: &ClusterAsk) -> Option<Slot> {
-    let gives = is_word(ask, 1, "SETSLOT") && is_word(ask, 3, "NODE") && ask.args.len() == 5;
+pub(super) fn slot_given(ask: &ClusterAsk) -> Option<Slot> {
+    let gives = is_word(ask, 1, "SETSLOT") && is_word(ask, 3, "NODE") && ask.args.len() >= 5;
     gives.then(|| slot(&ask.args[2]).ok())?
 }
 
@@ -103,7 +106,7 @@ fn keys_needed(cluster: &Cluster, ask: &ClusterAsk) -> Option<Option<Slot>> {
 }
 
 /// A slot's number as ADDSLOTS and SETSLOT take it.
-fn slot(text: &[u8]) -> Result<Slot, ErrorReply> {
+pub(super) fn slot(text: &[u8]) -> Result<Slot, ErrorReply> {
     let number = parse_i64(text).and_then(|number| usize::try_from(number).ok());
     let number = number.filter(|number| *number < SLOTS);
     let number = number.ok_or(ErrorReply::INVALID_SLOT)?;
@@ -127,6 +130,18 @@ impl Control {
             self.answer_with_map(asker, CoreAnswer::Reply(reply));
             return;
         }
+        if ask.from_primary {
+            self.set_slot_of_primary(&ask);
+            return self.answer(asker.0, asker.1, CoreAnswer::Done);
+        }
+        match self.replicates_first(&ask) {
+            true => self.begin_replicated(Changes::one(asker, ask)),
+            false => self.run_ask(asker, ask),
+        }
+    }
+
+    /// Runs a subcommand, after counting the keys that it depends on.
+    pub(super) fn run_ask(&mut self, asker: Asker, ask: ClusterAsk) {
         let done = self.with_bus(|control, bus| {
             let Some(slot) = keys_needed(&bus.cluster, &ask) else {
                 return Some(control.run_cluster(bus, &ask, 0));
@@ -160,6 +175,14 @@ impl Control {
 
     /// Changes of slots that a client has sent together.
     pub(in crate::control) fn on_cluster_changes(&mut self, asker: Asker, asks: Vec<ClusterAsk>) {
+        match asks.iter().any(|ask| self.replicates_first(ask)) {
+            true => self.begin_replicated(Changes::pipelined(asker, asks)),
+            false => self.run_asks(asker, asks),
+        }
+    }
+
+    /// Runs changes of slots, after counting the keys that they depend on.
+    pub(super) fn run_asks(&mut self, asker: Asker, asks: Vec<ClusterAsk>) {
         let count = asks.len();
         let done = self.with_bus(|control, bus| {
             // An earlier change may make this node the owner of a slot that a later one gives away. So the cores are asked even
@@ -333,7 +356,10 @@ impl Control {
         counting.missing -= 1;
         match (answer, &mut counting.wanted) {
             (CoreAnswer::Count(keys), _) => counting.keys += keys,
-            (CoreAnswer::Slots(slots), Wanted::Adopt(all) | Wanted::Changes(_, all)) => {
+            (
+                CoreAnswer::Slots(slots),
+                Wanted::Adopt(all) | Wanted::Changes(_, all) | Wanted::Replicate(_, all),
+            ) => {
                 for slot in slots.iter() {
                     all.insert(slot);
                 }
@@ -355,6 +381,7 @@ impl Control {
         } = counting;
         match wanted {
             Wanted::Adopt(slots) => bus.cluster.adopt_keys(steady_ms(), &slots),
+            Wanted::Replicate(changes, with_keys) => self.replicate_changes(changes, &with_keys),
             Wanted::Command(ask) => {
                 let outcome = self.with_bus(|control, bus| control.run_cluster(bus, &ask, keys));
                 if let (Some(asker), Some(outcome)) = (asker, outcome) {
@@ -403,15 +430,14 @@ impl Control {
                 if self.observatory.snapshots.loading.load(Relaxed) {
                     return Err(ErrorReply::LOADING);
                 }
-                let slot = slot(args[2])?;
-                let action = match args.len() {
-                    5 if is(3, "MIGRATING") => SetSlot::Migrating(args[4]),
-                    5 if is(3, "IMPORTING") => SetSlot::Importing(args[4]),
-                    5 if is(3, "NODE") => SetSlot::Node { id: args[4], keys },
-                    4 if is(3, "STABLE") => SetSlot::Stable,
-                    _ => return Err(ErrorReply::SETSLOT_ACTION),
-                };
-                cluster.set_slot(now, slot, action)?;
+                let request = setslot::parse(ask, keys)?;
+                if ask.replication == Replicated::TimedOut && request.timeout_ms.is_some() {
+                    return Err(ErrorReply::NO_REPLICAS);
+                }
+                cluster.set_slot(now, request.slot, request.action)?;
+                if ask.replication == Replicated::No && self.can_replicate_setslot() {
+                    self.propagate_setslot(ask);
+                }
             }
             b"BUMPEPOCH" => {
                 let (moved, epoch) = cluster.bump(now);
@@ -465,7 +491,7 @@ impl Control {
                 return Ok(out);
             }
             b"REPLICAS" | b"SLAVES" => {
-                let lines = render::replicas(cluster, args[2], ask.tls)?;
+                let lines = render::replicas(cluster, args[2], ask.transport)?;
                 reply.array(lines.len());
                 lines.iter().for_each(|line| reply.bulk(line.as_bytes()));
                 return Ok(out);

@@ -5,6 +5,7 @@
 //! the reply to SLOTS survives packets, which arrive all the time in a large cluster. What it shows beside the map is
 //! compared before it is sent again, which takes a glance at each node.
 
+use crate::cluster::address::Transport;
 use crate::cluster::{Cluster, render};
 use crate::control::Control;
 use crate::mesh::control_message::ClusterAsk;
@@ -12,8 +13,8 @@ use crate::resp::Reply;
 
 use super::Bus;
 
-/// A reply in RESP2 and RESP3, each for clients without TLS and with it.
-type Kept = [Option<Vec<u8>>; 4];
+/// A reply in RESP2 and RESP3, each for every transport.
+type Kept = [Option<Vec<u8>>; 8];
 
 /// Replies that are kept until something changes.
 #[derive(Default)]
@@ -54,15 +55,16 @@ fn shown_by_slots(cluster: &Cluster) -> u64 {
 
 impl Bus {
     fn reply_to(&mut self, ask: &ClusterAsk, name: &[u8]) -> Option<Vec<u8>> {
+        let client = ask.transport;
         let (cluster, version) = (
             &self.cluster,
-            usize::from(ask.resp3) | usize::from(ask.tls) << 1,
+            usize::from(ask.resp3) | usize::from(client.tls) << 1 | usize::from(client.ipv6) << 2,
         );
-        let write: fn(&Cluster, &mut Reply<'_>, bool) = match name {
+        let write: fn(&Cluster, &mut Reply<'_>, Transport) = match name {
             b"SLOTS" => render::slots,
-            b"SHARDS" => |cluster, reply, _| render::shards(cluster, reply),
-            b"NODES" => |cluster, reply, tls| {
-                reply.verbatim("txt", render::nodes(cluster, tls).as_bytes());
+            b"SHARDS" => render::shards,
+            b"NODES" => |cluster, reply, client| {
+                reply.verbatim("txt", render::nodes(cluster, client).as_bytes());
             },
             _ => return None,
         };
@@ -79,7 +81,7 @@ impl Bus {
         };
         let reply = kept[version].get_or_insert_with(|| {
             let mut out = Vec::new();
-            write(cluster, &mut Reply::new(&mut out, ask.resp3), ask.tls);
+            write(cluster, &mut Reply::new(&mut out, ask.resp3), client);
             out
         });
         Some(reply.clone())

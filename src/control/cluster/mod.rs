@@ -7,6 +7,7 @@
 //! the connections, `asks.rs` the subcommands of CLUSTER, `file.rs` nodes.conf.
 //!
 //! - `cached.rs`: CLUSTER SLOTS, SHARDS and NODES, which clients ask for by the thousand when they connect again
+//! - `setslot.rs`: CLUSTER SETSLOT, which replicas apply before their primary does
 //! - `silence.rs`: a node with a shard that hangs is cut off from the bus in both directions, like one behind a broken
 //!   cable
 
@@ -14,6 +15,7 @@ mod asks;
 mod cached;
 mod file;
 mod links;
+mod setslot;
 mod silence;
 
 use std::collections::HashMap;
@@ -23,7 +25,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use crate::base::clock::steady_ms;
 use crate::base::sys;
-use crate::cluster::address::IpText;
+use crate::cluster::address::{ClientAddress, IpText};
 use crate::cluster::nodes_conf::NodesConf;
 use crate::cluster::slot_map::Endpoint;
 use crate::cluster::{Action, Cluster, LinkId, NodeFlags, Observed, Settings, SlotSet};
@@ -36,6 +38,7 @@ use asks::{Counting, Holding, LateReplies};
 use cached::Cache;
 use file::NodesFile;
 use links::Wire;
+use setslot::Unacknowledged;
 use silence::Silence;
 
 /// The port of the bus is the port for clients plus this.
@@ -113,6 +116,7 @@ fn settings(config: &Config, bus_port: u16) -> Settings {
     let or = |announced: u16, real: u16| if announced == 0 { real } else { announced };
     Settings {
         node_timeout_ms: config.cluster_node_timeout_ms,
+        manual_failover_timeout_ms: config.cluster_manual_failover_timeout_ms,
         ping_interval_ms: config.cluster_ping_interval_ms,
         replica_validity_factor: config.cluster_replica_validity_factor,
         repl_ping_period_s: config.repl_ping_replica_period_s.into(),
@@ -134,6 +138,12 @@ fn settings(config: &Config, bus_port: u16) -> Settings {
         port: or(config.cluster_announce_port, config.port),
         tls_port: or(config.cluster_announce_tls_port, config.tls_port),
         bus_port: or(config.cluster_announce_bus_port, bus_port),
+        client_address: ClientAddress {
+            ipv4: IpText::new(&config.cluster_announce_client_ipv4).unwrap_or_default(),
+            ipv6: IpText::new(&config.cluster_announce_client_ipv6).unwrap_or_default(),
+            port: config.cluster_announce_client_port,
+            tls_port: config.cluster_announce_client_tls_port,
+        },
         hostname: config.cluster_announce_hostname.clone(),
         node_name: config.cluster_announce_human_nodename.clone(),
         tls: config.tls_cluster,
@@ -156,6 +166,8 @@ pub(in crate::control) struct Bus {
     /// Commands that wait until all cores hold writes back.
     holding: HashMap<u64, Holding>,
     next_count: u64,
+    /// Slot changes that wait for replicas.
+    unacknowledged: Vec<Unacknowledged>,
     /// Replies that are kept until something changes.
     cache: Cache,
     /// A new map has been sent to the cores in this turn, with the question of this number.
@@ -209,6 +221,7 @@ impl Control {
             counting: HashMap::new(),
             holding: HashMap::new(),
             next_count: 0,
+            unacknowledged: Vec::new(),
             cache: Cache::default(),
             map_round: None,
             late: LateReplies::default(),
@@ -253,6 +266,7 @@ impl Control {
         self.drain_stream();
         self.adopt_keys();
         self.bound_late_replies(now);
+        self.continue_slot_changes();
         self.with_bus(|control, bus| {
             control.observe_for(bus);
             bus.close_overflowing(control.config.cluster_link_sendbuf_limit, now);

@@ -52,7 +52,7 @@ fn request_of(flags: Flags, caller: &Caller, is_write: bool) -> Request {
         is_migrate: flags.has(Flags::MOVES_KEYS),
         is_asking: caller.asking || flags.has(Flags::ASKING),
         is_readonly: caller.readonly,
-        is_tls: caller.tls,
+        transport: caller.into(),
     }
 }
 

@@ -152,10 +152,7 @@ def test_a_killed_primary_of_theirs_is_replaced_by_ours_and_comes_back(clusters)
 
 @pytest.mark.parametrize(("source_kind", "replica_kind"), ["ss", "sv", "vs"])
 def test_a_slot_under_way_survives_a_failover_of_either_side(clusters, source_kind, replica_kind):
-    """All replicas are of one kind, because redis-cli assigns them at random.
-
-    A Valkey replica of an importing Slotwise primary is not covered: it loses the imported keys (docs/compatibility.md).
-    """
+    """All replicas are of one kind, because redis-cli assigns them at random."""
     nodes = clusters.cluster("vsv" + 3 * replica_kind, replicas=1)
     ready(nodes, 3)
     first = next(node for node in nodes if is_primary(node) and node.kind == source_kind)
@@ -181,8 +178,6 @@ def test_a_slot_under_way_survives_a_failover_of_either_side(clusters, source_ki
     for node in (first, second):
         fail_over(nodes, node)
         wait_until(lambda: knows_replicas(nodes, 3), 15, "everybody to know")
-    # A primary of ours does not tell Valkey's replica that the slot is closed: that one still has it open, and says so.
-    cli("--cluster", "fix", address(nodes[0]))
     wait_until(lambda: agree(nodes), 15, "everybody to agree")
     cli("--cluster", "check", address(nodes[0]))
     follower.check()

@@ -57,6 +57,7 @@ impl Control {
     /// Replicas have acknowledged something: continues the clients, the failover and the stop that may have waited for it.
     pub(in crate::control) fn on_acknowledged(&mut self) {
         self.answer_waiting();
+        self.continue_slot_changes();
         if self.failover.is_some() || self.stop_waits() {
             let now = crate::base::clock::steady_ms();
             self.continue_failover(now);
