@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use super::address::{Address, IpText};
+use super::migration::Step;
 use super::node_id::NodeId;
 use super::slot_map::SlotMap;
 use super::slots::SlotSet;
@@ -86,6 +87,8 @@ pub enum Action {
     ResumeWrites,
     /// Send this map to all shards.
     PublishMap(Arc<SlotMap>),
+    /// A step of an atomic slot migration.
+    Migration(Box<Step>),
     /// A line for the log.
     Log(log::Level, String),
 }

@@ -4,7 +4,7 @@
 //! <id> <ip>:<port>@<bus port>,[hostname],tls-port=0[,nodename=x][,client-...=x]...,shard-id=<id>
 //!      <flags> <primary|-> <ping> <pong> <epoch> <connected|disconnected>
 //!      [ <slots>]...[ [<slot>->-<id>]]...[ [<slot>-<-<id>]]...
-//! vars currentEpoch <n> lastVoteEpoch <n>
+//! vars currentEpoch <n> lastVoteEpoch <n> [migratedSlots <first>-<last>,...]
 //! ```
 //!
 //! This file converts text to values and back; the driver reads and writes the file. Clients get the same lines without
@@ -19,6 +19,7 @@ use super::address::{
     Address, ClientAddress, IpText, Transport, is_hostname, is_node_name, literal_of,
 };
 use super::flags::NodeFlags;
+use super::migration::wire::{parse_ranges_text, ranges_text};
 use super::node_id::NodeId;
 use super::slots::SlotSet;
 use crate::base::slot::{SLOTS, Slot};
@@ -36,6 +37,8 @@ pub struct NodesConf {
     pub current_epoch: u64,
     /// The epoch of the last vote given.
     pub last_vote_epoch: u64,
+    /// Slots that an atomic migration has moved away, or has begun to import. Redis and Valkey skip this variable.
+    pub migrated_slots: SlotSet,
 }
 
 /// Fields and variables that were ignored, for the log.
@@ -200,8 +203,13 @@ impl NodesConf {
         }
         let _ = writeln!(
             text,
-            "vars currentEpoch {} lastVoteEpoch {}",
-            self.current_epoch, self.last_vote_epoch
+            "vars currentEpoch {} lastVoteEpoch {}{}",
+            self.current_epoch,
+            self.last_vote_epoch,
+            match self.migrated_slots.is_empty() {
+                true => String::new(),
+                false => format!(" migratedSlots {}", ranges_text(&self.migrated_slots, ",")),
+            }
         );
         text
     }
@@ -286,6 +294,9 @@ impl Reading {
                 conf.current_epoch = epoch()?;
             } else if name.eq_ignore_ascii_case("lastVoteEpoch") {
                 conf.last_vote_epoch = epoch()?;
+            } else if name.eq_ignore_ascii_case("migratedSlots") {
+                let slots = parse_ranges_text(value, ',');
+                conf.migrated_slots = slots.ok_or_else(|| format!("invalid slots \"{value}\""))?;
             } else {
                 self.passed.push(format!("variable \"{name}\""));
             }

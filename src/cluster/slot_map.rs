@@ -61,6 +61,12 @@ pub struct MapFacts {
     pub is_replica: bool,
     /// Slots that are being moved, ascending.
     pub open: Vec<OpenSlot>,
+    /// Slots whose writers wait for an atomic migration.
+    pub held: SlotSet,
+    /// Some of these are being handed off, so that no write may reach them by any way.
+    pub is_handing_off: bool,
+    /// Slots whose keys are only copies, which an atomic migration imports or has to delete.
+    pub hidden: SlotSet,
     /// The cluster is down.
     pub is_down: bool,
     /// cluster-allow-reads-when-down.
@@ -79,6 +85,7 @@ pub struct SlotMap {
     serves: [u8; SLOTS / 8],
     /// The owner's place among the nodes, or [`NOBODY`].
     owners: Box<[u16; SLOTS]>,
+    holds_writes: bool,
     facts: MapFacts,
 }
 
@@ -99,12 +106,18 @@ impl SlotMap {
                 serves.insert(slot);
             }
         }
-        for open in &facts.open {
-            serves.remove(open.slot);
+        for slot in facts
+            .open
+            .iter()
+            .map(|open| open.slot)
+            .chain(facts.held.iter())
+        {
+            serves.remove(slot);
         }
         SlotMap {
             serves: *serves.to_wire(),
             owners,
+            holds_writes: !facts.held.is_empty(),
             facts,
         }
     }
@@ -113,6 +126,12 @@ impl SlotMap {
     #[inline]
     pub fn serves(&self, slot: Slot) -> bool {
         self.serves[usize::from(slot) / 8] & (1 << (slot % 8)) != 0
+    }
+
+    /// Whether writers of some slots wait for an atomic migration.
+    #[inline]
+    pub fn holds_writes(&self) -> bool {
+        self.holds_writes
     }
 
     /// Whether the slot is this node's, or is being moved here.

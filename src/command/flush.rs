@@ -112,7 +112,7 @@ pub(super) const SWAPDB: Command = Command {
 const FREE_BEFORE_REPLY: usize = 2000;
 
 fn dbsize(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
-    reply.count(shard.keyspace.db(args.db()).keys());
+    reply.count(shard.keyspace.visible_keys(args.db()));
     Ok(())
 }
 

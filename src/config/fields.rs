@@ -507,6 +507,18 @@ fields! {
     cluster_port: u16 = "cluster-port";
     /// Milliseconds after which a node that does not answer counts as unreachable.
     cluster_node_timeout_ms: i64 = "cluster-node-timeout";
+    /// Redis dialect: bytes that the target may have left to apply when the source pauses the slots.
+    migration_handoff_max_lag_bytes: u64 = "cluster-slot-migration-handoff-max-lag-bytes";
+    /// Valkey dialect: bytes that the source may have left to send at that moment; -1 for any number.
+    migration_max_failover_repl_bytes: i64 = "slot-migration-max-failover-repl-bytes";
+    /// How long a migration may make writers wait without interruption.
+    migration_write_pause_timeout_ms: i64 = "cluster-slot-migration-write-pause-timeout";
+    /// How long the target may take to catch up after the snapshot.
+    migration_drain_timeout_ms: i64 = "cluster-slot-migration-sync-buffer-drain-timeout";
+    /// Finished Redis-dialect migrations that are remembered.
+    migration_max_archived_tasks: u64 = "cluster-slot-migration-max-archived-tasks";
+    /// Finished Valkey-dialect migrations that are remembered.
+    migration_log_max_len: u64 = "cluster-slot-migration-log-max-len";
     /// Whether it is counted what each slot costs.
     cluster_slot_stats_enabled: bool = "cluster-slot-stats-enabled";
     /// Which of these costs are reported.

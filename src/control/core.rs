@@ -360,6 +360,7 @@ impl Control {
             ControlMessage::Stall { until } => {
                 std::thread::sleep(until.saturating_duration_since(Instant::now()));
             }
+            ControlMessage::Migration(report) => self.on_migration_report(report),
             ControlMessage::BusPublish(message) => self.publish_on_bus(&message),
             ControlMessage::BusSecured { link, secured } => self.on_bus_secured(link, *secured),
             ControlMessage::Flows(flows) => self.on_flows(flows),

@@ -6,9 +6,11 @@
 //!
 //! - `block.rs`: what one shard has done in one turn or a few, as it is sent to the merge of all shards' streams
 //! - `stream.rs`: the ordered effect stream of one shard, as the bytes its readers want
+//! - `tap.rs`: a copy of the effects for slot migrations
 
 mod block;
 mod stream;
+mod tap;
 
 pub use block::{Block, Mark, Marked, Part};
 pub use stream::{

@@ -10,6 +10,7 @@
 //! bytes before that, with marks where it differs ([`Block`]).
 
 use super::block::{Block, Mark, Marked, Part};
+use super::tap::Tap;
 use crate::base::number::format_i64;
 use crate::resp::request::{Args, write_parts};
 
@@ -75,7 +76,7 @@ impl<'a> Step<'a> {
 /// What a shard has done, in order.
 #[derive(Debug, Default)]
 pub struct Effects {
-    /// There is a reader: `logged` or `streamed`.
+    /// There is a reader: `logged`, `streamed` or `tap`.
     wanted: bool,
     /// A log reads the stream.
     logged: bool,
@@ -115,6 +116,8 @@ pub struct Effects {
     db: Option<u32>,
     /// The number of bytes and marks and the selected database before the current unit, for `take_back_unit`.
     before_unit: Option<(usize, usize, Option<u32>)>,
+    /// The copy for slot migrations, while there are any.
+    tap: Option<Box<Tap>>,
 }
 
 impl Effects {
@@ -135,9 +138,26 @@ impl Effects {
         self.readers_changed();
     }
 
+    /// Slot migrations begin or cease to read the effects. Called between units.
+    pub fn set_tapped(&mut self, tapped: bool) {
+        if tapped != self.tap.is_some() {
+            self.tap = tapped.then(Box::default);
+            self.readers_changed();
+        }
+    }
+
+    /// Takes what has been recorded for slot migrations, if there is anything and no unit is open.
+    pub fn take_tapped(&mut self) -> Option<Tap> {
+        let tap = self
+            .tap
+            .as_mut()
+            .filter(|tap| !tap.is_empty() && !self.in_unit)?;
+        Some(std::mem::take(tap))
+    }
+
     /// Without a reader nothing is recorded, and what has not been read is dropped.
     fn readers_changed(&mut self) {
-        self.wanted = self.logged || self.streamed;
+        self.wanted = self.logged || self.streamed || self.tap.is_some();
         if !self.wanted {
             self.bytes = Vec::new();
             (self.marks, self.unit_marks) = (Vec::new(), 0);
@@ -238,8 +258,11 @@ impl Effects {
         &mut self,
         db: u32,
         count: usize,
-        parts: impl Iterator<Item = &'a [u8]>,
+        parts: impl Iterator<Item = &'a [u8]> + Clone,
     ) -> Option<usize> {
+        if let Some(tap) = &mut self.tap {
+            write_parts(&mut tap.bytes, count, parts.clone());
+        }
         match self.audience {
             Audience::All => Some(self.append(db, count, parts)),
             Audience::Logs if self.logged => {
@@ -273,6 +296,9 @@ impl Effects {
     /// there is one.
     pub fn record_aside(&mut self, db: usize, parts: &[&[u8]]) {
         if self.wanted {
+            if let Some(tap) = &mut self.tap {
+                write_parts(&mut tap.bytes, parts.len(), parts.iter().copied());
+            }
             self.append(db as u32, parts.len(), parts.iter().copied());
             if !self.running && !self.in_unit {
                 self.close_unit(None);
@@ -308,6 +334,7 @@ impl Effects {
         let begins = self.wanted && !self.in_unit;
         if begins {
             self.before_unit = Some((self.bytes.len(), self.marks.len(), self.db));
+            self.tap.iter_mut().for_each(|tap| tap.begin_unit());
         }
         self.in_unit |= begins;
         begins
@@ -354,6 +381,7 @@ impl Effects {
         if !self.in_unit {
             return;
         }
+        self.tap.iter_mut().for_each(|tap| tap.take_back_unit());
         match self.before_unit.take() {
             Some((bytes, marks, db)) => {
                 (self.unit_from, self.unit_marks, self.db) = (bytes, marks, db);
@@ -373,6 +401,7 @@ impl Effects {
         }
         (self.unit_commands, self.unit_asides) = (0, 0);
         self.in_unit = false;
+        self.tap.iter_mut().for_each(|tap| tap.take_back_unit());
         (self.wanted, self.logged, self.streamed) = (false, false, false);
     }
 
@@ -504,6 +533,9 @@ impl Effects {
     fn append_request(&mut self, args: &Args<'_>) {
         match verbatim(args) {
             Some(bytes) if self.db == Some(args.caller.db) && self.audience == Audience::All => {
+                if let Some(tap) = &mut self.tap {
+                    tap.bytes.extend_from_slice(bytes);
+                }
                 self.bytes.extend_from_slice(bytes);
                 self.unit_commands += 1;
             }

@@ -7,6 +7,7 @@ use crate::net::Connection;
 use crate::shard::FORGET_STEP;
 
 use crate::engine::clients::Clients;
+use crate::engine::cluster::transfer;
 use crate::engine::context::Context;
 use crate::engine::core::{Core, FAREWELL_MS, IDLE_TICK_MS, TICK_MS};
 use crate::engine::persistence::snapshot::can_scan;
@@ -126,10 +127,10 @@ impl Core {
                 || self.expiry.is_pressing()
                 || self.memory.is_pressing()
                 || !self.cx.due_tasks.is_empty()
-                || self.cx.slots.has_some_to_drop()
                 || self.migrations.copies()
                 || !self.long_replies.is_empty()
         }) || can_scan(&self.cx)
+            || transfer::has_work(&self.cx)
             || self.target_links.has_answers()
     }
 
@@ -149,8 +150,8 @@ impl Core {
             self.saving
                 .continue_scan(&mut self.cx, &mut self.clients.connections);
         }
-        if self.cx.slots.has_some_to_drop() {
-            self.drop_some_keys();
+        if transfer::has_work(&self.cx) {
+            transfer::step(self);
         }
 
         if !self.long_replies.is_empty() {

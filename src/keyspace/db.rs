@@ -13,6 +13,7 @@ use crate::structures::stream::{Extras, Producers};
 use crate::structures::table::{self, Found, Table};
 use crate::structures::times::NEVER;
 
+use super::hidden::{HIDDEN_RETRY_MS, has_bit};
 use super::sizes::{SizeClass, Sizes};
 use super::value::{Remains, Value};
 
@@ -44,7 +45,7 @@ pub(super) struct Counts {
     /// Keys with an expiry, per slot; empty until the first one.
     pub(super) volatile: Vec<u32>,
     /// Bit per slot: its table is not empty.
-    used: Vec<u64>,
+    pub(super) used: Vec<u64>,
     keys: usize,
     expires: usize,
     /// An upper bound for the keys in any table.
@@ -411,6 +412,8 @@ pub struct Keyspace {
     /// The stamp for new entries: the number of the last walk over this keyspace, modulo the number of stamps. An entry with
     /// another stamp existed when that walk began, and has not been dealt with.
     stamp: u8,
+    /// Bit per table: it is hidden (`hidden.rs`). Nearly always empty.
+    pub(super) hidden: Vec<u64>,
 }
 
 impl Keyspace {
@@ -426,6 +429,7 @@ impl Keyspace {
             shards,
             reciprocal: (1u64 << 32) / shards as u64 + 1,
             stamp: 0,
+            hidden: Vec::new(),
         }
     }
 
@@ -538,8 +542,12 @@ impl Keyspace {
                 }
                 return false;
             };
-            fields.earliest[place] = NEVER;
             fields.after = place + 1;
+            if has_bit(&self.hidden, place) {
+                fields.earliest[place] = now + HIDDEN_RETRY_MS;
+                return true;
+            }
+            fields.earliest[place] = NEVER;
             fields.looking = Some((place, 0, NEVER));
         }
         let Some((place, cursor, passed)) = &mut fields.looking else {
@@ -750,10 +758,10 @@ impl Keyspace {
         }
     }
 
-    /// The first place at or after `from` that holds a key with an expiry.
+    /// The first place at or after `from` that holds a key with an expiry, and is not hidden.
     pub fn next_volatile(&self, db: usize, from: usize) -> Option<usize> {
         let volatile = &self.dbs[db].counts.volatile;
-        (from..volatile.len()).find(|&place| volatile[place] > 0)
+        (from..volatile.len()).find(|&place| volatile[place] > 0 && !self.is_hidden(place))
     }
 
     /// Visits one bucket of the table at `place`; returns the next cursor, which is zero at the end.

@@ -38,17 +38,26 @@ pub enum Among {
 impl Keyspace {
     /// Number of keys in all databases that may be evicted.
     pub fn population(&self, among: Among) -> usize {
-        self.dbs
-            .iter()
-            .map(|db| match among {
-                Among::All => db.keys(),
-                Among::Volatile => db.expires(),
-            })
-            .sum()
+        let all = self.dbs.iter().map(|db| match among {
+            Among::All => db.keys(),
+            Among::Volatile => db.expires(),
+        });
+        // Only a cluster hides slots, and it has one database.
+        let hidden = self
+            .hidden_places(0)
+            .map(|place| self.count_among(0, place, among));
+        all.sum::<usize>() - hidden.sum::<u64>() as usize
     }
 
     /// Number of keys in one slot's table that may be evicted.
     fn weight(&self, db: usize, place: usize, among: Among) -> u64 {
+        match self.is_hidden(place) {
+            true => 0,
+            false => self.count_among(db, place, among),
+        }
+    }
+
+    fn count_among(&self, db: usize, place: usize, among: Among) -> u64 {
         match among {
             Among::All => self.dbs[db]
                 .tables

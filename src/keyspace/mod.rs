@@ -3,6 +3,7 @@
 //! - `blocked.rs`: blocked keys
 //! - `db.rs`: one shard's databases
 //! - `evict.rs`: finds keys to evict: which slot to search, and the best candidates so far
+//! - `hidden.rs`: slots whose keys clients do not see during a migration
 //! - `sizes.rs`: histograms of the sizes of values
 //! - `slots.rs`: moves whole slots when the number of shards changes
 //! - `value.rs`: values other than strings
@@ -11,6 +12,7 @@
 pub mod blocked;
 mod db;
 mod evict;
+mod hidden;
 pub mod sizes;
 mod slots;
 mod value;

@@ -12,6 +12,7 @@ use super::flow::FlowEnd;
 use super::message::{Accepted, BusMessage, ClientsAsk, CoreAnswer};
 use super::place::Place;
 use super::primary::LinkEvent;
+use super::transfer::Report;
 
 /// A message to the control core.
 pub enum ControlMessage {
@@ -123,6 +124,8 @@ pub enum ControlMessage {
     },
     /// A message for subscribers on other nodes.
     BusPublish(Box<BusMessage>),
+    /// A core or a channel reports on an atomic slot migration.
+    Migration(Report),
 }
 
 /// A question to the control core.

@@ -27,6 +27,7 @@ use super::control_message::ControlAsk;
 use super::fragment::Fragment;
 use super::place::Place;
 use super::primary::FeedMessage;
+use super::transfer::Order;
 
 /// A rare message to a data core.
 pub enum CoreMessage {
@@ -199,8 +200,8 @@ pub enum CoreMessage {
         /// The number of replicas, and the offset.
         have: Have,
     },
-    /// Delete all keys of these slots from the receiver's shard: another node owns the slots now.
-    DropKeys(Arc<SlotSet>),
+    /// Export, import or delete the keys of slots.
+    Transfer(Order),
     /// To the first core: delete all data.
     DropAllKeys,
     /// End the subscriptions to sharded channels of these slots, and notify the clients.

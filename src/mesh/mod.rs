@@ -13,6 +13,7 @@
 //! - `ring.rs`: a bounded ring from one producing core to one consuming core, in shared memory
 //! - `sleep.rs`: how a core goes to sleep without missing messages
 //! - `sync.rs`: where the mesh's lock-free parts get their atomics
+//! - `transfer.rs`: the queues and counters of an atomic slot migration
 
 mod berth;
 mod commits;
@@ -26,6 +27,7 @@ pub mod primary;
 mod ring;
 mod sleep;
 pub mod sync;
+pub mod transfer;
 
 pub use commits::Commits;
 pub use fragment::{Envelope, Fragment};

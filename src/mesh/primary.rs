@@ -237,6 +237,8 @@ pub enum LinkEvent {
         position: Option<(Replid, u64)>,
         /// The database selected in the stream.
         db: u32,
+        /// The slot migrations that the snapshot describes.
+        migrations: Vec<Vec<u8>>,
         /// Notified when the stream may come.
         answer: mpsc::Sender<()>,
     },

@@ -268,6 +268,46 @@ pub(super) const FIELDS: &[Field] = &[
         "cluster_messages_received_total",
         Counter,
     ),
+    (
+        "cluster_slot_migration_active_tasks",
+        "cluster_slot_migration_active_tasks",
+        Gauge,
+    ),
+    (
+        "cluster_slot_migration_active_trim_running",
+        "cluster_slot_migration_active_trim_running",
+        Gauge,
+    ),
+    (
+        "cluster_slot_migration_paused_slots",
+        "cluster_slot_migration_paused_slots",
+        Gauge,
+    ),
+    (
+        "cluster_slot_migration_backlog_bytes",
+        "cluster_slot_migration_backlog_bytes",
+        Gauge,
+    ),
+    (
+        "cluster_slot_migration_stats_completed",
+        "cluster_slot_migration_completed_total",
+        Counter,
+    ),
+    (
+        "cluster_slot_migration_stats_failed",
+        "cluster_slot_migration_failed_total",
+        Counter,
+    ),
+    (
+        "cluster_slot_migration_stats_sent_bytes",
+        "cluster_slot_migration_sent_bytes_total",
+        Counter,
+    ),
+    (
+        "cluster_slot_migration_stats_received_bytes",
+        "cluster_slot_migration_received_bytes_total",
+        Counter,
+    ),
 ];
 
 /// Fields of INFO for which only newer versions of the exporter have a metric, which dashboards made for them show.

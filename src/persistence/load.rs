@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use super::file::Disk;
+use super::rdb::code::AUX_SLOT_MIGRATION;
 use super::rdb::{Content, Event, Limits, Loaded, Problem, Reader};
 use super::status::Status;
 
@@ -110,6 +111,8 @@ pub struct Report {
     pub functions: Vec<Vec<u8>>,
     /// What the file says about the replication stream that it belongs to.
     pub stream: StreamFacts,
+    /// The slot migrations that were running, as Redis describes them to replicas.
+    pub migrations: Vec<Vec<u8>>,
 }
 
 /// The facts in a file about its place in the replication stream (`repl-id`, `repl-offset`, `repl-stream-db`).
@@ -195,6 +198,7 @@ pub fn load_from(
                     );
                 }
             }
+            Event::Aux(name, task) if name == AUX_SLOT_MIGRATION => report.migrations.push(task),
             Event::Aux(name, value) => aux(&name, &value, plan, status, &mut report.stream),
             Event::Function(source) => report.functions.push(source),
             Event::ModuleAux(name) => {

@@ -36,7 +36,7 @@ pub use cut::{Copy, Cut, OnEnd, Streaming};
 pub use history::{History, Replid};
 pub use merge::{Merge, Position, Sink};
 pub use milestones::Milestones;
-pub use peer::{Filter, PeerFacts, SyncRequest, Wanted};
+pub use peer::{Filter, PeerFacts, SlotsRequest, SyncRequest, Wanted};
 pub use spread::Spread;
 pub use standing::Standing;
 pub use status::Status;

@@ -1,6 +1,7 @@
 //! What a replica says of itself before it asks for the stream (REPLCONF), and what it then asks for (PSYNC, SYNC).
 
 use super::Replid;
+use crate::cluster::migration::Message;
 use crate::persistence::rdb::Dialect;
 
 /// What a full copy holds, for replicas that want less than everything (`rdb-filter-only`).
@@ -103,13 +104,24 @@ pub enum SyncRequest {
         /// Which of them.
         number: u16,
     },
+    /// No replica, but the other node of an atomic slot migration.
+    Slots(SlotsRequest),
+}
+
+/// The first request on a connection that another node has opened for a migration.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum SlotsRequest {
+    /// AUTH as Redis's internal user, with this password. The connection can do nothing but migrate slots.
+    Auth(Vec<u8>),
+    /// CLUSTER SYNCSLOTS.
+    Message(Box<Message>),
 }
 
 impl SyncRequest {
     /// The history it asks for, if it names one.
     pub fn history(&self) -> Option<Replid> {
         match self {
-            SyncRequest::Legacy | SyncRequest::Flow { .. } => None,
+            SyncRequest::Legacy | SyncRequest::Flow { .. } | SyncRequest::Slots(_) => None,
             SyncRequest::Partial { id, .. } => Replid::parse(id),
         }
     }

@@ -7,6 +7,7 @@ mod acl;
 mod cluster;
 mod hash;
 mod hotkeys;
+mod migration;
 mod producers;
 mod replconf;
 mod sentinel;

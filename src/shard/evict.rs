@@ -196,7 +196,9 @@ impl Shard {
             self.evictor.pool.clear();
         }
         while let Some(worst) = self.evictor.pool.worst() {
-            let found = self.keyspace.find(worst.db as usize, &Key::new(&worst.key));
+            let key = Key::new(&worst.key);
+            let found = self.keyspace.find(worst.db as usize, &key);
+            let found = found.filter(|_| !self.keyspace.is_hidden(self.keyspace.place(key.slot)));
             let score = found.map_or(0, |entry| score(&self.config, self.now, entry, worst.score));
             if score >= worst.score {
                 return Some(score);

@@ -7,6 +7,7 @@
 //! - `access.rs`: how handlers reach keys, with expiry, access clocks and hit counts
 //! - `arrival.rs`: adds values from elsewhere
 //! - `evict.rs`: eviction on one shard
+//! - `export.rs`: copies migrating slots while commands change them
 //! - `fields.rs`: expired fields of hashes
 //! - `keepers.rs`: keeps the old state of entries for the walk of a snapshot and for the undo log of a script
 //! - `own.rs`: the shard itself and what happens around a change: watches, effects, freeing
@@ -16,6 +17,7 @@
 //! - `slots.rs`: the keys of one hash slot, for a cluster
 //! - `snapshot.rs`: what a shard does while a snapshot walks it
 //! - `steps.rs`: long replies, written in steps
+//! - `transfers.rs`: the atomic slot migrations that a shard takes part in
 //! - `undo.rs`: the undo log of a shard: undoes what a script has changed
 //! - `walk.rs`: walks a shard as it was at a cut
 //! - `weight.rs`: estimates how much memory the keys of a shard take, from a sample
@@ -25,6 +27,7 @@
 mod access;
 mod arrival;
 mod evict;
+mod export;
 mod fields;
 mod hot_keys;
 mod hottest;
@@ -36,6 +39,7 @@ mod slot_costs;
 mod slots;
 mod snapshot;
 mod steps;
+mod transfers;
 mod undo;
 mod walk;
 mod weight;

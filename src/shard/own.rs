@@ -28,6 +28,7 @@ use super::hottest::Hottest;
 use super::keepers::Keepers;
 use super::slot_costs::SlotCosts;
 use super::steps::Steps;
+use super::transfers::Transfers;
 use super::weight::Weight;
 
 /// Values with at most this many elements are freed at once; larger ones in steps between requests.
@@ -151,6 +152,8 @@ pub struct Shard {
     pub own_expiries: HashSet<(u32, Box<[u8]>)>,
     /// In cluster mode: which node owns which slot, as this shard was last told.
     pub slot_map: Option<Arc<SlotMap>>,
+    /// The atomic slot migrations that it takes part in.
+    pub transfers: Transfers,
     /// The cost of each slot, if it is measured (cluster-slot-stats-enabled).
     pub slot_costs: Option<Box<SlotCosts>>,
     /// This shard's part of the last session of HOTKEYS.
@@ -355,6 +358,7 @@ impl Shard {
             follows: false,
             own_expiries: HashSet::new(),
             slot_map: None,
+            transfers: Transfers::default(),
             slot_costs: None,
             hot_keys: None,
             is_charging: false,

@@ -2,6 +2,9 @@
 
 use crate::base::slot::Slot;
 use crate::cluster::SlotSet;
+use crate::effect::Effects;
+use crate::keyspace::KeyEntry;
+use crate::mesh::transfer::Transfer;
 use crate::resp::request::Key;
 
 use super::own::{Class, Shard, gone};
@@ -16,6 +19,18 @@ impl Shard {
         self.slot_map.as_ref().is_none_or(|map| map.serves(slot))
     }
 
+    /// Whether a slot's keys would be on this shard.
+    pub fn has_slot(&self, slot: Slot) -> bool {
+        usize::from(slot) % self.keyspace.shards() == self.keyspace.index()
+    }
+
+    /// Hides the slots whose keys are only copies, according to the slot map.
+    pub fn hide_copies(&mut self) {
+        if let Some(map) = &self.slot_map {
+            self.keyspace.hide(map.facts().hidden.iter());
+        }
+    }
+
     /// Whether a client would find this key now. The key is neither touched nor expired.
     pub fn has_key(&self, bytes: &[u8]) -> bool {
         let entry = self.keyspace.find(DB, &Key::new(bytes));
@@ -25,7 +40,7 @@ impl Shard {
     /// Up to `most` keys of a slot that this shard owns.
     pub fn keys_of_slot(&self, slot: Slot, most: usize) -> Vec<Box<[u8]>> {
         let mut keys = Vec::new();
-        if usize::from(slot) % self.keyspace.shards() != self.keyspace.index() || most == 0 {
+        if !self.has_slot(slot) || most == 0 {
             return keys;
         }
         let (place, mut cursor) = (self.keyspace.place(slot), 0);
@@ -43,54 +58,74 @@ impl Shard {
 
     /// How many keys a slot holds here.
     pub fn slot_len(&self, slot: Slot) -> usize {
-        match usize::from(slot) % self.keyspace.shards() == self.keyspace.index() {
+        match self.has_slot(slot) {
             true => self.keyspace.slot_len(DB, slot),
             false => 0,
         }
     }
 
-    /// Deletes up to `budget` keys of a slot that another node owns now. Returns whether some are left.
-    pub fn drop_keys_of_slot(&mut self, slot: Slot, budget: usize) -> bool {
-        for bytes in self.keys_of_slot(slot, budget) {
-            let key = Key::new(&bytes);
-            let Some(entry) = self.keyspace.remove(DB, &key) else {
-                continue;
-            };
-            self.release(DB, entry);
-            let word = gone(self.config.lazyfree_lazy_server_del);
-            self.effects.record_aside(DB, &[word, key.bytes]);
-            self.changed(DB, &key, Class::Generic, "del");
-        }
-        self.slot_len(slot) > 0
+    /// Deletes about `budget` keys of a slot that another node owns now, scanning from `cursor`. Returns their number.
+    pub fn drop_keys_of_slot(&mut self, slot: Slot, cursor: &mut u64, budget: usize) -> usize {
+        let word = gone(self.config.lazyfree_lazy_server_del);
+        let record = |effects: &mut Effects, key: &[u8]| effects.record_aside(DB, &[word, key]);
+        self.delete_in_slot(DB, slot, cursor, budget, record)
     }
 
-    /// Deletes all keys that this shard holds in `slots`. The caller records the effect.
-    pub fn flush_slots(&mut self, db: usize, slots: &SlotSet) {
+    /// Deletes all keys that this shard holds in `slots`. With `by_key` each deletion is an effect of the running command;
+    /// otherwise the caller records one.
+    pub fn flush_slots(&mut self, db: usize, slots: &SlotSet, by_key: bool) {
+        let overlaps = |transfer: &Transfer| slots.iter().any(|slot| transfer.slots.contains(slot));
+        self.transfers.on_flush(overlaps);
         if self.keyspace.db(db).keys() == 0 {
             return;
         }
-        let is_owned = |slot: &Slot| usize::from(*slot) % self.keyspace.shards() == self.index;
-        let slots: Vec<Slot> = slots.iter().filter(is_owned).collect();
-        for slot in slots {
-            self.flush_slot_by_key(db, slot);
+        for slot in slots.iter() {
+            if self.has_slot(slot) {
+                self.delete_in_slot(db, slot, &mut 0, usize::MAX, |effects, key| {
+                    if by_key {
+                        effects.record(db, &[b"DEL", key]);
+                    }
+                });
+            }
         }
     }
 
-    fn flush_slot_by_key(&mut self, db: usize, slot: Slot) {
-        let (place, mut cursor) = (self.keyspace.place(slot), 0);
-        let mut names: Vec<Box<[u8]>> = Vec::new();
-        while self.keyspace.slot_len(db, slot) > 0 {
-            cursor = self
-                .keyspace
-                .scan(db, place, cursor, |entry| names.push(entry.key().into()));
+    fn delete_in_slot(
+        &mut self,
+        db: usize,
+        slot: Slot,
+        cursor: &mut u64,
+        budget: usize,
+        record: impl Fn(&mut Effects, &[u8]),
+    ) -> usize {
+        let place = self.keyspace.place(slot);
+        let (mut names, mut deleted) = (Vec::<Box<[u8]>>::new(), 0);
+        while deleted < budget && self.keyspace.slot_len(db, slot) > 0 {
+            let visit = |entry: &KeyEntry| names.push(entry.key().into());
+            *cursor = self.keyspace.scan(db, place, *cursor, visit);
             for name in names.drain(..) {
                 let key = Key::new(&name);
-                if let Some(entry) = self.keyspace.remove(db, &key) {
-                    self.release(db, entry);
-                    self.changed(db, &key, Class::Generic, "del");
+                let Some(entry) = self.keyspace.remove(db, &key) else {
+                    continue;
+                };
+                deleted += 1;
+                self.release(db, entry);
+                record(&mut self.effects, key.bytes);
+                match self.keyspace.is_hidden(place) {
+                    true => self.changed_silently(db, &key), // the key has moved, and still exists
+                    false => self.changed(db, &key, Class::Generic, "del"),
                 }
             }
         }
+        deleted
+    }
+
+    /// Like [`Shard::changed`], without a keyspace notification.
+    fn changed_silently(&mut self, db: usize, key: &Key<'_>) {
+        self.effects.count(1);
+        let (_, mut beside) = self.split();
+        beside.heed(db, key);
+        beside.news_changed(key);
     }
 }
 
@@ -119,8 +154,9 @@ mod tests {
         assert_eq!(shard.keys_of_slot(a, 10).len(), 10);
         assert_eq!(shard.keys_of_slot(a, 1000).len(), 100);
         assert!(shard.has_key(b"{a}7") && !shard.has_key(b"{a}700"));
-        assert!(shard.drop_keys_of_slot(a, 60));
-        assert!(!shard.drop_keys_of_slot(a, 60));
+        let mut cursor = 0;
+        assert!((60..100).contains(&shard.drop_keys_of_slot(a, &mut cursor, 60)));
+        shard.drop_keys_of_slot(a, &mut cursor, 60);
         assert_eq!((shard.slot_len(a), shard.slot_len(b)), (0, 100));
         assert!(shard.serves(a), "there is no cluster");
     }

@@ -109,6 +109,7 @@ impl Shard {
     /// Empties a database and returns the number of its keys, which are freed in steps.
     pub fn flush_db(&mut self, db: usize) -> usize {
         let keys = self.keyspace.db(db).keys();
+        self.transfers.on_flush(|_| true);
         if let Some(walk) = self
             .keepers
             .as_mut()

@@ -4,11 +4,13 @@
 use serde_json::{Map, Value as Json, json};
 
 use crate::observe::slowlog::SlowEntry;
-use crate::sentinel::Status;
+use crate::sentinel::{Status, Value};
 use crate::shard::Hot;
 
 /// Clients and nodes that are shown at most.
 const ROWS_MAX: usize = 200;
+/// Slot migrations that are shown at most.
+const MIGRATIONS_MAX: usize = 10;
 /// How many bytes of a key or an argument are shown.
 const WORD_BYTES_MAX: usize = 128;
 
@@ -48,6 +50,34 @@ pub(super) fn nodes(text: &[u8]) -> Json {
         }))
     });
     nodes.collect()
+}
+
+/// The first jobs of CLUSTER GETSLOTMIGRATIONS as objects.
+pub(super) fn migrations(jobs: &Value) -> Json {
+    fn elements(value: &Value) -> &[Value] {
+        match value {
+            Value::Array(elements) => elements,
+            _ => &[],
+        }
+    }
+    let text =
+        |value: &Value| String::from_utf8_lossy(value.bulk().unwrap_or_default()).into_owned();
+    let object = |job: &Value| {
+        let fields = elements(job)
+            .as_chunks::<2>()
+            .0
+            .iter()
+            .map(|[name, value]| match value {
+                Value::Integer(number) => (text(name), Json::from(*number)),
+                _ => (text(name), Json::from(text(value))),
+            });
+        Json::Object(fields.collect())
+    };
+    elements(jobs)
+        .iter()
+        .take(MIGRATIONS_MAX)
+        .map(object)
+        .collect()
 }
 
 /// The primaries that a Sentinel monitors.

@@ -52,9 +52,10 @@ const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
 const HANDSHAKE: [u8; 1] = [22];
 /// The command whose permission every route needs, except the probes.
 const INFO: &[&str] = &["INFO", "everything"];
-/// The commands whose permission `/keys` and `/nodes` need.
+/// The commands whose permission `/keys`, `/nodes` and `/migrations` need.
 const HOT_KEYS: &[&str] = &["HOTKEYS", "GET"];
 const NODES: &[&str] = &["CLUSTER", "NODES"];
+const MIGRATIONS: &[&str] = &["CLUSTER", "GETSLOTMIGRATIONS"];
 /// The sections of INFO that apply to a Sentinel.
 const OF_SENTINEL: &[Section] = &[
     Section::Server,
@@ -454,7 +455,7 @@ impl Site {
             "/" => whole(StatusCode::OK, "text/html; charset=utf-8", PAGE),
             "/metrics" => self.metrics(needs_open_metrics(&request)),
             "/events" => self.events(who, peer),
-            "/keys" | "/slowlog" | "/nodes" if shown.sentinel.is_some() => {
+            "/keys" | "/slowlog" | "/nodes" | "/migrations" if shown.sentinel.is_some() => {
                 plain(StatusCode::NOT_FOUND, "Not available on a Sentinel.\n")
             }
             "/keys" => match self.authorize(&who, HOT_KEYS).await {
@@ -471,6 +472,10 @@ impl Site {
             },
             "/nodes" => match self.ask(&who, NODES).await {
                 Ok(value) => json_reply(&details::nodes(value.bulk().unwrap_or_default())),
+                Err(reply) => reply,
+            },
+            "/migrations" => match self.ask(&who, MIGRATIONS).await {
+                Ok(value) => json_reply(&details::migrations(&value)),
                 Err(reply) => reply,
             },
             _ => plain(
@@ -586,7 +591,8 @@ impl Site {
         first["history"] = watched.history.json();
         // The dashboard polls these two routes, and each refused request would add to ACL LOG.
         let may = |command| self.door.check(&who, command).is_ok();
-        first["permitted"] = json!({ "keys": may(HOT_KEYS), "nodes": may(NODES) });
+        first["permitted"] =
+            json!({ "keys": may(HOT_KEYS), "nodes": may(NODES), "migrations": may(MIGRATIONS) });
         let _ = page.try_send(Bytes::from(format!("data: {first}\n\n")));
         watched.pages.push(Subscriber {
             events: page,

@@ -6,6 +6,7 @@
 use core::net::{Ipv4Addr, Ipv6Addr};
 
 use super::super::address::{IpText, is_hostname, is_node_name, literal_of};
+use super::super::migration::Secret;
 use super::super::node_id::NodeId;
 use super::layout::*;
 
@@ -43,6 +44,8 @@ pub enum Extension<'a> {
     ClientPort(u16),
     /// cluster-announce-client-tls-port.
     ClientTlsPort(u16),
+    /// Redis 8's internal secret. We never send one, because Valkey would announce it to clients as an address.
+    Secret(Secret),
     /// A type of another version, or one with invalid data: ignored.
     Unknown(u16),
 }
@@ -71,6 +74,7 @@ impl<'a> Extension<'a> {
                     Extension::Unknown(kind)
                 }
             }
+            CLIENT_IPV4 if let Ok(secret) = text().try_into() => Extension::Secret(Secret(secret)),
             CLIENT_IPV4 => literal_of::<Ipv4Addr>(text())
                 .map_or(Extension::Unknown(kind), Extension::ClientIpv4),
             CLIENT_IPV6 => literal_of::<Ipv6Addr>(text())
@@ -88,6 +92,7 @@ impl<'a> Extension<'a> {
         match self {
             Extension::Hostname(text) | Extension::NodeName(text) => of_text(text),
             Extension::ClientIpv4(ip) | Extension::ClientIpv6(ip) => of_text(ip.as_str()),
+            Extension::Secret(secret) => EXTENSION_HEADER + secret.0.len(),
             Extension::ClientPort(_) | Extension::ClientTlsPort(_) => EXTENSION_HEADER + 8,
             Extension::Forgotten { .. } => EXTENSION_FORGOTTEN,
             Extension::ShardId(_) => EXTENSION_SHARD_ID,
@@ -102,7 +107,7 @@ impl<'a> Extension<'a> {
             Extension::NodeName(_) => NODE_NAME,
             Extension::Forgotten { .. } => FORGOTTEN,
             Extension::ShardId(_) => SHARD_ID,
-            Extension::ClientIpv4(_) => CLIENT_IPV4,
+            Extension::ClientIpv4(_) | Extension::Secret(_) => CLIENT_IPV4,
             Extension::ClientIpv6(_) => CLIENT_IPV6,
             Extension::ClientPort(_) => CLIENT_PORT,
             Extension::ClientTlsPort(_) => CLIENT_TLS_PORT,
@@ -126,6 +131,7 @@ impl<'a> Extension<'a> {
             Extension::ClientPort(port) | Extension::ClientTlsPort(port) => {
                 to.extend_from_slice(&port.to_be_bytes());
             }
+            Extension::Secret(secret) => to.extend_from_slice(&secret.0),
             Extension::Unknown(_) => {}
         }
         to.resize(end, 0);

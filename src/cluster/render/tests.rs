@@ -80,7 +80,11 @@ fn info_has_the_lines_of_redis_in_their_order() {
         cluster_slots_fail:16375\r\ncluster_known_nodes:3\r\ncluster_size:1\r\ncluster_current_epoch:5\r\n\
         cluster_my_epoch:2\r\ncluster_stats_messages_ping_sent:3\r\ncluster_stats_messages_fail_sent:1\r\n\
         cluster_stats_messages_sent:4\r\ncluster_stats_messages_received:0\r\n\
-        total_cluster_links_buffer_limit_exceeded:0\r\n";
+        total_cluster_links_buffer_limit_exceeded:0\r\ncluster_slot_migration_active_tasks:0\r\n\
+        cluster_slot_migration_active_trim_running:0\r\ncluster_slot_migration_paused_slots:0\r\n\
+        cluster_slot_migration_backlog_bytes:0\r\ncluster_slot_migration_stats_completed:0\r\n\
+        cluster_slot_migration_stats_failed:0\r\ncluster_slot_migration_stats_sent_bytes:0\r\n\
+        cluster_slot_migration_stats_received_bytes:0\r\n";
     assert_eq!(text, expected);
 }
 

@@ -85,5 +85,8 @@ pub fn info(cluster: &Cluster) -> String {
         "total_cluster_links_buffer_limit_exceeded",
         &cluster.counters.links_over_limit,
     );
+    for (name, value) in crate::cluster::migration::status::info_fields(cluster.jobs()) {
+        put(name, &value);
+    }
     text
 }

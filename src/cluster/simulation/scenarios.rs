@@ -10,7 +10,7 @@ use crate::base::slot::Slot;
 /// Long enough for a handshake, some gossip and collisions of epochs.
 const FORMING_MS: i64 = 15_000;
 
-fn settings(node_timeout_ms: i64) -> Settings {
+pub(super) fn settings(node_timeout_ms: i64) -> Settings {
     Settings {
         node_timeout_ms,
         // Accept a replica that was cut off for long when there is no other.
@@ -21,6 +21,17 @@ fn settings(node_timeout_ms: i64) -> Settings {
 
 /// `primaries`, each with `replicas` replicas: machine `n` replicates machine `n % primaries`.
 fn cluster(seed: u64, primaries: usize, replicas: usize, settings: &Settings) -> World {
+    cluster_after(seed, primaries, replicas, settings, FORMING_MS)
+}
+
+/// The same, `idle_ms` after it has first settled.
+pub(super) fn cluster_after(
+    seed: u64,
+    primaries: usize,
+    replicas: usize,
+    settings: &Settings,
+    idle_ms: i64,
+) -> World {
     let machines = primaries * (1 + replicas);
     let mut world = World::new(seed, machines, settings);
     for at in 0..primaries {
@@ -66,7 +77,7 @@ fn cluster(seed: u64, primaries: usize, replicas: usize, settings: &Settings) ->
         "{:?}",
         world.why_not_settled()
     );
-    world.run_ms(FORMING_MS);
+    world.run_ms(idle_ms);
     settled(&mut world, 0);
     world
 }

@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use super::super::action::{Action, LinkId, Turn};
 use super::super::address::{IpText, literal};
+use super::super::migration::Step;
 use super::super::node_id::NodeId;
 use super::super::nodes_conf::NodesConf;
 use super::super::packet::{Frame, frame};
@@ -62,6 +63,10 @@ pub(super) struct Machine {
     /// When it last followed that primary.
     seen_ms: Option<i64>,
     pub(super) paused_until_ms: i64,
+    /// Steps of slot migrations, which `migration.rs` performs.
+    pub(super) steps: VecDeque<Step>,
+    /// It was told to delete the keys of lost slots.
+    pub(super) drops_keys: bool,
 }
 
 /// A connection: its two ends are the opener's, 0, and the acceptor's, 1.
@@ -150,6 +155,8 @@ impl World {
                 is_linked: false,
                 seen_ms: None,
                 paused_until_ms: 0,
+                steps: VecDeque::new(),
+                drops_keys: false,
             });
             world.start(at);
         }
@@ -476,7 +483,9 @@ impl World {
             Action::PublishMap(map) => self.take_map(at, Some(map)),
             Action::DropAllKeys => self.machines[at].offset = 0,
             Action::Log(_, text) => self.say(at, &text),
-            Action::Deliver { .. } | Action::DropKeys(_) | Action::DropSubscribers(_) => {}
+            Action::Migration(step) => self.machines[at].steps.push_back(*step),
+            Action::DropKeys(_) => self.machines[at].drops_keys = true,
+            Action::Deliver { .. } | Action::DropSubscribers(_) => {}
         }
     }
 

@@ -122,6 +122,9 @@ impl Cluster {
             true => Err(ErrorReply::SETSLOT_ON_REPLICA),
             false => self.set_slot_peer(slot, action).map(drop),
         }
+        if self.jobs.includes(slot) {
+            return Err(ErrorReply::slot_is_in_migration(slot));
+        }
     }
 
     /// CLUSTER SETSLOT.
@@ -172,7 +175,10 @@ impl Cluster {
         let peer = self.set_slot_peer(slot, action)?;
         match action {
             SetSlot::Migrating(_) => drop(self.migrating.insert(slot, peer)),
-            SetSlot::Importing(_) => drop(self.importing.insert(slot, peer)),
+            SetSlot::Importing(_) => {
+                self.importing.insert(slot, peer);
+                self.forget_copies_in(slot);
+            }
             SetSlot::Stable => self.close_slot(slot),
             SetSlot::Node { .. } if self.me().is_replica() => self.assign_on_replica(slot, peer),
             SetSlot::Node { keys, .. } => self.assign(slot, peer, keys),
@@ -353,6 +359,7 @@ impl Cluster {
             return Err(ErrorReply::RESET_NOT_EMPTY);
         }
         if self.me().is_replica() {
+            self.forget_tracked();
             self.set_as_primary(self.myself);
             self.act(Action::StopReplicating);
             self.act(Action::DropAllKeys);

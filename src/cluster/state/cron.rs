@@ -45,6 +45,7 @@ impl Cluster {
             }
         }
         self.check_manual_timeout();
+        self.tick_jobs();
         if self.me().is_replica() {
             self.replicate_if_idle();
             self.manual_step();

@@ -119,6 +119,7 @@ impl Cluster {
                 Extension::ClientIpv6(ip) => client.ipv6 = ip,
                 Extension::ClientPort(port) => client.port = port,
                 Extension::ClientTlsPort(port) => client.tls_port = port,
+                Extension::Secret(secret) => self.nodes[sender].secret = Some(secret),
                 Extension::Unknown(_) => {}
             }
         }

@@ -13,6 +13,7 @@
 //! - `gossip.rs`: what a packet tells of other nodes, and what its sender adds about itself (specification, 3.3 and
 //!   1.6)
 //! - `health.rs`: whether the cluster is up, which decides what clients get (specification, 5.6)
+//! - `jobs/`: atomic slot migration
 //! - `links.rs`: links
 //! - `manual.rs`: manual failover: the primary pauses writes until the replica has all of them (specification, 5.3)
 //! - `membership.rs`: members of the cluster
@@ -33,6 +34,7 @@ mod epoch;
 mod failure;
 mod gossip;
 mod health;
+mod jobs;
 mod links;
 mod manual;
 mod membership;
@@ -54,6 +56,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 pub use commands::{Failover, SetSlot};
+pub use jobs::{JOBS_MAX, Jobs, Totals};
 pub use links::Link;
 pub use node::Node;
 pub use table::{NodeKey, Nodes};
@@ -133,6 +136,7 @@ pub struct Cluster {
     pub(in crate::cluster) health: health::Health,
     election: election::Election,
     manual: manual::Manual,
+    jobs: Jobs,
     /// Nodes that gossip must not add again before the given time.
     forgotten: BTreeMap<NodeId, i64>,
     pub(in crate::cluster) counters: Counters,
@@ -236,6 +240,9 @@ impl Cluster {
                 self.election_step();
             }
         }
+        if self.todo.map {
+            self.check_jobs();
+        }
         if self.todo.health {
             self.check_health();
         }
@@ -247,12 +254,7 @@ impl Cluster {
             self.act(Action::DropSubscribers(slots));
         }
         if self.todo.map {
-            let map = self.slot_map();
-            if self.published.as_deref() != Some(&map) {
-                let map = Arc::new(map);
-                self.published = Some(map.clone());
-                self.act(Action::PublishMap(map));
-            }
+            self.publish_map();
         }
         self.owes_save &= !(self.todo.save && self.todo.is_durable);
         let save = self.todo.save.then(|| Save {
@@ -267,6 +269,16 @@ impl Cluster {
         Turn {
             save,
             actions: order::in_order(std::mem::take(&mut self.actions)),
+        }
+    }
+
+    /// Sends the shards a new map, if it has changed.
+    fn publish_map(&mut self) {
+        let map = self.slot_map();
+        if self.published.as_deref() != Some(&map) {
+            let map = Arc::new(map);
+            self.published = Some(map.clone());
+            self.act(Action::PublishMap(map));
         }
     }
 

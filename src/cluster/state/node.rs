@@ -3,6 +3,7 @@
 use super::super::action::LinkId;
 use super::super::address::{Address, ClientAddress};
 use super::super::flags::NodeFlags;
+use super::super::migration::Secret;
 use super::super::node_id::NodeId;
 use super::super::slots::SlotSet;
 use super::table::NodeKey;
@@ -43,6 +44,8 @@ pub struct Node {
     pub node_name: String,
     /// Its replica group.
     pub shard_id: NodeId,
+    /// The internal secret that it announces, if it is a Redis 8.
+    pub secret: Option<Secret>,
     /// When it came into the table.
     pub created_ms: i64,
     /// When the ping that has no answer yet was sent.
@@ -87,6 +90,7 @@ impl Node {
             hostname: String::new(),
             node_name: String::new(),
             shard_id,
+            secret: None,
             created_ms: now_ms,
             ping_sent_ms: 0,
             pong_received_ms: 0,

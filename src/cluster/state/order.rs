@@ -4,6 +4,7 @@
 //! neither execute a write that was paused for the failover nor refuse it as a replica: it has to redirect the client.
 //! It does that by the new map, so the map comes before writes are allowed again and before the node becomes a replica.
 //! A node that takes over becomes a primary before the map sends clients to it; its actions arise in that order anyway.
+//! Deleting keys and the steps of a slot migration rely on the map too: it pauses, hides and redirects their slots.
 
 use crate::cluster::action::Action;
 
@@ -28,7 +29,7 @@ pub(super) fn in_order(mut actions: Vec<Action>) -> Vec<Action> {
         });
     }
     actions.sort_by_key(|action| match action {
-        Action::Replicate { .. } => 1,
+        Action::Replicate { .. } | Action::DropKeys(_) | Action::Migration(_) => 1,
         Action::ResumeWrites => 2,
         _ => 0,
     });

@@ -48,6 +48,7 @@ impl Cluster {
         }
         cluster.current_epoch = conf.current_epoch.max(cluster.highest_epoch());
         cluster.last_vote_epoch = conf.last_vote_epoch;
+        cluster.jobs.copies = conf.migrated_slots.clone();
         let id = cluster.my_id();
         cluster.note(
             log::Level::Info,
@@ -73,6 +74,7 @@ impl Cluster {
             importing: BTreeMap::new(),
             current_epoch: 0,
             last_vote_epoch: 0,
+            jobs: Default::default(),
             health: Default::default(),
             election: Default::default(),
             manual: Default::default(),
@@ -148,6 +150,7 @@ impl Cluster {
             nodes: nodes.map(|(key, _)| self.line(key)).collect(),
             current_epoch: self.current_epoch,
             last_vote_epoch: self.last_vote_epoch,
+            migrated_slots: self.jobs.copies.clone(),
         }
     }
 
@@ -230,7 +233,7 @@ impl Cluster {
         if self.me().is_replica() {
             return;
         }
-        for slot in with_keys.iter() {
+        for slot in self.trim_copies(with_keys).iter() {
             let owner = self.owner(slot);
             if owner == Some(self.myself) || self.importing.contains_key(&slot) {
                 continue;

@@ -4,13 +4,13 @@
 //! (`control/cluster/`): it gets the whole request and returns the reply.
 //!
 //! - `client.rs`: ASKING, READONLY, READWRITE
-//! - `propagated.rs`: slot commands that Redis and Valkey send to their replicas
+//! - `migration.rs`: the commands of atomic slot migration
 //! - `scan.rs`: CLUSTERSCAN (Valkey 9.1)
 //! - `slot_stats.rs`: CLUSTER SLOT-STATS (Valkey 8.0): keys, time and bytes of each slot that this node's group owns
 //! - `table.rs`: CLUSTER's subcommands as COMMAND shows them
 
 mod client;
-mod propagated;
+mod migration;
 mod scan;
 mod slot_stats;
 mod table;
@@ -36,7 +36,7 @@ pub(super) const COMMANDS: &[Command] = &[
     scan::CLUSTERSCAN,
     client::READONLY,
     client::READWRITE,
-    propagated::TRIMSLOTS,
+    migration::TRIMSLOTS,
 ];
 
 type Outcome = Result<Step, ErrorReply>;
@@ -57,7 +57,11 @@ fn ask(context: &mut Context<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Out
         return Ok(Step::Done);
     }
     in_cluster(context.core.config)?;
-    Ok(Step::Ask {
+    Ok(ask_control(args))
+}
+
+fn ask_control(args: &Args<'_>) -> Step {
+    Step::Ask {
         ask: Ask::Control(ControlAsk::Cluster(Box::new(ClusterAsk {
             args: args.iter_from(0).map(<[u8]>::to_vec).collect(),
             resp3: args.caller.resp3,
@@ -67,7 +71,7 @@ fn ask(context: &mut Context<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Out
             in_transaction: args.caller.deny_blocking,
         }))),
         then: answered,
-    })
+    }
 }
 
 /// Subcommands of DEBUG that concern the bus; `None` for others.
@@ -78,7 +82,8 @@ pub(super) fn debug(
 ) -> Option<Outcome> {
     let drops = args.is(1, "DROP-CLUSTER-PACKET-FILTER") && args.len() == 3;
     let kills = args.is(1, "CLUSTERLINK") && args.len() == 5 && args.is(2, "KILL");
-    if !drops && !kills {
+    let prevents = args.is(1, "SLOTMIGRATION") && args.len() == 4;
+    if !drops && !kills && !prevents {
         return None;
     }
     if context.core.config.cluster_enabled {
@@ -164,6 +169,10 @@ const HELP: &[(&str, &[&str])] = &[
         &["Raise this node's config epoch above all others."],
     ),
     (
+        "CANCELSLOTMIGRATIONS",
+        &["Cancel the atomic slot exports of this node."],
+    ),
+    (
         "COUNT-FAILURE-REPORTS <node-id>",
         &["Count the failure reports about a node."],
     ),
@@ -180,11 +189,19 @@ const HELP: &[(&str, &[&str])] = &[
         "FAILOVER [FORCE|TAKEOVER]",
         &["Start a manual failover that promotes this replica."],
     ),
+    (
+        "FLUSHSLOT <slot> [ASYNC|SYNC]",
+        &["Delete the keys of a slot."],
+    ),
     ("FLUSHSLOTS", &["Unassign all slots of this node."]),
     ("FORGET <node-id>", &["Make this node forget another node."]),
     (
         "GETKEYSINSLOT <slot> <count>",
         &["List up to <count> keys of a slot."],
+    ),
+    (
+        "GETSLOTMIGRATIONS",
+        &["List running and recent atomic slot migrations."],
     ),
     ("INFO", &["Show the cluster state and statistics."]),
     ("KEYSLOT <key>", &["Compute the slot of a key."]),
@@ -192,6 +209,14 @@ const HELP: &[(&str, &[&str])] = &[
     (
         "MEET <ip> <port> [<bus-port>]",
         &["Start a handshake with another node to join its cluster."],
+    ),
+    (
+        "MIGRATESLOTS SLOTSRANGE <first slot> <last slot> [...] NODE <node-id> [SLOTSRANGE ...]",
+        &["Export slots to other nodes atomically."],
+    ),
+    (
+        "MIGRATION (IMPORT <first slot> <last slot> [...]|STATUS (ID <id>|ALL)|CANCEL (ID <id>|ALL))",
+        &["Import slots atomically, or show or cancel migrations."],
     ),
     ("MYID", &["Return this node's ID."]),
     (

@@ -2,7 +2,9 @@
 
 use crate::command::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group, Merge, Run};
 
-use super::propagated::{FLUSHSLOT, SYNCSLOTS};
+use super::migration::{
+    CANCELSLOTMIGRATIONS, FLUSHSLOT, GETSLOTMIGRATIONS, MIGRATESLOTS, MIGRATION, SYNCSLOTS,
+};
 use super::slot_stats::slot_stats;
 use super::{ask, count_keys_in_slot, get_keys_in_slot, help, key_slot};
 
@@ -89,6 +91,7 @@ pub(super) const CLUSTER: Command = Command {
             run: Run::Client(ask),
             ..Command::PLAIN
         },
+        CANCELSLOTMIGRATIONS,
         Command {
             name: "COUNT-FAILURE-REPORTS",
             arity: Arity::Exactly(3),
@@ -241,6 +244,7 @@ pub(super) const CLUSTER: Command = Command {
             },
             ..Command::PLAIN
         },
+        GETSLOTMIGRATIONS,
         Command {
             name: "HELP",
             arity: Arity::Exactly(2),
@@ -335,6 +339,8 @@ pub(super) const CLUSTER: Command = Command {
             run: Run::Client(ask),
             ..Command::PLAIN
         },
+        MIGRATESLOTS,
+        MIGRATION,
         Command {
             name: "MYID",
             arity: Arity::Exactly(2),

@@ -12,7 +12,9 @@ pub use line::{ConnectionFacts, client_line, list_lines};
 use std::sync::atomic::Ordering::Relaxed;
 
 use crate::base::number::parse_i64;
+use crate::cluster::migration::Secret;
 use crate::config::Config;
+use crate::replication::{SlotsRequest, SyncRequest};
 use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
 
@@ -268,6 +270,10 @@ fn auth(
         3 => (args.get(1), args.get(2)),
         _ => return Err(ErrorReply::SYNTAX),
     };
+    if user == Secret::USER && context.core.config.cluster_enabled && !args.caller.deny_blocking {
+        let request = SlotsRequest::Auth(password.to_vec());
+        return Ok(Step::HandOver(SyncRequest::Slots(request)));
+    }
     authenticate(context, user, password)?;
     reply.ok();
     Ok(Step::Done)

@@ -348,8 +348,9 @@ fn walk(
     let parts_max = count.saturating_mul(PARTS_PER_KEY);
     let (mut visited, mut parts) = (0, 0);
     loop {
-        if position == 0 {
-            match keyspace.next_used(db, place) {
+        if position == 0 || keyspace.is_hidden(place) {
+            position = 0;
+            match keyspace.next_visible(db, place) {
                 Some(used) => place = used,
                 None => return (first_of_next(shard), visited),
             }
@@ -384,7 +385,7 @@ fn keys(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(),
     let at = reply.deferred();
     let keyspace = &shard.keyspace;
     let mut from = 0;
-    while let Some(place) = keyspace.next_used(db, from) {
+    while let Some(place) = keyspace.next_visible(db, from) {
         let mut position = 0;
         loop {
             position = keyspace.scan(db, place, position, |entry| {
@@ -413,7 +414,7 @@ fn randomkey(
     loop {
         let total: usize = shards
             .iter_mut()
-            .map(|shard| shard.keyspace.db(db).keys())
+            .map(|shard| shard.keyspace.visible_keys(db))
             .sum();
         if total == 0 {
             reply.null();
@@ -427,7 +428,7 @@ fn randomkey(
         let shard = shards
             .iter_mut()
             .find(|shard| {
-                let keys = shard.keyspace.db(db).keys();
+                let keys = shard.keyspace.visible_keys(db);
                 let here = rank < keys;
                 if !here {
                     rank -= keys;
@@ -437,7 +438,7 @@ fn randomkey(
             .expect("a rank below the total lies on some shard");
         let entry = shard
             .keyspace
-            .random(db, &mut shard.random)
+            .random_visible(db, &mut shard.random)
             .expect("the shard has keys");
         draws += 1;
         let due = entry.expire_at().is_some_and(|at| at <= shard.now);

@@ -403,6 +403,10 @@ fn help(reply: &mut Reply<'_>) {
                 &["Blocks the server for the given time. Decimals are allowed."],
             ),
             (
+                "SLOTMIGRATION <PREVENT-PAUSE|PREVENT-FAILOVER> <0|1>",
+                &["Stops atomic slot migrations before the source pauses, or before the target takes over."],
+            ),
+            (
                 "STALL-SHARD <shard> <seconds>",
                 &["Blocks one shard's core (numbered from 0) for the given time. Other cores keep running."],
             ),

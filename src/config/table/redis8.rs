@@ -11,8 +11,6 @@ const LOGGED_WORDS: Role =
 const NO_ARRAYS: Role = Accepted("there are no arrays");
 pub(super) const ONE_CONNECTION: Role =
     Accepted("a full sync and the writes made during it always use one connection");
-pub(super) const BY_KEYS: Role =
-    Accepted("slots are migrated key by key (CLUSTER SETSLOT and MIGRATE)");
 
 pub(super) const DIRECTIVES: &[Directive] = &[
     Directive::new(
@@ -138,7 +136,7 @@ pub(super) const DIRECTIVES: &[Directive] = &[
         Kind::Memory(0, LONG_MAX),
         "1mb",
         AtRunTime,
-        BY_KEYS,
+        Honoured,
     )
     .hidden(),
     Directive::new(
@@ -147,7 +145,7 @@ pub(super) const DIRECTIVES: &[Directive] = &[
         LONG_COUNT,
         "10000",
         AtRunTime,
-        BY_KEYS,
+        Honoured,
     )
     .hidden(),
     Directive::new(
@@ -156,7 +154,7 @@ pub(super) const DIRECTIVES: &[Directive] = &[
         Kind::Number(1, INT_MAX),
         "32",
         AtRunTime,
-        BY_KEYS,
+        Honoured,
     )
     .hidden(),
     Directive::new(
@@ -165,7 +163,7 @@ pub(super) const DIRECTIVES: &[Directive] = &[
         LONG_COUNT,
         "60000",
         AtRunTime,
-        BY_KEYS,
+        Honoured,
     )
     .hidden(),
     Directive::new(

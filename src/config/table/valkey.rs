@@ -2,7 +2,7 @@
 
 use core::net::{Ipv4Addr, Ipv6Addr};
 
-use super::redis8::{BY_KEYS, ONE_CONNECTION};
+use super::redis8::ONE_CONNECTION;
 use super::{COUNT, INT_MAX, LONG_COUNT, PORT, only, refused};
 use crate::config::choice::{LogFormat, LogTimestampFormat, TlsAuthClientsUser};
 use crate::config::directive::Change::{AtRunTime, Settled};
@@ -313,7 +313,7 @@ pub(super) const DIRECTIVES: &[Directive] = &[
         LONG_COUNT,
         "1000",
         AtRunTime,
-        BY_KEYS,
+        Honoured,
     )
     .hidden(),
     Directive::new(
@@ -322,7 +322,7 @@ pub(super) const DIRECTIVES: &[Directive] = &[
         Kind::MemoryOrUnlimited,
         "0",
         AtRunTime,
-        BY_KEYS,
+        Honoured,
     )
     .hidden(),
     Directive::new(

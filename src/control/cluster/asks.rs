@@ -22,7 +22,7 @@ use crate::mesh::message::{CoreAnswer, CoreAsk, CoreMessage};
 use crate::resp::{ErrorReply, Reply};
 
 use super::setslot::{self, Changes};
-use super::{BUS_PORT_OFFSET, Bus};
+use super::{BUS_PORT_OFFSET, Bus, migration};
 
 /// Marks the tickets of questions to the cores about their keys.
 const COUNT: u64 = 1 << 61;
@@ -339,6 +339,13 @@ impl Control {
 
     /// A core has counted, or all of them hold writes back; false if this answers something else.
     pub(in crate::control) fn on_bus_answer(&mut self, ticket: u64, answer: &CoreAnswer) -> bool {
+        if self
+            .bus
+            .as_ref()
+            .is_some_and(|bus| bus.migration.on_drained(ticket))
+        {
+            return true;
+        }
         let held = self.with_bus(|control, bus| {
             let Holding { ask, wanted, asker } = bus.holding.remove(&ticket)?;
             control.count_keys(bus, ask, wanted, Some(asker), true);
@@ -415,6 +422,9 @@ impl Control {
         let mut out = Vec::new();
         let mut reply = Reply::new(&mut out, ask.resp3);
         let is = |at: usize, word: &str| args[at].eq_ignore_ascii_case(word.as_bytes());
+        if let Some(outcome) = migration::run_subcommand(cluster, &name, &args, &mut reply) {
+            return outcome.map(|()| out);
+        }
         match &name[..] {
             b"ADDSLOTS" => cluster.add_slots(now, &singles(&args[2..])?)?,
             b"DELSLOTS" => cluster.del_slots(now, &singles(&args[2..])?)?,

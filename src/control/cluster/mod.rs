@@ -7,6 +7,7 @@
 //! the connections, `asks.rs` the subcommands of CLUSTER, `file.rs` nodes.conf.
 //!
 //! - `cached.rs`: CLUSTER SLOTS, SHARDS and NODES, which clients ask for by the thousand when they connect again
+//! - `migration/`: atomic slot migration
 //! - `setslot.rs`: CLUSTER SETSLOT, which replicas apply before their primary does
 //! - `silence.rs`: a node with a shard that hangs is cut off from the bus in both directions, like one behind a broken
 //!   cable
@@ -15,6 +16,7 @@ mod asks;
 mod cached;
 mod file;
 mod links;
+mod migration;
 mod setslot;
 mod silence;
 
@@ -184,6 +186,7 @@ pub(in crate::control) struct Bus {
     handover: Option<(LinkId, Vec<u8>)>,
     /// Set while a shard hangs: nothing is sent and nothing is read.
     silence: Option<Silence>,
+    migration: migration::Driver,
 }
 
 impl Bus {
@@ -204,10 +207,11 @@ impl Control {
         let (now, seed) = (steady_ms(), sys::entropy());
         let port = bus_port(&self.config).unwrap_or_default();
         let settings = settings(&self.config, port);
-        let cluster = match &boot.conf {
+        let mut cluster = match &boot.conf {
             Some(conf) => Cluster::restore(settings, seed, now, conf),
             None => Cluster::fresh(settings, seed, now),
         };
+        cluster.configure_jobs(migration::limits(&self.config));
         let primary = cluster.me().primary.filter(|_| cluster.me().is_replica());
         let primary = primary.map(|key| cluster.nodes()[key].address);
         let seen = cluster.observed();
@@ -230,6 +234,7 @@ impl Control {
             dropped_kind: None,
             handover: None,
             silence: None,
+            migration: migration::Driver::default(),
         };
         for listener in boot.listeners {
             self.accept_links(&mut bus, listener);
@@ -330,6 +335,7 @@ impl Control {
                     bus.cluster.link_closed(now, link);
                 }
                 control.observe_for(bus);
+                control.observe_transfers(bus);
                 let turn = bus.cluster.end_turn(now);
                 let is_quiet = turn.save.is_none() && turn.actions.is_empty();
                 if !is_quiet {
@@ -396,10 +402,8 @@ impl Control {
                 }
             }
             Action::DropAllKeys => self.tell_core(0, CoreMessage::DropAllKeys),
-            Action::DropKeys(slots) => {
-                let slots = Arc::new(slots);
-                self.tell_cores(|| CoreMessage::DropKeys(slots.clone()));
-            }
+            Action::DropKeys(slots) => self.trim_slots(slots, None),
+            Action::Migration(step) => self.carry_out_step(bus, *step),
             Action::DropSubscribers(slots) => {
                 // Subscribers keep their channels when the slot stays in this replica group.
                 let map = bus.cluster.slot_map();
@@ -449,6 +453,8 @@ impl Control {
                 bus.cluster.save_config(steady_ms());
             }
             control.listen_for_links_anew(bus);
+            bus.cluster
+                .configure_jobs(migration::limits(&control.config));
             let settings = settings(&control.config, bus.port);
             if *bus.cluster.settings() != settings {
                 bus.cluster.configure(steady_ms(), settings);

@@ -10,6 +10,7 @@ mod replicas;
 mod role;
 
 pub(in crate::control) use failover::Failover;
+pub(in crate::control) use primary::link::dial;
 pub(in crate::control) use replicas::full_sync::Copies;
 pub(in crate::control) use replicas::replica::Replicas;
 pub(in crate::control) use replicas::stream::Replication;

@@ -506,8 +506,10 @@ impl Control {
             LinkEvent::Loaded {
                 position,
                 db,
+                migrations,
                 answer,
             } => {
+                self.on_migrations_of_full_sync(&migrations);
                 self.on_loaded(&link, position, db, &answer);
             }
             _ if link.is_stopped() => {}

@@ -5,7 +5,6 @@
 //! Each shard carries the map that it was last given, and a core that runs a request on another core's shard checks that map
 //! again. So no request runs on a slot that was given away, however long it was on its way, and a request sees one map.
 
-use std::collections::VecDeque;
 use std::iter::once;
 use std::sync::Arc;
 
@@ -26,11 +25,8 @@ use crate::shard::Shard;
 
 use crate::engine::clients::Clients;
 use crate::engine::clients::blocked::cancel_wait;
+use crate::engine::cluster::transfer::TransferWork;
 use crate::engine::context::Context;
-use crate::engine::core::Core;
-
-/// Keys of lost slots that are deleted between two turns.
-const DROP_STEP: usize = 256;
 
 pub(crate) type Keys<'a> = SmallVec<[&'a [u8]; 8]>;
 
@@ -98,8 +94,8 @@ pub(crate) struct Slots {
     map_due: bool,
     /// This core's shard has to reset its counts when it is back.
     reset_due: bool,
-    /// Slots of this core's shard that another node owns now, and whose keys have to be deleted.
-    to_drop: VecDeque<Slot>,
+    /// Keys of slots that have to be exported, imported or deleted.
+    pub transfers: TransferWork,
 }
 
 impl Slots {
@@ -107,11 +103,6 @@ impl Slots {
     #[inline]
     pub fn map(&self) -> Option<&Arc<SlotMap>> {
         self.map.as_ref()
-    }
-
-    /// Whether there are keys to delete of slots that another node owns now.
-    pub fn has_some_to_drop(&self) -> bool {
-        !self.to_drop.is_empty()
     }
 
     /// Makes this core's shard reset its counts when it is back.
@@ -136,25 +127,15 @@ impl Slots {
         if let Some(costs) = &mut shard.slot_costs {
             costs.retain(shard.index, |slot| map.is_of_my_group(slot));
         }
-        // Keys of a slot that was lost must be gone when the slot comes back.
-        self.to_drop.retain(|&slot| {
-            while map.is_here(slot) && shard.drop_keys_of_slot(slot, DROP_STEP) {}
-            !map.is_here(slot)
-        });
-    }
-
-    /// Schedules the deletion of the keys in these slots, as far as they belong to shard `index`.
-    pub fn drop_keys(&mut self, slots: &SlotSet, index: usize, shards: usize) {
-        let own = (index..SLOTS).step_by(shards).map(|slot| slot as Slot);
-        self.to_drop
-            .extend(own.filter(|slot| slots.contains(*slot)));
+        self.transfers.finish_returned(shard, map);
+        shard.hide_copies();
     }
 }
 
 impl Clients {
     /// Takes a new map, by which requests are judged from now on.
     pub fn take_slot_map(&mut self, cx: &mut Context, map: Arc<SlotMap>) {
-        cx.slots.map = Some(map);
+        let old = cx.slots.map.replace(map);
         cx.slots.map_due = true;
         if let Some(shard) = &mut cx.shard {
             cx.slots.update(shard);
@@ -164,6 +145,9 @@ impl Clients {
                 self.redirect_if_moved(cx, &mut connection);
                 self.put_back(cx, connection);
             }
+        }
+        if old.is_some_and(|old| old.holds_writes()) {
+            self.resume_paused(cx);
         }
     }
 
@@ -183,25 +167,6 @@ impl Clients {
         {
             self.end_cancelled_wait(cx, connection, Some(&error));
         }
-    }
-}
-
-impl Core {
-    /// Deletes some of these keys; a bounded piece of background work.
-    #[cold]
-    pub(crate) fn drop_some_keys(&mut self) {
-        let Some(mut shard) = self.cx.shard.take() else {
-            return;
-        };
-        if let Some(slot) = self.cx.slots.to_drop.front().copied()
-            && !shard.drop_keys_of_slot(slot, DROP_STEP)
-        {
-            self.cx.slots.to_drop.pop_front();
-        }
-        if shard.news.has_some() {
-            self.clients.outbox.collect_pushes(&self.cx, &mut shard, 0);
-        }
-        self.restore_home(shard);
     }
 }
 

@@ -35,6 +35,7 @@ use crate::shard::Shard;
 use crate::transaction::{Outcome, Transaction};
 
 use crate::engine::clients::Clients;
+use crate::engine::cluster::transfer;
 use crate::engine::context::{Context, Held};
 use crate::engine::core::Core;
 use crate::engine::persistence::gates::{Gate, Gates};
@@ -178,6 +179,9 @@ impl Aof {
 
     /// Forwards what was recorded to the replicas, and appends it to the shard's log.
     pub fn append(&mut self, cx: &mut Context, shard: &mut Shard) {
+        if !shard.transfers.is_empty() {
+            transfer::forward(shard);
+        }
         replicate(cx, shard);
         let Some(log) = &mut shard.log else {
             shard.effects.clear();

@@ -15,6 +15,7 @@ use crate::resp::request::{Args, OwnedArgs};
 use crate::engine::clients::Clients;
 use crate::engine::clients::monitor::feed_monitors;
 use crate::engine::cluster::slots::{Routing, route_by_slot};
+use crate::engine::cluster::transfer;
 use crate::engine::context::Context;
 use crate::engine::core::Core;
 use crate::engine::memory::evict::Room;
@@ -39,6 +40,12 @@ impl Clients {
         args: &Args<'_>,
     ) -> Option<Flow> {
         let error = match route_by_slot(cx, &connection.client, command, args) {
+            Routing::Proceed if transfer::holds_back(cx, command, args, &connection.client) => {
+                return Some(match connection.batch {
+                    Some(_) => Flow::Hold,
+                    None => self.keep_waiting(cx, connection),
+                });
+            }
             Routing::Proceed => return None,
             Routing::Wait => return Some(Flow::Hold),
             Routing::Refused(error) => error,

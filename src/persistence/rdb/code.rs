@@ -1,5 +1,8 @@
 //! The numbers of the format.
 
+/// The AUX field in which Redis describes a running slot migration.
+pub const AUX_SLOT_MIGRATION: &[u8] = b"cluster-asm-task";
+
 /// The version that is written unless the data need a newer one.
 pub const VERSION: u16 = 10;
 /// The version that hashes with expiring fields need: Redis 7.4.
@@ -119,6 +122,8 @@ pub mod opcode {
     pub const TEMPLATE: u8 = 242;
     /// What modules have noted about the next key, Redis 8.6; in Valkey 9 an unfinished import of slots.
     pub const KEY_META: u8 = 243;
+    /// Valkey 9.0 uses that number for a running slot import: its name, and pairs of first and last slot.
+    pub const SLOT_IMPORT: u8 = 243;
     /// Keys, and keys with an expiry, in a slot: three lengths, the first being the slot.
     pub const SLOT: u8 = 244;
     /// A function library: a string, its source.

@@ -300,6 +300,7 @@ impl Outline {
             opcode::AUX => &[Text, Text],
             opcode::RESIZE => &[Numbers(2)],
             opcode::SLOT => &[Numbers(3)],
+            opcode::SLOT_IMPORT if self.version >= VERSION_VALKEY => &[Text, Each(&[Numbers(2)])],
             opcode::SELECT => &[Database],
             opcode::FUNCTION => &[Library],
             opcode::MODULE_AUX => &[Numbers(3), ModuleData],

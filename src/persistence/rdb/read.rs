@@ -353,6 +353,19 @@ fn between(
                 input.length()?;
             }
         }
+        opcode::SLOT_IMPORT if version >= code::VERSION_VALKEY => {
+            // As Redis describes an import in an AUX field. The nodes are not known.
+            let name = String::from_utf8_lossy(&input.string()?.into_vec()).into_owned();
+            let mut ranges = Vec::new();
+            for _ in 0..input.length()? {
+                ranges.push(format!("{}-{}", input.length()?, input.length()?));
+            }
+            let task = format!("{name}:{name}:{name}:import:none:{}", ranges.join(" "));
+            return Ok(Step::Event(Event::Aux(
+                code::AUX_SLOT_MIGRATION.into(),
+                task.into(),
+            )));
+        }
         opcode::SELECT => *db = input.length()?,
         opcode::FUNCTION => {
             let source = input.string()?.into_vec();

@@ -3,11 +3,6 @@
 use super::{ErrorReply, printed};
 
 impl ErrorReply {
-    /// TRIMSLOTS, CLUSTER FLUSHSLOT or CLUSTER SYNCSLOTS from a client.
-    pub const ONLY_FROM_PRIMARY: ErrorReply = ErrorReply::fixed(
-        "ERR this command is only accepted from a primary. Use CLUSTER GETKEYSINSLOT with DEL or MIGRATE to empty or move a slot",
-    );
-
     /// CLUSTER subcommands with a node that is not known.
     pub fn unknown_node(id: &[u8]) -> Self {
         Self::text([b"ERR Unknown node ", printed(id, usize::MAX)].concat())

@@ -194,6 +194,7 @@ impl Thread {
             self.tell(LinkEvent::Loaded {
                 position,
                 db,
+                migrations: report.migrations,
                 answer,
             });
         })?;

@@ -15,6 +15,7 @@ use socket2::{Domain, Protocol, SockAddr, Socket, Type};
 
 use crate::base::allocator::Account;
 use crate::base::clock::steady_ms;
+use crate::config::Config;
 use crate::engine::SharedLinks;
 use crate::mesh::control_message::ControlMessage;
 use crate::mesh::message::CoreMessage;
@@ -515,25 +516,42 @@ impl Thread {
         attempt: &Attempt,
         timeout: Duration,
     ) -> io::Result<Stream> {
-        let socket = connect_to(address, attempt, timeout)?;
-        if !attempt.config.tls_replication {
-            return Ok(Stream::new(socket, None));
-        }
-        let context = self.observatory.tls.get();
-        let context = context.ok_or_else(|| io::Error::other("there is no TLS certificate"))?;
-        let peer = tls::meet(&socket, context.outgoing.clone(), &self.host, timeout)
-            .map_err(|failure| io::Error::other(format!("TLS handshake: {failure}")))?;
-        Ok(Stream::new(socket, Some(peer)))
+        dial(
+            address,
+            &self.host,
+            &attempt.config,
+            &self.observatory,
+            timeout,
+        )
     }
 }
 
-fn connect_to(address: SocketAddr, attempt: &Attempt, timeout: Duration) -> io::Result<Socket> {
+/// Connects to another server's port for clients, with TLS if `tls-replication` says so.
+pub(in crate::control) fn dial(
+    address: SocketAddr,
+    host: &str,
+    config: &Config,
+    observatory: &Observatory,
+    timeout: Duration,
+) -> io::Result<Stream> {
+    let socket = connect_to(address, config, timeout)?;
+    if !config.tls_replication {
+        return Ok(Stream::new(socket, None));
+    }
+    let context = observatory.tls.get();
+    let context = context.ok_or_else(|| io::Error::other("there is no TLS certificate"))?;
+    let peer = tls::meet(&socket, context.outgoing.clone(), host, timeout)
+        .map_err(|failure| io::Error::other(format!("TLS handshake: {failure}")))?;
+    Ok(Stream::new(socket, Some(peer)))
+}
+
+fn connect_to(address: SocketAddr, config: &Config, timeout: Duration) -> io::Result<Socket> {
     let socket = Socket::new(
         Domain::for_address(address),
         Type::STREAM,
         Some(Protocol::TCP),
     )?;
-    let from = &attempt.config.bind_source_addr;
+    let from = &config.bind_source_addr;
     if !from.is_empty() {
         let own = (from.as_str(), 0).to_socket_addrs()?;
         let same = |own: &SocketAddr| own.is_ipv4() == address.is_ipv4();

@@ -266,6 +266,9 @@ impl Control {
     pub(in crate::control) fn on_candidate(&mut self, candidate: Candidate) {
         let candidate = match candidate.request {
             SyncRequest::Flow { .. } => return self.on_flow_asked_for(candidate),
+            SyncRequest::Slots(request) => {
+                return self.on_migration_caller(candidate.connection, candidate.input, request);
+            }
             _ => candidate,
         };
         let Candidate {
@@ -289,7 +292,7 @@ impl Control {
         (client.resp3, client.is_replica) = (resp3, true);
         client.last_command = commands().find(match request {
             SyncRequest::Legacy => b"sync",
-            SyncRequest::Partial { .. } | SyncRequest::Flow { .. } => b"psync",
+            _ => b"psync",
         });
         let places = &mut self.replicas.places;
         let place = match places.iter().position(Option::is_none) {

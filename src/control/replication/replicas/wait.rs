@@ -40,6 +40,18 @@ impl Control {
         self.replicas.ack_wanted |= self.waits.0.len() == before;
     }
 
+    /// Asks the replicas to acknowledge everything executed so far, and returns its offset.
+    pub(in crate::control) fn ask_replicas_for_offset(&mut self) -> u64 {
+        self.drain_stream();
+        self.replicas.ack_wanted = true;
+        self.offset_of_changes()
+    }
+
+    /// Whether every replica that follows the stream has acknowledged this offset.
+    pub(in crate::control) fn have_replicas_reached(&self, offset: u64) -> bool {
+        self.replicas.count_with(offset, false) == self.replicas.count_with(0, false)
+    }
+
     /// Ends a client's wait and answers how many replicas have its writes so far.
     pub(in crate::control) fn stop_awaiting(&mut self, core: u16, place: Place, number: u64) {
         self.drain_stream();

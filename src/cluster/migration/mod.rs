@@ -1,0 +1,17 @@
+//! Atomic slot migration: its jobs, messages and status replies (docs/design/migration.md).
+//!
+//! The rules are part of the node's state machine, in `cluster/state/jobs/`.
+//!
+//! - `job.rs`: one migration as the source or the target knows it
+//! - `status.rs`: the replies of CLUSTER MIGRATION STATUS and CLUSTER GETSLOTMIGRATIONS
+//! - `step.rs`: what the state machine asks of its driver, and what the driver reports
+//! - `wire.rs`: the CLUSTER SYNCSLOTS messages of Redis and Valkey
+
+mod job;
+pub mod status;
+mod step;
+pub mod wire;
+
+pub use job::{Dialect, Direction, Job, JobId, Limits, Outcome, Stage};
+pub use step::{BACKLOG_HIGH, ChannelId, Event, Progress, Secret, Step, Ticket};
+pub use wire::{Message, Task};

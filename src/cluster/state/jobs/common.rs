@@ -1,0 +1,724 @@
+//! What the source and the target of a migration share: the job list, the dispatch of events, timeouts, and the cleanup.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use super::replica::Tracked;
+use crate::base::slot::Slot;
+use crate::cluster::migration::wire::ranges_text;
+use crate::cluster::migration::{
+    ChannelId, Dialect, Direction, Event, Job, JobId, Limits, Message, Outcome, Progress, Stage,
+    Step, Task, Ticket,
+};
+use crate::cluster::state::{Node, NodeKey};
+use crate::cluster::{Action, Cluster, NodeFlags, NodeId, SlotSet};
+use crate::resp::ErrorReply;
+
+/// Most jobs that run at a time. Each has up to four threads.
+pub const JOBS_MAX: usize = 64;
+/// Most accepted channels that belong to no job yet.
+const CALLERS_MAX: usize = 64;
+/// The interval of keepalives, retries and reminders to replicas.
+pub(super) const SECOND_MS: i64 = 1000;
+
+/// Counters since the start of the server.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Totals {
+    /// Jobs that have moved their slots.
+    pub completed: u64,
+    /// Attempts that failed or were cancelled.
+    pub failed: u64,
+    /// Bytes of data that finished attempts have sent.
+    pub sent_bytes: u64,
+    /// Bytes of data that they have received.
+    pub received_bytes: u64,
+}
+
+/// An accepted channel that has not named a job yet.
+pub(super) struct Caller {
+    since_ms: i64,
+    pub node: Option<NodeId>,
+}
+
+/// Slots whose keys are being deleted.
+pub(super) struct Trim {
+    ticket: Ticket,
+    /// What the replicas are told afterwards.
+    pub notice: Option<Task>,
+}
+
+/// A node's migrations.
+#[derive(Default)]
+pub struct Jobs {
+    pub(super) limits: Limits,
+    pub(super) active: Vec<Job>,
+    /// Finished jobs, the newest first.
+    pub(super) history: VecDeque<Job>,
+    pub(super) callers: BTreeMap<ChannelId, Caller>,
+    pub(super) trims: Vec<Trim>,
+    /// On a primary: slots in which any key is only a copy, unless this node owns the slot. Saved in nodes.conf, because an old
+    /// snapshot can bring such keys back long after they were deleted.
+    pub(in crate::cluster) copies: SlotSet,
+    /// On a replica: its primary's jobs.
+    pub(super) tracked: Vec<Tracked>,
+    /// DEBUG SLOTMIGRATION PREVENT-PAUSE: exports do not begin their handoff.
+    pub(super) prevents_pause: bool,
+    /// DEBUG SLOTMIGRATION PREVENT-FAILOVER: imports do not take their slots.
+    pub(super) prevents_takeover: bool,
+    totals: Totals,
+    last_number: u64,
+    pub(super) ticked_ms: i64,
+    reminded_ms: i64,
+}
+
+impl Jobs {
+    /// Running jobs and then finished ones, the newest first.
+    pub fn iter(&self) -> impl Iterator<Item = &Job> {
+        self.active.iter().rev().chain(&self.history)
+    }
+
+    /// The jobs that have not ended.
+    pub fn active(&self) -> &[Job] {
+        &self.active
+    }
+
+    /// The job whose current attempt this is.
+    pub fn of_ticket(&self, ticket: Ticket) -> Option<&Job> {
+        self.position(ticket).map(|at| &self.active[at])
+    }
+
+    /// The number of trims that are running.
+    pub fn trims(&self) -> usize {
+        self.trims.len()
+    }
+
+    /// The counters, including the bytes of running attempts.
+    pub fn totals(&self) -> Totals {
+        let mut totals = self.totals;
+        let running = self.active.iter().filter(|job| job.is_running());
+        running.for_each(|job| totals.add_bytes(job));
+        totals
+    }
+
+    /// Whether a job that has not ended includes this slot.
+    pub fn includes(&self, slot: Slot) -> bool {
+        self.active.iter().any(|job| job.slots.contains(slot))
+    }
+
+    /// Whether this node has paused slots for a handoff.
+    pub(in crate::cluster) fn is_handing_off(&self) -> bool {
+        self.active.iter().any(Job::is_handing_off)
+    }
+
+    /// The slots whose writers wait.
+    pub(in crate::cluster) fn held(&self) -> SlotSet {
+        let holding = self
+            .active
+            .iter()
+            .filter(|job| job.attempt.held_ms.is_some());
+        holding.flat_map(|job| job.slots.iter()).collect()
+    }
+
+    fn position(&self, ticket: Ticket) -> Option<usize> {
+        let mut jobs = self.active.iter();
+        jobs.position(|job| job.attempt.ticket == Some(ticket))
+    }
+
+    fn position_of_channel(&self, channel: ChannelId) -> Option<usize> {
+        let mut jobs = self.active.iter();
+        jobs.position(|job| [job.attempt.main, job.attempt.snapshot].contains(&Some(channel)))
+    }
+
+    pub(super) fn number(&mut self) -> u64 {
+        self.last_number += 1;
+        self.last_number
+    }
+
+    /// Drops the oldest finished jobs beyond each dialect's limit.
+    fn prune(&mut self) {
+        let (mut redis, mut valkey) = (
+            self.limits.redis_history_max,
+            self.limits.valkey_history_max,
+        );
+        self.history.retain(|job| {
+            let left = match job.dialect {
+                Dialect::Redis => &mut redis,
+                Dialect::Valkey => &mut valkey,
+            };
+            left.checked_sub(1).map(|less| *left = less).is_some()
+        });
+    }
+}
+
+impl Totals {
+    fn add_bytes(&mut self, job: &Job) {
+        match job.direction {
+            Direction::Export => self.sent_bytes += job.progress.bytes,
+            Direction::Import => self.received_bytes += job.progress.bytes,
+        }
+    }
+}
+
+/// Why slots have no common owner.
+pub(super) enum NoOwner {
+    Unassigned(Slot),
+    Several,
+}
+
+/// The result of a handler: an error fails the attempt.
+pub(super) type Handled = Result<(), String>;
+
+pub(super) fn task_of(job: &Job, outcome: Option<Outcome>) -> Task {
+    Task {
+        id: job.id,
+        source: job.source,
+        target: job.target,
+        direction: job.direction,
+        outcome,
+        slots: job.slots.clone(),
+    }
+}
+
+impl Cluster {
+    /// This node's migrations.
+    pub fn jobs(&self) -> &Jobs {
+        &self.jobs
+    }
+
+    /// Applies the migration directives.
+    pub fn configure_jobs(&mut self, limits: Limits) {
+        self.jobs.limits = limits;
+        self.jobs.prune();
+    }
+
+    /// DEBUG SLOTMIGRATION: for tests, stops exports before the pause, or else imports before the takeover.
+    pub fn prevent_handoff(&mut self, at_pause: bool, is_on: bool) {
+        match at_pause {
+            true => self.jobs.prevents_pause = is_on,
+            false => self.jobs.prevents_takeover = is_on,
+        }
+    }
+
+    /// Cancels the jobs that `is_meant` selects, and returns their number. A source that has granted its slots continues.
+    pub fn cancel_jobs(&mut self, now_ms: i64, is_meant: impl Fn(&Job) -> bool) -> usize {
+        self.now_ms = now_ms;
+        let before = self.jobs.active.len();
+        for at in (0..before).rev() {
+            let job = &self.jobs.active[at];
+            if is_meant(job) && !(job.is_handing_off() && job.stage == Stage::Granted) {
+                self.end_job(at, Outcome::Cancelled, "Cancelled due to user request");
+            }
+        }
+        before - self.jobs.active.len()
+    }
+
+    /// Registers a connection that another node has opened for a migration. `None` if there are too many.
+    pub fn channel_accepted(&mut self, now_ms: i64) -> Option<ChannelId> {
+        if self.jobs.callers.len() >= CALLERS_MAX {
+            return None;
+        }
+        let channel = ChannelId(self.jobs.number());
+        let caller = Caller {
+            since_ms: now_ms,
+            node: None,
+        };
+        self.jobs.callers.insert(channel, caller);
+        Some(channel)
+    }
+
+    /// Whether this is the internal secret of a known node.
+    pub fn knows_secret(&self, password: &[u8]) -> bool {
+        let mut secrets = self.nodes.iter().filter_map(|(_, node)| node.secret);
+        secrets.any(|secret| secret.matches(password))
+    }
+
+    /// A channel has broken, or could not be opened.
+    pub fn channel_closed(&mut self, now_ms: i64, channel: ChannelId, reason: &str) {
+        self.begin_event(now_ms);
+        self.jobs.callers.remove(&channel);
+        let Some(at) = self.jobs.position_of_channel(channel) else {
+            return;
+        };
+        let job = &self.jobs.active[at];
+        // A target closes the snapshot channel when it has read it, and the main channel when it has taken the slots.
+        let is_expected = job.direction == Direction::Export
+            && (job.stage == Stage::Granted
+                || job.attempt.snapshot == Some(channel) && job.stage != Stage::Snapshot);
+        if !is_expected {
+            self.fail_job(at, reason);
+        }
+    }
+
+    /// A message has arrived on a channel.
+    pub fn channel_message(&mut self, now_ms: i64, channel: ChannelId, message: Message) {
+        self.begin_event(now_ms);
+        if self.jobs.callers.contains_key(&channel) {
+            if let Err(error) = self.on_caller_message(channel, message) {
+                self.jobs.callers.remove(&channel);
+                self.step(Step::Send(channel, Message::refusal(&error)));
+                self.step(Step::Close(channel));
+            }
+            return;
+        }
+        let Some(at) = self.jobs.position_of_channel(channel) else {
+            return;
+        };
+        self.jobs.active[at].heard_ms = now_ms;
+        let handled = match (self.jobs.active[at].direction, message) {
+            (_, Message::Alive | Message::Hint) => Ok(()),
+            (Direction::Export, message) => self.on_export_message(at, message),
+            (Direction::Import, message) => self.on_import_message(at, message),
+        };
+        self.conclude(at, handled);
+    }
+
+    fn on_caller_message(
+        &mut self,
+        channel: ChannelId,
+        message: Message,
+    ) -> Result<(), ErrorReply> {
+        match message {
+            Message::Introduce(node) => {
+                self.nodes
+                    .find(&node)
+                    .ok_or_else(|| ErrorReply::node_not_in_cluster(node.as_bytes()))?;
+                self.jobs
+                    .callers
+                    .entry(channel)
+                    .and_modify(|caller| caller.node = Some(node));
+                self.step(Step::Send(channel, Message::Status("OK".to_owned())));
+                return Ok(());
+            }
+            Message::Hint => return Ok(()),
+            Message::Sync(id, slots) => self.accept_export(channel, id, slots)?,
+            Message::OpenSnapshot(id) => self.accept_snapshot_channel(channel, id)?,
+            Message::Establish(source, id, slots) => {
+                self.accept_import(channel, source, id, slots)?
+            }
+            _ => return Err(ErrorReply::NOT_A_MIGRATION_LINK),
+        }
+        self.jobs.callers.remove(&channel);
+        Ok(())
+    }
+
+    /// The driver reports on a transfer or a trim.
+    pub fn transfer_event(&mut self, now_ms: i64, ticket: Ticket, event: Event) {
+        self.begin_event(now_ms);
+        if let Some(at) = self
+            .jobs
+            .trims
+            .iter()
+            .position(|trim| trim.ticket == ticket)
+        {
+            if let Some(task) = self.jobs.trims.remove(at).notice {
+                self.notify_replicas(task);
+            }
+            return;
+        }
+        let Some(at) = self.jobs.position(ticket) else {
+            return;
+        };
+        let handled = match (self.jobs.active[at].direction, event) {
+            (_, Event::Failed(reason)) => Err(reason),
+            (Direction::Export, event) => self.on_export_event(at, &event),
+            (Direction::Import, event) => self.on_import_event(at, &event),
+        };
+        self.conclude(at, handled);
+    }
+
+    /// The driver reports the counters of a transfer.
+    pub fn transfer_progress(&mut self, now_ms: i64, ticket: Ticket, progress: Progress) {
+        self.begin_event(now_ms);
+        let Some(at) = self.jobs.position(ticket) else {
+            return;
+        };
+        let job = &mut self.jobs.active[at];
+        if std::mem::replace(&mut job.progress, progress).bytes != progress.bytes {
+            job.heard_ms = now_ms;
+        }
+        if job.direction == Direction::Export {
+            let handled = self.pace_export(at);
+            self.conclude(at, handled);
+        }
+    }
+
+    /// A packet earlier in this turn may have changed the owners, which must be known before a job advances.
+    fn begin_event(&mut self, now_ms: i64) {
+        self.now_ms = now_ms;
+        if self.todo.map {
+            self.check_jobs();
+        }
+    }
+
+    pub(super) fn conclude(&mut self, at: usize, handled: Handled) {
+        if let Err(reason) = handled {
+            self.fail_job(at, &reason);
+        }
+    }
+
+    /// Called ten times a second: timeouts, keepalives and retries.
+    pub(in crate::cluster::state) fn tick_jobs(&mut self) {
+        self.begin_event(self.now_ms);
+        let (now_ms, timeout_ms) = (self.now_ms, self.jobs.limits.silence_timeout_ms);
+        let is_late = |_: &ChannelId, caller: &mut Caller| now_ms - caller.since_ms > timeout_ms;
+        let late: Vec<_> = self.jobs.callers.extract_if(.., is_late).collect();
+        for (channel, _) in late {
+            self.step(Step::Close(channel));
+        }
+        let reminds = now_ms - self.jobs.reminded_ms >= SECOND_MS;
+        if reminds {
+            self.jobs.reminded_ms = now_ms;
+        }
+        for at in (0..self.jobs.active.len()).rev() {
+            let job = &self.jobs.active[at];
+            let is_granted = job.stage == Stage::Granted;
+            if job.is_running() && !is_granted && now_ms - job.heard_ms > timeout_ms {
+                self.fail_job(at, "Timed out after too long with no interaction");
+                continue;
+            }
+            if reminds && !is_granted {
+                self.remind(at);
+            }
+            match self.jobs.active[at].direction {
+                Direction::Export => self.tick_export(at, reminds),
+                Direction::Import => self.tick_import(at),
+            }
+        }
+        self.expire_tracked();
+        self.jobs.ticked_ms = now_ms;
+    }
+
+    /// Sends the Valkey dialect's keepalive, and describes the job again for replicas that have connected since it began.
+    fn remind(&mut self, at: usize) {
+        let job = &self.jobs.active[at];
+        let is_established = !matches!(job.stage, Stage::Preparing | Stage::Proposing);
+        let task = job.attempt.is_announced.then(|| task_of(job, None));
+        if job.dialect == Dialect::Valkey && is_established {
+            self.send_on_main(at, Message::Alive);
+        }
+        // The replication offset must stand still during a manual failover.
+        if let Some(task) = task.filter(|_| !self.manual.is_running()) {
+            self.step(Step::Notify(Message::Task(Box::new(task))));
+        }
+    }
+
+    /// Called when the owners or this node's role may have changed: ends the jobs that this decides.
+    pub(in crate::cluster::state) fn check_jobs(&mut self) {
+        for at in (0..self.jobs.active.len()).rev() {
+            let job = &self.jobs.active[at];
+            let owner = self.sole_owner(&job.slots).ok();
+            let owner = owner.map(|key| self.nodes[key].id);
+            let knows = |id| self.nodes.find(id).is_some();
+            if job.is_handing_off() && job.stage == Stage::Granted && owner == Some(job.target) {
+                self.end_job(at, Outcome::Completed, "");
+            } else if self.me().is_replica() {
+                self.end_job(at, Outcome::Failed, "This node has become a replica");
+            } else if !knows(&job.source) || !knows(&job.target) {
+                self.end_job(
+                    at,
+                    Outcome::Failed,
+                    "The other node was removed from the cluster",
+                );
+            } else if job.is_running() && owner != Some(job.source) {
+                self.fail_job(at, "Slots are no longer owned by source node");
+            }
+        }
+        self.follow_role();
+    }
+
+    /// Fails the current attempt. A Redis-dialect import starts again; a source that has granted its slots must wait for the
+    /// outcome.
+    pub(super) fn fail_job(&mut self, at: usize, reason: &str) {
+        let job = &self.jobs.active[at];
+        let still_owns = || {
+            self.sole_owner(&job.slots)
+                .is_ok_and(|key| key == self.myself)
+        };
+        match (job.direction, job.dialect) {
+            (Direction::Export, _) if job.stage == Stage::Granted && still_owns() => {}
+            (Direction::Import, Dialect::Redis) => {
+                self.end_attempt(at, Outcome::Failed, reason);
+                self.enter(at, Stage::Retrying);
+            }
+            _ => self.end_job(at, Outcome::Failed, reason),
+        }
+    }
+
+    pub(super) fn end_job(&mut self, at: usize, outcome: Outcome, reason: &str) {
+        match self.jobs.active[at].is_running() {
+            true => self.end_attempt(at, outcome, reason),
+            false => self.jobs.active[at].error = reason.to_owned(),
+        }
+        self.enter(at, Stage::Ended(outcome));
+        let job = self.jobs.active.remove(at);
+        self.jobs.history.push_front(job);
+        self.jobs.prune();
+    }
+
+    /// Releases everything that the current attempt holds, and deletes the keys of the slots that this node does not own.
+    fn end_attempt(&mut self, at: usize, outcome: Outcome, reason: &str) {
+        let job = &mut self.jobs.active[at];
+        let attempt = std::mem::take(&mut job.attempt);
+        if outcome == Outcome::Completed && job.direction == Direction::Export {
+            job.pause_ms = self.now_ms - attempt.paused_ms;
+        }
+        (job.error, job.progress.backlog) = (reason.to_owned(), 0);
+        self.jobs.totals.add_bytes(job);
+        let task = task_of(job, Some(outcome));
+        if outcome == Outcome::Completed {
+            self.jobs.totals.completed += 1;
+            self.log_job(at, log::Level::Info, "completed");
+        } else {
+            self.jobs.totals.failed += 1;
+            self.log_job(at, log::Level::Warn, &format!("failed: {reason}"));
+        }
+        if let Some(ticket) = attempt.ticket {
+            self.step(Step::Stop(ticket));
+        }
+        for channel in [attempt.main, attempt.snapshot].into_iter().flatten() {
+            self.step(Step::Close(channel));
+        }
+        self.todo.map = true;
+        let slots = task.slots.clone();
+        self.trim_unowned(&slots, attempt.is_announced.then_some(task));
+    }
+
+    /// Deletes the keys of those slots that this node does not own, and then tells the replicas.
+    pub(super) fn trim_unowned(&mut self, slots: &SlotSet, notice: Option<Task>) {
+        let mut unowned = SlotSet::default();
+        for slot in slots.iter() {
+            match self.owner(slot) == Some(self.myself) {
+                true => self.jobs.copies.remove(slot),
+                false => unowned.insert(slot),
+            };
+        }
+        if unowned.is_empty() {
+            return notice
+                .into_iter()
+                .for_each(|task| self.notify_replicas(task));
+        }
+        let ticket = Ticket(self.jobs.number());
+        self.jobs.trims.push(Trim { ticket, notice });
+        self.step(Step::Trim(ticket, unowned));
+    }
+
+    /// At startup: deletes the copies that an interrupted migration has left, and returns the other slots with keys.
+    pub(in crate::cluster::state) fn trim_copies(&mut self, with_keys: &SlotSet) -> SlotSet {
+        let hidden = self.hidden_slots();
+        let is_left = |slot: &Slot| hidden.contains(*slot) && !self.jobs.includes(*slot);
+        let left: SlotSet = with_keys.iter().filter(is_left).collect();
+        if !left.is_empty() {
+            let slots = ranges_text(&left, " ");
+            let text = format!("Deleting the keys that a slot migration has left in slots {slots}");
+            self.note(log::Level::Info, text);
+            self.trim_unowned(&left, None);
+        }
+        with_keys
+            .iter()
+            .filter(|slot| !hidden.contains(*slot))
+            .collect()
+    }
+
+    /// The slots whose keys clients must not see, and that neither expire nor are evicted.
+    pub(in crate::cluster::state) fn hidden_slots(&self) -> SlotSet {
+        let tracked = self
+            .jobs
+            .tracked
+            .iter()
+            .flat_map(|job| job.task.slots.iter());
+        let group = Some(self.primary_of(self.myself));
+        let copies = self.jobs.copies.iter().chain(tracked);
+        copies.filter(|slot| self.owner(*slot) != group).collect()
+    }
+
+    // Helpers of both sides.
+
+    /// Checks what any new job requires of this node, with the errors of the dialect.
+    pub(super) fn check_can_migrate(
+        &self,
+        dialect: Dialect,
+        jobs: usize,
+    ) -> Result<(), ErrorReply> {
+        let is_open = !self.importing.is_empty() || !self.migrating.is_empty();
+        Err(match dialect {
+            Dialect::Redis if self.me().is_replica() => ErrorReply::MIGRATION_ON_REPLICA,
+            Dialect::Valkey if self.me().is_replica() => ErrorReply::MIGRATESLOTS_ON_REPLICA,
+            Dialect::Redis if is_open => ErrorReply::SLOTS_NOT_STABLE,
+            Dialect::Valkey if !self.importing.is_empty() => ErrorReply::MANUALLY_IMPORTED,
+            Dialect::Valkey if is_open => ErrorReply::MANUALLY_MIGRATED,
+            _ if self.observed.is_loading => ErrorReply::LOADING,
+            _ if self.jobs.active.len() + jobs > JOBS_MAX => ErrorReply::TOO_MANY_MIGRATIONS,
+            _ => return Ok(()),
+        })
+    }
+
+    /// Fails if the slots must not change hands now, because another node may be taking this node's place.
+    pub(super) fn check_can_hand_off(&self) -> Handled {
+        if self.manual.is_running() {
+            return Err("A manual failover is in progress".to_owned());
+        }
+        match self.has_majority(|node| !node.flags.has(NodeFlags::PFAIL | NodeFlags::FAIL)) {
+            true => Ok(()),
+            false => Err("This node cannot reach a majority of the primaries".to_owned()),
+        }
+    }
+
+    /// Whether most voters are this node or satisfy `counts`.
+    pub(super) fn has_majority(&self, counts: impl Fn(&Node) -> bool) -> bool {
+        let voters = self.nodes.iter().filter(|(_, node)| node.is_voter());
+        let votes = voters.map(|(key, node)| {
+            if key == self.myself || counts(node) {
+                1
+            } else {
+                -1
+            }
+        });
+        votes.sum::<i64>() > 0
+    }
+
+    pub(super) fn sole_owner(&self, slots: &SlotSet) -> Result<NodeKey, NoOwner> {
+        let mut found = None;
+        for slot in slots.iter() {
+            let owner = self.owner(slot).ok_or(NoOwner::Unassigned(slot))?;
+            if *found.get_or_insert(owner) != owner {
+                return Err(NoOwner::Several);
+            }
+        }
+        found.ok_or(NoOwner::Several)
+    }
+
+    /// The same as a check of a request.
+    pub(super) fn owner_for(
+        &self,
+        dialect: Dialect,
+        slots: &SlotSet,
+    ) -> Result<NodeKey, ErrorReply> {
+        self.sole_owner(slots).map_err(|why| match (dialect, why) {
+            (Dialect::Redis, NoOwner::Unassigned(slot)) => ErrorReply::slot_has_no_owner(slot),
+            (Dialect::Redis, NoOwner::Several) => ErrorReply::DIFFERENT_SOURCES,
+            (Dialect::Valkey, NoOwner::Unassigned(slot)) => ErrorReply::slot_has_no_node(slot),
+            (Dialect::Valkey, NoOwner::Several) => ErrorReply::SLOTS_SPAN_SHARDS,
+        })
+    }
+
+    /// Adds a job with another node, and returns its index.
+    pub(super) fn add_job(
+        &mut self,
+        id: JobId,
+        (dialect, direction): (Dialect, Direction),
+        peer: NodeId,
+        slots: SlotSet,
+    ) -> usize {
+        let (source, target) = match direction {
+            Direction::Export => (self.my_id(), peer),
+            Direction::Import => (peer, self.my_id()),
+        };
+        // A Redis-dialect target retries under the same name.
+        let history = &mut self.jobs.history;
+        let earlier = history.iter().position(|job| job.id == id);
+        let earlier = earlier.and_then(|at| history.remove(at));
+        self.jobs.active.push(Job {
+            id,
+            dialect,
+            direction,
+            slots,
+            source,
+            target,
+            stage: Stage::Preparing,
+            error: String::new(),
+            retries: earlier.as_ref().map_or(0, |job| job.retries + 1),
+            progress: Progress::default(),
+            created_ms: earlier.map_or(self.now_ms, |job| job.created_ms),
+            started_ms: self.now_ms,
+            changed_ms: self.now_ms,
+            heard_ms: self.now_ms,
+            pause_ms: 0,
+            attempt: Default::default(),
+        });
+        self.jobs.active.len() - 1
+    }
+
+    /// Begins an attempt, and marks the keys of its slots as copies.
+    pub(super) fn begin_attempt(&mut self, at: usize) -> Ticket {
+        let ticket = Ticket(self.jobs.number());
+        let job = &mut self.jobs.active[at];
+        job.attempt.ticket = Some(ticket);
+        (job.started_ms, job.heard_ms) = (self.now_ms, self.now_ms);
+        job.progress = Progress::default();
+        for slot in job.slots.iter() {
+            self.jobs.copies.insert(slot);
+        }
+        self.todo.map = true;
+        self.log_job(at, log::Level::Info, "started");
+        ticket
+    }
+
+    /// Tells the replicas that an attempt has begun.
+    pub(super) fn announce(&mut self, at: usize) {
+        self.jobs.active[at].attempt.is_announced = true;
+        self.notify_replicas(task_of(&self.jobs.active[at], None));
+    }
+
+    /// Sends a notice in both dialects, since any kind of server may be a replica.
+    fn notify_replicas(&mut self, task: Task) {
+        if task.direction == Direction::Import {
+            self.step(Step::Notify(match task.outcome {
+                None => Message::Establish(task.source, task.id, task.slots.clone()),
+                Some(outcome) => Message::Finish(task.id, outcome),
+            }));
+        }
+        self.step(Step::Notify(Message::Task(Box::new(task))));
+    }
+
+    pub(super) fn connect(&mut self, peer: NodeId, dialect: Dialect) -> Result<ChannelId, String> {
+        let key = self
+            .nodes
+            .find(&peer)
+            .ok_or("The other node is not known")?;
+        let (channel, node) = (ChannelId(self.jobs.number()), &self.nodes[key]);
+        self.step(Step::Connect {
+            channel,
+            ip: node.address.ip,
+            port: node.address.client_port(self.jobs.limits.tls),
+            secret: node.secret.filter(|_| dialect == Dialect::Redis),
+        });
+        Ok(channel)
+    }
+
+    pub(super) fn send_on_main(&mut self, at: usize, message: Message) {
+        if let Some(channel) = self.jobs.active[at].attempt.main {
+            self.step(Step::Send(channel, message));
+        }
+    }
+
+    pub(super) fn ticket_of(&self, at: usize) -> Ticket {
+        let ticket = self.jobs.active[at].attempt.ticket;
+        ticket.expect("a running job has a ticket")
+    }
+
+    pub(super) fn enter(&mut self, at: usize, stage: Stage) {
+        let job = &mut self.jobs.active[at];
+        (job.stage, job.changed_ms) = (stage, self.now_ms);
+    }
+
+    pub(super) fn step(&mut self, step: Step) {
+        self.act(Action::Migration(Box::new(step)));
+    }
+
+    fn log_job(&mut self, at: usize, level: log::Level, what: &str) {
+        let job = &self.jobs.active[at];
+        let (id, slots) = (job.id, ranges_text(&job.slots, " "));
+        let text = match job.direction {
+            Direction::Export => format!("Export {id} of slots {slots} to {} {what}", job.target),
+            Direction::Import => format!("Import {id} of slots {slots} from {} {what}", job.source),
+        };
+        self.note(level, text);
+    }
+}
+
+/// The reason to fail for a message that the current stage does not expect.
+pub(super) fn unexpected(message: &Message) -> String {
+    match message {
+        Message::Error(text) => format!("The other node replied: {text}"),
+        _ => "Unexpected state machine transition".to_owned(),
+    }
+}

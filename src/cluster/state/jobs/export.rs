@@ -1,0 +1,272 @@
+//! The source of a migration: it copies the slots, throttles their writers, pauses them, and grants them to the target.
+
+use super::common::{Handled, SECOND_MS, unexpected};
+use crate::cluster::migration::wire::{ESTABLISHED, SNAPSHOT_FOLLOWS, SYNC_ACCEPTED};
+use crate::cluster::migration::{
+    BACKLOG_HIGH, ChannelId, Dialect, Direction, Event, JobId, Message, Outcome, Stage, Step,
+};
+use crate::cluster::packet::Kind;
+use crate::cluster::{Cluster, NodeId, SlotSet};
+use crate::resp::ErrorReply;
+
+/// Throttled writers continue when the backlog has fallen to this size.
+const BACKLOG_LOW: u64 = BACKLOG_HIGH / 2;
+/// A backlog of this size fails the job. It takes writes that the throttle cannot see coming, such as a script's undeclared keys,
+/// and exceeds the largest single request.
+const BACKLOG_MAX: u64 = 1 << 30;
+/// How long the target may try to catch up before writers are throttled for it.
+const CATCH_UP_MS: i64 = SECOND_MS;
+
+impl Cluster {
+    /// CLUSTER MIGRATESLOTS, with the slots and the node name of each job. Starts all jobs or none.
+    pub fn migrate_slots(
+        &mut self,
+        now_ms: i64,
+        orders: Vec<(SlotSet, &[u8])>,
+    ) -> Result<(), ErrorReply> {
+        self.now_ms = now_ms;
+        self.check_can_migrate(Dialect::Valkey, orders.len())?;
+        let (mut all, mut jobs) = (SlotSet::default(), Vec::new());
+        for (slots, name) in orders {
+            if self.owner_for(Dialect::Valkey, &slots)? != self.myself {
+                return Err(ErrorReply::SLOTS_NOT_SERVED_HERE);
+            }
+            if let Some(slot) = slots.iter().find(|slot| self.jobs.includes(*slot)) {
+                return Err(ErrorReply::already_migrating(slot));
+            }
+            if slots.iter().any(|slot| !all.insert(slot)) {
+                return Err(ErrorReply::MIGRATIONS_OVERLAP);
+            }
+            let target = NodeId::parse(name).and_then(|id| self.nodes.find(&id));
+            let target = target.ok_or_else(|| ErrorReply::bad_node_name(name))?;
+            if target == self.myself {
+                return Err(ErrorReply::TARGET_IS_MYSELF);
+            }
+            jobs.push((slots, self.nodes[target].id));
+        }
+        for (slots, target) in jobs {
+            let id = JobId::random(&mut self.random);
+            let at = self.add_job(
+                id,
+                (Dialect::Valkey, Direction::Export),
+                target,
+                slots.clone(),
+            );
+            self.begin_attempt(at);
+            self.jobs.active[at].attempt.main = self.connect(target, Dialect::Valkey).ok();
+            self.send_on_main(at, Message::Establish(self.my_id(), id, slots));
+            self.enter(at, Stage::Proposing);
+        }
+        Ok(())
+    }
+
+    /// A Redis-dialect target asks for slots.
+    pub(super) fn accept_export(
+        &mut self,
+        channel: ChannelId,
+        id: JobId,
+        slots: SlotSet,
+    ) -> Result<(), ErrorReply> {
+        self.check_can_migrate(Dialect::Redis, 1)?;
+        if self.owner_for(Dialect::Redis, &slots)? != self.myself {
+            return Err(ErrorReply::NOT_OWNER_OF_SLOTS);
+        }
+        let target = self
+            .jobs
+            .callers
+            .get(&channel)
+            .and_then(|caller| caller.node);
+        let target = target.ok_or(ErrorReply::NOT_A_MIGRATION_LINK)?;
+        let key = self.nodes.find(&target).filter(|key| *key != self.myself);
+        if !key.is_some_and(|key| self.nodes[key].is_primary()) {
+            return Err(ErrorReply::destination_is_no_primary(target.as_bytes()));
+        }
+        let mut jobs = self.jobs.active.iter();
+        if jobs.any(|job| job.id == id) || slots.iter().any(|slot| self.jobs.includes(slot)) {
+            return Err(ErrorReply::SOURCE_IS_BUSY);
+        }
+        let at = self.add_job(id, (Dialect::Redis, Direction::Export), target, slots);
+        self.begin_attempt(at);
+        self.jobs.active[at].attempt.main = Some(channel);
+        self.send_on_main(at, Message::Status(SYNC_ACCEPTED.to_owned()));
+        self.enter(at, Stage::Opening);
+        Ok(())
+    }
+
+    /// That target opens its second channel.
+    pub(super) fn accept_snapshot_channel(
+        &mut self,
+        channel: ChannelId,
+        id: JobId,
+    ) -> Result<(), ErrorReply> {
+        let at = self.jobs.active.iter().position(|job| {
+            (job.id, job.direction, job.stage) == (id, Direction::Export, Stage::Opening)
+        });
+        let at = at.ok_or(ErrorReply::NO_MIGRATION_TASK)?;
+        self.jobs.active[at].attempt.snapshot = Some(channel);
+        self.step(Step::Send(
+            channel,
+            Message::Status(SNAPSHOT_FOLLOWS.to_owned()),
+        ));
+        self.begin_snapshot(at, channel, false);
+        Ok(())
+    }
+
+    fn begin_snapshot(&mut self, at: usize, channel: ChannelId, to_valkey: bool) {
+        let job = &self.jobs.active[at];
+        self.step(Step::Export {
+            ticket: self.ticket_of(at),
+            slots: job.slots.clone(),
+            channel,
+            to_valkey,
+            with_functions: job.dialect == Dialect::Redis,
+        });
+        self.announce(at);
+        self.enter(at, Stage::Snapshot);
+    }
+
+    pub(super) fn on_export_message(&mut self, at: usize, message: Message) -> Handled {
+        let job = &mut self.jobs.active[at];
+        match (job.dialect, job.stage, message) {
+            (Dialect::Valkey, Stage::Proposing, Message::Status(status)) => {
+                let channel = job.attempt.main.expect("the reply came on it");
+                self.send_on_main(at, Message::Alive);
+                self.begin_snapshot(at, channel, status != ESTABLISHED);
+            }
+            (Dialect::Valkey, Stage::Streaming, Message::RequestPause) => {
+                job.attempt.ready_ms.get_or_insert(self.now_ms);
+                self.pace_export(at)?;
+            }
+            (Dialect::Redis, Stage::Streaming, Message::Applied(offset)) => {
+                job.attempt.applied = offset;
+                job.attempt.ready_ms.get_or_insert(self.now_ms);
+                self.pace_export(at)?;
+            }
+            (Dialect::Redis, Stage::Pausing | Stage::Granted, Message::Applied(_)) => {}
+            (Dialect::Valkey, Stage::Paused, Message::RequestTakeover) => {
+                self.grant(at, Message::Granted)?;
+            }
+            (_, _, message) => return Err(unexpected(&message)),
+        }
+        Ok(())
+    }
+
+    pub(super) fn on_export_event(&mut self, at: usize, event: &Event) -> Handled {
+        let job = &self.jobs.active[at];
+        match (job.stage, event) {
+            (Stage::Snapshot, Event::Copied) => {
+                if let (Some(main), Some(snapshot)) = (job.attempt.main, job.attempt.snapshot) {
+                    self.step(Step::Redirect(self.ticket_of(at), main));
+                    self.step(Step::Send(snapshot, Message::SnapshotEnd));
+                } else {
+                    self.send_on_main(at, Message::SnapshotEnd);
+                }
+                self.enter(at, Stage::Streaming);
+            }
+            (Stage::Pausing, Event::Sealed) if job.dialect == Dialect::Redis => {
+                self.grant(at, Message::StreamEnd)?;
+            }
+            (Stage::Pausing, Event::Sealed) => {
+                self.send_on_main(at, Message::Paused);
+                self.enter(at, Stage::Paused);
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Throttles or releases the writers, and begins the handoff once the target is close enough.
+    pub(super) fn pace_export(&mut self, at: usize) -> Handled {
+        let (now_ms, limits) = (self.now_ms, self.jobs.limits);
+        let job = &mut self.jobs.active[at];
+        if !matches!(job.stage, Stage::Snapshot | Stage::Streaming) {
+            return Ok(());
+        }
+        let (progress, attempt) = (job.progress, &mut job.attempt);
+        if progress.backlog > BACKLOG_MAX {
+            return Err("Writes to the slots have overflowed the migration buffer".to_owned());
+        }
+        let is_close = match job.dialect {
+            Dialect::Redis => {
+                progress.offset.saturating_sub(attempt.applied) <= limits.unapplied_max
+            }
+            Dialect::Valkey => progress.backlog <= limits.unsent_max,
+        };
+        let ready_ms = attempt.ready_ms.filter(|_| !self.jobs.prevents_pause);
+        if ready_ms.is_some() && is_close {
+            attempt.paused_ms = now_ms;
+            attempt.held_ms.get_or_insert(now_ms);
+            self.todo.map = true;
+            self.step(Step::Seal(self.ticket_of(at)));
+            self.enter(at, Stage::Pausing);
+            return Ok(());
+        }
+        let was_held = attempt.held_ms.is_some();
+        let is_held = progress.needs_quiet
+            || progress.backlog > if was_held { BACKLOG_LOW } else { BACKLOG_HIGH }
+            || ready_ms.is_some_and(|ready_ms| now_ms - ready_ms >= CATCH_UP_MS);
+        if is_held != was_held {
+            attempt.held_ms = is_held.then_some(now_ms);
+            self.todo.map = true;
+        }
+        Ok(())
+    }
+
+    fn grant(&mut self, at: usize, message: Message) -> Handled {
+        self.check_can_hand_off()?;
+        self.send_on_main(at, message);
+        self.enter(at, Stage::Granted);
+        Ok(())
+    }
+
+    pub(super) fn tick_export(&mut self, at: usize, reminds: bool) {
+        let (now_ms, limits) = (self.now_ms, self.jobs.limits);
+        let job = &self.jobs.active[at];
+        let is_over = |since_ms: Option<i64>, ms| since_ms.is_some_and(|since| now_ms - since > ms);
+        if job.stage == Stage::Granted {
+            self.await_takeover(at, reminds);
+        } else if is_over(job.attempt.held_ms, limits.pause_timeout_ms) {
+            self.fail_job(
+                at,
+                "Write pause timeout: the target is too slow or unreachable",
+            );
+        } else if !job.is_handing_off() && is_over(job.attempt.ready_ms, limits.drain_timeout_ms) {
+            self.fail_job(at, "Sync buffer drain timeout");
+        }
+    }
+
+    /// The target may have taken the slots without this node hearing of it. Other nodes would answer this node's outdated claim
+    /// with an UPDATE, so writes resume only in contact with a majority, and under an epoch that beats a claim still on its way.
+    fn await_takeover(&mut self, at: usize, reminds: bool) {
+        let (granted_ms, timeout_ms) = (
+            self.jobs.active[at].changed_ms,
+            self.jobs.limits.pause_timeout_ms,
+        );
+        if reminds {
+            let voters = self
+                .nodes
+                .iter()
+                .filter(|(_, node)| node.is_voter() && node.ping_sent_ms == 0);
+            for link in voters
+                .filter_map(|(_, node)| node.outbound)
+                .collect::<Vec<_>>()
+            {
+                self.send_gossip(link, Kind::Ping);
+            }
+        }
+        let recently_ms = granted_ms.max(self.now_ms - 2 * SECOND_MS);
+        if self.now_ms - granted_ms <= timeout_ms
+            || !self.has_majority(|node| node.data_received_ms > recently_ms)
+        {
+            return;
+        }
+        self.current_epoch = self.highest_epoch().saturating_add(1); // the epoch that the target would take
+        self.me_mut().config_epoch = self.next_epoch();
+        self.todo.pong = true;
+        self.end_job(
+            at,
+            Outcome::Failed,
+            "Write pause timeout: the target has not taken the slots",
+        );
+    }
+}

@@ -1,0 +1,263 @@
+//! The target of a migration: it empties the slots, applies what the source sends, and takes the slots under a new epoch.
+
+use super::common::{Handled, SECOND_MS, unexpected};
+use crate::cluster::migration::wire::{ESTABLISHED, SNAPSHOT_FOLLOWS, SYNC_ACCEPTED};
+use crate::cluster::migration::{
+    ChannelId, Dialect, Direction, Event, JobId, Message, Outcome, Stage, Step,
+};
+use crate::cluster::{Cluster, NodeId, SlotSet};
+use crate::resp::ErrorReply;
+
+/// How long the handoff waits for the disk and the replicas. Replication is asynchronous, so a slow replica must not prevent it.
+const SECURE_MS_MAX: i64 = 5 * SECOND_MS;
+
+impl Cluster {
+    /// CLUSTER MIGRATION IMPORT. Returns the name of the job.
+    pub fn import_slots(&mut self, now_ms: i64, slots: SlotSet) -> Result<JobId, ErrorReply> {
+        self.now_ms = now_ms;
+        self.check_can_migrate(Dialect::Redis, 1)?;
+        let imports = self
+            .jobs
+            .active
+            .iter()
+            .filter(|job| job.direction == Direction::Import);
+        let importing: SlotSet = imports.flat_map(|job| job.slots.iter()).collect();
+        for (first, last) in slots.ranges() {
+            if (first..=last).any(|slot| importing.contains(slot)) {
+                return Err(ErrorReply::overlapping_import(first, last));
+            }
+        }
+        let source = self.source_of(&slots)?;
+        // Replicas that are Redis servers follow one job at a time.
+        let mut jobs = self.jobs.active.iter();
+        if let Some(at) = jobs.position(|job| job.dialect == Dialect::Redis) {
+            if self.jobs.active[at].is_running() {
+                return Err(ErrorReply::TARGET_IS_BUSY);
+            }
+            self.end_job(
+                at,
+                Outcome::Cancelled,
+                "Cancelled due to new import requested",
+            );
+        }
+        let id = JobId::random(&mut self.random);
+        let at = self.add_job(id, (Dialect::Redis, Direction::Import), source, slots);
+        self.prepare_import(at);
+        Ok(id)
+    }
+
+    fn source_of(&self, slots: &SlotSet) -> Result<NodeId, ErrorReply> {
+        match self.owner_for(Dialect::Redis, slots)? {
+            owner if owner == self.myself => Err(ErrorReply::ALREADY_OWNER_OF_SLOTS),
+            owner => Ok(self.nodes[owner].id),
+        }
+    }
+
+    /// A Valkey-dialect source offers slots.
+    pub(super) fn accept_import(
+        &mut self,
+        channel: ChannelId,
+        source: NodeId,
+        id: JobId,
+        slots: SlotSet,
+    ) -> Result<(), ErrorReply> {
+        self.check_can_migrate(Dialect::Valkey, 1)?;
+        let key = self.nodes.find(&source).ok_or(ErrorReply::UNKNOWN_SOURCE)?;
+        if key == self.myself {
+            return Err(ErrorReply::SOURCE_IS_TARGET);
+        }
+        if self.owner_for(Dialect::Valkey, &slots)? != key {
+            return Err(ErrorReply::OWNERS_DIFFER);
+        }
+        if slots.iter().any(|slot| self.jobs.includes(slot)) {
+            return Err(ErrorReply::ALREADY_IMPORTING);
+        }
+        let at = self.add_job(id, (Dialect::Valkey, Direction::Import), source, slots);
+        self.jobs.active[at].attempt.main = Some(channel);
+        self.prepare_import(at);
+        Ok(())
+    }
+
+    /// Begins an attempt. The slots are marked in nodes.conf before the first key arrives, so that a restart deletes their keys.
+    fn prepare_import(&mut self, at: usize) {
+        let ticket = self.begin_attempt(at);
+        self.save_durably();
+        self.step(Step::Trim(ticket, self.jobs.active[at].slots.clone()));
+        self.enter(at, Stage::Preparing);
+    }
+
+    pub(super) fn on_import_event(&mut self, at: usize, event: &Event) -> Handled {
+        let (job, ticket) = (&self.jobs.active[at], self.ticket_of(at));
+        match (job.stage, event) {
+            (Stage::Preparing, Event::Trimmed) => {
+                let (source, main) = (job.source, job.attempt.main);
+                self.step(Step::Import(ticket, job.slots.clone()));
+                self.announce(at);
+                if let Some(channel) = main {
+                    self.step(Step::Receive(ticket, channel));
+                    self.send_on_main(at, Message::Status(ESTABLISHED.to_owned()));
+                    self.enter(at, Stage::Snapshot);
+                } else {
+                    self.jobs.active[at].attempt.main = Some(self.connect(source, Dialect::Redis)?);
+                    self.send_on_main(at, Message::Introduce(self.my_id()));
+                    self.enter(at, Stage::Introducing);
+                }
+            }
+            (Stage::Securing, Event::Secured) => self.request_pause(at),
+            (Stage::Granted, Event::Sealed) => self.take_over_slots(at)?,
+            _ => {}
+        }
+        Ok(())
+    }
+
+    pub(super) fn on_import_message(&mut self, at: usize, message: Message) -> Handled {
+        let ticket = self.ticket_of(at);
+        let job = &mut self.jobs.active[at];
+        let (id, source) = (job.id, job.source);
+        match (job.dialect, job.stage, message) {
+            (Dialect::Redis, Stage::Introducing, Message::Status(_)) => {
+                let request = Message::Sync(id, job.slots.clone());
+                self.send_on_main(at, request);
+                self.enter(at, Stage::Proposing);
+            }
+            (Dialect::Redis, Stage::Proposing, Message::Status(status))
+                if status.starts_with(SYNC_ACCEPTED) =>
+            {
+                let channel = self.connect(source, Dialect::Redis)?;
+                self.jobs.active[at].attempt.snapshot = Some(channel);
+                self.step(Step::Receive(ticket, channel));
+                self.step(Step::Send(channel, Message::OpenSnapshot(id)));
+                self.enter(at, Stage::Opening);
+            }
+            (Dialect::Redis, Stage::Opening, Message::Status(status))
+                if status.starts_with(SNAPSHOT_FOLLOWS) =>
+            {
+                self.enter(at, Stage::Snapshot);
+            }
+            (_, Stage::Snapshot, Message::SnapshotEnd) => {
+                if let (Some(main), Some(snapshot)) =
+                    (job.attempt.main, job.attempt.snapshot.take())
+                {
+                    job.progress.offset = 0;
+                    self.step(Step::Close(snapshot));
+                    self.step(Step::Receive(ticket, main));
+                }
+                self.step(Step::Secure(ticket));
+                self.enter(at, Stage::Securing);
+            }
+            (Dialect::Valkey, Stage::Streaming, Message::Paused) => {
+                self.send_on_main(at, Message::RequestTakeover);
+                self.enter(at, Stage::Paused);
+            }
+            (Dialect::Valkey, Stage::Paused, Message::Granted)
+            | (Dialect::Redis, Stage::Streaming, Message::StreamEnd) => {
+                // The source pauses for its timeout from the grant on. In the Valkey dialect that is after our request.
+                job.attempt.paused_ms = match job.dialect {
+                    Dialect::Valkey => job.changed_ms,
+                    Dialect::Redis => self.jobs.ticked_ms.max(job.changed_ms),
+                };
+                self.step(Step::Seal(ticket));
+                self.enter(at, Stage::Granted);
+            }
+            (_, _, message) => return Err(unexpected(&message)),
+        }
+        Ok(())
+    }
+
+    /// Tells the source that this node has the snapshot.
+    fn request_pause(&mut self, at: usize) {
+        let source_epoch = self.source_epoch(at);
+        let job = &mut self.jobs.active[at];
+        job.attempt.source_epoch = source_epoch;
+        match job.dialect {
+            Dialect::Redis => self.acknowledge(at),
+            Dialect::Valkey => self.send_on_main(at, Message::RequestPause),
+        }
+        self.enter(at, Stage::Streaming);
+    }
+
+    fn acknowledge(&mut self, at: usize) {
+        let job = &mut self.jobs.active[at];
+        job.attempt.applied = job.attempt.applied.max(job.progress.offset);
+        let message = Message::Applied(job.attempt.applied);
+        self.send_on_main(at, message);
+    }
+
+    fn source_epoch(&self, at: usize) -> u64 {
+        let key = self.nodes.find(&self.jobs.active[at].source);
+        key.map_or(0, |key| self.nodes[key].config_epoch)
+    }
+
+    /// Whether so much time has passed that the source may have resumed writes.
+    fn is_stale(&self, since_ms: i64) -> bool {
+        self.now_ms - since_ms > (self.jobs.limits.pause_timeout_ms / 2).max(SECOND_MS / 2)
+    }
+
+    fn take_over_slots(&mut self, at: usize) -> Handled {
+        self.jobs.active[at].attempt.is_sealed = true;
+        if self.jobs.prevents_takeover {
+            return Ok(());
+        }
+        self.check_can_hand_off()?;
+        // A new epoch would beat the claim of a node to which this one has granted other slots.
+        let mut jobs = self.jobs.active.iter();
+        if jobs.any(|job| job.is_handing_off() && job.stage == Stage::Granted) {
+            return Err("This node is handing off other slots at the same moment".to_owned());
+        }
+        let job = &self.jobs.active[at];
+        // A source that gives up waiting takes a new epoch.
+        if self.is_stale(job.attempt.paused_ms) || job.attempt.source_epoch != self.source_epoch(at)
+        {
+            return Err("The source may have resumed writes before the takeover".to_owned());
+        }
+        for slot in job.slots.clone().iter() {
+            self.unbind(slot);
+            self.bind(slot, self.myself);
+        }
+        // Always a new epoch: voters then refuse a replica of this node that does not know of the slots, and send it an UPDATE.
+        self.current_epoch = self.highest_epoch();
+        self.me_mut().config_epoch = self.next_epoch();
+        self.end_job(at, Outcome::Completed, "");
+        self.check_health();
+        // The cores must serve the slots before any node redirects clients here.
+        self.publish_map();
+        self.todo.pong = true;
+        Ok(())
+    }
+
+    pub(super) fn tick_import(&mut self, at: usize) {
+        let job = &self.jobs.active[at];
+        let waited_ms = self.now_ms - job.changed_ms;
+        match job.stage {
+            Stage::Retrying if waited_ms >= SECOND_MS => self.retry_import(at),
+            Stage::Securing if waited_ms >= SECURE_MS_MAX => self.request_pause(at),
+            // After a stall of this process, a STREAM-EOF in the socket may be older than the source's pause timeout.
+            Stage::Streaming if self.is_stale(self.jobs.ticked_ms.max(job.changed_ms)) => {
+                self.fail_job(at, "This node was stalled during the handoff");
+            }
+            Stage::Streaming if job.dialect == Dialect::Redis => self.acknowledge(at),
+            Stage::Granted if job.attempt.is_sealed => {
+                let handled = self.take_over_slots(at);
+                self.conclude(at, handled);
+            }
+            _ => {}
+        }
+    }
+
+    fn retry_import(&mut self, at: usize) {
+        let slots = &self.jobs.active[at].slots;
+        let checked = self.check_can_migrate(Dialect::Redis, 0);
+        match checked.and_then(|()| self.source_of(slots)) {
+            Ok(source) => {
+                let job = &mut self.jobs.active[at];
+                (job.source, job.retries) = (source, job.retries + 1);
+                self.prepare_import(at);
+            }
+            Err(error) => {
+                let error = String::from_utf8_lossy(error.as_bytes());
+                let reason = format!("Cancelled due to {}", error.trim_start_matches("ERR "));
+                self.end_job(at, Outcome::Cancelled, &reason);
+            }
+        }
+    }
+}

@@ -1,0 +1,17 @@
+//! The state machine of atomic slot migration (docs/design/migration.md).
+//!
+//! Invariants: the source pauses the slots before it lets the target take them, and resumes only if the target cannot have taken
+//! them or can no longer win them. The target takes them only with every write applied. Keys of slots that this replica group
+//! does not own stay hidden until they are deleted.
+//!
+//! - `common.rs`: what both sides share: events, timeouts, the end of a job, trimming
+//! - `export.rs`: the source
+//! - `import.rs`: the target
+//! - `replica.rs`: replicas of either
+
+mod common;
+mod export;
+mod import;
+mod replica;
+
+pub use common::{JOBS_MAX, Jobs, Totals};

@@ -1,0 +1,150 @@
+//! A replica of a node that migrates slots. It receives the keys and their deletion as ordinary writes, and only tracks the jobs:
+//! to hide their keys, and to finish the cleanup if it is promoted.
+
+use super::common::SECOND_MS;
+use crate::base::slot::Slot;
+use crate::cluster::migration::{Direction, JobId, Message, Outcome, Task};
+use crate::cluster::{Cluster, NodeId, SlotSet};
+
+/// Most jobs that are tracked. A primary runs far fewer.
+const TRACKED_MAX: usize = 1024;
+/// How long the primary must outlive a completed import before its claim counts as known to the cluster.
+const CLAIM_MS: i64 = 5 * SECOND_MS;
+
+/// A job of this node's primary.
+pub(super) struct Tracked {
+    pub task: Task,
+    /// When the primary reported that it has taken the slots.
+    completed_ms: Option<i64>,
+}
+
+impl Cluster {
+    /// A CLUSTER SYNCSLOTS in the replication stream or in a full sync.
+    pub fn primary_notice(&mut self, now_ms: i64, message: Message) {
+        self.now_ms = now_ms;
+        if !self.me().is_replica() {
+            return;
+        }
+        match message {
+            Message::Establish(source, id, slots) => self.track(Task {
+                id,
+                source,
+                target: NodeId::NONE,
+                direction: Direction::Import,
+                outcome: None,
+                slots,
+            }),
+            Message::Finish(id, outcome) => self.finish_tracked(id, outcome),
+            Message::Task(task) => match task.outcome {
+                None => self.track(*task),
+                Some(outcome) => self.finish_tracked(task.id, outcome),
+            },
+            _ => {}
+        }
+    }
+
+    /// A full sync replaces the data that the tracked jobs refer to.
+    pub fn forget_tracked(&mut self) {
+        self.todo.map |= !self.jobs.tracked.is_empty();
+        self.jobs.tracked.clear();
+    }
+
+    /// A slot is imported key by key: its keys are no copies from now on, and neither a restart nor a promotion may delete them.
+    pub(in crate::cluster::state) fn forget_copies_in(&mut self, slot: Slot) {
+        for job in &mut self.jobs.tracked {
+            job.task.slots.remove(slot);
+        }
+        self.jobs.tracked.retain(|job| !job.task.slots.is_empty());
+        if self.jobs.copies.remove(slot) {
+            self.save_durably();
+        }
+    }
+
+    fn track(&mut self, task: Task) {
+        let tracked = &mut self.jobs.tracked;
+        if tracked.len() < TRACKED_MAX && !tracked.iter().any(|job| job.task.id == task.id) {
+            // A slot is in one job at a time.
+            tracked.retain(|job| !task.slots.iter().any(|slot| job.task.slots.contains(slot)));
+            tracked.push(Tracked {
+                task,
+                completed_ms: None,
+            });
+            self.todo.map = true;
+        }
+    }
+
+    fn finish_tracked(&mut self, id: JobId, outcome: Outcome) {
+        let tracked = &mut self.jobs.tracked;
+        let Some(at) = tracked.iter().position(|job| job.task.id == id) else {
+            return;
+        };
+        if (tracked[at].task.direction, outcome) == (Direction::Import, Outcome::Completed) {
+            tracked[at].completed_ms = Some(self.now_ms);
+        } else {
+            tracked.remove(at);
+            self.todo.map = true;
+        }
+    }
+
+    pub(super) fn expire_tracked(&mut self) {
+        let (seen_ms, before) = (self.observed.primary_seen_ms, self.jobs.tracked.len());
+        self.jobs.tracked.retain(|job| {
+            let times = job.completed_ms.zip(seen_ms);
+            times.is_none_or(|(completed_ms, seen_ms)| seen_ms - completed_ms < CLAIM_MS)
+        });
+        self.todo.map |= self.jobs.tracked.len() != before;
+    }
+
+    /// Passes the responsibility for copies on after a role change.
+    pub(super) fn follow_role(&mut self) {
+        if !self.me().is_replica() {
+            for job in std::mem::take(&mut self.jobs.tracked) {
+                self.inherit(job);
+            }
+            return;
+        }
+        // The new primary deletes the keys of unfinished trims. It may also import the slots key by key, so no mark may stay.
+        for trim in std::mem::take(&mut self.jobs.trims) {
+            trim.notice.into_iter().for_each(|task| self.track(task));
+        }
+        if !self.jobs.copies.is_empty() {
+            self.jobs.copies.clear();
+            self.save_durably();
+        }
+    }
+
+    /// Finishes a job of the primary that this node has replaced.
+    fn inherit(
+        &mut self,
+        Tracked {
+            mut task,
+            completed_ms,
+        }: Tracked,
+    ) {
+        let is_import = task.direction == Direction::Import;
+        // If the source no longer claims a slot, it has accepted the old primary's claim and deleted its keys. Those here are then
+        // the only ones: this node takes them if it has all, and otherwise leaves them to the operator.
+        let (mut is_owned, mut copies) = (true, SlotSet::default());
+        for slot in task.slots.iter() {
+            let is_abandoned =
+                is_import && self.owner(slot) != Some(self.myself) && self.is_free(slot);
+            if is_abandoned && completed_ms.is_some() {
+                self.unbind(slot);
+                self.bind(slot, self.myself);
+                self.todo.pong = true;
+            } else if !is_abandoned {
+                self.jobs.copies.insert(slot);
+                copies.insert(slot);
+            }
+            is_owned &= self.owner(slot) == Some(self.myself);
+        }
+        task.outcome = Some(match is_import == is_owned {
+            true => Outcome::Completed,
+            false => Outcome::Failed,
+        });
+        task.target = if is_import { self.my_id() } else { task.target };
+        self.save_durably();
+        self.check_health_soon();
+        self.trim_unowned(&copies, Some(task));
+    }
+}

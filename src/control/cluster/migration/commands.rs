@@ -1,0 +1,117 @@
+//! The subcommands of CLUSTER that start, show and cancel atomic slot migrations.
+
+use crate::base::clock::Moment;
+use crate::cluster::Cluster;
+use crate::cluster::migration::{Direction, Job, Message, status, wire};
+use crate::cluster::state::JOBS_MAX;
+use crate::resp::{ErrorReply, Reply};
+
+fn is(arg: &[u8], word: &str) -> bool {
+    arg.eq_ignore_ascii_case(word.as_bytes())
+}
+
+/// Runs a request, whose upper-case subcommand is `name`. `None` if it does not concern migration.
+pub(in crate::control::cluster) fn run_subcommand(
+    cluster: &mut Cluster,
+    name: &[u8],
+    args: &[&[u8]],
+    reply: &mut Reply<'_>,
+) -> Option<Result<(), ErrorReply>> {
+    let now = Moment::now();
+    Some(match name {
+        b"MIGRATION" => migration(cluster, now, &args[2..], reply),
+        b"MIGRATESLOTS" => migrate_slots(cluster, now, &args[2..]).map(|()| reply.ok()),
+        b"GETSLOTMIGRATIONS" => {
+            reply.array(cluster.jobs().iter().count());
+            for job in cluster.jobs().iter() {
+                status::valkey(job, now.unix_ms - now.steady_ms, reply);
+            }
+            Ok(())
+        }
+        b"CANCELSLOTMIGRATIONS" => {
+            let is_export = |job: &Job| job.direction == Direction::Export;
+            if !cluster.jobs().active().iter().any(is_export) {
+                return Some(Err(ErrorReply::NO_MIGRATIONS));
+            }
+            cluster.cancel_jobs(now.steady_ms, is_export);
+            reply.ok();
+            Ok(())
+        }
+        // A subcommand of DEBUG.
+        b"SLOTMIGRATION" => {
+            let at_pause = is(args[2], "PREVENT-PAUSE");
+            if !at_pause && !is(args[2], "PREVENT-FAILOVER") {
+                return Some(Err(ErrorReply::SYNTAX));
+            }
+            cluster.prevent_handoff(at_pause, args[3] != b"0");
+            reply.ok();
+            Ok(())
+        }
+        // From this replica's primary, which must never get an error. A client's connection is handed over instead.
+        b"SYNCSLOTS" => {
+            if let Ok(notice) = Message::parse(&args[2..]) {
+                cluster.primary_notice(now.steady_ms, notice);
+            }
+            reply.ok();
+            Ok(())
+        }
+        _ => return None,
+    })
+}
+
+/// CLUSTER MIGRATION.
+fn migration(
+    cluster: &mut Cluster,
+    now: Moment,
+    args: &[&[u8]],
+    reply: &mut Reply<'_>,
+) -> Result<(), ErrorReply> {
+    if is(args[0], "IMPORT") {
+        let id = cluster.import_slots(now.steady_ms, wire::ranges(&args[1..])?)?;
+        reply.bulk(id.as_bytes());
+        return Ok(());
+    }
+    if !is(args[0], "STATUS") && !is(args[0], "CANCEL") {
+        return Err(ErrorReply::UNKNOWN_ARGUMENT);
+    }
+    let id = match args[1..] {
+        [word] if is(word, "ALL") => None,
+        [word, id] if is(word, "ID") => Some(id),
+        [word] | [word, _] if !is(word, "ALL") && !is(word, "ID") => {
+            return Err(ErrorReply::UNKNOWN_ARGUMENT);
+        }
+        _ => return Err(ErrorReply::wrong_arity("cluster|migration")),
+    };
+    let is_meant = |job: &Job| id.is_none_or(|id| id == job.id.as_bytes());
+    if is(args[0], "CANCEL") {
+        reply.count(cluster.cancel_jobs(now.steady_ms, is_meant));
+        return Ok(());
+    }
+    let jobs: Vec<&Job> = cluster.jobs().iter().filter(|job| is_meant(job)).collect();
+    reply.array(jobs.len());
+    for job in jobs {
+        status::redis(job, now.unix_ms - now.steady_ms, reply);
+    }
+    Ok(())
+}
+
+/// CLUSTER MIGRATESLOTS.
+fn migrate_slots(cluster: &mut Cluster, now: Moment, mut args: &[&[u8]]) -> Result<(), ErrorReply> {
+    let mut orders = Vec::new();
+    while let [word, rest @ ..] = args {
+        if !is(word, "SLOTSRANGE") {
+            return Err(ErrorReply::SYNTAX);
+        }
+        match wire::leading_ranges(rest)? {
+            (slots, [word, name, rest @ ..]) if is(word, "NODE") => {
+                orders.push((slots, *name));
+                args = rest;
+            }
+            _ => return Err(ErrorReply::SYNTAX),
+        }
+        if orders.len() > JOBS_MAX {
+            return Err(ErrorReply::TOO_MANY_MIGRATIONS);
+        }
+    }
+    cluster.migrate_slots(now.steady_ms, orders)
+}

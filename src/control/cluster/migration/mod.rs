@@ -1,0 +1,14 @@
+//! Atomic slot migration on the control core (docs/design/migration.md).
+//!
+//! - `channel.rs`: a connection to the other node, and the thread that writes to it
+//! - `commands.rs`: the subcommands of CLUSTER that start, show and cancel migrations
+//! - `driver.rs`: performs the steps of the state machine, and reports what happens
+//! - `reader.rs`: the thread that reads a connection
+
+mod channel;
+mod commands;
+mod driver;
+mod reader;
+
+pub(super) use commands::run_subcommand;
+pub(super) use driver::{Driver, limits};

@@ -1,0 +1,318 @@
+//! Atomic slot migration on a data core: it forwards writes to exported slots, applies imported commands, and deletes the keys of
+//! slots that belong to another node. All of it is incremental.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use crate::base::slot::{Slot, key_slot};
+use crate::cluster::SlotMap;
+use crate::command::admit;
+use crate::command::client::Client;
+use crate::command::spec::{Flags, Run};
+use crate::command::table::{Registered, commands};
+use crate::command::transactions::is_exec;
+use crate::mesh::transfer::{Batch, Countdown, Order, Transfer};
+use crate::persistence::Trouble;
+use crate::resp::parser::{Limits, Parsed, Parser};
+use crate::resp::request::{Args, Caller};
+use crate::resp::{ErrorReply, Reply};
+use crate::shard::{Shard, Shards};
+
+use crate::engine::cluster::slots::{Keys, keys_of};
+use crate::engine::context::Context;
+use crate::engine::core::Core;
+use crate::engine::replication::role::is_being_promoted;
+use crate::engine::request::pause::may_write;
+
+/// Keys that one step of a trim deletes.
+const TRIM_STEP: usize = 256;
+
+/// Slots of this core's shard whose keys have to be deleted.
+struct Trim {
+    slots: VecDeque<Slot>,
+    /// The scan of the first of them.
+    cursor: u64,
+    done: Option<Arc<Countdown>>,
+}
+
+/// The migration work that waits for this core's shard.
+#[derive(Default)]
+pub(crate) struct TransferWork {
+    joining: Vec<Arc<Transfer>>,
+    batches: VecDeque<Batch>,
+    trims: VecDeque<Trim>,
+}
+
+impl TransferWork {
+    /// Queues an order for shard `index` of `shards`.
+    pub fn take(&mut self, order: Order, index: usize, shards: usize) {
+        match order {
+            Order::Begin(transfer) => self.joining.push(transfer),
+            Order::Apply(batch) => self.batches.push_back(batch),
+            Order::Trim(slots, done) => {
+                let slots = slots
+                    .iter()
+                    .filter(|slot| usize::from(*slot) % shards == index);
+                self.trims.push_back(Trim {
+                    slots: slots.collect(),
+                    cursor: 0,
+                    done,
+                });
+            }
+            Order::Wake => {}
+        }
+    }
+
+    /// Empties at once the slots that come back before their trim has finished.
+    pub fn finish_returned(&mut self, shard: &mut Shard, map: &SlotMap) {
+        for trim in &mut self.trims {
+            for slot in trim.slots.iter().filter(|slot| map.is_here(**slot)) {
+                shard.drop_keys_of_slot(*slot, &mut 0, usize::MAX);
+            }
+            trim.slots.retain(|slot| !map.is_here(*slot));
+        }
+    }
+
+    /// Continues the oldest trim, and returns it if it has finished.
+    fn trim_some(&mut self, shard: &mut Shard) -> Option<Trim> {
+        let trim = self.trims.front_mut()?;
+        if shard.follows {
+            trim.slots.clear(); // a replica's keys are deleted by its primary
+        }
+        let mut budget = TRIM_STEP;
+        while let Some(&slot) = trim.slots.front() {
+            budget = budget.saturating_sub(shard.drop_keys_of_slot(slot, &mut trim.cursor, budget));
+            if shard.slot_len(slot) > 0 {
+                return None;
+            }
+            trim.slots.pop_front();
+            trim.cursor = 0;
+        }
+        self.trims.pop_front()
+    }
+}
+
+/// Whether the server lets background work change data now.
+fn may_change_data(cx: &Context) -> bool {
+    !(cx.pause.is_on()
+        || cx.gates.loading
+        || cx.gates.snapshot_memory_full
+        || cx.gates.trouble == Some(Trouble::Behind)
+        || is_being_promoted(cx))
+}
+
+/// Whether [`step`] would do something.
+#[inline]
+pub fn has_work(cx: &Context) -> bool {
+    let work = &cx.slots.transfers;
+    cx.shard.as_ref().is_some_and(|shard| {
+        !work.joining.is_empty()
+            || !(work.batches.is_empty() && work.trims.is_empty()) && may_change_data(cx)
+            || !shard.transfers.is_empty() && shard.transfers.has_work()
+    })
+}
+
+/// Does a bounded piece of each kind of work.
+#[cold]
+pub fn step(core: &mut Core) {
+    let Some(mut shard) = core.cx.shard.take() else {
+        return;
+    };
+    forward(&mut shard);
+    for transfer in core.cx.slots.transfers.joining.drain(..) {
+        shard.begin_transfer(transfer);
+    }
+    shard.step_transfers();
+    let (mut batch, mut trimmed) = (None, None);
+    if may_change_data(&core.cx) {
+        batch = core.cx.slots.transfers.batches.pop_front();
+        if let Some(batch) = batch.as_mut().filter(|batch| !batch.transfer.is_stopped()) {
+            let outcome = if core.cx.gates.trouble.is_some() {
+                Err("The target cannot write to its disk".to_owned())
+            } else if core.memory.is_short() && !core.memory.make_room_on(&mut core.cx, &mut core.clients, &mut shard) {
+                Err("Ran out of memory (OOM) during slot import".to_owned())
+            } else {
+                apply(&mut shard, batch)
+            };
+            outcome.unwrap_or_else(|reason| batch.transfer.fail(reason));
+        }
+        trimmed = core.cx.slots.transfers.trim_some(&mut shard);
+    }
+    if shard.news.has_some() {
+        core.clients.outbox.collect_pushes(&core.cx, &mut shard, 0);
+    }
+    // Whoever learns that this work is done relies on its being in the log and the replication stream.
+    core.durable.flush(&mut core.cx, &mut shard);
+    if let Some(batch) = batch {
+        let position = shard.log.as_ref().map(|log| log.position());
+        batch
+            .transfer
+            .note_applied(batch.bytes.len(), shard.index, position);
+        shard.discard_text(batch.bytes);
+    }
+    if let Some(done) = trimmed.and_then(|trim| trim.done) {
+        done.arrive();
+    }
+    core.restore_home(shard);
+}
+
+/// Calls `visit` with each command in `bytes`, which are complete, and with its RESP form.
+fn each_command<E>(
+    bytes: &[u8],
+    caller: Caller,
+    mut visit: impl FnMut(&Args<'_>, &[u8]) -> Result<(), E>,
+) -> Result<(), E> {
+    let limits = Limits {
+        bulk_max: u64::MAX,
+        authenticated: true,
+    };
+    let (mut parser, mut spans, mut rest) = (Parser::default(), Vec::new(), bytes);
+    while let Parsed::Request(length) = parser.next(rest, 0, limits, &mut spans) {
+        visit(&Args::new(rest, &spans, caller), &rest[..length])?;
+        rest = &rest[length..];
+        spans.clear();
+    }
+    assert!(rest.is_empty(), "the commands are complete");
+    Ok(())
+}
+
+/// Passes the writes on a shard since the last call to its exports. Called by whichever core holds the shard.
+#[cold]
+pub fn forward(shard: &mut Shard) {
+    let Some(tapped) = shard.effects.take_tapped() else {
+        return;
+    };
+    let (exports, table) = (&mut shard.transfers.exports, commands());
+    let Ok(()) = each_command::<std::convert::Infallible>(
+        &tapped.bytes,
+        Caller::default(),
+        |args, bytes| {
+            let mut keys = Keys::new();
+            match admit::find(table, args) {
+                Ok(command) => keys_of(command, args, &mut keys),
+                // `rename-command` has hidden it. Nearly every effect begins with its key.
+                Err(_) => keys.extend(args.opt(1)),
+            }
+            if let Some(slot) = keys.first().map(|key| key_slot(key))
+                && let Some(export) = exports
+                    .iter_mut()
+                    .find(|it| it.transfer().slots.contains(slot))
+            {
+                export.on_write(slot, &keys, bytes);
+            }
+            Ok(())
+        },
+    );
+    for export in exports {
+        if tapped.has_rollback {
+            export.restart_large();
+        }
+        export.flush();
+    }
+}
+
+/// Runs imported commands as a replica runs its primary's. Any error ends the import, since the copy would differ.
+fn apply(shard: &mut Shard, batch: &mut Batch) -> Result<(), String> {
+    let caller = Caller {
+        primary: true,
+        deny_blocking: true,
+        ..Caller::default()
+    };
+    let was_replaying = std::mem::replace(&mut shard.replaying, true);
+    shard.decoded = batch.decoded.take();
+    let mut out = Vec::new();
+    let outcome = each_command(&batch.bytes, caller, |args, _| {
+        out.clear();
+        run_imported(
+            shard,
+            &batch.transfer,
+            args,
+            &mut Reply::new(&mut out, false),
+        )
+        .map_err(|error| {
+            let name = args.get(0);
+            let name = String::from_utf8_lossy(&name[..name.len().min(64)]);
+            // The text may repeat arguments.
+            let text = if shard.config.hide_user_data_from_log {
+                error.code()
+            } else {
+                error.as_bytes()
+            };
+            format!(
+                "The target cannot apply {name}: {}",
+                String::from_utf8_lossy(text)
+            )
+        })
+    });
+    (shard.replaying, shard.decoded) = (was_replaying, None);
+    shard.count_kept();
+    outcome
+}
+
+fn run_imported(
+    shard: &mut Shard,
+    transfer: &Transfer,
+    args: &Args<'_>,
+    reply: &mut Reply<'_>,
+) -> Result<(), ErrorReply> {
+    let command = admit::find(commands(), args)?;
+    let is_imported =
+        |slot: Slot, shard: &Shard| transfer.slots.contains(slot) && shard.has_slot(slot);
+    let mut args = *args;
+    let is_allowed = match command.spec.run {
+        _ if !command.spec.flags.any(Flags::CHANGES) => false,
+        Run::Shard(_) if command.first_key > 0 => {
+            let key = args.key(usize::from(command.first_key));
+            args = args.with_key(usize::from(command.first_key), key.hash, key.slot);
+            is_imported(key.slot, shard)
+        }
+        Run::Whole(_) => command.name == "function|restore",
+        _ => {
+            let mut keys = Keys::new();
+            keys_of(command, &args, &mut keys);
+            !keys.is_empty() && keys.iter().all(|key| is_imported(key_slot(key), shard))
+        }
+    };
+    if !is_allowed {
+        return Err(ErrorReply::NOT_IMPORTED);
+    }
+    let total = shard.keyspace.shards();
+    shard.effects.begin();
+    let outcome = match command.spec.run {
+        Run::Shard(handler) => handler(shard, &args, reply),
+        Run::Keys { plan, .. } | Run::Plan(plan) | Run::Reach { plan, .. } | Run::Whole(plan) => {
+            plan(&mut Shards::new(&mut [&mut *shard], total), &args, reply)
+        }
+        _ => Err(ErrorReply::NOT_IMPORTED),
+    };
+    shard.effects.end(&args);
+    outcome
+}
+
+/// Whether a request has to wait, because it may write to a slot whose export is throttled or being handed off.
+pub fn holds_back(cx: &Context, command: &Registered, args: &Args<'_>, client: &Client) -> bool {
+    let map = cx.slots.map().filter(|map| map.holds_writes() && may_write(cx, command, args, client));
+    let Some(facts) = map.map(|map| map.facts()) else {
+        return false;
+    };
+    let is_held = |command: &Registered, args: &Args<'_>| {
+        let mut keys = Keys::new();
+        keys_of(command, args, &mut keys);
+        // The handoff must see every write. A script may use undeclared keys, and FLUSHALL has none.
+        let may_reach_any = matches!(command.spec.run, Run::Script { .. })
+            || keys.is_empty() && command.spec.flags.has(Flags::WRITE);
+        facts.is_handing_off && may_reach_any
+            || keys.iter().any(|key| facts.held.contains(key_slot(key)))
+    };
+    match &client.multi {
+        None => is_held(command, args),
+        Some(multi) if is_exec(command) => {
+            let mut queue = multi.queue.iter();
+            queue.any(|queued| is_held(queued.command, &queued.args.args(client.caller())))
+        }
+        Some(_) => false, // it is only queued
+    }
+}
+
+#[cfg(test)]
+mod tests;

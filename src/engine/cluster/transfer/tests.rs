@@ -1,0 +1,189 @@
+//! An export from one shard to another, under random writes.
+
+use std::sync::Mutex;
+
+use super::*;
+use crate::base::random::Random;
+use crate::base::seeds::{Seed, seeds};
+use crate::cluster::SlotSet;
+use crate::cluster::migration::{Event, Ticket};
+use crate::command::harness::Harness;
+use crate::mesh::transfer::{Outbox, Recorder, Report, Signals, Way, lock};
+
+struct Pair {
+    source: Harness,
+    target: Harness,
+    export: Arc<Transfer>,
+    import: Arc<Transfer>,
+    outbox: Arc<Outbox>,
+    recorder: Arc<Recorder>,
+}
+
+impl Pair {
+    fn begin(mut source: Harness, to_valkey: bool) -> Pair {
+        let slots: SlotSet = [b"a", b"b", b"c"]
+            .iter()
+            .map(|tag| key_slot(*tag))
+            .collect();
+        let (recorder, outbox) = (Arc::new(Recorder::default()), Arc::new(Outbox::default()));
+        let signals: Arc<dyn Signals> = recorder.clone();
+        let transfer = |way| Arc::new(Transfer::new(Ticket(1), slots.clone(), way, 1, &signals));
+        let export = transfer(Way::Export {
+            outbox: Mutex::new(outbox.clone()),
+            to_valkey,
+        });
+        source.shards[0].begin_transfer(export.clone());
+        Pair {
+            source,
+            target: Harness::new(1),
+            export,
+            import: transfer(Way::Import),
+            outbox,
+            recorder,
+        }
+    }
+
+    /// One step of the source, whose output the target applies.
+    fn step(&mut self) {
+        forward(&mut self.source.shards[0]);
+        self.source.shards[0].step_transfers();
+        let progress = self.export.progress();
+        if progress.bytes == progress.offset {
+            return;
+        }
+        let chunks = self.outbox.take(usize::MAX);
+        let sizes = chunks.iter().map(|(cargo, bytes)| (*cargo, bytes.len()));
+        self.outbox.sent(sizes, &*self.recorder);
+        let mut batch = Batch {
+            transfer: self.import.clone(),
+            bytes: chunks.into_iter().flat_map(|(_, bytes)| bytes).collect(),
+            decoded: None,
+        };
+        apply(&mut self.target.shards[0], &mut batch).unwrap();
+    }
+
+    fn events(&self) -> Vec<Event> {
+        let reports = lock(&self.recorder.0);
+        let event = |report: &Report| match report {
+            Report::Event(_, event) => Some(event.clone()),
+            _ => None,
+        };
+        reports.iter().filter_map(event).collect()
+    }
+}
+
+fn random_write(random: &mut Random) -> String {
+    let tag = ["a", "b", "c"][random.below(3) as usize];
+    let (n, m, big) = (random.below(3000), random.below(3000), random.below(2));
+    match random.below(11) {
+        0 => format!("SET {{{tag}}}{n} {m} PXAT 4000000000000"),
+        1 => format!("APPEND {{{tag}}}{n} {m}"),
+        2 => format!("DEL {{{tag}}}{n} {{{tag}}}{m}"),
+        3 => format!("RENAME {{{tag}}}{n} {{{tag}}}{m}"),
+        4 => format!("MSET {{{tag}}}{n} x {{{tag}}}{m} y"),
+        5 => format!("RPUSH {{{tag}}}list{big} {n}"),
+        6 => format!("LMOVE {{{tag}}}list0 {{{tag}}}list1 LEFT RIGHT"),
+        7 => format!("HINCRBY {{{tag}}}hash {n} 1"),
+        8 => format!("SPOP {{{tag}}}set"),
+        9 => format!("COPY {{{tag}}}set {{{tag}}}copy{big} REPLACE"),
+        _ => format!("INCR {{{tag}}}counter"),
+    }
+}
+
+#[test]
+fn the_target_ends_with_the_data_of_the_source_whatever_is_written_meanwhile() {
+    for seed in seeds(6) {
+        let _seed = Seed(seed);
+        let (mut source, mut random) = (Harness::new(1), Random::new(seed));
+        let (value, numbers) = (
+            "v".repeat(200),
+            (0..1500).map(|n| format!("{n} {n} ")).collect::<String>(),
+        );
+        for tag in ["a", "b", "c"] {
+            let pairs: String = (0..3000)
+                .map(|n| format!("{{{tag}}}{n} {value} "))
+                .collect();
+            source.line(format!("MSET {pairs}").trim_end());
+            for (command, key) in [
+                ("RPUSH", "list0"),
+                ("RPUSH", "list1"),
+                ("HSET", "hash"),
+                ("SADD", "set"),
+            ] {
+                source.line(format!("{command} {{{tag}}}{key} {numbers}").trim_end());
+            }
+        }
+        let mut pair = Pair::begin(source, false);
+        let mut steps_left = 20;
+        for _ in 0..5000 {
+            if !pair.export.progress().needs_quiet {
+                for _ in 0..random.below(40) {
+                    pair.source.line(&random_write(&mut random));
+                }
+            }
+            pair.step();
+            steps_left -= pair.events().len();
+            if steps_left == 0 {
+                break;
+            }
+        }
+        assert_eq!(pair.events(), [Event::Copied]);
+        pair.export.seal();
+        pair.step();
+        assert_eq!(pair.events(), [Event::Copied, Event::Sealed]);
+        assert_eq!(pair.source.digest(), pair.target.digest());
+        assert_eq!(pair.export.progress().backlog, 0);
+        assert!(
+            pair.source.shards[0].watched.is_empty() && pair.source.shards[0].transfers.is_empty()
+        );
+    }
+}
+
+#[test]
+fn other_slots_are_neither_sent_nor_accepted() {
+    let mut pair = Pair::begin(Harness::new(1), false);
+    pair.step();
+    pair.source.line("SET {d}1 x");
+    pair.step();
+    assert_eq!(pair.target.line("DBSIZE"), pair.target.line("EXISTS {d}1"));
+    for command in [
+        &["SET", "{d}1", "x"][..],
+        &["RENAME", "{a}1", "{d}1"],
+        &["FLUSHALL"],
+        &["GET", "a"],
+    ] {
+        let mut batch = Batch {
+            transfer: pair.import.clone(),
+            bytes: Vec::new(),
+            decoded: None,
+        };
+        let parts: Vec<&[u8]> = command.iter().map(|part| part.as_bytes()).collect();
+        crate::resp::request::write_command(&mut batch.bytes, &parts);
+        let error = apply(&mut pair.target.shards[0], &mut batch).unwrap_err();
+        assert!(
+            error.contains("only writes to the migrating slots"),
+            "{error}"
+        );
+    }
+}
+
+#[test]
+fn a_flush_fails_the_export() {
+    let mut pair = Pair::begin(Harness::new(1), false);
+    pair.source.line("FLUSHALL");
+    pair.export.seal();
+    pair.step();
+    assert_eq!(
+        pair.events(),
+        [Event::Failed("Data was flushed".to_owned())]
+    );
+}
+
+#[test]
+fn a_value_that_valkey_would_truncate_fails_the_export() {
+    let mut source = Harness::new(1);
+    source.line("XADD a IDMP producer 1 * field value");
+    let mut pair = Pair::begin(source, true);
+    pair.step();
+    assert!(matches!(&pair.events()[..], [Event::Failed(reason)] if reason.contains("idempotent")));
+}

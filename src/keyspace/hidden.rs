@@ -1,0 +1,117 @@
+//! Hidden slots: their keys are copies that an atomic slot migration is importing or has yet to delete.
+//!
+//! Commands that list, count or draw keys skip them, and they neither expire actively nor are evicted: the source decides that.
+//! Snapshots include them, because a replica applies the rest of the import on top of its full sync.
+
+use super::db::{KeyEntry, Keyspace};
+use crate::base::random::Random;
+use crate::base::slot::Slot;
+
+/// How soon the search for expired hash fields returns to a hidden slot.
+pub(super) const HIDDEN_RETRY_MS: i64 = 100;
+
+impl Keyspace {
+    /// Hides exactly these slots. Those of other shards are ignored.
+    pub fn hide(&mut self, slots: impl Iterator<Item = Slot>) {
+        self.hidden.clear();
+        for slot in slots {
+            if usize::from(slot) % self.shards() == self.index() {
+                let place = self.place(slot);
+                self.hidden.resize(self.hidden.len().max(place / 64 + 1), 0);
+                self.hidden[place / 64] |= 1 << (place % 64);
+            }
+        }
+    }
+
+    /// Whether the table at `place` is hidden.
+    #[inline]
+    pub fn is_hidden(&self, place: usize) -> bool {
+        has_bit(&self.hidden, place)
+    }
+
+    /// The hidden tables of a database that have keys.
+    pub(super) fn hidden_places(&self, db: usize) -> impl Iterator<Item = usize> {
+        let words = self
+            .hidden
+            .iter()
+            .zip(&self.dbs[db].counts.used)
+            .enumerate();
+        let words = words.map(|(word, (hidden, used))| (word, hidden & used));
+        words
+            .filter(|(_, bits)| *bits != 0)
+            .flat_map(|(word, bits)| {
+                (0..64)
+                    .filter(move |bit| bits >> bit & 1 != 0)
+                    .map(move |bit| word * 64 + bit)
+            })
+    }
+
+    /// The number of keys in a database that are not hidden.
+    pub fn visible_keys(&self, db: usize) -> usize {
+        let hidden = self
+            .hidden_places(db)
+            .map(|place| self.dbs[db].tables[place].len());
+        self.dbs[db].keys() - hidden.sum::<usize>()
+    }
+
+    /// The first place at or after `from` whose table has keys and is not hidden.
+    pub fn next_visible(&self, db: usize, from: usize) -> Option<usize> {
+        let next = |place: &usize| self.next_used(db, place + 1);
+        std::iter::successors(self.next_used(db, from), next).find(|place| !self.is_hidden(*place))
+    }
+
+    /// A random key that is not hidden; each has the same probability.
+    pub fn random_visible(&mut self, db: usize, random: &mut Random) -> Option<&KeyEntry> {
+        if self.hidden_places(db).next().is_none() {
+            return self.random(db, random);
+        }
+        let mut rank = random.below(self.visible_keys(db).max(1) as u64) as usize;
+        let mut place = self.next_visible(db, 0)?;
+        while let Some(rest) = rank.checked_sub(self.dbs[db].tables[place].len()) {
+            (rank, place) = (rest, self.next_visible(db, place + 1)?);
+        }
+        self.dbs[db].tables[place].random(&mut || random.next_u64())
+    }
+}
+
+pub(super) fn has_bit(words: &[u64], place: usize) -> bool {
+    words
+        .get(place / 64)
+        .is_some_and(|word| word >> (place % 64) & 1 != 0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::slot::key_slot;
+    use crate::keyspace::Among;
+    use crate::resp::request::Key;
+    use crate::structures::entry::NewValue;
+
+    #[test]
+    fn hidden_keys_are_not_counted_listed_drawn_or_evictable() {
+        let mut keyspace = Keyspace::new(0, 1, 1);
+        for name in ["{a}1", "{a}2", "{a}3", "{b}1"] {
+            keyspace.insert(0, &Key::new(name.as_bytes()), NewValue::Int(1), 0, Some(5));
+        }
+        let (a, b) = (key_slot(b"a"), key_slot(b"b"));
+        keyspace.hide([a].into_iter());
+        assert_eq!(keyspace.visible_keys(0), 1);
+        assert_eq!(keyspace.population(Among::All), 1);
+        assert_eq!(keyspace.population(Among::Volatile), 1);
+        assert_eq!(keyspace.next_visible(0, 0), Some(keyspace.place(b)));
+        assert_eq!(keyspace.next_visible(0, keyspace.place(b) + 1), None);
+        assert_eq!(keyspace.next_volatile(0, keyspace.place(b) + 1), None);
+        let mut random = Random::new(1);
+        for _ in 0..20 {
+            assert_eq!(
+                keyspace.random_visible(0, &mut random).unwrap().key(),
+                b"{b}1"
+            );
+        }
+        keyspace.hide([a, b].into_iter());
+        assert!(keyspace.random_visible(0, &mut random).is_none());
+        keyspace.hide([].into_iter());
+        assert_eq!(keyspace.visible_keys(0), 4);
+    }
+}

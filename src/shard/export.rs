@@ -1,0 +1,365 @@
+//! One shard's part of an export: it copies the migrating slots one after the other, while commands keep changing them.
+//!
+//! Every write concerns one slot, and is handled by that slot's state:
+//!
+//! | Slot | A write to it |
+//! |---|---|
+//! | not begun | is ignored: the copy will include it |
+//! | being scanned | marks its keys as changed, and their current values are sent again |
+//! | scanned, with changed or large keys left | is forwarded if it has one key and the target has that key; otherwise as above |
+//! | complete | is forwarded |
+//!
+//! So the target converges without a point-in-time snapshot, and nothing is copied before a write. A large value is serialized
+//! incrementally and starts over if it changes. After [`SETBACKS_MAX`] setbacks the slot's writers wait until it is complete.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use super::own::Shard;
+use crate::base::number::format_i64;
+use crate::base::slot::Slot;
+use crate::keyspace::watch::WatchToken;
+use crate::keyspace::{KeyEntry, Value};
+use crate::mesh::transfer::{Cargo, Transfer, Way};
+use crate::persistence::rdb::{self, Dialect, Dumping};
+use crate::resp::request::{Key, write_command};
+use crate::structures::entry::Payload;
+use crate::structures::stream::Extras;
+
+/// The one database of a server in cluster mode.
+const DB: usize = 0;
+/// Bytes that one step copies, about.
+const STEP_BYTES: usize = 128 * 1024;
+/// What an empty bucket or slot counts for in a step.
+const VISIT_BYTES: usize = 16;
+/// Values with more elements or bytes are serialized incrementally.
+const ELEMENTS_AT_ONCE: usize = 512;
+const BYTES_AT_ONCE: usize = 256 * 1024;
+/// Memory of a name in a set, beside its bytes.
+const NAME_OVERHEAD: usize = 32;
+/// How often writes may undo progress on a scanned slot before they have to wait.
+const SETBACKS_MAX: u32 = 3;
+
+/// A large value that is partly serialized.
+struct Large {
+    name: Box<[u8]>,
+    /// Breaks if the value changes, even without an effect.
+    token: Arc<WatchToken>,
+    dumping: Dumping,
+    pieces: Vec<Vec<u8>>,
+}
+
+/// See the head of the file.
+pub struct Export {
+    transfer: Arc<Transfer>,
+    to_valkey: bool,
+    /// This shard's slots that are not complete, ascending.
+    slots: VecDeque<Slot>,
+    /// The scan of the first of them; `None` when that has ended.
+    cursor: Option<u64>,
+    has_begun: bool,
+    /// Keys of that slot whose values have to be sent again.
+    changed: BTreeSet<Box<[u8]>>,
+    /// Its large keys, which are sent after the scan.
+    postponed: BTreeSet<Box<[u8]>>,
+    large: Option<Large>,
+    setbacks: u32,
+    is_set_back: bool,
+    is_reported: bool,
+    /// Forwarded writes that have not been queued yet.
+    writes: Vec<u8>,
+}
+
+impl Export {
+    /// The part of `shard` in a transfer; `None` for an import.
+    pub(super) fn begin(transfer: &Arc<Transfer>, shard: &Shard) -> Option<Export> {
+        let Way::Export { to_valkey, .. } = transfer.way else {
+            return None;
+        };
+        Some(Export {
+            transfer: transfer.clone(),
+            to_valkey,
+            slots: transfer
+                .slots
+                .iter()
+                .filter(|slot| shard.has_slot(*slot))
+                .collect(),
+            cursor: Some(0),
+            has_begun: false,
+            changed: BTreeSet::new(),
+            postponed: BTreeSet::new(),
+            large: None,
+            setbacks: 0,
+            is_set_back: false,
+            is_reported: false,
+            writes: Vec::new(),
+        })
+    }
+
+    /// The transfer that it is part of.
+    pub fn transfer(&self) -> &Arc<Transfer> {
+        &self.transfer
+    }
+
+    /// Handles a write to an exported slot. `command` is its RESP form.
+    pub fn on_write(&mut self, slot: Slot, keys: &[&[u8]], command: &[u8]) {
+        let is_forwarded = match self.slots.front() {
+            Some(&first) if slot > first || slot == first && !self.has_begun => return,
+            Some(&first) if slot == first => {
+                self.cursor.is_none() && matches!(keys, [key] if !self.is_pending(key))
+            }
+            _ => true,
+        };
+        if is_forwarded {
+            return self.writes.extend_from_slice(command);
+        }
+        for key in keys {
+            if !self.is_pending(key) {
+                self.is_set_back |= self.cursor.is_none();
+                let bytes = (key.len() + NAME_OVERHEAD) as u64;
+                self.transfer.changed_bytes.fetch_add(bytes, Relaxed);
+                self.changed.insert((*key).into());
+            }
+        }
+    }
+
+    /// Queues the writes that were forwarded since the last call.
+    pub fn flush(&mut self) {
+        if !self.writes.is_empty() {
+            self.transfer
+                .send(Cargo::Writes, [std::mem::take(&mut self.writes)]);
+        }
+        if std::mem::take(&mut self.is_set_back) {
+            self.set_back();
+        }
+        self.transfer.check_pressure();
+    }
+
+    /// Discards the large value in progress: a rolled-back script may have replaced it by a copy with another layout.
+    pub fn restart_large(&mut self) {
+        if let Some(large) = &self.large {
+            large.token.set_broken();
+        }
+    }
+
+    fn is_pending(&self, key: &[u8]) -> bool {
+        self.changed.contains(key)
+            || self.postponed.contains(key)
+            || self.large.as_ref().is_some_and(|large| *large.name == *key)
+    }
+
+    fn set_back(&mut self) {
+        self.setbacks += 1;
+        if self.setbacks == SETBACKS_MAX {
+            self.transfer.quiet_wanted.fetch_add(1, Relaxed);
+            self.transfer.check_pressure();
+        }
+    }
+
+    /// Whether a step would do something.
+    pub(super) fn is_ready(&self) -> bool {
+        !self.is_reported && self.transfer.has_room()
+    }
+
+    /// Copies some keys. All writes so far must have been passed to [`Export::on_write`] and flushed.
+    pub(super) fn step(&mut self, shard: &mut Shard) {
+        let mut out = Output {
+            bytes: Vec::with_capacity(STEP_BYTES + STEP_BYTES / 8),
+            to_valkey: self.to_valkey,
+            is_unsupported: false,
+        };
+        let mut visits = 0;
+        while out.bytes.len() + visits * VISIT_BYTES < STEP_BYTES
+            && let Some(&slot) = self.slots.front()
+        {
+            visits += 1;
+            self.has_begun = true;
+            // Changed keys and the scan take turns, so that neither starves.
+            let changed = self.changed.pop_first();
+            if let Some(name) = &changed {
+                self.resend(shard, name, &mut out);
+            }
+            if let Some(cursor) = self.cursor {
+                self.scan(shard, slot, cursor, &mut out);
+            } else if changed.is_some() {
+                continue;
+            } else if self.large.is_some() || !self.postponed.is_empty() {
+                self.continue_large(shard, &mut out);
+                break;
+            } else {
+                self.complete_slot();
+            }
+        }
+        if out.is_unsupported {
+            return self
+                .transfer
+                .fail("Valkey cannot store a stream with idempotent producers or NACKed entries");
+        }
+        if !out.bytes.is_empty() {
+            out.bytes.shrink_to(2 * out.bytes.len());
+            self.transfer.send(Cargo::Keys, [out.bytes]);
+        }
+        if self.slots.is_empty() {
+            self.is_reported = true;
+            self.transfer.copied.arrive();
+        }
+    }
+
+    fn scan(&mut self, shard: &Shard, slot: Slot, cursor: u64, out: &mut Output) {
+        let next =
+            shard.keyspace.scan(
+                DB,
+                shard.keyspace.place(slot),
+                cursor,
+                |entry| match is_large(entry) {
+                    true => _ = self.postponed.insert(entry.key().into()),
+                    false => out.put(entry),
+                },
+            );
+        self.cursor = (next != 0).then_some(next);
+    }
+
+    fn resend(&mut self, shard: &Shard, name: &[u8], out: &mut Output) {
+        let bytes = (name.len() + NAME_OVERHEAD) as u64;
+        self.transfer.changed_bytes.fetch_sub(bytes, Relaxed);
+        match shard.keyspace.find(DB, &Key::new(name)) {
+            Some(entry) if is_large(entry) => _ = self.postponed.insert(name.into()),
+            entry => out.put_or_delete(name, entry),
+        }
+    }
+
+    /// Serializes the next piece of a large value, and queues the value when it is complete.
+    fn continue_large(&mut self, shard: &mut Shard, out: &mut Output) {
+        if let Some(large) = self.large.take_if(|large| large.token.is_broken()) {
+            shard.watched.remove(DB, &large.name, &large.token);
+            self.postponed.insert(large.name);
+            return self.set_back();
+        }
+        let Some(mut large) = self.large.take().or_else(|| self.begin_large(shard, out)) else {
+            return;
+        };
+        let Some(entry) = shard.keyspace.find(DB, &Key::new(&large.name)) else {
+            large.token.set_broken();
+            self.large = Some(large);
+            return;
+        };
+        let is_done = large.dumping.go_on(&entry.payload());
+        large.pieces.push(large.dumping.take());
+        if !is_done {
+            self.large = Some(large);
+            return;
+        }
+        // Earlier commands for this key may be in the buffer.
+        let mut head = std::mem::take(&mut out.bytes);
+        let length = large.pieces.iter().map(Vec::len).sum();
+        begin_restore(&mut head, entry, length);
+        let chunks = [head].into_iter().chain(large.pieces);
+        self.transfer
+            .send(Cargo::Keys, chunks.chain([RESTORE_END.to_vec()]));
+        shard.watched.remove(DB, &large.name, &large.token);
+    }
+
+    /// Begins the next postponed key, or sends it at once if it is no longer large.
+    fn begin_large(&mut self, shard: &mut Shard, out: &mut Output) -> Option<Large> {
+        let name = self.postponed.pop_first()?;
+        let entry = shard.keyspace.find(DB, &Key::new(&name));
+        let dumping =
+            entry.and_then(|entry| Dumping::begin(&entry.payload(), false, out.dialect_for(entry)));
+        let Some(dumping) = dumping else {
+            out.put_or_delete(&name, entry);
+            return None;
+        };
+        let token = Arc::new(WatchToken::of_copy());
+        shard.watched.add(DB, &name, &token);
+        Some(Large {
+            name,
+            token,
+            dumping,
+            pieces: Vec::new(),
+        })
+    }
+
+    fn complete_slot(&mut self) {
+        self.slots.pop_front();
+        (self.cursor, self.has_begun) = (Some(0), false);
+        if std::mem::take(&mut self.setbacks) >= SETBACKS_MAX {
+            self.transfer.quiet_wanted.fetch_sub(1, Relaxed);
+        }
+    }
+
+    /// Removes its watch from the shard.
+    pub(super) fn end(self, shard: &mut Shard) {
+        if let Some(large) = self.large {
+            shard.watched.remove(DB, &large.name, &large.token);
+        }
+    }
+}
+
+fn is_large(entry: &KeyEntry) -> bool {
+    match entry.payload() {
+        Payload::Bytes(bytes) => bytes.len() > BYTES_AT_ONCE,
+        Payload::Int(_) => false,
+        Payload::Boxed(value) => !value.is_small(ELEMENTS_AT_ONCE, BYTES_AT_ONCE),
+    }
+}
+
+/// What follows the payload of a RESTORE.
+const RESTORE_END: &[u8] = b"\r\n$7\r\nREPLACE\r\n$6\r\nABSTTL\r\n";
+
+/// Writes a RESTORE up to its payload, which has `length` bytes.
+fn begin_restore(out: &mut Vec<u8>, entry: &KeyEntry, length: usize) {
+    let expire_at = format_i64(entry.expire_at().map_or(0, |at| at.max(1)));
+    let at = out.len();
+    write_command(out, &[b"RESTORE", entry.key(), &expire_at]);
+    out[at + 1] = b'6'; // the count includes the payload and two options
+    out.push(b'$');
+    out.extend_from_slice(&format_i64(length as i64));
+    out.extend_from_slice(b"\r\n");
+}
+
+/// The commands of one step. Each replaces its key, so a key may be sent any number of times.
+struct Output {
+    bytes: Vec<u8>,
+    to_valkey: bool,
+    /// The target would lose part of a value.
+    is_unsupported: bool,
+}
+
+impl Output {
+    fn dialect_for(&mut self, entry: &KeyEntry) -> Dialect {
+        if !self.to_valkey {
+            return Dialect::Redis;
+        }
+        self.is_unsupported |= matches!(entry.boxed(), Some(Value::Stream(stream)) if stream.extras() != Extras::default());
+        Dialect::Valkey
+    }
+
+    fn put(&mut self, entry: &KeyEntry) {
+        match entry.payload() {
+            Payload::Bytes(bytes) => self.put_string(entry, bytes),
+            Payload::Int(number) => self.put_string(entry, &format_i64(number)),
+            payload @ Payload::Boxed(_) => {
+                let dump = rdb::dump_for(&payload, false, self.dialect_for(entry));
+                begin_restore(&mut self.bytes, entry, dump.len());
+                self.bytes.extend_from_slice(&dump);
+                self.bytes.extend_from_slice(RESTORE_END);
+            }
+        }
+    }
+
+    fn put_string(&mut self, entry: &KeyEntry, value: &[u8]) {
+        let (out, key) = (&mut self.bytes, entry.key());
+        match entry.expire_at() {
+            None => write_command(out, &[b"SET", key, value]),
+            Some(at) => write_command(out, &[b"SET", key, value, b"PXAT", &format_i64(at.max(1))]),
+        }
+    }
+
+    fn put_or_delete(&mut self, name: &[u8], entry: Option<&KeyEntry>) {
+        match entry {
+            Some(entry) => self.put(entry),
+            None => write_command(&mut self.bytes, &[b"DEL", name]),
+        }
+    }
+}
