@@ -90,7 +90,10 @@ impl Core {
             CoreMessage::Settled(place) => self.clients.moving.on_settled(&self.cx, place),
             CoreMessage::Ask { from, ticket, ask } => self.on_ask((from, ticket), ask),
             CoreMessage::Transfer(order) => {
- self.cx.slots.transfers.take(order, self.cx.index, self.cx.shards);
+                self.cx
+                    .slots
+                    .transfers
+                    .take(order, self.cx.index, self.cx.shards);
             }
             CoreMessage::DropAllKeys => on_drop_all_keys(&mut self.cx),
             CoreMessage::DropSubscribers(slots) => {

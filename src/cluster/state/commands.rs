@@ -120,10 +120,8 @@ impl Cluster {
     pub fn check_set_slot(&self, slot: Slot, action: SetSlot<'_>) -> Result<(), ErrorReply> {
         match self.me().is_replica() {
             true => Err(ErrorReply::SETSLOT_ON_REPLICA),
+            false if self.jobs.includes(slot) => Err(ErrorReply::slot_is_in_migration(slot)),
             false => self.set_slot_peer(slot, action).map(drop),
-        }
-        if self.jobs.includes(slot) {
-            return Err(ErrorReply::slot_is_in_migration(slot));
         }
     }
 

@@ -10,9 +10,9 @@ use std::sync::Arc;
 
 use smallvec::SmallVec;
 
-use crate::base::slot::{SLOTS, Slot, key_slot};
+use crate::base::slot::key_slot;
+use crate::cluster::SlotMap;
 use crate::cluster::route::{self, Presence, Request};
-use crate::cluster::{SlotMap, SlotSet};
 use crate::command::client::Client;
 use crate::command::keys::routed_places;
 use crate::command::spec::{Flags, Run};

@@ -129,7 +129,11 @@ pub fn step(core: &mut Core) {
         if let Some(batch) = batch.as_mut().filter(|batch| !batch.transfer.is_stopped()) {
             let outcome = if core.cx.gates.trouble.is_some() {
                 Err("The target cannot write to its disk".to_owned())
-            } else if core.memory.is_short() && !core.memory.make_room_on(&mut core.cx, &mut core.clients, &mut shard) {
+            } else if core.memory.is_short()
+                && !core
+                    .memory
+                    .make_room_on(&mut core.cx, &mut core.clients, &mut shard)
+            {
                 Err("Ran out of memory (OOM) during slot import".to_owned())
             } else {
                 apply(&mut shard, batch)
@@ -142,7 +146,7 @@ pub fn step(core: &mut Core) {
         core.clients.outbox.collect_pushes(&core.cx, &mut shard, 0);
     }
     // Whoever learns that this work is done relies on its being in the log and the replication stream.
-    core.durable.flush(&mut core.cx, &mut shard);
+    core.aof.flush(&mut core.cx, &mut shard);
     if let Some(batch) = batch {
         let position = shard.log.as_ref().map(|log| log.position());
         batch
@@ -291,7 +295,10 @@ fn run_imported(
 
 /// Whether a request has to wait, because it may write to a slot whose export is throttled or being handed off.
 pub fn holds_back(cx: &Context, command: &Registered, args: &Args<'_>, client: &Client) -> bool {
-    let map = cx.slots.map().filter(|map| map.holds_writes() && may_write(cx, command, args, client));
+    let map = cx
+        .slots
+        .map()
+        .filter(|map| map.holds_writes() && may_write(cx, command, args, client));
     let Some(facts) = map.map(|map| map.facts()) else {
         return false;
     };
