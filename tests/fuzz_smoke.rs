@@ -228,6 +228,23 @@ fn snapshot_files() {
 }
 
 #[test]
+fn migration_messages() {
+    let id = "0123456789".repeat(4);
+    let seeds = [
+        format!("SYNC,{id},0,99,200,200"),
+        format!("ESTABLISH,SOURCE,{id},NAME,{id},SLOTSRANGE,0,99,16383,16383"),
+        format!("CONF,ASM-TASK,{id}:{id}:{id}:import:completed:0-99 200-200"),
+        format!("FINISH,STATE,success,NAME,{id}"),
+        "ACK,wait-stream-eof,1234".to_owned(),
+    ];
+    smoke(
+        targets::migration_message,
+        5000,
+        &seeds.each_ref().map(String::as_bytes),
+    );
+}
+
+#[test]
 fn glob_patterns() {
     smoke(
         targets::glob,

@@ -67,7 +67,7 @@ def reason(job):
 
 def finish(dialect, source, target):
     """Waits for the success of the newest job on both nodes."""
-    for node in (target, source):
+    for node in (target, source) if dialect == REDIS else (source, target):  # first the one that has started it
         job = wait_for_state(dialect, node, *FINAL_STATES)
         assert job["state"] in ("completed", "success"), (jobs(dialect, source), jobs(dialect, target))
 

@@ -640,6 +640,14 @@ pub fn manifest(data: &[u8]) {
     }
 }
 
+/// The arguments of CLUSTER SYNCSLOTS, separated by commas: a message that is accepted can be encoded.
+pub fn migration_message(data: &[u8]) {
+    let args: Vec<&[u8]> = data.split(|byte| *byte == b',').collect();
+    if let Ok(message) = slotwise::cluster::migration::Message::parse(&args) {
+        assert!(message.encode().starts_with(b"*"));
+    }
+}
+
 /// Bytes of a link: cut into packets alike in whatever pieces they come, and what is read is written again to the byte.
 pub fn packet(data: &[u8]) {
     let mut at = 0;

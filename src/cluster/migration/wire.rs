@@ -98,7 +98,9 @@ const PLAIN: [(&str, Message); 7] = [
     ("FAILOVER-GRANTED", Message::Granted),
 ];
 
-fn is(arg: &[u8], word: &str) -> bool {
+/// Whether an argument is this keyword. valkey-cli 9.1 sends SLOTSRANGE with its terminating NUL.
+pub fn is(arg: &[u8], word: &str) -> bool {
+    let arg = arg.strip_suffix(b"\0").unwrap_or(arg);
     arg.eq_ignore_ascii_case(word.as_bytes())
 }
 

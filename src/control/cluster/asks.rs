@@ -130,7 +130,7 @@ impl Control {
             self.answer_with_map(asker, CoreAnswer::Reply(reply));
             return;
         }
-        if ask.from_primary {
+        if ask.from_primary && is_word(&ask, 1, "SETSLOT") {
             self.set_slot_of_primary(&ask);
             return self.answer(asker.0, asker.1, CoreAnswer::Done);
         }

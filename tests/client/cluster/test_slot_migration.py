@@ -19,6 +19,10 @@ def info(node, name):
     return field(node, f"cluster_slot_migration_{name}", ("CLUSTER", "INFO"))
 
 
+def reply_of(client):
+    return client.read()[0].value()
+
+
 def restart(node):
     kill(node)
     node.start()
@@ -102,12 +106,12 @@ def test_the_handoff_pauses_only_writes_to_the_migrating_slots_and_then_redirect
     assert not readable(writer) and not readable(queuer)
 
     ask(target, "DEBUG", "SLOTMIGRATION", "PREVENT-FAILOVER", 0)
-    assert writer.read() == queuer.read() == blocked.read() == moved
-    assert subscriber.read() == [b"sunsubscribe", key(0).encode(), 0]
-    assert tracker.read() == [b"invalidate", [key(0).encode()]]
+    assert reply_of(writer) == reply_of(queuer) == reply_of(blocked) == moved
+    assert reply_of(subscriber) == [b"sunsubscribe", key(0).encode(), 0]
+    assert reply_of(tracker) == [b"invalidate", [key(0).encode()]]
     assert watcher.call("MULTI") == b"OK" and watcher.call("EXEC") is None
     ask(source, "DEL", key(STAYING))
-    assert events.read()[2] == key(STAYING).encode(), "moved keys are not reported as deleted"
+    assert reply_of(events)[2] == key(STAYING).encode(), "moved keys are not reported as deleted"
     assert ask(target, "GET", key(0)) == b"old"
 
 
@@ -123,13 +127,13 @@ def test_writers_are_throttled_while_the_target_lags_and_the_backlog_is_bounded(
             wait_until(lambda: readable(writer, 0.01) or info(source, "paused_slots"), 10, "a reply or the throttle")
             if not readable(writer, 0.2):
                 break
-            assert writer.read() == b"OK"
+            assert reply_of(writer) == b"OK"
             written += 1
             assert written < 1000, "the writer is never throttled"
         assert info(source, "backlog_bytes") < 8 << 20
         assert ask(source, "SET", key(STAYING), 1) == b"OK"
         ask(target, "CLIENT", "UNPAUSE")
-        assert writer.read() == b"OK"
+        assert reply_of(writer) == b"OK"
     prevent_pause(source, False)
     finish(dialect, source, target)
     assert ask(target, "GET", key(0, written % 4)) == value + b"%d" % written
@@ -302,7 +306,8 @@ def test_flushslot_and_trimslots_delete_the_keys_of_slots(clusters):
 
 
 def test_the_internal_user_needs_the_secret_of_a_known_node(clusters):
-    node = clusters.node("s", ("--requirepass", "password"))
+    node = clusters.node("s")
+    ask(node, "CONFIG", "SET", "requirepass", "password")
     for password in ("", "0" * 40, "password"):
         assert ask(node, "AUTH", "internal connection", password).startswith(b"WRONGPASS")
     assert isinstance(ask(node, "CLUSTER", "SYNCSLOTS", "CONF", "NODE-ID", "0" * 40), ErrorReply)

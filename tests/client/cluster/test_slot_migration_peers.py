@@ -23,6 +23,7 @@ def fill_with_every_type(node, seed):
     with node.client() as client:
         for name in names:
             client.pipeline(values.commands(name, streams=True))
+            client.call("XAUTOCLAIM", name, "g", "c1", 0, 0)  # the peers do not send pending entries that were deleted
         names += [key(1, name) for name in ("log", "geo", "bits", "empty", "large", "fields")]
         must_all(client, [
             ("PFADD", names[-6], *range(100)),

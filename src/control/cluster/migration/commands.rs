@@ -2,13 +2,10 @@
 
 use crate::base::clock::Moment;
 use crate::cluster::Cluster;
+use crate::cluster::migration::wire::is;
 use crate::cluster::migration::{Direction, Job, Message, status, wire};
 use crate::cluster::state::JOBS_MAX;
 use crate::resp::{ErrorReply, Reply};
-
-fn is(arg: &[u8], word: &str) -> bool {
-    arg.eq_ignore_ascii_case(word.as_bytes())
-}
 
 /// Runs a request, whose upper-case subcommand is `name`. `None` if it does not concern migration.
 pub(in crate::control::cluster) fn run_subcommand(
