@@ -10,10 +10,6 @@ const SERVER_COMMANDS: &[(&str, &str)] = &[
         "count del delrange get getrange grep info insert lastitems len mget mset next op ring scan seek set",
     ),
     ("client|", "import-source"),
-    (
-        "cluster|",
-        "cancelslotmigrations getslotmigrations migrateslots migration",
-    ),
     ("script|", "show"),
 ];
 

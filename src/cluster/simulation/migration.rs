@@ -141,7 +141,7 @@ impl Run {
             repair_ms: None,
         };
         run.world.checks.allow_both = true; // both sides take epochs without an election
-        run.servers[SOURCE].counter = Some(0);
+        run.store(SOURCE, Some(0));
         (0..run.servers.len()).for_each(|at| run.boot(at));
         run
     }

@@ -73,7 +73,7 @@ def test_slots_move_with_tls_and_acls(clusters, dialect, peer):
     nodes = form(clusters, ["s", peer])
     data = fill(nodes[0])
     admins = [node.client() for node in nodes]
-    for node, admin in zip(nodes, admins):
+    for admin in admins:
         admin.must("ACL", "SETUSER", "mover", "on", ">secret", "~*", "+cluster|syncslots", "+select", "+@write")
         admin.must("CONFIG", "SET", "masteruser", "mover", "masterauth", "secret")
         admin.must("ACL", "SETUSER", "default", "-cluster|syncslots")

@@ -182,8 +182,13 @@ fn a_flush_fails_the_export() {
 #[test]
 fn a_value_that_valkey_would_truncate_fails_the_export() {
     let mut source = Harness::new(1);
-    source.line("XADD a IDMP producer 1 * field value");
+    let added = source.line("XADD {a}s IDMP producer 1 * field value");
+    assert!(added.starts_with('$'), "{added}");
     let mut pair = Pair::begin(source, true);
-    pair.step();
-    assert!(matches!(&pair.events()[..], [Event::Failed(reason)] if reason.contains("idempotent")));
+    (0..3).for_each(|_| pair.step());
+    let events = pair.events();
+    assert!(
+        matches!(&events[..], [Event::Failed(reason)] if reason.contains("idempotent")),
+        "{events:?}"
+    );
 }
