@@ -5,6 +5,7 @@
 //! - `defrag.rs`: one pass of active defragmentation over all keys
 //! - `digest.rs`: the digest of DEBUG DIGEST
 //! - `evict.rs`: finds keys to evict: which slot to search, and the best candidates so far
+//! - `hidden.rs`: slots whose keys clients do not see during a migration
 //! - `per_slot.rs`: an array by slot that is small while few slots are in use
 //! - `sizes.rs`: histograms of the sizes of values
 //! - `slots.rs`: moves whole slots when the number of shards changes
@@ -18,6 +19,7 @@ mod db;
 mod defrag;
 mod digest;
 mod evict;
+mod hidden;
 mod per_slot;
 pub mod sizes;
 mod slots;
