@@ -140,7 +140,7 @@ fn clusterscan(
     let mut shown = Shown::new(&filter);
     let only = named.or(filter.pattern.and_then(slot_of_pattern));
     if args.get(1) == END.as_bytes() {
-        shown.reply(cursor(only.unwrap_or(0), 0), reply);
+        shown.reply(cursor(only.unwrap_or(0), 0).as_bytes(), reply);
         return Ok(());
     }
     let mut position = position_of(args.get(1)).ok_or(ErrorReply::INVALID_CLUSTER_CURSOR)?;
@@ -149,14 +149,12 @@ fn clusterscan(
         if named.is_some() {
             return Err(ErrorReply::CURSOR_SLOT_MISMATCH);
         }
-        shown.reply(
-            if only > slot {
-                cursor(only, 0)
-            } else {
-                END.to_owned()
-            },
-            reply,
-        );
+        let next = if only > slot {
+            cursor(only, 0)
+        } else {
+            END.to_owned()
+        };
+        shown.reply(next.as_bytes(), reply);
         return Ok(());
     }
     let mut by_index: Vec<&mut Shard> = shards.iter_mut().collect();
@@ -179,7 +177,7 @@ fn clusterscan(
             break cursor(slot, 0);
         }
     };
-    shown.reply(next, reply);
+    shown.reply(next.as_bytes(), reply);
     Ok(())
 }
 

@@ -225,9 +225,9 @@ impl Shown {
         }
     }
 
-    pub fn reply(&self, next: impl ToString, reply: &mut Reply<'_>) {
+    pub fn reply(&self, next: &[u8], reply: &mut Reply<'_>) {
         reply.array(2);
-        reply.bulk(&format_u64(next));
+        reply.bulk(next);
         reply.array(self.count);
         reply.buffer().extend_from_slice(&self.names);
     }
@@ -238,7 +238,7 @@ fn scan(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(),
     let filter = filter(args)?;
     let mut shown = Shown::new(&filter);
     let next = scan_shard(shard, args.db(), cursor, &filter, &mut shown);
-    shown.reply(next, reply);
+    shown.reply(&format_u64(next), reply);
     Ok(())
 }
 
@@ -259,7 +259,7 @@ fn scan_from_start(
             break;
         }
     }
-    shown.reply(next, reply);
+    shown.reply(&format_u64(next), reply);
     Ok(())
 }
 

@@ -23,7 +23,7 @@ use crate::persistence::aof::recovery::{self, CutTo, Reading, Survey};
 use crate::persistence::aof::rewrite;
 use crate::persistence::aof::set::Rewrite;
 use crate::persistence::rdb::{Content, Event, Limits, Reader};
-use crate::structures::listpack::TextBuffer;
+use crate::structures::list::End;
 
 use super::Verdict;
 use super::history::Command;
@@ -235,8 +235,8 @@ fn base_commands(bytes: &[u8], config: &Config) -> Verdict<Vec<Command>> {
                 let Value::List(list) = &**value else {
                     return Err("a list has changed its type".to_owned());
                 };
-                list.iter()
-                    .for_each(|it| add("RPUSH", it.text(&mut TextBuffer::new())));
+                let elements = list.texts_from(0, End::Tail);
+                elements.iter().for_each(|it| add("RPUSH", it));
             }
             _ => {}
         }
