@@ -1,4 +1,4 @@
-//! What a core does between requests: expiry, freeing, time-outs, limits. All of it in small steps.
+//! What a core does between requests: expiry, freeing, timeouts, limits. All of it is incremental.
 
 use crate::base::clock::ticks;
 use crate::config::BufferLimits;

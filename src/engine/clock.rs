@@ -45,7 +45,7 @@ impl Clock {
         self.now.unix_ms
     }
 
-    /// This turn on the steady clock, in milliseconds: for time-outs and ages.
+    /// This turn on the steady clock, in milliseconds: for timeouts and ages.
     #[inline]
     pub(super) fn steady_ms(&self) -> i64 {
         self.now.steady_ms

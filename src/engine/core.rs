@@ -148,7 +148,7 @@ impl Core {
         core
     }
 
-    /// Runs the loop until the core is told to stop.
+    /// Runs the loop until the core is stopped.
     pub fn run(mut self) {
         self.cx.begin_serving();
         while !self.cx.stopping {
@@ -223,7 +223,7 @@ impl Core {
         self.cx.ring.submit();
     }
 
-    /// Runs what is due: time-outs, requests that have waited, background work, and the next transactions.
+    /// Runs what is due: timeouts, requests that have waited, background work, and the next transactions.
     fn run_due(&mut self) {
         if self.clients.blocked.first_deadline().is_some() {
             self.clients.time_out(&mut self.cx);
@@ -395,7 +395,7 @@ impl Core {
         }
     }
 
-    /// Ends a step over these shards: writes what they have recorded to the logs, and collects their messages.
+    /// Ends a transaction over these shards: writes what they have recorded to the logs, and collects their messages.
     pub(crate) fn end_transaction(&mut self, held: &mut Held) {
         self.aof.flush_all(&mut self.cx, held);
         self.collect_pushes(held);

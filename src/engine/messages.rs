@@ -408,7 +408,7 @@ impl Core {
     }
 }
 
-/// Whether there are messages for [`Core::take_mail`].
+/// Whether there are messages for `take_mail`.
 #[inline]
 pub fn has_mail(cx: &Context) -> bool {
     cx.link().has_mail() || cx.mail.has_postponed()

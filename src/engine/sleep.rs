@@ -1,7 +1,7 @@
 //! When a core sleeps, for how long, and how it begins its next turn.
 //!
 //! A core sleeps in its ring, until a socket, a disk or another core wakes it, or a deadline is reached: a blocked client times
-//! out, or the next tick is due. Meanwhile its shard lies in the berth, where other cores may use it; so they wake this core
+//! out, or the next tick is due. Meanwhile its shard lies in the parking slot, where other cores may use it; so they wake this core
 //! when they leave work on the shard that cannot wait for its next turn.
 
 use std::time::Duration;
@@ -81,7 +81,7 @@ impl Core {
         limit.min(self.defrag.sleep_limit(self.cx.observatory.scale))
     }
 
-    /// Puts the shard into its berth, announces that the core sleeps, and checks for work once more. False if there is some:
+    /// Puts the shard into its parking slot, announces that the core sleeps, and checks for work once more. False if there is some:
     /// then the core has its shard again, or has asked for it.
     fn park(&mut self) -> bool {
         let link = self.cx.links.core(self.cx.index);
@@ -121,7 +121,7 @@ impl Core {
         quiet
     }
 
-    /// Takes the shard out of its berth. If it is lent, the borrower will wake this core.
+    /// Takes the shard out of its parking slot. If it is lent, the borrower will wake this core.
     pub(crate) fn reclaim_shard(&mut self) {
         if self.cx.shard.is_none()
             && self.cx.reserved_shard.is_none()

@@ -2,7 +2,7 @@
 //! it here.
 //!
 //! The place is one atomic pointer. The core that swaps the shard out holds it, and has to put it back. A core that finds its
-//! own berth empty sets `wanted` and is woken by the core that puts the shard back, so no core ever spins on a descheduled
+//! own parking slot empty sets `wanted` and is woken by the core that puts the shard back, so no core ever spins on a descheduled
 //! borrower. Only the owner writes that flag; while it is set, other cores do not borrow the shard, so that they cannot pass it
 //! around among themselves before its owner gets it.
 #![allow(unsafe_code)]
@@ -37,7 +37,7 @@ impl<S> Berth<S> {
             return None;
         }
         let taken = self.lies.swap(ptr::null_mut(), Ordering::SeqCst);
-        // SAFETY: a pointer in the berth came from `Box::into_raw` in `put`, and the swap makes us its only owner.
+        // SAFETY: a pointer in the parking slot came from `Box::into_raw` in `put`, and the swap makes us its only owner.
         (!taken.is_null()).then(|| unsafe { Box::from_raw(taken) })
     }
 

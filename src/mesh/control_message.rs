@@ -47,7 +47,7 @@ pub enum ControlMessage {
         /// The database selected in the primary's stream.
         db: u32,
     },
-    /// The full copy of the cut with this number could not begin.
+    /// The full sync of the cut with this number could not begin.
     CopyRefused(u64),
     /// The thread of the link with this number has an event.
     Link(u64, LinkEvent),
@@ -115,7 +115,7 @@ pub enum ControlMessage {
         /// The number of the request to wait.
         number: u64,
     },
-    /// A full copy has ended, or a part of it.
+    /// A full sync has ended, or a part of it.
     CopyEnded {
         /// The copy's number.
         number: u64,
@@ -278,7 +278,7 @@ pub struct Candidate {
     pub resp3: bool,
 }
 
-/// How a full copy for replicas ended. Replicas are given by their places.
+/// How a full sync for replicas ended. Replicas are given by their places.
 #[derive(Debug)]
 pub enum CopyOutcome {
     /// These replicas have received it.

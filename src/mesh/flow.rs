@@ -3,7 +3,7 @@
 //! The producing end belongs to the shard and travels with it; the core that holds the shard forwards what a turn has recorded.
 //! Blocks go through one ring, and their memory comes back through another, so a steady stream allocates nothing. Neither end
 //! waits: blocks that do not fit into the ring are kept at the producing end, and if more is under way than the limit, the flow
-//! is lost: nothing more is forwarded, and replicas start again with a full copy.
+//! is lost: nothing more is forwarded, and replicas start again with a full sync.
 //!
 //! Each block draws a stamp from one counter before it is sent, and no reply that depends on it is sent earlier. So what a
 //! client does after a reply has a higher stamp, on any shard; and a consumer that reads the counter and then empties the rings

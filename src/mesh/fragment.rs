@@ -71,7 +71,7 @@ pub struct Fragment {
     pub slow: Vec<SlowRun>,
     /// The last request has blocked its client, and has no reply yet.
     pub blocked: Option<Arc<Waiter>>,
-    /// Cores whose clients cache keys that the requests have changed, and have been told.
+    /// Cores whose clients cache keys that the requests have changed, and have been notified.
     pub ack_cores: SmallVec<[u16; 4]>,
 }
 

@@ -1,4 +1,4 @@
-//! Every core as seen by the others: its berth, its inbox, whether it sleeps and how to wake it.
+//! Every core as seen by the others: its parking slot, its inbox, whether it sleeps and how to wake it.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, OnceLock};
@@ -26,7 +26,7 @@ pub trait Sequenced: Clone {
     fn on_sequenced(&self, sequence: u64, barrier: u64, commits: &Commits);
 }
 
-/// One core as seen by the others. `S` is what its berth holds, `T` what is scheduled on it, `M` what it gets as mail.
+/// One core as seen by the others. `S` is what its parking slot holds, `T` what is scheduled on it, `M` what it gets as mail.
 #[repr(align(128))]
 pub struct CoreLink<S, T, M = CoreMessage> {
     /// The place of its shard while no core works on it.
@@ -47,7 +47,7 @@ pub struct CoreLink<S, T, M = CoreMessage> {
     pub connections: AtomicUsize,
     /// Number of its clients that are on their way to other cores.
     pub departures: AtomicUsize,
-    /// Changes of its clients that are being made in steps: they are under way, though the batch they came in has returned.
+    /// Changes of its clients that are being made incrementally: they are under way, though the batch they came in has returned.
     pub long_changes: AtomicUsize,
 }
 
@@ -171,7 +171,7 @@ pub struct CrossShardWaiters {
 pub struct Links<S, T> {
     /// The shards' cores.
     cores: Vec<CoreLink<S, T>>,
-    /// The control core. It has no shard, so nothing is in its berth or scheduled on it.
+    /// The control core. It has no shard, so nothing is in its parking slot or scheduled on it.
     control: CoreLink<S, T, ControlMessage>,
     /// Held while a transaction is put into the queues of its participants, so that all queues have the same order. It guards
     /// the last sequence number.

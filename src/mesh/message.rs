@@ -1,6 +1,6 @@
 //! Everything that is sent to a data core, but for requests and what belongs to them (`part.rs`).
 //!
-//! A step over several shards is a transaction (see `transaction/`). What the control core gets is in `control_message.rs`.
+//! Transactions are in `transaction/`, and messages to the control core in `control_message.rs`.
 
 use std::any::Any;
 use std::os::fd::RawFd;
@@ -100,7 +100,7 @@ pub enum CoreMessage {
     Push(Vec<Push>),
     /// Connections of the receiver whose PUBLISH has been delivered on all cores, with the numbers of receivers.
     Counted(Vec<(Place, usize)>),
-    /// Connections of the receiver that have changed keys: clients of the sender that cache these have been told.
+    /// Connections of the receiver that have changed keys: clients of the sender that cache these have been notified.
     InvalidationAck(Vec<Place>),
     /// Changes of the subscriptions and tracked keys of another core's clients, for the receiver's shard.
     Audience {
@@ -162,7 +162,7 @@ pub enum CoreMessage {
     Reloaded(Place),
     /// To the core that applies the stream of a primary.
     Feed(FeedMessage),
-    /// To the first core: prepare all shards for a full copy.
+    /// To the first core: prepare all shards for a full sync.
     BeginCopy {
         /// Delete the present data at once; otherwise it stays until the copy is complete.
         empties: bool,
@@ -338,7 +338,7 @@ pub enum CoreAsk {
     Unblock {
         /// The client.
         client: u64,
-        /// With an error instead of a time-out.
+        /// With an error instead of a timeout.
         error: bool,
     },
     /// The core and place of a client.

@@ -1,11 +1,11 @@
-//! The messages between cores, and how they travel: rings, berths for shards, and wake-ups.
+//! The messages between cores, and how they travel: rings, parking slots for shards, and wake-ups.
 //!
 //! - `berth.rs`: where a shard is kept while no core works on it
 //! - `commits.rs`: which split transactions are in the logs of all their shards
 //! - `control_message.rs`: everything that other cores and threads can send to the control core
 //! - `flow.rs`: the effects of one shard on their way to the control core
 //! - `fragment.rs`: the requests of one connection for one shard, and their replies
-//! - `links.rs`: every core as the others see it: its berth, its inbox, whether it sleeps and how to wake it
+//! - `links.rs`: every core as the others see it: its parking slot, its inbox, whether it sleeps and how to wake it
 //! - `message.rs`: everything that is sent to a data core, but for requests and what belongs to them
 //! - `place.rs`: where a connection is kept on its core, by which messages between cores refer to it
 //! - `primary.rs`: what the thread of a replica's link, the control core, and the core that applies the stream share

@@ -33,9 +33,9 @@ pub struct PrimaryLink {
     pub is_mute: AtomicBool,
     /// When the primary last sent something, Unix milliseconds; zero without a connection.
     pub last_io_ms: AtomicI64,
-    /// A full copy is being received or loaded.
+    /// A full sync is being received or loaded.
     pub is_syncing: AtomicBool,
-    /// Length of the full copy being received: -1 before it is known, 0 if it is sent without a length.
+    /// Length of the full sync being received: -1 before it is known, 0 if it is sent without a length.
     pub copy_total: AtomicI64,
     /// Bytes of it received.
     pub copy_read: AtomicU64,
@@ -222,7 +222,7 @@ pub enum LinkEvent {
     Attempt(mpsc::Sender<Attempt>),
     /// The primary continues the stream from this replica's offset, perhaps with a new replication ID.
     Continues(Option<Replid>, mpsc::Sender<()>),
-    /// The primary sends a full copy.
+    /// The primary sends a full sync.
     Copies,
     /// The copy is about to replace the present data.
     Replaces {
@@ -265,7 +265,7 @@ pub enum LinkEvent {
 pub struct Attempt {
     /// The configuration.
     pub config: Arc<Config>,
-    /// Replication ID, and the offset of the first missing byte; `None` if a full copy is needed.
+    /// Replication ID, and the offset of the first missing byte; `None` if a full sync is needed.
     pub position: Option<(Replid, u64)>,
     /// Replication ID of the data.
     pub history: Replid,

@@ -5,9 +5,9 @@
 //! handshake), so that nothing is left unnoticed while its receiver sleeps. The core that wakes the sleeper resets the flag:
 //! one wake-up per sleep.
 //!
-//! The shard takes part: it is put into the berth before the announcement, so that others may use it during the sleep. If it is
-//! lent (to a borrower or a transaction) and something waits that needs it, the core marks the berth as wanted *after* it has
-//! announced its sleep; the core that returns the shard checks the mark first and the sleep second. tests/loom verifies all of
+//! The shard takes part: it is put into the parking slot before the announcement, so that others may use it during the sleep. If it
+//! is lent (to a borrower or a transaction) and something waits that needs it, the core marks the parking slot as wanted *after* it
+//! has announced its sleep; the core that returns the shard checks the mark first and the sleep second. tests/loom verifies all of
 //! this.
 
 use super::berth::Berth;
@@ -62,7 +62,7 @@ impl Sleep {
         self.sleeping.load(Ordering::Relaxed) && self.sleeping.swap(false, Ordering::SeqCst)
     }
 
-    /// Puts the shard in `hand`, if any, into the berth if `park` is set, announces the sleep and checks once more: `waits`
+    /// Puts the shard in `hand`, if any, into the parking slot if `park` is set, announces the sleep and checks once more: `waits`
     /// tells whether something of that kind waits. True: sleep now. False: there is work to do; the shard is in `hand` again,
     /// or lent and marked as wanted.
     pub fn park<S>(

@@ -79,13 +79,13 @@ pub struct Connection {
     pub leaving: Option<Leaving>,
     /// The turn in which it came from another core (`engine/clients/migration.rs`).
     pub arrived: u64,
-    /// The reply that it was served before its core has heard that it is blocked.
+    /// The reply that it was served before its core has learned that it is blocked.
     pub served: Option<(Arc<Waiter>, Vec<u8>)>,
     /// The shards know it as a client that tracks keys.
     pub tracks: bool,
     /// Messages that arrived while a reply was being computed, which they follow.
     pub late: Vec<u8>,
-    /// Its subscriptions have changed, and not all shards have been told.
+    /// Its subscriptions have changed, and not all shards have been notified.
     pub unconfirmed: bool,
     /// The last announcement of its subscriptions for which its output is held back, and how many there were in a row.
     pub announced: (u64, u32),
@@ -238,7 +238,7 @@ pub struct Blocking {
     pub command: &'static Registered,
     /// The waiter that the shards know, if it waits for data.
     pub waiter: Option<Arc<Waiter>>,
-    /// The time-out, in milliseconds on the steady clock.
+    /// The timeout, in milliseconds on the steady clock.
     pub until: Option<i64>,
 
     /// Set if it waits for replicas or disks.
@@ -404,7 +404,7 @@ impl Connection {
     }
 
     /// Whether it is blocked and has not been unblocked yet. A client that waits for replicas gets its reply a moment after its
-    /// time-out.
+    /// timeout.
     pub fn can_be_unblocked(&self) -> bool {
         self.blocked.as_deref().is_some_and(|blocking| {
             let awaiting = blocking.awaiting.as_ref();
@@ -490,7 +490,7 @@ impl Connection {
     }
 
     /// Notes that `bytes` more bytes of the kept input have been executed. Returns its memory if that is so large that it has
-    /// to be freed in steps.
+    /// to be freed incrementally.
     pub fn consumed(&mut self, bytes: usize) -> Option<Vec<u8>> {
         self.input_at += bytes;
         self.drained_input = self.drained_input.saturating_sub(bytes);

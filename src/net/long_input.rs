@@ -122,7 +122,7 @@ impl LongInput {
         self.arguments.iter().map(|text| text.len()).sum()
     }
 
-    /// The memory of arguments that did not become values, to be freed in steps.
+    /// The memory of arguments that did not become values, to be freed incrementally.
     pub fn into_orphans(self) -> impl Iterator<Item = Vec<u8>> {
         let there = self.arguments.into_iter().filter_map(Text::into_inner);
         there.chain(self.coming.map(|coming| coming.bytes))

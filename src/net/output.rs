@@ -315,7 +315,7 @@ impl Output {
         piece
     }
 
-    /// Takes long strings that were sent or dropped, and whose memory has to be freed in steps.
+    /// Takes long strings that were sent or dropped, and whose memory has to be freed incrementally.
     pub fn take_orphans(&mut self) -> Vec<Vec<u8>> {
         std::mem::take(&mut self.orphans)
     }

@@ -1,4 +1,4 @@
-//! Seeded runs of scripts over several shards, step by step: with the queues, berths and transactions that the cores use, and
+//! Seeded runs of scripts over several shards, step by step: with the queues, parking slots and transactions that the cores use, and
 //! simulated cores that do one thing at a time in random order.
 //!
 //! A script declares some shards and may need others: then it is undone and starts again with all. Cores sleep, borrow, lend and

@@ -1,4 +1,4 @@
-//! One step over several shards: the value that its participants share.
+//! The state that the participants of a transaction share.
 
 use std::sync::{Arc, Mutex, OnceLock};
 
@@ -32,9 +32,9 @@ pub enum Work {
 pub struct Split {
     /// Whether a fragment has begun, or none ever will: the first core to say so decides.
     begun: OnceLock<bool>,
-    /// The shards whose fragments may write, if there are several. Their logs record the fragments as one step.
+    /// The shards whose fragments may write, if there are several. Their logs record the fragments atomically.
     writers: Vec<u16>,
-    /// The number of that step.
+    /// The number of that transaction.
     number: u64,
     /// The number of key accesses in the largest fragment.
     weight: usize,
@@ -47,7 +47,7 @@ impl Split {
         *self.begun.get_or_init(|| true)
     }
 
-    /// The step in the log of this shard, if it has a part in one.
+    /// The transaction in the log of this shard, if it has a part in one.
     pub fn step_on(&self, shard: usize) -> Option<Step<'_>> {
         let writes = self.writers.binary_search(&(shard as u16)).is_ok();
         writes.then(|| Step::of(self.number, &self.writers))
@@ -142,7 +142,7 @@ impl Transaction {
         }
     }
 
-    /// A split transaction of these fragments. `number` draws the number of a step for the logs.
+    /// A split transaction of these fragments. `number` draws the number of a transaction for the logs.
     pub fn split(
         home: usize,
         mut fragments: Vec<(u16, Box<Fragment>)>,

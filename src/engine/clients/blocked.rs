@@ -264,7 +264,7 @@ impl Clients {
     }
 }
 
-/// Registers a client with the keys it waits for; all their shards are at hand, as its command has just run on them.
+/// Registers a client with the keys it waits for; all their shards are held, as its command has just run on them.
 pub fn register(
     cx: &Context,
     held: &mut [&mut Shard],

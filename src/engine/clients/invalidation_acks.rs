@@ -1,4 +1,4 @@
-//! Holds back the reply to a write until clients that cache its key have been told.
+//! Holds back the reply to a write until clients that cache its key have been notified.
 //!
 //! A program may write over one connection and read from the cache of another: in Redis, the invalidation has been written when
 //! the reply comes. Here the caching client may belong to another core, which may sleep. So the core of the writing connection
@@ -26,7 +26,7 @@ use crate::engine::context::Context;
 /// Cores by their numbers, each once.
 type Cores = SmallVec<[u16; 4]>;
 
-/// Invalidations of which this core has to hear, or to tell others, that they have been passed on.
+/// Invalidations for which this core awaits, or owes, an acknowledgement.
 #[derive(Default)]
 pub(crate) struct InvalidationAcks {
     /// The client whose command has caused the last invalidations.

@@ -120,7 +120,7 @@ impl Outbox {
         }
     }
 
-    /// The same for a step over several shards, in the order in which the messages arose.
+    /// The same for a transaction over several shards, in the order in which the messages arose.
     #[cold]
     pub fn collect_pushes_of(&mut self, cx: &Context, shards: &mut Shards<'_>, client: u64) {
         let mut all = Vec::new();

@@ -4,7 +4,7 @@
 //! subscription comes first, since one thread handles requests in the order in which they arrive. Here another core reads the
 //! first connection, and may not have got to it yet. So a core that is about to run PUBLISH, or an EXEC with one, asks the
 //! others: each reads its pending input, announces new subscriptions and answers. A core that sleeps, with its shard in the
-//! berth and no input in the kernel, has nothing pending and is not asked; so on a quiet server no core is asked.
+//! parking slot and no input in the kernel, has nothing pending and is not asked; so on a quiet server no core is asked.
 //!
 //! A client may be on its way from one core to another (`migration.rs`). The core that it leaves answers when the client has
 //! settled on the other one, and is asked though it sleeps; the core that asks waits for its own such clients, too. This ends:

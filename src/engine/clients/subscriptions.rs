@@ -195,7 +195,7 @@ impl Subscribers {
         }
     }
 
-    /// Notes a change that all shards must know. This core's shard applies it at once if it is at hand, the others at the end
+    /// Notes a change that all shards must know. This core's shard applies it at once if it is held, the others at the end
     /// of the turn.
     fn note(&mut self, cx: &mut Context, change: Change, held: &mut Held) {
         let own = cx.index;

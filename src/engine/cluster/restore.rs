@@ -1,4 +1,4 @@
-//! RESTORE of a large value: it is decoded in steps before the command runs, so that other clients of this core do not wait
+//! RESTORE of a large value: it is decoded incrementally before the command runs, so that other clients of this core do not wait
 //! while a million elements are decoded.
 //!
 //! The request stays in the connection's input and is read again in each turn of the core; the part of the value that is

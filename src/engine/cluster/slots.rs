@@ -70,7 +70,7 @@ fn presence(shard: &Shard, keys: &[&[u8]]) -> Presence {
     }
 }
 
-/// Decides with the shard at hand.
+/// Decides with the held shard.
 fn route_on(shard: &Shard, keys: &[&[u8]], request: &Request) -> Result<(), ErrorReply> {
     let Some(map) = &shard.slot_map else {
         return Ok(());

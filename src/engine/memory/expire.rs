@@ -1,6 +1,6 @@
 //! Active expiry: deletes expired keys before a command looks for them.
 //!
-//! A walk goes round all slots that hold keys with an expiry, a few buckets each tick. While many of the keys that it meets
+//! A scan goes round all slots that hold keys with an expiry, a few buckets each tick. While many of the keys that it meets
 //! have expired it continues, in short slices between requests, up to a share of the core's time; as soon as few have, it stops
 //! until the next tick. So a server without expired keys spends next to nothing on it, and one with millions of them deletes
 //! them in a quarter of its time (Redis: `activeExpireCycle`, whose percentages these are).
@@ -14,31 +14,31 @@ use crate::engine::context::Context;
 use crate::engine::core::TICK_MS;
 use crate::engine::request::long_reply::LongReplies;
 
-/// Keys with an expiry that are visited before the walk decides whether to continue: at the lowest effort, and for each step
+/// Keys with an expiry that are visited before the scan decides whether to continue: at the lowest effort, and for each step
 /// more.
 const BATCH_KEYS: usize = 64;
 const BATCH_KEYS_PER_EFFORT: usize = 16;
 /// Most buckets visited for each of these keys: where keys with an expiry are rare, looking for them pays less.
 const BUCKETS_PER_KEY: usize = 4;
-/// How long the walk runs before requests are served again, in nanoseconds. A request may wait for two of these: the one that it
+/// How long the scan runs before requests are served again, in nanoseconds. A request may wait for two of these: the one that it
 /// meets, and the one of its own turn, which precedes the reply.
 const SLICE_NS: u64 = 200_000;
 /// Most percent of the core's time: at the lowest effort, and for each step more.
 const TIME_PERCENT: u64 = 25;
 const TIME_PERCENT_PER_EFFORT: u64 = 2;
-/// The walk stops when at most this percentage of the visited keys has expired: at the lowest effort; one less for each step
+/// The scan stops when at most this percentage of the visited keys has expired: at the lowest effort; one less for each step
 /// more.
 const STALE_PERCENT: u64 = 10;
 /// Ticks for which expired fields may stay while long replies are written: one second.
 const FIELDS_LATE_TICKS_MAX: u32 = 10;
 
-/// Position and state of the walk.
+/// Position and state of the scan.
 #[derive(Debug, Default)]
 pub(crate) struct Expiry {
     db: usize,
     place: usize,
     cursor: u64,
-    /// The walk continues in the next turn.
+    /// The scan continues in the next turn.
     pressing: bool,
     /// Ticks of the clock spent since the last tick of the core.
     spent: u64,
@@ -50,13 +50,13 @@ pub(crate) struct Expiry {
     fields_late: u32,
 }
 
-/// What some steps of the walk have visited.
+/// What some steps of the scan have visited.
 #[derive(Default)]
 struct Met {
     volatile: usize,
     due: usize,
     buckets: usize,
-    /// The walk has gone round once.
+    /// The scan has gone round once.
     round: bool,
 }
 
@@ -72,19 +72,19 @@ impl Expiry {
         is_written && self.fields_late <= FIELDS_LATE_TICKS_MAX
     }
 
-    /// Whether the walk continues in the next turn.
+    /// Whether the scan continues in the next turn.
     pub fn is_pressing(&self) -> bool {
         self.pressing
     }
 
-    /// Begins a new tick, in which the walk may use its share of the time again.
+    /// Begins a new tick, in which the scan may use its share of the time again.
     pub fn begin_expiry(&mut self, cx: &mut Context, long_replies: &mut LongReplies) {
         self.spent = 0;
         self.note_long_reply(!long_replies.is_empty());
         self.expire_some(cx, long_replies);
     }
 
-    /// Runs a slice of the walk.
+    /// Runs a slice of the scan.
     pub fn expire_some(&mut self, cx: &mut Context, long_replies: &mut LongReplies) {
         self.pressing = false;
         let Some(mut shard) = cx.shard.take() else {

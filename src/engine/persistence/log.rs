@@ -53,7 +53,7 @@ type Arrival = (Arc<Transaction>, usize, Outcome);
 /// This core's view of the logs, and the replies that wait for them.
 #[derive(Default)]
 pub(crate) struct Aof {
-    /// Clients that wait for this server's disk (WAITAOF) and have not been told yet how far it is.
+    /// Clients that wait for this server's disk (WAITAOF) and have not yet received the fsync offset.
     asks_for_logs: Vec<Place>,
     /// `appendfsync always`: nothing is answered before it is on disk.
     pub(super) always: bool,
@@ -113,7 +113,7 @@ impl Aof {
         self.gates.push(Gate { outputs, rest });
     }
 
-    /// Takes the clients that have not been told yet how far the disk is.
+    /// Takes the clients that have not yet received the fsync offset.
     pub fn take_askers(&mut self) -> Vec<Place> {
         std::mem::take(&mut self.asks_for_logs)
     }

@@ -1,7 +1,7 @@
 //! Rewrites the append-only files, and switches them on and off while the server runs.
 //!
 //! The first core is in charge. A thread creates the files and adds them to the manifest. Then all shards are cut at one point:
-//! each continues in its new file, and a walk writes the shard's data as of the cut into its base file. When all bases are on
+//! each continues in its new file, and a scan writes the shard's data as of the cut into its base file. When all bases are on
 //! disk the manifest names them instead of everything before the cut.
 
 use std::sync::Arc;

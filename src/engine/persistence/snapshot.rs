@@ -1,9 +1,9 @@
-//! Snapshots as a core sees them: steps of the walk between requests, save points, the save before a shutdown.
+//! Snapshots as a core sees them: steps of the scan between requests, save points, the save before a shutdown.
 //!
-//! While requests come, the walk gets at most one part in seventeen of the core's time, in slices of a fraction of a
+//! While requests come, the scan gets at most one part in seventeen of the core's time, in slices of a fraction of a
 //! millisecond: each turn it may use a sixteenth of what the turns since its last step have taken. So a save takes longer on a
-//! busy core, but does not slow its clients. On an idle core the walk continues in short steps and polls the ring after each.
-//! When the writer has to catch up, the core sleeps until it is woken. When the copies that the walk keeps because of writes
+//! busy core, but does not slow its clients. On an idle core the scan continues in short steps and polls the ring after each.
+//! When the writer has to catch up, the core sleeps until it is woken. When the copies that the scan keeps because of writes
 //! reach their limit, writes that would need more of them wait as in a pause ([`waits_for_snapshot`]). If the disk accepts
 //! nothing at all, the save is aborted.
 
@@ -28,7 +28,7 @@ use crate::engine::messages::Asker;
 use crate::engine::replication::apply::Following;
 use crate::engine::request::pause::may_write;
 
-/// The walk gets at most one part in this many of the time that requests take.
+/// The scan gets at most one part in this many of the time that requests take.
 const SHARE: u64 = 16;
 /// A step is not begun unless it may take this long.
 const STEP_MIN_NS: u64 = 20_000;
@@ -41,7 +41,7 @@ const LOOK_EVERY: u32 = 4;
 /// Seconds after a failed save before save points begin another one (Redis: CONFIG_BGSAVE_RETRY_DELAY).
 const RETRY_S: i64 = 5;
 
-/// How the core's time is shared between the walk and requests.
+/// How the core's time is shared between the scan and requests.
 #[derive(Debug, Default)]
 pub(crate) struct Saving {
     /// When the last step ended, in ticks.
@@ -55,7 +55,7 @@ pub(crate) struct Saving {
 }
 
 impl Saving {
-    /// A step of the walk, if one is due.
+    /// A step of the scan, if one is due.
     #[cold]
     pub fn continue_scan(&mut self, cx: &mut Context, connections: &mut Connections) {
         let counters = cx.counters();
@@ -135,7 +135,7 @@ impl Saving {
     }
 }
 
-/// Whether there is a walk that can continue.
+/// Whether there is a scan that can continue.
 pub fn can_scan(cx: &Context) -> bool {
     cx.shard
         .as_ref()

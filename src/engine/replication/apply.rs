@@ -1,5 +1,5 @@
 //! Applies the stream of a primary. A pseudo connection on the first core runs it: its requests are parsed, routed by slot and
-//! kept in order like those of any client, and each transaction runs as one step over all its shards.
+//! kept in order like those of any client, and each transaction runs atomically over all its shards.
 //!
 //! Its replies are dropped; an error marks the replica as diverged. When everything up to some offset has been executed and no
 //! transaction is open there, the bytes up to that offset are *applied*: they are sent to the control core, which appends them
@@ -155,7 +155,7 @@ fn wire_bytes(args: &Args<'_>) -> u64 {
 pub(crate) struct Following {
     /// The stream that is being applied, on the first core of a replica.
     feed: Option<Box<Feed>>,
-    /// A stream has ended here, and the control core has not told its last offset yet.
+    /// A stream has ended here, and the control core has not reported its last offset yet.
     ends: bool,
     /// Tasks that wait for that offset.
     left: Vec<AllShardsTask>,

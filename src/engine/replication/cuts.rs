@@ -1,7 +1,7 @@
-//! Cuts through all shards for the replication stream: where it begins and ends, and at which offset a full copy is taken.
+//! Cuts through all shards for the replication stream: where it begins and ends, and at which offset a full sync is taken.
 //!
 //! The first core makes a cut when the control core asks for it, with all shards held. It forwards what the shards have
-//! recorded so far, puts a barrier into each shard's flow, and begins the walk of the copy: so the copy is the data set at
+//! recorded so far, puts a barrier into each shard's flow, and begins the scan of the copy: so the copy is the data set at
 //! exactly the offset that the barrier has in the merged stream.
 
 use std::collections::VecDeque;
@@ -17,7 +17,7 @@ use crate::engine::context::{Context, Held, shard_refs};
 use crate::engine::core::Core;
 use crate::engine::replication::apply::Following;
 
-/// Cuts that wait for a running snapshot to end, before their full copy can begin.
+/// Cuts that wait for a running snapshot to end, before their full sync can begin.
 #[derive(Default)]
 pub(crate) struct StreamCuts(VecDeque<Box<Cut>>);
 

@@ -1,6 +1,6 @@
-//! Receives a full copy of the primary's data: prepares the shards for it, and replaces their data by it.
+//! Receives a full sync of the primary's data: prepares the shards for it, and replaces their data by it.
 //!
-//! The keys are stored beside the data (`Shard::incoming`) and replace it in one step with all shards held. Until then the
+//! The keys are stored beside the data (`Shard::incoming`) and replace it atomically, with all shards held. Until then the
 //! shards either answer from the old data, or were emptied first, which saves memory.
 
 use std::sync::atomic::Ordering::Relaxed;
@@ -46,7 +46,7 @@ impl Rewriting {
 }
 
 impl Core {
-    /// On the first core: prepares for a full copy.
+    /// On the first core: prepares for a full sync.
     pub(crate) fn begin_full_sync(&mut self, empties: bool, refuses: bool, done: mpsc::Sender<()>) {
         let (status, beside) = (&self.cx.observatory.snapshots, !refuses);
         if self.cx.shard.is_none() && status.loading.load(Relaxed) {

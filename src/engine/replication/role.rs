@@ -40,7 +40,7 @@ impl Core {
     }
 }
 
-/// Whether this server is being promoted in a cluster: it owns the old primary's slots already, but has not been told yet
+/// Whether this server is being promoted in a cluster: it owns the old primary's slots already, but has not yet been notified
 /// that it may write. Writes wait, so that clients do not notice.
 pub fn is_being_promoted(cx: &Context) -> bool {
     let map = cx.slots.map();

@@ -276,7 +276,7 @@ impl Core {
     }
 }
 
-/// Where the primary is, if this is a replica, and the client has asked to be told so for such a command.
+/// Where the primary is, if this is a replica, and the client has asked for a redirect for such a command.
 fn redirection(cx: &Context, connection: &Connection, command: &Registered) -> Option<ErrorReply> {
     let client = &connection.client;
     if !cx.role.is_replica || cx.slots.map().is_some() || !client.authenticated {

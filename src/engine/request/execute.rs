@@ -21,7 +21,7 @@ use crate::engine::persistence::log::{begin_unit_on, end_unit_on};
 use crate::engine::request::input::cursor_owner;
 
 impl Core {
-    /// Runs a handler on a shard at hand.
+    /// Runs a handler on a held shard.
     #[inline]
     pub(crate) fn execute(
         &mut self,
@@ -97,7 +97,7 @@ impl Core {
         }
     }
 
-    /// Runs a plan over shards at hand. If it has to block, and may, it returns the wait and writes no reply.
+    /// Runs a plan over held shards. If it has to block, and may, it returns the wait and writes no reply.
     pub(crate) fn execute_plan<'a>(
         &mut self,
         held: &'a mut [&'a mut Shard],
@@ -208,7 +208,7 @@ impl Core {
         }
     }
 
-    /// Runs a command over shards at hand.
+    /// Runs a command over held shards.
     pub(crate) fn run_held(
         &mut self,
         held: &mut Held,

@@ -7,7 +7,7 @@
 //! Other clients' requests run in between, so this is only for a request that arrives alone: requests that arrive together run
 //! together.
 //!
-//! A change that is prepared in steps takes effect as one command, at its last step. A pause or a hand-over, which waits for
+//! A change that is prepared incrementally takes effect as one command, at its last step. A pause or a hand-over, which waits for
 //! running changes, waits for it too (`CoreLink::long_changes`).
 
 use std::collections::VecDeque;
@@ -33,7 +33,7 @@ use crate::engine::request::execute::remember_reads;
 
 /// Nanoseconds that a turn spends on long replies.
 const TURN_NS: u64 = 250_000;
-/// How often a reply is started in steps.
+/// How often a reply is started incrementally.
 const TRIES_IN_STEPS: u32 = 2;
 
 /// All long replies about keys of this core.
@@ -120,7 +120,7 @@ impl LongReplies {
         self.begin_long_reply(cx, shard, home, command, &args, first);
     }
 
-    /// Continues a command in steps that has not finished its reply. `first` is the beginning of the reply.
+    /// Continues an incremental command that has not finished its reply. `first` is the beginning of the reply.
     #[cold]
     pub fn begin_long_reply(
         &mut self,
@@ -218,7 +218,7 @@ impl Core {
         }
     }
 
-    /// A new string was prepared in steps: runs the command, which stores it.
+    /// A new string was prepared incrementally: runs the command, which stores it.
     fn change(&mut self, shard: &mut Shard, long: &mut LongReply, text: Vec<u8>) {
         shard.made = Some(text);
         long.caller.waits = false;
@@ -269,7 +269,7 @@ impl Core {
         let (command, bytes) = (long.command, long.bytes);
         let args = long.args.args(long.caller);
         if long.caller.remembers {
-            // The shard may have dropped the key from its table since, and told the client before it had the reply.
+            // The shard may have dropped the key from its table since, and notified the client before it had the reply.
             remember_reads(
                 &mut Shards::new(&mut [shard], self.cx.shards),
                 command,

@@ -23,7 +23,7 @@ use crate::persistence::aof::recovery::{self, CutTo, Reading, Survey};
 use crate::persistence::aof::rewrite;
 use crate::persistence::aof::set::Rewrite;
 use crate::persistence::rdb::{Content, Event, Limits, Reader};
-use crate::structures::list::End;
+use crate::structures::quicklist::End;
 
 use super::Verdict;
 use super::history::Command;

@@ -1,12 +1,12 @@
-//! Runs several steps with the same shards.
+//! Runs several transactions with the same shards.
 //!
-//! Gathering the shards for a step from other cores takes many times as long as most steps do. So a core that has gathered them
-//! first runs more of its own steps that need exactly the same shards, and then returns the shards: steps of other connections
-//! that are scheduled already, and later requests in the pipelines of all of them. Scripts depend on this, because they need
-//! every shard.
+//! Gathering the shards for a transaction from other cores takes many times as long as most transactions do. So a core that has
+//! gathered them first runs more of its own transactions that need exactly the same shards, and then returns the shards:
+//! transactions of other connections that are scheduled already, and later requests in the pipelines of all of them. Scripts depend
+//! on this, because they need every shard.
 //!
-//! **Order.** A step with kept shards runs while all its shards are held, between its request and its reply, so it may pass other
-//! exclusive transactions in their queues. It must not pass a split transaction that was scheduled before it: that one has
+//! **Order.** A transaction with kept shards runs while all its shards are held, between its request and its reply, so it may pass
+//! other exclusive transactions in their queues. It must not pass a split transaction that was scheduled before it: that one has
 //! happened already, as far as other shards can tell (`Links::barrier`).
 //!
 //! **Bounds.** The other cores wait for their shards, so this ends after [`KEEP_NS`].
@@ -29,13 +29,13 @@ use crate::engine::core::Core;
 use crate::engine::persistence::log::Aof;
 use crate::engine::transaction::pending::{Pending, ShardsTask, Transactions};
 
-/// No step begins when the other cores' shards have been kept for this long: a few times what it takes to gather them.
+/// No transaction begins when the other cores' shards have been kept for this long: a few times what it takes to gather them.
 pub(super) const KEEP_NS: u64 = 300_000;
 
-/// Other cores' shards that are kept between two steps. The core's own shard is back in its place then.
+/// Other cores' shards that are kept between two transactions. The core's own shard is back in its place then.
 pub(crate) struct KeptShards {
     others: Held,
-    /// Clock ticks after which no further step begins.
+    /// Clock ticks after which no further transaction begins.
     until: u64,
     /// The present requests have begun with these shards and keep them, however long they take.
     pinned: bool,
@@ -90,7 +90,7 @@ impl Transactions {
         Some(transaction)
     }
 
-    /// Forwards what all shards at hand have recorded to the replicas, so that it precedes the next request's writes.
+    /// Forwards what all held shards have recorded to the replicas, so that it precedes the next request's writes.
     fn stream_kept_writes(&mut self, cx: &mut Context) {
         let others = self.kept.iter_mut().flat_map(|it| &mut it.others);
         let mut has_handed = false;
@@ -104,7 +104,7 @@ impl Transactions {
         }
     }
 
-    /// Whether all these shards are at hand: kept, or the core's own.
+    /// Whether all these shards are held: kept, or the core's own.
     pub fn are_kept(&self, cx: &Context, participants: &[u16]) -> bool {
         let Some(kept) = &self.kept else {
             return false;
@@ -221,7 +221,7 @@ impl Core {
         self.release_kept_shards();
     }
 
-    /// Keeps the shards of a step for the next one.
+    /// Keeps the shards of a transaction for the next one.
     pub(crate) fn keep_shards(&mut self, held: Held, until: u64, stays: bool) {
         let kept = KeptShards {
             others: Held::new(),
@@ -246,7 +246,7 @@ impl Core {
         self.transactions.kept = Some(kept);
     }
 
-    /// Runs a step with the kept shards, if it needs no others. Otherwise returns the step, and gives the shards back.
+    /// Runs a transaction with the kept shards, if it needs no others. Otherwise returns the transaction, and gives the shards back.
     pub(crate) fn run_with_kept_shards(
         &mut self,
         connection: &mut Connection,
@@ -314,7 +314,7 @@ impl Core {
         Some(held)
     }
 
-    /// Runs a command with one key of another shard at once, if that shard is at hand, and writes its reply.
+    /// Runs a command with one key of another shard at once, if that shard is held, and writes its reply.
     #[inline(never)]
     pub(crate) fn run_on_kept(
         &mut self,
@@ -351,7 +351,7 @@ impl Core {
     }
 
     /// Returns the shard after the command has run, and serves clients that were blocked on what it has changed. If that needs
-    /// a shard that is not at hand, all shards are returned to their cores.
+    /// a shard that is not held, all shards are returned to their cores.
     pub(crate) fn put_back_kept(&mut self, shard: Box<Shard>) {
         let Some(mut kept) = self.transactions.kept.take() else {
             return self.release_shards(vec![shard]);
@@ -419,7 +419,7 @@ fn changes<'a>(shards: impl Iterator<Item = &'a Box<Shard>>) -> u64 {
     shards.map(|shard| shard.effects.changes()).sum()
 }
 
-/// Appends a fence with this step number to the logs of these shards.
+/// Appends a fence with this transaction number to the logs of these shards.
 fn fence(shards: &mut Vec<&mut Box<Shard>>, number: u64) {
     shards.retain(|shard| shard.log.is_some());
     let mut indexes: Vec<u16> = shards.iter().map(|shard| shard.index as u16).collect();

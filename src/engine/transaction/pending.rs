@@ -85,7 +85,7 @@ pub(crate) struct Transactions {
     pub(super) lent_to: Option<Arc<Transaction>>,
     /// Clock ticks when this core's shard was lent, until it is back.
     lent_since: Option<u64>,
-    /// Other cores' shards that are kept for the next step.
+    /// Other cores' shards that are kept for the next transaction.
     pub(super) kept: Option<KeptShards>,
 
     /// A transaction is fetching the shards that blocked clients of the reserved home shard need.
@@ -134,7 +134,7 @@ impl Transactions {
         Some(ticks().saturating_sub(since))
     }
 
-    /// Whether shards of other cores are kept for the next step.
+    /// Whether shards of other cores are kept for the next transaction.
     #[inline]
     pub fn keeps_shards(&self) -> bool {
         self.kept.is_some()

@@ -1,9 +1,9 @@
 //! Serves the queue of a sleeping core, which saves waking it.
 //!
-//! A core that sleeps leaves its shard in the berth. Another core that takes the shard serves the transactions that wait for it,
-//! in their order: the home core of a transaction does so right after it has scheduled that one, and every core that returns a
-//! shard lends it to the next transaction. If the sleeping core were woken instead, it would be awake for the next step, which
-//! then could not borrow the shard and would wake all its participants too, for as long as the load lasts.
+//! A core that sleeps leaves its shard in the parking slot. Another core that takes the shard serves the transactions that wait for
+//! it, in their order: the home core of a transaction does so right after it has scheduled that one, and every core that returns a
+//! shard lends it to the next transaction. If the sleeping core were woken instead, it would be awake for the next transaction,
+//! which then could not borrow the shard and would wake all its participants too, for as long as the load lasts.
 
 use std::sync::Arc;
 
@@ -38,7 +38,7 @@ impl Core {
         }
     }
 
-    /// Runs the parts of this core's transactions that are next in the queue of a shard at hand, and returns the shard.
+    /// Runs the parts of this core's transactions that are next in the queue of a held shard, and returns the shard.
     fn serve_queue_of(&mut self, mut shard: Box<Shard>) {
         let owner = shard.index;
         let (mut ran, mut budget) = (Vec::new(), BORROW_MAX);

@@ -93,7 +93,7 @@ impl Core {
         }
     }
 
-    /// Runs a step if the shards are at hand or can be borrowed; otherwise returns it.
+    /// Runs a transaction if the shards are held or can be borrowed; otherwise returns it.
     fn run_at_once(
         &mut self,
         connection: &mut Connection,
@@ -471,7 +471,7 @@ impl Core {
         }
     }
 
-    /// Runs a step with all its shards. Returns the shards, unless the step continues later with them.
+    /// Runs a transaction with all its shards. Returns the shards, unless the transaction continues later with them.
     pub(crate) fn run_task(
         &mut self,
         connection: &mut Connection,

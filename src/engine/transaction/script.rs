@@ -1,4 +1,4 @@
-//! Runs scripts: the commands that a script calls run like those of EXEC, over shards at hand.
+//! Runs scripts: the commands that a script calls run like those of EXEC, over held shards.
 //!
 //! A script starts with the shards of the keys that it declares, which are borrowed or lent like those of any transaction. If it
 //! needs others, its effects are undone and it starts again with all shards (`script_retry.rs`); a confined script never does. No other client sees half of its
@@ -297,7 +297,7 @@ impl Core {
         }
     }
 
-    /// Whether a script for one shard is forwarded to its core, because the shard is not at hand and cannot be borrowed. A long
+    /// Whether a script for one shard is forwarded to its core, because the shard is not held and cannot be borrowed. A long
     /// script borrows none, since it would hold up the clients of this core.
     fn forwards_script(&self, owner: u16, is_long: bool) -> bool {
         let core = usize::from(owner);

@@ -2,7 +2,7 @@
 //!
 //! The batch is one transaction in the global order. It counts as having happened when it is in all its queues, because every
 //! later request lets it run first (`Links::barrier`). So it is atomic although nothing is locked. The logs record its fragments
-//! as one step, and replies wait until that is complete (`mesh/commits.rs`).
+//! atomically, and replies wait until that is complete (`mesh/commits.rs`).
 
 use crate::mesh::message::CoreMessage;
 use crate::shard::Shard;

@@ -80,7 +80,7 @@ impl Core {
         self.cx.shard = Some(shard);
     }
 
-    /// The same for shards held for one step. True if no blocked client is left that could be served from them.
+    /// The same for shards held for one transaction. True if no blocked client is left that could be served from them.
     pub(crate) fn unblock_held(&mut self, held: &mut Held) -> bool {
         if held.iter().any(|shard| shard.blocked.has_ready()) {
             self.unblock_ready(&mut shard_refs(held));
@@ -89,7 +89,7 @@ impl Core {
     }
 
     /// Serves the clients that wait for keys changed by a unit, and for keys changed by serving them, until no more can be
-    /// served with the shards at hand. Keys that need another shard stay ready.
+    /// served with the held shards. Keys that need another shard stay ready.
     #[inline(never)]
     pub(crate) fn unblock_ready(&mut self, held: &mut [&mut Shard]) {
         // The unit may have taken long (a big EXEC, DEBUG SLEEP in it); what has expired during it serves no client.
@@ -245,7 +245,7 @@ impl Core {
 }
 
 /// Whether a blocked client's request, which reads its keys in their order, would first find a value of another type on a
-/// shard that is not at hand.
+/// shard that is not held.
 #[cold]
 fn meets_other_type(cx: &Context, held: &[&mut Shard], waiter: &Waiter) -> bool {
     for (at, key) in waiter.keys().enumerate() {

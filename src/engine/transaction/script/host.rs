@@ -34,7 +34,7 @@ const SHOWN_AS: &str = "lua";
 pub(super) enum Leaving {
     /// It needs another shard, or changes more than the undo log may hold. That will be so next time too.
     ForGood,
-    /// The undo log would have to copy a big value, because a snapshot walks it now.
+    /// The undo log would have to copy a big value, because a snapshot scans it now.
     ForOnce,
 }
 
