@@ -45,7 +45,7 @@ def load(server: support.Server, arguments: list[str], requests: int, cpus: set[
     return (after - before) / requests / 1000, seconds
 
 
-def measure(row: Row, servers: list[support.Server], options: argparse.Namespace, cpus: set[int]) -> list[float]:
+def measure(row: Row, servers: list[support.Server], options: argparse.Namespace, cpus: set[int], startup: float) -> list[float]:
     """The CPU per request of each server. All servers get the same number of requests, so that their data stays alike."""
 
     def one_round(requests: int) -> list[tuple[float, float]]:
@@ -58,8 +58,8 @@ def measure(row: Row, servers: list[support.Server], options: argparse.Namespace
 
     # Warm up, and find how many requests fill the time of a measurement. redis-benchmark sends only whole pipelines.
     requests = batch = row.clients * row.depth
-    while (seconds := statistics.fmean(seconds for _, seconds in one_round(requests))) < options.seconds / 6:
-        requests *= 5
+    while (seconds := statistics.median(seconds for _, seconds in one_round(requests)) - startup) < options.seconds / 3:
+        requests *= 8
     requests = max(1, round(requests * options.seconds / seconds / batch)) * batch
     rounds = [one_round(requests) for _ in range(options.rounds)]
     return [min(cpu for cpu, _ in results) for results in zip(*rounds)]
@@ -70,7 +70,7 @@ def main() -> None:
     add = parser.add_argument
     add("--slotwise", metavar="PATH", default=os.environ.get("SLOTWISE") or str(support.ROOT / "target" / "release" / "slotwise"))
     add("--only", metavar="REGEX", default="", help="only the rows whose title matches")
-    add("--rounds", type=positive, default=3)
+    add("--rounds", type=positive, default=2)
     add("--seconds", type=float, default=0.08, help="duration of one measurement (default: %(default)s)")
     options = parser.parse_args()
     rows = [row for row in ROWS if re.search(options.only, row.title, re.IGNORECASE)]
@@ -83,9 +83,11 @@ def main() -> None:
     with ExitStack() as running:
         for server in servers:
             fill(running.enter_context(server))
+        # What a run of redis-benchmark takes besides its requests.
+        startup = statistics.median(load(server, ["ping"], 1, {last})[1] for server in servers * 3)
         print("| Command | " + " | ".join(f"{server.name}, µs" for server in servers) + " | Ratio |\n|---|" + "--:|" * (len(servers) + 1))
         for row in rows:
-            own, *peers = costs = measure(row, servers, options, {last})
+            own, *peers = costs = measure(row, servers, options, {last}, startup)
             ratios.append(own / min(peers))
             ratio = f"**{ratios[-1]:.2f}**" if ratios[-1] > 1 else f"{ratios[-1]:.2f}"
             print(f"| {row.title} | " + " | ".join(f"{cost:.2f}" for cost in costs) + f" | {ratio} |")
