@@ -161,6 +161,7 @@ impl Drop for Announced {
 /// Empty pages stay resident for half a second instead of ten. Slabs of 160 to 1024 bytes have 14 to 16 pages, a multiple of
 /// the size class, instead of 1 to 7.
 #[used]
+// SAFETY: jemalloc declares the symbol as a weak `const char *`, and nothing else defines it.
 #[unsafe(export_name = "_rjem_malloc_conf")]
 static OPTIONS: &u8 = &c"dirty_decay_ms:500,slab_sizes:160-192:15|224-224:14|256-256:16|320-384:15|448-448:14|512-512:16|\
     640-768:15|896-896:14|1024-1024:16"

@@ -133,7 +133,8 @@ impl Relocator {
         self.spend(1 + layout.size() / BYTES_PER_UNIT);
         #[cfg(test)]
         {
-            self.moved_bytes += crate::structures::thin::capacity(layout.size());
+            // SAFETY: it only computes the size class of a size that is not zero.
+            self.moved_bytes += unsafe { jemalloc::nallocx(layout.size(), 0) };
         }
         moved.cast()
     }
