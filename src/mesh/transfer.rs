@@ -146,12 +146,11 @@ impl Outbox {
         let queue = self.filled.wait_while(lock(&self.queue), waits);
         let mut queue = queue.unwrap_or_else(PoisonError::into_inner);
         let (mut taken, mut bytes) = (Vec::new(), 0);
-        while let Some(chunk) = queue
-            .chunks
-            .pop_front_if(|next| bytes == 0 || bytes + next.1.len() <= bytes_max)
+        while let Some((_, next)) = queue.chunks.front()
+            && (bytes == 0 || bytes + next.len() <= bytes_max)
         {
-            bytes += chunk.1.len();
-            taken.push(chunk);
+            bytes += next.len();
+            taken.extend(queue.chunks.pop_front());
         }
         taken
     }

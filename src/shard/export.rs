@@ -331,7 +331,9 @@ impl Output {
         if !self.to_valkey {
             return Dialect::Redis;
         }
-        self.is_unsupported |= matches!(entry.boxed(), Some(Value::Stream(stream)) if stream.extras() != Extras::default());
+        if let Some(Value::Stream(stream)) = entry.boxed() {
+            self.is_unsupported |= stream.extras() != Extras::default();
+        }
         Dialect::Valkey
     }
 

@@ -114,10 +114,11 @@ impl Message {
     pub fn parse(args: &[&[u8]]) -> Result<Message, ErrorReply> {
         let id = |text: &[u8]| NodeId::parse(text).ok_or(ErrorReply::SYNTAX);
         let (name, rest) = args.split_first().ok_or(ErrorReply::SYNTAX)?;
+        let plain = PLAIN.iter().find(|(word, _)| is(name, word));
+        if let (Some((_, plain)), []) = (plain, rest) {
+            return Ok(plain.clone());
+        }
         Ok(match rest {
-            [] if let Some((_, plain)) = PLAIN.iter().find(|(word, _)| is(name, word)) => {
-                plain.clone()
-            }
             [job, bounds @ ..] if is(name, "SYNC") => Message::Sync(id(job)?, ranges(bounds)?),
             [job] if is(name, "RDBCHANNEL") => Message::OpenSnapshot(id(job)?),
             [_state, offset] if is(name, "ACK") => {

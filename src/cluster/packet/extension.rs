@@ -74,7 +74,9 @@ impl<'a> Extension<'a> {
                     Extension::Unknown(kind)
                 }
             }
-            CLIENT_IPV4 if let Ok(secret) = text().try_into() => Extension::Secret(Secret(secret)),
+            CLIENT_IPV4 if text().len() == size_of::<Secret>() => {
+                Extension::Secret(Secret(array_at(data, 0)))
+            }
             CLIENT_IPV4 => literal_of::<Ipv4Addr>(text())
                 .map_or(Extension::Unknown(kind), Extension::ClientIpv4),
             CLIENT_IPV6 => literal_of::<Ipv6Addr>(text())

@@ -300,8 +300,11 @@ impl Run {
             .is_some_and(|import| import.1 == Some(channel));
         let passes = self.world.reaches(from, at) && self.world.now_ms() >= self.stalled_until_ms;
         let queue = self.queues.get_mut(&(at, channel)).filter(|_| passes);
+        let must_wait =
+            |queue: &VecDeque<Item>| !is_read && matches!(queue.front(), Some(Item::Value(_)));
         match queue
-            .and_then(|queue| queue.pop_front_if(|item| is_read || !matches!(item, Item::Value(_))))
+            .filter(|queue| !must_wait(queue))
+            .and_then(VecDeque::pop_front)
         {
             Some(Item::Value(counter)) => self.store(at, Some(counter)),
             Some(Item::Message(message)) => self.act(at, |it, now_ms| {

@@ -248,6 +248,7 @@ def shape(value):
     if isinstance(value, dict):
         return {key: shape(item) for key, item in value.items()}
     if isinstance(value, str):
+        value = re.sub(r"cluster_slot_migration_.*\n", "", value)  # added after Redis 7
         return re.sub(r"\d+", "N", re.sub(r"[0-9a-f]{40}", "NAME", value))
     return type(value).__name__
 

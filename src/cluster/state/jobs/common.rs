@@ -359,9 +359,10 @@ impl Cluster {
     pub(in crate::cluster::state) fn tick_jobs(&mut self) {
         self.begin_event(self.now_ms);
         let (now_ms, timeout_ms) = (self.now_ms, self.jobs.limits.silence_timeout_ms);
-        let is_late = |_: &ChannelId, caller: &mut Caller| now_ms - caller.since_ms > timeout_ms;
-        let late: Vec<_> = self.jobs.callers.extract_if(.., is_late).collect();
-        for (channel, _) in late {
+        let callers = self.jobs.callers.iter();
+        let late = callers.filter(|(_, caller)| now_ms - caller.since_ms > timeout_ms);
+        for channel in late.map(|(channel, _)| *channel).collect::<Vec<_>>() {
+            self.jobs.callers.remove(&channel);
             self.step(Step::Close(channel));
         }
         let reminds = now_ms - self.jobs.reminded_ms >= SECOND_MS;

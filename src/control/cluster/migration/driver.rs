@@ -280,13 +280,14 @@ impl Control {
                     .is_some_and(Job::watches_progress),
             );
         }
-        let is_secured = |_: &Ticket, securing: &mut Securing| {
-            securing.positions.iter().all(LogPosition::is_synced)
-                && self.have_replicas_reached(securing.offset)
-        };
-        for (ticket, _) in driver.securing.extract_if(.., is_secured) {
-            cluster.transfer_event(steady_ms(), ticket, Event::Secured);
-        }
+        driver.securing.retain(|ticket, securing| {
+            let is_secured = securing.positions.iter().all(LogPosition::is_synced)
+                && self.have_replicas_reached(securing.offset);
+            if is_secured {
+                cluster.transfer_event(steady_ms(), *ticket, Event::Secured);
+            }
+            !is_secured
+        });
     }
 
     /// A full sync has replaced the data. `tasks` are the migrations that its snapshot describes.

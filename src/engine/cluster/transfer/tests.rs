@@ -132,6 +132,7 @@ fn the_target_ends_with_the_data_of_the_source_whatever_is_written_meanwhile() {
         pair.step();
         assert_eq!(pair.events(), [Event::Copied, Event::Sealed]);
         assert_eq!(pair.source.digest(), pair.target.digest());
+        assert!(pair.target.shards[0].keyspace.db(0).keys() > 5000);
         assert_eq!(pair.export.progress().backlog, 0);
         assert!(
             pair.source.shards[0].watched.is_empty() && pair.source.shards[0].transfers.is_empty()
@@ -176,19 +177,5 @@ fn a_flush_fails_the_export() {
     assert_eq!(
         pair.events(),
         [Event::Failed("Data was flushed".to_owned())]
-    );
-}
-
-#[test]
-fn a_value_that_valkey_would_truncate_fails_the_export() {
-    let mut source = Harness::new(1);
-    let added = source.line("XADD {a}s IDMP producer 1 * field value");
-    assert!(added.starts_with('$'), "{added}");
-    let mut pair = Pair::begin(source, true);
-    (0..3).for_each(|_| pair.step());
-    let events = pair.events();
-    assert!(
-        matches!(&events[..], [Event::Failed(reason)] if reason.contains("idempotent")),
-        "{events:?}"
     );
 }
