@@ -18,13 +18,15 @@ import random
 import socket
 import statistics
 import time
+from collections.abc import Callable
+from multiprocessing.synchronize import Event
 from pathlib import Path
 
 import harness  # noqa: F401 (sets the import path)
 import programs
 from cluster_kit import is_ok, key_in
 from migration_kit import REDIS, VALKEY, start
-from support import default_slotwise, redis, slotwise, wait_until
+from support import Client, Server, default_slotwise, redis, slotwise, wait_until
 
 SLOTS = 1000
 VALUE = b"v" * 100
@@ -33,12 +35,12 @@ CLUSTER = ("--cluster-enabled", "yes", "--save", "")
 SECONDS_MAX = 60
 
 
-def request(number):
+def request(number: int) -> bytes:
     key = b"{%s}%d" % (key_in(number % SLOTS).encode(), number)
     return b"*3\r\n$3\r\nSET\r\n$%d\r\n%s\r\n$%d\r\n%s\r\n" % (len(key), key, len(VALUE), VALUE)
 
 
-def exchange(connection, requests, count):
+def exchange(connection: socket.socket, requests: bytes, count: int) -> bytes:
     """Sends requests, and returns their one-line replies."""
     connection.sendall(requests)
     replies = b""
@@ -50,7 +52,7 @@ def exchange(connection, requests, count):
     return replies
 
 
-def write(ports, options, is_measured, stop, results):
+def write(ports: tuple[int, int], options: argparse.Namespace, is_measured: Event, stop: Event, results: multiprocessing.Queue) -> None:
     """The writer's process. It reports the handoff pause and the slowest write in seconds."""
     connections = [socket.create_connection(("127.0.0.1", port)) for port in ports]
     pipelines = [b"".join(request(random.randrange(options.keys)) for _ in range(PIPELINE)) for _ in range(4000)]
@@ -71,7 +73,7 @@ def write(ports, options, is_measured, stop, results):
     results.put((pause, slowest))
 
 
-def memory(pid):
+def memory(pid: int | str) -> int:
     """The proportional set size of a process and its children, in KB."""
     total = 0
     with contextlib.suppress(OSError, StopIteration):  # a child may exit meanwhile
@@ -81,7 +83,7 @@ def memory(pid):
     return total
 
 
-def measure(make, dialect, options, data):
+def measure(make: Callable[[], Server], dialect: str, options: argparse.Namespace, data: list[tuple[bytes, int]]) -> tuple[float, ...]:
     with make() as source, make() as target, source.client() as first, target.client() as second:
         first.must("CLUSTER", "ADDSLOTSRANGE", 0, 8191)
         second.must("CLUSTER", "ADDSLOTSRANGE", 8192, 16383)
@@ -90,7 +92,8 @@ def measure(make, dialect, options, data):
         with socket.create_connection(("127.0.0.1", source.port)) as connection:
             for requests, count in data:
                 assert exchange(connection, requests, count) == b"+OK\r\n" * count
-        is_measured, stop, results = multiprocessing.Event(), multiprocessing.Event(), multiprocessing.Queue()
+        is_measured, stop = multiprocessing.Event(), multiprocessing.Event()
+        results: multiprocessing.Queue = multiprocessing.Queue()
         writer = multiprocessing.Process(target=write, args=((source.port, target.port), options, is_measured, stop, results), daemon=True)
         writer.start()
         results.get(timeout=SECONDS_MAX)
@@ -98,7 +101,7 @@ def measure(make, dialect, options, data):
         before = peak = memory(source.pid)
         status = ("MIGRATION", "STATUS", "ALL") if dialect == REDIS else ("GETSLOTMIGRATIONS",)
 
-        def is_done(client):
+        def is_done(client: Client) -> bool:
             return any({b"completed", b"success"} & set(job) for job in client.must("CLUSTER", *status))
 
         is_measured.set()
@@ -117,7 +120,7 @@ def measure(make, dialect, options, data):
         return seconds, pause * 1000, slowest * 1000, 100 * (peak - before) / before
 
 
-def main():
+def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--slotwise", default=default_slotwise())
     parser.add_argument("--shards", type=int, default=1)
@@ -128,7 +131,7 @@ def main():
     batches = [range(first, min(first + 5000, options.keys)) for first in range(0, options.keys, 5000)]
     data = [(b"".join(map(request, batch)), len(batch)) for batch in batches]
 
-    def ours():
+    def ours() -> Server:
         return slotwise(options.slotwise, options.shards, CLUSTER)
 
     contenders = {

@@ -42,8 +42,7 @@ pub(crate) enum Flow {
     Refused,
 }
 
-/// For log lines about clients that are closed because of their input: clients can cause these without a password.
-
+/// Limits the log lines about clients with too much input, which can be caused without a password.
 static TOO_LONG: Seldom = Seldom::new();
 
 impl Clients {

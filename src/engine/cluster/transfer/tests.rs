@@ -179,3 +179,18 @@ fn a_flush_fails_the_export() {
         [Event::Failed("Data was flushed".to_owned())]
     );
 }
+
+#[test]
+fn a_value_that_valkey_would_truncate_fails_the_export() {
+    let mut source = Harness::new(1);
+    source.caller.client = 1; // client 0 replays a log
+    source.line("XADD {a}s IDMP producer 1 * field value");
+    assert_eq!(source.line("XLEN {a}s"), ":1\r\n");
+    let mut pair = Pair::begin(source, true);
+    (0..3).for_each(|_| pair.step());
+    let events = pair.events();
+    assert!(
+        matches!(&events[..], [Event::Failed(reason)] if reason.contains("idempotent")),
+        "{events:?}"
+    );
+}
