@@ -120,6 +120,8 @@ pub struct Outbox {
     total: AtomicU64,
     /// The control core wants a report after every send.
     is_watched: AtomicBool,
+    /// The control core has been alerted to the backlog since it last read the counters.
+    is_alerted: AtomicBool,
 }
 
 impl Outbox {
@@ -328,22 +330,23 @@ impl Transfer {
         }
     }
 
-    /// Alerts the control core if writers have to be throttled. It polls the counters from then on.
+    /// Alerts the control core if writers have to be throttled.
     pub fn check_pressure(&self) {
         let Some(outbox) = self.outbox() else {
             return;
         };
         let backlog = outbox.unsent(Cargo::Writes) + self.changed_bytes.load(Relaxed);
         let is_pressing = backlog > BACKLOG_HIGH || self.quiet_wanted.load(Relaxed) > 0;
-        if is_pressing && !outbox.is_watched.swap(true, SeqCst) {
+        if is_pressing && !outbox.is_alerted.swap(true, SeqCst) {
             self.signals.report(Report::Progress);
         }
     }
 
-    /// Sets whether the control core gets a report after every send.
+    /// Sets whether the control core gets a report after every send, and rearms the alert.
     pub fn watch(&self, is_watched: bool) {
         if let Some(outbox) = self.outbox() {
             outbox.is_watched.store(is_watched, SeqCst);
+            outbox.is_alerted.store(false, SeqCst);
         }
     }
 

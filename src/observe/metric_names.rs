@@ -290,23 +290,23 @@ pub(super) const FIELDS: &[Field] = &[
     ),
     (
         "cluster_slot_migration_stats_completed",
-        "cluster_slot_migration_completed_total",
-        Counter,
+        "cluster_slot_migration_stats_completed",
+        Gauge,
     ),
     (
         "cluster_slot_migration_stats_failed",
-        "cluster_slot_migration_failed_total",
-        Counter,
+        "cluster_slot_migration_stats_failed",
+        Gauge,
     ),
     (
         "cluster_slot_migration_stats_sent_bytes",
-        "cluster_slot_migration_sent_bytes_total",
-        Counter,
+        "cluster_slot_migration_stats_sent_bytes",
+        Gauge,
     ),
     (
         "cluster_slot_migration_stats_received_bytes",
-        "cluster_slot_migration_received_bytes_total",
-        Counter,
+        "cluster_slot_migration_stats_received_bytes",
+        Gauge,
     ),
 ];
 

@@ -191,7 +191,8 @@ def test_a_source_that_gives_away_its_last_slot_becomes_a_replica(clusters):
     source, target = form(clusters, "ss")
     data = fill(source)
     configure([source], "cluster-allow-replica-migration", "yes")
-    migrate(VALKEY, source, target, (0, 8191))
+    start(VALKEY, source, target, (0, 8191))
+    wait_for_state(VALKEY, target, "success")  # the source forgets its jobs when it becomes a replica
     ready([source, target], 1)
     assert_serves(target, data)
     wait_until(lambda: ask(source, "DBSIZE") == len(data), 10, "the full sync")
