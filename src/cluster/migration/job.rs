@@ -156,6 +156,8 @@ pub(in crate::cluster) struct Attempt {
     pub is_sealed: bool,
     /// The offset that the target has acknowledged.
     pub applied: u64,
+    /// The source is Slotwise, and can be told that the target gives up.
+    pub accepts_refusal: bool,
     /// The source's config epoch when the target became ready.
     pub source_epoch: u64,
 }

@@ -29,7 +29,10 @@ pub const SYNC_ACCEPTED: &str = "RDBCHANNELSYNCSLOTS";
 /// The reply to RDBCHANNEL.
 pub const SNAPSHOT_FOLLOWS: &str = "SLOTSSNAPSHOT";
 /// Our reply to ESTABLISH. Valkey accepts any status, and a Slotwise source learns that it may send all value formats.
+/// It echoes the status, so that the target knows it too.
 pub const ESTABLISHED: &str = "OK slotwise";
+/// The error code with which a target tells a Slotwise source that it will not take the slots.
+pub const REFUSED: &str = "REFUSED";
 
 /// A job, as a primary describes it to its replicas.
 #[derive(Clone, Debug, PartialEq, Eq)]

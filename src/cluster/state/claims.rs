@@ -15,6 +15,7 @@ impl Cluster {
     /// Handles the slots that the sender's header claims: binds those that it may have, and corrects wrong claims.
     pub(super) fn on_claims(&mut self, sender: NodeKey, header: &Header) {
         let is_primary = self.nodes[sender].is_primary();
+        self.confirm_takeovers(sender, &header.slots);
         let owner = match is_primary {
             true => Some(sender),
             false => self.nodes[sender].primary,
@@ -72,6 +73,7 @@ impl Cluster {
         if claimer == self.myself {
             return;
         }
+        self.defend_takeovers(claimer, config_epoch, claimed);
         let my_owner = self.primary_of(self.myself);
         let (mut taken, mut taken_from_us) = (SlotSet::default(), 0);
         let mut claimed_count = 0;

@@ -37,7 +37,8 @@ impl Cluster {
             && other.is_primary()
             && config_epoch == me.config_epoch
             && other.config_epoch == me.config_epoch;
-        if !collide || me.id >= other.id {
+        // During a handoff, a new epoch would beat the claim of the target.
+        if !collide || me.id >= other.id || self.jobs.is_handing_off() {
             return;
         }
         let name = other.name_for_log();

@@ -48,7 +48,7 @@ impl Cluster {
         }
         cluster.current_epoch = conf.current_epoch.max(cluster.highest_epoch());
         cluster.last_vote_epoch = conf.last_vote_epoch;
-        cluster.jobs.copies = conf.migrated_slots.clone();
+        cluster.restore_migrated_slots(conf.migrated_slots.clone());
         let id = cluster.my_id();
         cluster.note(
             log::Level::Info,
@@ -150,7 +150,7 @@ impl Cluster {
             nodes: nodes.map(|(key, _)| self.line(key)).collect(),
             current_epoch: self.current_epoch,
             last_vote_epoch: self.last_vote_epoch,
-            migrated_slots: self.jobs.copies.clone(),
+            migrated_slots: self.migrated_slots(),
         }
     }
 

@@ -2,9 +2,10 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use super::import::Takeover;
 use super::replica::Tracked;
 use crate::base::slot::Slot;
-use crate::cluster::migration::wire::ranges_text;
+use crate::cluster::migration::wire::{REFUSED, ranges_text};
 use crate::cluster::migration::{
     ChannelId, Dialect, Direction, Event, Job, JobId, Limits, Message, Outcome, Progress, Stage,
     Step, Task, Ticket,
@@ -58,6 +59,8 @@ pub struct Jobs {
     /// On a primary: slots in which any key is only a copy, unless this node owns the slot. Saved in nodes.conf, because an old
     /// snapshot can bring such keys back long after they were deleted.
     pub(in crate::cluster) copies: SlotSet,
+    /// Imports whose source still claims the slots.
+    pub(super) takeovers: Vec<Takeover>,
     /// On a replica: its primary's jobs.
     pub(super) tracked: Vec<Tracked>,
     /// DEBUG SLOTMIGRATION PREVENT-PAUSE: exports do not begin their handoff.
@@ -265,6 +268,11 @@ impl Cluster {
         self.jobs.active[at].heard_ms = now_ms;
         let handled = match (self.jobs.active[at].direction, message) {
             (_, Message::Alive | Message::Hint) => Ok(()),
+            // The target has ended its attempt, so it will never take the slots.
+            (Direction::Export, Message::Error(text)) if text.starts_with(REFUSED) => {
+                let reason = format!("The target has given up:{}", &text[REFUSED.len()..]);
+                return self.end_job(at, Outcome::Failed, &reason);
+            }
             (Direction::Export, message) => self.on_export_message(at, message),
             (Direction::Import, message) => self.on_import_message(at, message),
         };
@@ -475,6 +483,15 @@ impl Cluster {
         if let Some(ticket) = attempt.ticket {
             self.step(Step::Stop(ticket));
         }
+        // A source that has granted the slots would otherwise hold their writers until its timeout.
+        if let Some(main) = attempt.main.filter(|_| attempt.accepts_refusal)
+            && outcome != Outcome::Completed
+        {
+            self.step(Step::Send(
+                main,
+                Message::Error(format!("{REFUSED} {reason}")),
+            ));
+        }
         for channel in [attempt.main, attempt.snapshot].into_iter().flatten() {
             self.step(Step::Close(channel));
         }
@@ -521,14 +538,12 @@ impl Cluster {
 
     /// The slots whose keys clients must not see, and that neither expire nor are evicted.
     pub(in crate::cluster::state) fn hidden_slots(&self) -> SlotSet {
-        let tracked = self
-            .jobs
-            .tracked
-            .iter()
-            .flat_map(|job| job.task.slots.iter());
         let group = Some(self.primary_of(self.myself));
-        let copies = self.jobs.copies.iter().chain(tracked);
-        copies.filter(|slot| self.owner(*slot) != group).collect()
+        let copies = self.migrated_slots();
+        copies
+            .iter()
+            .filter(|slot| self.owner(*slot) != group)
+            .collect()
     }
 
     // Helpers of both sides.

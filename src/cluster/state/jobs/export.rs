@@ -130,8 +130,14 @@ impl Cluster {
         match (job.dialect, job.stage, message) {
             (Dialect::Valkey, Stage::Proposing, Message::Status(status)) => {
                 let channel = job.attempt.main.expect("the reply came on it");
-                self.send_on_main(at, Message::Alive);
-                self.begin_snapshot(at, channel, status != ESTABLISHED);
+                let to_valkey = status != ESTABLISHED;
+                let greeting = if to_valkey {
+                    Message::Alive
+                } else {
+                    Message::Status(status)
+                };
+                self.send_on_main(at, greeting);
+                self.begin_snapshot(at, channel, to_valkey);
             }
             (Dialect::Valkey, Stage::Streaming, Message::RequestPause) => {
                 job.attempt.ready_ms.get_or_insert(self.now_ms);

@@ -5,11 +5,21 @@ use crate::cluster::migration::wire::{ESTABLISHED, SNAPSHOT_FOLLOWS, SYNC_ACCEPT
 use crate::cluster::migration::{
     ChannelId, Dialect, Direction, Event, JobId, Message, Outcome, Stage, Step,
 };
+use crate::cluster::state::NodeKey;
 use crate::cluster::{Cluster, NodeId, SlotSet};
 use crate::resp::ErrorReply;
 
 /// How long the handoff waits for the disk and the replicas. Replication is asynchronous, so a slow replica must not prevent it.
 const SECURE_MS_MAX: i64 = 5 * SECOND_MS;
+/// How long a takeover waits for this node's own handoff. Of two nodes that wait for each other, one gives up after half of it.
+const HANDOFF_WAIT_MS: i64 = 800;
+
+/// Slots that this node has taken.
+pub(super) struct Takeover {
+    source: NodeId,
+    slots: SlotSet,
+    paused_ms: i64,
+}
 
 impl Cluster {
     /// CLUSTER MIGRATION IMPORT. Returns the name of the job.
@@ -117,6 +127,9 @@ impl Cluster {
         match (job.dialect, job.stage, message) {
             (Dialect::Redis, Stage::Introducing, Message::Status(_)) => {
                 let request = Message::Sync(id, job.slots.clone());
+                let key = self.nodes.find(&source);
+                job.attempt.accepts_refusal =
+                    key.is_some_and(|key| self.nodes[key].secret.is_none());
                 self.send_on_main(at, request);
                 self.enter(at, Stage::Proposing);
             }
@@ -145,7 +158,11 @@ impl Cluster {
                 self.step(Step::Secure(ticket));
                 self.enter(at, Stage::Securing);
             }
+            (Dialect::Valkey, Stage::Snapshot, Message::Status(_)) => {
+                job.attempt.accepts_refusal = true
+            }
             (Dialect::Valkey, Stage::Streaming, Message::Paused) => {
+                self.jobs.active[at].attempt.source_epoch = self.source_epoch(at);
                 self.send_on_main(at, Message::RequestTakeover);
                 self.enter(at, Stage::Paused);
             }
@@ -202,7 +219,12 @@ impl Cluster {
         // A new epoch would beat the claim of a node to which this one has granted other slots.
         let mut jobs = self.jobs.active.iter();
         if jobs.any(|job| job.is_handing_off() && job.stage == Stage::Granted) {
-            return Err("This node is handing off other slots at the same moment".to_owned());
+            let job = &self.jobs.active[at];
+            let wait_ms = HANDOFF_WAIT_MS / if job.target < job.source { 2 } else { 1 };
+            return match self.now_ms - job.changed_ms < wait_ms {
+                true => Ok(()), // the next tick tries again
+                false => Err("The target is handing off other slots at the same moment".to_owned()),
+            };
         }
         let job = &self.jobs.active[at];
         // A source that gives up waiting takes a new epoch.
@@ -210,10 +232,16 @@ impl Cluster {
         {
             return Err("The source may have resumed writes before the takeover".to_owned());
         }
-        for slot in job.slots.clone().iter() {
+        let takeover = Takeover {
+            source: job.source,
+            slots: job.slots.clone(),
+            paused_ms: job.attempt.paused_ms,
+        };
+        for slot in takeover.slots.iter() {
             self.unbind(slot);
             self.bind(slot, self.myself);
         }
+        self.jobs.takeovers.push(takeover);
         // Always a new epoch: voters then refuse a replica of this node that does not know of the slots, and send it an UPDATE.
         self.current_epoch = self.highest_epoch();
         self.me_mut().config_epoch = self.next_epoch();
@@ -223,6 +251,45 @@ impl Cluster {
         self.publish_map();
         self.todo.pong = true;
         Ok(())
+    }
+
+    /// Forgets the takeovers that `sender` has accepted, and those whose source may have resumed writes.
+    pub(in crate::cluster::state) fn confirm_takeovers(
+        &mut self,
+        sender: NodeKey,
+        claimed: &SlotSet,
+    ) {
+        let mut takeovers = std::mem::take(&mut self.jobs.takeovers);
+        takeovers.retain(|it| {
+            let is_claimed = || it.slots.iter().any(|slot| claimed.contains(slot));
+            !self.is_stale(it.paused_ms) && (it.source != self.nodes[sender].id || is_claimed())
+        });
+        self.jobs.takeovers = takeovers;
+    }
+
+    /// A source may have taken a new epoch just before its grant, for another migration or after a collision. It still holds its
+    /// writers, while this node has acknowledged writes. So this node outbids the source instead of returning the slots.
+    pub(in crate::cluster::state) fn defend_takeovers(
+        &mut self,
+        claimer: NodeKey,
+        epoch: u64,
+        claimed: &SlotSet,
+    ) {
+        let is_contested = |slot| {
+            claimed.contains(slot)
+                && self.owner(slot) == Some(self.myself)
+                && !self.jobs.includes(slot)
+        };
+        let must_win = self.jobs.takeovers.iter().any(|it| {
+            it.source == self.nodes[claimer].id
+                && !self.is_stale(it.paused_ms)
+                && it.slots.iter().any(is_contested)
+        });
+        if must_win && epoch >= self.me().config_epoch {
+            self.current_epoch = self.highest_epoch().max(epoch);
+            self.me_mut().config_epoch = self.next_epoch();
+            self.todo.pong = true;
+        }
     }
 
     pub(super) fn tick_import(&mut self, at: usize) {

@@ -37,25 +37,71 @@ impl Cluster {
             Message::Finish(id, outcome) => self.finish_tracked(id, outcome),
             Message::Task(task) => match task.outcome {
                 None => self.track(*task),
-                Some(outcome) => self.finish_tracked(task.id, outcome),
+                Some(outcome) => {
+                    // A job that was restored from nodes.conf is known only by its slots.
+                    let mut tracked = self.jobs.tracked.iter_mut();
+                    if let Some(job) = tracked
+                        .find(|job| job.task.source == NodeId::NONE && job.task.slots == task.slots)
+                    {
+                        job.task = Task {
+                            outcome: None,
+                            ..(*task).clone()
+                        };
+                    }
+                    self.finish_tracked(task.id, outcome);
+                }
             },
             _ => {}
         }
     }
 
+    /// The slots in which keys may be copies, for nodes.conf.
+    pub(in crate::cluster::state) fn migrated_slots(&self) -> SlotSet {
+        let tracked = self
+            .jobs
+            .tracked
+            .iter()
+            .flat_map(|job| job.task.slots.iter());
+        self.jobs.copies.iter().chain(tracked).collect()
+    }
+
+    /// Restores them at startup.
+    pub(in crate::cluster::state) fn restore_migrated_slots(&mut self, slots: SlotSet) {
+        if !self.me().is_replica() {
+            self.jobs.copies = slots;
+        } else if !slots.is_empty() {
+            let id = JobId::random(&mut self.random);
+            self.track(Task {
+                id,
+                source: NodeId::NONE,
+                target: NodeId::NONE,
+                direction: Direction::Import,
+                outcome: None,
+                slots,
+            });
+        }
+    }
+
+    fn tracked_changed(&mut self) {
+        self.todo.map = true;
+        self.save_durably();
+    }
+
     /// A full sync replaces the data that the tracked jobs refer to.
     pub fn forget_tracked(&mut self) {
-        self.todo.map |= !self.jobs.tracked.is_empty();
-        self.jobs.tracked.clear();
+        if !std::mem::take(&mut self.jobs.tracked).is_empty() {
+            self.tracked_changed();
+        }
     }
 
     /// A slot is imported key by key: its keys are no copies from now on, and neither a restart nor a promotion may delete them.
     pub(in crate::cluster::state) fn forget_copies_in(&mut self, slot: Slot) {
+        let mut was_copy = self.jobs.copies.remove(slot);
         for job in &mut self.jobs.tracked {
-            job.task.slots.remove(slot);
+            was_copy |= job.task.slots.remove(slot);
         }
         self.jobs.tracked.retain(|job| !job.task.slots.is_empty());
-        if self.jobs.copies.remove(slot) {
+        if was_copy {
             self.save_durably();
         }
     }
@@ -69,7 +115,7 @@ impl Cluster {
                 task,
                 completed_ms: None,
             });
-            self.todo.map = true;
+            self.tracked_changed();
         }
     }
 
@@ -82,7 +128,7 @@ impl Cluster {
             tracked[at].completed_ms = Some(self.now_ms);
         } else {
             tracked.remove(at);
-            self.todo.map = true;
+            self.tracked_changed();
         }
     }
 
@@ -92,7 +138,9 @@ impl Cluster {
             let times = job.completed_ms.zip(seen_ms);
             times.is_none_or(|(completed_ms, seen_ms)| seen_ms - completed_ms < CLAIM_MS)
         });
-        self.todo.map |= self.jobs.tracked.len() != before;
+        if self.jobs.tracked.len() != before {
+            self.tracked_changed();
+        }
     }
 
     /// Passes the responsibility for copies on after a role change.
