@@ -329,7 +329,7 @@ impl Writer<'_> {
         let (mut largest, mut count) = (0, 0);
         let is_array = self.frame.all_entries(table, || match self.frame.get(-2) {
             Slot::Number(key)
-                if (1.0..i64::MAX as f64).contains(&key) && key as i64 as f64 == key =>
+                if (1.0..=f64::from(i32::MAX)).contains(&key) && key as i64 as f64 == key =>
             {
                 (largest, count) = (largest.max(key as i64), count + 1);
                 true

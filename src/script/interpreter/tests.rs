@@ -365,6 +365,10 @@ fn json_goes_both_ways() {
         r#"[1,2,{"a":"b\"\/"},true,null,1.5]"#
     );
     assert_eq!(text("return cjson.encode({})"), "{}");
+    assert_eq!(
+        text("return cjson.encode({[1700000000000]=1})"),
+        r#"{"1700000000000":1}"#
+    );
     assert_eq!(text("return cjson.encode({[1]=1,[3]=3})"), "[1,null,3]");
     assert_eq!(
         text(
