@@ -525,6 +525,12 @@ impl Observatory {
         self.denials.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Memory that does not count toward `maxmemory`.
+    pub fn uncounted_memory(&self) -> u64 {
+        self.replication.uncounted_bytes()
+            + self.snapshots.saves.buffered.load(Ordering::Relaxed) as u64
+    }
+
     /// Bytes allocated in all for data and clients, without what the cores had before they served. Cores free each
     /// other's memory, so single counters may be negative.
     pub fn used_memory(&self) -> u64 {

@@ -86,6 +86,16 @@ impl Chunk {
         let strings: usize = self.strings.iter().map(|(_, string)| string.len()).sum();
         self.bytes.len() + strings
     }
+
+    /// The memory that it occupies.
+    fn allocated(&self) -> usize {
+        let spare = self.bytes.capacity() - self.bytes.len();
+        let strings = self.strings.iter().map(|(_, string)| string.len() / 8); // rounding to size classes
+        self.weight()
+            + spare
+            + strings.sum::<usize>()
+            + self.strings.capacity() * size_of::<(usize, Box<[u8]>)>()
+    }
 }
 
 /// Whether all shards write into one output or each into its own.
@@ -135,6 +145,8 @@ pub struct Plan {
     pub memory_limit: usize,
     /// What happens above that limit.
     pub bound: Bound,
+    /// Counts the memory that all feeds hold.
+    pub buffered: Arc<AtomicUsize>,
     /// Where files are made.
     pub disk: Arc<dyn Disk>,
     /// Path from which the names of temporary files are made.
@@ -190,6 +202,8 @@ pub struct Feed {
     /// Bytes that walks keep because of writes, and will send later.
     kept: AtomicUsize,
     limit: usize,
+    /// The memory that this feed holds, and that all feeds hold.
+    buffered: (AtomicUsize, Arc<AtomicUsize>),
     /// How walks write hashes with fields that expire.
     pub dialect: Dialect,
     bound: Bound,
@@ -221,7 +235,19 @@ impl fmt::Debug for Feed {
     }
 }
 
+impl Drop for Feed {
+    fn drop(&mut self) {
+        self.count_memory(self.buffered.0.load(Ordering::Relaxed), 0);
+    }
+}
+
 impl Feed {
+    fn count_memory(&self, before: usize, now: usize) {
+        for counter in [&self.buffered.0, &*self.buffered.1] {
+            counter.fetch_add(now.wrapping_sub(before), Ordering::Relaxed);
+        }
+    }
+
     fn queue(&self) -> MutexGuard<'_, Queue> {
         // A panic ends the process, so a poisoned lock is never met.
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
@@ -266,6 +292,7 @@ impl Feed {
     pub fn send(&self, chunk: Chunk) {
         let (shard, part) = (chunk.shard, chunk.part);
         self.in_flight.fetch_add(chunk.weight(), Ordering::SeqCst);
+        self.count_memory(0, chunk.allocated());
         let mut queue = self.queue();
         queue.chunks.push_back(chunk);
         drop(queue);
@@ -279,6 +306,7 @@ impl Feed {
 
     /// Updates how many bytes a walk keeps because of writes: from `before` to `now`.
     pub fn keeps(&self, before: usize, now: usize) {
+        self.count_memory(before, now);
         match now.checked_sub(before) {
             Some(more) => self.kept.fetch_add(more, Ordering::SeqCst),
             None => self.kept.fetch_sub(before - now, Ordering::SeqCst),
@@ -441,6 +469,7 @@ impl Feed {
                 .unwrap_or_else(PoisonError::into_inner);
         };
         drop(queue);
+        self.count_memory(chunk.allocated(), 0);
         let weight = chunk.weight();
         let before = self.in_flight.fetch_sub(weight, Ordering::SeqCst);
         // Wake the walks when the queue is half empty: if they were woken for every chunk they would run and pause in turns.
@@ -471,6 +500,7 @@ pub fn start(
         in_flight: AtomicUsize::new(0),
         kept: AtomicUsize::new(0),
         limit: plan.memory_limit,
+        buffered: (AtomicUsize::new(0), plan.buffered.clone()),
         dialect: plan.dialect,
         bound: plan.bound.clone(),
         memory_full: AtomicBool::new(false),

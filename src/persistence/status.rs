@@ -111,6 +111,8 @@ pub struct Saves {
     pub copied: AtomicU64,
     /// Number of feeds that make writes wait: a running one, and perhaps one that is being aborted.
     pub full_feeds: Arc<AtomicUsize>,
+    /// Memory in the buffers of snapshots. It does not count toward `maxmemory`, since evicting an unsaved key only moves it there.
+    pub buffered: Arc<AtomicUsize>,
     /// The writer's progress when it last changed, and when that was, in milliseconds on the steady clock.
     stalled: Mutex<(u64, i64)>,
     wake: OnceLock<Wake>,

@@ -95,6 +95,7 @@ pub fn cut(
         check_sum: config.rdbchecksum,
         incremental_sync: config.rdb_save_incremental_fsync,
         memory_limit,
+        buffered: status.saves.buffered.clone(),
         bound: match cut.purpose {
             Purpose::Snapshot | Purpose::Rewrite => Bound::Wait(status.saves.full_feeds.clone()),
             // What is kept for a slow replica counts like its output buffer.

@@ -349,14 +349,15 @@ fn time_limit_ns(tenacity: u8) -> u64 {
     }
 }
 
-/// Memory that counts for eviction: without the backlog that only slow replicas need, and clients that are about to be closed.
+/// Memory that counts for eviction: without snapshot buffers, the backlog that only slow replicas need, and clients that are about
+/// to be closed.
 fn used_memory(cx: &Context, clients: &ClientMemory) -> u64 {
     cx.publish_memory();
-    // Other cores change both sums meanwhile. Use the larger reading, so that freed client memory is not taken for data.
-    let before = clients.excess_of_clients(cx);
+    // Other threads change both sums meanwhile. Use the larger reading, so that freed buffers are not taken for data.
+    let uncounted = || cx.observatory.uncounted_memory() + clients.excess_of_clients(cx);
+    let before = uncounted();
     let used = cx.observatory.used_memory();
-    let of_clients = before.max(clients.excess_of_clients(cx));
-    used.saturating_sub(cx.observatory.replication.uncounted_bytes() + of_clients)
+    used.saturating_sub(before.max(uncounted()))
 }
 
 /// Records how long memory has been over the limit (`total_eviction_exceeded_time`).

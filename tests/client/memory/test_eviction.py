@@ -312,3 +312,17 @@ def test_a_hot_hash_tag_displaces_idle_keys_on_other_shards(servers, policy):
         for start in range(0, len(hot), 500):
             client.pipeline([command for name in hot[start:start + 500] for command in (("SET", name, value), ("STRLEN", name))])
         assert alive(client, hot) / len(hot) > 0.97
+
+
+@pytest.mark.parametrize(("command", "running"), [("BGSAVE", "rdb_bgsave_in_progress"), ("BGREWRITEAOF", "aof_rewrite_in_progress")])
+def test_a_snapshot_of_a_full_cache_evicts_few_keys(servers, command, running):
+    server = fresh(servers, "allkeys-lru", room=24 * MIB)
+    value, written = random.Random(1).randbytes(4000), 0
+    with server.client() as client:
+        while info(client, "evicted_keys") == "0":
+            write(client, [("SET", f"key:{written + number}", value) for number in range(50)])
+            written += 50
+        keys = client.must("DBSIZE")
+        client.must(command)
+        support.wait_until(lambda: info(client, running, "persistence") == "0", 30, "the end of the snapshot")
+        assert client.must("DBSIZE") > keys * 0.8
