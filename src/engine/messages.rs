@@ -386,7 +386,7 @@ impl Core {
                     (keyspace.index(), keyspace.shards()),
                     (self.cx.index, self.cx.shards)
                 );
-                shard.keyspace = *keyspace;
+                shard.set_keyspace(*keyspace);
             }
             CoreMessage::KeepLog(log) => {
                 self.cx.counters().log_bytes.set(log.total_bytes());

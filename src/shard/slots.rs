@@ -3,7 +3,7 @@
 use crate::base::slot::Slot;
 use crate::cluster::SlotSet;
 use crate::effect::Effects;
-use crate::keyspace::KeyEntry;
+use crate::keyspace::{KeyEntry, Keyspace};
 use crate::mesh::transfer::Transfer;
 use crate::resp::request::Key;
 
@@ -22,6 +22,12 @@ impl Shard {
     /// Whether a slot's keys would be on this shard.
     pub fn has_slot(&self, slot: Slot) -> bool {
         usize::from(slot) % self.keyspace.shards() == self.keyspace.index()
+    }
+
+    /// Replaces all data with loaded data.
+    pub fn set_keyspace(&mut self, keyspace: Keyspace) {
+        self.keyspace = keyspace;
+        self.hide_copies();
     }
 
     /// Hides the slots whose keys are only copies, according to the slot map.

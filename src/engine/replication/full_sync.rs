@@ -106,7 +106,7 @@ pub fn end_full_sync(cx: &mut Context, whole: bool, done: mpsc::Sender<()>) {
                 continue;
             };
             if whole {
-                shard.keyspace = *incoming;
+                shard.set_keyspace(*incoming);
                 for db in 0..shard.keyspace.databases() {
                     shard.touch_watched_keys_of(db);
                     shard.blocked.signal_db(db);
