@@ -31,7 +31,7 @@ use crate::engine::persistence::snapshot::Saving;
 use crate::engine::questions::Questions;
 use crate::engine::replication::apply::Following;
 use crate::engine::replication::cuts::StreamCuts;
-use crate::engine::request::exchange::{Exchange, Pace};
+use crate::engine::request::exchange::Exchange;
 use crate::engine::request::long_reply::LongReplies;
 use crate::engine::request::parse::Reading;
 use crate::engine::request::pause::PauseRequest;
@@ -181,7 +181,7 @@ impl Core {
             self.take_mail();
         }
         if self.cx.shards > 1 {
-            self.exchange.pace = Pace::new(self.cx.clock.begun());
+            self.exchange.last_ticks = self.cx.clock.begun();
             // Others wait for this work, while new input keeps only this core busy.
             self.serve_queue(false);
             self.receive_fragments();
@@ -208,12 +208,10 @@ impl Core {
         self.finish_committed();
     }
 
-    /// Sends work to other cores in the middle of a turn and, if `takes_work`, receives and runs theirs.
-    pub(crate) fn exchange_now(&mut self, takes_work: bool) {
+    /// Sends, receives and runs work of other cores in the middle of a turn.
+    pub(crate) fn exchange_now(&mut self) {
         self.schedule();
-        if takes_work {
-            self.take_from_cores();
-        }
+        self.take_from_cores();
         self.log_changes();
         self.flush_outgoing();
         self.aof.send_logged_mails(&mut self.cx);

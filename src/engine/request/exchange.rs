@@ -39,45 +39,8 @@ pub(crate) struct Exchange {
     spare_lists: Vec<Fragments>,
     /// Empty batches and fragments.
     pub(super) pool: Pool,
-    pub pace: Pace,
-}
-
-/// Shares a turn between the input of this core's connections and the work of other cores. Without a limit, the clients of a
-/// faster core would be served again and again while this core's own clients wait for the end of the turn.
-#[derive(Default)]
-pub(crate) struct Pace {
-    /// Clock ticks at the last exchange.
-    last: u64,
-    /// Ticks that exchanges have taken beyond their share.
-    debt: u64,
-}
-
-impl Pace {
-    /// Exchanges may take this many times as long as inputs.
-    const SHARE: u64 = 2;
-
-    pub fn new(now: u64) -> Self {
-        Pace { last: now, debt: 0 }
-    }
-
-    pub fn since_last(&self, now: u64) -> u64 {
-        now.wrapping_sub(self.last)
-    }
-
-    pub fn has_credit(&self) -> bool {
-        self.debt == 0
-    }
-
-    /// Begins an exchange. Returns whether it may run the work of other cores.
-    pub fn begin(&mut self, now: u64) -> bool {
-        let earned = self.since_last(now).saturating_mul(Self::SHARE);
-        (self.last, self.debt) = (now, self.debt.saturating_sub(earned));
-        self.has_credit()
-    }
-
-    pub fn end(&mut self, now: u64) {
-        (self.last, self.debt) = (now, self.debt.saturating_add(self.since_last(now)));
-    }
+    /// Clock ticks at the last exchange with the other cores.
+    pub last_ticks: u64,
 }
 
 impl Exchange {
@@ -97,7 +60,7 @@ impl Exchange {
             uncommitted: BinaryHeap::new(),
             spare_lists: Vec::new(),
             pool: Pool::default(),
-            pace: Pace::default(),
+            last_ticks: 0,
         }
     }
 
@@ -285,16 +248,6 @@ mod tests {
             Exchange::new(vec![None, Some(to_one)], vec![None, Some(from_one)]),
             Exchange::new(vec![Some(to_zero), None], vec![Some(from_zero), None]),
         ]
-    }
-
-    #[test]
-    fn inputs_catch_up_after_a_long_exchange() {
-        let mut pace = Pace::new(0);
-        assert!(pace.begin(10));
-        pace.end(60);
-        assert!(!pace.begin(70));
-        pace.end(70);
-        assert!(pace.begin(90));
     }
 
     #[test]

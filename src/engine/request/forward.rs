@@ -179,12 +179,12 @@ impl Core {
             return;
         }
         let now = ticks();
-        if self.exchange.pace.since_last(now) > self.cx.observatory.scale.ticks(INTERVAL_NS) {
-            let takes_work = self.exchange.pace.begin(now);
-            self.exchange_now(takes_work);
+        if now.wrapping_sub(self.exchange.last_ticks) > self.cx.observatory.scale.ticks(INTERVAL_NS)
+        {
+            self.exchange_now();
             self.cx.clock.restart(ticks());
-            self.exchange.pace.end(self.cx.clock.last());
-        } else if self.cx.link().has_scheduled() && self.exchange.pace.has_credit() {
+            self.exchange.last_ticks = self.cx.clock.last();
+        } else if self.cx.link().has_scheduled() {
             self.serve_queue(false);
         }
     }
