@@ -97,10 +97,13 @@ impl Aof {
         if !self.gates.is_empty() {
             self.open_gates(cx, clients, following);
         }
-        let Aof { positions, own, .. } = self;
-        own.retain(|position| !position.is_reached());
-        positions.extend(own.iter().cloned());
-        let mut positions = std::mem::take(&mut self.positions);
+        // The client of a running script is out of reach, so its earlier replies are gated in the round in which the script ends.
+        let mut positions = match cx.scripting.runs() {
+            true => self.positions.clone(),
+            false => std::mem::take(&mut self.positions),
+        };
+        self.own.retain(|position| !position.is_reached());
+        positions.extend(self.own.iter().cloned());
         positions.retain(|position| !position.is_reached());
         if cx.shards == 1 && self.inline_sync.is_on() && self.gates.is_empty() {
             self.sync_here(cx, &mut positions);
