@@ -86,7 +86,7 @@ impl Fragmentation {
         Fragmentation::of(size_classes().iter().map(unused).sum(), allocated)
     }
 
-    /// So many unused bytes beside `allocated` ones.
+    /// The number of unused bytes beside `allocated` ones.
     pub fn of(bytes: u64, allocated: u64) -> Fragmentation {
         let percent = bytes * 100 / allocated.max(1);
         Fragmentation { bytes, percent }

@@ -837,7 +837,7 @@ impl Keyspace {
         self.table(db, slot).map_or(0, Table::len)
     }
 
-    /// Empties a database and returns its content, to be freed in steps. Database 0's arrays are replaced at once, so that
+    /// Empties a database and returns its content, to be freed incrementally. Database 0's arrays are replaced at once, so that
     /// under `maxmemory` the next key needs no more memory than a key.
     pub fn take_db(&mut self, db: usize) -> Db {
         if self.dbs[db].keys() == 0 {

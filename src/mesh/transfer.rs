@@ -157,7 +157,7 @@ impl Outbox {
         taken
     }
 
-    /// Notes that taken bytes have been sent, and wakes whoever waits for that.
+    /// Notes that taken bytes have been sent, and wakes the waiters.
     pub fn sent(&self, chunks: impl Iterator<Item = (Cargo, usize)>, signals: &dyn Signals) {
         let mut has_made_room = false;
         for (cargo, bytes) in chunks {

@@ -66,7 +66,7 @@ impl<A: FieldValue, B: FieldValue> FieldValue for (A, B) {
     }
 }
 
-/// A number with so many decimals, at most six.
+/// A number with a fixed count of decimals, at most six.
 pub(super) struct Fixed(pub f64, pub u32);
 
 impl FieldValue for Fixed {

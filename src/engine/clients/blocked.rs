@@ -49,7 +49,7 @@ impl BlockedClients {
     /// Blocks a connection.
     pub fn block(&mut self, cx: &mut Context, connection: &mut Connection, blocking: Blocking) {
         assert!(connection.blocked.is_none(), "a client blocks once");
-        assert!(!connection.state.is_closed(), "somebody reads the answer");
+        assert!(!connection.state.is_closed(), "the client reads the reply");
         connection.state.wait_for(Awaited::Blocked);
         cx.counters().blocked.add(1);
         if let Some(until) = blocking.until {

@@ -145,7 +145,7 @@ pub fn step(core: &mut Core) {
     if shard.news.has_some() {
         core.clients.outbox.collect_pushes(&core.cx, &mut shard, 0);
     }
-    // Whoever learns that this work is done relies on its being in the log and the replication stream.
+    // Completion is reported only after this work is in the log and the replication stream.
     core.aof.flush(&mut core.cx, &mut shard);
     if let Some(batch) = batch {
         let position = shard.log.as_ref().map(|log| log.position());

@@ -257,7 +257,7 @@ impl Core {
                 }
             }
             Run::Client(_) | Run::Script { .. } | Run::Container => {
-                unreachable!("{} is run by whoever holds the shards", command.name)
+                unreachable!("{} is run by the core that holds the shards", command.name)
             }
         }
     }

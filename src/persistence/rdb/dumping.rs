@@ -39,7 +39,7 @@ impl At {
     fn first_element<T: ValueType>(value: &T, writer: &mut Writer) -> Option<At> {
         let mut cursor = value.begin_write(writer)?;
         Some(At::Elements(Box::new(move |value, writer| {
-            let value = T::of(value).expect("a value that is dumped in steps keeps its type");
+            let value = T::of(value).expect("a value dumped incrementally keeps its type");
             value.write_batch(writer, &mut cursor)
         })))
     }
