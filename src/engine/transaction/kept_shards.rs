@@ -397,6 +397,12 @@ impl Transactions {
         self.kept.as_ref().is_some_and(|kept| kept.pinned)
     }
 
+    /// Whether they do, and were planned for fewer than all shards.
+    pub fn pins_a_subset(&self, cx: &Context) -> bool {
+        let is_subset = |kept: &KeptShards| kept.pinned && kept.others.len() + 1 < cx.shards;
+        self.kept.as_ref().is_some_and(is_subset)
+    }
+
     /// The next requests rely on the kept shards.
     pub fn pin(&mut self) {
         if let Some(kept) = &mut self.kept {

@@ -226,7 +226,11 @@ impl Core {
                 }
                 Run::Any(_) | Run::Publish(_) => keyless = true,
                 Run::Script { source, .. } => {
-                    let known = self.cx.scripting.known(source, args.get(1));
+                    let mut known = self.cx.scripting.known(source, args.get(1));
+                    if known.is_none() && self.transactions.pins_a_subset(&self.cx) {
+                        // It was confined when the pipeline was planned, and has left the cache since.
+                        known = self.cx.scripting.learn(queued.command, &args);
+                    }
                     let is_confined = known.is_some_and(|it| it.is_confined);
                     all |= !is_confined || connection.client.primary;
                     travels = false;

@@ -131,6 +131,11 @@ impl Scripting {
         Some(known)
     }
 
+    /// The same, but a new script is cached.
+    pub fn learn(&mut self, command: &'static Registered, args: &Args<'_>) -> Option<Known> {
+        Some(self.script_of(command, args).ok()?.known)
+    }
+
     /// Whether a script on any core is over its time limit.
     pub fn is_busy(&self) -> bool {
         self.scripts.scripts.is_busy()
