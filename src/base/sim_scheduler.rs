@@ -308,6 +308,20 @@ pub fn give_way(ns: u64) {
     });
 }
 
+/// This thread computes for `ns` nanoseconds. The driver often runs next, so that cores with endless scripts cannot starve it.
+pub fn compute(ns: u64) {
+    with(|world, own| {
+        let mut state = world.state();
+        state.steps += 1;
+        state.now_ns += ns;
+        if own != DRIVER && state.failure.is_none() && state.random.below(4) == 0 {
+            world.pass(state, DRIVER);
+            return world.wait_for_turn(own);
+        }
+        world.switch(state, own, true);
+    });
+}
+
 /// Sleeps until this thread is woken, for `ns` nanoseconds at most.
 pub fn sleep(ns: u64) {
     with(|world, own| {

@@ -352,18 +352,18 @@ impl Scripts {
         self.running().clone()
     }
 
-    /// Asks for the end of a script that has run for too long. `Err` is a script that cannot be killed; `Ok(false)`
+    /// Asks for the end of all scripts that have run for too long. `Err` is a script that cannot be killed; `Ok(false)`
     /// means that there is none.
     pub fn kill(&self, eval: bool) -> Result<bool, Running> {
         let mut all = self.running();
-        if let Some(running) = all
-            .iter_mut()
-            .find(|running| running.is_eval == eval && !running.has_written)
-        {
-            running.killed = true;
-            return Ok(true);
+        let mut is_any_killed = false;
+        for running in all.iter_mut() {
+            if running.is_eval == eval && !running.has_written {
+                (running.killed, is_any_killed) = (true, true);
+            }
         }
         match all.first() {
+            _ if is_any_killed => Ok(true),
             None => Ok(false),
             Some(other) => Err(other.clone()),
         }

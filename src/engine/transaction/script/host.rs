@@ -393,7 +393,7 @@ impl Host for ScriptHost<'_> {
 
     fn pulse(&mut self) -> Pulse {
         #[cfg(test)]
-        crate::base::sim_scheduler::give_way(1_000_000);
+        crate::base::sim_scheduler::compute(1_000_000);
         let now = ticks();
         if now < self.turn_at {
             return Pulse::Continue;
