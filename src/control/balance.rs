@@ -1,13 +1,12 @@
-//! On how many cores clients are served, and which clients move for that.
+//! Decides how many cores serve clients, and which clients move.
 //!
-//! One more core makes the server faster only if there is a CPU for it. Where other programs take the CPUs, as a load generator
-//! or the application itself does on a small machine, several cores share what is left: they interrupt each other, and each
-//! handles fewer requests at a time. So clients are served by as many cores as there are CPUs left. The shards of the other
-//! cores lie in their berths, where the serving cores borrow them. Steps over several shards that often wait for each other count
-//! as one more program: one core alone runs them without waiting.
+//! If other programs, such as a load generator, take part of the CPUs, light requests are cheaper on fewer cores: each core handles
+//! more of them per wakeup, and borrows the parked shards of the others. Pipelines and slow commands are not, since their work
+//! is sent to the owning core anyway. Time that exclusive transactions spend waiting for each other counts as one more program,
+//! because a single core runs them without waiting.
 //!
-//! The control core looks while there is traffic, compares what all programs have used with what this process has, and asks
-//! cores to pass clients on to others (`engine/clients/migration.rs`).
+//! While there is traffic, the control core compares the CPU time of all programs with that of this process, and asks cores to
+//! pass clients on (`engine/clients/migration.rs`).
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -25,6 +24,8 @@ const COMMANDS_MIN: u64 = 400;
 /// CPU time that is lost when a step over several shards waits for those of another core: both cores sleep and wake, and the data
 /// move to the other CPU's caches.
 const WAIT_NS: f64 = 50_000.0;
+/// Requests are light if the process uses less CPU time than this for each read from a socket.
+const LIGHT_NS: u64 = 30_000;
 /// A core serves clients as long as it lacks less than this part of a CPU.
 const LACK_MAX: f64 = 0.6;
 /// A core begins to serve clients when it lacks at most this part of a CPU.
@@ -45,6 +46,8 @@ struct Look {
     cpus: CpuTimes,
     /// How many steps over several shards have waited for them.
     waits: u64,
+    /// How many reads from sockets there were.
+    reads: u64,
 }
 
 /// CPU time of some CPUs, in the unit in which the kernel counts.
@@ -137,9 +140,12 @@ impl Balance {
         }
         let count = self.cpus.len() as f64;
         let busy = now.cpus.busy.saturating_sub(last.cpus.busy) as f64 / total as f64 * count;
-        let own = now.own_ns.saturating_sub(last.own_ns) as f64 / span_ns;
+        let own_ns = now.own_ns.saturating_sub(last.own_ns);
+        let own = own_ns as f64 / span_ns;
+        let is_light = own_ns < now.reads.saturating_sub(last.reads) * LIGHT_NS;
+        let others = if is_light { (busy - own).max(0.0) } else { 0.0 };
         let lost = now.waits.saturating_sub(last.waits) as f64 * WAIT_NS / span_ns;
-        let left = count - (busy - own).max(0.0) - lost;
+        let left = count - others - lost;
         let wanted = serving(self.serving, self.shards, left);
         let before = self.serving;
         self.was_crowded = wanted < before;
@@ -239,6 +245,7 @@ impl Control {
             own_ns: sys::process_cpu_ns(),
             cpus,
             waits: self.observatory.sum(|core| core.waits.get()),
+            reads: self.observatory.sum(|core| core.reads.get()),
         };
         if !balance.take(look) {
             return;
@@ -328,6 +335,7 @@ mod tests {
         let mut pass = |balance: &mut Balance, more: u64, own_share: f64, idle_share: f64| {
             look.time_ms += LOOK_STEADY_MS;
             commands += more;
+            look.reads += more;
             look.own_ns += (own_share * LOOK_STEADY_MS as f64 * 1e6) as u64;
             look.cpus.total += 100;
             look.cpus.busy += ((1.0 - idle_share / 2.0) * 100.0) as u64;
@@ -359,6 +367,24 @@ mod tests {
     }
 
     #[test]
+    fn pipelines_stay_on_all_cores_beside_another_program() {
+        let mut balance = Balance::new(vec![0, 1], 2, true);
+        let mut look = Look::default();
+        let mut pass = |reads: u64| {
+            look.time_ms += 1000;
+            look.own_ns += 1_200_000_000;
+            look.cpus.total += 200;
+            look.cpus.busy += 200; // others take 0.8 CPUs
+            look.reads += reads;
+            balance.take(look);
+            balance.serving()
+        };
+        assert_eq!([10_000; 4].map(&mut pass), [2; 4]);
+        assert_eq!([150_000; 2].map(&mut pass), [2, 1], "single requests");
+        assert_eq!(pass(10_000), 2, "pipelines again");
+    }
+
+    #[test]
     fn a_pause_in_the_traffic_discards_the_sample() {
         let mut balance = Balance::new(vec![0, 1], 2, true);
         assert!(balance.is_due(1000, 50_000) && !balance.take(Look::default()));
@@ -376,6 +402,7 @@ mod tests {
             look.cpus.total += 200;
             look.cpus.busy += 190; // others take 0.5 CPUs
             look.waits += waits;
+            look.reads += 100_000;
             balance.take(look);
             balance.serving()
         };
