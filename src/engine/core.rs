@@ -181,7 +181,6 @@ impl Core {
             self.take_mail();
         }
         if self.cx.shards > 1 {
-            self.exchange.last_ticks = self.cx.clock.begun();
             // Others wait for this work, while new input keeps only this core busy.
             self.serve_queue(false);
             self.receive_fragments();
@@ -217,7 +216,9 @@ impl Core {
         self.aof.send_logged_mails(&mut self.cx);
         self.clients.take_served(&mut self.cx);
         self.clients.flush_pushes(&mut self.cx);
-        self.send_replies();
+        if self.exchange.are_replies_due(&self.cx) {
+            self.send_replies();
+        }
         self.cx.ring.submit();
     }
 
@@ -336,7 +337,10 @@ impl Core {
             }
             match completion.operation {
                 Operation::Receive => {
-                    self.on_receive(completion);
+                    let continues = self.completions.front().is_some_and(|next| {
+                        next.token == completion.token && next.received.is_some()
+                    });
+                    self.on_receive(completion, continues);
                     self.between_inputs();
                 }
                 Operation::Send => {

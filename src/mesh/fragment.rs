@@ -11,7 +11,7 @@ use crate::keyspace::watch::WatchToken;
 use crate::resp::Lent;
 use crate::resp::request::{APART_FROM, Args, Caller, Key, KeyHash, Span};
 use crate::structures::entry::Text;
-use crate::structures::table::prefetch;
+use crate::structures::table::{prefetch, prefetch_spare};
 
 use super::place::Place;
 
@@ -208,6 +208,7 @@ impl Fragment {
     #[inline]
     pub fn push(&mut self, command: u16, args: &Args<'_>) {
         let (spans_from, keys_from) = (self.spans.len() as u32, self.keys.len() as u32);
+        self.prefetch_room();
         match args.apart() {
             [] => self.copy(args, 0..args.len()),
             _ => self.copy_apart(args),
@@ -242,11 +243,21 @@ impl Fragment {
     /// Adds a key, the first of these `arguments`, to the last share.
     #[inline]
     pub fn extend_share(&mut self, args: &Args<'_>, arguments: Range<usize>, key: &Key<'_>) {
+        self.prefetch_room();
         self.copy(args, arguments);
         self.keys.push(key.hashed());
         if let Some(share) = self.requests.last_mut() {
             share.spans_to = self.spans.len() as u32;
         }
+    }
+
+    /// Takes the lines that the next requests will fill from the cache of the core that ran this fragment last.
+    #[inline(always)]
+    fn prefetch_room(&self) {
+        prefetch_spare(&self.bytes, 8 * LINE);
+        prefetch_spare(&self.spans, 4 * LINE);
+        prefetch_spare(&self.keys, 3 * LINE);
+        prefetch_spare(&self.requests, 3 * LINE);
     }
 
     /// Adjacent arguments are contiguous in the input, so one copy takes all of them, with the separators.

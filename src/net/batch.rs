@@ -193,7 +193,7 @@ impl Batch {
 
     /// The index of the fragment for a shard, which is created if there is none.
     #[inline]
-    fn index_of(&mut self, shard: usize, pool: &mut Pool) -> usize {
+    pub fn index_of(&mut self, shard: usize, pool: &mut Pool) -> usize {
         if self.indexes[shard] == 0 {
             let mut fragment = pool.fragments.pop().unwrap_or_default();
             (fragment.place, fragment.caller) = (self.origin.place, self.origin.caller);

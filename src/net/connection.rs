@@ -23,6 +23,8 @@ use super::state::State;
 
 /// Kept input up to this size grows as vectors do; above it, only as far as the current request needs.
 const INPUT_EXACT: usize = 32 * 1024;
+/// The same for a pipeline of short requests.
+const INPUT_PIPELINE: usize = 256 * 1024;
 /// From this size on it gets room for the whole request at once.
 const INPUT_EARNEST: usize = 16 * 1024 * 1024;
 /// Unused input memory that an idle connection may keep.
@@ -447,6 +449,11 @@ impl Connection {
         (is_answered && self.sent.commands > 0).then_some(self.sent.stamp)
     }
 
+    /// Whether its requests are short on average, so that copying its input is cheap.
+    pub fn sends_short(&self) -> bool {
+        self.bytes_in < self.commands * 1024
+    }
+
     /// Keeps input for later.
     pub fn keep_input(&mut self, bytes: &[u8]) {
         if self.input_at == self.input.len() {
@@ -454,7 +461,8 @@ impl Connection {
             self.input_at = 0;
         }
         let length = self.input.len() + bytes.len();
-        if length > INPUT_EXACT && length > self.input.capacity() {
+        let is_long = self.needs > INPUT_EXACT || length > INPUT_PIPELINE;
+        if is_long && length > INPUT_EXACT && length > self.input.capacity() {
             // A long request is arriving. Double its room as needed, but never beyond the length of the request. Once a good
             // part has arrived, it gets room for all of it, which uses only address space at first: copying hundreds of
             // megabytes when they outgrow their room would block the core.

@@ -106,6 +106,19 @@ pub fn prefetch(address: *const u8) {
     let _ = address;
 }
 
+/// Prefetches, for writing, the line that a vector will grow into `ahead` bytes from now. Another core may have it in its cache.
+#[inline]
+pub fn prefetch_spare<T>(items: &[T], ahead: usize) {
+    let address = items.as_ptr_range().end.cast::<u8>().wrapping_add(ahead);
+    #[cfg(all(target_arch = "x86_64", not(miri)))]
+    // SAFETY: a prefetch is a hint that never faults; processors without this one ignore it.
+    unsafe {
+        std::arch::asm!("prefetchw [{}]", in(reg) address, options(nostack, readonly, preserves_flags));
+    }
+    #[cfg(not(all(target_arch = "x86_64", not(miri))))]
+    let _ = address;
+}
+
 /// Prefetches all of a slice.
 #[inline]
 pub fn prefetch_all<T>(items: &[T]) {

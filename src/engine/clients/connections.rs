@@ -450,8 +450,8 @@ impl Clients {
 }
 
 impl Core {
-    /// Handles the completion of a receive.
-    pub(crate) fn on_receive(&mut self, mut completion: Completion) {
+    /// Handles the completion of a receive. If it `continues`, the next one has more bytes of the same connection.
+    pub(crate) fn on_receive(&mut self, mut completion: Completion, continues: bool) {
         let place = Place::of_token(completion.token);
         if let Some(mut connection) = self.clients.connections.take(place) {
             if !completion.more {
@@ -466,6 +466,10 @@ impl Core {
                 if connection.state.is_open() {
                     connection.client.active_ms = self.cx.clock.steady_ms();
                     match connection.tls {
+                        // The pieces of a pipeline form one batch, which saves round trips between the cores.
+                        None if continues && self.cx.shards > 1 && connection.sends_short() => self
+                            .clients
+                            .keep_bytes(&mut self.cx, &mut connection, bytes),
                         None => self.on_bytes(&mut connection, bytes),
                         Some(_) => self.on_records(&mut connection, bytes),
                     }

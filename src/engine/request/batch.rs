@@ -93,6 +93,13 @@ impl Core {
         self.exchange.pool.batch(origin, self.cx.shards)
     }
 
+    /// Gives the connection a batch with a fragment for a shard, ahead of the first request for it.
+    pub(crate) fn open_batch(&mut self, connection: &mut Connection, shard: usize) {
+        let mut batch = self.take_batch(connection);
+        batch.index_of(shard, &mut self.exchange.pool);
+        connection.batch = Some(batch);
+    }
+
     /// Adds a request whose keys are all on shard `owner` to the connection's batch.
     #[inline]
     pub(crate) fn add_request(

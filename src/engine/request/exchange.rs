@@ -6,9 +6,16 @@
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};
 
+use crate::base::clock::ticks;
 use crate::mesh::{Commits, Envelope, Fragment, Place, Receiver, Sender};
 use crate::net::Pool;
 
+use crate::engine::context::Context;
+
+/// The longest time between two exchanges, apart from the input of one connection.
+const EXCHANGE_NS: u64 = 40_000;
+/// The same for replies to clients. Each send wakes a client, so they are better sent together.
+const REPLY_NS: u64 = 1_000_000;
 /// Empty lists of fragments that are kept for reuse.
 const SPARE_LISTS_MAX: usize = 64;
 
@@ -39,8 +46,9 @@ pub(crate) struct Exchange {
     spare_lists: Vec<Fragments>,
     /// Empty batches and fragments.
     pub(super) pool: Pool,
-    /// Clock ticks at the last exchange with the other cores.
-    pub last_ticks: u64,
+    /// Clock ticks at the last exchange with the other cores, and at the last sending of replies.
+    exchanged: u64,
+    replied: u64,
 }
 
 impl Exchange {
@@ -60,8 +68,29 @@ impl Exchange {
             uncommitted: BinaryHeap::new(),
             spare_lists: Vec::new(),
             pool: Pool::default(),
-            last_ticks: 0,
+            exchanged: 0,
+            replied: 0,
         }
+    }
+
+    /// Notes an exchange with the other cores at this time, in clock ticks.
+    pub fn note(&mut self, now: u64) {
+        self.exchanged = now;
+    }
+
+    /// Whether the next exchange within a turn is due.
+    #[inline]
+    pub(super) fn is_due(&self, cx: &Context) -> bool {
+        let last = self.exchanged.max(cx.clock.begun());
+        ticks().wrapping_sub(last) > cx.observatory.scale.ticks(EXCHANGE_NS)
+    }
+
+    /// Whether this exchange also sends the finished replies to clients.
+    pub fn are_replies_due(&mut self, cx: &Context) -> bool {
+        let (now, last) = (ticks(), self.replied.max(cx.clock.begun()));
+        let is_due = now.wrapping_sub(last) > cx.observatory.scale.ticks(REPLY_NS);
+        self.replied = if is_due { now } else { last };
+        is_due
     }
 
     fn peer_to_send(&mut self, core: usize) -> &mut Peer {

@@ -173,17 +173,13 @@ impl Core {
     /// replies, so that neither the cores nor the clients wait for the end of the turn.
     #[inline]
     pub(crate) fn between_inputs(&mut self) {
-        /// The longest time between two exchanges, apart from the input of one connection.
-        const INTERVAL_NS: u64 = 40_000;
         if self.cx.shards == 1 || self.cx.scripting.runs() || self.cx.stopping {
             return;
         }
-        let now = ticks();
-        if now.wrapping_sub(self.exchange.last_ticks) > self.cx.observatory.scale.ticks(INTERVAL_NS)
-        {
+        if self.exchange.is_due(&self.cx) {
             self.exchange_now();
             self.cx.clock.restart(ticks());
-            self.exchange.last_ticks = self.cx.clock.last();
+            self.exchange.note(self.cx.clock.last());
         } else if self.cx.link().has_scheduled() {
             self.serve_queue(false);
         }

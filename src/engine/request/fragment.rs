@@ -11,6 +11,7 @@ use crate::mesh::Fragment;
 use crate::mesh::fragment::{ExecUnit, FragmentRequest};
 use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Lent, Reply};
+use crate::structures::table::prefetch_spare;
 
 use crate::engine::clients::blocked::register;
 use crate::engine::clients::monitor::show_fragment;
@@ -137,6 +138,8 @@ impl Execution<'_> {
         core.cx.clock.restart(ticks());
         while let Some(request) = requests.get(self.ends.len()) {
             let index = self.ends.len();
+            prefetch_spare(&self.out, 256);
+            prefetch_spare(&self.ends, 128);
             if fragment.keys_before(index + 1) > prefetched {
                 prefetched = prefetched.max(fragment.keys_before(index));
                 let ahead = keys[prefetched..].iter().take(LOOKAHEAD);

@@ -46,6 +46,17 @@ pub(crate) enum Flow {
 static TOO_LONG: Seldom = Seldom::new();
 
 impl Clients {
+    /// Keeps received bytes that are executed later.
+    pub fn keep_bytes(&mut self, cx: &mut Context, connection: &mut Connection, bytes: &[u8]) {
+        match connection.take_long(bytes) {
+            Some(rest) => {
+                connection.keep_input(rest);
+                self.after_keeping(cx, connection);
+            }
+            None => self.limit_input(cx, connection),
+        }
+    }
+
     /// Applies the limits to kept input, and resumes the connection if it can run.
     pub fn after_keeping(&mut self, cx: &mut Context, connection: &mut Connection) {
         if connection.pending_input() >= connection.needs {
@@ -93,14 +104,7 @@ impl Core {
         let away = lacks_shard(&self.cx, connection);
         let waits = connection.state.is_waiting() || connection.held.is_any();
         if waits || connection.pending_input() > 0 || away || self.clients.outbox.is_choked() {
-            match connection.take_long(bytes) {
-                Some(rest) => {
-                    connection.keep_input(rest);
-                    self.clients.after_keeping(&mut self.cx, connection);
-                }
-                None => self.clients.limit_input(&mut self.cx, connection),
-            }
-            return;
+            return self.clients.keep_bytes(&mut self.cx, connection, bytes);
         }
         connection.barrier = self.cx.links.barrier();
         let mut budget = COMMANDS_MAX;
@@ -362,6 +366,9 @@ impl Core {
             connection
                 .unlogged
                 .note(round, shard.uncommitted, path == Path::Direct);
+        }
+        if let Some(remote) = self.reading.remote.take() {
+            self.open_batch(connection, remote); // so that this reply is not sent by itself
         }
         if let Some(batch) = &mut connection.batch {
             let commit = self.cx.round.take_commit();

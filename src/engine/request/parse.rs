@@ -99,6 +99,8 @@ pub(crate) struct Reading {
     pub waits: bool,
     /// The path of the requests that are being dispatched.
     pub path: Path,
+    /// A shard of another core that one of them needs, if they have no batch yet.
+    pub(super) remote: Option<usize>,
     /// The reply to a client command within a batch.
     pub(super) reply: Vec<u8>,
 }

@@ -255,10 +255,15 @@ impl Core {
             && self.cx.config.pipeline_order == PipelineOrder::Relaxed
             && !self.transactions.keeps_shards()
             && !(connection.unlogged.is_ordered && self.aof.awaits_disk(&self.cx, connection));
+        self.reading.remote = None;
         if !is_usual {
             return self.plan_in_full(connection, all, items, is_home_ready);
         }
         self.reading.path = batch_path(&self.cx, connection, false, is_home_ready);
+        if connection.batch.is_none() {
+            let mut owners = items.iter().map(|it| shard_of(it.slot, self.cx.shards));
+            self.reading.remote = owners.find(|owner| *owner != self.cx.index);
+        }
         Some(items.len())
     }
 
