@@ -72,8 +72,13 @@ pub fn merge_by_key<'a>(
             *rest = &rest[length..];
         }
     }
+    if how == Merge::Concat && error.is_none() {
+        reply.array(sum as usize);
+    }
     for owner in owners {
-        shares[usize::from(*owner)] = None;
+        if let (Some(rest), Merge::Concat) = (shares[usize::from(*owner)].take(), how) {
+            reply.buffer().extend_from_slice(rest);
+        }
     }
     match (error, how) {
         (Some(error), _) => {

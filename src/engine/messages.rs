@@ -339,7 +339,9 @@ impl Core {
             let mut facts = connection.facts(self.cx.index);
             // The request that asks has left its input buffer; Redis counts it while it runs.
             let pending = self.transactions.pending(connection.place.index);
-            if let Some(Pending::Answers { request, .. }) = pending {
+            if let Some(Pending::Answers { requests, .. }) = pending
+                && let [request, ..] = &requests[..]
+            {
                 facts.input_bytes += request.args.wire_bytes();
                 facts.argument_bytes += request.args.size();
                 facts.commands = facts.commands.saturating_sub(1);

@@ -13,23 +13,27 @@ use crate::net::{Awaited, Connection};
 use crate::resp::Reply;
 use crate::resp::request::{Args, OwnedArgs};
 
-use crate::engine::clients::monitor::CommandLog;
 use crate::engine::context::Context;
 use crate::engine::core::Core;
 use crate::engine::transaction::multi::Exec;
 use crate::engine::transaction::pending::Pending;
-
-/// A question, and the function that makes the reply from the answers.
-pub(crate) struct Question {
-    pub ask: Ask,
-    pub then: FinishFn,
-}
 
 /// A request that waits for answers, and the function that makes its reply from them.
 pub(crate) struct Asked {
     pub command: &'static Registered,
     pub args: OwnedArgs,
     pub then: FinishFn,
+}
+
+impl Asked {
+    pub fn new(command: &'static Registered, args: &Args<'_>, then: FinishFn) -> Self {
+        let args = OwnedArgs::copy_of(args);
+        Asked {
+            command,
+            args,
+            then,
+        }
+    }
 }
 
 /// Questions that have not been answered yet.
@@ -75,12 +79,10 @@ impl Core {
     pub(crate) fn ask(
         &mut self,
         connection: &mut Connection,
-        command: &'static Registered,
-        args: &Args<'_>,
-        question: Question,
+        mut ask: Ask,
+        requests: Vec<Asked>,
         mut exec: Option<Box<Exec>>,
     ) {
-        let Question { mut ask, then } = question;
         let barrier = match &mut ask {
             // A role change waits for the primary's connection, which therefore cannot wait for it.
             Ask::Control(ask) if !connection.client.primary => {
@@ -100,30 +102,20 @@ impl Core {
             Ask::Clients(_) => self.cx.shards + 1,
             Ask::Control(_) => 1,
         };
-        self.transactions.wait(
-            place.index,
-            Pending::Answers {
-                answers: vec![None; expected],
-                request: Asked {
-                    command,
-                    args: OwnedArgs::copy_of(args),
-                    then,
-                },
-                asked: self.cx.clock.last(),
-                blocks,
-                barrier: barrier.map(Box::new),
-                exec,
-            },
-        );
+        let pending = Pending::Answers {
+            answers: vec![None; expected],
+            requests,
+            asked: self.cx.clock.last(),
+            blocks,
+            barrier: barrier.map(Box::new),
+            exec,
+        };
+        self.transactions.wait(place.index, pending);
         match ask {
             Ask::Cores(ask) => self.questions.ask_cores(&mut self.cx, place, &ask),
             Ask::Clients(ask) => {
-                self.questions.ask_control(
-                    &self.cx,
-                    place,
-                    self.cx.shards,
-                    ControlAsk::Clients(ask.clone()),
-                );
+                let (control, last) = (ControlAsk::Clients(ask.clone()), self.cx.shards);
+                self.questions.ask_control(&self.cx, place, last, control);
                 self.questions
                     .ask_cores(&mut self.cx, place, &CoreAsk::Clients(ask));
             }
@@ -133,60 +125,13 @@ impl Core {
                     ControlAsk::Replication { .. }
                         | ControlAsk::CountReplicas { .. }
                         | ControlAsk::Cluster(_)
+                        | ControlAsk::ClusterChanges(_)
                 ) {
                     self.aof.flush_home(&mut self.cx); // the answer counts what this turn has done so far
                 }
                 self.questions.ask_control(&self.cx, place, 0, ask);
             }
         }
-    }
-
-    /// Asks the control core about several requests of the connection at once; it waits for the answer, which is `Each`.
-    pub(crate) fn ask_for_each(
-        &mut self,
-        connection: &mut Connection,
-        ask: ControlAsk,
-        requests: Vec<Asked>,
-    ) {
-        connection.state.wait_for(Awaited::Task);
-        let pending = Pending::Each(requests, self.cx.clock.last());
-        self.transactions.wait(connection.place.index, pending);
-        self.aof.flush_home(&mut self.cx);
-        self.questions
-            .ask_control(&self.cx, connection.place, 0, ask);
-    }
-
-    /// Replies to requests that were asked about together.
-    fn on_each_answer(&mut self, place: Place, answer: CoreAnswer) {
-        let Some(Pending::Each(requests, asked)) = self.transactions.end_wait(place.index) else {
-            return;
-        };
-        let Some(mut connection) = self.clients.connections.take(place) else {
-            return;
-        };
-        let CoreAnswer::Each(answers) = answer else {
-            unreachable!("each request has an answer")
-        };
-        assert_eq!(answers.len(), requests.len(), "each request has an answer");
-        // Together they took as long as one, so each counts with its share, and none looks slow.
-        let share = ticks().wrapping_sub(asked) / answers.len().max(1) as u64;
-        for (request, answer) in requests.into_iter().zip(answers) {
-            let begun = ticks().wrapping_sub(share);
-            let out = finish_asked(
-                &mut self.cx,
-                &mut self.command_log,
-                &mut connection,
-                &request,
-                vec![answer],
-                begun,
-            );
-            self.clients.write_reply(&mut connection, |reply| {
-                reply.buffer().extend_from_slice(&out)
-            });
-        }
-        connection.state.end_wait(Awaited::Task);
-        self.clients.resume(&mut self.cx, &mut connection);
-        self.clients.put_back(&mut self.cx, connection);
     }
 
     /// Waits for the next barrier of an EXEC that holds no shard, or replies if none is left.
@@ -227,7 +172,6 @@ impl Core {
                 answers, barrier, ..
             }) => (answers, barrier),
             Some(Pending::Barrier(_)) => return self.on_barrier_passed(place, &answer),
-            Some(Pending::Each(..)) => return self.on_each_answer(place, answer),
             _ => return,
         };
         // The answer to a barrier does not replace the answer to the request.
@@ -242,7 +186,7 @@ impl Core {
         }
         let Some(Pending::Answers {
             answers,
-            request,
+            requests,
             asked,
             blocks,
             exec,
@@ -260,15 +204,8 @@ impl Core {
             }
             return;
         };
-        let answers: Vec<CoreAnswer> = answers.into_iter().flatten().collect();
-        let out = finish_asked(
-            &mut self.cx,
-            &mut self.command_log,
-            &mut connection,
-            &request,
-            answers,
-            asked,
-        );
+        let answers = answers.into_iter().flatten().collect();
+        let out = self.reply_from(&mut connection, requests, answers, asked);
         self.clients
             .subscribers
             .note_tracking(&mut self.cx, &mut connection);
@@ -294,31 +231,43 @@ impl Core {
         }
         self.clients.put_back(&mut self.cx, connection);
     }
-}
 
-/// Makes the reply to a request from its answers and counts the run, which began at `asked`, in clock ticks.
-fn finish_asked(
-    cx: &mut Context,
-    command_log: &mut CommandLog,
-    connection: &mut Connection,
-    request: &Asked,
-    answers: Vec<CoreAnswer>,
-    asked: u64,
-) -> Vec<u8> {
-    let mut out = Vec::new();
-    let core = cx.view(cx.clock.unix_ms());
-    let mut context = Invocation {
-        client: &mut connection.client,
-        core: &core,
-    };
-    let resp3 = context.client.resp3;
-    let outcome = (request.then)(&mut context, answers, &mut Reply::new(&mut out, resp3));
-    if let Err(error) = outcome {
-        cx.failed(request.command, &error, &mut out, 0);
+    /// Makes the replies to requests from their answers and counts their runs, which began at `asked`, in clock ticks.
+    fn reply_from(
+        &mut self,
+        connection: &mut Connection,
+        requests: Vec<Asked>,
+        mut answers: Vec<CoreAnswer>,
+        asked: u64,
+    ) -> Vec<u8> {
+        let answers = match &mut answers[..] {
+            [CoreAnswer::Each(each)] => each.drain(..).map(|answer| vec![answer]).collect(),
+            _ => vec![answers],
+        };
+        assert_eq!(answers.len(), requests.len(), "each request has an answer");
+        // Together they took as long as one, so each counts with its share, and none looks slow.
+        let share = ticks().wrapping_sub(asked) / requests.len() as u64;
+        let (cx, client, mut out) = (&mut self.cx, &mut connection.client, Vec::new());
+        for (
+            Asked {
+                command,
+                args,
+                then,
+            },
+            answers,
+        ) in requests.into_iter().zip(answers)
+        {
+            let (begun, start, resp3) = (ticks().wrapping_sub(share), out.len(), client.resp3);
+            let core = &cx.view(cx.clock.unix_ms());
+            let reply = &mut Reply::new(&mut out, resp3);
+            if let Err(error) = then(&mut Invocation { client, core }, answers, reply) {
+                cx.failed(command, &error, &mut out, start);
+            }
+            let args = args.args(client.caller());
+            self.command_log.ran_since(cx, command, &args, begun, 0);
+        }
+        out
     }
-    let args = request.args.args(connection.client.caller());
-    command_log.ran_since(cx, request.command, &args, asked, 0);
-    out
 }
 
 /// Returns the barrier to wait for before the next command. An EXEC that holds shards waits at its end instead, and until then

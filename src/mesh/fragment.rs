@@ -44,6 +44,8 @@ pub struct Fragment {
     pub execs: Vec<ExecUnit>,
     /// Some request may write.
     pub writes: bool,
+    /// Some request may run long, so the shard's own core should run it.
+    pub is_slow: bool,
     /// The client as scripts see it, if there is a script among the requests.
     pub script_client: Option<Box<ScriptClient>>,
     /// If there are monitors: the client's description for their lines.
@@ -195,7 +197,7 @@ impl Fragment {
         self.ack_cores.clear();
         (self.script_client, self.shown, self.blocked) = (None, None, None);
         (self.writes, self.is_over_budget, self.starts_again) = (false, false, false);
-        (self.commit, self.share_ticks) = (0, 0);
+        (self.commit, self.share_ticks, self.is_slow) = (0, 0, false);
     }
 
     /// Memory of the replies in bytes, if they are large.
@@ -223,6 +225,12 @@ impl Fragment {
             spans_from,
             spans_to: self.spans.len() as u32,
         });
+    }
+
+    /// Appends a request without keys as this shard's share of it.
+    pub fn push_part(&mut self, command: u16, args: &Args<'_>) {
+        self.push(command, args);
+        self.requests.last_mut().expect("it was pushed").step = 1;
     }
 
     /// Appends an empty share of a request whose keys are `step` arguments apart, and which has no long arguments.

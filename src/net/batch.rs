@@ -276,6 +276,26 @@ impl Batch {
         self.sources.push(Source::Shares(merge, keys as u32));
     }
 
+    /// Adds a request without keys that every shard answers for itself.
+    pub fn push_to_all(
+        &mut self,
+        command: &Registered,
+        args: &Args<'_>,
+        merge: Merge,
+        pool: &mut Pool,
+    ) {
+        self.shared.push(command.id, args);
+        for shard in 0..self.indexes.len() {
+            let index = self.index_of(shard, pool);
+            self.fragment(index).push_part(command.id, args);
+            self.fragment(index).is_slow |= !command.spec.flags.has(Flags::FAST);
+            self.share_keys.push(index as u16);
+        }
+        let shares = Source::Shares(merge, self.indexes.len() as u32);
+        self.sources.push(shares);
+        self.is_ordered = true;
+    }
+
     /// The requests that are added until `end_exec` are the commands of one EXEC.
     /// If it spans shards, no fragment writes the header of its reply, and `header` has the length.
     pub fn begin_exec(&mut self, header: Option<usize>) {

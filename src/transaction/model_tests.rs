@@ -196,12 +196,7 @@ impl World {
             3 => {
                 let complete = core.under_way.iter().position(|(one, _)| one.is_complete());
                 if let Some((transaction, script)) = complete.map(|at| core.under_way.remove(at)) {
-                    let outcomes = transaction.take_outcomes().into_iter();
-                    let shards = outcomes.filter_map(|outcome| match outcome {
-                        Outcome::Lent(shard) | Outcome::Fetched(shard) => Some(shard),
-                        Outcome::Reply(..) | Outcome::Fragment(_) => None,
-                    });
-                    core.running = Some((script, shards.collect(), 0));
+                    core.running = Some((script, transaction.take_shards(), 0));
                 }
             }
             4 if core.shard.is_none() => {

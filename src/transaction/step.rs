@@ -6,7 +6,6 @@ use crate::base::clock::Moment;
 use crate::effect::Step;
 use crate::mesh::sync::{AtomicBool, AtomicU64, AtomicUsize, Ordering, lock};
 use crate::mesh::{Commits, Fragment, Place, Sequenced};
-use crate::resp::request::{Caller, OwnedArgs};
 use crate::shard::Shard;
 
 /// What a participant does when the transaction is at the head of its queue.
@@ -14,15 +13,6 @@ use crate::shard::Shard;
 pub enum Work {
     /// Lends its shard to the home core.
     Lend,
-    /// Runs this command on its own shard.
-    Part {
-        /// Place in the command table.
-        command: u16,
-        /// Its arguments.
-        args: OwnedArgs,
-        /// The client that asks.
-        caller: Caller,
-    },
     /// Runs its fragment of a batch.
     Split(Split),
 }
@@ -38,7 +28,8 @@ pub struct Split {
     number: u64,
     /// The number of key accesses in the largest fragment.
     weight: usize,
-    has_scripts: bool,
+    /// Some fragment may run long.
+    is_slow: bool,
 }
 
 impl Split {
@@ -53,9 +44,9 @@ impl Split {
         writes.then(|| Step::of(self.number, &self.writers))
     }
 
-    /// Whether each fragment has at most `most` key accesses and no script.
+    /// Whether each fragment has at most `most` key accesses and cannot run long.
     pub fn is_quick(&self, most: usize) -> bool {
-        self.weight <= most && !self.has_scripts
+        self.weight <= most && !self.is_slow
     }
 
     /// The number of key accesses in the largest fragment.
@@ -70,8 +61,6 @@ pub enum Outcome {
     Lent(Box<Shard>),
     /// Its shard, which the home core has fetched while the participant slept.
     Fetched(Box<Shard>),
-    /// Its part's reply, and the clock ticks that it took.
-    Reply(Vec<u8>, u64),
     /// Its fragment, with the replies.
     Fragment(Box<Fragment>),
 }
@@ -105,7 +94,7 @@ impl Sequenced for Arc<Transaction> {
     }
 
     fn is_split(&self) -> bool {
-        !matches!(self.work, Work::Lend)
+        Transaction::is_split(self)
     }
 
     fn on_sequenced(&self, sequence: u64, barrier: u64, commits: &Commits) {
@@ -158,7 +147,7 @@ impl Transaction {
         }
         let weights = fragments.iter().map(|(_, fragment)| fragment.weight());
         split.weight = weights.max().unwrap_or(0);
-        split.has_scripts = fragments.iter().any(|(_, it)| it.script_client.is_some());
+        split.is_slow = fragments.iter().any(|(_, fragment)| fragment.is_slow);
         let participants = fragments.iter().map(|(shard, _)| *shard).collect();
         let place = fragments[0].1.place;
         let mut transaction = Transaction::new(home, place, participants, Work::Split(split), now);
@@ -166,6 +155,11 @@ impl Transaction {
             *outcome = Mutex::new(Some(Outcome::Fragment(fragment)));
         }
         transaction
+    }
+
+    /// Whether its participants run fragments, instead of lending their shards.
+    pub fn is_split(&self) -> bool {
+        matches!(self.work, Work::Split(_))
     }
 
     /// Its position in the global order; `u64::MAX` until it is scheduled.
@@ -269,12 +263,13 @@ impl Transaction {
         self.is_complete() && commits.includes(self.uncommitted())
     }
 
-    /// Takes the outcomes, in the order of the participants.
-    pub fn take_outcomes(&self) -> Vec<Outcome> {
-        assert!(self.is_complete(), "outcomes are taken when all are there");
-        self.outcomes
-            .iter()
-            .filter_map(|outcome| lock(outcome).take())
-            .collect()
+    /// Takes the lent shards, in the order of the participants.
+    pub fn take_shards(&self) -> Vec<Box<Shard>> {
+        assert!(self.is_complete(), "shards are taken when all are there");
+        let shard = |outcome: &Mutex<Option<Outcome>>| match lock(outcome).take()? {
+            Outcome::Lent(shard) | Outcome::Fetched(shard) => Some(shard),
+            Outcome::Fragment(_) => None,
+        };
+        self.outcomes.iter().filter_map(shard).collect()
     }
 }

@@ -17,7 +17,6 @@ use crate::mesh::Place;
 use crate::mesh::message::{CoreMessage, Push};
 use crate::net::{Connection, Held};
 use crate::pubsub::{Group, Tracker};
-use crate::shard::Shard;
 
 use crate::engine::clients::Clients;
 use crate::engine::clients::outbox::Outbox;
@@ -145,15 +144,6 @@ impl Outbox {
             connection.missing_acks += 1;
             connection.held.add(Held::CACHES);
             connection.output.hold(true);
-        }
-    }
-
-    /// The same after a command that has changed keys on all shards, and may concern all clients that track keys.
-    pub fn await_acks_of_all(&mut self, cx: &Context, connection: &mut Connection) {
-        let tracks = |shard: &Shard| shard.news.has_trackers();
-        if cx.shard.as_deref().is_none_or(tracks) {
-            let everyone = cx.everyone();
-            self.await_acks(cx, connection, &everyone);
         }
     }
 }

@@ -19,7 +19,7 @@ use crate::engine::clients::permissions::note_refused_password;
 use crate::engine::context::{Context, Held, shard_refs};
 use crate::engine::core::Core;
 use crate::engine::persistence::reload::reload_held;
-use crate::engine::questions::Question;
+use crate::engine::questions::Asked;
 use crate::engine::transaction::multi::{Exec, forget_watches};
 use crate::engine::transaction::pending::ShardsTask;
 
@@ -98,7 +98,7 @@ impl Core {
                 connection.state.close_after_replies();
             }
             Step::Ask { ask, then } => {
-                self.ask(connection, command, args, Question { ask, then }, None);
+                self.ask(connection, ask, vec![Asked::new(command, args, then)], None);
             }
             Step::Watch => self.watch(connection, args),
             Step::Unwatch => {
@@ -181,9 +181,9 @@ impl Core {
         match step {
             Step::Close => connection.state.close_after_replies(),
             Step::Ask { ask, then } => {
-                let question = Question { ask, then };
+                let requests = vec![Asked::new(command, args, then)];
                 self.aof.flush_all(&mut self.cx, &mut exec.held); // the EXEC's unit stays open
-                self.ask(connection, command, args, question, Some(exec));
+                self.ask(connection, ask, requests, Some(exec));
                 return None;
             }
             Step::Migrate(what) => {

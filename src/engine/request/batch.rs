@@ -112,6 +112,7 @@ impl Core {
         let mut batch = self.take_batch(connection);
         let fragment = batch.push(owner, command, args, &mut self.exchange.pool);
         if let Run::Script { .. } = command.spec.run {
+            fragment.is_slow = true;
             let client = &mut fragment.script_client;
             client.get_or_insert_with(|| Box::new(connection.client.for_script()));
         } else if self.cx.has_monitors() && !command.spec.flags.has(Flags::BLOCKING) {
@@ -146,6 +147,11 @@ impl Core {
             Run::Keys { step, merge, .. } if spans_shards(step) => {
                 let mut batch = self.take_batch(connection);
                 batch.push_shares(command, args, (step, merge), &mut self.exchange.pool);
+                connection.batch = Some(batch);
+            }
+            Run::Every { merge, .. } => {
+                let mut batch = self.take_batch(connection);
+                batch.push_to_all(command, args, merge, &mut self.exchange.pool);
                 connection.batch = Some(batch);
             }
             _ => {

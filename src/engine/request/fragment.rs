@@ -288,9 +288,15 @@ impl Execution<'_> {
         let (shard, out) = (&mut *self.held[0], &mut self.out);
         match command.spec.run {
             Run::Shard(handler) => core.execute(shard, command, handler, &args, out),
-            Run::Keys { plan, .. } if request.is_share() => {
+            run if request.is_share() => {
                 args.caller.borrows = false;
-                core.apply_plan(&mut [shard], command, plan, &args, out);
+                match run {
+                    Run::Keys { plan, .. } => {
+                        core.apply_plan(&mut [shard], command, plan, &args, out);
+                    }
+                    Run::Every { part, .. } => core.apply(shard, command, part, &args, out),
+                    _ => unreachable!("{} has no shares", command.name),
+                }
                 let now = ticks();
                 self.share_ticks += now.wrapping_sub(core.cx.clock.last());
                 core.cx.clock.restart(now);

@@ -13,13 +13,13 @@ use crate::config::PipelineOrder;
 use crate::net::Connection;
 use crate::resp::request::Args;
 use crate::transaction::plan::{self, Kind, Plan, Situation};
-use crate::transaction::{Owners, Work};
+use crate::transaction::Owners;
 
 use crate::engine::clients::permissions::may_still_run;
 use crate::engine::context::Context;
 use crate::engine::core::Core;
 use crate::engine::request::parse::{Item, LOOKAHEAD};
-use crate::engine::transaction::pending::{Pending, ShardsTask};
+use crate::engine::transaction::pending::ShardsTask;
 use crate::engine::transaction::script::first_shards;
 
 /// How the requests of the current run are executed.
@@ -340,9 +340,9 @@ impl Core {
             self.transactions.pin();
             return true;
         }
-        let task = Pending::Lent(ShardsTask::Input(count));
+        let task = ShardsTask::Input(count);
         self.transactions
-            .enqueue(&self.cx, connection, shards.to_vec(), task, Work::Lend);
+            .enqueue(&self.cx, connection, shards.to_vec(), task);
         false
     }
 }

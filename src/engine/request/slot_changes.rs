@@ -14,7 +14,7 @@ use crate::mesh::control_message::{ClusterAsk, ControlAsk};
 use crate::mesh::message::Ask;
 use crate::net::Connection;
 use crate::resp::Reply;
-use crate::resp::request::{Args, OwnedArgs, Span};
+use crate::resp::request::{Args, Span};
 
 use crate::engine::context::Context;
 use crate::engine::core::Core;
@@ -75,7 +75,8 @@ impl Core {
         }
         connection.commands += begun as u64;
         connection.client.last_command = asked.last().map(|request| request.command);
-        self.ask_for_each(connection, ControlAsk::ClusterChanges(asks), asked);
+        let ask = Ask::Control(ControlAsk::ClusterChanges(asks));
+        self.ask(connection, ask, asked, None);
         begun
     }
 }
@@ -108,13 +109,5 @@ fn slot_change(
     else {
         return None;
     };
-    let args = OwnedArgs::copy_of(args);
-    Some((
-        *ask,
-        Asked {
-            command,
-            args,
-            then,
-        },
-    ))
+    Some((*ask, Asked::new(command, args, then)))
 }

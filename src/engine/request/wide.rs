@@ -8,13 +8,12 @@ use crate::command::spec::Run;
 use crate::command::table::Registered;
 use crate::net::{Awaited, Connection};
 use crate::resp::request::{Args, OwnedArgs};
-use crate::transaction::Work;
 
 use crate::engine::clients::blocked::register;
 use crate::engine::clients::monitor::feed_monitors;
 use crate::engine::core::Core;
 use crate::engine::request::input::cursor_owner;
-use crate::engine::transaction::pending::{Pending, ShardsTask};
+use crate::engine::transaction::pending::ShardsTask;
 use crate::engine::transaction::schedule::is_shown_when_run;
 
 impl Core {
@@ -38,23 +37,9 @@ impl Core {
                 self.run_here(connection, command, args);
                 return self.clients.outbox.end_publish();
             }
-            Run::Every { merge, .. } => {
+            Run::Every { .. } => {
                 feed_monitors(&mut self.cx, &connection.client, command, args);
-                if !self.transactions.keeps_shards() {
-                    self.aof.flush_earlier_writes(&mut self.cx, connection);
-                }
-                let work = Work::Part {
-                    command: command.id,
-                    args: OwnedArgs::copy_of(args),
-                    caller: connection.client.caller(),
-                };
-                return self.transactions.enqueue(
-                    &self.cx,
-                    connection,
-                    self.cx.everyone(),
-                    Pending::Parts(merge),
-                    work,
-                );
+                return self.add_to_batch(connection, command, args);
             }
             Run::Cursor { begin, .. }
                 if !is_alone && cursor_begins(args.opt(1).unwrap_or_default()) =>

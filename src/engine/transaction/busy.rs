@@ -6,7 +6,7 @@ use std::sync::Arc;
 use crate::mesh::message::CoreMessage;
 use crate::net::{Awaited, Connection};
 use crate::resp::ErrorReply;
-use crate::transaction::{Outcome, Transaction, Work};
+use crate::transaction::Transaction;
 
 use crate::engine::clients::Clients;
 use crate::engine::context::{Context, Held};
@@ -55,7 +55,7 @@ impl Core {
         let waits = |transaction: &&Arc<Transaction>| {
             let is_stuck = runs_here || transaction.participants.iter().any(is_busy);
             match transactions.pending(transaction.place.index) {
-                _ if matches!(transaction.work, Work::Split(_)) => is_stuck,
+                _ if transaction.is_split() => is_stuck,
                 Some(Pending::Lent(ShardsTask::Input(_))) => true,
                 Some(Pending::Lent(
                     ShardsTask::Plan(..) | ShardsTask::Exec(_) | ShardsTask::Script(..),
@@ -96,15 +96,10 @@ impl Core {
             return;
         }
         if !transaction.give_up() {
-            if !self.cx.scripting.runs() || matches!(transaction.work, Work::Split(_)) {
+            if !self.cx.scripting.runs() || transaction.is_split() {
                 return; // it runs in this turn, or has begun and ends after the script
             }
-            let outcomes = transaction.take_outcomes().into_iter();
-            let shards = outcomes.filter_map(|outcome| match outcome {
-                Outcome::Lent(shard) | Outcome::Fetched(shard) => Some(shard),
-                Outcome::Reply(..) | Outcome::Fragment(_) => None,
-            });
-            self.release_shards(shards.collect());
+            self.release_shards(transaction.take_shards());
         }
         if transaction.is_given_up() {
             self.release_shards(transaction.take_fetched());
@@ -118,7 +113,7 @@ impl Core {
             }
         }
         self.take_back_lent_shard();
-        if let Work::Split(_) = transaction.work {
+        if transaction.is_split() {
             return self.refuse_split(transaction);
         }
         let pending = self.transactions.pending.remove(&place.index);

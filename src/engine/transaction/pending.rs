@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use crate::base::clock::ticks;
 use crate::command::client::{PlanFn, Reload};
-use crate::command::spec::Merge;
 use crate::command::table::Registered;
 use crate::mesh::Commits;
 use crate::mesh::control_message::ControlAsk;
@@ -26,12 +25,11 @@ use crate::engine::transaction::multi::Exec;
 pub(crate) enum Pending {
     /// Lent shards, and what to do with them.
     Lent(ShardsTask),
-    /// The replies of parts that run on every shard.
-    Parts(Merge),
     /// Answers of other cores.
     Answers {
         answers: Vec<Option<CoreAnswer>>,
-        request: Asked,
+        /// One request, or several that the control core answers together.
+        requests: Vec<Asked>,
         /// Clock ticks when the question was asked.
         asked: u64,
         /// The client counts as blocked.
@@ -41,8 +39,6 @@ pub(crate) enum Pending {
         /// An EXEC that continues after the answer.
         exec: Option<Box<Exec>>,
     },
-    /// The control core's answer to several requests that were asked about together, at this time in clock ticks.
-    Each(Vec<Asked>, u64),
     /// A barrier before or after the commands of an EXEC.
     Barrier(Box<Exec>),
     /// A thread that holds all shards and reads files.

@@ -21,7 +21,6 @@ impl Core {
         let is_worth_it = match &transaction.work {
             Work::Lend => true,
             Work::Split(split) => split.is_quick(BORROW_MAX),
-            Work::Part { .. } => false,
         };
         if !self.cx.config.borrow || !is_worth_it {
             return;

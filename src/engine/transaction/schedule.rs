@@ -5,7 +5,6 @@
 use std::sync::Arc;
 
 use crate::base::clock::ticks;
-use crate::command::merge::merge;
 use crate::command::spec::{Flags, Run};
 use crate::command::table::Registered;
 use crate::mesh::Place;
@@ -38,28 +37,20 @@ impl Aof {
 }
 
 impl Transactions {
-    /// Makes a connection wait for a transaction, which is scheduled at the end of the turn.
+    /// Makes a connection wait for an exclusive transaction, which is scheduled at the end of the turn.
     pub fn enqueue(
         &mut self,
         cx: &Context,
         connection: &mut Connection,
         participants: Vec<u16>,
-        pending: Pending,
-        work: Work,
+        task: ShardsTask,
     ) {
         connection.state.wait_for(Awaited::Task);
         cx.counters().transactions.add(1);
-        if matches!(pending, Pending::Lent(_)) {
-            cx.counters().waits.add(1);
-        }
-        self.pending.insert(connection.place.index, pending);
-        let transaction = Transaction::new(
-            cx.index,
-            connection.place,
-            participants,
-            work,
-            cx.clock.moment(),
-        );
+        cx.counters().waits.add(1);
+        let (place, now) = (connection.place, cx.clock.moment());
+        self.pending.insert(place.index, Pending::Lent(task));
+        let transaction = Transaction::new(cx.index, place, participants, Work::Lend, now);
         self.to_schedule.push(Arc::new(transaction));
     }
 }
@@ -82,13 +73,9 @@ impl Core {
             false => Some(task),
         };
         match left {
-            Some(task) => self.transactions.enqueue(
-                &self.cx,
-                connection,
-                participants,
-                Pending::Lent(task),
-                Work::Lend,
-            ),
+            Some(task) => self
+                .transactions
+                .enqueue(&self.cx, connection, participants, task),
             None => self.cx.counters().transactions.add(1),
         }
     }
@@ -254,12 +241,11 @@ impl Core {
             };
             let is_due = match transaction.work {
                 Work::Lend => may_lend,
-                Work::Part { .. } | Work::Split(_) => transaction.sequence() <= barrier,
+                Work::Split(_) => transaction.sequence() <= barrier,
             };
             if !is_due {
                 break;
             }
-            let is_split = matches!(transaction.work, Work::Split(_));
             // Its home core would get no reply before a long script has ended.
             if !matches!(&transaction.work, Work::Split(split) if split.is_quick(BORROW_MAX))
                 && !ran.is_empty()
@@ -268,7 +254,7 @@ impl Core {
                 self.cx.ring.submit();
             }
             self.cx.link().unschedule();
-            if !is_split && (transaction.is_taken() || transaction.is_given_up()) {
+            if !transaction.is_split() && (transaction.is_taken() || transaction.is_given_up()) {
                 continue;
             }
             let shard = self
@@ -278,47 +264,18 @@ impl Core {
                 .or_else(|| self.cx.reserved_shard.take());
             let mut shard = shard.expect("the queue is served with the shard in hand");
             shard.set_clock(transaction.now);
-            let outcome = match &transaction.work {
-                Work::Split(split) => {
-                    let (shard, outcome) = self.run_split(shard, &transaction, split);
-                    self.restore_home(shard);
-                    ran.extend(outcome.map(|outcome| (transaction, outcome)));
-                    continue;
-                }
-                Work::Lend => {
-                    self.cx.counters().lends.add(1);
-                    self.transactions.lends(transaction.clone());
-                    self.aof.flush(&mut self.cx, &mut shard);
-                    Outcome::Lent(shard)
-                }
-                Work::Part {
-                    command,
-                    args,
-                    caller,
-                } => {
-                    let mut out = Vec::new();
-                    let command = self.cx.table.by_id(*command);
-                    let args = args.args(*caller);
-                    let begun = self.cx.clock.last();
-                    shard.replaying = caller.primary;
-                    let Run::Every { part, .. } = command.spec.run else {
-                        unreachable!("{} does not run on every shard", command.name)
-                    };
-                    self.apply(&mut shard, command, part, &args, &mut out);
-                    shard.replaying = false;
-                    self.cx.clock.restart(ticks());
-                    let spent = self.cx.clock.last().wrapping_sub(begun);
-                    self.restore_home(shard);
-                    self.aof.flush_home(&mut self.cx);
-                    if self.clients.has_pushes() {
-                        self.clients.flush_pushes(&mut self.cx); // the home core asks whether they have arrived
-                    }
-                    Outcome::Reply(out, spent)
-                }
-            };
-            let own = self.cx.index;
+            if let Work::Split(split) = &transaction.work {
+                let (shard, outcome) = self.run_split(shard, &transaction, split);
+                self.restore_home(shard);
+                ran.extend(outcome.map(|outcome| (transaction, outcome)));
+                continue;
+            }
+            self.cx.counters().lends.add(1);
+            self.transactions.lends(transaction.clone());
+            self.aof.flush(&mut self.cx, &mut shard);
+            let (own, lent) = (self.cx.index, Outcome::Lent(shard));
             self.aof
-                .submit_outcome(&mut self.cx, transaction, own, outcome);
+                .submit_outcome(&mut self.cx, transaction, own, lent);
             self.take_back_lent_shard();
         }
         self.aof.submit_fragments(&mut self.cx, &mut ran);
@@ -353,8 +310,7 @@ impl Core {
 
     /// Finishes the split transactions of this core whose fragments have all run.
     pub(crate) fn finish_splits(&mut self) {
-        let is_done =
-            |it: &mut Arc<Transaction>| matches!(it.work, Work::Split(_)) && it.is_complete();
+        let is_done = |it: &mut Arc<Transaction>| it.is_split() && it.is_complete();
         let done: Vec<_> = self
             .transactions
             .under_way
@@ -371,25 +327,12 @@ impl Core {
         self.finish_splits();
         let mut index = 0;
         while let Some(transaction) = self.transactions.under_way.get(index) {
-            if matches!(transaction.work, Work::Split(_))
-                || !transaction.may_run(&self.cx.links.commits)
-            {
+            if transaction.is_split() || !transaction.may_run(&self.cx.links.commits) {
                 index += 1;
                 continue;
             }
             let transaction = self.transactions.under_way.swap_remove(index);
-            let (mut held, mut replies) = (Held::new(), Vec::new());
-            let mut longest = 0;
-            for outcome in transaction.take_outcomes() {
-                match outcome {
-                    Outcome::Lent(shard) | Outcome::Fetched(shard) => held.push(shard),
-                    Outcome::Reply(reply, spent) => {
-                        replies.push(reply);
-                        longest = spent.max(longest);
-                    }
-                    Outcome::Fragment(_) => unreachable!("split transactions are finished above"),
-                }
-            }
+            let mut held = transaction.take_shards();
             let is_served = self.unblock_held(&mut held);
             if transaction.place == Place::NOWHERE {
                 match self.transactions.take_task(&transaction) {
@@ -411,61 +354,24 @@ impl Core {
             }
             let pending = self.transactions.pending.remove(&transaction.place.index);
             let connection = self.clients.connections.take(transaction.place);
-            let (Some(pending), Some(mut connection)) = (pending, connection) else {
+            let (Some(Pending::Lent(task)), Some(mut connection)) = (pending, connection) else {
                 self.release_shards(held);
                 continue;
             };
-            match pending {
-                Pending::Lent(step) => {
-                    let keeps = step.may_share(&connection);
-                    match self.run_task(&mut connection, step, held) {
-                        Some(mut held) if keeps => {
-                            self.end_transaction(&mut held);
-                            self.clients
-                                .moving
-                                .leave_if_due(&mut self.cx, &mut connection);
-                            self.clients.put_back(&mut self.cx, connection);
-                            self.run_followers(&transaction.participants, held);
-                            index = 0;
-                            continue;
-                        }
-                        Some(held) => self.release_shards(held),
-                        None => {}
-                    }
+            let keeps = task.may_share(&connection);
+            match self.run_task(&mut connection, task, held) {
+                Some(mut held) if keeps => {
+                    self.end_transaction(&mut held);
+                    self.clients
+                        .moving
+                        .leave_if_due(&mut self.cx, &mut connection);
+                    self.clients.put_back(&mut self.cx, connection);
+                    self.run_followers(&transaction.participants, held);
+                    index = 0;
+                    continue;
                 }
-                Pending::Parts(how) => {
-                    connection.state.end_wait(Awaited::Task);
-                    let mut bytes = 0;
-                    self.clients.write_reply(&mut connection, |reply| {
-                        let start = reply.buffer().len();
-                        merge(how, &replies, reply);
-                        bytes = reply.buffer().len() - start;
-                    });
-                    if let Work::Part {
-                        command,
-                        args,
-                        caller,
-                    } = &transaction.work
-                    {
-                        // The parts ran at the same time: the command took as long as the longest.
-                        let (command, args) = (self.cx.table.by_id(*command), args.args(*caller));
-                        let begun = ticks().wrapping_sub(longest);
-                        self.command_log
-                            .ran_since(&mut self.cx, command, &args, begun, bytes);
-                        if command.spec.flags.has(Flags::WRITE) {
-                            self.clients
-                                .outbox
-                                .await_acks_of_all(&self.cx, &mut connection);
-                        }
-                    }
-                    self.clients.resume(&mut self.cx, &mut connection);
-                }
-                Pending::Answers { .. }
-                | Pending::Each(..)
-                | Pending::Barrier(_)
-                | Pending::Reloading(_) => {
-                    unreachable!("a connection waits for one thing at a time")
-                }
+                Some(held) => self.release_shards(held),
+                None => {}
             }
             self.clients.put_back(&mut self.cx, connection);
         }

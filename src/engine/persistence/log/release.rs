@@ -49,7 +49,7 @@ impl Aof {
         shard: usize,
         outcome: Outcome,
     ) {
-        if cx.round.is_gating() && matches!(outcome, Outcome::Reply(..) | Outcome::Fragment(_)) {
+        if cx.round.is_gating() && matches!(outcome, Outcome::Fragment(_)) {
             self.arrivals.push((transaction, shard, outcome));
         } else {
             arrive(cx, (transaction, shard, outcome));
