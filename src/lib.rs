@@ -62,6 +62,9 @@ pub(crate) mod shard;
 /// Per-core counters, INFO and metrics.
 pub(crate) mod observe;
 
+/// Active expiry and defragmentation of one shard.
+pub(crate) mod maintenance;
+
 /// The planner, and cross-shard transactions.
 pub(crate) mod transaction;
 

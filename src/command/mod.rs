@@ -1,6 +1,7 @@
 //! Commands: what one is, all of them, and one file for each group with declarations and handlers side by side.
 //!
 //! - `admit.rs`: whether a command may run: the gates in their fixed order
+//! - `charge.rs`: charges the cost of a command to its slot and its keys
 //! - `client.rs`: what is remembered of a client, and what the handlers of client commands may ask of their core
 //! - `deadline.rs`: when a key or a field of a hash expires, as clients write it
 //! - `decimal.rs`: floating-point arguments in a notation that every replica accepts
@@ -15,6 +16,7 @@
 //! - `permit.rs`: whether a user may run a command
 //! - `prefetch.rs`: prefetches the elements that the requests of a pipeline will read
 //! - `pubsub.rs`: publish and subscribe
+//! - `routing.rs`: describes requests to the cluster's routing rules
 //! - `scan.rs`: what HSCAN and SSCAN have in common: the cursor, the options and when a call has shown enough
 //! - `sentinel.rs`: the commands of a Sentinel: SENTINEL, and the others that it serves
 //! - `spec.rs`: what a command is
@@ -42,12 +44,14 @@
 //! - `string/`: string commands: values that are bytes, numbers among them
 
 pub mod admit;
+pub(crate) mod charge;
 pub mod client;
 pub mod connection;
 pub mod keys;
 pub mod merge;
 pub mod permit;
 pub(crate) mod prefetch;
+pub(crate) mod routing;
 pub mod server;
 pub mod spec;
 pub mod table;
@@ -78,6 +82,7 @@ mod string;
 pub(crate) mod transactions;
 mod wait;
 
+pub(crate) use generic::key_copy;
 pub use generic::{cursor_begins, cursor_slot};
 pub use scripting::change_functions;
 pub use server::digest::digest_of;

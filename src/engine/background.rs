@@ -157,7 +157,12 @@ impl Core {
         if !self.long_replies.is_empty() {
             self.continue_long_replies();
         }
-        self.defrag.run_if_due(&mut self.cx);
+        let (now, cx) = (self.cx.clock.steady_ms(), &mut self.cx);
+        if self.defrag.is_due(now) {
+            let keyspace = cx.shard.as_mut().map(|shard| &mut shard.keyspace);
+            self.defrag
+                .run(cx.index, keyspace, &cx.config, &cx.observatory, now);
+        }
         self.memory.memory_tick(&mut self.cx, &mut self.clients);
         limit_tracking(&mut self.cx);
         if self.clients.memory.are_limited() {
@@ -182,8 +187,7 @@ impl Core {
             self.cx.cron.next_ms = self.cx.clock.steady_ms() + interval;
             tick_at_end_of_pause(&mut self.cx);
         } else if self.expiry.is_pressing() {
-            self.expiry
-                .expire_some(&mut self.cx, &mut self.long_replies);
+            self.expire_some();
         }
         if self.migrations.copies() || self.target_links.has_answers() {
             self.continue_migrations();
@@ -198,6 +202,13 @@ impl Core {
         if let Some(shard) = self.cx.shard.take() {
             self.restore_home(shard); // a deletion may be what a blocked client waits for
         }
+    }
+
+    fn expire_some(&mut self) {
+        let (cx, has_long_reply) = (&mut self.cx, !self.long_replies.is_empty());
+        let (shard, may_delete) = (cx.shard.as_deref_mut(), !cx.gates.snapshot_memory_full);
+        self.expiry
+            .expire_some(shard, &cx.observatory, may_delete, has_long_reply);
     }
 
     fn tick(&mut self) {
@@ -218,13 +229,16 @@ impl Core {
         self.feed_tick();
         self.cx.scripting.scripts().follow_flush(); // an idle core frees evicted scripts too
         self.expiry
-            .begin_expiry(&mut self.cx, &mut self.long_replies);
+            .begin_tick(TICK_MS as u64, !self.long_replies.is_empty());
+        self.expire_some();
         self.aof
             .logs_tick(&mut self.cx, &mut self.clients, &mut self.following);
         self.target_links
             .links_tick(&self.cx, &mut self.clients.connections);
         self.clients.check_connections(&mut self.cx);
-        self.popular.publish_popular_keys(&self.cx);
+        if let Some(keys) = self.popular.publish(self.cx.clock.steady_ms()) {
+            self.cx.observatory.hottest.publish(self.cx.index, keys);
+        }
     }
 
     /// Whether there was no activity since the last tick and nothing waits for the next one.

@@ -33,7 +33,7 @@ use crate::engine::request::pause::Pause;
 use crate::engine::transaction::pending::AllShardsTask;
 use crate::engine::transaction::script::Scripting;
 
-pub(super) use shards::{Held, find_shard, shard_refs};
+pub(super) use crate::shard::held::{Held, begin_unit_on, find_shard, shard_refs};
 
 /// See the module documentation.
 pub(crate) struct Context {
@@ -174,6 +174,11 @@ impl Context {
     #[inline]
     pub fn poll_again(&mut self, has_work: bool) {
         self.polls_again |= has_work;
+    }
+
+    /// Nanoseconds since the previous command ended.
+    pub fn command_ns(&self) -> u64 {
+        self.ns_since(self.clock.last())
     }
 
     /// Whether any client of the server is in MONITOR mode.

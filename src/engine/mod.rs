@@ -6,7 +6,8 @@
 //! - `request/`: a request from its bytes to its reply, and the forward path
 //! - `transaction/`: the split and exclusive paths, EXEC and scripts
 //! - `clients/`: connections, blocking, pub/sub, tracking and client limits
-//! - `memory/`, `persistence/`, `replication/`, `cluster/`: a core's share of each
+//! - `eviction.rs`: enforces `maxmemory`
+//! - `persistence/`, `replication/`, `cluster/`: a core's share of each
 //! - `messages.rs`: handles messages from other cores; `questions.rs` sends those that a command has to wait for
 //! - `background.rs`: incremental work between requests; `sleep.rs`: parking and waking; `clock.rs`: the core's time
 //! - `simulation.rs`: the deterministic simulator, compiled for tests only
@@ -17,7 +18,7 @@ mod clock;
 mod cluster;
 mod context;
 mod core;
-mod memory;
+mod eviction;
 mod messages;
 mod persistence;
 mod questions;

@@ -11,8 +11,8 @@ use crate::tls::Secured;
 use super::flow::FlowEnd;
 use super::message::{Accepted, BusMessage, ClientsAsk, CoreAnswer};
 use super::place::Place;
-use super::primary::LinkEvent;
-use super::transfer::Report;
+use crate::cluster::migration::transfer::Report;
+use crate::replication::link::LinkEvent;
 
 /// A message to the control core.
 pub enum ControlMessage {

@@ -26,8 +26,8 @@ use crate::tls::Peer;
 use super::control_message::ControlAsk;
 use super::fragment::Fragment;
 use super::place::Place;
-use super::primary::FeedMessage;
-use super::transfer::Order;
+use crate::cluster::migration::transfer::Order;
+use crate::replication::link::FeedMessage;
 
 /// A rare message to a data core.
 pub enum CoreMessage {

@@ -8,12 +8,9 @@
 //! - `links.rs`: every core as the others see it: its parking slot, its inbox, whether it sleeps and how to wake it
 //! - `message.rs`: everything that is sent to a data core, but for requests and what belongs to them
 //! - `place.rs`: where a connection is kept on its core, by which messages between cores refer to it
-//! - `primary.rs`: what the thread of a replica's link, the control core, and the core that applies the stream share
-//!   of one link
 //! - `ring.rs`: a bounded ring from one producing core to one consuming core, in shared memory
 //! - `sleep.rs`: how a core goes to sleep without missing messages
 //! - `sync.rs`: where the mesh's lock-free parts get their atomics
-//! - `transfer.rs`: the queues and counters of an atomic slot migration
 
 mod berth;
 mod commits;
@@ -23,11 +20,9 @@ pub mod fragment;
 mod links;
 pub mod message;
 mod place;
-pub mod primary;
 mod ring;
 mod sleep;
 pub mod sync;
-pub mod transfer;
 
 pub use commits::Commits;
 pub use fragment::{Envelope, Fragment};

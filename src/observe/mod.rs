@@ -11,6 +11,7 @@
 //! - `memory.rs`: where memory goes, for INFO and MEMORY STATS
 //! - `metric_names.rs`: which field of INFO becomes which metric
 //! - `metrics.rs`: metrics for Prometheus, with the names and labels of the widely used Redis exporter
+//! - `popular.rs`: samples which keys clients ask for most
 //! - `primary_link.rs`: statistics of a replica's link to its primary
 //! - `rates.rs`: rates: how much happens each second now
 //! - `replication.rs`: INFO's section on replication, from the report of the control core
@@ -32,6 +33,7 @@ mod lines;
 mod memory;
 mod metric_names;
 pub mod metrics;
+mod popular;
 mod primary_link;
 mod rates;
 mod replication;
@@ -43,4 +45,5 @@ mod window;
 pub use counters::{About, CommandCounters, CommandTotals, CoreCounters, Counter, Observatory};
 pub use histogram::Histogram;
 pub use memory::{MemoryFacts, STARTUP_BYTES, ratio};
+pub(crate) use popular::Popular;
 pub use window::Shown;

@@ -1,10 +1,11 @@
 //! One stream of changes out of many: histories and offsets, the backlog, the merge of the shards' effect streams, and
-//! what is known about links. It decides and never acts; `control/replication` performs.
+//! what is known about links. `control/replication` drives it.
 //!
 //! - `backlog.rs`: the last bytes of the stream
 //! - `cut.rs`: what the control core asks of the shards for the stream
 //! - `handshake.rs`: what a replica says to its primary until a full copy or the stream comes
 //! - `history.rs`: the history of changes that a server's data belong to, and their offset in it
+//! - `link.rs`: the state of a replica's link, which its thread, the control core and the applying cores share
 //! - `merge.rs`: the merge of the shards' effect streams into one stream of commands
 //! - `milestones.rs`: offsets of the stream at past moments, for WAIT
 //! - `peer.rs`: what a replica says of itself before it asks for the stream (REPLCONF), and what it then asks for
@@ -20,6 +21,7 @@ mod backlog;
 mod cut;
 pub mod handshake;
 mod history;
+pub mod link;
 mod merge;
 mod milestones;
 mod peer;

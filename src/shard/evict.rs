@@ -2,7 +2,7 @@
 //!
 //! Scores are absolute: they mean the same on every shard and do not change with time alone, so a core can compare its best
 //! candidate with what another core published a while ago. The engine decides when and where to evict; see
-//! `engine/memory/evict.rs`.
+//! `engine/eviction.rs`.
 //!
 //! A shard also publishes quantiles of the scores that it has sampled. From those of all shards follows the [`threshold`] below
 //! which no shard evicts, so that the keys evicted are among the coldest of the server, however keys and load are distributed.

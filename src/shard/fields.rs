@@ -1,7 +1,7 @@
 //! Expired fields of hashes: what has to happen around the hash itself.
 //!
 //! Reads do not find an expired field. It is removed by the first command that would change it, or by the walk that searches
-//! for such fields (`engine/memory/fields.rs`). Replicas and logs get HDEL, and remove no field themselves.
+//! for such fields (`maintenance/fields.rs`). Replicas and logs get HDEL, and remove no field themselves.
 
 use crate::keyspace::Kind;
 use crate::resp::request::Key;

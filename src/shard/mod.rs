@@ -21,6 +21,7 @@
 //! - `undo.rs`: the undo log of a shard: undoes what a script has changed
 //! - `walk.rs`: walks a shard as it was at a cut
 //! - `weight.rs`: estimates how much memory the keys of a shard take, from a sample
+//! - `held.rs`: shards that one core holds together
 //! - `hot_keys.rs`: what the commands for each key cost during a session of HOTKEYS
 //! - `hottest.rs`: the keys that clients ask for most, as each core publishes them once a second
 
@@ -29,6 +30,7 @@ mod arrival;
 mod evict;
 mod export;
 mod fields;
+pub mod held;
 mod hot_keys;
 mod hottest;
 mod keepers;

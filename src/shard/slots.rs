@@ -2,9 +2,9 @@
 
 use crate::base::slot::Slot;
 use crate::cluster::SlotSet;
+use crate::cluster::migration::transfer::Transfer;
 use crate::effect::Effects;
 use crate::keyspace::{KeyEntry, Keyspace};
-use crate::mesh::transfer::Transfer;
 use crate::resp::request::Key;
 
 use super::own::{Class, Shard, gone};

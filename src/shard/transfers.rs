@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::export::Export;
 use super::own::Shard;
-use crate::mesh::transfer::Transfer;
+use crate::cluster::migration::transfer::Transfer;
 
 /// A shard's running exports and imports.
 #[derive(Default)]

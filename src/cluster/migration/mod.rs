@@ -5,11 +5,13 @@
 //! - `job.rs`: one migration as the source or the target knows it
 //! - `status.rs`: the replies of CLUSTER MIGRATION STATUS and CLUSTER GETSLOTMIGRATIONS
 //! - `step.rs`: what the state machine asks of its driver, and what the driver reports
+//! - `transfer.rs`: the queues and counters that the cores and the channel threads share
 //! - `wire.rs`: the CLUSTER SYNCSLOTS messages of Redis and Valkey
 
 mod job;
 pub mod status;
 mod step;
+pub(crate) mod transfer;
 pub mod wire;
 
 pub use job::{Dialect, Direction, Job, JobId, Limits, Outcome, Stage};

@@ -3,6 +3,7 @@
 //! - `dump.rs`: a value as bytes and back: DUMP, RESTORE, RESTORE-ASKING
 //! - `exists.rs`: whether keys are there, and that they are not: EXISTS, TOUCH, DEL, UNLINK
 //! - `expire.rs`: when keys expire: setting it, asking for it, taking it away
+//! - `key_copy.rs`: serializes the keys of a MIGRATE, and deletes them once they have arrived
 //! - `migrate.rs`: MIGRATE: keys to another server, which has them before they are gone here
 //! - `moves.rs`: taking a value to another key or another database: RENAME, RENAMENX, COPY, MOVE
 //! - `object.rs`: what a key holds: TYPE and OBJECT
@@ -15,6 +16,7 @@ use super::spec::Command;
 mod dump;
 mod exists;
 mod expire;
+pub mod key_copy;
 mod migrate;
 mod moves;
 mod object;

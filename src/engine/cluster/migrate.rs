@@ -1,45 +1,24 @@
 //! MIGRATE as a core performs it. Values are copied while the core holds the shards, sent while other requests run, and deleted
 //! in another step, unless they have changed since they were copied.
 //!
-//! A key that has changed is sent again. One that keeps changing would never be moved, so from the third try on the core keeps
-//! its shards until the other server has answered, as Redis does with the whole server at each try. In EXEC the shards are held
-//! anyway.
-//!
-//! Hashes in which fields expire go in the form of Redis 7.4 first, and again in that of Valkey 9.0 if the other server does not
-//! read it.
-//!
-//! A large value is copied in pieces, one in each turn of the core, while its key is watched. If the key changes, copying
-//! starts again, from the third time on without a break. The pieces are sent when all are there, since the value's length comes
-//! first.
-//! `target_links.rs` has the connections to the other servers.
+//! `command/generic/key_copy.rs` copies and deletes the keys; `target_links.rs` has the connections to the other servers.
 
 use std::collections::HashMap;
-use std::sync::Arc;
 
 use crate::command::client::Migration;
+use crate::command::key_copy::{Answer, KeyCopy, Progress};
 use crate::command::table::Registered;
-use crate::config::Config;
-use crate::keyspace::watch::WatchToken;
 use crate::mesh::Place;
 use crate::net::{Awaited, Connection};
-use crate::persistence::rdb::{self, Dialect, Dumping};
-use crate::resp::request::{Args, Caller, Key, OwnedArgs, write_parts};
-use crate::resp::{ErrorReply, write_command};
-use crate::shard::Class;
+use crate::resp::request::{Args, OwnedArgs};
+use crate::resp::{ErrorReply, Reply};
 use crate::transaction::Owners;
 
-use crate::engine::cluster::target_links::{Answer, Failure, PIECE_BYTES};
-use crate::engine::context::{Context, Held, find_shard};
+use crate::engine::context::{Held, begin_unit_on};
 use crate::engine::core::Core;
-use crate::engine::persistence::log::{begin_unit_on, end_unit_on};
+use crate::engine::persistence::log::end_unit_on;
 use crate::engine::transaction::multi::Exec;
 use crate::engine::transaction::pending::ShardsTask;
-
-/// Tries after which the core keeps the shards until the other server has answered.
-const TRIES_IN_PASSING: u32 = 2;
-
-/// How a server begins that does not know the version of a payload.
-const UNREAD: &[u8] = b"-ERR DUMP payload version";
 
 /// How soon the next MIGRATE follows where a tool moves a slot, nanoseconds: on this machine or one beside it.
 const SPIN_NS: u64 = 200_000;
@@ -106,39 +85,16 @@ impl Migrations {
 
 /// A running MIGRATE.
 pub(crate) struct Migrating {
-    what: Migration,
+    copy: KeyCopy,
     command: &'static Registered,
     args: OwnedArgs,
     /// Clock ticks when it began.
     begun: u64,
-    /// Keys that were sent, each with the token that tells whether it has changed since.
-    sent: Vec<(Box<[u8]>, Arc<WatchToken>)>,
-    /// Requests for those keys, to be sent.
-    out: Vec<Vec<u8>>,
-    /// A large value that is partly copied.
-    copying: Option<Box<Copying>>,
-    /// How often such a value has changed while it was copied.
-    restarts: u32,
-    tries: u32,
-    /// The form that the other server reads, as far as is known.
-    dialect: Dialect,
-    /// The link broke before the first reply, and another one was tried.
-    retried: bool,
     /// What the other server has replied to the keys sent.
     answer: Option<Answer>,
-    /// The error to reply with.
-    error: Option<ErrorReply>,
     /// Shards that the core keeps until the other server has answered.
     held: Held,
     exec: Option<Box<Exec>>,
-}
-
-/// A large value that is copied in pieces.
-struct Copying {
-    name: Box<[u8]>,
-    token: Arc<WatchToken>,
-    dumping: Dumping,
-    pieces: Vec<Vec<u8>>,
 }
 
 impl Core {
@@ -153,19 +109,11 @@ impl Core {
     ) {
         self.migrations.spin.end();
         let mut migrating = Box::new(Migrating {
-            what,
+            copy: KeyCopy::new(what, exec.is_some()),
             command,
             args: OwnedArgs::copy_of(args),
             begun: self.cx.clock.last(),
-            sent: Vec::new(),
-            out: Vec::new(),
-            copying: None,
-            restarts: 0,
-            tries: 0,
-            dialect: Dialect::Redis,
-            retried: false,
             answer: None,
-            error: None,
             held: Held::new(),
             exec,
         });
@@ -182,9 +130,7 @@ impl Core {
     /// Gathers the shards of its keys.
     fn gather_for(&mut self, connection: &mut Connection, migrating: Box<Migrating>) {
         let mut owners = Owners::new();
-        let sent = migrating.sent.iter().map(|(name, _)| name);
-        let copied = migrating.copying.iter().map(|copying| &copying.name);
-        for key in migrating.what.keys.iter().chain(sent).chain(copied) {
+        for key in migrating.copy.keys() {
             self.cx.add_owner(&mut owners, key);
         }
         self.run_exclusive(connection, owners.to_vec(), ShardsTask::Migrate(migrating));
@@ -198,54 +144,33 @@ impl Core {
         mut migrating: Box<Migrating>,
         mut held: Held,
     ) -> Option<Held> {
-        let is_first = migrating.tries == 0;
+        let (copy, place) = (&mut migrating.copy, connection.place);
         if let Some(answer) = migrating.answer.take() {
-            take_answer(&self.cx, &mut migrating, answer, &mut held);
-        }
-        let has_keys = !migrating.what.keys.is_empty() || migrating.copying.is_some();
-        if migrating.error.is_none() && has_keys {
-            if !copy_keys(&self.cx, connection, &mut migrating, &mut held) {
-                // Other requests run before the next piece.
-                connection.state.wait_for(Awaited::Task);
-                self.migrations.copying.push(connection.place);
-                self.migrations
-                    .under_way
-                    .insert(connection.place.index, migrating);
-                return Some(held);
-            }
-            if !migrating.sent.is_empty() {
-                migrating.tries += 1;
-                connection.state.wait_for(Awaited::Task);
-                let keeps = migrating.exec.is_some() || migrating.tries > TRIES_IN_PASSING;
-                let (pieces, lines) = (
-                    std::mem::take(&mut migrating.out),
-                    migrating.lines_before() + migrating.sent.len(),
-                );
-                self.target_links.send_keys(
-                    &mut self.cx,
-                    &mut self.clients.connections,
-                    connection.place,
-                    &migrating.what,
-                    pieces,
-                    lines,
-                );
-                let given = if keeps {
-                    self.aof.flush_all(&mut self.cx, &mut held);
-                    migrating.held = held;
-                    None
-                } else {
-                    Some(held)
-                };
-                self.migrations
-                    .under_way
-                    .insert(connection.place.index, migrating);
-                return given;
-            }
-            if is_first {
-                return self.end_migration(connection, migrating, held, "+NOKEY\r\n");
+            let is_unit = begin_unit_on(&mut held);
+            copy.take_answer(answer, &mut held);
+            if is_unit {
+                end_unit_on(&self.cx, &mut held);
             }
         }
-        self.end_migration(connection, migrating, held, "+OK\r\n")
+        match copy.advance(&connection.client.caller(), &mut held) {
+            Progress::Done(outcome) => {
+                return self.end_migration(connection, migrating, held, outcome);
+            }
+            Progress::Copying => self.migrations.copying.push(place),
+            Progress::Send(pieces, lines) => {
+                let (cx, connections) = (&mut self.cx, &mut self.clients.connections);
+                self.target_links
+                    .send_keys(cx, connections, place, copy.request(), pieces, lines);
+                if copy.keeps_shards() {
+                    self.aof.flush_all(cx, &mut held);
+                    migrating.held = std::mem::take(&mut held);
+                }
+            }
+        }
+        connection.state.wait_for(Awaited::Task);
+        let keeps = !migrating.held.is_empty();
+        self.migrations.under_way.insert(place.index, migrating);
+        (!keeps).then_some(held)
     }
 
     /// Replies, and resumes the connection.
@@ -254,33 +179,21 @@ impl Core {
         connection: &mut Connection,
         migrating: Box<Migrating>,
         held: Held,
-        reply: &str,
+        outcome: Result<&'static str, ErrorReply>,
     ) -> Option<Held> {
-        let Migrating {
-            command,
-            args,
-            begun,
-            error,
-            exec,
-            ..
-        } = *migrating;
-        let mut out = Vec::new();
-        match &error {
-            Some(error) => self.cx.failed(command, error, &mut out, 0),
-            None => out.extend_from_slice(reply.as_bytes()),
+        let (command, begun, mut out) = (migrating.command, migrating.begun, Vec::new());
+        match outcome {
+            Ok(status) => Reply::new(&mut out, false).simple(status),
+            Err(error) => self.cx.failed(command, &error, &mut out, 0),
         }
-        self.command_log.ran_since(
-            &mut self.cx,
-            command,
-            &args.args(connection.client.caller()),
-            begun,
-            0,
-        );
+        let args = migrating.args.args(connection.client.caller());
+        self.command_log
+            .ran_since(&mut self.cx, command, &args, begun, 0);
         let length = self.cx.observatory.scale.ticks(SPIN_NS);
         self.migrations
             .spin
             .begin(begun, self.cx.clock.last(), length);
-        match exec {
+        match migrating.exec {
             Some(mut exec) => {
                 exec.held = held;
                 self.resume_exec(connection, exec, &out);
@@ -321,217 +234,6 @@ impl Core {
             }
             self.clients.put_back(&mut self.cx, connection);
         }
-    }
-}
-
-/// Copies the values of the keys that exist, and watches them. False if copying continues in the next turn.
-fn copy_keys(
-    cx: &Context,
-    connection: &Connection,
-    migrating: &mut Migrating,
-    held: &mut Held,
-) -> bool {
-    let caller = connection.client.caller();
-    let (db, replaces) = (
-        migrating.what.db as usize,
-        migrating.what.replace || migrating.tries > 0,
-    );
-    loop {
-        if !continue_copy(cx, migrating, held, &caller, replaces) {
-            return false;
-        }
-        let Some(name) = migrating.next_key() else {
-            return true;
-        };
-        let key = Key::new(&name);
-        let owner = key.shard(cx.shards);
-        let Some(shard) = find_shard(held, owner) else {
-            continue;
-        };
-        let (now, compress) = (shard.now, shard.config.rdbcompression);
-        let Some(entry) = shard.read(&caller, &key) else {
-            continue;
-        };
-        let token = Arc::new(WatchToken::of_copy());
-        if let Some(dumping) = Dumping::begin(&entry.payload(), compress, migrating.dialect) {
-            shard.watched.add(db, &name, &token);
-            migrating.copying = Some(Box::new(Copying {
-                name,
-                token,
-                dumping,
-                pieces: Vec::new(),
-            }));
-            continue;
-        }
-        let left = time_left(entry.expire_at(), now);
-        let payload = rdb::dump_for(&entry.payload(), compress, migrating.dialect);
-        let mut words: Vec<&[u8]> = vec![
-            restore_command(&cx.config),
-            &name,
-            left.as_bytes(),
-            &payload,
-        ];
-        if replaces {
-            words.push(b"REPLACE");
-        }
-        write_command(migrating.last_piece(), &words);
-        shard.watched.add(db, &name, &token);
-        migrating.sent.push((name, token));
-    }
-}
-
-/// Continues with a large value if one is being copied: one piece of it, or all if the shards are kept anyway. False if the
-/// copy is not complete.
-fn continue_copy(
-    cx: &Context,
-    migrating: &mut Migrating,
-    held: &mut Held,
-    caller: &Caller,
-    replaces: bool,
-) -> bool {
-    let Some(mut copying) = migrating.copying.take() else {
-        return true;
-    };
-    let db = migrating.what.db as usize;
-    let key = Key::new(&copying.name);
-    let owner = key.shard(cx.shards);
-    let Some(shard) = find_shard(held, owner) else {
-        return true;
-    };
-    let in_passing = migrating.exec.is_none()
-        && migrating.tries < TRIES_IN_PASSING
-        && migrating.restarts < TRIES_IN_PASSING;
-    let now = shard.now;
-    let entry = match copying.token.is_broken() {
-        true => None,
-        false => shard.peek(caller.db as usize, &key),
-    };
-    let Some(entry) = entry else {
-        // The key has changed or was deleted: copy whatever it is now from the beginning.
-        shard.watched.remove(db, &copying.name, &copying.token);
-        migrating.restarts += 1;
-        migrating.what.keys.push_back(copying.name);
-        return true;
-    };
-    let left = time_left(entry.expire_at(), now);
-    loop {
-        let is_done = copying.dumping.go_on(&entry.payload());
-        copying.pieces.push(copying.dumping.take());
-        if is_done {
-            break;
-        }
-        if in_passing {
-            migrating.copying = Some(copying);
-            return false;
-        }
-    }
-    let Copying {
-        name,
-        token,
-        pieces,
-        ..
-    } = *copying;
-    let length: usize = pieces.iter().map(Vec::len).sum();
-    let words: [&[u8]; 3] = [restore_command(&cx.config), &name, left.as_bytes()];
-    let out = migrating.last_piece();
-    let count = words.len() + 1 + usize::from(replaces);
-    write_parts(out, count, words.into_iter());
-    out.extend_from_slice(format!("${length}\r\n").as_bytes());
-    migrating.out.extend(pieces);
-    let out = migrating.last_piece();
-    out.extend_from_slice(b"\r\n");
-    if replaces {
-        out.extend_from_slice(b"$7\r\nREPLACE\r\n");
-    }
-    migrating.sent.push((name, token));
-    true
-}
-
-/// Handles the other server's replies: deletes the keys that it has stored, and sends those again that have changed since.
-fn take_answer(cx: &Context, migrating: &mut Migrating, answer: Answer, held: &mut Held) {
-    let db = migrating.what.db as usize;
-    let Answer { lines, failure } = answer;
-    // The other server may have closed an idle link.
-    let was_closed = lines.is_empty() && matches!(failure, Some(Failure::Read | Failure::Write));
-    let tries_again = was_closed && !std::mem::replace(&mut migrating.retried, true);
-    migrating.tries -= u32::from(tries_again);
-    let is_unit = begin_unit_on(held);
-    let before = lines.len().min(migrating.lines_before());
-    let refused = |line: &&Vec<u8>| line.first() == Some(&b'-');
-    let refusal = lines[..before].iter().find(refused).cloned();
-    let mut of_keys = lines[before..].iter();
-    let mut first_error = refusal.clone();
-    let may_ask_again = migrating.dialect == Dialect::Redis;
-    for (name, token) in std::mem::take(&mut migrating.sent) {
-        let key = Key::new(&name);
-        let owner = key.shard(cx.shards);
-        let Some(shard) = find_shard(held, owner) else {
-            continue;
-        };
-        shard.watched.remove(db, &name, &token);
-        match of_keys.next() {
-            None if tries_again => migrating.what.keys.push_back(name),
-            None => {}
-            Some(line) if may_ask_again && line.starts_with(UNREAD) => {
-                migrating.dialect = Dialect::Valkey;
-                migrating.what.keys.push_back(name);
-            }
-            Some(line) if line.first() == Some(&b'-') => {
-                first_error.get_or_insert_with(|| line.clone());
-            }
-            Some(_) if refusal.is_some() || migrating.what.copy => {}
-            Some(_) if token.is_broken() => migrating.what.keys.push_back(name),
-            Some(_) if shard.delete(db, &key) => {
-                shard.changed(db, &key, Class::Generic, "del");
-                shard.effects.count(1);
-                shard.effects.record_aside(db, &[b"DEL", &name]);
-            }
-            Some(_) => {} // it has expired since it was copied
-        }
-    }
-    if is_unit {
-        end_unit_on(cx, held);
-    }
-    migrating.error = match (first_error, failure.filter(|_| !tries_again)) {
-        (Some(line), _) => Some(ErrorReply::target_replied(&line[1..])),
-        (None, None) => None,
-        (None, Some(Failure::Connect)) => Some(ErrorReply::MIGRATE_CONNECT),
-        (None, Some(Failure::Write)) => Some(ErrorReply::MIGRATE_WRITE),
-        (None, Some(Failure::Read | Failure::Timeout)) => Some(ErrorReply::MIGRATE_READ),
-    };
-}
-
-/// Milliseconds until a key expires, in the form of RESTORE.
-fn time_left(expire_at: Option<i64>, now: i64) -> String {
-    expire_at.map_or(0, |at| (at - now).max(1)).to_string()
-}
-
-impl Migrating {
-    /// The key that is to be copied next.
-    fn next_key(&mut self) -> Option<Box<[u8]>> {
-        self.what.keys.pop_front()
-    }
-
-    /// The piece to which the next request is appended.
-    fn last_piece(&mut self) -> &mut Vec<u8> {
-        let is_full = self.out.last().is_none_or(|last| last.len() >= PIECE_BYTES);
-        if is_full {
-            self.out.push(Vec::new());
-        }
-        self.out.last_mut().expect("there is one now")
-    }
-
-    /// Number of requests that are answered before those for keys: AUTH, SELECT.
-    fn lines_before(&self) -> usize {
-        1 + usize::from(!self.what.auth.is_empty())
-    }
-}
-
-/// RESTORE, or its form for a cluster node that is still importing the slot.
-fn restore_command(config: &Config) -> &'static [u8] {
-    match config.cluster_enabled {
-        true => b"RESTORE-ASKING",
-        false => b"RESTORE",
     }
 }
 

@@ -1,10 +1,9 @@
-//! Cluster mode on a core: `slots.rs` follows the map of slots, `slot_costs.rs` counts what each slot costs, `migrate.rs` moves
+//! Cluster mode on a core: `slots.rs` follows the map of slots, `migrate.rs` moves
 //! keys to other servers over the links in `target_links.rs`, `restore.rs` decodes large values incrementally, and
 //! `transfer.rs` does the work of atomic slot migrations.
 
 pub(crate) mod migrate;
 pub(crate) mod restore;
-pub(crate) mod slot_costs;
 pub(crate) mod slots;
 pub(crate) mod target_links;
 pub(crate) mod transfer;

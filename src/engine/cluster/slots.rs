@@ -8,14 +8,13 @@
 use std::iter::once;
 use std::sync::Arc;
 
-use smallvec::SmallVec;
 
 use crate::base::slot::key_slot;
 use crate::cluster::SlotMap;
-use crate::cluster::route::{self, Presence, Request};
+use crate::cluster::route::{self, Presence};
 use crate::command::client::Client;
-use crate::command::keys::routed_places;
-use crate::command::spec::{Flags, Run};
+use crate::command::routing::{of_transaction, presence, request_of, route_on, routing_of};
+use crate::command::spec::Flags;
 use crate::command::table::Registered;
 use crate::command::transactions::is_exec;
 use crate::net::Connection;
@@ -28,8 +27,6 @@ use crate::engine::clients::blocked::cancel_wait;
 use crate::engine::cluster::transfer::TransferWork;
 use crate::engine::context::Context;
 
-pub(crate) type Keys<'a> = SmallVec<[&'a [u8]; 8]>;
-
 /// The decision of the client's home core.
 pub(crate) enum Routing {
     /// The request runs here, or the core that holds its shard decides.
@@ -38,51 +35,6 @@ pub(crate) enum Routing {
     Wait,
     /// The request does not run here.
     Refused(ErrorReply),
-}
-
-/// The properties of a request that matter for its routing.
-fn request_of(flags: Flags, caller: &Caller, is_write: bool) -> Request {
-    Request {
-        is_write,
-        is_pubsubshard: flags.has(Flags::SHARDED),
-        is_migrate: flags.has(Flags::MOVES_KEYS),
-        is_asking: caller.asking || flags.has(Flags::ASKING),
-        is_readonly: caller.readonly,
-        transport: caller.into(),
-    }
-}
-
-pub fn keys_of<'a>(command: &Registered, args: &Args<'a>, keys: &mut Keys<'a>) {
-    if let Some(places) = routed_places(command.spec, args) {
-        // MIGRATE has an empty word in the place of the key where its keys come last.
-        let comes_last = command.spec.flags.has(Flags::MOVES_KEYS) && places.len() > 1;
-        let places = places.iter().skip(usize::from(comes_last));
-        keys.extend(places.map(|(place, _)| args.get(*place as usize)));
-    }
-}
-
-/// How many of the keys exist.
-fn presence(shard: &Shard, keys: &[&[u8]]) -> Presence {
-    let present = keys.iter().filter(|key| shard.has_key(key)).count();
-    Presence {
-        present,
-        missing: keys.len() - present,
-    }
-}
-
-/// Decides with the held shard.
-fn route_on(shard: &Shard, keys: &[&[u8]], request: &Request) -> Result<(), ErrorReply> {
-    let Some(map) = &shard.slot_map else {
-        return Ok(());
-    };
-    let Some(placed) = route::place(map, keys.iter().copied())? else {
-        return Ok(());
-    };
-    let there = match placed.needs_presence(request) {
-        true => presence(shard, keys),
-        false => Presence::default(),
-    };
-    route::decide(map, &placed, request, there)
 }
 
 /// What a core knows about the slots in cluster mode.
@@ -182,24 +134,6 @@ pub fn on_drop_all_keys(cx: &mut Context) {
     });
 }
 
-/// The keys and the routing properties of commands that run together. For a script, its declared flags say whether it writes.
-fn routing_of<'a>(
-    cx: &Context,
-    caller: &Caller,
-    commands: impl Iterator<Item = (&'static Registered, Args<'a>)>,
-) -> (Keys<'a>, Request) {
-    let (mut keys, mut is_write, mut flags) = (Keys::new(), false, Flags::NONE);
-    for (command, args) in commands {
-        keys_of(command, &args, &mut keys);
-        is_write |= match command.spec.run {
-            Run::Script { .. } => cx.scripting.is_writing_script(command, &args),
-            _ => command.spec.flags.has(Flags::WRITE),
-        };
-        flags = flags.and(command.spec.flags);
-    }
-    (keys, request_of(flags, caller, is_write))
-}
-
 /// Routes a request on its client's core, if its slot is not plainly served here. EXEC has the keys of its queue.
 #[cold]
 pub fn route_by_slot(
@@ -222,10 +156,10 @@ pub fn route_by_slot(
                 .queue
                 .iter()
                 .map(|it| (it.command, it.args.args(caller)));
-            let (keys, request) = routing_of(cx, &caller, queue);
+            let (keys, request) = routing_of(cx.scripting.scripts(), &caller, queue);
             (keys, of_transaction(request))
         }
-        None => routing_of(cx, &caller, once((command, *args))),
+        None => routing_of(cx.scripting.scripts(), &caller, once((command, *args))),
     };
     let placed = match route::place(map, keys.iter().copied()) {
         Ok(Some(placed)) => placed,
@@ -251,7 +185,7 @@ pub fn redirection_on_held<'a>(
 ) -> Option<ErrorReply> {
     cx.slots.map().filter(|_| !caller.primary)?;
     let is_one = commands.len() == 1;
-    let (keys, request) = routing_of(cx, caller, commands);
+    let (keys, request) = routing_of(cx.scripting.scripts(), caller, commands);
     let owner = cx.owner_of(keys.first()?);
     let shard = held.iter().find(|shard| shard.index == owner)?;
     let request = if is_one {
@@ -271,15 +205,6 @@ pub fn redirection_on_shard(
     args: &Args<'_>,
 ) -> Option<ErrorReply> {
     shard.slot_map.as_ref().filter(|_| !args.caller.primary)?;
-    let (keys, request) = routing_of(cx, &args.caller, once((command, *args)));
+    let (keys, request) = routing_of(cx.scripting.scripts(), &args.caller, once((command, *args)));
     route_on(shard, &keys, &request).err()
-}
-
-/// The commands of a transaction are routed as ordinary commands.
-fn of_transaction(request: Request) -> Request {
-    Request {
-        is_pubsubshard: false,
-        is_migrate: false,
-        ..request
-    }
 }

@@ -11,6 +11,7 @@ use std::time::Duration;
 use socket2::Socket;
 
 use crate::command::client::Migration;
+use crate::command::key_copy::{Answer, Failure, PIECE_BYTES};
 use crate::mesh::Place;
 use crate::mesh::message::CoreMessage;
 use crate::resp::write_command;
@@ -23,8 +24,6 @@ use crate::engine::core::TICK_MS;
 
 /// Milliseconds after which an unused link is closed (Redis: MIGRATE_SOCKET_CACHE_TTL).
 const LINK_IDLE_MS: i64 = 10_000;
-/// Requests are sent in pieces of about this many bytes.
-pub(super) const PIECE_BYTES: usize = 64 * 1024;
 /// The longest reply line that is accepted, in bytes.
 const LINE_MAX: usize = 64 * 1024;
 
@@ -348,23 +347,6 @@ impl TargetLinks {
             at += usize::from(self.targets.len() == before);
         }
     }
-}
-
-/// The outcome of a batch.
-pub(super) struct Answer {
-    /// One line for each request, as far as they came.
-    pub lines: Vec<Vec<u8>>,
-    /// Why the others are missing.
-    pub failure: Option<Failure>,
-}
-
-/// Why a link has failed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Failure {
-    Connect,
-    Write,
-    Read,
-    Timeout,
 }
 
 /// Requests that were sent together on a link.

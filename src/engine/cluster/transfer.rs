@@ -6,19 +6,19 @@ use std::sync::Arc;
 
 use crate::base::slot::{Slot, key_slot};
 use crate::cluster::SlotMap;
+use crate::cluster::migration::transfer::{Batch, Countdown, Order, Transfer};
 use crate::command::admit;
 use crate::command::client::Client;
+use crate::command::routing::{Keys, keys_of};
 use crate::command::spec::{Flags, Run};
 use crate::command::table::{Registered, commands};
 use crate::command::transactions::is_exec;
-use crate::mesh::transfer::{Batch, Countdown, Order, Transfer};
 use crate::persistence::Trouble;
 use crate::resp::parser::{Limits, Parsed, Parser};
 use crate::resp::request::{Args, Caller};
 use crate::resp::{ErrorReply, Reply};
 use crate::shard::{Shard, Shards};
 
-use crate::engine::cluster::slots::{Keys, keys_of};
 use crate::engine::context::Context;
 use crate::engine::core::Core;
 use crate::engine::replication::role::is_being_promoted;

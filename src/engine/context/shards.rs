@@ -1,6 +1,5 @@
-//! Maps keys and commands to shards, and finds a shard among those that a core holds.
+//! Maps keys and commands to shards.
 
-use std::ops::DerefMut;
 
 use crate::base::slot::{key_slot, shard_of};
 use crate::command::keys::key_places;
@@ -10,21 +9,6 @@ use crate::shard::Shard;
 use crate::transaction::{Owners, plan};
 
 use crate::engine::context::Context;
-
-/// Shards that a core holds for one command or transaction, in ascending order.
-pub type Held = Vec<Box<Shard>>;
-
-/// The held shard with this index.
-#[inline]
-pub fn find_shard(held: &mut [impl DerefMut<Target = Shard>], index: usize) -> Option<&mut Shard> {
-    let found = held.iter_mut().find(|shard| shard.index == index);
-    found.map(|shard| &mut **shard)
-}
-
-/// The held shards in the form that `Shards::new` takes.
-pub fn shard_refs(held: &mut Held) -> Vec<&mut Shard> {
-    held.iter_mut().map(|shard| &mut **shard).collect()
-}
 
 impl Context {
     /// The shard that owns a key.

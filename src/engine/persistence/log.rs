@@ -39,10 +39,10 @@ use crate::engine::cluster::transfer;
 use crate::engine::context::{Context, Held};
 use crate::engine::core::Core;
 use crate::engine::persistence::gates::{Gate, Gates};
-use crate::engine::persistence::inline_sync::InlineSync;
 use crate::engine::persistence::reload::end_reload;
 use crate::engine::persistence::slow_disk::defer_log;
 use crate::engine::replication::apply::Following;
+use crate::persistence::aof::inline_sync::InlineSync;
 
 /// Milliseconds before a failed write is tried again.
 const RETRY_MS: i64 = 100;
@@ -587,13 +587,4 @@ fn unsynced(held: &mut Held) -> Vec<LogPosition> {
         log.unsynced(&mut positions);
     }
     positions
-}
-
-/// Makes the next commands, or one command over several shards, one unit in the log. False if a unit has begun already.
-pub fn begin_unit_on(shards: &mut [impl DerefMut<Target = Shard>]) -> bool {
-    let mut begun = false;
-    for shard in shards {
-        begun |= shard.effects.begin_unit();
-    }
-    begun
 }

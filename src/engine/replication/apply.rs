@@ -20,10 +20,10 @@ use crate::command::table::Registered;
 use crate::command::transactions;
 use crate::mesh::Place;
 use crate::mesh::control_message::ControlMessage;
-use crate::mesh::primary::{FeedMessage, PrimaryLink};
 use crate::net::Connection;
 use crate::persistence::Trouble;
 use crate::persistence::snapshot::StreamPlace;
+use crate::replication::link::{FeedMessage, PrimaryLink};
 use crate::replication::{Piece, Replid};
 use crate::resp::request::Args;
 

@@ -18,7 +18,7 @@ use crate::engine::cluster::slots::{Routing, route_by_slot};
 use crate::engine::cluster::transfer;
 use crate::engine::context::Context;
 use crate::engine::core::Core;
-use crate::engine::memory::evict::Room;
+use crate::engine::eviction::Room;
 use crate::engine::persistence::load::check_loading;
 use crate::engine::persistence::slow_disk::note_read;
 use crate::engine::persistence::snapshot::waits_for_snapshot;
@@ -228,7 +228,8 @@ impl Core {
         if let Some(multi) = &mut connection.client.multi
             && !command.spec.flags.has(Flags::IMMEDIATE)
         {
-            multi.has_writing_script |= self.cx.scripting.is_writing_script(command, args);
+            multi.has_writing_script |=
+                self.cx.scripting.scripts().is_writing_script(command, args);
             queue(multi, command, args);
             self.clients
                 .write_reply(connection, |reply| reply.simple("QUEUED"));

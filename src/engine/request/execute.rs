@@ -14,10 +14,10 @@ use crate::resp::Reply;
 use crate::resp::request::Args;
 use crate::shard::{Shard, Shards};
 
-use crate::engine::cluster::slot_costs::charge;
-use crate::engine::context::{Held, find_shard, shard_refs};
+use crate::command::charge::charge;
+use crate::engine::context::{Held, begin_unit_on, find_shard, shard_refs};
 use crate::engine::core::Core;
-use crate::engine::persistence::log::{begin_unit_on, end_unit_on};
+use crate::engine::persistence::log::end_unit_on;
 use crate::engine::request::input::cursor_owner;
 
 impl Core {
@@ -80,7 +80,7 @@ impl Core {
     ) {
         self.cx.round.depend_on_commit(shard.uncommitted);
         if shard.is_charging() {
-            charge(&self.cx, [&mut *shard], command, args, bytes);
+            charge([&mut *shard], command, args, (self.cx.command_ns(), bytes));
         }
         if shard.count_kept() {
             self.cx.set_snapshot_memory_full(true);
@@ -171,11 +171,10 @@ impl Core {
         }
         if shards.any().is_charging() {
             charge(
-                &self.cx,
                 shards.iter_mut(),
                 command,
                 args,
-                out.len() - start,
+                (self.cx.command_ns(), out.len() - start),
             );
         }
         None

@@ -231,8 +231,10 @@ impl Core {
                 }
             }
             if !self.popular.pass(ran as u32) {
-                self.popular
-                    .note_keys(connection, bytes, &spans, &items[..ran]);
+                // A primary's stream says nothing about clients of this server.
+                let is_client = !connection.client.primary;
+                let key_of = |at: usize| items[at].key(bytes, &spans).filter(|_| is_client);
+                self.popular.note_keys(ran, key_of);
             }
             if !matches!(flow, Flow::Next) || !connection.state.is_open() {
                 // Requests that were parsed but did not run are parsed again, before the incomplete one.

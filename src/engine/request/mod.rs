@@ -9,7 +9,6 @@
 //! - `fragment.rs`: executes a fragment on its shard
 //! - `execute.rs`: runs a handler and counts it; `long_reply.rs` writes a long reply incrementally
 //! - `refuse.rs`: answers requests that do not run; `busy.rs` those that arrive while a script is over its time limit
-//! - `popular.rs`: samples which keys clients ask for most
 
 pub(crate) mod admit;
 pub(crate) mod batch;
@@ -24,7 +23,6 @@ pub(crate) mod long_reply;
 pub(crate) mod parse;
 pub(crate) mod pause;
 pub(crate) mod plan;
-pub(crate) mod popular;
 mod refuse;
 mod slot_changes;
 mod wide;

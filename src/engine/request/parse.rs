@@ -65,16 +65,15 @@ impl Item {
         all.part(self.spans_from as usize..self.spans_to as usize)
     }
 
-    /// Where its first key is, if it has one; `spans` are those of all requests.
-    pub(super) fn key_span(&self, spans: &[Span]) -> Option<Span> {
+    /// Its first key with its hash, unless that is a long argument; `spans` are those of all requests.
+    pub(super) fn key<'a>(&self, bytes: &'a [u8], spans: &[Span]) -> Option<(u64, &'a [u8])> {
         let place = usize::from(self.command?.first_key);
         let spans = &spans[self.spans_from as usize..self.spans_to as usize];
-        spans.get(place).filter(|_| place > 0).copied()
-    }
-
-    /// The hash of that key.
-    pub(super) fn hash(&self) -> u64 {
-        self.hash
+        let span = spans.get(place).filter(|_| place > 0)?;
+        let key = bytes
+            .get(span.start as usize..)?
+            .get(..span.length as usize)?;
+        Some((self.hash, key))
     }
 }
 

@@ -139,7 +139,7 @@ pub fn may_write(cx: &Context, command: &Registered, args: &Args<'_>, client: &C
     // A script that is declared as read-only counts as such.
     let writes = |command: &Registered, args: &Args<'_>| {
         let kinds = Flags::WRITE.and(Flags::MAY_REPLICATE);
-        command.spec.flags.any(kinds) && !cx.scripting.is_reading_script(command, args)
+        command.spec.flags.any(kinds) && !cx.scripting.scripts().is_reading_script(command, args)
     };
     writes(command, args)
         || (command.name == "exec"

@@ -12,8 +12,8 @@ use crate::command::transactions::is_exec;
 use crate::config::PipelineOrder;
 use crate::net::Connection;
 use crate::resp::request::Args;
-use crate::transaction::plan::{self, Kind, Plan, Situation};
 use crate::transaction::Owners;
+use crate::transaction::plan::{self, Kind, Plan, Situation};
 
 use crate::engine::clients::permissions::may_still_run;
 use crate::engine::context::Context;
@@ -144,6 +144,7 @@ impl<'a> Window<'a> {
                     && core
                         .cx
                         .scripting
+                        .scripts()
                         .known(source, args.get(1))
                         .is_some_and(|it| it.is_confined)
             }
@@ -374,7 +375,7 @@ pub fn may_batch(cx: &Context, client: &Client) -> bool {
 fn shards_of(cx: &Context, command: &'static Registered, args: &Args<'_>) -> Owners {
     match command.spec.run {
         Run::Script { source, .. } => {
-            let known = cx.scripting.known(source, args.get(1));
+            let known = cx.scripting.scripts().known(source, args.get(1));
             first_shards(cx, command, args, known.is_some_and(|it| it.is_wide))
         }
         Run::Whole(_) => cx.everyone().into(),

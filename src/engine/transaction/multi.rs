@@ -22,10 +22,10 @@ use crate::engine::clients::Clients;
 use crate::engine::clients::monitor::{CommandLog, monitor_lines, send_to_monitors};
 use crate::engine::clients::permissions::{check_again, may_still_run};
 use crate::engine::cluster::slots::redirection_on_held;
-use crate::engine::context::{Context, Held, find_shard};
+use crate::engine::context::{Context, Held, begin_unit_on, find_shard};
 use crate::engine::core::Core;
-use crate::engine::memory::evict::Room;
-use crate::engine::persistence::log::{begin_unit_on, end_unit_on};
+use crate::engine::eviction::Room;
+use crate::engine::persistence::log::end_unit_on;
 use crate::engine::replication::apply::replay_held;
 use crate::engine::request::batch::only_shard;
 use crate::engine::request::plan::Path;
@@ -226,10 +226,11 @@ impl Core {
                 }
                 Run::Any(_) | Run::Publish(_) => keyless = true,
                 Run::Script { source, .. } => {
-                    let mut known = self.cx.scripting.known(source, args.get(1));
+                    let mut known = self.cx.scripting.scripts().known(source, args.get(1));
                     if known.is_none() && self.transactions.pins_a_subset(&self.cx) {
                         // It was confined when the pipeline was planned, and has left the cache since.
-                        known = self.cx.scripting.learn(queued.command, &args);
+                        let found = self.cx.scripting.scripts().script_of(queued.command, &args);
+                        known = found.ok().map(|found| found.known);
                     }
                     let is_confined = known.is_some_and(|it| it.is_confined);
                     all |= !is_confined || connection.client.primary;

@@ -10,70 +10,32 @@ use std::sync::Arc;
 use crate::base::clock::{ticks, unix_us};
 use crate::base::slot::key_slot;
 use crate::command::client::Client;
+use crate::command::scripting::{Found, Rights};
 use crate::command::spec::{Run, Source};
 use crate::command::table::Registered;
-use crate::command::{admit, scripting, trace};
+use crate::command::{scripting, trace};
 use crate::net::Connection;
 use crate::resp::request::{Args, OwnedArgs};
 use crate::resp::{ErrorReply, Reply};
-use crate::script::{self, Call, CoreScripts, Host, Kind, Known, Scripts, Sha, Shebang};
+use crate::script::{Call, CoreScripts, Host, Kind, Scripts};
 use crate::shard::Shard;
 use crate::transaction::Owners;
 
+use crate::command::charge::charge;
 use crate::engine::clients::monitor::{CommandLog, send_to_monitors};
-use crate::engine::cluster::slot_costs::charge;
 use crate::engine::cluster::slots::redirection_on_held;
-use crate::engine::context::{Context, Held};
+use crate::engine::context::{Context, Held, begin_unit_on};
 use crate::engine::core::Core;
-use crate::engine::persistence::log::{begin_unit_on, end_unit_on};
+use crate::engine::persistence::log::end_unit_on;
 use crate::engine::transaction::pending::ShardsTask;
 use host::{Leaving, ScriptHost, log_line};
 
 mod host;
 
-/// What a script may do, determined before it starts.
-#[derive(Clone, Copy)]
-struct Rights {
-    /// It must not write.
-    read_only: bool,
-    /// Memory was used up when it started, and it has not declared that it can run then.
-    short_of_memory: bool,
-}
-
 /// redis.REPL_AOF.
 const REPL_AOF: u8 = 1;
 /// redis.REPL_REPLICA.
 const REPL_REPLICAS: u8 = 2;
-
-/// The name of a script.
-enum Name {
-    Script(Sha),
-    Function(String),
-}
-
-impl Name {
-    fn as_str(&self) -> &str {
-        match self {
-            Name::Script(sha) => sha.as_str(),
-            Name::Function(name) => name,
-        }
-    }
-}
-
-/// A script that is about to run.
-struct Found {
-    name: Name,
-    known: Known,
-}
-
-impl Found {
-    fn kind(&self) -> Kind {
-        match self.name {
-            Name::Script(_) => Kind::Eval,
-            Name::Function(_) => Kind::Functions,
-        }
-    }
-}
 
 /// What a core needs to run scripts.
 pub(crate) struct Scripting {
@@ -112,30 +74,6 @@ impl Scripting {
         self.running
     }
 
-    /// What is known of the script that a request names, without caching a new one: the request may yet be refused.
-    pub fn known(&self, source: Source, text: &[u8]) -> Option<Known> {
-        let scripts = &self.scripts;
-        let sha = match source {
-            Source::Function => return Some(scripts.function(text).ok()??.1),
-            Source::Sha => Sha::parse(text)?,
-            Source::Body => match scripts.find_recent(text) {
-                Some((_, known)) => return Some(known),
-                None => Sha::of(text),
-            },
-        };
-        let script = scripts.find(&sha).ok()??;
-        let known = script.known();
-        if source == Source::Body {
-            scripts.remember(sha, script);
-        }
-        Some(known)
-    }
-
-    /// The same, but a new script is cached.
-    pub fn learn(&mut self, command: &'static Registered, args: &Args<'_>) -> Option<Known> {
-        Some(self.script_of(command, args).ok()?.known)
-    }
-
     /// Whether a script on any core is over its time limit.
     pub fn is_busy(&self) -> bool {
         self.scripts.scripts.is_busy()
@@ -144,91 +82,6 @@ impl Scripting {
     /// What monitors will see of the script that has just run.
     pub fn lines(&mut self) -> &mut Vec<u8> {
         &mut self.lines
-    }
-
-    /// Whether a request runs a script that has declared that it does not write.
-    pub fn is_reading_script(&self, command: &Registered, args: &Args<'_>) -> bool {
-        self.script_flags(command, args).is_some_and(|flags| {
-            !flags.has(script::Flags::COMPATIBLE) && flags.has(script::Flags::NO_WRITES)
-        })
-    }
-
-    /// Whether a request runs a script that has declared its flags and may write. A script without a declaration is judged by
-    /// the commands that it calls.
-    pub fn is_writing_script(&self, command: &Registered, args: &Args<'_>) -> bool {
-        self.script_flags(command, args).is_some_and(|flags| {
-            !flags.has(script::Flags::COMPATIBLE) && !flags.has(script::Flags::NO_WRITES)
-        })
-    }
-
-    /// The flags that the script of a request has declared.
-    fn script_flags(&self, command: &Registered, args: &Args<'_>) -> Option<script::Flags> {
-        let Run::Script { source, .. } = command.spec.run else {
-            return None;
-        };
-        let text = args.opt(1)?;
-        match source {
-            Source::Body => Shebang::of_script(text).ok().map(|found| found.flags),
-            Source::Sha => Sha::parse(text)
-                .and_then(|sha| self.scripts.find(&sha).ok().flatten())
-                .map(|script| script.flags),
-            Source::Function => {
-                let found = self.scripts.function(text).ok().flatten();
-                found.map(|(_, known)| known.flags)
-            }
-        }
-    }
-
-    /// The script or function that a request names, compiled on this core and cached.
-    fn script_of(
-        &mut self,
-        command: &'static Registered,
-        args: &Args<'_>,
-    ) -> Result<Found, ErrorReply> {
-        let Run::Script { source, .. } = command.spec.run else {
-            unreachable!("{} runs no script", command.name)
-        };
-        let text = args.get(1);
-        if source == Source::Function {
-            let found = self.scripts.function(text)?;
-            let (name, known) = found.ok_or(ErrorReply::FUNCTION_NOT_FOUND)?;
-            scripting::split(args).map_err(|error| {
-                if error == ErrorReply::NOT_INTEGER {
-                    ErrorReply::BAD_NUMBER_OF_KEYS
-                } else {
-                    error
-                }
-            })?;
-            let name = Name::Function(name);
-            return Ok(Found { name, known });
-        }
-        if source == Source::Sha && text.len() != 40 {
-            return Err(ErrorReply::NO_SCRIPT);
-        }
-        scripting::split(args)?;
-        let sha = match source {
-            Source::Sha => Sha::parse(text).ok_or(ErrorReply::NO_SCRIPT)?,
-            _ => match self.scripts.find_recent(text) {
-                Some((sha, known)) => {
-                    let name = Name::Script(sha);
-                    return Ok(Found { name, known });
-                }
-                None => Sha::of(text),
-            },
-        };
-        let name = Name::Script(sha);
-        if let Some(script) = self.scripts.find(&sha)? {
-            let known = script.known();
-            if source == Source::Body {
-                self.scripts.remember(sha, script);
-            }
-            return Ok(Found { name, known });
-        }
-        if source == Source::Sha {
-            return Err(ErrorReply::NO_SCRIPT);
-        }
-        let known = self.scripts.learn(sha, text)?;
-        Ok(Found { name, known })
     }
 }
 
@@ -248,7 +101,7 @@ impl Core {
             connection.client.wants_debugger = false;
             Err(ErrorReply::NO_SCRIPT_DEBUGGER)
         } else {
-            self.cx.scripting.script_of(command, args)
+            self.cx.scripting.scripts().script_of(command, args)
         };
         let found = match found {
             Ok(found) => found,
@@ -265,7 +118,7 @@ impl Core {
         };
         if found.known.is_wide && self.cx.shards > 1 {
             let scripts = &self.cx.scripting.scripts;
-            scripts.with_reach(found.kind(), found.name.as_str(), |reach| reach.takes_all());
+            scripts.with_reach(found.kind(), found.name(), |reach| reach.takes_all());
         }
         let is_wide = found.known.is_wide || connection.client.primary;
         let participants = first_shards(&self.cx, command, args, is_wide);
@@ -347,7 +200,7 @@ impl Core {
         args: &Args<'_>,
         out: &mut Vec<u8>,
     ) -> bool {
-        let found = self.cx.scripting.script_of(command, args);
+        let found = self.cx.scripting.scripts().script_of(command, args);
         self.run_found_script(client, held, command, args, found, out)
     }
 
@@ -383,7 +236,12 @@ impl Core {
         self.cx.clock.restart(begun);
         if held.iter().any(|shard| shard.is_charging()) {
             let shards = held.iter_mut().map(|shard| &mut **shard);
-            charge(&self.cx, shards, command, args, out.len() - start);
+            charge(
+                shards,
+                command,
+                args,
+                (self.cx.command_ns(), out.len() - start),
+            );
         }
         self.command_log
             .ran(&mut self.cx, command, args, out.len() - start);
@@ -402,55 +260,21 @@ impl Core {
         let Run::Script { source, read_only } = command.spec.run else {
             unreachable!("{} runs no script", command.name)
         };
-        let (name, kind, flags) = (found.name.as_str(), found.kind(), found.known.flags);
-        let declared = !flags.has(script::Flags::COMPATIBLE);
-        let no_writes = declared && flags.has(script::Flags::NO_WRITES);
+        let (name, kind, flags) = (found.name(), found.kind(), found.known.flags);
         if self.cx.slots.map().is_some() {
-            if declared && flags.has(script::Flags::NO_CLUSTER) {
-                return Err(ErrorReply::SCRIPT_NO_CLUSTER);
-            }
+            Rights::check_cluster(flags)?;
             let commands = std::iter::once((command, *args));
             if let Some(error) = redirection_on_held(&self.cx, held, &args.caller, commands) {
                 return Err(error);
             }
         }
-        if read_only && declared && !no_writes {
-            return Err(ErrorReply::SCRIPT_MAY_WRITE);
-        }
-        let allow_oom = script::Flags::ALLOW_OOM.and(script::Flags::NO_WRITES);
-        let own = held
-            .iter()
-            .position(|shard| shard.index == self.cx.index)
-            .unwrap_or(0);
-        let short = !(declared && flags.any(allow_oom))
-            && self.memory.is_short()
-            && !self
-                .memory
-                .make_room_on(&mut self.cx, &mut self.clients, &mut held[own]);
-        if short && declared {
-            return Err(ErrorReply::SCRIPT_OUT_OF_MEMORY);
-        }
-        let obeys = client.primary;
-        if self.cx.gates.read_only && declared && !no_writes && !obeys {
-            return Err(ErrorReply::READONLY);
-        }
-        if self.cx.gates.stale && !obeys && !(declared && flags.has(script::Flags::ALLOW_STALE)) {
-            return Err(ErrorReply::MASTERDOWN);
-        }
-        if let Some(trouble) = self.cx.gates.trouble
-            && !obeys
-            && declared
-            && !no_writes
-        {
-            return Err(admit::misconfigured(trouble));
-        }
-        if self.cx.gates.lacks_replicas && declared && !no_writes {
-            return Err(ErrorReply::NO_REPLICAS);
-        }
-        let rights = Rights {
-            read_only: read_only || no_writes,
-            short_of_memory: short,
-        };
+        let gates = self.cx.gates;
+        let rights = Rights::of(flags, read_only, gates, client.primary, || {
+            let own = held.iter().position(|shard| shard.index == self.cx.index);
+            let (cx, clients, shard) =
+                (&mut self.cx, &mut self.clients, &mut held[own.unwrap_or(0)]);
+            self.memory.is_short() && !self.memory.make_room_on(cx, clients, shard)
+        })?;
         let request = scripting::read(args)?;
         let call = Call {
             name,
@@ -484,7 +308,6 @@ impl Core {
             db: args.caller.db,
             rights,
             slot: request.keys.first().map(|key| key_slot(key)),
-            may_cross: !declared || flags.has(script::Flags::ALLOW_CROSS_SLOT),
             has_written: false,
             has_set_repl: false,
             may_retry,

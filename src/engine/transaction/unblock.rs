@@ -19,11 +19,11 @@ use crate::resp::{ErrorReply, Reply};
 use crate::shard::{Shard, Shards};
 use crate::transaction::{Transaction, Work};
 
+use crate::command::charge::charge;
 use crate::engine::clients::blocked::remove_waiter;
-use crate::engine::cluster::slot_costs::charge;
-use crate::engine::context::{Context, Held, find_shard, shard_refs};
+use crate::engine::context::{Context, Held, begin_unit_on, find_shard, shard_refs};
 use crate::engine::core::Core;
-use crate::engine::persistence::log::{begin_unit_on, end_unit_on};
+use crate::engine::persistence::log::end_unit_on;
 use crate::engine::transaction::pending::Transactions;
 
 impl Transactions {
@@ -223,7 +223,7 @@ impl Core {
         }
         if held.iter().any(|shard| shard.is_charging()) {
             let shards = held.iter_mut().map(|shard| &mut **shard);
-            charge(&self.cx, shards, command, &args, out.len());
+            charge(shards, command, &args, (self.cx.command_ns(), out.len()));
         }
         self.command_log
             .ran(&mut self.cx, command, &args, out.len());

@@ -2,6 +2,7 @@
 //!
 //! `hold.rs` keeps other servers away from them, `taken.rs` detects files of other formats beside them.
 //!
+//! - `inline_sync.rs`: decides when a core calls fsync directly
 //! - `log.rs`: writes one shard's log, and knows how far it is written and how far it is synced
 //! - `manifest.rs`: the manifest: which files form the data set, and how they were written
 //! - `reader.rs`: reads a log
@@ -15,6 +16,7 @@
 //! - `writer.rs`: a log on a slow disk
 
 pub mod hold;
+pub(crate) mod inline_sync;
 pub mod log;
 pub mod manifest;
 pub mod reader;

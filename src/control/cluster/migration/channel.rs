@@ -8,13 +8,13 @@ use std::time::Duration;
 
 use super::reader::Reader;
 use crate::base::allocator::Account;
+use crate::cluster::migration::transfer::{Cargo, Order, Outbox, Report, Signals, Transfer, lock};
 use crate::cluster::migration::{ChannelId, Message, Secret};
 use crate::config::Config;
 use crate::control::replication::dial;
 use crate::engine::SharedLinks;
 use crate::mesh::control_message::ControlMessage;
 use crate::mesh::message::CoreMessage;
-use crate::mesh::transfer::{Cargo, Order, Outbox, Report, Signals, Transfer, lock};
 use crate::observe::Observatory;
 use crate::resp::request::write_command;
 use crate::tls::Stream;

@@ -9,12 +9,14 @@ use super::channel::{Channel, Origin, Surroundings};
 use crate::base::clock::steady_ms;
 use crate::base::sys;
 use crate::cluster::SlotSet;
+use crate::cluster::migration::transfer::{
+    Cargo, Countdown, Order, Report, Signals, Transfer, Way,
+};
 use crate::cluster::migration::{ChannelId, Event, Job, Limits, Message, Step, Task, Ticket};
 use crate::config::{AppendFsync, Config};
 use crate::control::Control;
 use crate::control::cluster::Bus;
 use crate::mesh::message::{Accepted, CoreMessage};
-use crate::mesh::transfer::{Cargo, Countdown, Order, Report, Signals, Transfer, Way};
 use crate::persistence::aof::log::LogPosition;
 use crate::persistence::rdb;
 use crate::replication::SlotsRequest;

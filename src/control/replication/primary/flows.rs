@@ -16,8 +16,8 @@ use crate::control::replication::primary::link::{
     CHUNK, Failure, Incoming, Thread, UNAPPLIED_MAX, is_silence, send_all,
 };
 use crate::mesh::message::CoreMessage;
-use crate::mesh::primary::{Attempt, FeedMessage, LinkEvent, PrimaryLink};
 use crate::replication::handshake::{Offer, command};
+use crate::replication::link::{Attempt, FeedMessage, LinkEvent, PrimaryLink};
 use crate::replication::{Piece, Weave};
 use crate::tls::Stream;
 

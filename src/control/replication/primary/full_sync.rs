@@ -13,7 +13,6 @@ use crate::base::slot::key_slot;
 use crate::config::{Config, DisklessLoad};
 use crate::control::replication::primary::link::{Failure, Incoming, Thread};
 use crate::mesh::message::CoreMessage;
-use crate::mesh::primary::{Attempt, LinkEvent};
 use crate::persistence::background::Consumer;
 use crate::persistence::file::{Disk, RealDisk};
 use crate::persistence::flow::Sender;
@@ -24,6 +23,7 @@ use crate::persistence::rdb::{Limits, Outline, Problem, What};
 use crate::persistence::status::Purpose;
 use crate::recovery::functions;
 use crate::replication::Replid;
+use crate::replication::link::{Attempt, LinkEvent};
 use crate::replication::report::LinkState;
 use crate::script::Libraries;
 

@@ -1,7 +1,7 @@
 //! The thread of a replica's link to its primary: it connects, talks until the copy or the stream comes, and hands on
 //! what comes. Whatever may take long there (names, connecting, files) holds up nobody else.
 //!
-//! What it does to this server's data and history it asks of the control core and the first core (`mesh/primary.rs`),
+//! What it does to this server's data and history it asks of the control core and the first core (`replication/link.rs`),
 //! which do not listen once the link has been replaced by another one.
 
 use std::io;
@@ -19,9 +19,9 @@ use crate::config::Config;
 use crate::engine::SharedLinks;
 use crate::mesh::control_message::ControlMessage;
 use crate::mesh::message::CoreMessage;
-use crate::mesh::primary::{Attempt, FeedMessage, LinkEvent, PrimaryLink};
 use crate::observe::Observatory;
 use crate::replication::handshake::{Beginning, Handshake, Offer, Settings};
+use crate::replication::link::{Attempt, FeedMessage, LinkEvent, PrimaryLink};
 use crate::replication::report::LinkState;
 use crate::tls::{self, Stream};
 

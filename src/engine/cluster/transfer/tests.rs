@@ -6,9 +6,9 @@ use super::*;
 use crate::base::random::Random;
 use crate::base::seeds::{Seed, seeds};
 use crate::cluster::SlotSet;
+use crate::cluster::migration::transfer::{Outbox, Recorder, Report, Signals, Way, lock};
 use crate::cluster::migration::{Event, Ticket};
 use crate::command::harness::Harness;
-use crate::mesh::transfer::{Outbox, Recorder, Report, Signals, Way, lock};
 
 struct Pair {
     source: Harness,

@@ -7,16 +7,17 @@ use crate::command::client::{Client, Context as Invocation, Step};
 use crate::command::connection::ConnectionFacts;
 use crate::command::keys::{key_places, routed_places};
 use crate::command::permit::{self};
+use crate::command::scripting::{CROSSED, Rights, called_command, cluster_refusal};
 use crate::command::spec::{Flags, Group, Run, Source};
 use crate::command::table::Registered;
-use crate::command::{admit, trace};
+use crate::command::trace;
 use crate::effect::Audience;
 use crate::resp::request::{Args, Caller, OwnedArgs};
 use crate::resp::{ErrorReply, Reply};
 use crate::script::{Host, Pulse, Running};
 use crate::shard::Shard;
 
-use super::{REPL_AOF, REPL_REPLICAS, Rights};
+use super::{REPL_AOF, REPL_REPLICAS};
 use crate::engine::clients::permissions::note_refusal;
 use crate::engine::cluster::slots::redirection_on_held;
 use crate::engine::context::Held;
@@ -55,8 +56,6 @@ pub(super) struct ScriptHost<'a> {
     pub(super) rights: Rights,
     /// In cluster mode: the slot of the keys used so far.
     pub(super) slot: Option<Slot>,
-    /// The script may use keys of several slots.
-    pub(super) may_cross: bool,
     pub(super) has_written: bool,
     /// redis.set_repl has been called.
     pub(super) has_set_repl: bool,
@@ -116,23 +115,6 @@ impl ScriptHost<'_> {
         self.core.clients.outbox.buffer_script(messages);
     }
 
-    /// Finds the command that a script calls.
-    fn find(&self, args: &Args<'_>) -> Result<&'static Registered, &'static str> {
-        const UNKNOWN: &str = "Unknown Redis command called from script";
-        const ARITY: &str = "Wrong number of args calling Redis command from script";
-        let command = self.core.cx.table.find(args.get(0)).ok_or(UNKNOWN)?;
-        let command = match (command.subcommands.is_empty(), args.opt(1)) {
-            (true, _) => command,
-            (false, Some(word)) => command.subcommand(word).ok_or(UNKNOWN)?,
-            (false, None) => command.bare().ok_or(ARITY)?,
-        };
-        if command.spec.arity.accepts(args.len()) {
-            Ok(command)
-        } else {
-            Err(ARITY)
-        }
-    }
-
     /// The reason why the client's permissions do not allow a command in a script, if so. The only place that checks them.
     fn forbidden(&self, command: &'static Registered, args: &Args<'_>) -> Option<Vec<u8>> {
         if self.client.is_trusted() {
@@ -171,29 +153,8 @@ impl ScriptHost<'_> {
         if let Some(reason) = self.forbidden(command, args) {
             return Some([b"ACL failure in script: ", &reason[..]].concat());
         }
-        if self.rights.read_only && flags.any(Flags::WRITE.and(Flags::MAY_REPLICATE)) {
-            return Some(b"Write commands are not allowed from read-only scripts.".to_vec());
-        }
-        let (gates, obeys) = (self.core.cx.gates, self.client.primary);
-        if gates.stale && !flags.has(Flags::STALE) && !obeys {
-            return Some(b"Can not execute the command on a stale replica".to_vec());
-        }
-        if gates.read_only && flags.has(Flags::WRITE) && !obeys {
-            return Some([b"-", ErrorReply::READONLY.as_bytes()].concat());
-        }
-        if let Some(trouble) = gates.trouble
-            && flags.has(Flags::WRITE)
-            && !obeys
-        {
-            return Some([b"-", admit::misconfigured(trouble).as_bytes()].concat());
-        }
-        if self.core.cx.gates.lacks_replicas && flags.has(Flags::WRITE) {
-            return Some([b"-", ErrorReply::NO_REPLICAS.as_bytes()].concat());
-        }
-        if self.rights.short_of_memory && !self.has_written && flags.has(Flags::DENYOOM) {
-            return Some([b"-", ErrorReply::OUT_OF_MEMORY.as_bytes()].concat());
-        }
-        None
+        self.rights
+            .refusal(flags, self.core.cx.gates, self.has_written)
     }
 
     /// The reason why this cluster node may not run a command, if so.
@@ -202,28 +163,13 @@ impl ScriptHost<'_> {
         command: &'static Registered,
         args: &Args<'_>,
     ) -> Option<Vec<u8>> {
-        const CROSSED: &str = "Script attempted to access keys that do not hash to the same slot";
-        if let Some(error) = redirection_on_held(
-            &self.core.cx,
-            self.held,
-            &args.caller,
-            std::iter::once((command, *args)),
-        ) {
-            let text = match () {
-                () if error == ErrorReply::CLUSTER_DOWN => {
-                    "Script attempted to execute a command while the cluster is down"
-                }
-                () if error == ErrorReply::CLUSTER_DOWN_READ_ONLY => {
-                    "Script attempted to execute a write command while the cluster is down and readonly"
-                }
-                () if error == ErrorReply::CROSS_SLOT => CROSSED,
-                () => "Script attempted to access a non local key in a cluster node",
-            };
-            return Some(text.as_bytes().to_vec());
+        let commands = std::iter::once((command, *args));
+        if let Some(error) = redirection_on_held(&self.core.cx, self.held, &args.caller, commands) {
+            return Some(cluster_refusal(&error).into());
         }
         let places = routed_places(command.spec, args)?;
         let slot = key_slot(args.get(places.first()?.0 as usize));
-        if !self.may_cross && *self.slot.get_or_insert(slot) != slot {
+        if !self.rights.may_cross_slots() && *self.slot.get_or_insert(slot) != slot {
             return Some(CROSSED.as_bytes().to_vec());
         }
         None
@@ -333,7 +279,7 @@ impl Host for ScriptHost<'_> {
             waits: false,
             ..self.request.caller
         });
-        let found = self.find(&args);
+        let found = called_command(self.core.cx.table, &args);
         if let Ok(command) = found
             && command.has_one_key()
         {

@@ -5,12 +5,7 @@
 //! connection. A request counts for its first key, whichever shard has that key and whatever the reply is.
 
 use crate::base::random::Random;
-use crate::net::Connection;
-use crate::resp::request::Span;
 use crate::structures::top_keys::TopKeys;
-
-use crate::engine::context::Context;
-use crate::engine::request::parse::Item;
 
 /// Sets of 16 keys that have a sum.
 const SETS: usize = 8;
@@ -44,6 +39,7 @@ pub(crate) struct Popular {
 }
 
 impl Popular {
+    /// A sampler with this seed.
     pub fn new(seed: u64) -> Self {
         Popular {
             passing: 0,
@@ -87,7 +83,7 @@ impl Popular {
     }
 
     /// The keys with their requests per second, if a second has passed since the last call that gave them.
-    fn publish(&mut self, now_ms: i64) -> Option<Vec<(Vec<u8>, f64)>> {
+    pub fn publish(&mut self, now_ms: i64) -> Option<Vec<(Vec<u8>, f64)>> {
         if now_ms - self.published_ms < 1000 {
             return None;
         }
@@ -117,37 +113,22 @@ impl Popular {
         is_new.then_some(keys)
     }
 
-    /// Notes those of the requests that have just run which `Popular::choose` has drawn.
+    /// Notes the drawn ones among `count` requests that have just run. `key_of` returns the hash and the name of a request's key.
     #[cold]
-    pub fn note_keys(
+    pub fn note_keys<'a>(
         &mut self,
-        connection: &Connection,
-        bytes: &[u8],
-        spans: &[Span],
-        items: &[Item],
+        count: usize,
+        key_of: impl Fn(usize) -> Option<(u64, &'a [u8])>,
     ) {
         let mut at = self.passing as usize;
-        while let Some(item) = items.get(at) {
-            // A primary's stream says nothing about clients of this server. A key outside `bytes` is a long argument, received
-            // apart, and longer than any key that is kept.
-            if let Some(span) = item.key_span(spans).filter(|_| !connection.client.primary)
-                && let Some(key) = bytes
-                    .get(span.start as usize..)
-                    .and_then(|rest| rest.get(..span.length as usize))
-            {
-                self.note(item.hash(), key);
+        while at < count {
+            if let Some((hash, key)) = key_of(at) {
+                self.note(hash, key);
             }
             self.choose();
             at += 1 + self.passing as usize;
         }
-        self.passing = (at - items.len()) as u32;
-    }
-
-    /// Publishes once a second which keys clients ask for most.
-    pub fn publish_popular_keys(&mut self, cx: &Context) {
-        if let Some(keys) = self.publish(cx.clock.steady_ms()) {
-            cx.observatory.hottest.publish(cx.index, keys);
-        }
+        self.passing = (at - count) as u32;
     }
 }
 

@@ -5,14 +5,12 @@
 
 use smallvec::SmallVec;
 
-use crate::base::clock::ticks;
-use crate::base::slot::{Slot, key_slot};
+use crate::base::slot::{Slot, key_slot, shard_of};
 use crate::command::table::Registered;
 use crate::resp::request::{Args, Key};
 use crate::shard::{Cost, Shard, SlotCost};
 
-use crate::engine::cluster::slots::{Keys, keys_of};
-use crate::engine::context::Context;
+use super::routing::{Keys, keys_of};
 
 /// The slot of a command's first key.
 fn slot_of(command: &Registered, args: &Args<'_>) -> Option<Slot> {
@@ -24,15 +22,13 @@ fn slot_of(command: &Registered, args: &Args<'_>) -> Option<Slot> {
     Some(key_slot(keys.first()?))
 }
 
-/// Charges a command that has just run on one of these shards, and has replied with `bytes` bytes. Its time counts from the
-/// end of the command before.
+/// Charges a command that has just run on one of these shards, and has replied with `bytes` bytes after `cpu_ns`.
 #[cold]
 pub fn charge<'a>(
-    cx: &Context,
     shards: impl IntoIterator<Item = &'a mut Shard>,
     command: &Registered,
     args: &Args<'_>,
-    bytes: usize,
+    (cpu_ns, bytes): (u64, usize),
 ) {
     if args.caller.from_script {
         return;
@@ -40,14 +36,14 @@ pub fn charge<'a>(
     let Some(slot) = slot_of(command, args) else {
         return;
     };
-    let owner = usize::from(slot) % cx.shards;
     let mut shards: SmallVec<[&mut Shard; 1]> = shards.into_iter().collect();
+    let count = shards[0].keyspace.shards();
+    let owner = shard_of(slot, count);
     let Some(shard) = shards.iter_mut().find(|shard| shard.index == owner) else {
         return;
     };
-    let spent = ticks().wrapping_sub(cx.clock.last());
     let cost = SlotCost {
-        cpu_ns: cx.observatory.scale.ns(spent),
+        cpu_ns,
         bytes_in: args.wire_bytes() as u64,
         bytes_out: match args.caller.primary {
             true => 0, // no reply is sent
@@ -68,7 +64,7 @@ pub fn charge<'a>(
     keys_of(command, args, &mut keys);
     let share = cost.share(keys.len());
     for key in keys.into_iter().map(Key::new) {
-        let owner = key.shard(cx.shards);
+        let owner = key.shard(count);
         if let Some(shard) = shards.iter_mut().find(|shard| shard.index == owner) {
             shard.charge_key(&key, share);
         }

@@ -6,13 +6,11 @@
 //! them in a quarter of its time (Redis: `activeExpireCycle`, whose percentages these are).
 
 use crate::base::clock::ticks;
+use crate::observe::Observatory;
 use crate::resp::request::Key;
 use crate::shard::Shard;
 
 use super::fields;
-use crate::engine::context::Context;
-use crate::engine::core::TICK_MS;
-use crate::engine::request::long_reply::LongReplies;
 
 /// Keys with an expiry that are visited before the scan decides whether to continue: at the lowest effort, and for each step
 /// more.
@@ -40,6 +38,8 @@ pub(crate) struct Expiry {
     cursor: u64,
     /// The scan continues in the next turn.
     pressing: bool,
+    /// The length of a tick of the core.
+    tick_ms: u64,
     /// Ticks of the clock spent since the last tick of the core.
     spent: u64,
     /// Share of expired keys among those visited, running mean in hundredths of a percent.
@@ -77,43 +77,42 @@ impl Expiry {
         self.pressing
     }
 
-    /// Begins a new tick, in which the scan may use its share of the time again.
-    pub fn begin_expiry(&mut self, cx: &mut Context, long_replies: &mut LongReplies) {
-        self.spent = 0;
-        self.note_long_reply(!long_replies.is_empty());
-        self.expire_some(cx, long_replies);
+    /// Begins a tick of `length_ms`, in which the scan may use its share of the time again.
+    pub fn begin_tick(&mut self, length_ms: u64, has_long_reply: bool) {
+        (self.spent, self.tick_ms) = (0, length_ms);
+        self.note_long_reply(has_long_reply);
     }
 
-    /// Runs a slice of the scan.
-    pub fn expire_some(&mut self, cx: &mut Context, long_replies: &mut LongReplies) {
+    /// Runs a slice of the scan, if the shard is there. Keys of the dataset are deleted only if it `may_delete`.
+    pub fn expire_some(
+        &mut self,
+        shard: Option<&mut Shard>,
+        observatory: &Observatory,
+        may_delete: bool,
+        has_long_reply: bool,
+    ) {
         self.pressing = false;
-        let Some(mut shard) = cx.shard.take() else {
+        let Some(shard) = shard.filter(|shard| !shard.expiry_paused) else {
             return;
         };
-        if !shard.own_expiries.is_empty() && !shard.expiry_paused {
+        if !shard.own_expiries.is_empty() {
             shard.expire_own();
         }
-        if !shard.expiry_paused
-            && !shard.follows
-            && !cx.gates.snapshot_memory_full
-            && shard.expires_actively
-            && shard.keyspace.has_volatile()
-        {
-            self.expire_slice(cx, long_replies, &mut shard);
+        if may_delete && !shard.follows && shard.expires_actively && shard.keyspace.has_volatile() {
+            self.expire_slice(shard, observatory, has_long_reply);
         }
-        cx.shard = Some(shard);
     }
 
-    fn expire_slice(&mut self, cx: &Context, long_replies: &mut LongReplies, shard: &mut Shard) {
-        let effort = u64::from(cx.config.active_expire_effort.clamp(1, 10)) - 1;
+    fn expire_slice(&mut self, shard: &mut Shard, observatory: &Observatory, has_long_reply: bool) {
+        let effort = u64::from(shard.config.active_expire_effort.clamp(1, 10)) - 1;
         let batch = BATCH_KEYS + BATCH_KEYS_PER_EFFORT * effort as usize;
-        let scale = cx.observatory.scale;
+        let scale = observatory.scale;
         let percent = TIME_PERCENT + TIME_PERCENT_PER_EFFORT * effort;
-        let budget = scale.ticks(TICK_MS as u64 * 1_000_000 * percent / 100);
+        let budget = scale.ticks(self.tick_ms * 1_000_000 * percent / 100);
         let slice = scale.ticks(SLICE_NS);
         let start = ticks();
-        let counters = cx.observatory.core(cx.index);
-        let more_fields = !self.leaves_fields(!long_replies.is_empty())
+        let counters = observatory.core(shard.index);
+        let more_fields = !self.leaves_fields(has_long_reply)
             && fields::drop_due(shard, &mut || ticks().wrapping_sub(start) < slice);
         let pressing = loop {
             let met = self.walk(shard, batch, |db, ttl| {

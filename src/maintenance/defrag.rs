@@ -16,7 +16,6 @@ use crate::base::clock::{TickScale, ticks};
 use crate::base::relocate::Relocator;
 use crate::base::system;
 use crate::config::Config;
-use crate::engine::context::Context;
 use crate::keyspace::{DefragPass, Keyspace};
 use crate::observe::{CoreCounters, Observatory};
 
@@ -52,12 +51,10 @@ struct Pass {
 }
 
 impl Defrag {
-    /// Checks the fragmentation and runs a slice, each if it is due.
+    /// Whether `run` has something to do at this time on the steady clock.
     #[inline]
-    pub(crate) fn run_if_due(&mut self, cx: &mut Context) {
-        if self.pass.is_some() || cx.clock.steady_ms() >= self.check_ms {
-            self.run(cx);
-        }
+    pub(crate) fn is_due(&self, now_ms: i64) -> bool {
+        self.pass.is_some() || now_ms >= self.check_ms
     }
 
     /// How long the core may sleep before the next slice.
@@ -67,10 +64,16 @@ impl Defrag {
         self.pass.as_deref().map_or(Duration::MAX, pause)
     }
 
-    fn run(&mut self, cx: &mut Context) {
-        let (config, observatory, now_ms) = (&*cx.config, &*cx.observatory, cx.clock.steady_ms());
-        let keyspace = cx.shard.as_mut().map(|shard| &mut shard.keyspace);
-        let counters = observatory.core(cx.index);
+    /// Checks the fragmentation and runs a slice, each if it is due. There is no keyspace while the shard of `core` is lent.
+    pub(crate) fn run(
+        &mut self,
+        core: usize,
+        keyspace: Option<&mut Keyspace>,
+        config: &Config,
+        observatory: &Observatory,
+        now_ms: i64,
+    ) {
+        let counters = observatory.core(core);
         if self.policy.effort > 0 {
             let elapsed = (now_ms - self.counted_ms) as u64;
             counters.defrag_ms.add(elapsed);

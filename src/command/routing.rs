@@ -1,0 +1,89 @@
+//! Describes requests to the cluster's routing rules (`cluster/route.rs`).
+
+use smallvec::SmallVec;
+
+use crate::cluster::route::{self, Presence, Request};
+use crate::resp::ErrorReply;
+use crate::resp::request::{Args, Caller};
+use crate::script::CoreScripts;
+use crate::shard::Shard;
+
+use super::keys::routed_places;
+use super::spec::{Flags, Run};
+use super::table::Registered;
+
+/// The keys of a request.
+pub type Keys<'a> = SmallVec<[&'a [u8]; 8]>;
+
+/// The properties of a request that matter for its routing.
+pub fn request_of(flags: Flags, caller: &Caller, is_write: bool) -> Request {
+    Request {
+        is_write,
+        is_pubsubshard: flags.has(Flags::SHARDED),
+        is_migrate: flags.has(Flags::MOVES_KEYS),
+        is_asking: caller.asking || flags.has(Flags::ASKING),
+        is_readonly: caller.readonly,
+        transport: caller.into(),
+    }
+}
+
+/// Appends the keys by which a request is routed.
+pub fn keys_of<'a>(command: &Registered, args: &Args<'a>, keys: &mut Keys<'a>) {
+    if let Some(places) = routed_places(command.spec, args) {
+        // MIGRATE has an empty word in the place of the key where its keys come last.
+        let comes_last = command.spec.flags.has(Flags::MOVES_KEYS) && places.len() > 1;
+        let places = places.iter().skip(usize::from(comes_last));
+        keys.extend(places.map(|(place, _)| args.get(*place as usize)));
+    }
+}
+
+/// How many of the keys exist.
+pub fn presence(shard: &Shard, keys: &[&[u8]]) -> Presence {
+    let present = keys.iter().filter(|key| shard.has_key(key)).count();
+    Presence {
+        present,
+        missing: keys.len() - present,
+    }
+}
+
+/// Decides with the held shard.
+pub fn route_on(shard: &Shard, keys: &[&[u8]], request: &Request) -> Result<(), ErrorReply> {
+    let Some(map) = &shard.slot_map else {
+        return Ok(());
+    };
+    let Some(placed) = route::place(map, keys.iter().copied())? else {
+        return Ok(());
+    };
+    let there = match placed.needs_presence(request) {
+        true => presence(shard, keys),
+        false => Presence::default(),
+    };
+    route::decide(map, &placed, request, there)
+}
+
+/// The keys and the routing properties of commands that run together. For a script, its declared flags say whether it writes.
+pub fn routing_of<'a>(
+    scripts: &CoreScripts,
+    caller: &Caller,
+    commands: impl Iterator<Item = (&'static Registered, Args<'a>)>,
+) -> (Keys<'a>, Request) {
+    let (mut keys, mut is_write, mut flags) = (Keys::new(), false, Flags::NONE);
+    for (command, args) in commands {
+        keys_of(command, &args, &mut keys);
+        is_write |= match command.spec.run {
+            Run::Script { .. } => scripts.is_writing_script(command, &args),
+            _ => command.spec.flags.has(Flags::WRITE),
+        };
+        flags = flags.and(command.spec.flags);
+    }
+    (keys, request_of(flags, caller, is_write))
+}
+
+/// The commands of a transaction are routed as ordinary commands.
+pub fn of_transaction(request: Request) -> Request {
+    Request {
+        is_pubsubshard: false,
+        is_migrate: false,
+        ..request
+    }
+}

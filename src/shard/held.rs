@@ -1,0 +1,40 @@
+//! Shards that one core holds together.
+
+use std::ops::DerefMut;
+
+use crate::base::slot::{key_slot, shard_of};
+
+use super::Shard;
+
+/// Shards that a core holds for one command or transaction, in ascending order.
+pub type Held = Vec<Box<Shard>>;
+
+/// The held shard with this index.
+#[inline]
+pub fn find_shard(held: &mut [impl DerefMut<Target = Shard>], index: usize) -> Option<&mut Shard> {
+    let found = held.iter_mut().find(|shard| shard.index == index);
+    found.map(|shard| &mut **shard)
+}
+
+/// The held shards in the form that `Shards::new` takes.
+pub fn shard_refs(held: &mut Held) -> Vec<&mut Shard> {
+    held.iter_mut().map(|shard| &mut **shard).collect()
+}
+
+/// The shard of a key, if it is held.
+pub fn shard_for<'a>(
+    held: &'a mut [impl DerefMut<Target = Shard>],
+    key: &[u8],
+) -> Option<&'a mut Shard> {
+    let shards = held.first()?.keyspace.shards();
+    find_shard(held, shard_of(key_slot(key), shards))
+}
+
+/// Makes the next commands, or one command over several shards, one unit in the log. False if a unit has begun already.
+pub fn begin_unit_on(shards: &mut [impl DerefMut<Target = Shard>]) -> bool {
+    let mut begun = false;
+    for shard in shards {
+        begun |= shard.effects.begin_unit();
+    }
+    begun
+}
