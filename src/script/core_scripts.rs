@@ -11,7 +11,7 @@ use super::analysis;
 use super::flags::{Flags, Shebang};
 use super::interpreter::{Interpreter, Kind};
 use super::libraries::{Libraries, Library, Metadata};
-use super::reach::Reach;
+use super::reach::{Length, Reach};
 use super::store::{Origin, Script, Scripts, Sha};
 
 /// Memory of one interpreter at most, in bytes.
@@ -34,8 +34,8 @@ pub struct Known {
     pub flags: Flags,
     /// It starts with all shards, because it has used others than those of its keys.
     pub is_wide: bool,
-    /// Its last run was a long one.
-    pub is_long: bool,
+    /// How long its last run took.
+    pub length: Length,
     /// It provably accesses only its declared keys.
     pub is_confined: bool,
 }
@@ -46,7 +46,7 @@ impl Script {
         Known {
             flags: self.flags,
             is_wide: self.reach.is_wide(),
-            is_long: self.reach.is_long(),
+            length: self.reach.length(),
             is_confined: self.reach.is_confined(),
         }
     }
@@ -214,7 +214,7 @@ impl CoreScripts {
             let known = Known {
                 flags: function.flags,
                 is_wide: function.reach.is_wide(),
-                is_long: function.reach.is_long(),
+                length: function.reach.length(),
                 is_confined: false,
             };
             (function.name.clone(), known)

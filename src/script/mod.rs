@@ -58,4 +58,5 @@ pub use flags::{Flags, Shebang};
 pub use host::{Host, Pulse};
 pub use interpreter::{Call, Interpreter, Kind};
 pub use libraries::{Function, Libraries, Library, Metadata};
+pub use reach::Length;
 pub use store::{Running, Script, Scripts, Sha};

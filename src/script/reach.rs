@@ -4,7 +4,7 @@
 //! because the keys that a script uses may depend on its arguments. The number grows with each failure, so that a script that
 //! always uses other shards loses hardly any time.
 
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, Ordering::Relaxed};
 
 /// Number of runs with all shards after the first failure, its factor for each further one, and its maximum.
 const FIRST: u32 = 32;
@@ -18,12 +18,34 @@ pub struct Reach {
     left: AtomicU32,
     /// That number after the last failure.
     last: AtomicU32,
-    /// Whether the last run was a long one.
-    is_long: AtomicBool,
+    /// The [`Length`] of the last run.
+    length: AtomicU8,
     /// It provably accesses only its declared keys (`analysis.rs`).
     is_confined: AtomicBool,
     /// Its library keeps state in Lua variables, which a rollback could not restore. So it always starts with all shards.
     is_stateful: AtomicBool,
+}
+
+/// How long a script runs, which decides whether a core runs it on a borrowed shard.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Length {
+    /// Shorter than waking another core.
+    Short,
+    /// Worth waking another core if this one has more to do.
+    Medium,
+    /// It would hold up the clients of this core.
+    Long,
+}
+
+impl Length {
+    /// The length of a run of this many nanoseconds.
+    pub fn of(ns: u64) -> Self {
+        match ns {
+            0..15_000 => Length::Short,
+            15_000..1_000_000 => Length::Medium,
+            _ => Length::Long,
+        }
+    }
 }
 
 impl Reach {
@@ -56,14 +78,14 @@ impl Reach {
         self.is_stateful.store(true, Relaxed);
     }
 
-    /// Whether the last run was a long one.
-    pub fn is_long(&self) -> bool {
-        self.is_long.load(Relaxed)
+    /// How long the last run took.
+    pub fn length(&self) -> Length {
+        [Length::Short, Length::Medium, Length::Long][usize::from(self.length.load(Relaxed))]
     }
 
-    /// Notes whether a run was a long one.
-    pub fn set_long(&self, is_long: bool) {
-        self.is_long.store(is_long, Relaxed);
+    /// Notes how long a run took.
+    pub fn set_length(&self, length: Length) {
+        self.length.store(length as u8, Relaxed);
     }
 
     /// Notes that a run has used another shard.

@@ -17,7 +17,7 @@ use crate::command::{scripting, trace};
 use crate::net::Connection;
 use crate::resp::request::{Args, OwnedArgs};
 use crate::resp::{ErrorReply, Reply};
-use crate::script::{Call, CoreScripts, Host, Kind, Scripts};
+use crate::script::{Call, CoreScripts, Host, Kind, Length, Scripts};
 use crate::shard::Shard;
 use crate::transaction::Owners;
 
@@ -123,7 +123,7 @@ impl Core {
         let is_wide = found.known.is_wide || connection.client.primary;
         let participants = first_shards(&self.cx, command, args, is_wide);
         if let [owner] = participants[..]
-            && self.forwards_script(owner, found.known.is_long)
+            && self.forwards_script(owner, found.known.length)
         {
             return self.add_request(connection, owner.into(), command, args);
         }
@@ -155,12 +155,12 @@ impl Core {
         }
     }
 
-    /// Whether a script for one shard is forwarded to its core, because the shard is not held and cannot be borrowed. A long
-    /// script borrows none, since it would hold up the clients of this core.
-    fn forwards_script(&self, owner: u16, is_long: bool) -> bool {
+    /// Whether a script for one shard is forwarded to its core, because the shard is not held and is not worth borrowing.
+    fn forwards_script(&self, owner: u16, length: Length) -> bool {
         let core = usize::from(owner);
+        let is_idle = self.completions.is_empty() && self.clients.connections.ready() == 0;
         let may_borrow = self.cx.config.borrow
-            && !is_long
+            && (length == Length::Short || length == Length::Medium && is_idle)
             && self.exchange.outstanding(core) == 0
             && self.cx.links.core(core).berth.is_filled();
         core != self.cx.index && !may_borrow && !self.transactions.are_kept(&self.cx, &[owner])
@@ -322,14 +322,14 @@ impl Core {
             host.set_repl(REPL_AOF | REPL_REPLICAS);
         }
         let (left, logged) = (host.left, std::mem::take(&mut host.logged));
-        let is_long = ticks().saturating_sub(begun) > per_ms;
-        if is_long != found.known.is_long {
+        let length = Length::of(self.cx.ns_since(begun));
+        if length != found.known.length {
             let scripts = &self.cx.scripting.scripts;
-            scripts.with_reach(kind, name, |reach| reach.set_long(is_long));
+            scripts.with_reach(kind, name, |reach| reach.set_length(length));
         }
         self.cx.scripting.running = outer;
         match left {
-            Some(_) => self.clients.outbox.roll_back_attempt(&self.cx, held),
+            Some(_) => self.clients.outbox.roll_back_attempt(held),
             None => self
                 .clients
                 .outbox
