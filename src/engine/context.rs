@@ -33,7 +33,7 @@ use crate::engine::request::pause::Pause;
 use crate::engine::transaction::pending::AllShardsTask;
 use crate::engine::transaction::script::Scripting;
 
-pub(super) use crate::shard::held::{Held, begin_unit_on, find_shard, shard_refs};
+pub(super) use crate::shard::held::{Held, begin_unit_on, find_shard, shard_for, shard_refs};
 
 /// See the module documentation.
 pub(crate) struct Context {

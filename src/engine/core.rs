@@ -249,13 +249,15 @@ impl Core {
         self.aof.end_round(&mut self.cx);
         if self.aof.has_pending_output(&self.cx) {
             self.clients.flush_pushes(&mut self.cx);
-            self.aof.gate_or_release(
-                &mut self.cx,
-                &mut self.clients,
-                &mut self.exchange,
-                &mut self.following,
-            );
+            self.gate_output();
         }
+    }
+
+    /// Releases the output of the round that has ended, or gates it.
+    pub(crate) fn gate_output(&mut self) {
+        let (cx, clients) = (&mut self.cx, &mut self.clients);
+        self.aof
+            .gate_or_release(cx, clients, &mut self.exchange, &mut self.following);
     }
 
     /// Sends what is for other cores, and messages to clients that have not asked for them.

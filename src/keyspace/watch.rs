@@ -72,16 +72,19 @@ impl Watched {
         self.begin(db, key, token, false);
     }
 
-    /// The same. `was_due` tells that the key has expired but still exists: during a pause, or on a replica.
-    pub fn begin(&mut self, db: usize, key: &[u8], token: &Arc<WatchToken>, was_due: bool) {
+    /// The same. `was_due` tells that the key has expired but still exists: during a pause, or on a replica. False if the
+    /// watch exists already.
+    pub fn begin(&mut self, db: usize, key: &[u8], token: &Arc<WatchToken>, was_due: bool) -> bool {
         let watches = self
             .by_key
             .entry((db as u32, key.into()))
             .or_insert_with(|| Vec::with_capacity(1));
-        if !watches.iter().any(|known| Arc::ptr_eq(&known.token, token)) {
+        let is_new = !watches.iter().any(|known| Arc::ptr_eq(&known.token, token));
+        if is_new {
             let token = token.clone();
             watches.push(Watch { token, was_due });
         }
+        is_new
     }
 
     /// Ends a watch. False if there was none, or if the key had already expired when it began.

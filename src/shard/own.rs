@@ -576,10 +576,11 @@ impl Shard {
         self.split().1.release(db, entry);
     }
 
-    /// Begins a client's watch on a key of this shard. If the key has expired, it counts as missing from now on.
-    pub fn begin_watch(&mut self, token: &Arc<WatchToken>, db: usize, bytes: &[u8]) {
+    /// Begins a client's watch on a key of this shard. If the key has expired, it counts as missing from now on. False if
+    /// the client watches it already.
+    pub fn begin_watch(&mut self, token: &Arc<WatchToken>, db: usize, bytes: &[u8]) -> bool {
         let was_due = self.is_overdue(db, bytes);
-        self.watched.begin(db, bytes, token, was_due);
+        self.watched.begin(db, bytes, token, was_due)
     }
 
     /// Ends a client's watch on keys of this shard; true if it is broken. A watched key that has expired since breaks it, even

@@ -4,6 +4,7 @@
 //! waits. `transaction/unblock.rs` serves it. `Waiter::win` decides between that and a cancellation.
 
 use std::collections::BTreeSet;
+use std::ops::DerefMut;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -23,7 +24,7 @@ use crate::shard::Shard;
 use crate::engine::clients::Clients;
 use crate::engine::clients::permissions::check_again;
 use crate::engine::clients::wait::{ask_for_outcome, stop_awaiting};
-use crate::engine::context::{Context, find_shard};
+use crate::engine::context::{Context, find_shard, shard_for};
 use crate::engine::request::long_input::resume_reading;
 
 /// Blocked clients of this core, and replies to those that have been served.
@@ -266,10 +267,8 @@ impl Clients {
 
 /// Registers a client with the keys it waits for; all their shards are held, as its command has just run on them.
 pub fn register(
-    cx: &Context,
-    held: &mut [&mut Shard],
-    home: usize,
-    place: Place,
+    held: &mut [impl DerefMut<Target = Shard>],
+    (home, place): (usize, Place),
     command: &'static Registered,
     args: &Args<'_>,
     mut wait: Wait,
@@ -280,8 +279,7 @@ pub fn register(
     let waiter = Waiter::new(home, place, command.id, again, caller, wait);
     let waiter = Arc::new(waiter);
     for key in waiter.keys() {
-        let owner = cx.owner_of(key);
-        if let Some(shard) = find_shard(held, owner) {
+        if let Some(shard) = shard_for(held, key) {
             shard.blocked.add(caller.db, key, &waiter);
         }
     }

@@ -8,7 +8,6 @@
 use std::iter::once;
 use std::sync::Arc;
 
-
 use crate::base::slot::key_slot;
 use crate::cluster::SlotMap;
 use crate::cluster::route::{self, Presence};

@@ -1,6 +1,5 @@
 //! Maps keys and commands to shards.
 
-
 use crate::base::slot::{key_slot, shard_of};
 use crate::command::keys::key_places;
 use crate::command::table::Registered;

@@ -23,7 +23,8 @@ use crate::resp::request::Args;
 use crate::shard::{Shards, saving};
 
 use crate::engine::clients::connections::Connections;
-use crate::engine::context::{Context, shard_refs};
+use crate::engine::context::{Context, Held, shard_refs};
+use crate::engine::core::Core;
 use crate::engine::messages::Asker;
 use crate::engine::replication::apply::Following;
 use crate::engine::request::pause::may_write;
@@ -118,18 +119,11 @@ impl Saving {
             }
         }
         if due && !std::mem::replace(&mut self.is_due, true) {
-            following.begin_task_between_commands(cx, |core, held| {
+            save_at_position(cx, following, None, |core, held| {
                 core.saving.is_due = false;
-                let status = core.cx.observatory.snapshots.clone();
-                status.set_followed(core.following.snapshot_position(
-                    &core.cx,
-                    &core.clients.connections,
-                    None,
-                ));
-                if status.saves.under_way().is_none() {
+                if core.cx.observatory.snapshots.saves.under_way().is_none() {
                     saving::begin_snapshot(&mut Shards::new(&mut shard_refs(held), core.cx.shards));
                 }
-                status.set_followed(None);
             });
         }
     }
@@ -168,8 +162,24 @@ pub fn waits_for_snapshot(
     })
 }
 
-/// SAVE and BGSAVE on a replica. The file names an offset of the primary's stream, so it is made between two commands of
+/// Runs `save` with all shards. On a replica the file names an offset of the primary's stream, so it runs between two commands of
 /// the stream.
+fn save_at_position(
+    cx: &mut Context,
+    following: &mut Following,
+    followed: Option<StreamPlace>,
+    save: impl FnOnce(&mut Core, &mut Held) + 'static,
+) {
+    following.begin_task_between_commands(cx, move |core, held| {
+        let (cx, connections) = (&core.cx, &core.clients.connections);
+        let position = core.following.snapshot_position(cx, connections, followed);
+        cx.observatory.snapshots.set_followed(position);
+        save(core, held);
+        core.cx.observatory.snapshots.set_followed(None);
+    });
+}
+
+/// SAVE and BGSAVE on a replica.
 pub fn save_between(
     cx: &mut Context,
     following: &mut Following,
@@ -177,13 +187,7 @@ pub fn save_between(
     (background, schedule): (bool, bool),
     followed: Option<StreamPlace>,
 ) {
-    following.begin_task_between_commands(cx, move |core, held| {
-        let status = core.cx.observatory.snapshots.clone();
-        status.set_followed(core.following.snapshot_position(
-            &core.cx,
-            &core.clients.connections,
-            followed,
-        ));
+    save_at_position(cx, following, followed, move |core, held| {
         core.aof.flush_all(&mut core.cx, held);
         let mut refs = shard_refs(held);
         let mut shards = Shards::new(&mut refs, core.cx.shards);
@@ -191,7 +195,6 @@ pub fn save_between(
             Ok(words) => CoreAnswer::Reply(words.as_bytes().to_vec()),
             Err(error) => CoreAnswer::Failed(error.as_bytes().to_vec()),
         };
-        status.set_followed(None);
         core.reply_to(asker, answer);
     });
 }
@@ -205,14 +208,14 @@ pub fn save_finally(
     force: bool,
     followed: Option<StreamPlace>,
 ) {
-    following.begin_task_between_commands(cx, move |core, held| {
-        let status = core.cx.observatory.snapshots.clone();
-        status.set_followed(core.following.snapshot_position(
-            &core.cx,
-            &core.clients.connections,
-            followed,
-        ));
-        if status.saves.cancel(Purpose::Snapshot) {
+    save_at_position(cx, following, followed, move |core, held| {
+        if core
+            .cx
+            .observatory
+            .snapshots
+            .saves
+            .cancel(Purpose::Snapshot)
+        {
             log::warn!("There is a child saving an .rdb. Killing it!");
         }
         log::info!("Saving the final RDB snapshot before exiting.");
@@ -229,7 +232,6 @@ pub fn save_finally(
         } else {
             CoreAnswer::Failed(Vec::new())
         };
-        status.set_followed(None);
         core.reply_to(asker, answer);
     });
 }

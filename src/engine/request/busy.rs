@@ -52,8 +52,13 @@ impl Core {
         self.cx.clock.read();
         self.cx.counters().turns.add(1);
         self.cx.gates.busy = self.cx.scripting.is_busy();
-        // The script's own reply depends on what it has read; refusals do not.
-        let commit = self.cx.round.take_commit();
+        // Earlier replies and the script's own one depend on what they have read; refusals do not.
+        let commit = self.cx.round.commit();
+        if self.clients.connections.dirty() > 0 && !self.cx.links.commits.includes(commit) {
+            self.aof.begin_gating(&mut self.cx);
+            self.gate_output();
+        }
+        self.cx.round.take_commit();
         self.clients.abandon_publish_barriers(&mut self.cx);
         self.abandon_stalled();
         self.cx.ring.turn(None);
@@ -70,12 +75,7 @@ impl Core {
                 .watch_while_busy(&mut self.cx, &mut self.clients, held);
         }
         if self.aof.has_pending_output(&self.cx) {
-            self.aof.gate_or_release(
-                &mut self.cx,
-                &mut self.clients,
-                &mut self.exchange,
-                &mut self.following,
-            );
+            self.gate_output();
         }
         self.flush_outgoing();
         self.clients.connections.send_dirty(&mut self.cx);

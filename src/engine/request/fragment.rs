@@ -313,17 +313,8 @@ impl Execution<'_> {
             }
             _ => {
                 if let Some(wait) = core.run_on(shard, command, &args, out) {
-                    let place = self.fragment.place;
-                    let waiter = register(
-                        &core.cx,
-                        &mut [shard],
-                        self.home,
-                        place,
-                        command,
-                        &args,
-                        wait,
-                    );
-                    self.blocked = Some(waiter);
+                    let home = (self.home, self.fragment.place);
+                    self.blocked = Some(register(&mut [shard], home, command, &args, wait));
                 }
             }
         }

@@ -91,15 +91,8 @@ impl Core {
         }
         let start = connection.output.buffer().len();
         if let Some(wait) = self.run_on(&mut shard, command, args, connection.output.buffer()) {
-            let waiter = register(
-                &self.cx,
-                &mut [&mut *shard],
-                self.cx.index,
-                connection.place,
-                command,
-                args,
-                wait,
-            );
+            let home = (self.cx.index, connection.place);
+            let waiter = register(&mut [&mut *shard], home, command, args, wait);
             self.clients.block_on_keys(&mut self.cx, connection, waiter);
         } else if self.clients.outbox.is_counting() {
             connection.output.buffer().truncate(start);

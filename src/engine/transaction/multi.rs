@@ -14,7 +14,7 @@ use crate::keyspace::watch::WatchToken;
 use crate::mesh::control_message::ControlAsk;
 use crate::mesh::message::CoreMessage;
 use crate::net::{Awaited, Connection};
-use crate::resp::request::{Args, Key, Span};
+use crate::resp::request::{Args, Span};
 use crate::resp::{ErrorReply, Reply};
 use crate::transaction::{Owners, plan};
 
@@ -22,7 +22,7 @@ use crate::engine::clients::Clients;
 use crate::engine::clients::monitor::{CommandLog, monitor_lines, send_to_monitors};
 use crate::engine::clients::permissions::{check_again, may_still_run};
 use crate::engine::cluster::slots::redirection_on_held;
-use crate::engine::context::{Context, Held, begin_unit_on, find_shard};
+use crate::engine::context::{Context, Held, begin_unit_on, shard_for};
 use crate::engine::core::Core;
 use crate::engine::eviction::Room;
 use crate::engine::persistence::log::end_unit_on;
@@ -127,14 +127,9 @@ impl Clients {
             })
         });
         for bytes in keys {
-            let key = Key::new(bytes);
-            let owner = key.shard(cx.shards);
-            let known = watching
-                .keys
-                .iter()
-                .any(|(of, other)| *of == db && other == bytes);
-            if let (false, Some(shard)) = (known, find_shard(held, owner)) {
-                shard.begin_watch(&watching.token, db as usize, bytes);
+            if shard_for(held, bytes)
+                .is_some_and(|it| it.begin_watch(&watching.token, db as usize, bytes))
+            {
                 watching.keys.push((db, bytes.clone()));
                 watching.bytes += bytes.len() + WATCH_BYTES;
             }
@@ -318,7 +313,7 @@ impl Core {
                 ReplyMode::Off | ReplyMode::Skip
             );
             if let Some(watching) = &exec.watching {
-                drop_watches(&self.cx, watching, &mut exec.held);
+                drop_watches(watching, &mut exec.held);
                 if watching.token.is_broken() {
                     let resp3 = connection.client.resp3;
                     Reply::new(&mut exec.out, resp3).null_array();
@@ -456,10 +451,9 @@ impl Core {
 }
 
 /// Removes a client's watches from the shards in `held`, and breaks the watch if a watched key has expired.
-pub fn drop_watches(cx: &Context, watching: &Watching, held: &mut Held) {
+fn drop_watches(watching: &Watching, held: &mut Held) {
     for watched in &watching.keys {
-        let owner = cx.owner_of(&watched.1);
-        if let Some(shard) = find_shard(held, owner) {
+        if let Some(shard) = shard_for(held, &watched.1) {
             shard.end_watch(&watching.token, std::slice::from_ref(watched));
         }
     }

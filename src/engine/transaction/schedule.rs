@@ -413,16 +413,8 @@ impl Core {
                     connection.output.buffer(),
                 );
                 if let Some(wait) = wait {
-                    let (home, place) = (self.cx.index, connection.place);
-                    let waiter = register(
-                        &self.cx,
-                        &mut shard_refs(&mut held),
-                        home,
-                        place,
-                        command,
-                        &args,
-                        wait,
-                    );
+                    let home = (self.cx.index, connection.place);
+                    let waiter = register(&mut held, home, command, &args, wait);
                     self.clients.block_on_keys(&mut self.cx, connection, waiter);
                 } else {
                     connection.end_reply(start);

@@ -13,11 +13,11 @@ use crate::command::table::Registered;
 use crate::mesh::Fragment;
 use crate::net::Connection;
 use crate::pubsub::Outgoing;
-use crate::resp::request::{Args, Key, OwnedArgs};
+use crate::resp::request::{Args, OwnedArgs};
 use crate::shard;
 
 use crate::engine::clients::outbox::Outbox;
-use crate::engine::context::{Context, Held, find_shard};
+use crate::engine::context::{Context, Held, shard_for};
 use crate::engine::core::Core;
 use crate::engine::transaction::pending::ShardsTask;
 
@@ -42,15 +42,14 @@ impl Outbox {
 
     /// Undoes the changes of a script and drops its messages.
     #[cold]
-    pub fn roll_back_attempt(&mut self, cx: &Context, held: &mut Held) {
+    pub fn roll_back_attempt(&mut self, held: &mut Held) {
         shard::take_back(held);
         for (outgoing, _) in self.buffer_script(None).unwrap_or_default() {
             // The shard has forgotten that this client has read the key, because the message was on its way.
-            if let Outgoing::Invalid(tracker, Some(key)) = outgoing {
-                let owner = Key::new(&key).shard(cx.shards);
-                if let Some(shard) = find_shard(held, owner) {
-                    shard.remember_read(tracker.client, &key);
-                }
+            if let Outgoing::Invalid(tracker, Some(key)) = outgoing
+                && let Some(shard) = shard_for(held, &key)
+            {
+                shard.remember_read(tracker.client, &key);
             }
         }
     }

@@ -21,7 +21,7 @@ use crate::transaction::{Transaction, Work};
 
 use crate::command::charge::charge;
 use crate::engine::clients::blocked::remove_waiter;
-use crate::engine::context::{Context, Held, begin_unit_on, find_shard, shard_refs};
+use crate::engine::context::{Context, Held, begin_unit_on, shard_for, shard_refs};
 use crate::engine::core::Core;
 use crate::engine::persistence::log::end_unit_on;
 use crate::engine::transaction::pending::Transactions;
@@ -207,8 +207,7 @@ impl Core {
             self.cx.clock.restart(ticks());
             if let Some(at) = wait.again_at {
                 for key in waiter.keys() {
-                    let owner = self.cx.owner_of(key);
-                    if let Some(shard) = find_shard(held, owner) {
+                    if let Some(shard) = shard_for(held, key) {
                         shard.blocked.signal_at(waiter.caller.db, key, at);
                     }
                 }

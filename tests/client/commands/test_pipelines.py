@@ -186,3 +186,16 @@ def test_a_watched_key_that_expires_during_a_pause_breaks_the_watch(server):
             admin.must("CLIENT", "UNPAUSE")
             assert client.call("EXISTS", key) == 0
             assert client.pipeline([("MULTI",), ("PING",), ("EXEC",)])[2] == [b"PONG"], "that it is deleted is no change"
+
+
+def test_a_pipeline_over_several_shards_is_answered_with_one_write(servers):
+    with servers.slotwise("--borrow", "no") as server, server.client() as client:
+        def writes():
+            return int(client.call("INFO", "stats").split(b"total_writes_processed:")[1].split()[0])
+
+        sock, rounds, before = connect(server), 20, writes()
+        for first in range(rounds):  # some begin with a key of the client's own core, some do not
+            pipeline = b"".join(encode("GET", f"key:{first + number}") for number in range(20))
+            assert answers(sock, pipeline, 100) == b"$-1\r\n" * 20
+        assert writes() - before == rounds + 1, "one for each pipeline, and one for INFO"
+        sock.close()

@@ -389,6 +389,20 @@ def test_a_script_over_its_time_leaves_every_client_an_answer_and_can_be_killed(
             assert text(clients[4].call("SCRIPT", "KILL")).startswith("NOTBUSY"), "nothing is left to kill"
 
 
+@pytest.mark.shards(4)
+def test_one_script_kill_ends_the_busy_scripts_of_all_cores(servers):
+    with servers.slotwise("--busy-reply-threshold", "500", "--move-clients", "no") as server:
+        runners, killer = [server.client() for _ in range(2)], server.client()
+        for runner in runners:
+            runner.send("EVAL", "while true do end", 0)
+        wait_until(lambda: server.log_tail().count("Slow script detected") == 2, 10, "both scripts are over their time")
+        assert text(killer.call("DBSIZE")).startswith("BUSY")
+        assert killer.call("SCRIPT", "KILL") == b"OK"
+        for runner in runners:
+            assert "killed by user" in text(runner.read()[0].value())
+        assert killer.call("DBSIZE") == 0
+
+
 def refused_meanwhile(running, probe, error):
     """Polls until `probe` is refused with `error` (True), or until the command sent on `running` has ended unnoticed (False)."""
     return wait_until(lambda: error if text(probe.call("GET", "k")).startswith(error) else readable(running), 10, error) == error
