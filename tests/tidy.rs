@@ -50,7 +50,7 @@ const UNSAFE: &[(&str, &str)] = &[
     ("base/sys.rs", "system calls without a safe form"),
     ("base/system.rs", "system calls without a safe form"),
     ("base/title.rs", "the memory of the process's arguments"),
-    ("mesh/berth.rs", "the cell in which a shard is lent"),
+    ("mesh/parking.rs", "the cell in which a shard is lent"),
     ("mesh/ring.rs", "slots that two cores hand to each other"),
     ("resp/encode.rs", "replies written into spare capacity"),
     ("ring/arena.rs", "memory that is received to"),

@@ -391,7 +391,7 @@ impl Core {
             let wake = shard.wants_its_core();
             let link = self.cx.links.core(owner);
             // The owner does not wait for its shard because of transactions that were scheduled meanwhile.
-            if link.berth.put(shard) || wake || link.has_scheduled() {
+            if link.parking.put(shard) || wake || link.has_scheduled() {
                 self.cx.wake(owner);
             }
         }

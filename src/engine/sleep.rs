@@ -102,19 +102,18 @@ impl Core {
             || self.cx.mail.has_deferred();
         let keeps_shard = !self.cx.config.borrow && shard.is_some();
         let exchange = &mut self.exchange;
-        let quiet =
-            link.sleep.park(
-                &link.berth,
-                &mut shard,
-                self.cx.config.borrow,
-                |waiting| match waiting {
-                    Waiting::ForCore => link.has_mail() || exchange.has_incoming(),
-                    // Another core that has the shard looks at the queue when it returns the shard.
-                    Waiting::ForShard => {
-                        stalled || link.has_scheduled() && (keeps_shard || link.berth.is_filled())
-                    }
-                },
-            );
+        let quiet = link.sleep.park(
+            &link.parking,
+            &mut shard,
+            self.cx.config.borrow,
+            |waiting| match waiting {
+                Waiting::ForCore => link.has_mail() || exchange.has_incoming(),
+                // Another core that has the shard looks at the queue when it returns the shard.
+                Waiting::ForShard => {
+                    stalled || link.has_scheduled() && (keeps_shard || link.parking.is_filled())
+                }
+            },
+        );
         if let Some(shard) = shard {
             self.on_shard_returned(shard);
         }
@@ -125,7 +124,7 @@ impl Core {
     pub(crate) fn reclaim_shard(&mut self) {
         if self.cx.shard.is_none()
             && self.cx.reserved_shard.is_none()
-            && let Some(shard) = self.cx.link().berth.take_or_want()
+            && let Some(shard) = self.cx.link().parking.take_or_want()
         {
             self.on_shard_returned(shard);
         }

@@ -5,11 +5,11 @@ use std::sync::{Mutex, OnceLock};
 
 use crate::ring::WakeHandle;
 
-use super::berth::Berth;
 use super::commits::Commits;
 use super::control_message::ControlMessage;
 use super::flow::Stamps;
 use super::message::CoreMessage;
+use super::parking::ParkingSlot;
 use super::ring::{Receiver, Sender, channel};
 use super::sleep::Sleep;
 use super::sync::{AtomicBool, AtomicU64, AtomicUsize, Ordering, fence, lock};
@@ -30,7 +30,7 @@ pub trait Sequenced: Clone {
 #[repr(align(128))]
 pub struct CoreLink<S, T, M = CoreMessage> {
     /// The place of its shard while no core works on it.
-    pub berth: Berth<S>,
+    pub parking: ParkingSlot<S>,
     /// Whether it sleeps.
     pub sleep: Sleep,
     wake: OnceLock<WakeHandle>,
@@ -54,7 +54,7 @@ pub struct CoreLink<S, T, M = CoreMessage> {
 impl<S, T, M> CoreLink<S, T, M> {
     fn new() -> Self {
         CoreLink {
-            berth: Berth::default(),
+            parking: ParkingSlot::default(),
             sleep: Sleep::default(),
             wake: OnceLock::new(),
             inbox: Mutex::new(VecDeque::new()),

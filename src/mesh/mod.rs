@@ -1,6 +1,6 @@
 //! The messages between cores, and how they travel: rings, parking slots for shards, and wake-ups.
 //!
-//! - `berth.rs`: where a shard is kept while no core works on it
+//! - `parking.rs`: where a shard is kept while no core works on it
 //! - `commits.rs`: which split transactions are in the logs of all their shards
 //! - `control_message.rs`: everything that other cores and threads can send to the control core
 //! - `flow.rs`: the effects of one shard on their way to the control core
@@ -12,13 +12,13 @@
 //! - `sleep.rs`: how a core goes to sleep without missing messages
 //! - `sync.rs`: where the mesh's lock-free parts get their atomics
 
-mod berth;
 mod commits;
 pub mod control_message;
 pub mod flow;
 pub mod fragment;
 mod links;
 pub mod message;
+mod parking;
 mod place;
 mod ring;
 mod sleep;

@@ -10,7 +10,7 @@
 //! has announced its sleep; the core that returns the shard checks the mark first and the sleep second. tests/loom verifies all of
 //! this.
 
-use super::berth::Berth;
+use super::parking::ParkingSlot;
 use super::sync::{AtomicBool, Ordering, fence};
 
 /// What may wait for a core; `park` asks for each kind.
@@ -67,28 +67,28 @@ impl Sleep {
     /// or lent and marked as wanted.
     pub fn park<S>(
         &self,
-        berth: &Berth<S>,
+        parking: &ParkingSlot<S>,
         hand: &mut Option<Box<S>>,
         park: bool,
         mut waits: impl FnMut(Waiting) -> bool,
     ) -> bool {
         let away = hand.is_none();
         if park && let Some(shard) = hand.take() {
-            berth.park(shard);
+            parking.park(shard);
         }
         self.going_to_sleep();
         let mut quiet = !waits(Waiting::ForCore);
         if quiet && waits(Waiting::ForShard) {
             // Work for a lent shard stays where it is until the core that has the shard wakes this one.
             quiet = away && {
-                *hand = berth.take_or_want();
+                *hand = parking.take_or_want();
                 hand.is_none()
             };
         }
         if !quiet {
             self.awake();
             if hand.is_none() {
-                *hand = berth.take_or_want();
+                *hand = parking.take_or_want();
             }
         }
         quiet

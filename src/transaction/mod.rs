@@ -5,12 +5,12 @@
 //! participant either runs its own part at once (a split transaction), or lends its shard to the home core (an exclusive one).
 //!
 //! - `plan.rs`: chooses the execution path for the requests of a connection
-//! - `step.rs`: the state that the participants of a transaction share
+//! - `shared.rs`: the state that the participants of a transaction share
 
 #[cfg(test)]
 mod model_tests;
 pub mod plan;
-mod step;
+mod shared;
 
 pub use plan::Owners;
-pub use step::{Outcome, Split, Transaction, Work};
+pub use shared::{Outcome, Split, Transaction, Work};

@@ -81,7 +81,7 @@ impl World {
     /// Hands the shard of another core on to the next transaction in its queue.
     fn lend_on(&mut self, shard: Box<Shard>) {
         let link = self.links.core(shard.index);
-        let serves = self.random.below(4) > 0 && !link.berth.is_wanted();
+        let serves = self.random.below(4) > 0 && !link.parking.is_wanted();
         while serves && let Some(next) = link.first_scheduled() {
             link.unschedule();
             if !next.is_given_up() {
@@ -89,7 +89,7 @@ impl World {
                 return;
             }
         }
-        link.berth.put(shard);
+        link.parking.put(shard);
     }
 
     fn borrow_all(&mut self, core: usize, participants: &[u16]) -> Option<Held> {
@@ -97,7 +97,7 @@ impl World {
         for &one in participants {
             let shard = match usize::from(one) == core {
                 true => self.cores[core].shard.take(),
-                false => self.links.core(one.into()).berth.borrow(),
+                false => self.links.core(one.into()).parking.borrow(),
             };
             let Some(shard) = shard else {
                 self.give_back(core, held);
@@ -117,7 +117,7 @@ impl World {
     fn fetch(&mut self, core: usize, transaction: &Arc<Transaction>) {
         for &one in &transaction.participants {
             if usize::from(one) != core
-                && let Some(shard) = self.links.core(one.into()).berth.borrow()
+                && let Some(shard) = self.links.core(one.into()).parking.borrow()
             {
                 self.lend_on(shard);
             }
@@ -204,12 +204,12 @@ impl World {
                 let taken_back = given_up.and_then(|one| one.take_back(index));
                 core.shard = match taken_back {
                     Some(Outcome::Lent(shard)) => Some(shard),
-                    _ => link.berth.take_or_want(),
+                    _ => link.parking.take_or_want(),
                 };
             }
             5 if !link.has_scheduled() => {
                 if let Some(shard) = core.shard.take() {
-                    link.berth.park(shard); // the core sleeps
+                    link.parking.park(shard); // the core sleeps
                 }
             }
             6 if self.random.below(20) == 0 => {

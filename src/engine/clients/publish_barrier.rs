@@ -120,7 +120,7 @@ impl PublishBarrier {
             let link = links.core(core);
             match link.wake_handle() {
                 Some(handle)
-                    if !self.is_crowded && link.sleep.is_asleep() && link.berth.is_filled() =>
+                    if !self.is_crowded && link.sleep.is_asleep() && link.parking.is_filled() =>
                 {
                     asleep.push(core);
                     rings.push(handle);

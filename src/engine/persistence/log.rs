@@ -501,7 +501,7 @@ impl Core {
         self.cx.clock.read();
         let mut shards = end_reload(&mut self.transactions);
         if self.cx.shard.is_none() {
-            self.cx.shard = self.cx.link().berth.take();
+            self.cx.shard = self.cx.link().parking.take();
         }
         shards.extend(self.cx.shard.take());
         for shard in &mut shards {

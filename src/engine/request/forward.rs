@@ -28,7 +28,7 @@ impl Exchange {
             && requests.len() == self.outstanding(to)
             && !self.has_replies_for(to)
             && requests.iter().map(|it| it.weight()).sum::<usize>() <= BORROW_MAX
-            && cx.links.core(to).berth.is_filled()
+            && cx.links.core(to).parking.is_filled()
             && requests.iter().all(|it| is_quick(cx, it))
     }
 }
@@ -136,7 +136,7 @@ impl Core {
 
     /// Runs the requests for a core on its parked shard, if that is free. What cannot run stays queued.
     fn run_borrowed(&mut self, to: usize) {
-        let Some(mut shard) = self.cx.links.core(to).berth.borrow() else {
+        let Some(mut shard) = self.cx.links.core(to).parking.borrow() else {
             return;
         };
         // This core has released its replies for this turn already, so nothing may run whose effects on others have to wait.

@@ -30,7 +30,7 @@ impl Core {
             if core != self.cx.index
                 && self.cx.links.core(core).has_scheduled()
                 && self.exchange.outstanding(core) == 0
-                && let Some(shard) = self.cx.links.core(core).berth.borrow()
+                && let Some(shard) = self.cx.links.core(core).parking.borrow()
             {
                 self.serve_queue_of(shard);
             }
@@ -68,7 +68,7 @@ pub fn lend_on(cx: &mut Context, mut shard: Box<Shard>) -> Option<Box<Shard>> {
     let owner = shard.index;
     let link = cx.links.core(owner);
     if !link.has_scheduled()
-        || link.berth.is_wanted()
+        || link.parking.is_wanted()
         || !cx.config.borrow
         || shard.blocked.has_ready()
     {

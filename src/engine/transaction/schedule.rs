@@ -151,7 +151,7 @@ impl Core {
             let shard = if index == self.cx.index {
                 self.cx.shard.take()
             } else if self.exchange.outstanding(index) == 0 {
-                self.cx.links.core(index).berth.borrow()
+                self.cx.links.core(index).parking.borrow()
             } else {
                 None
             };
@@ -198,7 +198,7 @@ impl Core {
             let core = usize::from(participant);
             let link = self.cx.links.core(core);
             // If another core has the shard, it looks at the queue when it returns the shard.
-            let is_at_home = !self.cx.config.borrow || link.berth.is_filled();
+            let is_at_home = !self.cx.config.borrow || link.parking.is_filled();
             if core != self.cx.index && link.has_scheduled() && is_at_home {
                 self.cx.wake(core);
             }

@@ -162,7 +162,7 @@ impl Core {
         let may_borrow = self.cx.config.borrow
             && (length == Length::Short || length == Length::Medium && is_idle)
             && self.exchange.outstanding(core) == 0
-            && self.cx.links.core(core).berth.is_filled();
+            && self.cx.links.core(core).parking.is_filled();
         core != self.cx.index && !may_borrow && !self.transactions.are_kept(&self.cx, &[owner])
     }
 

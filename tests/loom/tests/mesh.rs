@@ -1,28 +1,28 @@
-//! The mesh's ring, berth and sleep under loom: every order in which the threads can meet, up to three preemptions.
+//! The mesh's ring, parking slot and sleep under loom: every order in which the threads can meet, up to three preemptions.
 //!
 //! The files are the server's own. Cores are threads; a wake-up is a `Notify`; a core that sleeps for ever, and with it a
 //! lost wake-up, is a deadlock that loom reports. The shard is a cell whose concurrent use loom reports as well.
 #![cfg(loom)]
 #![allow(unsafe_code)]
 
-#[path = "../../../src/mesh/sync.rs"]
+#[path = "../../../src/mesh/parking.rs"]
 #[allow(dead_code)]
-mod sync;
-#[path = "../../../src/mesh/berth.rs"]
-#[allow(dead_code)]
-mod berth;
+mod parking;
 #[path = "../../../src/mesh/ring.rs"]
 #[allow(dead_code)]
 mod ring;
 #[path = "../../../src/mesh/sleep.rs"]
 #[allow(dead_code)]
 mod sleep;
+#[path = "../../../src/mesh/sync.rs"]
+#[allow(dead_code)]
+mod sync;
 
 use loom::sync::atomic::{AtomicUsize, Ordering};
 use loom::sync::{Arc, Mutex, Notify};
 use loom::thread;
 
-use berth::Berth;
+use parking::ParkingSlot;
 use ring::{Receiver, channel};
 use sleep::{Sleep, Waiting};
 
@@ -42,7 +42,7 @@ fn work_on(shard: &Shard) {
 
 /// A core as the others see it.
 struct Core {
-    berth: Berth<Shard>,
+    parking: ParkingSlot<Shard>,
     sleep: Sleep,
     wakes: Notify,
     /// Transactions that wait for the shard.
@@ -55,7 +55,7 @@ struct Core {
 impl Core {
     fn new() -> Arc<Self> {
         Arc::new(Core {
-            berth: Berth::default(),
+            parking: ParkingSlot::default(),
             sleep: Sleep::default(),
             wakes: Notify::new(),
             scheduled: AtomicUsize::new(0),
@@ -71,14 +71,14 @@ impl Core {
     }
 
     fn give_back(&self, shard: Box<Shard>) {
-        if self.berth.put(shard) || self.scheduled.load(Ordering::SeqCst) > 0 {
+        if self.parking.put(shard) || self.scheduled.load(Ordering::SeqCst) > 0 {
             self.wake();
         }
     }
 
     /// One attempt of another core to use the shard.
     fn try_borrow(&self) -> usize {
-        match self.berth.borrow() {
+        match self.parking.borrow() {
             Some(shard) => {
                 work_on(&shard);
                 self.give_back(shard);
@@ -93,7 +93,7 @@ impl Core {
         let mut hand = Some(Box::new(Shard::new(0)));
         while messages > 0 || loans > 0 {
             if hand.is_none() {
-                hand = self.berth.take_or_want();
+                hand = self.parking.take_or_want();
             }
             if hand.is_some() && self.scheduled.load(Ordering::SeqCst) > 0 {
                 self.scheduled.fetch_sub(1, Ordering::SeqCst);
@@ -110,12 +110,15 @@ impl Core {
             if messages == 0 && loans == 0 {
                 break;
             }
-            let sleeps = self.sleep.park(&self.berth, &mut hand, true, |waiting| match waiting {
-                Waiting::ForCore => false,
-                Waiting::ForShard => {
-                    self.scheduled.load(Ordering::SeqCst) > 0 && self.berth.is_filled() || !receiver.is_empty()
-                }
-            });
+            let sleeps = self
+                .sleep
+                .park(&self.parking, &mut hand, true, |waiting| match waiting {
+                    Waiting::ForCore => false,
+                    Waiting::ForShard => {
+                        self.scheduled.load(Ordering::SeqCst) > 0 && self.parking.is_filled()
+                            || !receiver.is_empty()
+                    }
+                });
             if sleeps {
                 self.wakes.wait();
                 self.sleep.awake();
@@ -123,7 +126,9 @@ impl Core {
         }
         // It wants its shard for one thing more, and nobody will send it anything.
         while hand.is_none() {
-            if self.sleep.park(&self.berth, &mut hand, false, |waiting| waiting == Waiting::ForShard) {
+            if self.sleep.park(&self.parking, &mut hand, false, |waiting| {
+                waiting == Waiting::ForShard
+            }) {
                 self.wakes.wait();
                 self.sleep.awake();
             }
@@ -161,25 +166,27 @@ fn values_pass_the_ring_once_and_in_order() {
 fn a_shard_has_one_holder_and_its_owner_gets_it_back() {
     explore(|| {
         let core = Core::new();
-        core.berth.park(Box::new(Shard::new(0)));
+        core.parking.park(Box::new(Shard::new(0)));
         let others: Vec<_> = (0..2)
             .map(|_| {
                 let core = core.clone();
                 thread::spawn(move || core.try_borrow())
             })
             .collect();
-        let mut hand = core.berth.take_or_want();
+        let mut hand = core.parking.take_or_want();
         while hand.is_none() {
-            if core.sleep.park(&core.berth, &mut hand, true, |waiting| waiting == Waiting::ForShard) {
+            if core.sleep.park(&core.parking, &mut hand, true, |waiting| {
+                waiting == Waiting::ForShard
+            }) {
                 core.wakes.wait();
                 core.sleep.awake();
             }
         }
         let shard = hand.take().expect("the loop ends with the shard in hand");
         work_on(&shard);
-        core.berth.park(shard);
+        core.parking.park(shard);
         let borrowed: usize = others.into_iter().map(|other| other.join().unwrap()).sum();
-        let shard = core.berth.take().expect("everybody has put it back");
+        let shard = core.parking.take().expect("everybody has put it back");
         // SAFETY: as in `work_on`.
         assert_eq!(shard.with(|count| unsafe { *count }), borrowed + 1);
     });
@@ -223,7 +230,10 @@ fn a_message_is_run_though_the_shard_is_borrowed_when_it_comes() {
         let count = core.run(receiver, 1, 0);
         producer.join().unwrap();
         let borrowed = borrower.join().unwrap();
-        assert!(count == 1 + borrowed || count == 1, "the borrower may also come too late or never");
+        assert!(
+            count == 1 + borrowed || count == 1,
+            "the borrower may also come too late or never"
+        );
     });
 }
 
@@ -310,7 +320,7 @@ fn what_the_holder_of_a_shard_schedules_wakes_the_owner_when_the_shard_returns()
     });
 }
 
-/// The model would notice: when a core leaves its word at the berth before it announces its sleep, whoever puts the
+/// The model would notice: when a core marks the parking slot as wanted before it announces its sleep, whoever puts the
 /// shard back may see the word and not the sleep, and wakes nobody.
 #[test]
 fn wanting_the_shard_before_announcing_the_sleep_would_lose_the_wake_up() {
@@ -320,9 +330,9 @@ fn wanting_the_shard_before_announcing_the_sleep_would_lose_the_wake_up() {
         let shard = Box::new(Shard::new(0));
         let holder = {
             let core = core.clone();
-            thread::spawn(move || core.berth.put(shard) && core.sleep.must_be_woken())
+            thread::spawn(move || core.parking.put(shard) && core.sleep.must_be_woken())
         };
-        let wanted = core.berth.take_or_want().is_none();
+        let wanted = core.parking.take_or_want().is_none();
         core.sleep.going_to_sleep();
         let woken = holder.join().unwrap();
         if wanted && !woken {

@@ -12,24 +12,24 @@ use std::ptr;
 use super::sync::{AtomicBool, AtomicPtr, Ordering, total_order};
 
 /// A place for one `S`.
-pub struct Berth<S> {
+pub struct ParkingSlot<S> {
     lies: AtomicPtr<S>,
     wanted: AtomicBool,
 }
 
 // SAFETY: the value changes threads only through an atomic swap, whole.
-unsafe impl<S: Send> Sync for Berth<S> {}
+unsafe impl<S: Send> Sync for ParkingSlot<S> {}
 
-impl<S> Default for Berth<S> {
+impl<S> Default for ParkingSlot<S> {
     fn default() -> Self {
-        Berth {
+        ParkingSlot {
             lies: AtomicPtr::new(ptr::null_mut()),
             wanted: AtomicBool::new(false),
         }
     }
 }
 
-impl<S> Berth<S> {
+impl<S> ParkingSlot<S> {
     /// Takes the value if it is here.
     #[inline]
     pub fn take(&self) -> Option<Box<S>> {
@@ -54,7 +54,7 @@ impl<S> Berth<S> {
     #[inline]
     pub fn put(&self, value: Box<S>) -> bool {
         let before = self.lies.swap(Box::into_raw(value), Ordering::SeqCst);
-        assert!(before.is_null(), "one value has one berth");
+        assert!(before.is_null(), "one value has one parking slot");
         total_order();
         self.wanted.load(Ordering::SeqCst)
     }
@@ -92,7 +92,7 @@ impl<S> Berth<S> {
     }
 }
 
-impl<S> Drop for Berth<S> {
+impl<S> Drop for ParkingSlot<S> {
     fn drop(&mut self) {
         drop(self.take());
     }
@@ -105,18 +105,18 @@ mod tests {
 
     #[test]
     fn one_value_is_held_by_one_at_a_time_and_the_owner_is_told() {
-        let berth = Arc::new(Berth::default());
-        assert!(!berth.put(Box::new(0u64)));
+        let parking = Arc::new(ParkingSlot::default());
+        assert!(!parking.put(Box::new(0u64)));
         let rounds = if cfg!(miri) { 50 } else { 20_000 };
         let threads: Vec<_> = (0..4)
             .map(|_| {
-                let berth = berth.clone();
+                let parking = parking.clone();
                 std::thread::spawn(move || {
                     let mut done = 0;
                     while done < rounds {
-                        if let Some(mut value) = berth.take() {
+                        if let Some(mut value) = parking.take() {
                             *value += 1;
-                            berth.put(value);
+                            parking.put(value);
                             done += 1;
                         } else {
                             std::thread::yield_now();
@@ -128,13 +128,13 @@ mod tests {
         for thread in threads {
             thread.join().unwrap();
         }
-        let value = berth.take().unwrap();
+        let value = parking.take().unwrap();
         assert_eq!(*value, 4 * rounds);
-        assert!(berth.take_or_want().is_none());
-        assert!(berth.put(value), "the owner wants it");
-        assert!(berth.borrow().is_none(), "the owner comes first");
-        let value = berth.take_or_want().unwrap();
-        berth.park(value);
-        assert!(berth.borrow().is_some());
+        assert!(parking.take_or_want().is_none());
+        assert!(parking.put(value), "the owner wants it");
+        assert!(parking.borrow().is_none(), "the owner comes first");
+        let value = parking.take_or_want().unwrap();
+        parking.park(value);
+        assert!(parking.borrow().is_some());
     }
 }
