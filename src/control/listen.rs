@@ -14,8 +14,7 @@ use crate::config::Config;
 
 use super::core::Control;
 
-/// How often an address in use is tried: for one second in all. After a server was killed the kernel takes a moment to
-/// free its ring, whose accept holds the socket. A restart at once must not fail because of that.
+/// How often an address in use is tried: for one second in all. The previous server may still be exiting.
 const BIND_TRIES: u32 = 21;
 /// Time between two tries.
 const BIND_PAUSE: Duration = Duration::from_millis(50);

@@ -166,9 +166,10 @@ fn start_by(way: Way, place: &Placement) -> Result<Vec<CoreThread>, String> {
     let mut answers = Vec::new();
     let mut failure = None;
     for index in 0..=place.shards {
-        let (name, cpus) = match index < place.shards {
-            true => (format!("shard-{index}"), place.cpus_of(index).to_vec()),
-            false => ("control".to_owned(), Vec::new()),
+        let (way, name, cpus) = match index < place.shards {
+            true => (way, format!("shard-{index}"), place.cpus_of(index).to_vec()),
+            // The kernel frees an io_uring only after its process has ended, and until then its accept would keep the port bound.
+            false => ((way.0, Backend::Epoll), "control".to_owned(), Vec::new()),
         };
         let (said, answer) = mpsc::channel();
         match start_one(way, name, cpus, said) {

@@ -27,6 +27,17 @@ def start_without_ping(server):
     assert server.alive(), server.log_tail()
 
 
+def test_the_port_is_free_as_soon_as_a_killed_server_has_ended(servers):
+    for _ in range(3):
+        with servers.slotwise() as server, socket.socket() as successor:
+            successor.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            server.process.kill()
+            server.process.wait()
+            successor.bind(("127.0.0.1", server.port))
+            successor.listen()
+            assert successor.getsockname()[1] == server.port
+
+
 def test_one_client_too_many_reads_why(servers):
     with servers.slotwise("--maxclients", "10") as server:
         clients = [server.client()]
