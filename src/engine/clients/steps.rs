@@ -100,7 +100,14 @@ impl Core {
             Step::Ask { ask, then } => {
                 self.ask(connection, ask, vec![Asked::new(command, args, then)], None);
             }
-            Step::Watch => self.watch(connection, args),
+            Step::Watch => {
+                let (owners, args) = (self.cx.owners_of(command, args), OwnedArgs::copy_of(args));
+                self.run_exclusive(
+                    connection,
+                    owners.to_vec(),
+                    ShardsTask::Watch(command, args),
+                );
+            }
             Step::Unwatch => {
                 forget_watches(&mut self.cx, connection);
                 connection.end_reply(start);

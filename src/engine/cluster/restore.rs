@@ -6,7 +6,6 @@
 //! in between takes effect. In the end the command runs like any other, and finds the value decoded. In MULTI, in scripts and
 //! in a primary's stream the value is decoded as the command runs.
 
-use std::iter;
 use std::sync::atomic::Ordering::Relaxed;
 
 use crate::command::client::ReplyMode;
@@ -17,7 +16,6 @@ use crate::persistence::rdb::{Limits, Restoring, has_checksum};
 use crate::resp::request::{Args, Key, OwnedArgs};
 
 use crate::engine::clients::monitor::feed_monitors;
-use crate::engine::cluster::slots::redirection_on_held;
 use crate::engine::context::Held;
 use crate::engine::core::Core;
 use crate::engine::request::input::Flow;
@@ -86,13 +84,6 @@ impl Core {
         args: &Args<'_>,
         decoded: Box<Restoring>,
     ) {
-        let caller = connection.client.caller();
-        if let Some(error) =
-            redirection_on_held(&self.cx, held, &caller, iter::once((command, *args)))
-        {
-            self.clients.write_error(&self.cx, connection, &error);
-            return;
-        }
         if is_shown_when_run(&self.cx, command) {
             feed_monitors(&mut self.cx, &connection.client, command, args);
         }

@@ -102,6 +102,23 @@ impl Clients {
         }
     }
 
+    /// Redirects a request that its home core has left to the holder of its shard. False if it may run.
+    pub fn redirect_on_held(
+        &mut self,
+        cx: &mut Context,
+        connection: &mut Connection,
+        held: &[Box<Shard>],
+        command: &'static Registered,
+        args: &Args<'_>,
+    ) -> bool {
+        let error = redirection_on_held(cx, held, &args.caller, once((command, *args)));
+        if let Some(error) = &error {
+            self.refuse_command(cx, connection, command, error);
+            self.resume(cx, connection);
+        }
+        error.is_some()
+    }
+
     /// Redirects a blocked client whose slot has moved or cannot be served.
     pub fn redirect_if_moved(&mut self, cx: &mut Context, connection: &mut Connection) {
         let (Some(map), Some(waiter)) = (cx.slots.map(), connection.waiter()) else {

@@ -88,7 +88,10 @@ impl Core {
         let origin = Origin {
             place: connection.place,
             caller,
-            reply_budget: self.clients.memory.reply_budget(&self.cx, connection),
+            reply_budget: match connection.client.reply_mode {
+                ReplyMode::Off | ReplyMode::Skip => usize::MAX, // its replies are dropped
+                _ => self.clients.memory.reply_budget(&self.cx, connection),
+            },
         };
         self.exchange.pool.batch(origin, self.cx.shards)
     }

@@ -233,14 +233,20 @@ impl Core {
                     self.run_on(shard, command, args, out);
                 }
             }
-            Run::Every { merge: how, .. } => {
-                let mut replies = Vec::with_capacity(held.len());
+            Run::Every { part, merge: how } => {
+                let (start, mut replies) = (out.len(), Vec::with_capacity(held.len()));
                 for shard in held.iter_mut() {
-                    let mut part = Vec::new();
-                    self.run_on(shard, command, args, &mut part);
-                    replies.push(part);
+                    let mut reply = Vec::new();
+                    self.apply(shard, command, part, args, &mut reply);
+                    let has_failed = reply.starts_with(b"-");
+                    replies.push(reply);
+                    if has_failed {
+                        break;
+                    }
                 }
                 merge(how, &replies, &mut Reply::new(out, args.caller.resp3));
+                self.command_log
+                    .ran(&mut self.cx, command, args, out.len() - start);
             }
             Run::Keys { plan, .. }
             | Run::Plan(plan)

@@ -23,7 +23,7 @@ impl Transactions {
         let has = |one: &u16| held.iter().any(|shard| shard.index == usize::from(*one));
         let watches = |transaction: &mut Arc<Transaction>| {
             let pending = pending.get(&transaction.place.index);
-            let is_watch = matches!(pending, Some(Pending::Lent(ShardsTask::Watch(_))));
+            let is_watch = matches!(pending, Some(Pending::Lent(ShardsTask::Watch(..))));
             is_watch && transaction.participants.iter().all(has)
         };
         let watching: Vec<_> = self.to_schedule.extract_if(.., watches).collect();
@@ -31,12 +31,15 @@ impl Transactions {
             let place = transaction.place;
             let pending = self.pending.remove(&place.index);
             let connection = clients.connections.take(place);
-            if let (Some(Pending::Lent(ShardsTask::Watch(keys))), Some(mut connection)) =
+            if let (Some(Pending::Lent(ShardsTask::Watch(command, args))), Some(mut connection)) =
                 (pending, connection)
             {
                 connection.state.end_wait(Awaited::Task);
-                clients.watch_held(cx, &mut connection, &keys, held);
-                clients.resume(cx, &mut connection);
+                let request = args.args(connection.client.caller());
+                if !clients.redirect_on_held(cx, &mut connection, held, command, &request) {
+                    clients.watch_held(cx, &mut connection, &args, held);
+                    clients.resume(cx, &mut connection);
+                }
                 clients.put_back(cx, connection);
             }
         }

@@ -53,7 +53,7 @@ impl ShardsTask {
     /// Whether it may be one of several tasks that run with the same shards.
     pub(super) fn may_share(&self, connection: &Connection) -> bool {
         use ShardsTask::{Exec, Input, Plan, Script, Watch};
-        matches!(self, Script(..) | Plan(..) | Exec(_) | Watch(_) | Input(_))
+        matches!(self, Script(..) | Plan(..) | Exec(_) | Watch(..) | Input(_))
             && !connection.client.primary
     }
 }

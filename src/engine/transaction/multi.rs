@@ -14,7 +14,7 @@ use crate::keyspace::watch::WatchToken;
 use crate::mesh::control_message::ControlAsk;
 use crate::mesh::message::CoreMessage;
 use crate::net::{Awaited, Connection};
-use crate::resp::request::{Args, Span};
+use crate::resp::request::{Args, OwnedArgs, Span};
 use crate::resp::{ErrorReply, Reply};
 use crate::transaction::{Owners, plan};
 
@@ -114,7 +114,7 @@ impl Clients {
         &mut self,
         cx: &Context,
         connection: &mut Connection,
-        keys: &[Box<[u8]>],
+        args: &OwnedArgs,
         held: &mut Held,
     ) {
         let db = connection.client.db;
@@ -126,11 +126,11 @@ impl Clients {
                 bytes: 0,
             })
         });
-        for bytes in keys {
+        for bytes in args.args(Default::default()).iter_from(1) {
             if shard_for(held, bytes)
                 .is_some_and(|it| it.begin_watch(&watching.token, db as usize, bytes))
             {
-                watching.keys.push((db, bytes.clone()));
+                watching.keys.push((db, bytes.into()));
                 watching.bytes += bytes.len() + WATCH_BYTES;
             }
         }
@@ -422,16 +422,6 @@ impl Core {
         self.collect_pushes(&mut held);
         self.clients.answer_exec(&mut self.cx, connection, exec);
         Some(held)
-    }
-
-    /// WATCH: registers the keys with their shards.
-    pub(crate) fn watch(&mut self, connection: &mut Connection, args: &Args<'_>) {
-        let keys: Vec<Box<[u8]>> = args.iter_from(1).map(Box::from).collect();
-        let mut owners = Owners::new();
-        for key in &keys {
-            self.cx.add_owner(&mut owners, key);
-        }
-        self.run_exclusive(connection, owners.to_vec(), ShardsTask::Watch(keys));
     }
 
     /// Continues an EXEC after the `reply` to a command that has waited, and releases its shards when it ends.

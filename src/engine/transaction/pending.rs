@@ -54,7 +54,7 @@ pub(crate) enum ShardsTask {
     /// Run the connection's kept input. The number says how many of its first requests were planned for these shards.
     Input(usize),
     /// Begin to watch.
-    Watch(Vec<Box<[u8]>>),
+    Watch(&'static Registered, OwnedArgs),
     /// Read files again, which replace all data.
     Reload(Reload, &'static Registered, OwnedArgs),
     /// Run a script.

@@ -68,7 +68,7 @@ impl Core {
             self.aof.flush_earlier_writes(&mut self.cx, connection);
         }
         // A script over its time limit admits only WATCH.
-        let left = match !self.cx.scripting.runs() || matches!(task, ShardsTask::Watch(_)) {
+        let left = match !self.cx.scripting.runs() || matches!(task, ShardsTask::Watch(..)) {
             true => self.run_at_once(connection, &participants, task),
             false => Some(task),
         };
@@ -384,19 +384,33 @@ impl Core {
         step: ShardsTask,
         mut held: Held,
     ) -> Option<Held> {
+        use ShardsTask::{Plan, Restore, Script, Watch};
         if connection.client.primary {
             replay_held(&mut held, true);
         }
         for shard in &held {
             self.cx.round.depend_on_commit(shard.uncommitted);
         }
-        if !matches!(step, ShardsTask::Input(_) | ShardsTask::Watch(_)) {
+        if !matches!(step, ShardsTask::Input(_) | ShardsTask::Watch(..)) {
             self.cx.round.note_writes(connection);
             connection.unlogged.exclusive_round = self.cx.round.number();
         }
+        if let Plan(command, _, args)
+        | Watch(command, args)
+        | Restore(command, args, _)
+        | Script(command, args) = &step
+        {
+            connection.state.end_wait(Awaited::Task);
+            let args = args.args(connection.client.caller());
+            if self
+                .clients
+                .redirect_on_held(&mut self.cx, connection, &held, command, &args)
+            {
+                return Some(held);
+            }
+        }
         match step {
             ShardsTask::Plan(command, plan, args) => {
-                connection.state.end_wait(Awaited::Task);
                 let start = connection.output.buffer().len();
                 let args = args.args(connection.client.caller());
                 if is_shown_when_run(&self.cx, command) {
@@ -427,7 +441,6 @@ impl Core {
                 self.begin_reload(connection, held, what, command, args)
             }
             ShardsTask::Script(command, args) => {
-                connection.state.end_wait(Awaited::Task);
                 let start = connection.output.buffer().len();
                 let request = args.args(connection.client.caller());
                 let (client, out) = (&connection.client, connection.output.buffer());
@@ -448,16 +461,14 @@ impl Core {
                 Some(held)
             }
             ShardsTask::Input(known) => self.run_input_held(connection, held, known),
-            ShardsTask::Watch(keys) => {
-                connection.state.end_wait(Awaited::Task);
+            ShardsTask::Watch(_, args) => {
                 self.clients
-                    .watch_held(&self.cx, connection, &keys, &mut held);
+                    .watch_held(&self.cx, connection, &args, &mut held);
                 self.clients.resume(&mut self.cx, connection);
                 Some(held)
             }
             ShardsTask::Migrate(migrating) => self.migrate_held(connection, migrating, held),
             ShardsTask::Restore(command, args, decoded) => {
-                connection.state.end_wait(Awaited::Task);
                 let args = args.args(connection.client.caller());
                 self.restore_held(connection, &mut held, command, &args, decoded);
                 self.clients.resume(&mut self.cx, connection);

@@ -106,6 +106,14 @@ impl Core {
         let found = match found {
             Ok(found) => found,
             Err(error) => {
+                // A redirection comes first, and only the holder of the shard can decide on it.
+                if let [owner] = self.cx.owners_of(command, args)[..]
+                    && usize::from(owner) != self.cx.index
+                    && self.cx.slots.map().is_some()
+                    && !is_debugged
+                {
+                    return self.add_request(connection, owner.into(), command, args);
+                }
                 return refuse_script(
                     &mut self.cx,
                     &mut self.command_log,

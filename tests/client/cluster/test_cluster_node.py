@@ -334,3 +334,17 @@ def test_a_large_key_that_changes_while_it_moves_arrives_as_it_is_in_the_end(clu
         mover.send("MIGRATE", "127.0.0.1", target.port, "list", 0, MIGRATE_TIMEOUT_MS)
     wait_until(lambda: ask(source, "EXISTS", "list") == 0, 30, "the list to be gone")
     assert ask(target, "LLEN", "list") == elements
+
+
+def test_a_pipeline_is_redirected_for_keys_that_a_migrating_slot_no_longer_has(clusters):
+    target, source, _ = clusters.cluster("sss")
+    assert ask(source, "CLUSTER", "SETSLOT", ask(source, "CLUSTER", "KEYSLOT", "{2}a"), "MIGRATING", node_id(target)) == b"OK"
+    requests = [("MGET", "{2}a"), ("MSET", "{2}a", "new"), ("DEL", "{2}a"), ("RENAME", "{2}a", "{2}b"), ("WATCH", "{2}a"),
+                ("SUNION", "{2}a", "{2}b"), ("EVALSHA", "0" * 40, 1, "{2}a")]
+    with source.client() as first, source.client() as second:  # on different cores
+        for client in (first, second):
+            for request in requests:
+                for other in range(4):
+                    reply, *_ = client.pipeline([request, ("DBSIZE",), ("GET", f"other{other}")])
+                    assert isinstance(reply, ErrorReply) and reply.startswith(b"ASK "), (request, reply)
+        assert first.call("DBSIZE") == 0

@@ -129,3 +129,16 @@ def test_an_announced_value_is_no_used_memory_until_it_comes(server):
 
 def test_a_request_of_very_many_arguments_is_answered(client, size):
     assert client.call("DEL", *(f"a:{n}" for n in range(size(70_000, 1_000_000)))) == 0
+
+
+def test_suppressed_replies_do_not_count_against_the_output_limit(servers):
+    with servers.slotwise("--client-output-buffer-limit", "normal 100kb 0 0") as server, server.client() as client:
+        names = [f"{number}{'k' * 20_000}" for number in range(40)]
+        client.pipeline([("SET", name, "v") for name in names])
+        assert exchange(server, encode("CLIENT", "REPLY", "SKIP") + encode("KEYS", "*") + encode("QUIT")) == b"+OK\r\n"
+
+
+def test_a_command_for_all_shards_runs_once_within_a_transaction(servers):
+    with servers.slotwise() as server, server.client() as client:
+        assert client.transaction([("DBSIZE",)]) == [0]
+        assert b"cmdstat_dbsize:calls=1," in client.call("INFO", "commandstats")
