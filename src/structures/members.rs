@@ -390,11 +390,7 @@ impl Members {
     /// A second, independent instance; a walk stays with the original.
     #[must_use]
     pub fn copy(&self) -> Self {
-        let mut copy = Table::new();
-        for blob in self.table.iter() {
-            copy.insert(blob.hash(), blob.copy());
-        }
-        let mut copy = Members::from(copy);
+        let mut copy = Members::from(Table::of_distinct(self.table.iter().map(Blob::copy)));
         if let Some(times) = self.times() {
             copy.beside.get_or_insert_default().times = times.clone();
         }

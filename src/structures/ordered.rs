@@ -16,6 +16,7 @@
 //!
 //! See `member.rs` for the handles and `ordered_walk.rs` for walks that writers may interrupt.
 
+mod build;
 mod leaf;
 mod memory;
 
@@ -41,6 +42,8 @@ const INNER_MIN: usize = INNER_MAX / 3;
 pub struct Ordered {
     root: Node,
     len: usize,
+    /// The memory of all members.
+    member_bytes: usize,
 }
 
 /// One end of a range of scores.
@@ -112,6 +115,7 @@ impl Ordered {
         Ordered {
             root: Node::Leaf(Leaf::new()),
             len: 0,
+            member_bytes: 0,
         }
     }
 
@@ -137,12 +141,14 @@ impl Ordered {
             self.root = Node::Inner(Inner::over(left, separator, right));
         }
         self.len += 1;
+        self.member_bytes += member.memory_bytes();
     }
 
     /// Takes a member out. It must be in here.
     pub fn remove(&mut self, member: &Member) {
         self.root.remove(member);
         self.len -= 1;
+        self.member_bytes -= member.memory_bytes();
         self.shrink_root();
     }
 
@@ -251,7 +257,10 @@ impl Ordered {
     pub fn take_at_rank(&mut self, rank: usize, count: usize, mut take: impl FnMut(Member)) {
         let mut left = count.min(self.len.saturating_sub(rank));
         while left > 0 {
-            let taken = self.root.take(rank, left, &mut take);
+            let taken = self.root.take(rank, left, &mut |member| {
+                self.member_bytes -= member.memory_bytes();
+                take(member);
+            });
             assert!(taken > 0, "every rank below the length has a member");
             self.len -= taken;
             left -= taken;
@@ -280,10 +289,10 @@ impl Ordered {
         !self.is_empty()
     }
 
-    /// Bytes of heap that the order itself holds, members excluded. An estimate from one node of each level: it is asked for
+    /// Bytes of heap of the order and its members. That of the nodes is an estimate from one node of each level: it is asked for
     /// periodically, so it must not take time in proportion to the set.
     pub fn heap_bytes(&self) -> usize {
-        self.root.heap_bytes()
+        self.root.heap_bytes(self.len) + self.member_bytes
     }
 
     /// Walks everything and fails an assertion where an invariant of this file is broken. For tests.
@@ -291,6 +300,8 @@ impl Ordered {
         let mut depths = Vec::new();
         let count = self.root.check(0, &mut depths);
         assert_eq!(count, self.len);
+        let member_bytes = self.iter(0..self.len).map(Member::memory_bytes);
+        assert_eq!(member_bytes.sum::<usize>(), self.member_bytes);
         assert!(
             depths.windows(2).all(|pair| pair[0] == pair[1]),
             "leaves are equally deep"
@@ -500,20 +511,18 @@ impl DoubleEndedIterator for Iter<'_> {
 impl ExactSizeIterator for Iter<'_> {}
 
 impl Node {
-    fn heap_bytes(&self) -> usize {
+    /// The estimate for this node, which has `members` below it.
+    fn heap_bytes(&self, members: usize) -> usize {
         match self {
             Node::Leaf(_) => size_of::<Leaf>(),
             Node::Inner(inner) => {
-                // The fullest child stands for all.
-                let children = inner.counts.iter().zip(&inner.children);
-                let (count, child) = children
-                    .max_by_key(|(count, _)| **count)
-                    .expect("an inner node has children");
-                let below = match child {
-                    Node::Leaf(_) => inner.children.len() * size_of::<Leaf>(),
-                    Node::Inner(_) => {
-                        (child.heap_bytes() as u128 * self.count() as u128 / *count as u128)
-                            as usize
+                // The fuller of the middle children stands for all. One at a rim may be nearly empty.
+                let (left, right) = ((inner.counts.len() - 1) / 2, inner.counts.len() / 2);
+                let middle = std::cmp::max_by_key(left, right, |at| inner.counts[*at]);
+                let below = match (&inner.children[middle], inner.counts[middle]) {
+                    (Node::Leaf(_), _) => inner.children.len() * size_of::<Leaf>(),
+                    (child, count) => {
+                        (child.heap_bytes(count) as f64 * members as f64 / count as f64) as usize
                     }
                 };
                 size_of::<Inner>()
@@ -521,7 +530,7 @@ impl Node {
                     + inner.texts.capacity() * size_of::<Box<[u8]>>()
                     + inner.counts.capacity() * size_of::<usize>()
                     + inner.children.capacity() * size_of::<Node>()
-                    + inner.texts.iter().map(|text| text.len()).sum::<usize>()
+                    + inner.texts.len() * inner.texts.get(left).map_or(0, |text| text.len())
                     + below
             }
         }

@@ -344,8 +344,8 @@ fn the_estimate_of_the_heap_is_near_the_sum_over_all_leaves() {
         for number in 0..200_000_u64 {
             order.insert(&Member::new((number * step % 200_003) as f64, b""));
             if number % 9973 == 0 {
-                let ratio =
-                    order.heap_bytes() as f64 / (leaves(&order.root) * size_of::<Leaf>()) as f64;
+                let nodes = order.heap_bytes() - order.member_bytes;
+                let ratio = nodes as f64 / (leaves(&order.root) * size_of::<Leaf>()) as f64;
                 assert!((0.7..1.4).contains(&ratio), "{ratio} at {number}");
             }
         }

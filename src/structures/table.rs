@@ -310,6 +310,17 @@ impl<E: Element> Table<E> {
         }
     }
 
+    /// A table of elements with distinct keys. It is sized once, so no element is hashed twice.
+    pub fn of_distinct(elements: impl ExactSizeIterator<Item = E>) -> Self {
+        let (mut table, len) = (Table::new(), elements.len());
+        table.presize(len);
+        for element in elements {
+            table.insert(element.hash(), element);
+        }
+        assert_eq!(table.len(), len, "the iterator knows its length");
+        table
+    }
+
     /// Number of elements.
     #[inline]
     pub fn len(&self) -> usize {
@@ -594,7 +605,24 @@ impl<E: Element> Table<E> {
     /// This is how a table of millions is freed in steps. In between it is a sound table of the rest. A step also walks
     /// over empty buckets, at most ten for each element of the budget.
     pub fn drain_some(&mut self, budget: usize) -> bool {
-        self.drain_with(budget, |_| 1)
+        let mut left = budget;
+        // Whole buckets first, which is faster. The only bucket of a table changes its size, so it is left to `drain_with`.
+        while self.buckets > 1 {
+            let bucket = self.bucket_at(self.buckets - 1);
+            // SAFETY: the chain is live, and the table is borrowed exclusively. As there are several buckets, it is a full node.
+            unsafe {
+                let count = bucket.chain_count();
+                let Some(rest) = left.checked_sub(count.max(1)) else {
+                    break;
+                };
+                left = rest;
+                bucket.prefetch_all();
+                self.len -= count as u32;
+                bucket.empty(|_, element| drop(element));
+            }
+            self.drop_bucket();
+        }
+        self.drain_with(left, |_| 1)
     }
 
     /// The same for elements that differ in what they cost: each is handed to `take`, which answers its price. Ends when
@@ -629,14 +657,18 @@ impl<E: Element> Table<E> {
     }
 
     /// Bytes of heap that the table itself holds, elements excluded. Exact up to 64 buckets; above, the overflow nodes of
-    /// 64 buckets stand for all.
+    /// 16 buckets stand for all.
     pub fn heap_bytes(&self) -> usize {
-        const LOOKED_AT: u64 = 64;
+        const EXACT_MAX: u64 = 64;
+        const SAMPLES: u64 = 16;
         let buckets = u64::from(self.buckets);
-        let looked_at = buckets.min(LOOKED_AT);
+        let (looked_at, stride) = match buckets {
+            0..=EXACT_MAX => (buckets, 1),
+            _ => (SAMPLES, buckets / SAMPLES),
+        };
         let overflow: usize = (0..looked_at)
             .map(|step| {
-                let bucket = self.bucket_at((step * buckets / looked_at) as u32);
+                let bucket = self.bucket_at((step * stride) as u32);
                 // SAFETY: the chain is live.
                 unsafe { bucket.overflow_bytes() }
             })
@@ -838,6 +870,8 @@ impl<'a, E: Element> Iterator for Iter<'a, E> {
         (self.places.left as usize, Some(self.places.left as usize))
     }
 }
+
+impl<E: Element> ExactSizeIterator for Iter<'_, E> {}
 
 /// The answer of [`Table::iter_mut`].
 pub struct IterMut<'a, E: Element> {

@@ -229,18 +229,12 @@ impl Zset {
             longest = longest.max(len);
             bytes += len;
         }
-        let mut set = Zset::for_contents(entries, longest, limits);
-        if let Form::Packed(pack) = &mut set.form
-            && pack.has_room(bytes)
-        {
-            *pack = packed::build(pairs, entries, bytes);
-            return set;
+        if limits.admit(entries, longest) && Listpack::new().has_room(bytes) {
+            let form = Form::Packed(packed::build(pairs, entries, bytes));
+            return Zset { form };
         }
-        let tree = set.unpack();
-        for (name, score) in pairs {
-            tree.insert(name.text(&mut itoa::Buffer::new()), score);
-        }
-        set
+        let form = Form::tree_of_rising(entries, pairs);
+        Zset { form }
     }
 
     /// A second, independent set in the same form.
@@ -249,14 +243,9 @@ impl Zset {
             Form::Packed(pack) => Zset {
                 form: Form::Packed(pack.clone()),
             },
-            Form::Tree(_) => {
-                let mut copy = Zset::new();
-                let tree = copy.unpack();
-                for (name, score) in self.iter(0..self.len()) {
-                    tree.insert(name.text(&mut TextBuffer::new()), score);
-                }
-                copy
-            }
+            Form::Tree(_) => Zset {
+                form: Form::tree_of_rising(self.len(), self.iter(0..self.len())),
+            },
         }
     }
 
@@ -562,29 +551,14 @@ impl Zset {
         self.form = Form::Packed(packed::build(pairs, order.len(), bytes));
     }
 
-    /// Bytes of heap (MEMORY USAGE). For a tree `samples` members, evenly spaced, stand for all; 0 looks at all of them.
-    pub fn allocated(&self, samples: usize) -> usize {
-        let tree = match &self.form {
-            Form::Packed(pack) => return pack.allocated(),
-            Form::Tree(tree) => tree,
-        };
-        let len = tree.order.len();
-        let looked_at = if samples == 0 { len } else { samples.min(len) };
-        let members: usize = if looked_at == len {
-            tree.order.iter(0..len).map(Member::memory_bytes).sum()
-        } else {
-            (0..looked_at)
-                .filter_map(|step| {
-                    tree.order
-                        .get((step as u128 * len as u128 / looked_at as u128) as usize)
-                })
-                .map(Member::memory_bytes)
-                .sum()
-        };
-        let all = (members as u128 * len as u128)
-            .checked_div(looked_at as u128)
-            .unwrap_or(0);
-        size_of::<Tree>() + tree.table.heap_bytes() + tree.order.heap_bytes() + all as usize
+    /// Bytes of heap (MEMORY USAGE). For a tree, the members are exact and the nodes are estimated.
+    pub fn allocated(&self) -> usize {
+        match &self.form {
+            Form::Packed(pack) => pack.allocated(),
+            Form::Tree(tree) => {
+                size_of::<Tree>() + tree.table.heap_bytes() + tree.order.heap_bytes()
+            }
+        }
     }
 
     // The walk.
@@ -678,18 +652,19 @@ impl Zset {
         false
     }
 
-    /// Drops up to `budget` members and answers whether any are left. Frees a big set in steps; in between, the set
-    /// is whole and smaller.
+    /// Frees a big set in steps: drops up to `budget` members and answers whether any are left. After the first step, table and
+    /// order hold different members, so the set may only be drained further or dropped.
     pub fn drain_some(&mut self, budget: usize) -> bool {
         match &mut self.form {
-            Form::Packed(pack) => *pack = Listpack::new(),
+            Form::Packed(pack) => {
+                *pack = Listpack::new();
+                false
+            }
             Form::Tree(tree) => {
-                tree.walk = None; // nobody can reach the set any more
-                let count = budget.min(self.len());
-                self.take_ranks(self.len() - count, count, |_, _| {});
+                tree.walk = None;
+                tree.table.drain_some(budget) | tree.order.drain_some(budget)
             }
         }
-        !self.is_empty()
     }
 
     /// Fails an assertion where an invariant is broken. Walks the whole set; for tests.
@@ -738,20 +713,26 @@ impl Zset {
     /// Makes the set a tree, whatever it was.
     fn unpack(&mut self) -> &mut Tree {
         if let Form::Packed(_) = self.form {
-            let mut tree = UnalignedBox::from(Tree {
-                table: Table::new(),
-                order: Ordered::new(),
-                walk: None,
-            });
-            for (name, score) in self.iter(0..usize::MAX) {
-                tree.insert(name.text(&mut itoa::Buffer::new()), score);
-            }
-            self.form = Form::Tree(tree);
+            self.form = Form::tree_of_rising(self.len(), self.iter(0..usize::MAX));
         }
         match &mut self.form {
             Form::Tree(tree) => tree,
             Form::Packed(_) => unreachable!("the set was just made a tree"),
         }
+    }
+}
+
+impl Form {
+    /// The tree of `len` pairs that strictly rise by score and name.
+    fn tree_of_rising<'a>(len: usize, pairs: impl Iterator<Item = Pair<'a>>) -> Form {
+        let members =
+            pairs.map(|(name, score)| Member::new(score, name.text(&mut TextBuffer::new())));
+        let order = Ordered::of_rising(len, members);
+        Form::Tree(UnalignedBox::from(Tree {
+            table: Table::of_distinct(order.iter(0..len).map(Member::share)),
+            order,
+            walk: None,
+        }))
     }
 }
 

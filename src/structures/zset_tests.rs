@@ -152,9 +152,9 @@ fn both_forms_behave_as_a_sorted_vector() {
                 }
             }
         }
-        while set.drain_some(50) {
-            set.check();
-        }
+        let len = set.len();
+        let steps = (1..).find(|_| !set.drain_some(50)).unwrap();
+        assert!(set.as_listpack().is_some() || steps >= len / 50);
         assert!(set.is_empty());
     }
 }
@@ -335,19 +335,25 @@ fn a_set_of_rising_pairs_has_the_form_that_fits_and_all_members() {
 }
 
 #[test]
-fn the_memory_of_a_set_is_estimated_from_a_sample() {
-    let mut set = Zset::new();
-    for at in 0..5_000 {
-        add(&mut set, &format!("member:{at:06}"), f64::from(at));
+fn the_estimated_memory_of_a_set_is_close_to_what_it_has_allocated() {
+    let allocation = crate::base::allocator::Allocation::of_this_thread();
+    for (len, stride) in [(200, 1), (4_100, 1), (20_000, 1), (20_000, 7919)] {
+        let (before, mut set) = (allocation.balance(), Zset::new());
+        for at in 0..len {
+            add(
+                &mut set,
+                &format!("member:{at:013}"),
+                f64::from(at * stride % len),
+            );
+        }
+        let exact = allocation.balance().wrapping_sub(before) as usize;
+        let estimate = set.allocated();
+        assert!(
+            estimate.abs_diff(exact) < exact / 8,
+            "{estimate} for {exact}"
+        );
     }
-    let exact = set.allocated(0);
-    assert!((5_000 * 40..5_000 * 90).contains(&exact), "{exact}");
-    let sampled = set.allocated(5);
-    assert!(
-        sampled.abs_diff(exact) < exact / 50,
-        "{sampled} for {exact}"
-    );
-    assert!(Zset::new().allocated(5) < 64);
+    assert!(Zset::new().allocated() < 64);
 }
 
 #[test]
@@ -419,5 +425,31 @@ fn what_has_changed_since_a_cut_can_be_taken_back() {
         set.check();
         assert_eq!(pairs(&set), expected);
         assert!(!set.is_walking());
+    }
+}
+
+#[test]
+fn a_copy_of_a_tree_of_any_size_has_the_same_members_and_takes_further_writes() {
+    let (mut set, options) = (Zset::for_contents(1000, 0, SMALL), AddOptions::default());
+    // Around the sizes of one bucket, one leaf, one segment of the table and one inner node.
+    for len in [0, 1, 4, 7, 8, 63, 64, 127, 1011, 1012, 4032, 4033] {
+        for at in set.len()..len {
+            set.add(format!("m{at}").as_bytes(), (at % 7) as f64, options, SMALL);
+        }
+        let mut copy = set.copy();
+        copy.check();
+        assert_eq!(
+            (copy.encoding_name(), pairs(&copy)),
+            ("skiplist", pairs(&set))
+        );
+        for at in 0..len {
+            copy.add(format!("m{at}x").as_bytes(), 3.0, options, SMALL);
+            assert_eq!(
+                copy.remove(format!("m{at}").as_bytes()),
+                Some((at % 7) as f64)
+            );
+        }
+        copy.check();
+        assert_eq!(copy.len(), len);
     }
 }

@@ -19,8 +19,8 @@ impl ValueType for Zset {
         self.len()
     }
 
-    fn allocated(&self, samples: usize) -> usize {
-        Zset::allocated(self, samples)
+    fn allocated(&self, _: usize) -> usize {
+        Zset::allocated(self)
     }
 
     #[inline]

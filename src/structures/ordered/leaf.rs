@@ -179,7 +179,7 @@ impl Leaf {
 }
 
 /// The shortest key that is above `left` and not above `right`.
-fn separate(left: &Member, right: &Member) -> Separator {
+pub(super) fn separate(left: &Member, right: &Member) -> Separator {
     if left.score() < right.score() {
         return (right.score(), Box::default());
     }

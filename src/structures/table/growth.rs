@@ -17,6 +17,21 @@ impl<E: Element> Table<E> {
         u64::from(self.len) * 100 > u64::from(self.buckets) * load
     }
 
+    /// Gives an empty table the buckets that it would have after `len` inserts, which must follow.
+    pub(super) fn presize(&mut self, len: usize) {
+        assert!(self.buckets == 0, "the table is empty");
+        if len as u64 * 100 <= LOAD_SMALL {
+            return; // an only bucket must be as small as its elements allow
+        }
+        self.add_bucket();
+        self.widen();
+        self.len = u32::try_from(len).expect("a table holds at most 2^32 - 1 elements");
+        while self.overloaded() {
+            self.grow();
+        }
+        self.len = 0;
+    }
+
     #[cold]
     pub(super) fn grow(&mut self) {
         let buckets = self.buckets as usize;
