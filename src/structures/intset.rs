@@ -17,6 +17,8 @@ use crate::base::bytes;
 /// Where the form begins in the run.
 const START: usize = thin::PREFIX;
 const HEADER: usize = 8;
+/// An intset that is at most this many times as long as a list of integers is merged with it instead of searched for each.
+const MERGE_RATIO_MAX: usize = 8;
 
 /// Members that fit at any width. Redis bounds `set-max-intset-entries` by 2^30, which no set reaches before it takes
 /// gigabytes; a caller turns the set into a table when [`Intset::is_full`] says so.
@@ -132,6 +134,23 @@ impl Intset {
         Self { run }
     }
 
+    /// An intset of at most [`MEMBERS_MAX`] integers that strictly ascend.
+    pub fn of_ascending(integers: &[i64]) -> Self {
+        debug_assert!(integers.is_sorted_by(|one, next| one < next));
+        assert!(integers.len() <= MEMBERS_MAX, "an intset beyond its bound");
+        let ends = integers.first().into_iter().chain(integers.last());
+        let width = ends.map(|end| width_of(*end)).fold(2, usize::max);
+        let mut run = ThinBytes::zeroed(START + HEADER + integers.len() * width);
+        let body = run.body_mut();
+        body[0] = width as u8; // 2, 4 or 8
+        for (index, value) in integers.iter().enumerate() {
+            write(&mut body[HEADER..], width, index, *value);
+        }
+        let mut intset = Self { run };
+        intset.set_len(integers.len());
+        intset
+    }
+
     /// An intset of foreign bytes, every one of which is checked. None at all is refused: no server writes an empty set.
     pub fn from_bytes(bytes: &[u8]) -> Result<Self, IntsetError> {
         let len = bytes.len();
@@ -227,6 +246,29 @@ impl Intset {
     #[inline]
     pub fn contains(&self, value: i64) -> bool {
         width_of(value) <= self.width() && self.search(value).is_ok()
+    }
+
+    /// Keeps those of the ascending `integers` that are members, or with `members` false those that are not.
+    pub fn filter(&self, integers: &mut Vec<i64>, members: bool) {
+        if self.len() > MERGE_RATIO_MAX * integers.len() {
+            integers.retain(|value| self.contains(*value) == members);
+            return;
+        }
+        // A merge without branches on the values, which a CPU could not predict.
+        let (own, width, len) = (self.members(), self.width(), self.len());
+        let (mut at, mut own_at, mut kept) = (0, 0, 0);
+        while at < integers.len() && own_at < len {
+            let (value, member) = (integers[at], read(own, width, own_at));
+            integers[kept] = value;
+            kept += usize::from(if members {
+                value == member
+            } else {
+                value < member
+            });
+            at += usize::from(value <= member);
+            own_at += usize::from(member <= value);
+        }
+        integers.drain(kept..if members { integers.len() } else { at });
     }
 
     /// Adds a member; false if it was one.

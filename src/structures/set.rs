@@ -96,6 +96,18 @@ impl Set {
         }
     }
 
+    /// The set of integers that strictly ascend.
+    pub fn of_ascending(integers: &[i64], limits: SetLimits) -> Self {
+        if integers.len() <= limits.intset_entries.min(intset::MEMBERS_MAX) {
+            return Set::Intset(Intset::of_ascending(integers));
+        }
+        let mut table = Members::new();
+        for value in integers {
+            table.add(Item::Int(*value).text(&mut TextBuffer::new()), b"");
+        }
+        Set::Table(table.into())
+    }
+
     /// The set that an intset from a snapshot is under these limits.
     pub fn from_intset(intset: Intset, limits: SetLimits) -> Self {
         let mut set = Set::Intset(intset);
@@ -418,13 +430,8 @@ impl Set {
         let Some(mut integers) = integers else {
             return self;
         };
-        // In ascending order each is appended.
         integers.sort_unstable();
-        let mut intset = Intset::new();
-        for value in integers {
-            intset.add(value);
-        }
-        Set::Intset(intset)
+        Set::of_ascending(&integers, limits)
     }
 
     /// Verifies the form and that no member occurs twice. Whether the limits are kept cannot be told: they may have

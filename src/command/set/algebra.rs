@@ -140,6 +140,21 @@ fn integers_of(sets: &[&Set]) -> Option<Vec<i64>> {
     Some(integers)
 }
 
+/// The members of `first` that all of the others have, or with `shared` false that none of them has, if all sets are intsets.
+fn filter_integers(first: &Set, others: &[&Set], shared: bool) -> Option<Vec<i64>> {
+    let Set::Intset(first) = first else {
+        return None;
+    };
+    let mut integers = first.iter().collect();
+    for set in others {
+        let Set::Intset(intset) = set else {
+            return None;
+        };
+        intset.filter(&mut integers, shared);
+    }
+    Some(integers)
+}
+
 /// Shows up to `limit` members that all of these sets have, the smallest of which is the first. Returns their number.
 #[inline]
 fn intersection<'s>(sets: &[&'s Set], limit: usize, mut show: impl FnMut(Item<'s>)) -> usize {
@@ -161,15 +176,24 @@ fn intersection<'s>(sets: &[&'s Set], limit: usize, mut show: impl FnMut(Item<'s
     count
 }
 
+/// The same as a set.
+fn intersection_set(sets: &[&Set], limits: SetLimits) -> Set {
+    if let Some(integers) = filter_integers(sets[0], &sets[1..], true) {
+        return Set::of_ascending(&integers, limits);
+    }
+    let mut result = Set::for_intersection(sets[0]);
+    intersection(sets, usize::MAX, |member| {
+        result.add_item(member, limits);
+    });
+    result.into_intset_if_integers(limits)
+}
+
 /// The set of what any of the sets has.
 fn union(sets: &[&Set], limits: SetLimits) -> Set {
-    let mut result = Set::new();
     if let Some(integers) = integers_of(sets) {
-        for integer in integers {
-            result.add_item(Item::Int(integer), limits);
-        }
-        return result;
+        return Set::of_ascending(&integers, limits);
     }
+    let mut result = Set::new();
     for set in sets {
         for member in set.iter() {
             result.add_item(member, limits);
@@ -208,6 +232,9 @@ fn difference<'s>(first: &'s Set, others: &mut [&'s Set], mut show: impl FnMut(I
 fn difference_set<'s>(first: &'s Set, others: &mut [&'s Set], limits: SetLimits) -> Set {
     let mut result = Set::new();
     if is_lookup_cheaper(first, others) {
+        if let Some(integers) = filter_integers(first, others, false) {
+            return Set::of_ascending(&integers, limits);
+        }
         difference(first, others, |member| {
             result.add_item(member, limits);
         });
@@ -379,13 +406,7 @@ fn sinterstore(
     let sources = Sources::look_up(shards, args, 2, args.len())?;
     let result = match sources.sets_to_intersect(shards) {
         None => Set::new(),
-        Some(sets) => {
-            let mut result = Set::for_intersection(sets[0]);
-            intersection(&sets, usize::MAX, |member| {
-                result.add_item(member, limits);
-            });
-            result.into_intset_if_integers(limits)
-        }
+        Some(sets) => intersection_set(&sets, limits),
     };
     store(shards, args, &sources, result, "sinterstore", reply);
     Ok(())

@@ -439,3 +439,39 @@ fn commands_on_a_key_of_another_type_reply_wrongtype_and_change_nothing() {
     }
     assert_eq!(h.effects(), ["RPUSH k v"]);
 }
+
+#[test]
+fn stored_results_of_intsets_equal_the_sets_that_sadd_builds() {
+    let mut random = crate::base::random::Random::new(3);
+    let mut h = Harness::new(1);
+    let add = |h: &mut Harness, key: &str, members: &BTreeSet<i64>| {
+        h.run(&["DEL", key]);
+        for member in members {
+            h.run(&["SADD", key, &member.to_string()]);
+        }
+    };
+    // Each width, and sizes for which the sets are merged and searched.
+    for (scale, sizes) in [
+        (1, [20, 30]),
+        (1 << 12, [3, 60]),
+        (1 << 40, [60, 3]),
+        (1, [9, 0]),
+    ] {
+        let [one, other] = sizes.map(|size| {
+            let members = (0..size).map(|_| (random.below(50) as i64 - 25) * scale);
+            members.collect::<BTreeSet<i64>>()
+        });
+        add(&mut h, "one", &one);
+        add(&mut h, "other", &other);
+        for (command, expected) in [
+            ("SINTERSTORE", &one & &other),
+            ("SUNIONSTORE", &one | &other),
+            ("SDIFFSTORE", &one - &other),
+        ] {
+            add(&mut h, "expected", &expected);
+            h.run(&[command, "result", "one", "other"]);
+            let dump = h.run(&["DUMP", "result"]);
+            assert_eq!(dump, h.run(&["DUMP", "expected"]), "{command} of {sizes:?}");
+        }
+    }
+}
