@@ -13,8 +13,6 @@ use crate::engine::core::{Core, FAREWELL_MS, IDLE_TICK_MS, TICK_MS};
 use crate::engine::persistence::snapshot::can_scan;
 use crate::engine::request::long_input::free_orphans;
 
-/// Elements freed in one step of a turn.
-const FREE_STEP: usize = 256;
 /// After this long without input from the client, its unused input buffer is freed (as in Redis).
 const INPUT_IDLE_MS: i64 = 2000;
 /// Connections checked in one tick.
@@ -140,7 +138,7 @@ impl Core {
         if let Some(shard) = &mut self.cx.shard
             && shard.has_garbage()
         {
-            shard.free_some(FREE_STEP);
+            shard.free_between_requests();
         }
         if self
             .cx

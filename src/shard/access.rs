@@ -477,13 +477,13 @@ impl Shard {
         value: NewValue<'_, Value>,
         keep_ttl: bool,
     ) {
-        self.replace(
-            caller,
-            key,
-            value,
-            if keep_ttl { Ttl::Keep } else { Ttl::Drop },
-            Write::Overwrite,
-        );
+        let built = match &value {
+            NewValue::Boxed(value) => value.elements(),
+            _ => 0,
+        };
+        let ttl = if keep_ttl { Ttl::Keep } else { Ttl::Drop };
+        self.replace(caller, key, value, ttl, Write::Overwrite);
+        self.free_for_built(built);
     }
 
     /// Sets a key to a value that expires at `expire_at`, in Unix milliseconds.

@@ -36,6 +36,12 @@ pub const FREE_AT_ONCE_MAX: usize = 64;
 /// The same for the nodes of a list, each of which is an allocation for many elements.
 const NODES_AT_ONCE_MAX: usize = 16;
 
+/// Elements freed in one step between requests.
+const FREE_STEP: usize = 256;
+/// Each iteration of the event loop takes one more step for this many waiting values, up to `FREE_STEPS_MAX`.
+const WAITING_PER_FREE_STEP: usize = 4;
+const FREE_STEPS_MAX: usize = 256;
+
 /// Most remembered keys of tracking clients that are dropped at a time when there are too many.
 pub const FORGET_STEP: usize = 1024;
 
@@ -647,6 +653,21 @@ impl Shard {
             .sum()
     }
 
+    /// Frees one event-loop iteration's share of what waits. The share grows with the backlog, to keep up with the clients.
+    pub fn free_between_requests(&mut self) {
+        let steps = (1 + self.garbage.len() / WAITING_PER_FREE_STEP).min(FREE_STEPS_MAX);
+        let _ = (0..steps).any(|_| self.free_some(FREE_STEP));
+    }
+
+    /// Frees as much of what waits as a command has just built at once. Otherwise COPY or ZUNIONSTORE could replace values faster
+    /// than they are freed.
+    #[inline]
+    pub fn free_for_built(&mut self, elements: usize) {
+        if elements > FREE_AT_ONCE_MAX {
+            self.free_some(2 * elements);
+        }
+    }
+
     /// Frees up to `budget` elements of what waits. True if nothing is left.
     pub fn free_some(&mut self, budget: usize) -> bool {
         let Some(garbage) = self.garbage.last_mut() else {
@@ -730,5 +751,40 @@ mod tests {
         }
         assert!((100..2000).contains(&steps), "{steps} steps");
         assert_eq!((shard.garbage_len(), shard.stats.lazy_freed), (0, 101));
+    }
+
+    fn set_of(members: usize) -> Value {
+        let mut set = Set::new();
+        for n in 0..members {
+            set.add(format!("member:{n}").as_bytes(), SetLimits::default());
+        }
+        Value::Set(set)
+    }
+
+    #[test]
+    fn replacing_a_big_value_by_another_leaves_no_backlog() {
+        let mut shard = Shard::new(0, 1, Arc::new(Config::default()), 7);
+        let (caller, key) = (Caller::default(), Key::new(b"key"));
+        for _ in 0..5 {
+            shard.put(
+                &caller,
+                &key,
+                NewValue::Boxed(Box::new(set_of(1000))),
+                false,
+            );
+        }
+        assert_eq!((shard.garbage_len(), shard.stats.lazy_freed), (0, 4));
+        shard.put(&caller, &key, NewValue::Boxed(Box::new(set_of(100))), false);
+        assert_eq!(shard.garbage_len(), 1, "a small value frees only its share");
+    }
+
+    #[test]
+    fn freeing_keeps_up_with_many_deletions_in_each_iteration() {
+        let mut shard = Shard::new(0, 1, Arc::new(Config::default()), 7);
+        for _ in 0..50 {
+            (0..10).for_each(|_| shard.discard(Box::new(set_of(130))));
+            shard.free_between_requests();
+            assert!(shard.garbage_len() <= 10 * WAITING_PER_FREE_STEP);
+        }
     }
 }

@@ -253,6 +253,7 @@ fn copy(shards: &mut Shards<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Resu
     let replaced = is_taken
         .then(|| target.delete_replaced(to_db, &to))
         .flatten();
+    target.free_for_built(entry.boxed().map_or(0, Value::elements));
     settle(target, to_db, &to, entry);
     target.changed(to_db, &to, Class::Generic, "copy_to");
     target.notify_replaced(to_db, &to, replaced);
