@@ -55,6 +55,8 @@ pub struct Hint {
 
 /// If drawing a table takes more tries than this on average, it is quicker to count through all of them.
 const TRIES_MEAN_MAX: usize = 16;
+/// The same for drawing among all tables, used or not, where a try is much cheaper.
+const BLIND_TRIES_MEAN_MAX: usize = 64;
 
 /// One shard's part of a database.
 #[derive(Default)]
@@ -307,13 +309,23 @@ impl Db {
 
     /// Draws a table with a probability in proportion to its keys.
     ///
-    /// One of the used tables is drawn, and accepted with a probability in proportion to its keys, or else another one is
-    /// tried. If a few tables hold most of the keys (hash tags), that would take many tries, so all tables are counted through
-    /// instead.
+    /// A table is drawn, and accepted with a probability in proportion to its keys, or else another one is tried. If nearly all
+    /// tables are empty, the draw is among the used ones. If a few tables hold most of the keys (hash tags), that too would take
+    /// many tries, so all tables are counted through instead.
     fn draw_place(&mut self, random: &mut Random) -> Option<usize> {
         let Db { tables, counts } = self;
         if counts.keys == 0 {
             return None;
+        }
+        let places = counts.used.len() * 64;
+        if places * counts.fullest <= counts.keys * BLIND_TRIES_MEAN_MAX {
+            for _ in 0..4 * BLIND_TRIES_MEAN_MAX {
+                let place = random.below(places as u64) as usize;
+                let keys = tables.get(place).map_or(0, Table::len);
+                if random.below(counts.fullest as u64) < keys as u64 {
+                    return Some(place);
+                }
+            }
         }
         let used: u64 = counts.used.iter().map(|b| u64::from(b.count_ones())).sum();
         if used as usize * counts.fullest <= counts.keys * TRIES_MEAN_MAX {
@@ -838,16 +850,19 @@ impl Keyspace {
     }
 
     /// Empties a database and returns its content, to be freed incrementally. Database 0's arrays are replaced at once, so that
-    /// under `maxmemory` the next key needs no more memory than a key.
+    /// under `maxmemory` the next key needs no more memory than a key. The others keep no memory.
     pub fn take_db(&mut self, db: usize) -> Db {
-        if self.dbs[db].keys() == 0 {
+        if db != 0 {
+            return std::mem::take(&mut self.dbs[db]);
+        }
+        if self.dbs[0].keys() == 0 {
             return Db::default();
         }
-        let taken = std::mem::take(&mut self.dbs[db]);
+        let taken = std::mem::take(&mut self.dbs[0]);
         let slots = self.slots();
-        let fresh = &mut self.dbs[db];
-        fresh.prepare(db, slots);
-        if taken.counts.volatile.is_dense() && db == 0 {
+        let fresh = &mut self.dbs[0];
+        fresh.prepare(0, slots);
+        if taken.counts.volatile.is_dense() {
             fresh.counts.volatile.make_dense(slots);
         }
         taken

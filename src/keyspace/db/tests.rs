@@ -1,4 +1,4 @@
-//! Tests of drawing random keys from a database.
+//! Tests of drawing random keys from a database, and of flushing it.
 
 use std::collections::BTreeMap;
 
@@ -33,8 +33,9 @@ fn every_key_is_drawn_as_often_as_any_other_however_they_are_spread() {
         n => format!("{{a}}m{n}"),
     });
     let many: Vec<String> = names(400, &|n| format!("key:{n}"));
-    for (names, shards) in [(&few, 1), (&tagged, 1), (&many, 1), (&many, 4)] {
-        let counts = drawn(names, shards, 400 * names.len());
+    let more: Vec<String> = names(20_000, &|n| format!("key:{n}"));
+    for (names, shards) in [(&few, 1), (&tagged, 1), (&many, 1), (&many, 4), (&more, 64)] {
+        let counts = drawn(names, shards, 400 * names.len() / shards);
         let draws: usize = counts.values().sum();
         let mean = draws / counts.len();
         // The standard deviation for 400 draws is twenty.
@@ -62,4 +63,21 @@ fn a_table_that_was_the_fullest_once_does_not_slow_draws_for_ever() {
     let mut random = Random::new(5);
     assert!(keyspace.random(0, &mut random).is_some());
     assert_eq!(keyspace.dbs[0].counts.fullest, 1);
+}
+
+#[test]
+fn a_flushed_database_keeps_no_memory_even_if_it_was_empty_already() {
+    let (mut keyspace, key) = (Keyspace::new(0, 1, 2), Key::new(b"key"));
+    let allocation = crate::base::allocator::Allocation::of_this_thread();
+    for is_deleted in [false, true] {
+        let before = allocation.balance();
+        keyspace.insert(1, &key, NewValue::Int(1), 0, Some(1));
+        assert_ne!(allocation.balance(), before);
+        if is_deleted {
+            keyspace.remove(1, &key);
+        }
+        drop(keyspace.take_db(1));
+        assert_eq!(allocation.balance(), before);
+        keyspace.check();
+    }
 }
