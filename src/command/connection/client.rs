@@ -2,6 +2,8 @@
 //!
 //! What concerns other connections is asked of all cores; each answers for its own.
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use crate::acl::Users;
 use crate::base::number::parse_i64;
 use crate::command::client::{Client, Context, FinishFn, ReplyMode, Step};
@@ -537,10 +539,10 @@ fn client_info(context: &mut Context<'_>, _: &Args<'_>, _: &mut Reply<'_>) -> Ou
         ids: vec![context.client.id],
         ..ClientFilter::default()
     };
-    Ok(list(filter))
+    Ok(list(context, filter))
 }
 
-fn client_list(_: &mut Context<'_>, args: &Args<'_>, _: &mut Reply<'_>) -> Outcome {
+fn client_list(context: &mut Context<'_>, args: &Args<'_>, _: &mut Reply<'_>) -> Outcome {
     let mut filter = ClientFilter::default();
     if args.len() == 4 && args.is(2, "TYPE") {
         filter.kind = Some(kind_named(args.get(3))?);
@@ -552,12 +554,18 @@ fn client_list(_: &mut Context<'_>, args: &Args<'_>, _: &mut Reply<'_>) -> Outco
     } else if args.len() != 2 {
         return Err(ErrorReply::SYNTAX);
     }
-    Ok(list(filter))
+    Ok(list(context, filter))
 }
 
-fn list(filter: ClientFilter) -> Step {
+fn list(context: &Context<'_>, filter: ClientFilter) -> Step {
+    let ask = ClientsAsk::List(filter);
+    // The control core's only clients are replicas, and waking it costs more than the listing.
+    let ask = match context.core.observatory.replication.replicas.load(Relaxed) {
+        0 => Ask::Cores(CoreAsk::Clients(ask)),
+        _ => Ask::Clients(ask),
+    };
     Step::Ask {
-        ask: Ask::Clients(ClientsAsk::List(filter)),
+        ask,
         then: list_reply,
     }
 }
@@ -574,9 +582,9 @@ fn list_reply(
         }
     }
     lines.sort_by_key(|(order, _)| *order);
-    let mut text = Vec::new();
+    let mut text = Vec::with_capacity(lines.iter().map(|(_, line)| line.len()).sum());
     for (_, line) in lines {
-        text.extend(line);
+        text.extend_from_slice(&line);
     }
     reply.verbatim("txt", &text);
     Ok(())

@@ -1,5 +1,7 @@
 //! A line of CLIENT LIST, and a core's answer to who lists its clients.
 
+use smallvec::SmallVec;
+
 use crate::command::client::Client;
 use crate::mesh::message::ClientFilter;
 use crate::pubsub::Topic;
@@ -41,64 +43,82 @@ pub struct ConnectionFacts {
     pub commands: u64,
 }
 
+/// Room for a usual line.
+const LINE_BYTES: usize = 384;
+
+/// A line as it is written. It has some 35 fields, and `std::fmt` would take most of the time of CLIENT LIST.
+struct Line(Vec<u8>);
+
+impl Line {
+    #[inline(always)]
+    fn text(&mut self, label: &str, value: impl AsRef<[u8]>) {
+        self.0.extend_from_slice(label.as_bytes());
+        self.0.extend_from_slice(value.as_ref());
+    }
+
+    #[inline(always)]
+    fn number(&mut self, label: &str, value: impl itoa::Integer) {
+        self.0.extend_from_slice(label.as_bytes());
+        match itoa::Buffer::new().format(value).as_bytes() {
+            [digit] => self.0.push(*digit),
+            digits => self.0.extend_from_slice(digits),
+        }
+    }
+}
+
 /// One line, its end included.
 pub fn client_line(client: &Client, facts: &ConnectionFacts, now_ms: i64) -> Vec<u8> {
-    let mut line = format!(
-        "id={} addr={} laddr={} fd={} name=",
-        client.id, client.peer, client.local, client.fd
-    )
-    .into_bytes();
-    line.extend(&client.name);
     let seconds = |since_ms: i64| (now_ms / 1000 - since_ms / 1000).max(0);
     let (multi, multi_bytes) = match &client.multi {
         Some(multi) => (multi.queue.len() as i64, multi.bytes),
         None => (-1, 0),
     };
-    let tracking = client.tracking.as_ref();
-    line.extend(
-        format!(
-            " age={} idle={} flags={} db={} sub={} psub={} ssub={} multi={multi} qbuf={} qbuf-free={} argv-mem={} \
-             multi-mem={multi_bytes} rbs={} rbp={} obl={} oll={} omem={} tot-mem={} events={} cmd={} user={} redir={} \
-             resp={} lib-name=",
-            seconds(client.created_ms),
-            seconds(client.active_ms),
-            flags(client, facts),
-            client.db,
-            client.subscriptions(Topic::Channel),
-            client.subscriptions(Topic::Pattern),
-            client.subscriptions(Topic::Shard),
-            facts.input_bytes,
-            facts.input_free,
-            facts.argument_bytes,
-            facts.output_capacity,
-            facts.output_peak,
-            facts.output_bytes,
-            facts.output_blocks,
-            facts.output_queued,
-            facts.total_bytes,
-            if facts.sending { "rw" } else { "r" },
-            client.last_command.map_or("NULL", |command| &command.name),
-            String::from_utf8_lossy(client.user.name()),
-            tracking.map_or(-1, |tracking| tracking.redirect as i64),
-            if client.resp3 { 3 } else { 2 },
-        )
-        .into_bytes(),
-    );
-    line.extend(&client.lib_name);
-    line.extend(b" lib-ver=");
-    line.extend(&client.lib_version);
-    // Redis has `watch` after `multi`. Here it follows the fields of 7.2, so that these keep their positions.
+    let command = client.last_command.map_or("NULL", |command| &command.name);
+    let redirect = client.tracking.as_ref().map_or(-1, |it| it.redirect as i64);
     let watched = client.watching.as_ref().map_or(0, |watch| watch.keys.len());
-    let newer = format!(
-        " watch={watched} io-thread={} tot-net-in={} tot-net-out={} tot-cmds={}\n",
-        facts.core, facts.bytes_in, facts.bytes_out, facts.commands
-    );
-    line.extend(newer.as_bytes());
-    line
+    let mut line = Line(Vec::with_capacity(LINE_BYTES));
+    line.number("id=", client.id);
+    line.text(" addr=", &client.peer);
+    line.text(" laddr=", &client.local);
+    line.number(" fd=", client.fd);
+    line.text(" name=", &client.name);
+    line.number(" age=", seconds(client.created_ms));
+    line.number(" idle=", seconds(client.active_ms));
+    line.text(" flags=", flags(client, facts));
+    line.number(" db=", client.db);
+    line.number(" sub=", client.subscriptions(Topic::Channel));
+    line.number(" psub=", client.subscriptions(Topic::Pattern));
+    line.number(" ssub=", client.subscriptions(Topic::Shard));
+    line.number(" multi=", multi);
+    line.number(" qbuf=", facts.input_bytes);
+    line.number(" qbuf-free=", facts.input_free);
+    line.number(" argv-mem=", facts.argument_bytes);
+    line.number(" multi-mem=", multi_bytes);
+    line.number(" rbs=", facts.output_capacity);
+    line.number(" rbp=", facts.output_peak);
+    line.number(" obl=", facts.output_bytes);
+    line.number(" oll=", facts.output_blocks);
+    line.number(" omem=", facts.output_queued);
+    line.number(" tot-mem=", facts.total_bytes);
+    line.text(" events=", if facts.sending { "rw" } else { "r" });
+    line.text(" cmd=", command);
+    line.text(" user=", &*String::from_utf8_lossy(client.user.name()));
+    line.number(" redir=", redirect);
+    line.text(" resp=", if client.resp3 { "3" } else { "2" });
+    line.text(" lib-name=", &client.lib_name);
+    line.text(" lib-ver=", &client.lib_version);
+    // Redis has `watch` after `multi`. Here it follows the fields of 7.2, so that these keep their positions.
+    line.number(" watch=", watched);
+    line.number(" io-thread=", facts.core);
+    line.number(" tot-net-in=", facts.bytes_in);
+    line.number(" tot-net-out=", facts.bytes_out);
+    line.number(" tot-cmds=", facts.commands);
+    line.0.push(b'\n');
+    line.0
 }
 
 /// The letters of `flags=`, in Redis's order.
-fn flags(client: &Client, facts: &ConnectionFacts) -> String {
+fn flags(client: &Client, facts: &ConnectionFacts) -> SmallVec<[u8; 16]> {
     let broken = client
         .watching
         .as_ref()
@@ -120,12 +140,12 @@ fn flags(client: &Client, facts: &ConnectionFacts) -> String {
         (client.no_evict, 'e'),
         (client.no_touch, 'T'),
     ];
-    let set: String = letters
-        .iter()
-        .filter(|(on, _)| *on)
-        .map(|(_, letter)| letter)
-        .collect();
-    if set.is_empty() { "N".into() } else { set }
+    let set = letters.iter().filter(|(on, _)| *on);
+    let mut set: SmallVec<_> = set.map(|(_, letter)| *letter as u8).collect();
+    if set.is_empty() {
+        set.push(b'N');
+    }
+    set
 }
 
 /// Adds to `lines` what a core answers about one of its clients: nothing when `filter` does not take it. Lines come in

@@ -251,7 +251,7 @@ impl SentinelProcess {
     /// Answers what a server would ask its cores.
     fn answer(&mut self, ask: Ask, asker: u64) -> CoreAnswer {
         match ask {
-            Ask::Clients(ClientsAsk::List(filter)) => {
+            Ask::Cores(CoreAsk::Clients(ClientsAsk::List(filter))) => {
                 let mut lines = Vec::new();
                 for served in self.clients.open.values() {
                     list_lines(
