@@ -146,6 +146,63 @@ static unsigned int hash_of_long (const char *str, size_t l) {
   }
   *result = lua_str2number(s, &endptr);",
     },
+    // Most keys are names.
+    Edit {
+        file: "lvm.c",
+        from: "res = luaH_get(h, key);",
+        times: 1,
+        to: "res = ttisstring(key) ? luaH_getstr(h, rawtsvalue(key)) : luaH_get(h, key);",
+    },
+    // The sandbox shows globals and libraries through empty proxies. With `__index`, each read would take three hash lookups, so
+    // a table may name a `target` that is read in its place. Moving `sizearray` into padding keeps the size of a table.
+    Edit {
+        file: "lobject.h",
+        from: "int sizearray;  /* size of `array' array */",
+        times: 1,
+        to: "struct Table *target;",
+    },
+    Edit {
+        file: "lobject.h",
+        from: "lu_byte lsizenode;",
+        times: 1,
+        to: "lu_byte lsizenode;
+  int sizearray;",
+    },
+    Edit {
+        file: "ltable.c",
+        from: "t->metatable = NULL;",
+        times: 1,
+        to: "t->metatable = t->target = NULL;",
+    },
+    Edit {
+        file: "lgc.c",
+        from: "if (h->metatable)",
+        times: 1,
+        to: "if (h->target)
+    markobject(g, h->target);
+  if (h->metatable)",
+    },
+    Edit {
+        file: "lvm.c",
+        from: "Table *h = hvalue(t);\n      const TValue *res",
+        times: 1,
+        to: "Table *h = hvalue(t)->target ? hvalue(t)->target : hvalue(t);
+      const TValue *res",
+    },
+    Edit {
+        file: "lapi.c",
+        from: "LUA_API int lua_setmetatable",
+        times: 1,
+        to: "LUA_API int lua_settarget (lua_State *L) {
+  if (lua_type(L, 1) != LUA_TTABLE || lua_type(L, 2) != LUA_TTABLE)
+    luaG_runerror(L, \"two tables expected\");
+  hvalue(L->base)->target = hvalue(L->base + 1);
+  luaC_objbarriert(L, hvalue(L->base), hvalue(L->base + 1));
+  return 0;
+}
+
+LUA_API int lua_setmetatable",
+    },
 ];
 
 fn main() {
@@ -153,20 +210,20 @@ fn main() {
     let out = PathBuf::from(env::var_os("OUT_DIR").expect("cargo names a directory"));
     let sources = out.join("lua");
     let files = edited(&upstream(), &sources);
+    let unit = out.join("lua_all.c");
+    fs::write(&unit, single_unit(files)).expect("the build's directory can be written");
     let mut build = cc::Build::new();
     build
-        .files(
-            files
-                .iter()
-                .filter(|path| path.extension().is_some_and(|end| end == "c")),
-        )
+        .file(unit)
         .include(&sources)
         .define("LUA_USE_LINUX", None)
         .warnings(false)
         // In debug builds too: calls within calls take several times the stack without it.
         .opt_level(3)
         // What Lua checks after an addition must not be taken for granted by the compiler.
-        .flag("-fwrapv");
+        .flag("-fwrapv")
+        // Lets the compiler inline exported functions in position-independent code.
+        .flag_if_supported("-fno-semantic-interposition");
     if env::var_os("CARGO_CFG_DEBUG_ASSERTIONS").is_some() {
         build.define("LUA_USE_APICHECK", None);
     }
@@ -174,6 +231,16 @@ fn main() {
     build.cargo_metadata(false).compile("lua5.1");
     println!("cargo:rustc-link-search=native={}", out.display());
     println!("cargo:rustc-link-lib=static:+whole-archive,-bundle=lua5.1");
+}
+
+/// One translation unit of all C files, so that table lookups and the C API are inlined across them. It must begin with a file of
+/// Lua's core, which the first in alphabetical order is.
+fn single_unit(mut files: Vec<PathBuf>) -> String {
+    files.retain(|path| path.extension().is_some_and(|end| end == "c"));
+    files.sort();
+    let names = files.iter().filter_map(|path| path.file_name());
+    let includes = names.map(|name| format!("#include \"{}\"\n", name.display()));
+    format!("#define luaall_c\n{}", includes.collect::<String>())
 }
 
 /// Where cargo keeps the sources of Lua 5.1.5. The crate does not tell, so cargo is asked.

@@ -18,8 +18,16 @@ const INSTEAD: c_int = ffi::lua_upvalueindex(3);
 /// The only upvalue of `pcall`: a function that turns an error into what the script gets, or raises it again.
 const ON_CAUGHT: c_int = ffi::lua_upvalueindex(1);
 
-/// Adds the functions with which the prelude makes the guards. Their arguments become the upvalues.
+unsafe extern "C-unwind" {
+    /// A Lua function of two tables, added by `build.rs`: from now on, indexing the first reads the second.
+    fn lua_settarget(state: *mut lua_State) -> c_int;
+}
+
+/// Adds the functions with which the prelude makes proxies and guards. The arguments of a guard's maker become its upvalues.
 pub(super) fn add_makers(lua: &Lua, host: &Table) -> mlua::Result<()> {
+    // SAFETY: it follows Lua's protocol for C functions, and checks its arguments.
+    let set_target = unsafe { lua.create_c_function(lua_settarget) }?;
+    host.set("set_target", set_target)?;
     let guards: [(&str, ffi::lua_CFunction); 3] = [
         ("make_pairs", pairs),
         ("make_insert", insert),

@@ -17,7 +17,7 @@ local real_pcall, real_xpcall, real_pairs, real_setmetatable =
   builtins.pcall, builtins.xpcall, builtins.pairs, builtins.setmetatable
 local real_load, real_loadstring = builtins.load, builtins.loadstring
 local resume = builtins.coroutine.resume
-local untangle, raised_at = host.untangle, host.raised_at
+local untangle, raised_at, set_target = host.untangle, host.raised_at, host.set_target
 
 -- `doomed` is the error that ends the running script, whatever the script does to catch it.
 local doomed = nil
@@ -31,15 +31,15 @@ local function refuse_change()
   error(READ_ONLY, 2)
 end
 
+local function show(proxy, real)
+  reals[proxy] = real
+  set_target(proxy, real)
+end
+
 local function protect(real, shown_metatable, proxy)
   proxy = proxy or {}
-  reals[proxy] = real
-  local metatable = {
-    __index = real,
-    __newindex = refuse_change,
-    __metatable = shown_metatable or false,
-  }
-  return real_setmetatable(proxy, metatable), metatable
+  show(proxy, real)
+  return real_setmetatable(proxy, { __newindex = refuse_change, __metatable = shown_metatable or false })
 end
 
 -- An error as the script may see it. What the server raises is wrapped; what is to end the script stays so.
@@ -201,13 +201,13 @@ maths.random, maths.randomseed = host.math.random, host.math.randomseed
 local tables = copy(builtins.table)
 tables.insert = host.make_insert(tables.insert, reals, READ_ONLY)
 
-globals.string = (protect(strings))
-globals.table = (protect(tables))
-globals.math = (protect(maths))
-globals.coroutine = (protect(routines))
-globals.os = (protect({ clock = builtins.os.clock }))
+globals.string = protect(strings)
+globals.table = protect(tables)
+globals.math = protect(maths)
+globals.coroutine = protect(routines)
+globals.os = protect({ clock = builtins.os.clock })
 for name, library in real_pairs(libraries) do
-  globals[name] = (protect(library))
+  globals[name] = protect(library)
 end
 -- Valkey's name for the API, which its scripts and function libraries may use.
 globals.server = globals.redis
@@ -215,7 +215,7 @@ globals.server = globals.redis
 -- Strings find their methods here; the table behind them is out of reach.
 local of_strings = builtins.getmetatable("")
 of_strings.__index = strings
-of_strings.__metatable = (protect({ __index = globals.string }))
+of_strings.__metatable = protect({ __index = globals.string })
 
 local function missing_global(_, name)
   if type(name) ~= "string" and type(name) ~= "number" then
@@ -225,7 +225,7 @@ local function missing_global(_, name)
 end
 
 real_setmetatable(globals, { __index = missing_global })
-local _, metatable_of_shown = protect(globals, (protect({ __index = missing_global })), shown)
+protect(globals, protect({ __index = missing_global }), shown)
 globals._G = shown
 
 -- Nothing is left of the rest, should anybody find a way there after all.
@@ -239,7 +239,7 @@ end
 local loading = nil
 if host.registering then
   real_setmetatable(host.registering, { __index = missing_global })
-  local api = (protect(host.registering))
+  local api = protect(host.registering)
   loading = real_setmetatable({ redis = api, server = api }, { __index = missing_global })
 end
 
@@ -281,9 +281,9 @@ end
 -- Runs a library's code, which registers functions. Gives nothing or the error.
 function sandbox.load(chunk)
   doomed = nil
-  reals[shown], metatable_of_shown.__index = loading, loading
+  show(shown, loading)
   local ok, e = real_pcall(chunk)
-  reals[shown], metatable_of_shown.__index = globals, globals
+  show(shown, globals)
   doomed = nil
   if ok then
     return nil

@@ -151,3 +151,13 @@ fn integers_convert_to_and_from_strings_as_the_c_library_does_it() {
         return {tonumber('007'), tonumber('0x10'), tonumber('12 '), tostring(tonumber('12a'))}";
     assert_eq!(run(code), "*4\r\n:7\r\n:16\r\n:12\r\n$3\r\nnil\r\n");
 }
+
+#[test]
+fn reads_through_a_proxy_reach_its_table_and_its_metamethods_after_collections() {
+    let code = r#"
+        collectgarbage()
+        local heir = setmetatable({own = 1}, {__index = math})
+        local is_missing = not pcall(function() return undefined end)
+        return {heir.own, heir.floor(2.5), _G.bit.bor(1, 2), math.undefined == nil and is_missing and 4}"#;
+    assert_eq!(run(code), "*4\r\n:1\r\n:2\r\n:3\r\n:4\r\n");
+}
