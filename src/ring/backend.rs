@@ -186,7 +186,7 @@ impl Ring {
         either!(self, ring => ring.recycle(received));
     }
 
-    /// The kernel ran out of buffers (a receive ended with ENOBUFS): provides more.
+    /// The kernel ran out of buffers (a receive ended with ENOBUFS): provides more if many connections need them.
     pub fn grow_buffers(&mut self) {
         if let Ring::Uring(ring) = self {
             ring.grow_buffers();

@@ -2,7 +2,8 @@
 //!
 //! A buffer belongs to a connection only between its completion and the end of the loop turn's parse, so few buffers
 //! serve many connections and an idle one holds none. The ring starts small, which keeps the buffers in the cache, and
-//! doubles when the kernel reports that it ran dry (ENOBUFS).
+//! doubles when the kernel reports that it ran dry (ENOBUFS) with many connections to serve. It does not grow for a few
+//! connections that send a lot: buffers are never freed and count toward `maxmemory`, and that input can wait in its socket.
 #![allow(unsafe_code)]
 
 use std::alloc::{Layout, alloc_zeroed, handle_alloc_error};
@@ -22,6 +23,8 @@ pub const BUFFER_BYTES: usize = 16 * 1024;
 const BUFFERS_START: u16 = 64;
 /// Buffers at most: a burst past it ends in ENOBUFS and a re-armed receive, never in an error.
 const BUFFERS_MAX: u16 = 1024;
+/// The ring grows only while it has fewer buffers than this for each connection with input.
+const BUFFERS_PER_CONNECTION: usize = 4;
 /// The only buffer group of a ring.
 pub const GROUP: u16 = 0;
 
@@ -30,6 +33,8 @@ pub struct Buffers {
     entries: NonNull<types::BufRingEntry>,
     memory: Vec<NonNull<u8>>,
     tail: u16,
+    /// An estimate of the connections with input since the last `publish`: each one's last receive is short, or finds no buffer.
+    connections: usize,
 }
 
 // SAFETY: the pointers are to memory this value owns; it may move to the thread that drives the ring.
@@ -69,15 +74,26 @@ impl Buffers {
             entries,
             memory: Vec::new(),
             tail: 0,
+            connections: 0,
         };
         buffers.add(BUFFERS_START);
+        buffers.publish();
         Ok(buffers)
     }
 
-    /// The kernel ran dry: provides as many again, up to the maximum.
+    /// A receive found no buffer: provides as many again, up to the maximum, if many connections have input.
     pub fn grow(&mut self) {
-        let have = self.memory.len() as u16;
-        self.add(have.min(BUFFERS_MAX - have));
+        self.connections += 1;
+        if self.connections * BUFFERS_PER_CONNECTION > self.memory.len() {
+            let have = self.memory.len() as u16;
+            self.add(have.min(BUFFERS_MAX - have));
+        }
+    }
+
+    /// Number of buffers.
+    #[cfg(test)]
+    pub fn count(&self) -> usize {
+        self.memory.len()
     }
 
     fn add(&mut self, count: u16) {
@@ -93,14 +109,14 @@ impl Buffers {
             self.memory.push(unsafe { first.add(i * BUFFER_BYTES) });
             self.provide_id(self.memory.len() as u16 - 1);
         }
-        self.publish();
     }
 
     /// The first `length` bytes of a buffer that a completion named. The kernel names a buffer once each time it is
     /// provided, so the result is the only view of it.
     #[inline]
-    pub fn received(&self, id: u16, length: usize) -> Received {
+    pub fn received(&mut self, id: u16, length: usize) -> Received {
         assert!(length <= BUFFER_BYTES, "the kernel fills a buffer at most");
+        self.connections += usize::from(length < BUFFER_BYTES);
         let at = self.memory[usize::from(id)];
         // SAFETY: buffers are never freed, and the kernel writes to this one only after `provide` has taken this value.
         unsafe { Received::new(at, length as u32, id) }
@@ -129,6 +145,7 @@ impl Buffers {
     /// Lets the kernel see the buffers given back.
     #[inline]
     pub fn publish(&mut self) {
+        self.connections = 0;
         // SAFETY: the tail lies within the first entry (its reserved field) and is aligned for a 16-bit atomic; the
         // release order makes the entries visible before it.
         unsafe {

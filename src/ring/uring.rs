@@ -1,8 +1,8 @@
 //! The ring: operations queued and submitted with one system call a turn, completions handed out with their bytes.
 //!
 //! Flags: SINGLE_ISSUER and DEFER_TASKRUN, so that completions run when the core asks for them and on its own stack,
-//! TASKRUN_FLAG, so that it can see that some wait, and a registered ring descriptor. Each connection has one multishot
-//! receive; sends are queued and go out together.
+//! and TASKRUN_FLAG, so that it can see that some wait. Each connection has one multishot receive; sends are queued and go
+//! out together. Registered descriptors and bundles were rejected: they save nothing measurable (docs/performance.md).
 #![allow(unsafe_code)]
 
 use std::io;
@@ -75,7 +75,6 @@ impl Ring {
             .setup_taskrun_flag()
             .setup_cqsize(COMPLETIONS / share);
         let mut uring: IoUring = builder.build(SUBMISSIONS / share)?;
-        let _ = uring.submitter().register_ring_fd(); // saves a descriptor look-up an enter, where the kernel can
         let buffers = Buffers::register(&uring)?;
         let event = wake::event()?;
         let _ = uring.completion();
@@ -440,7 +439,7 @@ impl Ring {
         self.buffers.provide(received);
     }
 
-    /// The kernel ran out of buffers (a receive ended with ENOBUFS): provides more.
+    /// The kernel ran out of buffers (a receive ended with ENOBUFS): provides more if many connections need them.
     pub fn grow_buffers(&mut self) {
         self.buffers.grow();
         self.is_behind = true;
@@ -454,7 +453,7 @@ impl Ring {
 
 #[cfg(test)]
 mod tests {
-    use std::io::Read;
+    use std::io::{Read, Write};
     use std::os::unix::net::UnixStream;
     use std::time::Instant;
 
@@ -511,5 +510,45 @@ mod tests {
         assert!(begun.elapsed() < Duration::from_secs(300));
         ring.completions(&mut Vec::new());
         assert_eq!(ring.timer_ends, None, "it has ended the wait");
+    }
+
+    /// The receive buffers of a ring after each of `connections` has sent `bytes` at once.
+    fn buffers_after(connections: usize, bytes: usize) -> usize {
+        let mut ring = Ring::new(false).expect("this kernel has rings");
+        let mut pairs: Vec<_> = (0..connections)
+            .map(|_| UnixStream::pair().unwrap())
+            .collect();
+        for (token, (ours, theirs)) in pairs.iter_mut().enumerate() {
+            theirs.write_all(&vec![0; bytes]).unwrap();
+            ring.receive(ours.as_raw_fd(), token as u64);
+        }
+        let (mut left, mut has_run_out) = (connections * bytes, false);
+        while left > 0 {
+            let mut done = Vec::new();
+            ring.turn(Some(Duration::from_secs(10)));
+            ring.completions(&mut done);
+            for completion in done {
+                if let Some(received) = completion.received {
+                    left -= received.len();
+                    ring.recycle(received);
+                } else {
+                    assert_eq!(completion.result, -libc::ENOBUFS);
+                    ring.grow_buffers();
+                    has_run_out = true;
+                }
+                if !completion.more {
+                    let ours = &pairs[completion.token as usize].0;
+                    ring.receive(ours.as_raw_fd(), completion.token);
+                }
+            }
+        }
+        assert!(has_run_out);
+        ring.buffers.count()
+    }
+
+    #[test]
+    fn receive_buffers_grow_for_many_connections_but_not_for_much_input() {
+        assert_eq!(buffers_after(12, 128 << 10), 64);
+        assert!(buffers_after(100, 10) >= 128);
     }
 }

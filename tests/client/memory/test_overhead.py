@@ -39,6 +39,12 @@ def test_only_the_last_500_scripts_of_eval_are_kept(server, client):
     assert field(client, "evicted_scripts") == 0
 
 
+def test_a_pipeline_of_megabytes_leaves_no_receive_buffers_behind(client):
+    before = field(client, "used_memory")
+    assert set(client.pipeline([("SET", "key", b"v" * 8000)] * 4000)) == {b"OK"}
+    wait_until(lambda: field(client, "used_memory") - before < MIB, 5, "the buffers are freed")
+
+
 def test_a_small_database_takes_little_memory(servers):
     with servers.slotwise("--databases", "500").start().client() as client:
         before = field(client, "used_memory")
