@@ -27,6 +27,8 @@ from pathlib import Path
 import clusters
 import durable
 import first
+import harness  # noqa: F401 (sets the import path)
+import programs
 import replication
 import shards
 import snapshots
@@ -220,7 +222,7 @@ def longest_turn_ms(server):
 
 def two_shards(bench):
     """Two shards on two cores against one shard, and against Redis with two I/O threads; both cores free to both."""
-    servers = [support.redis(cpus=bench.both_cpus, name="redis-io2",
+    servers = [support.redis(bench.options.redis, cpus=bench.both_cpus, name="redis-io2",
                              extra=["--io-threads", "2", "--io-threads-do-reads", "yes"])]
     if not bench.options.no_slotwise:
         servers += [support.slotwise(bench.options.slotwise, shards=1, cpus=bench.both_cpus, name="one-shard"),
@@ -327,7 +329,7 @@ def aof(bench):
              "always": ["--appendonly", "yes", "--appendfsync", "always"]}
 
     def of(kind):
-        found = [support.redis(cpus=bench.server_cpus, name=f"redis-{kind}", extra=kinds[kind])]
+        found = [support.redis(bench.options.redis, cpus=bench.server_cpus, name=f"redis-{kind}", extra=kinds[kind])]
         if not bench.options.no_slotwise:
             found.append(support.slotwise(bench.options.slotwise, shards=1, cpus=bench.server_cpus, name=f"slotwise-{kind}",
                                           extra=kinds[kind]))
@@ -356,7 +358,7 @@ def startup(bench):
     """Seconds to start with so many keys, from a snapshot and from append-only files, on one core."""
     keys = 500_000 if bench.options.quick else 5_000_000
     print_head(f"startup: {keys} keys of 64 bytes, one core, one shard")
-    makers = {"redis": lambda extra: support.redis(cpus=bench.server_cpus, extra=extra)}
+    makers = {"redis": lambda extra: support.redis(bench.options.redis, cpus=bench.server_cpus, extra=extra)}
     if not bench.options.no_slotwise:
         makers["slotwise"] = lambda extra: support.slotwise(
             bench.options.slotwise, shards=1, cpus=bench.server_cpus, extra=extra)
@@ -375,7 +377,7 @@ def startup(bench):
 def ends(bench):
     """The servers whose replication is measured: name to a function that makes one with further arguments."""
     found = {"redis": lambda *extra, cpus=None, name="redis": support.redis(
-        cpus=cpus or bench.server_cpus, name=name, extra=[*replication.SYNC_NOW, *extra])}
+        bench.options.redis, cpus=cpus or bench.server_cpus, name=name, extra=[*replication.SYNC_NOW, *extra])}
     if not bench.options.no_slotwise:
         found["slotwise"] = lambda *extra, cpus=None, name="slotwise": support.slotwise(
             bench.options.slotwise, shards=1, cpus=cpus or bench.server_cpus, name=name, extra=[*replication.SYNC_NOW, *extra])
@@ -389,7 +391,7 @@ def replica(bench):
     makers = ends(bench)
     kinds = ("alone", "sink", "replica")
     primaries = {f"{name}-{kind}": make(name=f"{name}-{kind}") for name, make in makers.items() for kind in kinds}
-    followers = {f"{name}-replica": support.redis(cpus=bench.load_cpus, name=f"of-{name}") for name in makers}
+    followers = {f"{name}-replica": support.redis(bench.options.redis, cpus=bench.load_cpus, name=f"of-{name}") for name in makers}
     sinks = {}
     with Started([*primaries.values(), *followers.values()]):
         for name, server in primaries.items():
@@ -446,7 +448,7 @@ def sync_to(bench, make, to, keys):
         if to == "sink":
             with replication.IdleSink(bench.load_cpus) as sink:
                 return replication.sync(primary, sink.follow, keys, bench.load_cpus)
-        with support.redis(cpus=bench.load_cpus, name="follower") as follower:
+        with support.redis(bench.options.redis, cpus=bench.load_cpus, name="follower") as follower:
             return replication.sync(primary, lambda _: replication.attach(follower, primary), keys, bench.load_cpus)
 
 
@@ -507,7 +509,7 @@ def cluster_nodes(bench, name, cpus=None):
     """Makes nodes of one kind, `redis` or `slotwise`, for clusters."""
     cpus = cpus or bench.server_cpus
     if name == "redis":
-        return lambda extra=clusters.CLUSTER, title=name: clusters.node(lambda: support.redis(cpus=cpus, extra=extra, name=title))
+        return lambda extra=clusters.CLUSTER, title=name: clusters.node(lambda: support.redis(bench.options.redis, cpus=cpus, extra=extra, name=title))
     return lambda extra=clusters.CLUSTER, title=name: clusters.node(
         lambda: support.slotwise(bench.options.slotwise, shards=1, cpus=cpus, extra=extra, name=title))
 
@@ -643,11 +645,13 @@ def parse_options():
     parser.add_argument("--only", metavar="TEXT", help="only tests whose title holds this text")
     parser.add_argument("--slotwise", default=str(support.ROOT / "target" / "release" / "slotwise"), metavar="PATH",
                         help="the binary to measure (target/release/slotwise)")
+    parser.add_argument("--redis", metavar="PATH", help="the reference, a Redis or a Valkey ($REDIS8, or the Redis 8.8 of tools/test.sh)")
     parser.add_argument("--no-slotwise", action="store_true", help="only Redis and the peers")
     parser.add_argument("--peer", action="append", default=[], metavar="NAME=COMMAND",
                         help="another server; {port}, {socket} and {dir} in its command are filled in")
     parser.add_argument("--out", metavar="FILE", help="where the JSON goes (target/bench/<time>.json)")
     options = parser.parse_args()
+    options.redis = options.redis or programs.peer("r8")
     unknown = [name for name in options.workloads if name not in WORKLOADS]
     if unknown:
         parser.error(f"unknown workload {unknown[0]}; there are: {' '.join(WORKLOADS)}")
@@ -663,8 +667,8 @@ def cpu_model():
     return platform.machine()
 
 
-def machine():
-    _, version, _, _ = run_command(["redis-server", "--version"], os.sched_getaffinity(0), 10)
+def machine(redis):
+    _, version, _, _ = run_command([redis, "--version"], os.sched_getaffinity(0), 10)
     return {"cpu": cpu_model(), "cpus": len(os.sched_getaffinity(0)), "kernel": platform.release(),
             "redis": version.strip().split(" sha=")[0], "load_average": os.getloadavg()[0]}
 
@@ -672,7 +676,7 @@ def machine():
 def main():
     sys.stdout.reconfigure(line_buffering=True)
     bench = Bench(parse_options())
-    about = machine()
+    about = machine(bench.options.redis)
     print(f"machine: {about['cpu']}, {about['cpus']} CPUs, Linux {about['kernel']}; {about['redis']};"
           f" rounds: {bench.rounds}; load average at start {about['load_average']:.2f}")
     began = time.time()

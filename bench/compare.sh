@@ -8,9 +8,9 @@
 # The rules of measuring stand at the top of bench/compare.py.
 set -eu
 here=$(cd "$(dirname "$0")" && pwd)
-for tool in python3 redis-server redis-benchmark taskset; do
+for tool in python3 redis-benchmark taskset; do
     if ! command -v "$tool" >/dev/null 2>&1; then
-        echo "compare.sh: $tool is missing (Debian packages: python3 redis-server redis-tools util-linux)" >&2
+        echo "compare.sh: $tool is missing (Debian packages: python3 redis-tools util-linux)" >&2
         exit 1
     fi
 done

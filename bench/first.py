@@ -10,7 +10,7 @@ from rounds import Started, in_turn, preload, print_head
 def backends(bench):
     """One core with io_uring and one with epoll, beside Redis: CPU for a request."""
     cpus = bench.server_cpus
-    servers = [support.redis(cpus=cpus, extra=["--io-threads", "1"]),
+    servers = [support.redis(bench.options.redis, cpus=cpus, extra=["--io-threads", "1"]),
                support.slotwise(bench.options.slotwise, shards=1, cpus=cpus, name="io_uring", extra=["--io-backend", "io_uring"]),
                support.slotwise(bench.options.slotwise, shards=1, cpus=cpus, name="epoll", extra=["--io-backend", "epoll"])]
     keys = 200_000
@@ -34,7 +34,7 @@ def first(bench):
             print(f"\n== first: no {count} CPUs here")
             continue
         cpus = set(every[:count])
-        servers = [support.redis(cpus=cpus), support.slotwise(bench.options.slotwise, shards=None, cpus=cpus)]
+        servers = [support.redis(bench.options.redis, cpus=cpus), support.slotwise(bench.options.slotwise, shards=None, cpus=cpus)]
         with Started(servers):
             print_head(f"first: server and load share {count} CPUs, everything as it is by default")
             for clients in (50, 200):
@@ -47,7 +47,7 @@ def first(bench):
 def idle(bench):
     """An empty server of two shards: milliseconds to its first answer, and resident memory."""
     print_head("idle: two shards, no keys")
-    makers = (lambda: support.redis(cpus=bench.both_cpus),
+    makers = (lambda: support.redis(bench.options.redis, cpus=bench.both_cpus),
               lambda: support.slotwise(bench.options.slotwise, shards=2, cpus=bench.both_cpus))
     for make in makers:
         for _ in range(bench.rounds):

@@ -30,7 +30,7 @@ class Bench:
     def servers(self, cpus=None):
         """The servers that take turns, Redis first, not yet started."""
         cpus = cpus or self.server_cpus
-        found = [support.redis(cpus=cpus, extra=["--io-threads", "1"])]
+        found = [support.redis(self.options.redis, cpus=cpus, extra=["--io-threads", "1"])]
         if not self.options.no_slotwise:
             found.append(support.slotwise(self.options.slotwise, shards=1, cpus=cpus))
         for peer in self.options.peer:

@@ -20,6 +20,8 @@ import tempfile
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+import harness  # noqa: F401 (sets the import path)
+import programs
 from measure import run_command, server_cpu_ns, support
 from tls_kit import Authority, arguments
 
@@ -78,7 +80,7 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--quick", action="store_true", help="a tenth of the requests, one round")
     parser.add_argument("--slotwise")
-    parser.add_argument("--redis", default="redis-server")
+    parser.add_argument("--redis", help="the reference, a Redis or a Valkey ($REDIS8, or the Redis 8.8 of tools/test.sh)")
     parser.add_argument("--benchmark", default="redis-benchmark")
     parser.add_argument("--rounds", type=int, default=5)
     options = parser.parse_args()
@@ -93,7 +95,7 @@ def main():
 
     def pair(certificate, *extra):
         servers = []
-        for make, path in [(support.slotwise, options.slotwise), (support.redis, options.redis)]:
+        for make, path in [(support.slotwise, options.slotwise), (support.redis, options.redis or programs.peer("r8"))]:
             port = support.free_port()
             servers.append(make(path, extra=[*arguments(place, certificate, port=port), *extra], cpus=own))
             servers[-1].tls_port = port
