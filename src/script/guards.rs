@@ -18,6 +18,7 @@ const INSTEAD: c_int = ffi::lua_upvalueindex(3);
 /// The only upvalue of `pcall`: a function that turns an error into what the script gets, or raises it again.
 const ON_CAUGHT: c_int = ffi::lua_upvalueindex(1);
 
+// SAFETY: `build.rs` defines it with this signature.
 unsafe extern "C-unwind" {
     /// A Lua function of two tables, added by `build.rs`: from now on, indexing the first reads the second.
     fn lua_settarget(state: *mut lua_State) -> c_int;
