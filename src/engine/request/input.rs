@@ -316,22 +316,33 @@ impl Core {
         let command = found.command;
         args = args.with_key(found.key, found.hash, found.slot);
         let previous = connection.client.last_command.replace(command);
-        let muted = match self.admit(connection, &found, &mut args, previous) {
-            Ok(muted) => muted,
-            Err(flow) => {
-                if matches!(flow, Flow::Hold) {
-                    connection.client.last_command = previous; // the request will come again
-                }
-                return flow;
-            }
+        let flow = match self.admit(connection, &found, &mut args, previous) {
+            Ok(muted) => self.run_admitted(connection, &found, args, item, muted),
+            Err(flow) => flow,
         };
+        if matches!(flow, Flow::Hold) {
+            connection.client.last_command = previous; // the request will come again
+        }
+        flow
+    }
+
+    #[inline(always)]
+    fn run_admitted(
+        &mut self,
+        connection: &mut Connection,
+        found: &Found,
+        mut args: Args<'_>,
+        item: &Item,
+        muted: bool,
+    ) -> Flow {
+        let command = found.command;
         connection.commands += 1;
         connection.has_written |= command.spec.flags.any(Flags::CHANGES);
         match command.spec.run {
             Run::Shard(handler) => {
                 args.caller.borrows = !muted;
                 args.caller.waits = !muted & !args.caller.primary & item.is_alone(&args);
-                self.route(connection, &found, handler, &args, muted)
+                self.route(connection, found, handler, &args, muted)
             }
             _ => self.dispatch_wide(connection, command, &args, item.end),
         }

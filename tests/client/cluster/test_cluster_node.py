@@ -348,3 +348,12 @@ def test_a_pipeline_is_redirected_for_keys_that_a_migrating_slot_no_longer_has(c
                     reply, *_ = client.pipeline([request, ("DBSIZE",), ("GET", f"other{other}")])
                     assert isinstance(reply, ErrorReply) and reply.startswith(b"ASK "), (request, reply)
         assert first.call("DBSIZE") == 0
+
+
+@pytest.mark.shards(4)
+def test_asking_holds_for_a_command_that_has_to_wait_for_other_cores(clusters):
+    target, source, _ = clusters.cluster("sss")
+    assert ask(target, "CLUSTER", "SETSLOT", ask(target, "CLUSTER", "KEYSLOT", "{2}a"), "IMPORTING", node_id(source)) == b"OK"
+    clients = [target.client() for _ in range(6)]
+    for client in clients:
+        assert client.pipeline([("ASKING",), ("SPUBLISH", "{2}a", "message")]) == [b"OK", 0]
