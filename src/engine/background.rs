@@ -234,6 +234,9 @@ impl Core {
         self.target_links
             .links_tick(&self.cx, &mut self.clients.connections);
         self.clients.check_connections(&mut self.cx);
+        self.exchange.pool.trim();
+        let spare = self.clients.connections.spare_buffers();
+        spare.truncate(spare.len() / 4);
         if let Some(keys) = self.popular.publish(self.cx.clock.steady_ms()) {
             self.cx.observatory.hottest.publish(self.cx.index, keys);
         }

@@ -89,6 +89,12 @@ impl Pool {
         batch
     }
 
+    /// Frees most of what is unused, so that a burst of clients leaves nothing behind.
+    pub fn trim(&mut self) {
+        self.fragments.truncate(self.fragments.len() / 4);
+        self.batches.truncate(self.batches.len() / 4);
+    }
+
     /// Takes back a batch with its fragments.
     pub fn recycle(&mut self, mut batch: Box<Batch>) {
         for (shard, fragment) in batch.fragments.drain(..) {

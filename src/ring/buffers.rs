@@ -3,7 +3,7 @@
 //! A buffer belongs to a connection only between its completion and the end of the loop turn's parse, so few buffers
 //! serve many connections and an idle one holds none. The ring starts small, which keeps the buffers in the cache, and
 //! doubles when the kernel reports that it ran dry (ENOBUFS) with many connections to serve. It does not grow for a few
-//! connections that send a lot: buffers are never freed and count toward `maxmemory`, and that input can wait in its socket.
+//! connections that send a lot: buffers are never freed, and that input can wait in its socket.
 #![allow(unsafe_code)]
 
 use std::alloc::{Layout, alloc_zeroed, handle_alloc_error};

@@ -476,7 +476,7 @@ impl Core {
                 }
             } else {
                 match -completion.result {
-                    libc::ENOBUFS => self.cx.ring.grow_buffers(),
+                    libc::ENOBUFS => self.cx.grow_buffers(),
                     libc::EINTR | libc::EAGAIN => {}
                     libc::ECANCELED => {} // reading was stopped; it starts again below, or when the wait is over
                     0 => {

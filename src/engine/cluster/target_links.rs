@@ -240,7 +240,7 @@ impl TargetLinks {
         let bytes = completion.received.as_deref_mut().unwrap_or_default();
         if bytes.is_empty() {
             match -completion.result {
-                libc::ENOBUFS => cx.ring.grow_buffers(),
+                libc::ENOBUFS => cx.grow_buffers(),
                 libc::EINTR | libc::EAGAIN => {}
                 _ => {
                     self.fail_link(cx, connections, at, Failure::Read);

@@ -101,6 +101,14 @@ impl Context {
         self.allocated_at_start = self.allocation.balance();
     }
 
+    /// Provides more receive buffers if they are needed. Like the first ones they are never freed, and must not displace keys.
+    pub fn grow_buffers(&mut self) {
+        let before = self.allocation.balance();
+        self.ring.grow_buffers();
+        let grown = self.allocation.balance().wrapping_sub(before);
+        self.allocated_at_start = self.allocated_at_start.wrapping_add(grown);
+    }
+
     /// Publishes how much memory this thread has allocated for data and clients.
     #[inline]
     pub fn publish_memory(&self) {

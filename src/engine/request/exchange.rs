@@ -45,7 +45,7 @@ pub(crate) struct Exchange {
     uncommitted: BinaryHeap<Reverse<(u64, u64)>>,
     spare_lists: Vec<Fragments>,
     /// Empty batches and fragments.
-    pub(super) pool: Pool,
+    pub pool: Pool,
     /// Clock ticks at the last exchange with the other cores, and at the last sending of replies.
     exchanged: u64,
     replied: u64,

@@ -4,7 +4,7 @@ import hashlib
 import re
 
 import pytest
-from support import ErrorReply, wait_until
+from support import ErrorReply, encode, wait_until
 
 pytestmark = [pytest.mark.shards(4), pytest.mark.jemalloc]
 
@@ -63,3 +63,19 @@ def test_subscriptions_take_little_memory_and_give_it_back(server, client, comma
             subscriber.pipeline([(command, f"channel:{n}") for n in range(start, start + 1000)])
         assert field(client, "used_memory") - before < count * 350
     wait_until(lambda: field(client, "used_memory") - before < MIB, 10, "the memory to be freed")
+
+
+@pytest.mark.shards(1, 4)
+def test_a_burst_of_pipelines_leaves_no_memory_behind(servers):
+    with servers.slotwise() as server, server.client() as client:
+        def used():
+            return int(client.call("INFO", "memory").split(b"used_memory:")[1].split()[0])
+
+        before, clients = used(), [server.client() for _ in range(150)]
+        for one in clients:
+            one.socket.sendall(b"".join(encode("SET", f"key{n}", "v" * 20_000) + encode("GET", f"key{n}") for n in range(8)))
+        for one in clients:
+            assert [len(one.read()[0].value()) for _ in range(16)] == [2, 20_000] * 8
+            one.close()
+        client.must("FLUSHALL")
+        wait_until(lambda: used() < before + (1 << 20), 20, "the buffers to be freed")
