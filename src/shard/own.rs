@@ -36,9 +36,9 @@ pub const FREE_AT_ONCE_MAX: usize = 64;
 /// The same for the nodes of a list, each of which is an allocation for many elements.
 const NODES_AT_ONCE_MAX: usize = 16;
 
-/// Elements freed in one step between requests.
+/// Elements in one lazy-free batch.
 const FREE_STEP: usize = 256;
-/// Each iteration of the event loop takes one more step for this many waiting values, up to `FREE_STEPS_MAX`.
+/// Each iteration of the event loop frees one more batch for this many waiting values, up to `FREE_STEPS_MAX`.
 const WAITING_PER_FREE_STEP: usize = 4;
 const FREE_STEPS_MAX: usize = 256;
 

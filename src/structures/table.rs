@@ -111,7 +111,7 @@ pub fn prefetch(address: *const u8) {
 pub fn prefetch_spare<T>(items: &[T], ahead: usize) {
     let address = items.as_ptr_range().end.cast::<u8>().wrapping_add(ahead);
     #[cfg(all(target_arch = "x86_64", not(miri)))]
-    // SAFETY: a prefetch is a hint that never faults; processors without this one ignore it.
+    // SAFETY: a prefetch is a hint that never faults; CPUs without this one ignore it.
     unsafe {
         std::arch::asm!("prefetchw [{}]", in(reg) address, options(nostack, readonly, preserves_flags));
     }

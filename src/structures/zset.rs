@@ -218,7 +218,7 @@ impl Zset {
 
     /// The set of these pairs, which strictly rise by score and name, in the form that suits it: results of
     /// ZRANGESTORE, ZUNIONSTORE and their like.
-    pub fn of_rising<'a>(
+    pub fn of_ascending<'a>(
         pairs: impl Iterator<Item = Pair<'a>> + Clone,
         limits: PackLimits,
     ) -> Zset {
@@ -233,7 +233,7 @@ impl Zset {
             let form = Form::Packed(packed::build(pairs, entries, bytes));
             return Zset { form };
         }
-        let form = Form::tree_of_rising(entries, pairs);
+        let form = Form::tree_of_ascending(entries, pairs);
         Zset { form }
     }
 
@@ -244,7 +244,7 @@ impl Zset {
                 form: Form::Packed(pack.clone()),
             },
             Form::Tree(_) => Zset {
-                form: Form::tree_of_rising(self.len(), self.iter(0..self.len())),
+                form: Form::tree_of_ascending(self.len(), self.iter(0..self.len())),
             },
         }
     }
@@ -652,7 +652,7 @@ impl Zset {
         false
     }
 
-    /// Frees a big set in steps: drops up to `budget` members and answers whether any are left. After the first step, table and
+    /// Frees a large set incrementally: drops up to `budget` members and returns whether any are left. After the first call, table and
     /// order hold different members, so the set may only be drained further or dropped.
     pub fn drain_some(&mut self, budget: usize) -> bool {
         match &mut self.form {
@@ -713,7 +713,7 @@ impl Zset {
     /// Makes the set a tree, whatever it was.
     fn unpack(&mut self) -> &mut Tree {
         if let Form::Packed(_) = self.form {
-            self.form = Form::tree_of_rising(self.len(), self.iter(0..usize::MAX));
+            self.form = Form::tree_of_ascending(self.len(), self.iter(0..usize::MAX));
         }
         match &mut self.form {
             Form::Tree(tree) => tree,
@@ -723,11 +723,11 @@ impl Zset {
 }
 
 impl Form {
-    /// The tree of `len` pairs that strictly rise by score and name.
-    fn tree_of_rising<'a>(len: usize, pairs: impl Iterator<Item = Pair<'a>>) -> Form {
+    /// The tree of `len` pairs that strictly ascend by score and name.
+    fn tree_of_ascending<'a>(len: usize, pairs: impl Iterator<Item = Pair<'a>>) -> Form {
         let members =
             pairs.map(|(name, score)| Member::new(score, name.text(&mut TextBuffer::new())));
-        let order = Ordered::of_rising(len, members);
+        let order = Ordered::of_ascending(len, members);
         Form::Tree(UnalignedBox::from(Tree {
             table: Table::of_distinct(order.iter(0..len).map(Member::share)),
             order,

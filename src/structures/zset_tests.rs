@@ -311,7 +311,7 @@ fn an_increment_that_gives_no_number_changes_nothing() {
 }
 
 #[test]
-fn a_set_of_rising_pairs_has_the_form_that_fits_and_all_members() {
+fn a_set_of_ascending_pairs_has_the_form_that_fits_and_all_members() {
     let names: Vec<String> = (0..300).map(|at| format!("{}", 1000 + at)).collect();
     for (len, longest, form) in [
         (128, 4, "listpack"),
@@ -325,7 +325,7 @@ fn a_set_of_rising_pairs_has_the_form_that_fits_and_all_members() {
             .map(|(at, name)| (Item::Bytes(name.as_bytes()), at as f64 / 4.0))
             .collect();
         pairs.push((Item::Bytes(long.as_bytes()), 1e9));
-        let mut set = Zset::of_rising(pairs.iter().copied(), SMALL);
+        let mut set = Zset::of_ascending(pairs.iter().copied(), SMALL);
         assert_eq!((set.encoding_name(), set.len()), (form, len));
         set.check();
         assert_eq!(set.rank(long.as_bytes()), Some((len - 1, 1e9)));

@@ -479,7 +479,7 @@ impl Request {
             })
             .collect();
         let pairs = in_order(pairs);
-        Zset::of_rising(pairs.iter().copied(), pack_limits(shard))
+        Zset::of_ascending(pairs.iter().copied(), pack_limits(shard))
     }
 }
 

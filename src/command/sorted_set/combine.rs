@@ -435,7 +435,7 @@ fn combine(
         }
         return Ok(());
     }
-    let result = Zset::of_rising(result.iter().copied(), limits);
+    let result = Zset::of_ascending(result.iter().copied(), limits);
     let destination = args.key(1);
     // Valkey and Redis before 8.8 lack AGGREGATE COUNT, so its result is propagated instead.
     let is_portable = !matches!(options.aggregate, Aggregate::Count)

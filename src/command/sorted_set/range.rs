@@ -492,7 +492,7 @@ fn zrangestore(
     let shard = shards.of(&source);
     let limits = pack_limits(shard);
     let result = match shard.read_as::<Zset>(&args.caller, &source)? {
-        Some(zset) => Zset::of_rising(zset.iter(query.ranks(zset)), limits),
+        Some(zset) => Zset::of_ascending(zset.iter(query.ranks(zset)), limits),
         None => Zset::new(),
     };
     // With a negative offset, Valkey selects other members than Redis.

@@ -6,8 +6,8 @@ use super::leaf::{Leaf, separate};
 use super::{INNER_MAX, Inner, LEAF_MAX, Member, Node, Ordered};
 
 impl Ordered {
-    /// The order of `len` members that strictly rise by score and name. It takes one handle of each.
-    pub fn of_rising(len: usize, mut members: impl Iterator<Item = Member>) -> Ordered {
+    /// The order of `len` members that strictly ascend by score and name. It takes one handle of each.
+    pub fn of_ascending(len: usize, mut members: impl Iterator<Item = Member>) -> Ordered {
         let mut member_bytes = 0;
         let leaves = node_sizes(len, LEAF_MAX).map(|size| {
             let mut leaf = Leaf::new();
