@@ -384,7 +384,7 @@ impl Core {
         step: ShardsTask,
         mut held: Held,
     ) -> Option<Held> {
-        use ShardsTask::{Plan, Restore, Script, Watch};
+        use ShardsTask::{Plan, Restore, Watch};
         if connection.client.primary {
             replay_held(&mut held, true);
         }
@@ -395,11 +395,8 @@ impl Core {
             self.cx.round.note_writes(connection);
             connection.unlogged.exclusive_round = self.cx.round.number();
         }
-        if let Plan(command, _, args)
-        | Watch(command, args)
-        | Restore(command, args, _)
-        | Script(command, args) = &step
-        {
+        // Scripts and EXEC make this check themselves.
+        if let Plan(command, _, args) | Watch(command, args) | Restore(command, args, _) = &step {
             connection.state.end_wait(Awaited::Task);
             let args = args.args(connection.client.caller());
             if self
@@ -441,6 +438,7 @@ impl Core {
                 self.begin_reload(connection, held, what, command, args)
             }
             ShardsTask::Script(command, args) => {
+                connection.state.end_wait(Awaited::Task);
                 let start = connection.output.buffer().len();
                 let request = args.args(connection.client.caller());
                 let (client, out) = (&connection.client, connection.output.buffer());
