@@ -139,15 +139,10 @@ class Node:
             self.asker = None
 
     def stop_running(self):
-        """SIGSTOP; returns when every thread stands still."""
-        self.server.process.send_signal(signal.SIGSTOP)
-
-        def states():
-            return {text.rsplit(")", 1)[1].split()[0] for text in support.of_threads(self.pid, "stat")}
-        wait_until(lambda: states() == {"T"}, 5, "the threads to stop")
+        self.server.suspend()
 
     def go_on(self):
-        self.server.process.send_signal(signal.SIGCONT)
+        self.server.resume()
 
     def alive(self):
         return self.server.alive()

@@ -5,6 +5,7 @@ hands those over. Invariants: a server is ended by its process id and never by n
 files live in a temporary directory that goes with it, and every wait has a bound.
 """
 
+import contextlib
 import os
 import re
 import resource
@@ -127,6 +128,25 @@ class Server:
     @property
     def pid(self):
         return self.process.pid
+
+    def suspend(self):
+        """Sends SIGSTOP and waits until every thread has stopped. Until then the server can still answer requests."""
+        self.process.send_signal(signal.SIGSTOP)
+
+        def states():
+            return {text.rsplit(")", 1)[1].split()[0] for text in of_threads(self.pid, "stat")}
+        wait_until(lambda: states() == {"T"}, 5, "the threads to stop")
+
+    def resume(self):
+        self.process.send_signal(signal.SIGCONT)
+
+    @contextlib.contextmanager
+    def suspended(self):
+        try:
+            self.suspend()
+            yield
+        finally:
+            self.resume()
 
     def client(self, resp=2, timeout=WAIT_SECONDS_MIN, unix=False):
         """A new connection to this server."""

@@ -3,8 +3,6 @@
 The time bounds that belong to these tests are in bench/timing/test_cluster_timing.py.
 """
 
-import contextlib
-import signal
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -22,15 +20,6 @@ pytestmark = pytest.mark.shards(2, soak=(1, 4))
 FOREVER = 3600  # seconds
 MIGRATE_TIMEOUT_MS = 300_000
 ELEMENTS = 24_000  # per large key: RESTORE decodes payloads of 256 KB and more incrementally
-
-
-@contextlib.contextmanager
-def suspended(server):
-    server.process.send_signal(signal.SIGSTOP)
-    try:
-        yield
-    finally:
-        server.process.send_signal(signal.SIGCONT)
 
 
 @pytest.fixture
@@ -66,7 +55,7 @@ def test_a_node_whose_shard_hung_follows_its_successor(replicated, shards):
     with victim.client() as client:
         client.send("DEBUG", "STALL-SHARD", shards - 1, 5)
         wait_until(lambda: "cluster bus is suspended" in log_of(victim), 5, "the hang to be detected")
-        with suspended(victim):  # so that the stall cannot end before the election
+        with victim.suspended():  # so that the stall cannot end before the election
             wait_for_takeover(replica, rest)
     wait_until(lambda: "is back" in log_of(victim), 20, "the shard to be back")
     stop_detecting_failures([victim])
@@ -104,7 +93,7 @@ def test_a_node_that_slept_follows_its_successor(replicated):
     with victim.client() as client:
         client.send("DEBUG", "SLEEP", 2)
         time.sleep(0.5)
-        with suspended(victim):  # so that the sleep cannot end before the election
+        with victim.suspended():  # so that the sleep cannot end before the election
             wait_for_takeover(replica, rest)
         assert client.read()[0].value() == b"OK"
     wait_until(lambda: not is_primary(victim), 10, "the old primary to follow the new one")
@@ -287,7 +276,7 @@ def test_large_keys_move_intact_while_others_are_served(clusters, size):
     digests = {name: ask(source, "DEBUG", "DIGEST-VALUE", name) for name in names}
     with source.client() as mover, source.client() as other:
         for name in names:
-            with suspended(target):
+            with target.suspended():
                 mover.send("MIGRATE", "127.0.0.1", target.port, name, 0, MIGRATE_TIMEOUT_MS)
                 for number in range(16):
                     assert other.call("GET", f"small:{number}") is None

@@ -1,7 +1,5 @@
 """Cluster features that come from Valkey: client addresses, the manual failover timeout, replicated SETSLOT and CLUSTERSCAN."""
 
-import contextlib
-import signal
 from pathlib import Path
 
 import pytest
@@ -42,15 +40,6 @@ def open_slots(node):
     return [item for line in lines(node) if "myself" in line[2] for item in line[8:] if item.startswith("[")]
 
 
-@contextlib.contextmanager
-def stopped(node):
-    node.process.send_signal(signal.SIGSTOP)
-    try:
-        yield
-    finally:
-        node.process.send_signal(signal.SIGCONT)
-
-
 @pytest.mark.parametrize("kinds", ["ss", "sv", "vs"])
 def test_clients_are_given_the_client_address_of_their_ip_version(clusters, kinds):
     owner, other = join([clusters.node(kinds[0], CLIENT_ADDRESS), clusters.node(kinds[1], BOTH_FAMILIES)], [(0, 16383)])
@@ -65,7 +54,7 @@ def test_clients_are_given_the_client_address_of_their_ip_version(clusters, kind
     assert ask(other, "CLUSTER", "SAVECONFIG") == b"OK"
     saved = (Path(ask(other, "CONFIG", "GET", "dir")[1].decode()) / "nodes.conf").read_text()
     assert all(field in saved for field in (f"127.0.0.1:{owner.port}@", "client-ipv6=::9", "client-tcp-port=4001", "client-tls-port=4002"))
-    with stopped(owner):
+    with owner.suspended():
         kill(other)
         other.start()
         assert b" 127.0.0.9:4001@" in ask(other, "CLUSTER", "NODES"), "the address survives a restart"
@@ -91,7 +80,7 @@ def test_a_manual_failover_is_aborted_after_its_timeout(clusters):
     primary, other, replica = with_replica(clusters, "s", "s")
     configure([primary], "cluster-manual-failover-timeout", 3_600_000)
     configure([replica], "cluster-manual-failover-timeout", 1)
-    with stopped(primary):
+    with primary.suspended():
         assert ask(replica, "CLUSTER", "FAILOVER") == b"OK"
         wait_until(lambda: "Manual failover timed out" in log_of(replica), 10, "the replica to give up")
     wait_until(lambda: "Manual failover requested" in log_of(primary), 10, "the primary to pause writes")
@@ -126,7 +115,7 @@ def test_setslot_fails_on_a_slow_replica_only_with_a_timeout(clusters):
     for options, error in ((["TIMEOUT"], b"ERR Missing timeout value"), (["TIMEOUT", -1], b"ERR timeout is negative"),
                            (["TIMEOUT", "x"], b"ERR timeout is not an integer or out of range")):
         assert ask(primary, *migrating, *options) == error
-    with stopped(replica), primary.client() as client:
+    with replica.suspended(), primary.client() as client:
         assert client.call(*migrating, "TIMEOUT", 50) == b"NOREPLICAS Not enough good replicas to write."
         assert not open_slots(primary)
         assert client.call(*migrating) == b"OK" and open_slots(primary)

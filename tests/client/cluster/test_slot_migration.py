@@ -1,7 +1,6 @@
 """Atomic slot migration between Slotwise nodes, in the Redis and the Valkey dialect: what clients see, and what failures leave."""
 
 import os
-import signal
 
 import pytest
 from cluster_kit import agree, ask, configure, field, is_ok, kill, node_id
@@ -239,12 +238,9 @@ def test_a_target_that_was_frozen_during_the_handoff_does_not_take_the_slots_lat
     source, target, third = form(clusters, "sss", ("--cluster-slot-migration-write-pause-timeout", "1000"))
     ask(source, "SET", key(0), "old")
     hold_at_takeover(dialect, source, target)
-    os.kill(target.pid, signal.SIGSTOP)
-    try:
+    with target.suspended():
         assert ask(source, "SET", key(0), "new") == b"OK"  # waits for the timeout
         prevent_pause(source)
-    finally:
-        os.kill(target.pid, signal.SIGCONT)
     ask(target, "DEBUG", "SLOTMIGRATION", "PREVENT-FAILOVER", 0)
     wait_until(lambda: info(target, "stats_failed") > 0 and agree([source, target, third]), 10, "the target to give up")
     assert ask(source, "GET", key(0)) == b"new"
@@ -256,11 +252,8 @@ def test_a_silent_target_times_out_and_key_by_key_migration_still_works(clusters
     start_and_hold(VALKEY, source, target)
     assert b"active atomic slot migration" in ask(source, "CLUSTER", "SETSLOT", 0, "MIGRATING", node_id(target))
     configure([source], "repl-timeout", 1)
-    os.kill(target.pid, signal.SIGSTOP)
-    try:
+    with target.suspended():
         assert "Timed out" in reason(wait_for_state(VALKEY, source, "failed"))
-    finally:
-        os.kill(target.pid, signal.SIGCONT)
     wait_for_state(VALKEY, target, "failed")
     assert ask(target, "CLUSTER", "SETSLOT", 0, "IMPORTING", node_id(source)) == b"OK"
     assert ask(source, "CLUSTER", "SETSLOT", 0, "MIGRATING", node_id(target)) == b"OK"

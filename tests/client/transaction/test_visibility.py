@@ -1,6 +1,5 @@
 """An administrative command has taken effect before the next command runs, also within MULTI."""
 
-import signal
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
@@ -78,16 +77,13 @@ def test_no_write_is_accepted_between_failover_abort_and_replicaof(holding, serv
     with primary_and_node(servers) as (primary, node, _), node.client() as replica, primary.client() as admin, primary.client() as writer:
         replica.must("REPLICAOF", "127.0.0.1", primary.port)
         wait_until(lambda: b"state=online" in admin.must("INFO", "replication"), 10, "the replica")
-        node.process.send_signal(signal.SIGSTOP)
-        try:
+        with node.suspended():
             admin.must("FAILOVER", "TO", "127.0.0.1", node.port, "FORCE", "TIMEOUT", 1)
             wait_until(lambda: b"failover-in-progress" in admin.must("INFO", "replication"), 10, "the handover")
             writer.send("SET", "lost", 1)
             assert admin.transaction([holding, ("FAILOVER", "ABORT"), ("REPLICAOF", "127.0.0.1", node.port)])[1:] == [b"OK", b"OK"]
             assert writer.read()[0].value()[:8] == b"READONLY"
             assert admin.pipeline([("REPLICAOF", "NO", "ONE"), ("SET", "kept", 1)]) == [b"OK", b"OK"]
-        finally:
-            node.process.send_signal(signal.SIGCONT)
 
 
 def test_a_promotion_just_before_a_full_sync_is_loaded_completes_with_data(servers):
@@ -115,12 +111,9 @@ def test_a_pause_of_all_clients_ends_while_a_failover_waits(servers):
     with primary_and_node(servers) as (primary, node, _), node.client() as replica, primary.client() as admin:
         replica.must("REPLICAOF", "127.0.0.1", primary.port)
         wait_until(lambda: b"state=online" in admin.must("INFO", "replication"), 10, "the replica")
-        node.process.send_signal(signal.SIGSTOP)
-        try:
+        with node.suspended():
             commands = [("SET", "a", 1), ("FAILOVER",), ("CLIENT", "PAUSE", 50), ("GET", "a"), ("FAILOVER", "ABORT")]
             assert [admin.call(*command) for command in commands] == [b"OK", b"OK", b"OK", b"1", b"OK"]
-        finally:
-            node.process.send_signal(signal.SIGCONT)
 
 
 def test_only_one_of_several_concurrent_sentinel_transactions_runs(servers):
