@@ -55,8 +55,13 @@ impl Core {
         let mut reply = Reply::new(out, args.caller.resp3);
         if let Err(error) = handler(shard, args, &mut reply) {
             shard.lent.clear();
-            self.cx
-                .failed_for(&args.caller, command, &error, out, start);
+            if matches!(command.spec.run, Run::Every { .. }) && shard.index > 0 {
+                out.truncate(start);
+                Reply::new(out, false).error(&error); // the first shard counts it
+            } else {
+                self.cx
+                    .failed_for(&args.caller, command, &error, out, start);
+            }
         }
         shard.effects.end(args);
         if shard.news.has_some()

@@ -346,3 +346,13 @@ def test_asking_holds_for_a_command_that_has_to_wait_for_other_cores(clusters):
     clients = [target.client() for _ in range(6)]
     for client in clients:
         assert client.pipeline([("ASKING",), ("SPUBLISH", "{2}a", "message")]) == [b"OK", 0]
+
+
+@pytest.mark.parametrize("command", [("COUNTKEYSINSLOT", 20_000), ("GETKEYSINSLOT", 20_000, 1)], ids=lambda command: command[0])
+def test_an_error_of_a_command_for_all_shards_is_counted_once(clusters, command):
+    with clusters.node().client() as client:
+        assert isinstance(client.call("CLUSTER", *command), ErrorReply)
+        stats = client.must("INFO", "errorstats", "commandstats").decode()
+    assert "errorstat_ERR:count=1\r\n" in stats
+    line = next(line for line in stats.split() if command[0].lower() in line)
+    assert ":calls=1," in line and "failed_calls=1" in line
