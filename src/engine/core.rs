@@ -8,7 +8,6 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use crate::acl::Users;
-use crate::base::clock::ticks;
 use crate::config::Config;
 use crate::maintenance::{Defrag, Expiry};
 use crate::mesh::{Envelope, Links, Place, Receiver, Sender};
@@ -294,8 +293,7 @@ impl Core {
 
     /// Counts the time and the commands of the turn.
     fn count_turn(&mut self) {
-        let spent = ticks().wrapping_sub(self.cx.clock.begun());
-        let spent_ns = self.cx.observatory.scale.ns(spent);
+        let spent_ns = self.cx.ns_since(self.cx.clock.begun());
         self.cx.clock.end_turn(spent_ns);
         self.cx.counters().busy_ns.add(spent_ns);
         self.cx.counters().longest_turn_ns.raise(spent_ns);

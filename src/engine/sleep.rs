@@ -146,6 +146,7 @@ impl Core {
 
     pub(crate) fn begin_turn(&mut self) {
         self.cx.clock.begin_turn();
+        self.exchange.begin_turn();
         self.update_gates();
         if self.cx.gates.busy {
             self.clients.abandon_publish_barriers(&mut self.cx);

@@ -96,6 +96,13 @@ impl Context {
         self.observatory.scale.ns(ticks().wrapping_sub(start))
     }
 
+    /// Nanoseconds from the beginning of the turn to the end of its last command.
+    #[inline]
+    pub fn turn_ns(&self) -> u64 {
+        let spent = self.clock.last().saturating_sub(self.clock.begun());
+        self.observatory.scale.ns(spent)
+    }
+
     /// Marks the end of startup. Earlier allocations do not count as `used_memory`, or a small cache on many cores could hold nothing.
     pub fn begin_serving(&mut self) {
         self.allocated_at_start = self.allocation.balance();

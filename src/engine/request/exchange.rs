@@ -16,6 +16,9 @@ use crate::engine::context::Context;
 const EXCHANGE_NS: u64 = 40_000;
 /// The same for replies to clients. Each send wakes a client, so they are better sent together.
 const REPLY_NS: u64 = 1_000_000;
+/// After this time a turn limits the work that it takes from other cores. Otherwise their clients could refill the queues between
+/// any two inputs, and starve the clients of this core.
+const LONG_TURN_NS: u64 = 1_000_000;
 /// Empty lists of fragments that are kept for reuse.
 const SPARE_LISTS_MAX: usize = 64;
 
@@ -49,6 +52,9 @@ pub(crate) struct Exchange {
     /// Clock ticks at the last exchange with the other cores, and at the last sending of replies.
     exchanged: u64,
     replied: u64,
+    /// The limits of a long turn: the forwarded fragments that may still run, and the last split transaction.
+    credit: usize,
+    horizon: u64,
 }
 
 impl Exchange {
@@ -70,6 +76,8 @@ impl Exchange {
             pool: Pool::default(),
             exchanged: 0,
             replied: 0,
+            credit: 0,
+            horizon: 0,
         }
     }
 
@@ -91,6 +99,32 @@ impl Exchange {
         let is_due = now.wrapping_sub(last) > cx.observatory.scale.ticks(REPLY_NS);
         self.replied = if is_due { now } else { last };
         is_due
+    }
+
+    /// Begins a turn. It has the credit of one input, so that it always makes progress.
+    pub fn begin_turn(&mut self) {
+        (self.horizon, self.credit) = (0, 0);
+        self.add_credit();
+    }
+
+    /// Adds the credit for the input of one connection: two fragments for each core.
+    pub(super) fn add_credit(&mut self) {
+        self.credit += 2 * self.peers.len();
+    }
+
+    /// Whether another forwarded fragment may run in a turn that has lasted `turn_ns`.
+    pub(super) fn take_credit(&mut self, turn_ns: u64) -> bool {
+        let may_run = self.credit > 0 || turn_ns < LONG_TURN_NS;
+        self.credit = self.credit.saturating_sub(1);
+        may_run
+    }
+
+    /// The last split transaction that may run in this turn. It follows the barrier until the turn is long.
+    pub fn horizon(&mut self, barrier: u64, turn_ns: u64) -> u64 {
+        if turn_ns < LONG_TURN_NS || self.horizon == 0 {
+            self.horizon = barrier;
+        }
+        self.horizon
     }
 
     fn peer_to_send(&mut self, core: usize) -> &mut Peer {
@@ -288,6 +322,28 @@ mod tests {
         assert!(zero.send(1));
         assert_eq!(one.receive(0).map(|replies| replies.len()), Some(1));
         assert!(one.has_inbound() && !one.has_incoming());
+    }
+
+    #[test]
+    fn a_long_turn_runs_fragments_in_proportion_to_its_inputs() {
+        let [mut zero, _] = pair(2);
+        let mut runs = |inputs, turn_ns| {
+            zero.begin_turn();
+            (0..inputs).for_each(|_| zero.add_credit());
+            (0..100).filter(|_| zero.take_credit(turn_ns)).count()
+        };
+        assert_eq!(runs(0, LONG_TURN_NS - 1), 100);
+        assert_eq!((runs(0, LONG_TURN_NS), runs(5, LONG_TURN_NS)), (4, 24));
+    }
+
+    #[test]
+    fn a_long_turn_leaves_new_split_transactions_to_the_next_one() {
+        let [mut zero, _] = pair(2);
+        assert_eq!(zero.horizon(3, 0), 3);
+        assert_eq!(zero.horizon(4, LONG_TURN_NS - 1), 4);
+        assert_eq!(zero.horizon(9, LONG_TURN_NS), 4);
+        zero.begin_turn();
+        assert_eq!(zero.horizon(12, LONG_TURN_NS), 12);
     }
 
     #[test]

@@ -85,8 +85,9 @@ impl Core {
         }
         let (mut held, mut prefetched) = (Vec::new(), 0);
         while let Some((home, mut fragment)) = self.exchange.inbound().pop_front() {
-            let may_run =
-                self.cx.link().has_passed(fragment.barrier) && !self.clients.outbox.is_choked();
+            let may_run = self.cx.link().has_passed(fragment.barrier)
+                && !self.clients.outbox.is_choked()
+                && self.exchange.take_credit(self.cx.turn_ns());
             let Some(shard) = self.cx.shard.take_if(|_| may_run && !self.cx.stopping) else {
                 self.exchange.inbound().push_front((home, fragment));
                 break;

@@ -286,6 +286,7 @@ impl Core {
         }
         self.reading.spans = spans;
         self.reading.items = items;
+        self.exchange.add_credit();
         self.exchange
             .launch_batch(&self.cx, &mut self.transactions, connection);
         if self.transactions.end_input() {

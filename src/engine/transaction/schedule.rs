@@ -231,6 +231,7 @@ impl Core {
             return;
         }
         let (barrier, mut ran) = (self.cx.links.barrier(), Vec::new());
+        let horizon = self.exchange.horizon(barrier, self.cx.turn_ns());
         // Only who holds the shard changes its queue: another core may serve it.
         while (self.cx.shard.is_some() || self.cx.reserved_shard.is_some())
             && self.cx.link().has_scheduled()
@@ -241,7 +242,7 @@ impl Core {
             };
             let is_due = match transaction.work {
                 Work::Lend => may_lend,
-                Work::Split(_) => transaction.sequence() <= barrier,
+                Work::Split(_) => transaction.sequence() <= horizon,
             };
             if !is_due {
                 break;

@@ -199,3 +199,34 @@ def test_a_pipeline_over_several_shards_is_answered_with_one_write(servers):
             assert answers(sock, pipeline, 100) == b"$-1\r\n" * 20
         assert writes() - before == rounds + 1, "one for each pipeline, and one for INFO"
         sock.close()
+
+
+@pytest.mark.shards(2)
+@pytest.mark.parametrize(("command", "keys", "rounds_max"), [
+    (("BITCOUNT",), ["hot"], 4),
+    (("EVAL", "return redis.call('BITCOUNT', KEYS[1])", 1), ["a", "b"], 1.5),  # a key on each shard
+], ids=["forwarded", "split"])
+def test_the_clients_of_one_core_do_not_starve_those_of_another(servers, command, keys, rounds_max):
+    """One iteration serves each client of its core once, so it must not run many pipelines of each other client."""
+    clients, depth = 128, 50
+    with servers.slotwise("--move-clients", "no") as server, server.client() as admin:
+        for key in keys:
+            admin.must("SETRANGE", key, 50_000, "\0")
+        pipeline = b"".join(encode(*command, keys[number % len(keys)]) for number in range(depth))
+        assert admin.call(*command, keys[0]) == 0
+        due = {connect(server): 0 for _ in range(clients)}
+        ready = list(due)
+        for _ in range(20 * clients):
+            while not ready:
+                readable = select.select(list(due), [], [], WAIT_SECONDS_MIN)[0]
+                assert readable, "no reply"
+                for sock in readable:
+                    due[sock] -= len(sock.recv(65536))
+                ready = [sock for sock in readable if due[sock] == 0]
+            sock = ready.pop()
+            sock.sendall(pipeline)
+            due[sock] = len(b":0\r\n") * depth
+        longest = int(admin.must("INFO", "debug").split(b"eventloop_cmd_per_cycle_max:")[1].split()[0])
+        for sock in due:
+            sock.close()
+        assert longest < rounds_max * clients * depth
