@@ -14,7 +14,7 @@ use crate::net::Connection;
 use crate::resp::request::{Args, OwnedArgs};
 use crate::resp::{ErrorReply, Reply};
 
-use crate::engine::clients::monitor::{feed_monitors, monitor_ended, monitor_lines};
+use crate::engine::clients::monitor::{feed_monitors, monitor_ended};
 use crate::engine::clients::permissions::note_refused_password;
 use crate::engine::context::{Context, Held, shard_refs};
 use crate::engine::core::Core;
@@ -139,11 +139,7 @@ impl Core {
                 let step = ShardsTask::Reload(what, command, OwnedArgs::copy_of(args));
                 self.run_exclusive(connection, self.cx.everyone(), step);
             }
-            Step::Exec => {
-                let mut shown = Vec::new();
-                monitor_lines(&self.cx, &mut shown, &connection.client, command, args);
-                self.exec(connection, command, shown);
-            }
+            Step::Exec => self.exec(connection, command, args),
             Step::Await(wanted) => self.begin_awaiting(connection, command, wanted),
             Step::HandOver(request) => {
                 self.clients

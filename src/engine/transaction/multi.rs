@@ -19,7 +19,7 @@ use crate::resp::{ErrorReply, Reply};
 use crate::transaction::{Owners, plan};
 
 use crate::engine::clients::Clients;
-use crate::engine::clients::monitor::{CommandLog, monitor_lines, send_to_monitors};
+use crate::engine::clients::monitor::{monitor_lines, send_to_monitors};
 use crate::engine::clients::permissions::{check_again, may_still_run};
 use crate::engine::cluster::slots::redirection_on_held;
 use crate::engine::context::{Context, Held, begin_unit_on, shard_for};
@@ -54,8 +54,8 @@ pub(crate) struct Exec {
     pub begun: u64,
     /// What monitors see of its commands, sent as one block.
     pub block: Vec<u8>,
-    /// What monitors see of EXEC itself, after the commands.
-    pub shown: Vec<u8>,
+    /// The request, if there are monitors. They see it after the commands, in the database that those have selected.
+    pub shown: Option<OwnedArgs>,
 }
 
 impl Exec {
@@ -71,24 +71,6 @@ impl Exec {
         if self.muted {
             self.out.truncate(start);
         }
-    }
-}
-
-impl CommandLog {
-    /// Counts an EXEC, whose time includes all its commands.
-    fn ran_exec(
-        &mut self,
-        cx: &mut Context,
-        connection: &Connection,
-        command: &'static Registered,
-        begun: u64,
-    ) {
-        let args = [Span {
-            start: 0,
-            length: 4,
-        }];
-        let args = Args::new(b"EXEC", &args, connection.client.caller());
-        self.ran_since(cx, command, &args, begun, 0);
     }
 }
 
@@ -140,14 +122,14 @@ impl Clients {
 
 impl Core {
     /// Runs EXEC: finds out which shards it needs.
-    ///
-    /// `shown` is what monitors see of EXEC itself.
     pub(crate) fn exec(
         &mut self,
         connection: &mut Connection,
         command: &'static Registered,
-        shown: Vec<u8>,
+        args: &Args<'_>,
     ) {
+        let mut shown = Vec::new();
+        monitor_lines(&self.cx, &mut shown, &connection.client, command, args);
         let begun = self.cx.clock.last();
         connection.has_written = true;
         let multi = connection.client.multi.take();
@@ -188,7 +170,7 @@ impl Core {
             self.cx.counters_of(command).failed.add(1);
             return self
                 .command_log
-                .ran_exec(&mut self.cx, connection, command, begun);
+                .ran_since(&mut self.cx, command, args, begun, 0);
         }
         let multi = multi.expect("an EXEC without MULTI was refused");
         let watching = connection.client.watching.take();
@@ -197,7 +179,7 @@ impl Core {
             self.add_exec(connection, &multi.queue, only, watching, shown);
             return self
                 .command_log
-                .ran_exec(&mut self.cx, connection, command, begun);
+                .ran_since(&mut self.cx, command, args, begun, 0);
         }
         let mut owners = Owners::new();
         let mut all = false;
@@ -264,7 +246,7 @@ impl Core {
         {
             self.add_exec(connection, &multi.queue, Some(one.into()), watching, shown);
             self.command_log
-                .ran_exec(&mut self.cx, connection, command, begun);
+                .ran_since(&mut self.cx, command, args, begun, 0);
             return;
         }
         let mut exec = Box::new(Exec {
@@ -279,7 +261,7 @@ impl Core {
             command,
             begun,
             block: Vec::new(),
-            shown,
+            shown: (!shown.is_empty()).then(|| OwnedArgs::copy_of(args)),
         });
         if owners.is_empty() {
             connection.state.wait_for(Awaited::Task);
@@ -409,11 +391,23 @@ impl Core {
             replay_held(&mut held, false);
         }
         let mut block = std::mem::take(&mut exec.block);
-        block.append(&mut exec.shown);
+        if let Some(request) = exec.shown.take() {
+            let args = request.args(connection.client.caller());
+            monitor_lines(
+                &self.cx,
+                &mut block,
+                &connection.client,
+                exec.command,
+                &args,
+            );
+        }
         send_to_monitors(&mut self.cx, block);
         self.unblock_held(&mut held);
+        let (start, length) = (0, 4);
+        let spans = [Span { start, length }];
+        let args = Args::new(b"EXEC", &spans, connection.client.caller());
         self.command_log
-            .ran_exec(&mut self.cx, connection, exec.command, exec.begun);
+            .ran_since(&mut self.cx, exec.command, &args, exec.begun, 0);
         if !exec.barriers.is_empty() {
             self.release_shards(held);
             self.await_barriers(connection, Box::new(exec));

@@ -124,6 +124,13 @@ def shown(client, count):
     return lines
 
 
+def test_monitor_shows_exec_in_the_database_that_the_transaction_has_selected(server):
+    with monitor(server) as watcher, server.client() as client:
+        client.transaction([("SELECT", "2"), ("SET", "a", "v")])
+        databases = [(source.split()[0], words.split()[0]) for source, words in shown(watcher, 4)]
+        assert databases == [("0", '"MULTI"'), ("2", '"SELECT"'), ("2", '"SET"'), ("2", '"EXEC"')]
+
+
 def test_monitor_shows_the_commands_of_exec_between_multi_and_exec(server):
     with monitor(server) as watcher, server.client() as client:
         peer = "%s:%d" % client.socket.getsockname()
