@@ -3,6 +3,8 @@
 //! If all keys are on the home shard, the command runs now. If all are on one other shard, it is forwarded. Otherwise it becomes a
 //! transaction (`transaction/schedule.rs`).
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use crate::command::cursor_begins;
 use crate::command::spec::Run;
 use crate::command::table::Registered;
@@ -37,6 +39,11 @@ impl Core {
                 self.run_here(connection, command, args);
                 return self.clients.outbox.end_publish();
             }
+            // A fragment could run between a push and the move that the push owes to a blocked client.
+            Run::Every { .. } if self.cx.links.waiters.moving.load(Relaxed) > 0 => {
+                let task = ShardsTask::Plan(command, None, OwnedArgs::copy_of(args));
+                return self.run_exclusive(connection, self.cx.everyone(), task);
+            }
             Run::Every { .. } => {
                 feed_monitors(&mut self.cx, &connection.client, command, args);
                 return self.add_to_batch(connection, command, args);
@@ -70,7 +77,7 @@ impl Core {
                 self.add_request(connection, one.into(), command, args)
             }
             _ => {
-                let task = ShardsTask::Plan(command, plan, OwnedArgs::copy_of(args));
+                let task = ShardsTask::Plan(command, Some(plan), OwnedArgs::copy_of(args));
                 self.run_exclusive(connection, owners.to_vec(), task);
             }
         }

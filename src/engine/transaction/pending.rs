@@ -47,8 +47,8 @@ pub(crate) enum Pending {
 
 /// What to do with lent shards for a connection.
 pub(crate) enum ShardsTask {
-    /// Run a command.
-    Plan(&'static Registered, PlanFn, OwnedArgs),
+    /// Run a command. It has no plan if every shard answers it for itself.
+    Plan(&'static Registered, Option<PlanFn>, OwnedArgs),
     /// Run a queue of commands.
     Exec(Box<Exec>),
     /// Run the connection's kept input. The number says how many of its first requests were planned for these shards.

@@ -417,13 +417,13 @@ impl Core {
                 if self.cx.gates.notes_reads {
                     note_read_of(&self.cx, connection, command, &args, &held);
                 }
-                let wait = self.execute_plan(
-                    &mut shard_refs(&mut held),
-                    command,
-                    plan,
-                    &args,
-                    connection.output.buffer(),
-                );
+                let out = connection.output.buffer();
+                let wait = if let Some(plan) = plan {
+                    self.execute_plan(&mut shard_refs(&mut held), command, plan, &args, out)
+                } else {
+                    self.run_held(&mut held, command, &args, out);
+                    None
+                };
                 if let Some(wait) = wait {
                     let home = (self.cx.index, connection.place);
                     let waiter = register(&mut held, home, command, &args, wait);

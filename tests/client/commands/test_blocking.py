@@ -253,6 +253,18 @@ def test_elements_go_along_chains_and_round_in_circles(pool):
         pusher = pool.client()
 
 
+@pytest.mark.parametrize("query", [("DBSIZE",), ("KEYS", "*")], ids=lambda query: query[0])
+def test_commands_for_the_whole_database_see_the_move_that_a_push_has_caused(pool, query):
+    pusher = pool.client()
+    for number in range(24):
+        source, target = f"from:{number}", f"to:{number}"
+        mover = pool.block("BLMOVE", source, target, "LEFT", "LEFT", "0")
+        _, found = pusher.pipeline([("RPUSH", source, "moved", "left"), query])
+        assert found in (2, [source.encode(), target.encode()], [target.encode(), source.encode()])
+        assert answer(mover) == b"moved"
+        assert pusher.must("DEL", source, target) == 2
+
+
 def test_a_target_of_the_wrong_type_loses_nothing(pool):
     pusher = pool.client()
     for number in range(12):
