@@ -81,13 +81,6 @@ impl ScriptHost<'_> {
     #[cold]
     fn begin_busy(&mut self) {
         let is_eval = self.source != Source::Function;
-        log::warn!(
-            "Slow script detected: still in execution after {} milliseconds. You can try killing it with {} KILL. \
-             It is called {}.",
-            self.core.cx.config.busy_reply_threshold_ms,
-            if is_eval { "SCRIPT" } else { "FUNCTION" },
-            self.name
-        );
         self.core.cx.scripting.scripts.scripts.begin_busy(Running {
             core: self.core.cx.index,
             name: self.name.to_owned(),
@@ -98,6 +91,13 @@ impl ScriptHost<'_> {
             has_written: self.has_written,
             killed: false,
         });
+        log::warn!(
+            "Slow script detected: still in execution after {} milliseconds. You can try killing it with {} KILL. \
+             It is called {}.",
+            self.core.cx.config.busy_reply_threshold_ms,
+            if is_eval { "SCRIPT" } else { "FUNCTION" },
+            self.name
+        );
         let home = self.core.cx.index;
         for core in (0..self.core.cx.shards).filter(|&core| core != home) {
             self.core.cx.wake(core);
