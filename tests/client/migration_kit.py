@@ -56,7 +56,7 @@ def wait_for_state(dialect, node, *states):
     """Waits until the newest job is in one of these states, and returns it."""
     try:
         wait_until(lambda: any(job["state"] in states for job in jobs(dialect, node)[:1]), 30, f"a job in state {states}")
-    except AssertionError as error:
+    except TimeoutError as error:
         raise AssertionError(f"{error}: {jobs(dialect, node)}") from None
     return jobs(dialect, node)[0]
 

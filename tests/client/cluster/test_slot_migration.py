@@ -11,6 +11,8 @@ from migration_kit import (
 from support import ErrorReply, readable, wait_until
 
 AOF = ("--appendonly", "yes")
+PAUSE_TIMEOUT = "cluster-slot-migration-write-pause-timeout"
+LONG_PAUSE = (f"--{PAUSE_TIMEOUT}", "600000")  # for tests that hold a handoff
 both_dialects = pytest.mark.parametrize("dialect", [REDIS, VALKEY])
 
 
@@ -48,7 +50,7 @@ def test_importing_keys_are_invisible_and_neither_evicted_nor_expired(clusters, 
     data = fill(source)
     ask(target, "SET", key(OTHER), "own")
     start_and_hold(dialect, source, target)
-    assert stored(target) == len(data) + 1
+    wait_until(lambda: stored(target) == len(data) + 1, 10, "the imported keys")
     with target.client() as client:
         assert client.call("DBSIZE") == 1
         assert client.call("KEYS", "*") == [key(OTHER).encode()]
@@ -80,7 +82,7 @@ def test_importing_keys_are_invisible_and_neither_evicted_nor_expired(clusters, 
 
 @both_dialects
 def test_the_handoff_pauses_only_writes_to_the_migrating_slots_and_then_redirects_everybody(clusters, dialect):
-    source, target = form(clusters, "ss")
+    source, target = form(clusters, "ss", LONG_PAUSE)
     moved = b"MOVED 0 127.0.0.1:%d" % target.port
     ask(source, "SET", key(0), "old")
     writer, queuer, blocked, watcher, events = (source.client() for _ in range(5))
@@ -116,7 +118,7 @@ def test_the_handoff_pauses_only_writes_to_the_migrating_slots_and_then_redirect
 
 @both_dialects
 def test_writers_are_throttled_while_the_target_lags_and_the_backlog_is_bounded(clusters, dialect):
-    source, target = form(clusters, "ss")
+    source, target = form(clusters, "ss", LONG_PAUSE)
     start_and_hold(dialect, source, target)
     ask(target, "CLIENT", "PAUSE", 60_000, "WRITE")
     value, written = os.urandom(256 * 1024), 0
@@ -171,7 +173,7 @@ def test_an_interrupted_job_leaves_the_source_untouched_and_the_target_empty(clu
 
     for interrupt, why in [(None, ""), (flush_target, "Data was flushed"), (fill_target, "OOM")]:
         start_and_hold(dialect, source, target)
-        assert stored(target) == len(data)
+        wait_until(lambda: stored(target) == len(data), 10, "the imported keys")
         if interrupt:
             interrupt()
             wait_until(lambda: why in (reason(jobs(dialect, target)[0]) or ""), 10, "the failure")
@@ -235,12 +237,14 @@ def test_an_old_snapshot_does_not_bring_back_keys_that_have_moved(clusters):
 
 @both_dialects
 def test_a_target_that_was_frozen_during_the_handoff_does_not_take_the_slots_late(clusters, dialect):
-    source, target, third = form(clusters, "sss", ("--cluster-slot-migration-write-pause-timeout", "1000"))
+    source, target, third = form(clusters, "sss", LONG_PAUSE)
     ask(source, "SET", key(0), "old")
     hold_at_takeover(dialect, source, target)
     with target.suspended():
+        configure([source], PAUSE_TIMEOUT, 1000)
         assert ask(source, "SET", key(0), "new") == b"OK"  # waits for the timeout
         prevent_pause(source)
+    configure([target], PAUSE_TIMEOUT, 1000)
     ask(target, "DEBUG", "SLOTMIGRATION", "PREVENT-FAILOVER", 0)
     wait_until(lambda: info(target, "stats_failed") > 0 and agree([source, target, third]), 10, "the target to give up")
     assert ask(source, "GET", key(0)) == b"new"
@@ -257,7 +261,7 @@ def test_a_silent_target_times_out_and_key_by_key_migration_still_works(clusters
     wait_for_state(VALKEY, target, "failed")
     assert ask(target, "CLUSTER", "SETSLOT", 0, "IMPORTING", node_id(source)) == b"OK"
     assert ask(source, "CLUSTER", "SETSLOT", 0, "MIGRATING", node_id(target)) == b"OK"
-    assert ask(source, "MIGRATE", "127.0.0.1", target.port, "", 0, 5000, "KEYS", *data) == b"OK"
+    assert ask(source, "MIGRATE", "127.0.0.1", target.port, "", 0, 60_000, "KEYS", *data) == b"OK"
     assert ask(target, "DBSIZE") == len(data)
     assert ask(target, "CLUSTER", "MIGRATION", "IMPORT", 1, 1).startswith(b"ERR all slot states must be STABLE")
     for node in (target, source):
@@ -331,6 +335,7 @@ def test_a_replica_that_restarts_during_an_import_deletes_the_keys_when_it_is_pr
     data = fill(source)
     start_and_hold(VALKEY, source, target)
     wait_until(lambda: stored(replica) == len(data), 10, "the keys on the replica")
+    wait_until(lambda: field(replica, "aof_rewrite_scheduled") == field(replica, "aof_rewrite_in_progress") == 0, 20, "the replica's AOF")
     kill(target)
     kill(replica)
     replica.start()

@@ -391,7 +391,7 @@ def test_a_script_over_its_time_leaves_every_client_an_answer_and_can_be_killed(
 
 @pytest.mark.shards(4)
 def test_one_script_kill_ends_the_busy_scripts_of_all_cores(servers):
-    with servers.slotwise("--busy-reply-threshold", "500", "--move-clients", "no") as server:
+    with servers.slotwise("--busy-reply-threshold", "5000", "--move-clients", "no") as server:  # both must start within it
         runners, killer = [server.client() for _ in range(2)], server.client()
         for runner in runners:
             runner.send("EVAL", "while true do end", 0)
