@@ -175,12 +175,8 @@ impl Core {
             return Some(wait);
         }
         if shards.any().is_charging() {
-            charge(
-                shards.iter_mut(),
-                command,
-                args,
-                (self.cx.command_ns(), out.len() - start),
-            );
+            let cost = (self.cx.command_ns(), out.len() - start);
+            charge(shards.iter_mut(), command, args, cost);
         }
         None
     }

@@ -244,12 +244,8 @@ impl Core {
         self.cx.clock.restart(begun);
         if held.iter().any(|shard| shard.is_charging()) {
             let shards = held.iter_mut().map(|shard| &mut **shard);
-            charge(
-                shards,
-                command,
-                args,
-                (self.cx.command_ns(), out.len() - start),
-            );
+            let cost = (self.cx.command_ns(), out.len() - start);
+            charge(shards, command, args, cost);
         }
         self.command_log
             .ran(&mut self.cx, command, args, out.len() - start);

@@ -36,17 +36,10 @@ impl Core {
         if let Some(step) = step {
             shard.effects.end_fragment(step);
         }
+        let (counters, requests) = (self.cx.counters(), fragment.requests.len() as u64);
         match (transaction.home == self.cx.index, index == self.cx.index) {
-            (false, _) => self
-                .cx
-                .counters()
-                .remote
-                .add(fragment.requests.len() as u64),
-            (true, false) => self
-                .cx
-                .counters()
-                .borrowed
-                .add(fragment.requests.len() as u64),
+            (false, _) => counters.remote.add(requests),
+            (true, false) => counters.borrowed.add(requests),
             (true, true) => {}
         }
         self.cx.publish_shard(&shard);
