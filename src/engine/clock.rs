@@ -1,10 +1,12 @@
-//! The time as a core knows it. The clocks are read once a turn; processor ticks measure shorter times.
+//! The time as a core knows it. The clocks are read once a turn, and every millisecond of a long one; ticks measure shorter times.
 
-use crate::base::clock::{Moment, ticks};
+use crate::base::clock::{Moment, TickScale, ticks};
 
 /// The time of the turn, and when its last command ended.
 pub(super) struct Clock {
     now: Moment,
+    /// `last` when `now` was read.
+    read_at: u64,
     /// Ticks at the beginning of the turn.
     begun: u64,
     /// Ticks at the end of the last command: the next one's time counts from here.
@@ -20,6 +22,7 @@ impl Clock {
         let now = ticks();
         Clock {
             now: Moment::now(),
+            read_at: now,
             begun: now,
             last: now,
             spent_ns: 0,
@@ -30,7 +33,16 @@ impl Clock {
     /// Reads the clocks.
     #[inline]
     pub(super) fn read(&mut self) {
-        self.now = Moment::now();
+        (self.now, self.read_at) = (Moment::now(), self.last);
+    }
+
+    /// The time for the next request. Slow commands before it must not shorten its TTLs or keep expired keys alive.
+    #[inline]
+    pub(super) fn refresh(&mut self, scale: TickScale) -> Moment {
+        if scale.ns(self.last.saturating_sub(self.read_at)) >= 1_000_000 {
+            self.read();
+        }
+        self.now
     }
 
     /// The time of this turn.
@@ -53,9 +65,9 @@ impl Clock {
 
     /// Begins a turn.
     pub(super) fn begin_turn(&mut self) {
-        self.read();
         self.last = ticks();
         self.begun = self.last;
+        self.read();
     }
 
     /// Ticks at the beginning of the turn.

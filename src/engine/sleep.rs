@@ -156,10 +156,7 @@ impl Core {
             self.take_back_lent_shard();
             self.reclaim_shard();
         }
-        let now = self.cx.clock.moment();
-        if let Some(shard) = &mut self.cx.shard {
-            shard.set_clock(now);
-        }
+        self.cx.refresh_clock();
         if self.cx.shard.is_some() && self.cx.mail.has_deferred() {
             for message in self.cx.mail.take_deferred() {
                 self.on_message(message);

@@ -148,7 +148,6 @@ impl Core {
         if !is_free {
             return self.release_shards(vec![shard]);
         }
-        shard.set_clock(self.cx.clock.moment());
         let mut fragments = self.exchange.take_requests(to);
         let (mut held, mut done) = (vec![shard], 0);
         while done < fragments.len() && !held[0].blocked.has_ready() {

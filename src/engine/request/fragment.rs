@@ -148,6 +148,7 @@ impl Execution<'_> {
                 core.reading
                     .prefetch_keys(&self.held[0], ahead.map(|key| (fragment.caller.db, *key)));
             }
+            self.held[0].set_clock(core.cx.clock.refresh(core.cx.observatory.scale));
             match next_exec.filter(|unit| unit.requests.start == index) {
                 Some(unit) => {
                     self.run_exec(core, unit);

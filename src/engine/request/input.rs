@@ -200,6 +200,7 @@ impl Core {
                     break;
                 }
                 *budget -= 1;
+                self.cx.refresh_clock();
                 let was_pinned = self.transactions.is_pinned();
                 flow = self.dispatch(connection, item.args(&all), item);
                 if matches!(flow, Flow::Hold) {

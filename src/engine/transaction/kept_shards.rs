@@ -198,9 +198,6 @@ impl Core {
             let (Some(Pending::Lent(step)), Some(mut connection)) = (pending, connection) else {
                 unreachable!("a follower has been found with its connection and its step");
             };
-            for shard in &mut held {
-                shard.set_clock(self.cx.clock.moment());
-            }
             let back = self.run_task(&mut connection, step, held);
             held = match back {
                 Some(mut held) => {
@@ -275,9 +272,6 @@ impl Core {
             self.release_shards(held);
             return Some(step);
         }
-        for shard in &mut held {
-            shard.set_clock(self.cx.clock.moment());
-        }
         match self.run_task(connection, step, held) {
             Some(mut held) => {
                 self.end_transaction(&mut held);
@@ -329,6 +323,7 @@ impl Core {
         let Some(mut shard) = self.transactions.take_kept(owner) else {
             return false;
         };
+        shard.set_clock(self.cx.clock.moment());
         feed_monitors(&mut self.cx, &connection.client, command, args);
         let out = connection.output.buffer();
         let start = out.len();

@@ -389,7 +389,9 @@ impl Core {
         if connection.client.primary {
             replay_held(&mut held, true);
         }
-        for shard in &held {
+        self.cx.refresh_clock();
+        for shard in &mut held {
+            shard.set_clock(self.cx.clock.moment());
             self.cx.round.depend_on_commit(shard.uncommitted);
         }
         if !matches!(step, ShardsTask::Input(_) | ShardsTask::Watch(..)) {

@@ -188,6 +188,19 @@ def test_a_watched_key_that_expires_during_a_pause_breaks_the_watch(server):
             assert client.pipeline([("MULTI",), ("PING",), ("EXEC",)])[2] == [b"PONG"], "that it is deleted is no change"
 
 
+@pytest.mark.parametrize(("name", "tag"), [("'TIME'", "{a}"), ("'TIME'", "{b}"), ("ARGV[1]", "")], ids=["shard-a", "shard-b", "all-shards"])
+def test_commands_behind_a_slow_one_see_the_time_after_it(server, name, tag):
+    """The script runs for over 30 ms on any machine, and returns the Unix time 30 ms after its start."""
+    slow = f"local time = redis.call({name}) for _ = 1, 5e7 do end return time[1] * 1000 + math.floor(time[2] / 1000) + 30"
+    keys, lock = [f"{tag}key:{number}" for number in range(6)], f"{tag}lock"
+    with server.client() as client:
+        for key in keys[:2]:  # the second time, the script is cached and can join a batch
+            replies = client.pipeline([*(("SET", old, 1, "PX", 20) for old in keys), ("EVAL", slow, 1, key, "TIME"),
+                                       *(("GET", old) for old in keys), ("SET", lock, 1, "PX", 600_000), ("PEXPIRETIME", lock)])
+            assert replies[7:13] == [None] * 6
+            assert replies[-1] >= replies[6] + 600_000
+
+
 def test_a_pipeline_over_several_shards_is_answered_with_one_write(servers):
     with servers.slotwise("--borrow", "no") as server, server.client() as client:
         def writes():
