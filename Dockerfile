@@ -4,7 +4,8 @@
 #   docker run -d -p 127.0.0.1:6379:6379 -v slotwise:/data slotwise
 
 FROM rust:1-slim-bookworm AS build
-RUN apt-get update && apt-get install -y --no-install-recommends make pkg-config libssl-dev && rm -rf /var/lib/apt/lists/*
+# The build script of glommio runs git.
+RUN apt-get update && apt-get install -y --no-install-recommends git make pkg-config libssl-dev && rm -rf /var/lib/apt/lists/*
 WORKDIR /build
 COPY . .
 # jemalloc fixes the largest page size at build time, and arm64 kernels use up to 64 KB.

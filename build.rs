@@ -216,7 +216,9 @@ fn main() {
     build
         .file(unit)
         .include(&sources)
-        .define("LUA_USE_LINUX", None)
+        // LUA_USE_LINUX stands for these two and LUA_USE_READLINE, which would need readline's headers.
+        .define("LUA_USE_POSIX", None)
+        .define("LUA_USE_DLOPEN", None)
         .warnings(false)
         // In debug builds too: calls within calls take several times the stack without it.
         .opt_level(3)
@@ -240,7 +242,11 @@ fn single_unit(mut files: Vec<PathBuf>) -> String {
     files.sort();
     let names = files.iter().filter_map(|path| path.file_name());
     let includes = names.map(|name| format!("#include \"{}\"\n", name.display()));
-    format!("#define luaall_c\n{}", includes.collect::<String>())
+    // stdio.h must come before ldebug.h, which defines a macro `getline`.
+    format!(
+        "#define luaall_c\n#include <stdio.h>\n{}",
+        includes.collect::<String>()
+    )
 }
 
 /// Where cargo keeps the sources of Lua 5.1.5. The crate does not tell, so cargo is asked.

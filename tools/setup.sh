@@ -4,7 +4,8 @@
 # System packages are installed with apt-get when we are root or sudo asks for no password; otherwise the exact command
 # is printed. The Rust toolchain comes from rustup, because Debian's is older than the edition this package is written in.
 
-RUST_VERSION_MIN=88 # the minor version of Rust 1.x that knows `if let` chains
+# The minor version of the oldest Rust 1.x that Cargo accepts. The caller sets $root, or runs in the root of the checkout.
+RUST_VERSION_MIN=$(sed -n 's/^rust-version = "1\.\([0-9]*\).*/\1/p' "${root:-.}/Cargo.toml")
 PATH="${CARGO_HOME:-$HOME/.cargo}/bin:$PATH"
 export PATH
 
@@ -42,11 +43,12 @@ rust_is_new_enough() {
     [ -n "$minor" ] && [ "$minor" -ge "$RUST_VERSION_MIN" ]
 }
 
-# A C compiler, make, OpenSSL's headers and Rust. Exits with a message when something cannot be had.
+# A C compiler, make, git, OpenSSL's headers and Rust. Exits with a message when something cannot be had.
 need_build_tools() {
     missing=""
     command -v cc >/dev/null 2>&1 || missing="$missing gcc libc6-dev"
     command -v make >/dev/null 2>&1 || missing="$missing make"
+    command -v git >/dev/null 2>&1 || missing="$missing git" # the build script of glommio runs it
     [ -n "${OPENSSL_DIR:-}" ] || pkg-config --exists openssl 2>/dev/null || missing="$missing pkg-config libssl-dev"
     if ! rust_is_new_enough; then
         command -v curl >/dev/null 2>&1 || missing="$missing curl ca-certificates"

@@ -2,7 +2,7 @@
 # The long tests, with fresh seeds: for a night or a release. See docs/testing.md.
 #
 #   tools/soak.sh              all stages
-#   tools/soak.sh STAGE...     some of them: client, outside, simulations, fuzz, asan
+#   tools/soak.sh STAGE...     some of them: client, outside, image, simulations, fuzz, asan
 #
 # Each step's output, with the seed of any failure, is in target/soak-logs.
 set -u
@@ -13,11 +13,12 @@ PATH="$PWD/target/venv/bin:$PATH"
 STEP_TIMEOUT=36000
 workers=$(($(nproc) + 2))
 seed=$(($(date +%s) % 100000000 * 10000))
+image_build=tests/client/operations/test_image_build.py # a whole release build, so it does not run beside other tests
 
-stages=${*:-client outside simulations fuzz asan}
+stages=${*:-client outside image simulations fuzz asan}
 for stage in $stages; do
     case $stage in
-    client | outside | simulations | fuzz | asan) ;;
+    client | outside | image | simulations | fuzz | asan) ;;
     *) sed -n '2,7s/^# \{0,1\}//p' "$0" >&2 && exit 2 ;;
     esac
 done
@@ -51,8 +52,9 @@ asan() (
 
 for stage in $stages; do
     case $stage in
-    client) release_pytest client -n "$workers" -m "not outside" ;;
+    client) release_pytest client -n "$workers" -m "not outside" --ignore "$image_build" ;;
     outside) release_pytest outside -m outside ;;
+    image) release_pytest image "$image_build" ;;
     simulations)
         step power-loss env SLOTWISE_POWER_SEEDS="$seed-$((seed + 3000))" cargo test --locked --lib recovery::power_tests
         step simulations env SLOTWISE_SIM_SEEDS="$seed-$((seed + 150))" cargo test --locked --lib -- simulation structures::table

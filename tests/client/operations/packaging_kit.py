@@ -12,9 +12,9 @@ import support
 from support import ROOT
 
 
-def run(*command, **options):
+def run(*command, timeout=300, **options):
     """Runs a program to its end; what it said is the reason where it failed."""
-    done = subprocess.run(command, capture_output=True, text=True, timeout=300, **options)
+    done = subprocess.run(command, capture_output=True, text=True, timeout=timeout, **options)
     assert done.returncode == 0, f"{' '.join(map(str, command))}: {(done.stdout + done.stderr)[-800:]}"
     return done.stdout
 
