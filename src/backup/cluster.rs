@@ -7,12 +7,14 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use crate::base::slot::SLOTS;
+use crate::persistence::output_file::OutputFile;
+use crate::persistence::streams::is_stream;
 
 use super::connection::{Access, Address, Connection};
 use super::index::{self, Slots};
 use super::progress::Progress;
-use super::staged::{Staged, Summary};
 use super::transfer;
+use super::verifier::Summary;
 
 /// A line of CLUSTER NODES.
 struct Line {
@@ -39,6 +41,12 @@ pub fn back_up_cluster(
     out: &Path,
     progress: &Progress,
 ) -> Result<Vec<(PathBuf, Summary)>, String> {
+    if is_stream(out) {
+        return Err(format!(
+            "A cluster backup is a directory, so it cannot be written to '{}'.",
+            out.display()
+        ));
+    }
     let existed = out.exists();
     if existed && !fs::read_dir(out).is_ok_and(|mut entries| entries.next().is_none()) {
         return Err(format!(
@@ -71,11 +79,12 @@ fn write(
     out: &Path,
     progress: &Progress,
 ) -> Result<Vec<(PathBuf, Summary)>, String> {
-    let stage = |number| Staged::new(&index::snapshot_of(out, number));
-    let files: Vec<Staged> = (1..=primaries.len()).map(stage).collect();
+    let paths = (1..=primaries.len()).map(|number| index::snapshot_of(out, number));
+    let files = paths.clone().map(|path| OutputFile::create(&path, false));
+    let mut files = files.collect::<Result<Vec<_>, _>>()?;
     let summaries = std::thread::scope(|scope| {
         let mut threads = Vec::new();
-        for (primary, staged) in primaries.iter().zip(&files) {
+        for (primary, staged) in primaries.iter().zip(&mut files) {
             let thread = std::thread::Builder::new().spawn_scoped(scope, move || {
                 let mut connection = Connection::open(&primary.address, access)?;
                 let info = connection.call(&[b"INFO"])?;
@@ -98,10 +107,13 @@ fn write(
         checksum: summary.checksum,
     };
     let nodes: Vec<index::Node> = primaries.iter().zip(&summaries).map(describe).collect();
-    let index = Staged::new(&out.join(index::NAME));
+    let mut index = OutputFile::create(&out.join(index::NAME), false)?;
     index.write(index::to_text(&nodes).as_bytes())?;
-    files.iter().chain([&index]).try_for_each(Staged::publish)?;
-    let paths = files.iter().map(|file| file.target.clone());
+    index.finish()?;
+    files
+        .iter()
+        .chain([&index])
+        .try_for_each(OutputFile::publish)?;
     Ok(paths.zip(summaries).collect())
 }
 

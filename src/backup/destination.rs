@@ -1,39 +1,43 @@
 //! The data directory that a restore writes to.
 //!
 //! It is locked against servers for the whole restore. Data files that are already there stop the restore, or are moved aside on
-//! request; they are never deleted. They must all go, since a server would load an old AOF instead of the restored snapshot.
+//! request; they are never deleted. They must all go, since a server would load an old AOF instead of the restored snapshot. Only
+//! the server's configuration can tell that some of them belong to another server.
 
-use std::fs;
+use std::collections::BTreeSet;
+use std::fs::{self, File, TryLockError};
 use std::io;
-use std::os::unix::fs::{MetadataExt, chown};
+use std::os::unix::fs::{MetadataExt, lchown};
 use std::path::{Path, PathBuf};
 
 use crate::base::clock::unix_ms;
 use crate::base::sys::sync_directory;
+use crate::config::Config;
 use crate::persistence::aof::hold::Held;
-use crate::persistence::file::{Disk, RealDisk};
+use crate::persistence::aof::manifest::{self, Manifest};
+use crate::persistence::file::{Disk, RealDisk, directory_of};
+use crate::persistence::output_file::OutputFile;
 use crate::persistence::parts;
 use crate::recovery::export::{Names, lock, refuse_if_open};
-
-use super::staged::Staged;
 
 /// Begins the name of the directory to which earlier data files are moved.
 const ASIDE: &str = "before-restore-";
 
 /// A locked directory.
 pub(super) struct Destination {
-    pub directory: PathBuf,
-    /// The data files and AOF directories in it.
+    directory: PathBuf,
+    /// The files and directories to move aside.
     existing: Vec<PathBuf>,
     was_created: bool,
     _locks: Vec<Option<Held>>,
 }
 
 impl Destination {
-    /// Creates and locks `directory`, for files with these `names`. The backup file `source` may be in it, and stays there.
+    /// Creates and locks `directory`, for the files `targets`. The backup file `source` may be in it, and stays there.
     pub fn claim(
         directory: &Path,
-        names: &[&str],
+        targets: &[&Path],
+        config: Option<&Config>,
         source: &Path,
         force: bool,
     ) -> Result<Destination, String> {
@@ -41,25 +45,43 @@ impl Destination {
         let was_created = !directory.exists();
         fs::create_dir_all(directory).map_err(failed)?;
         let mut locks = vec![lock(directory)?];
+        let mut existing = Vec::new();
+        for target in targets {
+            check_target(target)?;
+            existing.extend(parts::all(target));
+        }
         let source = fs::canonicalize(source)
             .ok()
             .filter(|it| has_extension(it, "rdb"));
-        let mut existing = RealDisk.list(directory).map_err(failed)?;
-        existing.retain(|path| {
-            let is_source = source.is_some() && fs::canonicalize(path).ok() == source;
-            let configured = parts::configured_name(path);
-            names.iter().any(|name| configured.ends_with(name)) || (is_data(path) && !is_source)
-        });
-        existing.sort();
-        for path in existing.iter().filter(|path| path.is_dir()) {
-            locks.push(lock(path)?);
-            refuse_if_open(&RealDisk.list(path).map_err(failed)?)?;
+        let is_source = |path: &Path| source.is_some() && fs::canonicalize(path).ok() == source;
+        let candidates = match config {
+            Some(config) => [&config.appendfilename, &config.appenddirname]
+                .map(|name| directory.join(name))
+                .to_vec(),
+            None => {
+                let mut entries = RealDisk.list(directory).map_err(failed)?;
+                entries.retain(|path| is_data(path) && !is_source(path));
+                entries
+            }
+        };
+        for path in candidates {
+            if path.is_file() {
+                existing.push(path);
+            } else if path.is_dir() {
+                let is_elsewhere = fs::canonicalize(&path).ok() != fs::canonicalize(directory).ok();
+                locks.extend(is_elsewhere.then(|| lock(&path)).transpose()?);
+                let entries = RealDisk.list(&path).map_err(failed)?;
+                refuse_if_open(&entries)?;
+                existing.extend(aof_to_move(directory, path, entries, config));
+            }
         }
+        existing.sort();
+        existing.dedup();
         if let Some(path) = existing.first().filter(|_| !force) {
             return Err(format!(
                 "'{}' already contains data ('{}'). Restore into a new directory, or use --force to move the data files aside.",
                 directory.display(),
-                path.file_name().unwrap_or_default().display()
+                path.strip_prefix(directory).unwrap_or(path).display()
             ));
         }
         Ok(Destination {
@@ -70,34 +92,62 @@ impl Destination {
         })
     }
 
-    /// Moves the earlier data files aside and publishes `files`. Returns where the earlier files are, if there were any.
-    pub fn commit(&self, files: &[Staged]) -> Result<Option<PathBuf>, String> {
-        let aside = self.directory.join(format!("{ASIDE}{}", unix_ms()));
-        if !self.existing.is_empty() {
-            self.move_aside(&aside).map_err(|error| {
+    /// Begins one of the targets, with the owner and permissions of the file that it supersedes, or else of another data file.
+    pub fn create(&self, target: &Path) -> Result<OutputFile, String> {
+        let others = self.existing.iter().flat_map(|path| match path.is_dir() {
+            true => RealDisk.list(path).unwrap_or_default(),
+            false => vec![path.clone()],
+        });
+        let others = others.filter(|path| path.is_file() && !has_extension(path, "lock"));
+        let superseded = parts::all(target).pop();
+        let model = superseded.iter().cloned().chain(others).next();
+        let output = OutputFile::create(target, model.is_some())?;
+        let has_owner = model
+            .as_ref()
+            .map_or(Ok(true), |it| output.copy_access(it))?;
+        let metadata = |path| fs::metadata(path).map_err(|error| output.failed(&error));
+        let (file, directory) = (metadata(output.path())?, metadata(&self.directory)?);
+        // The server must be able to read the file, and it usually runs as the directory's owner.
+        if file.uid() == 0 || (superseded.is_none() && directory.uid() != 0) {
+            let group = model.is_none().then_some(directory.gid());
+            let _ = lchown(output.path(), Some(directory.uid()), group); // only root may change owners
+        }
+        let file = metadata(output.path())?;
+        if !has_owner && file.uid() != directory.uid() && file.mode() & 0o044 == 0 {
+            return Err(format!(
+                "The server could not read '{}': its data files are private to another user. Run this as the server's user or as root.",
+                target.display()
+            ));
+        }
+        Ok(output)
+    }
+
+    /// Moves the earlier data files aside and publishes `files`. Returns the directories that hold the earlier files.
+    pub fn commit(&self, files: &[OutputFile]) -> Result<Vec<PathBuf>, String> {
+        let name = format!("{ASIDE}{}", unix_ms());
+        // Each file stays below its own directory, which may be on another file system.
+        let parents: BTreeSet<&Path> = self.existing.iter().map(|it| directory_of(it)).collect();
+        let asides: Vec<PathBuf> = parents.iter().map(|parent| parent.join(&name)).collect();
+        for aside in &asides {
+            self.move_aside(aside).map_err(|error| {
                 format!(
-                    "Can't move the data files to '{}': {error}. Move back any that are there before you start the server.",
+                    "Can't move the data files to '{}': {error}. Move back any that are in a directory '{name}' before you start the server.",
                     aside.display()
                 )
             })?;
         }
-        for file in files {
-            // After a restore as root, the server's user must be able to read the file. Other users may not change owners.
-            if let Ok(owner) = fs::metadata(&self.directory) {
-                let _ = chown(&file.path, Some(owner.uid()), Some(owner.gid()));
-            }
-            file.publish()?;
-        }
-        Ok((!self.existing.is_empty()).then_some(aside))
+        files.iter().try_for_each(OutputFile::publish)?;
+        Ok(asides)
     }
 
     fn move_aside(&self, aside: &Path) -> io::Result<()> {
+        let parent = directory_of(aside);
         fs::create_dir(aside)?;
-        for path in &self.existing {
+        for path in self.existing.iter().filter(|it| directory_of(it) == parent) {
             fs::rename(path, aside.join(path.file_name().unwrap_or_default()))?;
         }
         sync_directory(aside)?;
-        sync_directory(&self.directory)
+        sync_directory(parent)
     }
 }
 
@@ -107,6 +157,73 @@ impl Drop for Destination {
             let _ = fs::remove_dir(&self.directory); // only succeeds after a failure has left it empty
         }
     }
+}
+
+/// Fails if there is something at `target` that a restore must not move aside.
+fn check_target(target: &Path) -> Result<(), String> {
+    let shown = target.display();
+    if fs::symlink_metadata(target).is_ok_and(|metadata| !metadata.is_file()) {
+        return Err(format!(
+            "'{shown}' is a symbolic link, a directory or a special file, which a restore does not replace. Move it away first."
+        ));
+    }
+    // A cluster node locks its configuration file, which need not be in its directory.
+    match File::open(target).map(|file| file.try_lock_shared()) {
+        Ok(Err(TryLockError::WouldBlock)) => Err(format!(
+            "Can't replace '{shown}': a running server is using it; stop the server first."
+        )),
+        _ => Ok(()),
+    }
+}
+
+/// The AOF directory `logs` as a whole, or some of its `entries` if it has to stay: it is a symbolic link or a mount point, or
+/// other servers share it.
+fn aof_to_move(
+    directory: &Path,
+    logs: PathBuf,
+    mut entries: Vec<PathBuf>,
+    config: Option<&Config>,
+) -> Vec<PathBuf> {
+    let device = |path: &Path| fs::metadata(path).ok().map(|metadata| metadata.dev());
+    let prefixes: Vec<String> = entries.iter().filter_map(|it| prefix_of(it)).collect();
+    let own = config.map(|config| &config.appendfilename);
+    let is_shared = own.is_some_and(|own| prefixes.iter().any(|prefix| prefix != own));
+    let is_subdirectory = logs.file_name().is_some() && logs != directory && !logs.is_symlink();
+    if is_subdirectory && !is_shared && device(&logs) == device(directory) {
+        return vec![logs];
+    }
+    entries.retain(|path| {
+        let name = path.file_name().unwrap_or_default().to_string_lossy();
+        let is_of = |prefix: &&String| name.starts_with(&format!("{prefix}."));
+        // The longest prefix wins: `a.aof.b.1.incr.aof` belongs to `a.aof.b`, not to `a.aof`.
+        let longest = prefixes
+            .iter()
+            .chain(own)
+            .filter(is_of)
+            .max_by_key(|it| it.len());
+        match (prefix_of(path).or(longest.cloned()), own) {
+            (owner, Some(own)) => owner.as_ref() == Some(own),
+            (owner, None) => owner.is_some() || is_data(path),
+        }
+    });
+    entries
+}
+
+/// The `appendfilename` of the AOF, if `path` is a manifest.
+fn prefix_of(path: &Path) -> Option<String> {
+    let name = path.file_name()?.to_str()?;
+    if name == manifest::NAME {
+        // Earlier versions used this name with any prefix.
+        let text = fs::read_to_string(path).unwrap_or_default();
+        let prefix = Manifest::parse(&text)
+            .ok()
+            .and_then(|it| it.prefix().map(str::to_owned));
+        return Some(prefix.unwrap_or(Names::default().log));
+    }
+    let own = name
+        .strip_suffix(manifest::NAME)
+        .and_then(|it| it.strip_suffix('.'));
+    own.or(name.strip_suffix(".manifest")).map(str::to_owned)
 }
 
 /// Whether a server with some configuration could load this file or directory.

@@ -7,6 +7,10 @@ use std::path::{Path, PathBuf};
 use serde_json::{Value, json};
 
 use crate::base::slot::SLOTS;
+use crate::config::Config;
+use crate::persistence::file::{Disk, RealDisk};
+
+use super::verifier::Summary;
 
 /// The name of the file.
 pub(super) const NAME: &str = "cluster.json";
@@ -24,6 +28,65 @@ pub(super) struct Node {
     pub keys: u64,
     /// The checksum of its snapshot.
     pub checksum: u64,
+}
+
+impl Node {
+    /// Fails unless `summary`, of the file `snapshot`, is that of this node's snapshot.
+    pub fn confirm(&self, snapshot: &Path, summary: &Summary) -> Result<(), String> {
+        match summary.checksum == self.checksum {
+            true => Ok(()),
+            false => Err(format!(
+                "'{}' does not belong to this backup: its checksum differs from the one in {NAME}",
+                snapshot.display()
+            )),
+        }
+    }
+}
+
+/// Whether a directory is a cluster backup, complete or not.
+pub fn is_cluster_backup(directory: &Path) -> bool {
+    let (has_index, has_snapshot) = (
+        directory.join(NAME).exists(),
+        snapshots_in(directory).next().is_some(),
+    );
+    // A server's `dbfilename` may be node-1.rdb too, and its directory may hold an unrelated cluster.json.
+    let is_data_directory = || {
+        let defaults = Config::default();
+        let names = [
+            &defaults.dbfilename,
+            &defaults.appenddirname,
+            &defaults.appendfilename,
+            &defaults.cluster_config_file,
+        ];
+        names.iter().any(|name| directory.join(name).exists())
+    };
+    (has_index && has_snapshot) || ((has_index || has_snapshot) && !is_data_directory())
+}
+
+/// Fails if `path` is a cluster backup that lacks a file, so that the rest does not pass for the whole data set.
+pub fn refuse_incomplete(path: &Path) -> Result<(), String> {
+    is_cluster_backup(path)
+        .then(|| read(path))
+        .transpose()
+        .map(drop)
+}
+
+/// The files `node-N.rdb` in a directory, each with its number.
+fn snapshots_in(directory: &Path) -> impl Iterator<Item = (usize, PathBuf)> {
+    let numbered = |file: PathBuf| {
+        let name = file.file_name()?.to_str()?;
+        let number = name
+            .strip_prefix("node-")?
+            .strip_suffix(".rdb")?
+            .parse()
+            .ok()?;
+        file.is_file().then_some((number, file))
+    };
+    RealDisk
+        .list(directory)
+        .into_iter()
+        .flatten()
+        .filter_map(numbered)
 }
 
 /// The snapshot of the node with this number, counted from 1.
@@ -66,9 +129,36 @@ pub(super) fn to_text(nodes: &[Node]) -> String {
     )
 }
 
-/// Reads the index of the backup in this directory.
+/// Reads the index of the backup in this directory. Fails unless the directory has exactly the snapshots that it lists.
 pub(super) fn read(backup: &Path) -> Result<Vec<Node>, String> {
+    let nodes = read_partial(backup)?;
+    let listed = 1..=nodes.len();
+    let mut snapshots = listed.clone().map(|number| snapshot_of(backup, number));
+    if let Some(missing) = snapshots.find(|file| !file.is_file()) {
+        return Err(incomplete(&missing));
+    }
+    match snapshots_in(backup).find(|(number, _)| !listed.contains(number)) {
+        Some((_, file)) => Err(format!(
+            "'{}' does not belong to this backup: {NAME} does not list it",
+            file.display()
+        )),
+        None => Ok(nodes),
+    }
+}
+
+fn incomplete(missing: &Path) -> String {
+    format!(
+        "The cluster backup is incomplete: '{}' is missing. To read one of its snapshots by itself, give the path of that file.",
+        missing.display()
+    )
+}
+
+/// Reads only the index. A machine that restores one node needs no other snapshot.
+pub(super) fn read_partial(backup: &Path) -> Result<Vec<Node>, String> {
     let path = backup.join(NAME);
+    if !path.exists() {
+        return Err(incomplete(&path));
+    }
     let invalid = |why: String| format!("Can't read '{}': {why}", path.display());
     let text = fs::read(&path).map_err(|error| invalid(error.to_string()))?;
     let index: Value = serde_json::from_slice(&text).map_err(|error| invalid(error.to_string()))?;

@@ -2,27 +2,34 @@
 //!
 //! A backup is the snapshot of a full sync. It gets its name only after it has been verified and is on disk.
 //!
+//! - `check.rs`: checks a cluster backup
 //! - `cluster.rs`: backs up every primary of a cluster
 //! - `connection.rs`: a blocking connection to a server, with TLS and authentication
 //! - `destination.rs`: the data directory that a restore writes to
 //! - `index.rs`: the file that lists the nodes of a cluster backup
 //! - `progress.rs`: the progress bar
 //! - `restore.rs`: restores a backup, or an earlier state of an AOF
-//! - `staged.rs`: a file under a temporary name, and the verification of a snapshot while it is written
+//! - `settings.rs`: the file names and limits of the server that a restore is for
 //! - `transfer.rs`: receives the snapshot of one server
+//! - `verifier.rs`: verifies a snapshot while it is copied
 
+mod check;
 mod cluster;
 mod connection;
 mod destination;
 mod index;
 mod progress;
 mod restore;
-mod staged;
+mod settings;
 mod transfer;
+mod verifier;
 
+pub use check::check_cluster;
 pub use cluster::back_up_cluster;
 pub use connection::{Access, Address};
+pub use index::{is_cluster_backup, refuse_incomplete};
 pub use progress::Progress;
 pub use restore::{RestoreOptions, Restored, restore};
-pub use staged::Summary;
+pub use settings::{ServerConfig, Settings};
 pub use transfer::back_up;
+pub use verifier::Summary;

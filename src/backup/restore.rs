@@ -3,23 +3,19 @@
 //! The result is always one snapshot, which a server loads with any shard count, with or without `appendonly`. Existing data is
 //! not touched until all of the source has been verified and the new files are on disk.
 
-use std::fs::{self, File};
-use std::io::{BufRead, BufReader};
+use std::fs;
 use std::path::{Path, PathBuf};
 
-use crate::config::Config;
+use crate::persistence::output_file::OutputFile;
 use crate::persistence::parts;
+use crate::persistence::streams::is_stream;
 use crate::recovery::history::{self, Point};
 use crate::recovery::{export, inspect};
 
 use super::destination::{Destination, has_extension};
 use super::index;
-use super::staged::{Staged, Summary, Verifier};
-
-/// Bytes copied at a time.
-const CHUNK: usize = 1 << 20;
-/// The default of `cluster-config-file`.
-const NODES_FILE: &str = "nodes.conf";
+use super::settings::Settings;
+use super::verifier::{Summary, verify};
 
 /// What to restore, and how.
 #[derive(Debug)]
@@ -28,8 +24,8 @@ pub struct RestoreOptions {
     pub point: Option<Point>,
     /// Only this node of a cluster backup, counted from 1.
     pub node: Option<usize>,
-    /// The server's `dbfilename`.
-    pub snapshot_name: String,
+    /// Where the server looks for its files.
+    pub settings: Settings,
     /// Move existing data files aside.
     pub force: bool,
 }
@@ -39,29 +35,28 @@ pub struct RestoreOptions {
 pub struct Restored {
     /// Its path.
     pub directory: PathBuf,
+    /// The `dbfilename` that loads it.
+    pub snapshot_name: String,
     /// Number of keys, including expired ones.
     pub keys: u64,
-    /// The `databases` setting that it needs, if the default is too low.
-    pub databases: Option<usize>,
-    /// The hash slots of a cluster node.
-    pub slots: Option<String>,
+    /// The highest number of a database with keys, plus one.
+    pub databases: usize,
+    /// The cluster configuration file and the hash slots of a cluster node.
+    pub node: Option<(PathBuf, String)>,
     /// Where the earlier data files are now.
-    pub moved_to: Option<PathBuf>,
+    pub moved_to: Vec<PathBuf>,
 }
 
-/// Restores `source` into the directory `out`. A cluster backup yields a subdirectory for each node, unless one is chosen.
-pub fn restore(
-    source: &Path,
-    out: &Path,
-    options: &RestoreOptions,
-) -> Result<Vec<Restored>, String> {
-    let name = options.snapshot_name.as_str();
-    if Path::new(name).file_name().is_none_or(|file| file != name) {
-        return Err(format!("--dbfilename must be a file name, not '{name}'"));
-    }
-    fs::metadata(source).map_err(|error| format!("Can't read '{}': {error}", source.display()))?;
-    if source.join(index::NAME).exists() || index::snapshot_of(source, 1).exists() {
-        return restore_cluster(source, out, options);
+/// Restores `source` into the server's directory. A cluster backup yields a subdirectory for each node, unless one is chosen.
+pub fn restore(source: &Path, options: &RestoreOptions) -> Result<Vec<Restored>, String> {
+    let settings = &options.settings;
+    let out = settings.directory()?;
+    if !is_stream(source) {
+        fs::metadata(source)
+            .map_err(|error| format!("Can't read '{}': {error}", source.display()))?;
+        if index::is_cluster_backup(source) {
+            return restore_cluster(source, out, options);
+        }
     }
     if options.node.is_some() {
         return Err(format!(
@@ -69,24 +64,37 @@ pub fn restore(
             source.display()
         ));
     }
-    let destination = Destination::claim(out, &[name], source, options.force)?;
-    let staged = Staged::new(&out.join(name));
+    let snapshot_name = settings.snapshot_name(out, source)?;
+    let target = out.join(&snapshot_name);
+    let destination =
+        Destination::claim(out, &[&target], settings.config(), source, options.force)?;
+    let mut output = destination.create(&target)?;
     let (keys, databases) = if let Some(point) = &options.point {
-        let written = history::write_snapshot(source, point, &staged.path)?;
+        let written = history::write_snapshot(source, point, &mut output)?;
         (written.keys, written.databases)
-    } else if is_single_snapshot(source) {
-        let summary = copy(source, &staged)?;
-        (summary.keys, databases_needed(&summary))
+    } else if is_stream(source) || is_single_snapshot(source) {
+        let summary = copy(source, &mut output)?;
+        (summary.keys, summary.databases as usize)
     } else {
-        let written = export::merge(source, &staged.path, true)?;
+        let written = export::merge_into(source, &mut output)?;
         (written.keys, written.databases)
     };
+    settings.check_databases(databases)?;
+    if settings
+        .config()
+        .is_some_and(|config| config.replicaof.is_some())
+    {
+        log::warn!(
+            "Warning: the configuration has 'replicaof', so the primary's data will replace the restored data."
+        );
+    }
     Ok(vec![Restored {
         directory: out.to_owned(),
+        snapshot_name,
         keys,
         databases,
-        slots: None,
-        moved_to: destination.commit(&[staged])?,
+        node: None,
+        moved_to: destination.commit(&[output])?,
     }])
 }
 
@@ -99,28 +107,14 @@ fn is_single_snapshot(path: &Path) -> bool {
 }
 
 /// Copies a snapshot and verifies it.
-fn copy(source: &Path, staged: &Staged) -> Result<Summary, String> {
-    let name = format!("'{}'", source.display());
-    let unreadable = |error| format!("Can't read {name}: {error}");
-    let mut input = BufReader::with_capacity(CHUNK, File::open(source).map_err(unreadable)?);
-    let mut output = Verifier::new(staged, name.clone())?;
-    while let bytes @ [_, ..] = input.fill_buf().map_err(unreadable)? {
-        output.append(bytes)?;
-        let count = bytes.len();
-        input.consume(count);
-    }
-    let summary = output.finish()?;
+fn copy(source: &Path, output: &mut OutputFile) -> Result<Summary, String> {
+    let summary = verify(source, Some(output))?;
     if summary.was_unchecked {
         // Without a checksum, only decoding can reveal a corrupt value.
-        inspect::readable(source)
-            .map_err(|why| format!("{name} is not a valid snapshot: {why}"))?;
+        inspect::readable(output.path())
+            .map_err(|why| format!("'{}' is not a valid snapshot: {why}", source.display()))?;
     }
     Ok(summary)
-}
-
-fn databases_needed(summary: &Summary) -> Option<usize> {
-    let needed = summary.databases;
-    (needed > u64::from(Config::default().databases)).then_some(needed as usize)
 }
 
 fn restore_cluster(
@@ -131,7 +125,8 @@ fn restore_cluster(
     if options.point.is_some() {
         return Err("A cluster backup has no history of commands: --time and --before need the AOF of a node".to_owned());
     }
-    let nodes = index::read(backup)?;
+    let (settings, nodes) = (&options.settings, index::read_partial(backup)?);
+    settings.check_cluster(nodes.len(), options.node.is_some())?;
     let chosen: Vec<(usize, PathBuf)> = match options.node {
         Some(number) if (1..=nodes.len()).contains(&number) => vec![(number, out.to_owned())],
         Some(number) => {
@@ -140,7 +135,7 @@ fn restore_cluster(
                 nodes.len()
             ));
         }
-        None => (1..=nodes.len())
+        None => (1..=index::read(backup)?.len())
             .map(|number| (number, out.join(format!("node-{number}"))))
             .collect(),
     };
@@ -155,35 +150,52 @@ fn restore_cluster(
         .is_none()
         .then(|| export::lock(out))
         .transpose()?;
-    let names = [options.snapshot_name.as_str(), NODES_FILE];
     let mut prepared = Vec::new();
     for (number, directory) in chosen {
         let (node, source) = (&nodes[number - 1], index::snapshot_of(backup, number));
-        let destination = Destination::claim(&directory, &names, &source, options.force)?;
-        let files = names.map(|name| Staged::new(&directory.join(name)));
-        let summary = copy(&source, &files[0])?;
-        if summary.checksum != node.checksum {
-            return Err(format!(
-                "'{}' does not belong to this backup: its checksum differs from the one in {}",
-                source.display(),
-                index::NAME
-            ));
+        let snapshot_name = settings.snapshot_name(&directory, &source)?;
+        let (snapshot, nodes_path) = (
+            directory.join(&snapshot_name),
+            settings.nodes_file(&directory)?,
+        );
+        if snapshot == nodes_path {
+            return Err("dbfilename and cluster-config-file must differ".to_owned());
         }
+        let targets = [&*snapshot, &*nodes_path];
+        let destination = Destination::claim(
+            &directory,
+            &targets,
+            settings.config(),
+            &source,
+            options.force,
+        )?;
+        let mut files = [
+            destination.create(&snapshot)?,
+            destination.create(&nodes_path)?,
+        ];
+        let summary = copy(&source, &mut files[0])?;
+        node.confirm(&source, &summary)?;
+        settings.check_databases(summary.databases as usize)?;
         let slots = index::format_slots(&node.slots);
         files[1].write(nodes_file(number, nodes.len(), &slots)?.as_bytes())?;
-        prepared.push((files, destination, summary, slots)); // the files are dropped before their directory
-    }
-    let mut restored = Vec::new();
-    for (files, destination, summary, slots) in &prepared {
-        restored.push(Restored {
-            directory: destination.directory.clone(),
+        files[1].finish()?;
+        let restored = Restored {
+            directory,
+            snapshot_name,
             keys: summary.keys,
-            databases: databases_needed(summary),
-            slots: Some(slots.clone()),
-            moved_to: destination.commit(files)?,
-        });
+            databases: summary.databases as usize,
+            node: Some((nodes_path, slots)),
+            moved_to: Vec::new(),
+        };
+        prepared.push((files, destination, restored)); // the files are dropped before their directory
     }
-    Ok(restored)
+    let commit = |(files, destination, restored): ([OutputFile; 2], Destination, Restored)| {
+        Ok(Restored {
+            moved_to: destination.commit(&files)?,
+            ..restored
+        })
+    };
+    prepared.into_iter().map(commit).collect()
 }
 
 /// The cluster configuration of a node that owns `slots`. It has a new ID and knows no other node, so a restored copy never

@@ -7,17 +7,16 @@
 
 use std::path::Path;
 
+use crate::persistence::output_file::OutputFile;
+use crate::persistence::streams::{MARK_BYTES, is_stream};
 use crate::recovery::export::claim_snapshot;
 
 use super::connection::{Access, Address, Connection};
 use super::progress::Progress;
-use super::staged::{Staged, Summary, Verifier};
+use super::verifier::{Summary, Verifier};
 
-/// Length of the delimiter of a diskless transfer.
-const MARK_BYTES: usize = 40;
-
-/// Writes a verified snapshot of the server at `address` to `out`. An existing file is replaced only with `replace`, and only
-/// when the new one is complete.
+/// Writes a verified snapshot of the server at `address` to `out`, a file or a stream. An existing file is replaced only
+/// with `replace`, and only when the new one is complete.
 pub fn back_up(
     address: &Address,
     access: &Access,
@@ -25,13 +24,15 @@ pub fn back_up(
     replace: bool,
     progress: &Progress,
 ) -> Result<Summary, String> {
-    if out.is_dir() {
+    if out.is_dir() && !is_stream(out) {
         return Err(format!(
             "'{}' is a directory: give the name of a file, or use --cluster.",
             out.display()
         ));
     }
     drop(claim_snapshot(out, replace)?);
+    // Before connecting, so that the reader of a FIFO sees its end after any failure.
+    let mut output = OutputFile::open(out)?;
     let mut connection = Connection::open(address, access)?;
     let info = connection.call(&[b"INFO"])?;
     if info.lines().any(|line| line == "cluster_enabled:1") {
@@ -39,21 +40,23 @@ pub fn back_up(
             "Warning: {address} is a cluster node, and only its keys are backed up. Use --cluster for all primaries."
         );
     }
-    let staged = Staged::new(out);
-    let summary = receive(connection, &info, &staged, progress)?;
-    let _lock = claim_snapshot(out, replace)?; // a file or a server may have appeared meanwhile
-    staged.publish()?;
+    let summary = receive(connection, &info, &mut output, progress)?;
+    let _locks = claim_snapshot(out, replace)?; // a file or a server may have appeared meanwhile
+    output.publish()?;
     Ok(summary)
 }
 
-/// Receives a snapshot into `staged`. `info` is the server's reply to INFO.
+/// Receives a snapshot into `output`. `info` is the server's reply to INFO.
 pub(super) fn receive(
     mut connection: Connection,
     info: &str,
-    staged: &Staged,
+    output: &mut OutputFile,
     progress: &Progress,
 ) -> Result<Summary, String> {
-    let mut output = Verifier::new(staged, format!("The data from {}", connection.address))?;
+    let mut output = Verifier::new(
+        Some(output),
+        format!("The data from {}", connection.address),
+    );
     connection.call(&[b"REPLCONF", b"capa", b"eof"])?;
     connection.call(&[b"REPLCONF", b"rdb-only", b"1"])?;
     progress.expect_keys(keys_in(info));

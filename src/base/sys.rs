@@ -162,6 +162,31 @@ pub fn replace_file(path: &std::path::Path, content: &[u8]) -> std::io::Result<(
     written
 }
 
+/// Gives `file` the POSIX ACL of `model`. If that has none, removes the one that `file` inherited from its directory.
+pub fn copy_acl(model: &std::path::Path, file: &std::fs::File) -> io::Result<()> {
+    use std::os::fd::AsRawFd;
+    use std::os::unix::ffi::OsStrExt;
+    let model = std::ffi::CString::new(model.as_os_str().as_bytes())?;
+    let (name, fd) = (c"system.posix_acl_access".as_ptr(), file.as_raw_fd());
+    let mut acl = vec![0u8; 64 << 10]; // XATTR_SIZE_MAX
+    let checked = |result: isize| usize::try_from(result).map_err(|_| io::Error::last_os_error());
+    let is_absent =
+        |error: &io::Error| matches!(error.raw_os_error(), Some(libc::ENODATA | libc::ENOTSUP));
+    // SAFETY: both strings end in NUL, and the buffer has the given length.
+    let read = unsafe { libc::getxattr(model.as_ptr(), name, acl.as_mut_ptr().cast(), acl.len()) };
+    let written = match checked(read) {
+        // SAFETY: the descriptor is open, the name ends in NUL, and `length` is within the buffer.
+        Ok(length) => unsafe { libc::fsetxattr(fd, name, acl.as_ptr().cast(), length, 0) },
+        // SAFETY: the descriptor is open, and the name ends in NUL.
+        Err(error) if is_absent(&error) => unsafe { libc::fremovexattr(fd, name) },
+        Err(error) => return Err(error),
+    };
+    match checked(written as isize) {
+        Err(error) if !is_absent(&error) => Err(error),
+        _ => Ok(()),
+    }
+}
+
 /// Whether a file is open elsewhere, in any process; also true where that cannot be known. It asks for a write lease, which the
 /// kernel gives only to the single user of a file, and gives it back.
 pub fn is_open_elsewhere(file: &std::fs::File) -> bool {

@@ -5,18 +5,19 @@
 use std::ffi::OsString;
 use std::io::{BufRead, BufWriter, ErrorKind, IsTerminal, Write};
 use std::ops::ControlFlow;
-use std::os::unix::ffi::OsStringExt;
+use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{Arg, ArgAction, ArgGroup, ArgMatches, Command, value_parser};
-use slotwise::backup::{self, Access, Address, Progress, RestoreOptions};
+use slotwise::backup::{self, Access, Address, Progress, RestoreOptions, Settings};
 use slotwise::config::Config;
+use slotwise::persistence::streams::is_stream;
 use slotwise::recovery::export::{self, Names, Written};
 use slotwise::recovery::history::{self, Filter, Point};
 use slotwise::recovery::{check, inspect};
-use slotwise::tls;
+use slotwise::{server, tls};
 
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
@@ -56,7 +57,7 @@ fn backup_command() -> Command {
         .disable_help_flag(true) // -h is the host, as in redis-cli
         .arg(operand(
             "OUT",
-            "The file to write; with --cluster, a new or empty directory",
+            "The file to write, or - for standard output; with --cluster, a new or empty directory",
         ))
         .arg(
             option("host", "HOST", "The server's host")
@@ -136,8 +137,23 @@ fn backup_command() -> Command {
 fn restore_command() -> Command {
     Command::new("restore")
         .about("Restores a backup, or an AOF up to a timestamp or a command, into a data directory")
-        .arg(operand("SOURCE", "A backup, a cluster backup, or a data or AOF directory"))
-        .arg(operand("DIR", "The data directory to restore into, created if missing"))
+        .arg(operand("SOURCE", "A backup, - for standard input, a cluster backup, or a data or AOF directory"))
+        .arg(
+            operand("DIR", "The data directory to restore into, created if missing [default: the configuration's 'dir']")
+                .required(false)
+                .required_unless_present_any(["config", "SERVER-OPTION"]),
+        )
+        .arg(
+            option("config", "FILE", "The server's configuration file, which gives the directory and the file names")
+                .value_parser(value_parser!(PathBuf)),
+        )
+        .arg(
+            Arg::new("SERVER-OPTION")
+                .help("Options on the server's command line, which override its configuration file")
+                .num_args(1..)
+                .last(true)
+                .value_parser(value_parser!(OsString)),
+        )
         .arg(time_option("time", "Restore the AOF as it was at this time"))
         .arg(
             option(
@@ -151,7 +167,8 @@ fn restore_command() -> Command {
             option("node", "N", "Restore only this node of a cluster backup, directly into DIR")
                 .value_parser(value_parser!(usize)),
         )
-        .arg(option("dbfilename", "NAME", "The server's snapshot file name").default_value("dump.rdb"))
+        .arg(option("dbfilename", "NAME", "The server's snapshot file name [default: dump.rdb]"))
+        .arg(option("cluster-config-file", "NAME", "The server's cluster configuration file [default: nodes.conf]"))
         .arg(flag("force", "Move existing data files in DIR to a subdirectory"))
         .after_help(TIME_HELP)
 }
@@ -181,7 +198,7 @@ fn log_command() -> Command {
 
 fn command_line() -> Command {
     let name = |name: &'static str, help: &'static str| Arg::new(name).long(name).help(help);
-    let where_ = "A server's data directory, a Slotwise or Redis AOF directory, or a single file";
+    let where_ = "A server's data directory, a Slotwise or Redis AOF directory, a single file, or - for a snapshot on standard input";
     Command::new("slotwise-dump")
         .version(env!("CARGO_PKG_VERSION"))
         .about("Backs up and restores servers; inspects, repairs and converts RDB and AOF files")
@@ -192,7 +209,7 @@ fn command_line() -> Command {
             Command::new("merge")
                 .about("Merges the files into one RDB snapshot")
                 .arg(operand("DIR", where_))
-                .arg(operand("OUT.rdb", "The snapshot to write"))
+                .arg(operand("OUT.rdb", "The snapshot to write, or - for standard output"))
                 .arg(flag("force", "Overwrite OUT.rdb if it exists")),
         )
         .subcommand(
@@ -218,7 +235,7 @@ fn command_line() -> Command {
         )
         .subcommand(
             Command::new("check")
-                .about("Checks for corruption and reports what startup would discard")
+                .about("Checks data files or a cluster backup for corruption, and reports what startup would discard")
                 .arg(operand("DIR", where_))
                 .arg(flag(
                     "fix",
@@ -240,10 +257,14 @@ fn main() -> ExitCode {
         Some(("log", matches)) => run_log(matches),
         Some(("merge", matches)) => merge(matches),
         Some(("export", matches)) => run_export(matches),
-        Some(("info", matches)) => inspect::info(path(matches, "DIR|FILE")).map(|text| {
-            print!("{text}");
-            true
-        }),
+        Some(("info", matches)) => {
+            source(matches, "DIR|FILE")
+                .and_then(inspect::info)
+                .map(|text| {
+                    print!("{text}");
+                    true
+                })
+        }
         Some(("check", matches)) => run_check(matches),
         _ => Ok(false), // clap has refused it
     };
@@ -259,6 +280,20 @@ fn main() -> ExitCode {
 
 fn path<'a>(matches: &'a ArgMatches, name: &str) -> &'a Path {
     matches.get_one::<PathBuf>(name).expect("clap requires it")
+}
+
+/// The operand that names the data to read.
+fn source<'a>(matches: &'a ArgMatches, name: &str) -> Result<&'a Path, String> {
+    let path = path(matches, name);
+    backup::refuse_incomplete(path).map(|()| path)
+}
+
+/// Prints the result of writing `out`. A stream may be standard output, which must carry only the snapshot.
+fn report(out: &Path, text: &str) {
+    match is_stream(out) {
+        true => eprintln!("{text}"),
+        false => println!("{text}"),
+    }
 }
 
 fn value<T: Clone + Send + Sync + 'static>(matches: &ArgMatches, name: &str) -> Option<T> {
@@ -312,14 +347,36 @@ fn run_backup(matches: &ArgMatches) -> Result<bool, String> {
             true => "structure verified (the server has 'rdbchecksum no')",
             false => "structure and checksum verified",
         };
-        println!(
-            "{}: {} keys, {} bytes, {verified}",
-            file.display(),
-            summary.keys,
-            summary.bytes
+        let (name, keys, bytes) = (file.display(), summary.keys, summary.bytes);
+        report(
+            out,
+            &format!("{name}: {keys} keys, {bytes} bytes, {verified}"),
         );
     }
     Ok(true)
+}
+
+fn settings(matches: &ArgMatches) -> Result<Settings, String> {
+    // `./` keeps a file name with a leading dash from being taken for an option.
+    let file = value::<PathBuf>(matches, "config").map(|file| match file.as_os_str().as_bytes() {
+        [b'-', _, ..] => Path::new(".").join(file).into_os_string(),
+        _ => file.into_os_string(),
+    });
+    let options = matches
+        .get_many::<OsString>("SERVER-OPTION")
+        .unwrap_or_default();
+    let arguments: Vec<Vec<u8>> = file
+        .into_iter()
+        .chain(options.cloned())
+        .map(OsString::into_vec)
+        .collect();
+    let server = (!arguments.is_empty()).then(|| server::config_of(&arguments));
+    Ok(Settings {
+        server: server.transpose()?,
+        dir: value(matches, "DIR"),
+        dbfilename: value(matches, "dbfilename"),
+        cluster_config_file: value(matches, "cluster-config-file"),
+    })
 }
 
 fn run_restore(matches: &ArgMatches) -> Result<bool, String> {
@@ -327,33 +384,37 @@ fn run_restore(matches: &ArgMatches) -> Result<bool, String> {
     let options = RestoreOptions {
         point: time.or_else(|| value(matches, "before").map(Point::Before)),
         node: value(matches, "node"),
-        snapshot_name: value_or_default(matches, "dbfilename"),
+        settings: settings(matches)?,
         force: matches.get_flag("force"),
     };
-    let restored = backup::restore(path(matches, "SOURCE"), path(matches, "DIR"), &options)?;
+    let restored = backup::restore(path(matches, "SOURCE"), &options)?;
     for one in &restored {
         let slots = one
-            .slots
+            .node
             .as_ref()
-            .map(|slots| format!(", hash slots {slots}"));
+            .map(|(_, slots)| format!(", hash slots {slots}"));
         println!(
             "{}: {} keys{}",
             one.directory.display(),
             one.keys,
             slots.unwrap_or_default()
         );
-        if let Some(aside) = &one.moved_to {
+        for aside in &one.moved_to {
             println!("The earlier data files are now in {}", aside.display());
         }
-        if let Some(databases) = one.databases {
-            println!("The server needs 'databases {databases}' or more.");
+        if let Some(note) = check::databases_note(one.databases) {
+            println!("{note}");
         }
     }
-    match restored.iter().any(|one| one.slots.is_some()) {
-        true => println!(
-            "Start a server with 'cluster-enabled yes' in each node's directory, then join them with CLUSTER MEET."
+    let (first, name) = (&restored[0], &restored[0].snapshot_name);
+    match &first.node {
+        Some((file, _)) => println!(
+            "Start a server with 'cluster-enabled yes', 'dbfilename {name}' and 'cluster-config-file {}' in each node's directory, then join them with CLUSTER MEET.",
+            file.strip_prefix(&first.directory)
+                .unwrap_or(file)
+                .display()
         ),
-        false => println!("Start the server with this directory as 'dir'."),
+        None => println!("Start the server with this directory as 'dir', and 'dbfilename {name}'."),
     }
     Ok(true)
 }
@@ -389,11 +450,18 @@ fn run_log(matches: &ArgMatches) -> Result<bool, String> {
 
 fn merge(matches: &ArgMatches) -> Result<bool, String> {
     let out = path(matches, "OUT.rdb");
-    let written = export::merge(path(matches, "DIR"), out, matches.get_flag("force"))?;
-    println!("{}: {} keys", out.display(), written.keys);
-    describe(&written);
+    let written = export::merge(source(matches, "DIR")?, out, matches.get_flag("force"))?;
+    report(
+        out,
+        &format!(
+            "{}: {} keys\n{}",
+            out.display(),
+            written.keys,
+            describe(&written)
+        ),
+    );
     let beside = out.parent().unwrap_or(Path::new("."));
-    if let Some(file) = export::passed_over(beside) {
+    if let Some(file) = export::passed_over(beside).filter(|_| !is_stream(out)) {
         println!(
             "With 'appendonly yes', Redis loads '{}' instead of this snapshot. Use 'slotwise-dump export' to create files that it loads.",
             file.display()
@@ -413,7 +481,7 @@ fn run_export(matches: &ArgMatches) -> Result<bool, String> {
     };
     let out = path(matches, "OUT");
     let written = export::export(
-        path(matches, "DIR|FILE"),
+        source(matches, "DIR|FILE")?,
         out,
         &names,
         matches.get_flag("force"),
@@ -423,33 +491,37 @@ fn run_export(matches: &ArgMatches) -> Result<bool, String> {
         out.display(),
         written.keys
     );
-    describe(&written);
+    println!("{}", describe(&written));
     Ok(true)
 }
 
-fn describe(written: &Written) {
-    println!("Read from {}", written.source.display());
-    println!(
-        "RDB version {}: needs {}.",
-        written.version,
-        written.readers()
-    );
-    if let Some(databases) = written.databases {
-        println!("The server needs 'databases {databases}' or more.");
-    }
+fn describe(written: &Written) -> String {
+    let mut lines = vec![
+        format!("Read from {}", written.source.display()),
+        format!(
+            "RDB version {}: needs {}.",
+            written.version,
+            written.readers()
+        ),
+    ];
+    lines.extend(check::databases_note(written.databases));
+    lines.join("\n")
 }
 
 /// Checks without the warnings of recovery, which describe changes that a check does not make.
 fn check_quietly(path: &Path) -> Result<check::Findings, String> {
     log::set_max_level(log::LevelFilter::Error);
-    let findings = check::check(path);
+    let findings = match backup::is_cluster_backup(path) {
+        true => backup::check_cluster(path),
+        false => check::check(path),
+    };
     log::set_max_level(log::LevelFilter::Warn);
     findings
 }
 
 fn run_check(matches: &ArgMatches) -> Result<bool, String> {
     let path = path(matches, "DIR");
-    let _locks = if matches.get_flag("fix") {
+    let _locks = if matches.get_flag("fix") && !backup::is_cluster_backup(path) {
         check::lock(path)?
     } else {
         if check::is_live(path) {

@@ -14,13 +14,15 @@ use std::path::{Path, PathBuf};
 
 use crate::base::clock::unix_ms;
 use crate::base::sys;
+use crate::config::Config;
 use crate::persistence::Status;
 use crate::persistence::aof::hold::{Held, hold_for_repair};
 use crate::persistence::aof::manifest::Manifest;
 use crate::persistence::file::directory_of;
+use crate::persistence::output_file::{OutputFile, copy_access};
 
 use super::own::{Logs, cut_file, has_lost_power, judge, judge_damaged};
-use super::source::{Found, Latest, Source, databases_needed};
+use super::source::{Found, Latest, Source, databases_used};
 use super::{Halt, Recovered, inspect};
 
 /// The result of a check.
@@ -87,7 +89,9 @@ impl Mend {
             name.push(format!(".before-fix-{stamp}"));
             let copy = path.with_file_name(name);
             fs::copy(path, &copy)?;
-            fs::File::open(&copy)?.sync_all()?;
+            let file = fs::File::open(&copy)?;
+            copy_access(path, &file)?;
+            file.sync_all()?;
             copies.push(copy);
             Ok(())
         };
@@ -98,8 +102,13 @@ impl Mend {
         // The manifest comes first: if the repair is interrupted, later generations must not be loaded over truncated logs.
         if let Some(manifest) = &self.manifest {
             keep_copy(&self.path)?;
-            sys::replace_file(&self.path, manifest.to_text().as_bytes())?;
-            sys::sync_directory(directory_of(&self.path))?;
+            let replace = |mut output: OutputFile| {
+                output.write(manifest.to_text().as_bytes())?;
+                output.finish()?;
+                output.publish()
+            };
+            let replaced = OutputFile::replacing(&self.path, None).and_then(replace);
+            replaced.map_err(io::Error::other)?;
         }
         for (path, length) in &self.cuts {
             cut_file(path, *length).map_err(|halt| io::Error::other(halt.text(true)))?;
@@ -139,7 +148,7 @@ pub fn lock(path: &Path) -> Result<Vec<Held>, String> {
 pub fn check(path: &Path) -> Result<Findings, String> {
     let found = Found::at(path)?;
     let loaded = found.source.load();
-    let loaded = loaded.map(|(data, _)| (databases_needed(&data.keyspaces[0]), lost_writes(&data)));
+    let loaded = loaded.map(|(data, _)| (databases_used(&data.keyspaces[0]), lost_writes(&data)));
     let mut findings = match &found.source {
         // If the explanation fails, the verdict still stands.
         Source::Own(path, manifest) => explain(path, manifest, loaded.is_ok()).unwrap_or_default(),
@@ -147,8 +156,7 @@ pub fn check(path: &Path) -> Result<Findings, String> {
     };
     if let Ok((databases, lost)) = &loaded {
         findings.lines.extend_from_slice(lost);
-        let note = |databases| format!("The server needs 'databases {databases}' or more.");
-        findings.notes.extend(databases.map(note));
+        findings.notes.extend(databases_note(*databases));
     }
     let refusals = [loaded.err(), found.check_conflicts().err()];
     findings.stops_start = refusals.iter().any(Option::is_some);
@@ -158,6 +166,12 @@ pub fn check(path: &Path) -> Result<Findings, String> {
         .extend(refusals.map(|text| format!("Startup fails with: {text}")));
     check_snapshot_beside(&found, path, &mut findings);
     Ok(findings)
+}
+
+/// A note if keys in this many databases need more than the default of `databases`.
+pub fn databases_note(used: usize) -> Option<String> {
+    (used > Config::default().databases as usize)
+        .then(|| format!("The server needs 'databases {used}' or more."))
 }
 
 /// One line for each kind of write that is in the files, but not in the loaded data.

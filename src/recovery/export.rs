@@ -4,10 +4,10 @@
 //! and then overwritten. An export is a directory with both: the snapshot, and an append-only directory whose base has the same
 //! content.
 
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
 use crate::base::clock::unix_ms;
 use crate::base::sys::is_open_elsewhere;
@@ -16,10 +16,12 @@ use crate::keyspace::Keyspace;
 use crate::persistence::aof::hold::{Held, hold_directory};
 use crate::persistence::aof::redis_set;
 use crate::persistence::aof::taken::files_of_redis;
-use crate::persistence::file::{RealDisk, directory_of};
+use crate::persistence::file::{Output, RealDisk, directory_of};
+use crate::persistence::output_file::{OutputFile, cannot_write, copy_access};
 use crate::persistence::parts::{self, Origin};
 use crate::persistence::rdb::{Dialect, Usage};
 use crate::persistence::snapshot::{self, About, Header};
+use crate::persistence::streams::{follow_links, is_stream};
 use crate::script::Scripts;
 
 use super::source::{self, Found, Source};
@@ -33,8 +35,8 @@ pub struct Written {
     pub keys: u64,
     /// The RDB version of the output.
     pub version: u16,
-    /// The `databases` setting that the output needs, if the default is too low.
-    pub databases: Option<usize>,
+    /// The highest number of a database with keys, plus one.
+    pub databases: usize,
 }
 
 impl Written {
@@ -74,6 +76,12 @@ impl Default for Names {
 /// Writes all data at `path` into the directory `out`, as files that Redis 7.0 and newer start from with `appendonly yes` and
 /// with `no`. With `replace`, files of Redis that are there are superseded.
 pub fn export(path: &Path, out: &Path, names: &Names, replace: bool) -> Result<Written, String> {
+    if is_stream(out) {
+        return Err(format!(
+            "An export is a directory, so it cannot be written to '{}'. 'merge' writes a single snapshot.",
+            out.display()
+        ));
+    }
     let snapshot = out.join(&names.snapshot);
     let logs = out.join(&names.log_directory);
     let earlier = files_of_redis(out, &logs, &names.log);
@@ -81,32 +89,84 @@ pub fn export(path: &Path, out: &Path, names: &Names, replace: bool) -> Result<W
     refuse_if_open(&earlier)?;
     check_output(&snapshot, &earlier, replace)?;
     let source = Found::at(path)?.current(&snapshot)?;
+    // Before OUT is created: Redis would start from an empty directory without complaint.
+    let (mut recovered, scripts) = source.load()?;
     let failed = |error: io::Error| format!("Can't write in '{}': {error}", out.display());
     fs::create_dir_all(&logs).map_err(failed)?;
-    let written = write(&source, &snapshot)?;
-    redis_set::write(&snapshot, &logs, &names.log, &earlier).map_err(failed)?;
+    let _lock = lock_link_target(&snapshot, out, replace)?;
+    let mut manifest = OutputFile::replacing(&logs.join(format!("{}.manifest", names.log)), None)?;
+    let model = parts::all(&snapshot)
+        .into_iter()
+        .chain(earlier.clone())
+        .next();
+    let mut output = OutputFile::replacing(&snapshot, model.as_deref())?;
+    let written = write_loaded(
+        &mut recovered.keyspaces[0],
+        &scripts,
+        source.path(),
+        &mut output,
+    )?;
+    output.publish_snapshot()?;
+    let snapshot = follow_links(&snapshot).map_err(failed)?;
+    let (files, text) =
+        redis_set::create(&snapshot, &logs, &names.log, &earlier).map_err(failed)?;
+    for file in files {
+        File::open(file)
+            .and_then(|file| copy_access(&snapshot, &file))
+            .map_err(failed)?;
+    }
+    manifest.write(&text)?;
+    manifest.finish()?;
+    manifest.publish()?;
     Ok(written)
+}
+
+/// Claims the file that `snapshot` links to, if that is outside the locked `directory`.
+fn lock_link_target(snapshot: &Path, directory: &Path, replace: bool) -> Result<Vec<Held>, String> {
+    let target = follow_links(snapshot).map_err(|error| cannot_write(snapshot, &error))?;
+    match fs::canonicalize(directory_of(&target)).ok() == fs::canonicalize(directory).ok() {
+        true => Ok(Vec::new()),
+        false => claim_snapshot(&target, replace),
+    }
 }
 
 /// Writes all data at `path` into the snapshot `out`. With `replace`, an existing snapshot is replaced atomically.
 pub fn merge(path: &Path, out: &Path, replace: bool) -> Result<Written, String> {
-    let _lock = claim_snapshot(out, replace)?;
-    write(&Found::at(path)?.current(out)?, out)
+    let _locks = claim_snapshot(out, replace)?;
+    let mut output = match parts::all(out).first().filter(|_| !is_stream(out)) {
+        Some(earlier) => OutputFile::replacing(out, Some(earlier))?,
+        None => OutputFile::open(out)?,
+    };
+    let written = write(&Found::at(path)?.current(out)?, &mut output)?;
+    output.publish_snapshot()?;
+    Ok(written)
+}
+
+/// Writes all data at `path` into `output`, which the caller publishes.
+pub(crate) fn merge_into(path: &Path, output: &mut OutputFile) -> Result<Written, String> {
+    write(&Found::at(path)?.current(output.path())?, output)
 }
 
 /// Fails if a snapshot must not be written to `out`. The result keeps servers away from it, if that is needed.
-pub(crate) fn claim_snapshot(out: &Path, replace: bool) -> Result<Option<Held>, String> {
+pub(crate) fn claim_snapshot(out: &Path, replace: bool) -> Result<Vec<Held>, String> {
+    if is_stream(out) {
+        return Ok(Vec::new());
+    }
+    let target = follow_links(out).map_err(|error| cannot_write(out, &error))?;
     // A backup may be written into the directory of a running server, but not over the server's own snapshot.
     let is_from_server = |file: &PathBuf| Origin::of(&RealDisk, file).aof_enabled.is_some();
-    let is_servers =
-        out.ends_with(Names::default().snapshot) || parts::all(out).iter().any(is_from_server);
-    let held = if is_servers {
-        lock(directory_of(out))?
-    } else {
-        None
-    };
+    let mut directories = BTreeSet::new();
+    for path in [out, &target] {
+        if path.ends_with(Names::default().snapshot) || parts::all(path).iter().any(is_from_server)
+        {
+            directories.extend(fs::canonicalize(directory_of(path)).ok());
+        }
+    }
+    let locks = directories.iter().filter_map(|it| lock(it).transpose());
+    let locks = locks.collect::<Result<_, _>>()?;
     check_output(out, &[], replace)?;
-    Ok(held)
+    check_output(&target, &[], replace)?;
+    Ok(locks)
 }
 
 /// Fails if a server is using the directory. `None` if it does not exist.
@@ -158,17 +218,17 @@ fn check_output(out: &Path, others: &[PathBuf], replace: bool) -> Result<(), Str
     }
 }
 
-fn write(source: &Source, out: &Path) -> Result<Written, String> {
+fn write(source: &Source, out: &mut OutputFile) -> Result<Written, String> {
     let (mut recovered, scripts) = source.load()?;
     write_loaded(&mut recovered.keyspaces[0], &scripts, source.path(), out)
 }
 
-/// Writes a data set that was loaded from `source` into the snapshot `out`.
+/// Writes a data set that was loaded from `source` into `out`, which the caller publishes.
 pub(super) fn write_loaded(
     keyspace: &mut Keyspace,
     scripts: &Scripts,
     source: &Path,
-    out: &Path,
+    out: &mut OutputFile,
 ) -> Result<Written, String> {
     keyspace.forget_newer(usize::MAX); // so that the oldest possible RDB version is written
     let about = About {
@@ -180,19 +240,39 @@ pub(super) fn write_loaded(
         dialect: Dialect::Redis,
         compress: true,
         check_sum: true,
-        incremental_sync: true,
+        incremental_sync: false,
         key_delay_us: 0,
         usage: &|_| Usage::None,
     };
-    let mut files = parts::Files::one(Arc::new(RealDisk), out.to_owned());
-    let keys = snapshot::save(&mut files, &[&[&*keyspace]], &about)
-        .map_err(|error| format!("Can't write '{}': {error}", out.display()))?;
+    let mut output = Versioned { out, version: None };
+    let keys = snapshot::write(&mut output, &[&*keyspace], &about);
+    let version = output.version;
+    let keys = keys.map_err(|error| out.failed(&error))?;
+    out.finish()?;
     Ok(Written {
         source: source.to_owned(),
         keys,
-        version: Origin::of(&RealDisk, out).version,
-        databases: source::databases_needed(keyspace),
+        version: version.expect("a snapshot begins with its version"),
+        databases: source::databases_used(keyspace),
     })
+}
+
+/// Notes the RDB version of a snapshot while it is written, since a stream cannot be read back.
+struct Versioned<'a> {
+    out: &'a mut OutputFile,
+    version: Option<u16>,
+}
+
+impl Output for Versioned<'_> {
+    fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
+        let digits = || str::from_utf8(bytes.strip_prefix(b"REDIS")?.get(..4)?).ok();
+        self.version = self.version.or_else(|| digits()?.parse().ok());
+        self.out.append(bytes)
+    }
+
+    fn sync(&mut self) -> io::Result<()> {
+        self.out.sync()
+    }
 }
 
 /// The file that a Redis with `appendonly yes` and the default names would load from a directory, ignoring any snapshot.

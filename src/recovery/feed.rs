@@ -10,6 +10,7 @@ use crate::config::Config;
 use crate::persistence::Status;
 use crate::persistence::aof::reader::{Item, LogProblem, LogReader};
 use crate::persistence::rdb::{Content, Event, Limits, Reader};
+use crate::persistence::streams::{MARK_BYTES, is_mark, is_stream, open_input};
 
 use super::executor::{Executor, Fault};
 use super::functions::FunctionChange;
@@ -35,7 +36,7 @@ pub(super) struct Counted<'a> {
 impl<'a> Counted<'a> {
     /// Opens a file.
     pub fn open(path: &Path, status: &'a Status) -> Result<Self, Halt> {
-        let file = File::open(path)
+        let file = open_input(path)
             .map_err(|error| Halt::Fatal(format!("Can't open '{}': {error}", path.display())))?;
         Ok(Counted {
             file,
@@ -110,7 +111,23 @@ impl<'a> Feed<'a> {
     /// out.
     pub fn snapshot(&mut self, path: &Path, drop_before: Option<i64>) -> Result<(), Halt> {
         let file = Counted::open(path, self.status)?;
-        self.snapshot_of(file, path, drop_before).map(drop)
+        let (file, rest, offset) = self.snapshot_of(file, path, drop_before)?;
+        // Like Redis, a server ignores what follows a snapshot file. In a stream, it may be the commands of an AOF.
+        if is_stream(path) && !self.after_snapshot(&mut rest.chain(file), path)?.is_empty() {
+            return Err(Halt::Fatal(format!(
+                "'{}' is not a valid snapshot: unexpected data after its end at offset {offset}. An AOF must be read from a file.",
+                path.display()
+            )));
+        }
+        Ok(())
+    }
+
+    /// Reads the first bytes after a snapshot. Returns none if there is only the delimiter of a diskless full sync.
+    fn after_snapshot(&self, input: &mut impl Read, path: &Path) -> Result<Vec<u8>, Halt> {
+        let mut first = Vec::new();
+        let read = input.take(MARK_BYTES as u64 + 1).read_to_end(&mut first);
+        read.map_err(|error| self.disk(path, &error))?;
+        Ok(if is_mark(&first) { Vec::new() } else { first })
     }
 
     /// The same from an open file; returns what follows the snapshot, with its offset.
@@ -217,7 +234,9 @@ impl<'a> Feed<'a> {
             let again = Counted::open(path, self.status)?;
             self.status.load_done.fetch_sub(first.len() as u64, Relaxed);
             let (file, rest, offset) = self.snapshot_of(again, path, None)?;
-            return self.commands(rest.chain(file), path, offset);
+            let mut rest = rest.chain(file);
+            let first = self.after_snapshot(&mut rest, path)?;
+            return self.commands(first.chain(rest), path, offset);
         }
         let whole = first.chain(file).take(limit);
         self.commands(whole, path, 0)

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
-use std::fs::{self, File};
+use std::fs;
 use std::io::{self, Read};
 use std::path::Path;
 
@@ -14,14 +14,24 @@ use crate::persistence::aof::reader::{Item, LogReader};
 use crate::persistence::file::directory_of;
 use crate::persistence::parts;
 use crate::persistence::rdb::{Event, Limits, Reader};
+use crate::persistence::streams::{MARK_BYTES, is_mark, is_stream, open_input};
 
 use super::feed::{MAGIC_BYTES, is_snapshot};
 use super::number_of;
 use super::source::{Found, Source, cannot_read};
 
+pub(crate) use super::source::snapshot_names;
+
 /// Describes what there is at a path.
 pub fn info(path: &Path) -> Result<String, String> {
     let mut text = String::new();
+    if is_stream(path) {
+        let (lines, problem) = look(path).map_err(|error| cannot_read(path, &error))?;
+        return match problem {
+            Some(problem) => Err(format!("'{}': {problem}", path.display())),
+            None => Ok(lines.join("\n") + "\n"),
+        };
+    }
     if path.is_file()
         && path
             .extension()
@@ -113,33 +123,34 @@ pub(crate) fn readable(path: &Path) -> Result<(), String> {
 
 /// The content of a file, and the error that keeps it from being read to its end, if any.
 fn look(path: &Path) -> io::Result<(Vec<String>, Option<String>)> {
-    let mut file = File::open(path)?;
+    let mut file = open_input(path)?;
     let mut first = Vec::new();
     (&mut file).take(MAGIC_BYTES).read_to_end(&mut first)?;
     let mut lines = Vec::new();
-    if !is_snapshot(&first) {
+    if !is_snapshot(&first) && !is_stream(path) {
         let problem = look_at_log(first.chain(file), 0, &mut lines);
         return Ok((lines, problem));
     }
-    let end = match look_at_snapshot(first.chain(file), &mut lines)? {
-        Ok(end) => end,
+    let (end, rest) = match look_at_snapshot(first.chain(&file), &mut lines)? {
+        Ok(ended) => ended,
         Err(problem) => return Ok((lines, Some(problem))),
     };
-    let mut problem = None;
-    // A log follows the snapshot.
-    let mut again = File::open(path)?;
-    if again.metadata()?.len() > end {
-        io::Seek::seek(&mut again, io::SeekFrom::Start(end))?;
-        problem = look_at_log(again, end, &mut lines);
-    }
+    let (mut rest, mut next) = (rest.chain(file), Vec::new());
+    (&mut rest)
+        .take(MARK_BYTES as u64 + 1)
+        .read_to_end(&mut next)?;
+    let has_log = !next.is_empty() && !is_mark(&next);
+    let problem = has_log
+        .then(|| look_at_log(next.chain(rest), end, &mut lines))
+        .flatten();
     Ok((lines, problem))
 }
 
-/// The content of a snapshot, and where it ends, or what is wrong with it.
+/// The content of a snapshot, and where it ends and what was read beyond that, or what is wrong with it.
 fn look_at_snapshot(
     mut input: impl Read,
     lines: &mut Vec<String>,
-) -> io::Result<Result<u64, String>> {
+) -> io::Result<Result<(u64, Vec<u8>), String>> {
     let mut reader = Reader::new(Limits::of(&Config::default()), true);
     let mut chunk = vec![0; 1 << 20];
     let mut keys: BTreeMap<u64, (u64, u64)> = BTreeMap::new();
@@ -182,7 +193,7 @@ fn look_at_snapshot(
         lines.push(format!("{functions} function libraries"));
     }
     Ok(match outcome {
-        Ok(()) => Ok(reader.offset()),
+        Ok(()) => Ok((reader.offset(), reader.rest().to_vec())),
         Err(problem) => Err(format!("it cannot be read on: {problem}")),
     })
 }

@@ -20,6 +20,7 @@ use crate::persistence::aof::taken::{self, modified_ns};
 use crate::persistence::file::{Disk, RealDisk, directory_of};
 use crate::persistence::guard::PRESERVED;
 use crate::persistence::parts::{self, Origin};
+use crate::persistence::streams::is_stream;
 use crate::script::Scripts;
 
 use super::choice::{self, Foreign, Places, own_manifest};
@@ -123,8 +124,12 @@ impl Source {
 }
 
 impl Found {
-    /// Looks at a file, an AOF directory or a server's directory.
+    /// Looks at a file, an AOF directory or a server's directory. A stream must be a snapshot, because only that shows whether it
+    /// is complete.
     pub fn at(path: &Path) -> Result<Found, String> {
+        if is_stream(path) {
+            return Ok(Found::named(Source::Snapshot(vec![path.to_owned()])));
+        }
         if path.is_file() {
             return Ok(Found::named(of_file(path)?));
         }
@@ -275,12 +280,10 @@ impl Found {
     }
 }
 
-/// The `databases` setting that these keys need, if the default is too low.
-pub(super) fn databases_needed(keyspace: &Keyspace) -> Option<usize> {
-    let mut beyond = Config::default().databases as usize..keyspace.databases();
-    beyond
-        .rfind(|db| keyspace.db(*db).keys() > 0)
-        .map(|db| db + 1)
+/// The highest number of a database with keys, plus one.
+pub(super) fn databases_used(keyspace: &Keyspace) -> usize {
+    let last = (0..keyspace.databases()).rfind(|db| keyspace.db(*db).keys() > 0);
+    last.map_or(0, |db| db + 1)
 }
 
 fn latest(aof: &Source, snapshot: &Source) -> Latest {
@@ -351,6 +354,10 @@ pub(super) fn of_file(path: &Path) -> Result<Source, String> {
             return Ok(Source::Snapshot(vec![path.to_owned()]));
         }
         return Ok(Source::Snapshot(files));
+    }
+    // An empty file is a valid AOF, but under another name it is what a failed backup leaves.
+    if !has_extension(path, "aof") && fs::metadata(path).is_ok_and(|it| it.len() == 0) {
+        return Ok(Source::Snapshot(vec![path.to_owned()]));
     }
     // This reads a snapshot with another extension too, since an AOF may begin with one.
     Ok(Source::Redis(path.to_owned(), vec![path.to_owned()]))
@@ -431,7 +438,7 @@ fn aof_below(dir: &Path, others: &mut Vec<PathBuf>) -> Result<Option<Source>, St
 }
 
 /// The configured names of the snapshots in a directory, newest first.
-fn snapshot_names(dir: &Path) -> Vec<PathBuf> {
+pub(crate) fn snapshot_names(dir: &Path) -> Vec<PathBuf> {
     let mut files = entries(dir);
     files.retain(|file| {
         file.is_file() && !has_extension(file, "aof") && !name_of(file).contains(PRESERVED)

@@ -177,6 +177,13 @@ impl Surroundings for System {
 
 /// The configuration, and the absolute path of its file.
 pub(super) fn read_config(line: &CommandLine) -> Result<(Loaded, Option<PathBuf>), String> {
+    read_config_in(line, &mut System)
+}
+
+pub(super) fn read_config_in(
+    line: &CommandLine,
+    surroundings: &mut dyn Surroundings,
+) -> Result<(Loaded, Option<PathBuf>), String> {
     let path = line
         .file
         .as_ref()
@@ -205,7 +212,7 @@ pub(super) fn read_config(line: &CommandLine) -> Result<(Loaded, Option<PathBuf>
         line.reads_standard_input.then_some(&input[..]),
     );
     let loaded =
-        image::load_with_defaults(&sources, &mut System).map_err(|error| error.to_string())?;
+        image::load_with_defaults(&sources, surroundings).map_err(|error| error.to_string())?;
     let absolute = path.map(|path| std::fs::canonicalize(&path).unwrap_or(path));
     Ok((loaded, absolute))
 }

@@ -2,6 +2,7 @@
 //!
 //! - `boot.rs`: from the command line to a serving process
 //! - `check.rs`: `--check-config`
+//! - `for_tools.rs`: a server's configuration, read by `slotwise-dump`
 //! - `image.rs`: the defaults that differ in the container image
 //! - `logs.rs`: the append-only files at start: opened once the data are in, before anybody is served
 //! - `names.rs`: one program under several names
@@ -14,6 +15,7 @@
 
 mod boot;
 mod check;
+mod for_tools;
 mod image;
 mod logs;
 mod names;
@@ -25,3 +27,4 @@ mod threads;
 mod writable;
 
 pub use boot::main;
+pub use for_tools::config_of;

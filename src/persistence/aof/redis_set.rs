@@ -117,9 +117,14 @@ fn next_number(earlier: &[PathBuf]) -> u64 {
     earlier.iter().filter_map(number).max().unwrap_or(0) + 1
 }
 
-/// Creates a set in `logs` that begins with a snapshot; `earlier` are the files that are there. The manifest comes last: until
-/// it is written the earlier files are valid.
-pub fn write(snapshot: &Path, logs: &Path, prefix: &str, earlier: &[PathBuf]) -> io::Result<()> {
+/// Creates the files of a set in `logs` that begins with a snapshot; `earlier` are the files that are there. Returns the new files
+/// and the text of their manifest: until the caller has written that, the earlier files are valid.
+pub fn create(
+    snapshot: &Path,
+    logs: &Path,
+    prefix: &str,
+    earlier: &[PathBuf],
+) -> io::Result<([PathBuf; 2], Vec<u8>)> {
     let number = next_number(earlier);
     let base = format!("{prefix}.{number}.base.rdb");
     let log = format!("{prefix}.{number}.incr.aof");
@@ -130,6 +135,7 @@ pub fn write(snapshot: &Path, logs: &Path, prefix: &str, earlier: &[PathBuf]) ->
     }
     opened(|| File::create(logs.join(&log)))?.sync_all()?;
     opened(|| sys::sync_directory(logs))?;
+    let files = [logs.join(&base), logs.join(&log)];
     let mut manifest = Vec::new();
     for (name, kind) in [(base, "b"), (log, "i")] {
         manifest.extend_from_slice(b"file ");
@@ -142,7 +148,7 @@ pub fn write(snapshot: &Path, logs: &Path, prefix: &str, earlier: &[PathBuf]) ->
         }
         manifest.extend_from_slice(format!(" seq {number} type {kind}\n").as_bytes());
     }
-    opened(|| sys::replace_file(&logs.join(format!("{prefix}.manifest")), &manifest))
+    Ok((files, manifest))
 }
 
 /// Where Redis's own manifest is kept once a snapshot of this server has taken the place of its files.
@@ -181,7 +187,8 @@ pub fn keep_up(config: &Config, taken: &[Taken]) -> io::Result<bool> {
         opened(|| sys::replace_file(&kept, &text))?;
     }
     let earlier = files_of_redis(dir, &logs, prefix);
-    write(&dir.join(&config.dbfilename), &logs, prefix, &earlier)?;
+    let (_, manifest) = create(&dir.join(&config.dbfilename), &logs, prefix, &earlier)?;
+    opened(|| sys::replace_file(&path, &manifest))?;
     if !is_first {
         for file in &files {
             fs::remove_file(file)?; // an earlier snapshot

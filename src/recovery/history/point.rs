@@ -11,6 +11,7 @@ use std::sync::Arc;
 use crate::config::Config;
 use crate::persistence::Status;
 use crate::persistence::aof::recovery::Position;
+use crate::persistence::output_file::OutputFile;
 use crate::recovery::export::{Written, write_loaded};
 use crate::recovery::own::{Bound, recover_until};
 use crate::recovery::source::DATABASES;
@@ -40,7 +41,7 @@ struct Located<'a> {
 }
 
 /// Writes the data set of the AOF at `path`, as it was at `point`, into the snapshot `out`.
-pub fn write_snapshot(path: &Path, point: &Point, out: &Path) -> Result<Written, String> {
+pub fn write_snapshot(path: &Path, point: &Point, out: &mut OutputFile) -> Result<Written, String> {
     let mut config = Config::default();
     config.databases = DATABASES;
     let config = Arc::new(config);

@@ -1,0 +1,163 @@
+//! A file that `slotwise-dump` writes.
+//!
+//! A regular file is written under a temporary name and renamed when it is complete. It has the owner and permissions of the file
+//! that it replaces before it holds any data. Symbolic links are followed and streams are written in place: neither is replaced.
+
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use super::background::Consumer;
+use super::file::{Output, RealDisk, directory_of};
+use super::parts;
+use super::streams::{self, follow_links, is_stream};
+use crate::base::sys;
+
+/// An open output. A regular file is removed unless it is published.
+pub struct OutputFile {
+    file: File,
+    /// Its final name.
+    target: PathBuf,
+    /// `None` for a stream.
+    temporary: Option<PathBuf>,
+}
+
+impl OutputFile {
+    /// Opens a stream, or begins the replacement of a regular file.
+    pub fn open(path: &Path) -> Result<OutputFile, String> {
+        if !is_stream(path) {
+            return Self::replacing(path, None);
+        }
+        Ok(OutputFile {
+            file: streams::open_output(path).map_err(|error| cannot_write(path, &error))?,
+            target: path.to_owned(),
+            temporary: None,
+        })
+    }
+
+    /// Begins a regular file with the owner and permissions of the one at `path`, or of `model` if there is none.
+    pub fn replacing(path: &Path, model: Option<&Path>) -> Result<OutputFile, String> {
+        if is_stream(path) || path.is_dir() {
+            return Err(format!(
+                "Can't replace '{}': it is not a regular file",
+                path.display()
+            ));
+        }
+        let target = follow_links(path).map_err(|error| cannot_write(path, &error))?;
+        let model = Some(&*target).filter(|it| it.exists()).or(model);
+        let output = Self::create(&target, model.is_some())?;
+        if let Some(model) = model
+            && !output.copy_access(model)?
+        {
+            return Err(format!(
+                "Can't keep the owner and group of '{}'. Run this as its owner or as root, or remove the file first.",
+                model.display()
+            ));
+        }
+        Ok(output)
+    }
+
+    /// Begins a regular file, whatever is at `target` now. A private one waits for [`OutputFile::copy_access`].
+    pub fn create(target: &Path, is_private: bool) -> Result<OutputFile, String> {
+        let name = target.file_name().unwrap_or_default().display();
+        let temporary = target.with_file_name(format!("temp-{}-{name}", std::process::id()));
+        let _ = fs::remove_file(&temporary); // a killed process with the same ID may have left one
+        let mode = if is_private { 0o600 } else { 0o666 };
+        let mut options = File::options();
+        let file = options.write(true).create_new(true).mode(mode);
+        Ok(OutputFile {
+            file: (file.open(&temporary)).map_err(|error| cannot_write(target, &error))?,
+            target: target.to_owned(),
+            temporary: Some(temporary),
+        })
+    }
+
+    /// See [`copy_access`].
+    pub fn copy_access(&self, model: &Path) -> Result<bool, String> {
+        copy_access(model, &self.file).map_err(|error| self.failed(&error))
+    }
+
+    /// Where the bytes are until the file is published.
+    pub fn path(&self) -> &Path {
+        self.temporary.as_ref().unwrap_or(&self.target)
+    }
+
+    /// Appends bytes.
+    pub fn write(&mut self, bytes: &[u8]) -> Result<(), String> {
+        self.append(bytes).map_err(|error| self.failed(&error))
+    }
+
+    /// Waits until the contents are on disk.
+    pub fn finish(&mut self) -> Result<(), String> {
+        self.sync().map_err(|error| self.failed(&error))
+    }
+
+    /// Gives a finished file its final name, durably.
+    pub fn publish(&self) -> Result<(), String> {
+        let Some(temporary) = &self.temporary else {
+            return Ok(());
+        };
+        fs::rename(temporary, &self.target)
+            .and_then(|()| sys::sync_directory(directory_of(&self.target)))
+            .map_err(|error| self.failed(&error))
+    }
+
+    /// The same for a snapshot that also supersedes the per-shard snapshots of its name.
+    pub fn publish_snapshot(&self) -> Result<(), String> {
+        let Some(temporary) = self.temporary.clone() else {
+            return Ok(());
+        };
+        let mut files = parts::Files::by_way_of(Arc::new(RealDisk), self.target.clone(), temporary);
+        files.commit().map_err(|error| self.failed(&error))
+    }
+
+    /// The message for an error in writing this file.
+    pub fn failed(&self, error: &io::Error) -> String {
+        cannot_write(&self.target, error)
+    }
+}
+
+impl Output for OutputFile {
+    fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.file.write_all(bytes)
+    }
+
+    fn sync(&mut self) -> io::Result<()> {
+        match self.file.metadata()?.is_file() {
+            true => self.file.sync_all(),
+            false => Ok(()),
+        }
+    }
+}
+
+impl Drop for OutputFile {
+    fn drop(&mut self) {
+        if let Some(temporary) = &self.temporary {
+            let _ = fs::remove_file(temporary); // fails if it was published
+        }
+    }
+}
+
+/// The message for an error in writing a file.
+pub fn cannot_write(path: &Path, error: &io::Error) -> String {
+    format!("Can't write '{}': {error}", path.display())
+}
+
+/// Gives `file` the owner, group, mode and ACL of `model`. Returns false if this process may not set that owner or group; a
+/// different group then gets no access.
+pub fn copy_access(model: &Path, file: &File) -> io::Result<bool> {
+    let (wanted, present) = (fs::metadata(model)?, file.metadata()?);
+    // Only what differs is set: some file systems support neither owners nor modes.
+    let has_group = wanted.gid() == present.gid() || fchown(file, None, Some(wanted.gid())).is_ok();
+    if has_group {
+        sys::copy_acl(model, file)?;
+    }
+    let mode = wanted.mode() & if has_group { 0o777 } else { 0o707 };
+    if mode != file.metadata()?.mode() & 0o777 {
+        file.set_permissions(fs::Permissions::from_mode(mode))?;
+    }
+    let has_owner = wanted.uid() == present.uid() || fchown(file, Some(wanted.uid()), None).is_ok();
+    Ok(has_owner && has_group)
+}
