@@ -16,6 +16,7 @@ import ports
 import programs
 import pytest
 import support
+import tls_kit
 from support import ROOT, wait_until
 
 PAGES = ["README.md", *sorted(str(page.relative_to(ROOT)) for page in (ROOT / "docs").rglob("*.md"))]
@@ -102,8 +103,8 @@ def test_the_checks_report_what_is_broken(scratch):
     assert missing_sources(page) == ["gone.rs", "src/gone/", "tools/gone.sh"]
 
 
-def commands(page, heading=None):
-    """The command lines between a heading and the next one; without a heading, those of the page's first `sh` block."""
+def commands(page, heading=None, count=None):
+    """The command lines between a heading and the next one, or in its first `count` blocks; without a heading, in the page's first block."""
     text = (ROOT / page).read_text()
     if heading:
         headings = list(HEADING.finditer(prose(ROOT / page)))
@@ -111,7 +112,7 @@ def commands(page, heading=None):
         assert begin, f"{page} has no heading {heading!r}"
         text = text[begin:next((one.start() for one in headings if one.start() > begin), None)]
     blocks = [block for language, block in FENCE.findall(text) if language == "sh"]
-    script = "".join(blocks if heading else blocks[:1]).replace("\\\n", " ")
+    script = "".join(blocks[:count] if heading else blocks[:1]).replace("\\\n", " ")
     lines = [line.strip() for line in script.splitlines() if shlex.split(line, comments=True)]
     assert lines, f"{page} has no commands under {heading!r}"
     return lines
@@ -122,12 +123,14 @@ class Machine:
 
     SERVERS = ("slotwise", "redis-server", "tools/run.sh")
     # Anything else fails the test, so that an edit of the manual cannot install packages or stop the machine's services.
-    TOOLS = ("redis-cli", "slotwise-dump", "cp", "find", "mkdir", "until")
+    TOOLS = ("redis-cli", "slotwise-dump", "cp", "find", "gzip", "mkdir", "until")
 
     def __init__(self, root):
         self.root = root
-        self.ports = {port: ports.free_port() for port in (6379, 6380, 9121)}
+        self.ports = {port: ports.free_port() for port in (6379, 6380, 9121, 26379)}
         self.servers = {}
+        self.redis = "r"
+        self.password = None  # of the default user, as in REDISCLI_AUTH
         for folder in ("bin", "etc/redis", "etc/slotwise", "var/backups", "var/lib/redis"):
             (root / folder).mkdir(parents=True)
         (root / "bin/slotwise-dump").symlink_to(programs.require(str(Path(support.default_slotwise()).with_name("slotwise-dump"))))
@@ -140,7 +143,7 @@ class Machine:
         return [self.run_line(line) for line in lines]
 
     def run_line(self, line):
-        line = re.sub(r"\b(6379|6380|9121)\b", lambda port: str(self.ports[int(port[0])]), line)
+        line = re.sub(r"\b(6379|6380|9121|26379)\b", lambda port: str(self.ports[int(port[0])]), line)
         line = re.sub(r"""(?<=[ =>"'])(?=/)""", lambda _: shlex.quote(str(self.root)), line)
         program, *arguments = shlex.split(line, comments=True)
         assert "-h" not in arguments and set(re.findall(r"\d+(?:\.\d+){3}", " ".join(arguments).replace(str(self.root), ""))) <= {"127.0.0.1"}, (
@@ -150,6 +153,8 @@ class Machine:
             return self.start(program, arguments)
         assert program in self.TOOLS, f"this test cannot run: {line}"
         environment = dict(os.environ, PATH=f"{self.root / 'bin'}:{os.environ['PATH']}")
+        if self.password:
+            environment["REDISCLI_AUTH"] = self.password
         # timeout(1) ends the whole process group, including the children of a loop.
         shell = ["timeout", str(support.WAIT_SECONDS_MIN), "sh", "-c", line]
         done = subprocess.run(shell, cwd=self.root, env=environment, stdin=subprocess.DEVNULL, capture_output=True, text=True)
@@ -164,18 +169,27 @@ class Machine:
             arguments = [str(ROOT / "config/slotwise.conf"), *arguments]
         if "--port" not in arguments:
             arguments = [*arguments, "--port", str(self.ports[6379])]
-        binary = programs.peer("r") if program == "redis-server" else support.default_slotwise()
+        binary = programs.peer(self.redis) if program == "redis-server" else support.default_slotwise()
         server = support.Server(Path(binary).name, [binary, *arguments, "--bind", "127.0.0.1"])
         server.port = int(arguments[arguments.index("--port") + 1])
+        server.login = (self.password,) if self.password and server.port != self.ports[26379] else ()
         self.servers[server.port] = server.start()
         return ""
 
-    def configure(self, name, appendonly):
+    def configure(self, name, appendonly, extra=""):
         """Writes /etc/NAME/NAME.conf and starts that server."""
         data = self.root / "var/lib" / name
         data.mkdir(exist_ok=True)
-        (self.root / f"etc/{name}/{name}.conf").write_text(f'dir "{data}"\nappendonly {appendonly}\nrepl-diskless-sync-delay 0\n')
+        (self.root / f"etc/{name}/{name}.conf").write_text(f'dir "{data}"\nappendonly {appendonly}\nrepl-diskless-sync-delay 0\n{extra}')
         self.run_line(f"{'redis-server' if name == 'redis' else name} /etc/{name}/{name}.conf")
+
+    def crash_and_restart(self, port, name):
+        """Kills a server, and starts it with nothing but /etc/NAME/NAME.conf."""
+        server = self.servers[self.ports[port]]
+        server.process.kill()
+        server.process.wait()
+        server.command[1:] = [str(self.root / f"etc/{name}/{name}.conf")]
+        server.start()
 
     def call(self, *command, port=6379):
         with self.servers[self.ports[port]].client() as client:
@@ -231,6 +245,39 @@ def test_the_offline_migration_and_the_way_back_keep_the_data(machine, appendonl
     assert machine.contents() == {**expected, b"later": b"write"}
 
 
+def prepare_redis(machine, command, **values):
+    """Runs a command from the table under "Online migration", with values for its placeholders."""
+    assert f"| `{command}` |" in (ROOT / "docs/from-redis.md").read_text()
+    machine.call(*(values.get(word, word) for word in command.split()))
+
+
+def production_redis(machine, appendonly="yes", extra=""):
+    """Starts Redis with a password and with settings from its file and from CONFIG SET. Returns those that must carry over."""
+    machine.password = "secret"
+    own_files = "".join(f'{name} "{machine.root}/redis.{name}"\n' for name in ("pidfile", "logfile"))
+    machine.configure("redis", appendonly, f"requirepass secret\nappendfsync always\nsave 900 5\n{own_files}{extra}")
+    machine.call("CONFIG", "SET", "maxmemory", "1gb", "maxmemory-policy", "allkeys-lfu")
+    machine.call("ACL", "SETUSER", "app", "on", ">app-secret", "~key:*", "+get")
+    prepare_redis(machine, "CONFIG SET masterauth PASSWORD", PASSWORD="secret")
+    return {name: machine.call("CONFIG", "GET", name) for name in ("appendonly", "appendfsync", "save", "maxmemory", "maxmemory-policy")}
+
+
+def assert_promoted(machine, settings, expected):
+    """Slotwise is a primary with Redis's data, settings and users, before and after a crash."""
+    for has_crashed in (False, True):
+        if has_crashed:
+            machine.crash_and_restart(6380, "slotwise")
+        assert machine.is_slotwise(6380) and machine.call("ROLE", port=6380)[0] == b"master"
+        assert {name: machine.call("CONFIG", "GET", name, port=6380) for name in settings} == settings
+        if b"cluster_enabled:1" in machine.call("INFO", "cluster", port=6380):
+            wait_until(lambda: b"cluster_state:ok" in machine.call("CLUSTER", "INFO", port=6380), 30, "the cluster")
+        assert machine.contents(6380) == expected
+        with support.Client(("127.0.0.1", machine.ports[6380])) as client:
+            assert client.call("GET", "key:1").startswith(b"NOAUTH")
+            client.must("AUTH", "app", "app-secret")
+            assert client.call("DEL", "key:1").startswith(b"NOPERM")
+
+
 def test_the_online_migration_swaps_the_roles(machine):
     machine.configure("redis", "no")
     expected = machine.fill()
@@ -242,6 +289,77 @@ def test_the_online_migration_swaps_the_roles(machine):
     with machine.servers[machine.ports[6379]].client() as redis:
         assert redis.call("SET", "stale", "write").startswith(b"READONLY")
         wait_until(lambda: redis.call("GET", "later") == b"write", 15, "Redis to replicate from Slotwise")
+
+
+@pytest.mark.parametrize("redis, appendonly", [("r", "yes"), ("r", "no"), ("r8", "yes"), ("v", "yes")])
+def test_the_online_migration_keeps_passwords_persistence_and_limits(machine, redis, appendonly):
+    machine.redis = redis
+    settings = production_redis(machine, appendonly)
+    expected = machine.fill()
+    machine.run(commands("docs/from-redis.md", "Online migration"))
+    if appendonly == "yes":
+        machine.call("SET", "later", "write", port=6380)
+        expected[b"later"] = b"write"
+        wait_until(lambda: machine.contents() == expected, 15, "Redis to replicate from Slotwise")
+    assert (machine.root / "redis.pidfile").read_text().strip() == str(machine.servers[machine.ports[6379]].pid)
+    assert_promoted(machine, settings, expected)
+    machine.crash_and_restart(6379, "redis")
+    assert machine.call("ROLE")[0] == b"slave"
+
+
+def test_the_online_migration_keeps_an_acl_file_and_tls(machine):
+    authority = tls_kit.Authority(machine.root)
+    authority.sign("server")
+    tls_ports = {port: ports.free_port() for port in (6379, 6380)}
+    (machine.root / "etc/redis/users.acl").write_text("user default on >secret ~* &* +@all\n")
+    options = tls_kit.arguments(machine.root, port=tls_ports[6379])
+    extra = "".join(f'{name[2:]} "{value}"\n' for name, value in zip(options[::2], options[1::2], strict=True))
+    settings = production_redis(machine, extra=f'{extra}aclfile "{machine.root}/etc/redis/users.acl"\n')
+    machine.call("ACL", "SETUSER", "replica", "on", ">other", "+psync", "+replconf", "+ping")
+    prepare_redis(machine, "CONFIG SET masteruser USER masterauth PASSWORD", USER="replica", PASSWORD="other")
+    prepare_redis(machine, "ACL SAVE")
+    prepare_redis(machine, "CONFIG SET tls-replication yes")
+    expected = machine.fill()
+
+    def adapted(line):
+        """The servers replicate over TLS. The test keeps the plaintext ports for its own commands."""
+        line = re.sub(r"(?<=REPLICAOF 127.0.0.1 )\d+", lambda port: str(tls_ports[int(port[0])]), line)
+        return f"{line} --tls-port {tls_ports[6380]} --aclfile /etc/slotwise/users.acl" if line.startswith("slotwise ") else line
+
+    machine.run(["cp /etc/redis/users.acl /etc/slotwise/", *map(adapted, commands("docs/from-redis.md", "Online migration"))])
+    machine.call("SET", "later", "write", port=6380)
+    wait_until(lambda: machine.call("GET", "later") == b"write", 15, "Redis to replicate from Slotwise over TLS")
+    assert_promoted(machine, settings, {**expected, b"later": b"write"})
+
+
+def test_the_migration_with_sentinel_keeps_passwords_persistence_and_limits(machine):
+    settings = production_redis(machine)
+    expected = machine.fill()
+    machine.run(commands("docs/from-redis.md", "Online migration", count=2))
+    (machine.root / "etc/redis/sentinel.conf").write_text(
+        f"sentinel monitor mymaster 127.0.0.1 {machine.ports[6379]} 1\nsentinel auth-pass mymaster secret\n")
+    machine.run_line("redis-server /etc/redis/sentinel.conf --sentinel --port 26379")
+    machine.call("SENTINEL", "DEBUG", "INFO-PERIOD", 200, "PUBLISH-PERIOD", 200, port=26379)
+    machine.run(commands("docs/from-redis.md", "With Sentinel"))
+    assert_promoted(machine, settings, expected)
+
+
+def test_the_cluster_migration_keeps_passwords_persistence_and_limits(machine):
+    settings = production_redis(machine, extra="cluster-enabled yes\ncluster-config-file nodes-redis.conf\n")
+    machine.call("CLUSTER", "ADDSLOTSRANGE", 0, 16383)
+    wait_until(lambda: b"cluster_state:ok" in machine.call("CLUSTER", "INFO"), 30, "the cluster")
+    machine.call("SET", "key:1", "value")
+    machine.run(commands("docs/from-redis.md", "Online migration", count=1) + commands("docs/from-redis.md", "Cluster migration"))
+    machine.call("SET", "later", "write", port=6380)
+    wait_until(lambda: machine.call("DBSIZE") == 2, 30, "Redis to replicate from Slotwise")
+    assert_promoted(machine, settings, {b"key:1": b"value", b"later": b"write"})
+
+
+def test_a_backup_passes_through_pipes(machine):
+    machine.configure("slotwise", "no")
+    expected = machine.fill()
+    machine.run([*commands("docs/backup.md", "Pipes"), "slotwise --dir /var/lib/slotwise-restored --port 6380"])
+    assert machine.contents(6380) == expected
 
 
 @pytest.mark.parametrize("appendonly", ["no", "yes"])
