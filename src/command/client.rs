@@ -277,7 +277,7 @@ pub struct Client {
     pub is_replica: bool,
     /// When it connected, Unix milliseconds.
     pub created_ms: i64,
-    /// When it last sent something, Unix milliseconds.
+    /// When it last sent or received something, or a wait ended, in milliseconds on the steady clock.
     pub active_ms: i64,
     /// Its last command, for CLIENT LIST.
     pub last_command: Option<&'static Registered>,

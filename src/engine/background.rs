@@ -25,6 +25,10 @@ pub(super) struct Cron {
     next_ms: i64,
     /// The connection that was checked last.
     from: usize,
+    /// When connections were last checked. The input that had arrived by then has been read since.
+    checked_ms: i64,
+    /// That check found a client that the next one closes as idle, unless its input was only unread.
+    has_idle_client: bool,
     /// Bytes received and sent by clients up to the last tick.
     traffic: u64,
 }
@@ -50,6 +54,8 @@ impl Clients {
     /// Checks some connections each tick: idle clients, output limits.
     fn check_connections(&mut self, cx: &mut Context) {
         let count = self.connections.len();
+        let checked_ms = std::mem::replace(&mut cx.cron.checked_ms, cx.clock.steady_ms());
+        cx.cron.has_idle_client = false;
         for _ in 0..CRON_CONNECTIONS.min(count) {
             cx.cron.from = (cx.cron.from + 1) % count;
             let Some(mut connection) = self.connections.take_at(cx.cron.from) else {
@@ -60,11 +66,16 @@ impl Clients {
             if timeout > 0
                 && idle > timeout
                 && !connection.client.monitor
-                && !connection.state.is_waiting()
+                && !connection.awaits_server()
                 && connection.client.kind() == ClientKind::Normal
             {
-                log::debug!("Closing idle client {}", connection.client.peer);
-                self.shut_down(cx, &mut connection);
+                // A request may have arrived while this core was stalled, for example by a script.
+                if checked_ms - connection.client.active_ms > timeout {
+                    log::debug!("Closing idle client {}", connection.client.peer);
+                    self.shut_down(cx, &mut connection);
+                } else {
+                    cx.cron.has_idle_client = true;
+                }
             }
             if connection.state.is_half_closed()
                 && idle > FAREWELL_MS
@@ -246,6 +257,7 @@ impl Core {
     pub(crate) fn is_idle(&self) -> bool {
         traffic_now(&self.cx) == self.cx.cron.traffic
             && !self.cx.pause.is_on()
+            && !self.cx.cron.has_idle_client
             && !self.memory.has_waiting()
             && self.migrations.is_idle()
             && self.clients.connections.len() <= CRON_CONNECTIONS

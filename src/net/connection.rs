@@ -426,6 +426,13 @@ impl Connection {
         self.state.is_waiting() || self.ready || self.held.is_any()
     }
 
+    /// Whether the server owes it progress: a request has not finished, or a reply has not been offered to the socket.
+    pub fn awaits_server(&self) -> bool {
+        self.has_work()
+            || self.batch.is_some()
+            || self.output.has_more() && !self.output.is_sending()
+    }
+
     /// Whether another core could serve it from now on: it waits for nothing, and nothing on this core refers to it.
     pub fn can_move(&self) -> bool {
         let is_idle = self.state.is_open()

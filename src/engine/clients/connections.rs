@@ -194,6 +194,9 @@ impl Connections {
                 cx.poll_again(true);
             }
             let mut sends = connection.output.can_send() && !connection.state.is_closed();
+            if sends {
+                connection.client.active_ms = cx.clock.steady_ms();
+            }
             if sends && connection.output.starts_with_lent() && connection.tls.is_none() {
                 let fd = connection.fd;
                 let (sent, took_all) = connection.output.send_direct(|it| sys::send_slices(fd, it));
@@ -312,7 +315,7 @@ impl Clients {
         let before = block.len() - connection.output.in_flight();
         cx.counters().bytes_out.add(sent as u64);
         connection.bytes_out += sent as u64;
-        if connection.state.is_half_closed() && sent > 0 {
+        if sent > 0 {
             connection.client.active_ms = cx.clock.steady_ms();
         }
         let retry = completion.result == -libc::EAGAIN || completion.result == -libc::EINTR;
@@ -441,6 +444,7 @@ impl Clients {
         if connection.state.is_closed() {
             return;
         }
+        connection.client.active_ms = cx.clock.steady_ms();
         if connection.pending_input() > 0 {
             self.make_ready(cx, connection);
         } else {
