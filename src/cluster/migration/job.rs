@@ -1,6 +1,8 @@
 //! One migration as the source or the target knows it.
 
+use super::acks::Acks;
 use super::step::{ChannelId, Progress, Ticket};
+use super::wire::SourceSettings;
 use crate::cluster::{NodeId, SlotSet};
 
 /// Names a job on both nodes. It has the form of a node ID.
@@ -148,10 +150,20 @@ pub(in crate::cluster) struct Attempt {
     pub is_announced: bool,
     /// Since when writers of the slots wait.
     pub held_ms: Option<i64>,
-    /// When the handoff pause began.
+    /// On the source: when the handoff pause began. On the target: a time no later than the start of the source's pause timeout.
     pub paused_ms: i64,
+    /// The ACKs that may have begun the pause.
+    pub acks: Acks,
+    /// From [`Message::GrantedAfter`](super::Message::GrantedAfter).
+    pub granted_after_ms: Option<i64>,
+    /// A Redis source has been asked for its settings, and has not answered yet.
+    pub awaits_settings: bool,
+    /// Its answer.
+    pub source_settings: Option<SourceSettings>,
     /// Since when the target has the snapshot and waits for the handoff.
     pub ready_ms: Option<i64>,
+    /// Since when a majority has answered the pings of a source whose pause is ending.
+    pub confirmed_ms: Option<i64>,
     /// The target has applied everything.
     pub is_sealed: bool,
     /// The offset that the target has acknowledged.

@@ -2,12 +2,14 @@
 //!
 //! The rules are part of the node's state machine, in `cluster/state/jobs/`.
 //!
+//! - `acks.rs`: how early a Redis source may have paused writes
 //! - `job.rs`: one migration as the source or the target knows it
 //! - `status.rs`: the replies of CLUSTER MIGRATION STATUS and CLUSTER GETSLOTMIGRATIONS
 //! - `step.rs`: what the state machine asks of its driver, and what the driver reports
 //! - `transfer.rs`: the queues and counters that the cores and the channel threads share
 //! - `wire.rs`: the CLUSTER SYNCSLOTS messages of Redis and Valkey
 
+mod acks;
 mod job;
 pub mod status;
 mod step;

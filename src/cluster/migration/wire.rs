@@ -15,6 +15,9 @@
 //!   |-- writes, STREAM-EOF ---------->               |-- FAILOVER-GRANTED ---------------->
 //! ```
 //!
+//! The target must know when the source's pause timeout ends. In the Redis dialect it first asks a Redis source for its settings
+//! with CONFIG GET, and a Slotwise source sends `CONF GRANTED-AFTER` before STREAM-EOF.
+//!
 //! A primary tells its replicas with `CONF ASM-TASK` (Redis), or ESTABLISH and FINISH (Valkey). Each ignores the other's.
 
 use super::job::{Direction, JobId, Outcome};
@@ -33,6 +36,31 @@ pub const SNAPSHOT_FOLLOWS: &str = "SLOTSSNAPSHOT";
 pub const ESTABLISHED: &str = "OK slotwise";
 /// The error code with which a target tells a Slotwise source that it will not take the slots.
 pub const REFUSED: &str = "REFUSED";
+/// The names of the [`SourceSettings`].
+const SETTINGS: [&str; 2] = [
+    "cluster-slot-migration-write-pause-timeout",
+    "cluster-slot-migration-handoff-max-lag-bytes",
+];
+
+/// The directives that decide when a Redis source pauses writes, and for how long.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SourceSettings {
+    /// `cluster-slot-migration-write-pause-timeout`.
+    pub pause_timeout_ms: i64,
+    /// `cluster-slot-migration-handoff-max-lag-bytes`.
+    pub unapplied_max: u64,
+}
+
+impl SourceSettings {
+    /// Parses the reply to [`Message::AskSettings`].
+    pub fn parse(pairs: &[&[u8]]) -> Option<Self> {
+        let [timeout, lag] = SETTINGS.map(|name| parse_i64(option(pairs, name)?));
+        Some(SourceSettings {
+            pause_timeout_ms: timeout?,
+            unapplied_max: lag?.try_into().ok()?,
+        })
+    }
+}
 
 /// A job, as a primary describes it to its replicas.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -66,6 +94,12 @@ pub enum Message {
     OpenSnapshot(JobId),
     /// ACK with the bytes of the stream that have been applied.
     Applied(u64),
+    /// CONFIG GET of the [`SourceSettings`].
+    AskSettings,
+    /// Its reply.
+    Settings(SourceSettings),
+    /// CONF GRANTED-AFTER: the milliseconds from the arrival of the first ACK to the grant.
+    GrantedAfter(i64),
     /// STREAM-EOF.
     StreamEnd,
     /// CONF ASM-TASK.
@@ -128,6 +162,9 @@ impl Message {
                 let offset = parse_i64(offset).and_then(|offset| u64::try_from(offset).ok());
                 Message::Applied(offset.ok_or(ErrorReply::NOT_INTEGER)?)
             }
+            [word, ms] if is(name, "CONF") && is(word, "GRANTED-AFTER") => {
+                Message::GrantedAfter(parse_i64(ms).ok_or(ErrorReply::NOT_INTEGER)?)
+            }
             [_, _, ..] if is(name, "CONF") => {
                 match (option(rest, "NODE-ID"), option(rest, "ASM-TASK")) {
                     (Some(node), _) => Message::Introduce(id(node)?),
@@ -162,6 +199,13 @@ impl Message {
         let words = match self {
             Message::Status(text) => return format!("+{}\r\n", line(text)).into_bytes(),
             Message::Error(text) => return format!("-{}\r\n", line(text)).into_bytes(),
+            Message::AskSettings => return array(["CONFIG", "GET"].into_iter().chain(SETTINGS)),
+            Message::Settings(settings) => {
+                let timeout = settings.pause_timeout_ms.to_string();
+                let lag = settings.unapplied_max.to_string();
+                return array([SETTINGS[0], &timeout, SETTINGS[1], &lag]);
+            }
+            Message::GrantedAfter(ms) => format!("CONF GRANTED-AFTER {ms}"),
             Message::Introduce(node) => format!("CONF NODE-ID {node}"),
             Message::Sync(job, slots) => format!("SYNC {job} {}", bounds(slots)),
             Message::OpenSnapshot(job) => format!("RDBCHANNEL {job}"),
@@ -183,11 +227,16 @@ impl Message {
             }
         };
         let words = ["CLUSTER", "SYNCSLOTS"].into_iter().chain(words.split(' '));
-        let parts: Vec<&[u8]> = words.chain(last.as_deref()).map(str::as_bytes).collect();
-        let mut out = Vec::new();
-        write_command(&mut out, &parts);
-        out
+        array(words.chain(last.as_deref()))
     }
+}
+
+/// A RESP array of bulk strings.
+fn array<'a>(words: impl IntoIterator<Item = &'a str>) -> Vec<u8> {
+    let parts: Vec<&[u8]> = words.into_iter().map(str::as_bytes).collect();
+    let mut out = Vec::new();
+    write_command(&mut out, &parts);
+    out
 }
 
 /// The value of an option among pairs of names and values.
@@ -360,6 +409,7 @@ mod tests {
             Message::Sync(job, slots.clone()),
             Message::OpenSnapshot(job),
             Message::Applied(12),
+            Message::GrantedAfter(34),
             Message::Task(Box::new(task)),
             Message::Establish(node, job, slots),
             Message::Finish(job, Outcome::Completed),

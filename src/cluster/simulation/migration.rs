@@ -32,17 +32,20 @@ enum Fault {
     CrashUntilFailover,
     ManualFailover,
     Partition,
+    /// A partition that outlasts the pause timeout but not the node timeout, so that a grant or a claim arrives late.
+    LateDelivery,
     BreakChannels,
     StallChannels,
 }
 
-const FAULTS: [Fault; 8] = [
+const FAULTS: [Fault; 9] = [
     Fault::Cancel,
     Fault::TransferFails,
     Fault::Restart,
     Fault::CrashUntilFailover,
     Fault::ManualFailover,
     Fault::Partition,
+    Fault::LateDelivery,
     Fault::BreakChannels,
     Fault::StallChannels,
 ];
@@ -121,6 +124,8 @@ struct Run {
     /// Items on their way to each end.
     queues: BTreeMap<End, VecDeque<Item>>,
     stalled_until_ms: i64,
+    /// The client avoids the target until then. A target that took the slot while it was cut off has to learn that it has lost.
+    avoids_target_until_ms: i64,
     acknowledged: u64,
     /// The stage at which the fault strikes, and its victim.
     plan: Option<(Direction, Stage, Fault, usize)>,
@@ -136,6 +141,7 @@ impl Run {
             peers: BTreeMap::new(),
             queues: BTreeMap::new(),
             stalled_until_ms: 0,
+            avoids_target_until_ms: 0,
             acknowledged: 0,
             plan: None,
             repair_ms: None,
@@ -318,7 +324,8 @@ impl Run {
     }
 
     fn write(&mut self, at: usize) {
-        if !self.world.accepts_writes(at, SLOT) || !self.world.is_in_majority(at) {
+        let is_avoided = at == TARGET && self.world.now_ms() < self.avoids_target_until_ms;
+        if is_avoided || !self.world.accepts_writes(at, SLOT) || !self.world.is_in_majority(at) {
             return;
         }
         assert_eq!(
@@ -443,6 +450,13 @@ impl Run {
                 self.world.machines[victim].side = 1;
                 self.repair_ms =
                     Some(now_ms + [300, 4 * NODE_TIMEOUT_MS][self.world.random.below(2) as usize]);
+            }
+            Fault::LateDelivery => {
+                self.world.machines[victim].side = 1;
+                self.repair_ms = Some(now_ms + NODE_TIMEOUT_MS - 20);
+                if victim == TARGET {
+                    self.avoids_target_until_ms = now_ms + NODE_TIMEOUT_MS + PAUSE_TIMEOUT_MS;
+                }
             }
             Fault::BreakChannels => self
                 .queues

@@ -111,6 +111,7 @@ impl Cluster {
     pub(super) fn reached(&mut self, key: NodeKey) {
         let (now_ms, undo_ms) = (self.now_ms, self.settings.timeout_ms() * TIMEOUTS);
         let node = &mut self.nodes[key];
+        node.answered_ping_ms = node.answered_ping_ms.max(node.ping_sent_ms);
         (node.pong_received_ms, node.ping_sent_ms) = (now_ms, 0);
         if node.flags.put(NodeFlags::PFAIL, false) {
             self.save_soon();

@@ -54,6 +54,11 @@ impl Cluster {
         if !self.me().is_primary() || self.nodes[sender].primary != Some(self.myself) {
             return;
         }
+        // The replica would claim the granted slots too, and its epoch could beat that of their new owner.
+        if self.jobs.has_granted() {
+            let text = "Manual failover refused: slots are being handed off. Repeat CLUSTER FAILOVER when the migration has ended.";
+            return self.note(log::Level::Warn, text.to_owned());
+        }
         self.end_manual_failover();
         self.manual.ends_ms = Some(self.now_ms + self.settings.manual_failover_timeout_ms);
         self.manual.replica = Some(sender);

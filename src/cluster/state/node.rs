@@ -50,6 +50,8 @@ pub struct Node {
     pub created_ms: i64,
     /// When the ping that has no answer yet was sent.
     pub ping_sent_ms: i64,
+    /// When the last ping that it has answered was sent.
+    pub answered_ping_ms: i64,
     /// When it last answered this node, or another one as gossip says.
     pub pong_received_ms: i64,
     /// When anything last came from it.
@@ -93,6 +95,7 @@ impl Node {
             secret: None,
             created_ms: now_ms,
             ping_sent_ms: 0,
+            answered_ping_ms: 0,
             pong_received_ms: 0,
             data_received_ms: 0,
             fail_ms: 0,

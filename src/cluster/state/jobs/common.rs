@@ -112,6 +112,12 @@ impl Jobs {
         self.active.iter().any(Job::is_handing_off)
     }
 
+    /// Whether another node may be taking slots that this node has granted to it.
+    pub(in crate::cluster) fn has_granted(&self) -> bool {
+        let mut jobs = self.active.iter();
+        jobs.any(|job| job.is_handing_off() && job.stage == Stage::Granted)
+    }
+
     /// The slots whose writers wait.
     pub(in crate::cluster) fn held(&self) -> SlotSet {
         let holding = self
@@ -698,6 +704,12 @@ impl Cluster {
             secret: node.secret.filter(|_| dialect == Dialect::Redis),
         });
         Ok(channel)
+    }
+
+    /// Whether a node is Redis 8. No other server announces an internal secret.
+    pub(super) fn is_redis(&self, node: NodeId) -> bool {
+        let key = self.nodes.find(&node);
+        key.is_some_and(|key| self.nodes[key].secret.is_some())
     }
 
     pub(super) fn send_on_main(&mut self, at: usize, message: Message) {

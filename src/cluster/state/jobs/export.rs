@@ -16,6 +16,8 @@ const BACKLOG_LOW: u64 = BACKLOG_HIGH / 2;
 const BACKLOG_MAX: u64 = 1 << 30;
 /// How long the target may try to catch up before writers are throttled for it.
 const CATCH_UP_MS: i64 = SECOND_MS;
+/// How long after its PONG a node's UPDATE may arrive. It is sent on another link.
+const UPDATE_WAIT_MS: i64 = 300;
 
 impl Cluster {
     /// CLUSTER MIGRATESLOTS, with the slots and the node name of each job. Starts all jobs or none.
@@ -220,6 +222,13 @@ impl Cluster {
 
     fn grant(&mut self, at: usize, message: Message) -> Handled {
         self.check_can_hand_off()?;
+        let job = &self.jobs.active[at];
+        if let Some(ready_ms) = job.attempt.ready_ms
+            && job.dialect == Dialect::Redis
+            && !self.is_redis(job.target)
+        {
+            self.send_on_main(at, Message::GrantedAfter(self.now_ms - ready_ms));
+        }
         self.send_on_main(at, message);
         self.enter(at, Stage::Granted);
         Ok(())
@@ -242,13 +251,15 @@ impl Cluster {
     }
 
     /// The target may have taken the slots without this node hearing of it. Other nodes would answer this node's outdated claim
-    /// with an UPDATE, so writes resume only in contact with a majority, and under an epoch that beats a claim still on its way.
+    /// with an UPDATE. So writes resume only after a majority has answered pings from the end of the pause, and under an epoch
+    /// that beats a claim still on its way. Other packets prove nothing, since they may have been sent before the takeover.
     fn await_takeover(&mut self, at: usize, reminds: bool) {
         let (granted_ms, timeout_ms) = (
             self.jobs.active[at].changed_ms,
             self.jobs.limits.pause_timeout_ms,
         );
-        if reminds {
+        let ending_ms = granted_ms.saturating_add((timeout_ms - UPDATE_WAIT_MS).max(0));
+        if reminds || self.now_ms > ending_ms {
             let voters = self
                 .nodes
                 .iter()
@@ -260,10 +271,14 @@ impl Cluster {
                 self.send_gossip(link, Kind::Ping);
             }
         }
-        let recently_ms = granted_ms.max(self.now_ms - 2 * SECOND_MS);
-        if self.now_ms - granted_ms <= timeout_ms
-            || !self.has_majority(|node| node.data_received_ms > recently_ms)
-        {
+        if !self.has_majority(|node| node.answered_ping_ms > ending_ms) {
+            return;
+        }
+        let confirmed_ms = *self.jobs.active[at]
+            .attempt
+            .confirmed_ms
+            .get_or_insert(self.now_ms);
+        if self.now_ms - granted_ms <= timeout_ms || self.now_ms - confirmed_ms < UPDATE_WAIT_MS {
             return;
         }
         self.current_epoch = self.highest_epoch().saturating_add(1); // the epoch that the target would take

@@ -3,7 +3,7 @@
 use super::common::{Handled, SECOND_MS, unexpected};
 use crate::cluster::migration::wire::{ESTABLISHED, SNAPSHOT_FOLLOWS, SYNC_ACCEPTED};
 use crate::cluster::migration::{
-    ChannelId, Dialect, Direction, Event, JobId, Message, Outcome, Stage, Step,
+    ChannelId, Dialect, Direction, Event, Job, JobId, Message, Outcome, Stage, Step,
 };
 use crate::cluster::state::NodeKey;
 use crate::cluster::{Cluster, NodeId, SlotSet};
@@ -13,6 +13,8 @@ use crate::resp::ErrorReply;
 const SECURE_MS_MAX: i64 = 5 * SECOND_MS;
 /// How long a takeover waits for this node's own handoff. Of two nodes that wait for each other, one gives up after half of it.
 const HANDOFF_WAIT_MS: i64 = 800;
+/// Valkey 9 keeps writes paused for at least this long after its grant, whatever its configuration.
+const VALKEY_PAUSE_MS: i64 = 2 * SECOND_MS;
 
 /// Slots that this node has taken.
 pub(super) struct Takeover {
@@ -109,6 +111,10 @@ impl Cluster {
                     self.enter(at, Stage::Snapshot);
                 } else {
                     self.jobs.active[at].attempt.main = Some(self.connect(source, Dialect::Redis)?);
+                    if self.is_redis(source) {
+                        self.jobs.active[at].attempt.awaits_settings = true;
+                        self.send_on_main(at, Message::AskSettings);
+                    }
                     self.send_on_main(at, Message::Introduce(self.my_id()));
                     self.enter(at, Stage::Introducing);
                 }
@@ -125,11 +131,19 @@ impl Cluster {
         let job = &mut self.jobs.active[at];
         let (id, source) = (job.id, job.source);
         match (job.dialect, job.stage, message) {
+            (Dialect::Redis, Stage::Introducing, Message::Settings(settings)) => {
+                (job.attempt.source_settings, job.attempt.awaits_settings) =
+                    (Some(settings), false);
+            }
+            // CONFIG may be renamed on the source. This node's own settings apply then.
+            (Dialect::Redis, Stage::Introducing, Message::Error(_))
+                if job.attempt.awaits_settings =>
+            {
+                job.attempt.awaits_settings = false;
+            }
             (Dialect::Redis, Stage::Introducing, Message::Status(_)) => {
                 let request = Message::Sync(id, job.slots.clone());
-                let key = self.nodes.find(&source);
-                job.attempt.accepts_refusal =
-                    key.is_some_and(|key| self.nodes[key].secret.is_none());
+                self.jobs.active[at].attempt.accepts_refusal = !self.is_redis(source);
                 self.send_on_main(at, request);
                 self.enter(at, Stage::Proposing);
             }
@@ -166,13 +180,12 @@ impl Cluster {
                 self.send_on_main(at, Message::RequestTakeover);
                 self.enter(at, Stage::Paused);
             }
+            (Dialect::Redis, Stage::Streaming, Message::GrantedAfter(ms)) => {
+                job.attempt.granted_after_ms = Some(ms);
+            }
             (Dialect::Valkey, Stage::Paused, Message::Granted)
             | (Dialect::Redis, Stage::Streaming, Message::StreamEnd) => {
-                // The source pauses for its timeout from the grant on. In the Valkey dialect that is after our request.
-                job.attempt.paused_ms = match job.dialect {
-                    Dialect::Valkey => job.changed_ms,
-                    Dialect::Redis => self.jobs.ticked_ms.max(job.changed_ms),
-                };
+                self.jobs.active[at].attempt.paused_ms = self.earliest_pause_ms(at);
                 self.step(Step::Seal(ticket));
                 self.enter(at, Stage::Granted);
             }
@@ -194,10 +207,45 @@ impl Cluster {
     }
 
     fn acknowledge(&mut self, at: usize) {
+        let lag_max = self.source_lag_max(at);
         let job = &mut self.jobs.active[at];
-        job.attempt.applied = job.attempt.applied.max(job.progress.offset);
-        let message = Message::Applied(job.attempt.applied);
-        self.send_on_main(at, message);
+        let offset = job.attempt.applied.max(job.progress.offset);
+        job.attempt.applied = offset;
+        job.attempt.acks.add(offset, self.now_ms, lag_max);
+        self.send_on_main(at, Message::Applied(offset));
+    }
+
+    /// The lag at which a Redis-dialect source pauses writes.
+    fn source_lag_max(&self, at: usize) -> u64 {
+        let settings = self.jobs.active[at].attempt.source_settings;
+        settings.map_or(self.jobs.limits.unapplied_max, |it| it.unapplied_max)
+    }
+
+    /// On the grant: the earliest time at which the source's pause timeout can have started. The grant may have been delayed for
+    /// any time, in the network or on this node, so the result derives from the send time of a message that caused it.
+    fn earliest_pause_ms(&mut self, at: usize) -> i64 {
+        let lag_max = self.source_lag_max(at);
+        let job = &mut self.jobs.active[at];
+        let requested_ms = job.changed_ms; // the stage began with REQUEST-FAILOVER, or with the first ACK
+        match (job.dialect, job.attempt.granted_after_ms) {
+            (Dialect::Valkey, _) => requested_ms,
+            (Dialect::Redis, Some(ms)) => requested_ms.saturating_add(ms.max(0)).min(self.now_ms),
+            (Dialect::Redis, None) => {
+                let sent_ms = job.attempt.acks.earliest_ms(job.progress.offset, lag_max);
+                sent_ms.unwrap_or(requested_ms)
+            }
+        }
+    }
+
+    /// Whether half of the source's pause may have passed. The other half is for the claim to reach the source.
+    fn is_too_late(&self, job: &Job) -> bool {
+        let attempt = &job.attempt;
+        let source_timeout_ms = match job.dialect {
+            Dialect::Redis => attempt.source_settings.map(|it| it.pause_timeout_ms),
+            Dialect::Valkey => (!attempt.accepts_refusal).then_some(VALKEY_PAUSE_MS),
+        };
+        self.is_stale(attempt.paused_ms)
+            || source_timeout_ms.is_some_and(|ms| self.now_ms - attempt.paused_ms > ms / 2)
     }
 
     fn source_epoch(&self, at: usize) -> u64 {
@@ -217,8 +265,7 @@ impl Cluster {
         }
         self.check_can_hand_off()?;
         // A new epoch would beat the claim of a node to which this one has granted other slots.
-        let mut jobs = self.jobs.active.iter();
-        if jobs.any(|job| job.is_handing_off() && job.stage == Stage::Granted) {
+        if self.jobs.has_granted() {
             let job = &self.jobs.active[at];
             let wait_ms = HANDOFF_WAIT_MS / if job.target < job.source { 2 } else { 1 };
             return match self.now_ms - job.changed_ms < wait_ms {
@@ -227,9 +274,8 @@ impl Cluster {
             };
         }
         let job = &self.jobs.active[at];
-        // A source that gives up waiting takes a new epoch.
-        if self.is_stale(job.attempt.paused_ms) || job.attempt.source_epoch != self.source_epoch(at)
-        {
+        // A Slotwise source that gives up waiting takes a new epoch.
+        if self.is_too_late(job) || job.attempt.source_epoch != self.source_epoch(at) {
             return Err("The source may have resumed writes before the takeover".to_owned());
         }
         let takeover = Takeover {

@@ -9,6 +9,7 @@ use crate::base::allocator::Account;
 use crate::base::slot::key_slot;
 use crate::cluster::migration::Message;
 use crate::cluster::migration::transfer::{Batch, Order, Report, Signals, Transfer};
+use crate::cluster::migration::wire::SourceSettings;
 use crate::command::admit;
 use crate::command::keys::routed_places;
 use crate::command::table::commands;
@@ -155,6 +156,13 @@ impl<'a> Reader<'a> {
         if first_key == 0 || args.is(0, "SPUBLISH") {
             if args.is(0, "CLUSTER") && args.len() > 2 && args.is(1, "SYNCSLOTS") {
                 return self.on_message(args);
+            }
+            if command.is_none()
+                && let Some(settings) =
+                    SourceSettings::parse(&args.iter_from(0).collect::<Vec<_>>())
+            {
+                self.report(Message::Settings(settings));
+                return Ok(());
             }
             let is_select = args.is(0, "SELECT");
             if is_select {
