@@ -171,10 +171,20 @@ impl SlotMap {
         &self.facts
     }
 
-    /// Whether this node or its primary owns the slot. Then subscribers of its sharded channels stay.
+    /// Whether this node or its primary owns the slot.
     pub fn is_of_my_group(&self, slot: Slot) -> bool {
         let owner = self.owner_at(slot);
         owner == Some(self.facts.myself) || owner.is_some() && owner == self.facts.primary
+    }
+
+    /// Whether clients may stay subscribed to the slot's sharded channels. ASKING admits them while the slot is imported.
+    pub fn has_channels(&self, slot: Slot) -> bool {
+        self.is_of_my_group(slot) || self.is_here(slot)
+    }
+
+    /// Whether this map lacks the channels of a slot that `old` has.
+    pub fn drops_channels_of(&self, old: &SlotMap) -> bool {
+        (0..SLOTS as Slot).any(|slot| old.has_channels(slot) && !self.has_channels(slot))
     }
 }
 

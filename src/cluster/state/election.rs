@@ -232,7 +232,6 @@ impl Cluster {
         let slots: Vec<Slot> = self.nodes[old].slots.iter().collect();
         for slot in slots {
             self.unbind(slot);
-            self.unbound.insert(slot);
             self.bind(slot, self.myself);
         }
         self.check_health();

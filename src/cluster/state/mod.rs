@@ -149,8 +149,6 @@ pub struct Cluster {
     suspects: Vec<NodeKey>,
     /// Counts packets with gossip.
     gossip_round: u64,
-    /// Slots of this node's replica group that have changed hands in this turn.
-    unbound: SlotSet,
     todo: Todo,
     /// The next tick saves, durably.
     owes_save: bool,
@@ -248,10 +246,6 @@ impl Cluster {
         }
         if self.todo.pong {
             self.broadcast_pong(false);
-        }
-        if !self.unbound.is_empty() {
-            let slots = std::mem::take(&mut self.unbound);
-            self.act(Action::DropSubscribers(slots));
         }
         if self.todo.map {
             self.publish_map();

@@ -55,8 +55,6 @@ impl Cluster {
             format!("Node configuration loaded, I'm {id}"),
         );
         cluster.check_health_soon();
-        // Loading the slots was no change that subscribers have to know of.
-        cluster.unbound.clear();
         cluster
     }
 
@@ -94,7 +92,6 @@ impl Cluster {
             ticks: 0,
             suspects: Vec::new(),
             gossip_round: 0,
-            unbound: SlotSet::default(),
             todo: Default::default(),
             owes_save: false,
             strangers: Seldom::new(),

@@ -37,9 +37,6 @@ impl Cluster {
         node.slot_count -= 1;
         self.unclaimed.remove(slot);
         self.todo.map = true;
-        if key == self.myself || self.me().primary == Some(key) {
-            self.unbound.insert(slot);
-        }
         true
     }
 

@@ -40,6 +40,8 @@ pub(crate) struct Subscribers {
     /// Number of clients with subscriptions, and of clients that track keys.
     clients: u64,
     trackers: u64,
+    /// A client may still be subscribed to a slot that this node has stopped serving.
+    has_unserved: bool,
 }
 
 impl Subscribers {
@@ -59,7 +61,7 @@ impl Subscribers {
     #[inline]
     pub fn is_due(&self) -> bool {
         let awaited = self.unconfirmed.back().map_or(0, |last| last.0);
-        !self.changes.is_empty() || awaited > self.announced
+        !self.changes.is_empty() || awaited > self.announced || self.has_unserved
     }
 
     /// Adds or removes subscriptions and writes the confirmations into `out`. `held` are the shards of a running EXEC.
@@ -215,6 +217,9 @@ impl Subscribers {
 
     /// Holds back a connection whose subscriptions have changed, with its written reply, until all shards know them.
     pub fn await_confirmation(&mut self, cx: &Context, connection: &mut Connection) {
+        // The slot of an SSUBSCRIBE may have moved since its EXEC was admitted.
+        self.has_unserved |=
+            connection.unconfirmed && !unserved_channels(cx, connection).is_empty();
         if self.hold_unconfirmed(cx, connection) {
             connection.state.wait_for(Awaited::Confirmation);
         }
@@ -249,12 +254,9 @@ impl Subscribers {
         true
     }
 
-    fn end_sharded(&mut self, cx: &mut Context, connection: &mut Connection, slots: &SlotSet) {
+    fn end_sharded(&mut self, cx: &mut Context, connection: &mut Connection) {
+        let lost = unserved_channels(cx, connection);
         let mut subscriptions = connection.client.subscriptions.take().unwrap_or_default();
-        let lost = subscriptions
-            .of(Topic::Shard)
-            .filter(|name| slots.contains(key_slot(name)));
-        let lost: Vec<Box<[u8]>> = lost.map(Box::from).collect();
         let (mut out, was_unconfirmed) = (Vec::new(), connection.unconfirmed);
         for name in lost {
             subscriptions.remove(Topic::Shard, &name);
@@ -279,6 +281,9 @@ impl Subscribers {
 impl Clients {
     /// Announces the turn's changes to all shards.
     pub fn announce_changes(&mut self, cx: &mut Context) {
+        if self.subscribers.has_unserved {
+            self.end_unserved_subscriptions(cx);
+        }
         let own = cx.index;
         let changes: Arc<[Change]> = std::mem::take(&mut self.subscribers.changes).into();
         self.subscribers.announced += 1;
@@ -356,16 +361,36 @@ impl Clients {
         self.resume(cx, connection);
     }
 
-    /// Ends the subscriptions to shard channels of slots that have moved.
-    pub fn on_drop_subscribers(&mut self, cx: &mut Context, slots: &SlotSet) {
+    /// Handles `CoreMessage::DropSubscribers`.
+    pub fn on_drop_subscribers(&mut self, cx: &mut Context, _: &SlotSet) {
+        self.end_unserved_subscriptions(cx);
+    }
+
+    /// Ends the subscriptions to the sharded channels of slots that this node does not serve.
+    pub fn end_unserved_subscriptions(&mut self, cx: &mut Context) {
+        // The client of a running script is out of reach until the script ends.
+        self.subscribers.has_unserved = cx.scripting.runs();
+        // A running EXEC has to send its confirmations first: see `await_confirmation`.
+        let is_in_exec = |it: &Connection| it.unconfirmed && it.state.waits_for(Awaited::Task);
         for place in self
             .connections
-            .find(|it| it.client.subscriptions(Topic::Shard) > 0)
+            .find(|it| it.client.subscriptions(Topic::Shard) > 0 && !is_in_exec(it))
         {
             if let Some(mut connection) = self.connections.take(place) {
-                self.subscribers.end_sharded(cx, &mut connection, slots);
+                self.subscribers.end_sharded(cx, &mut connection);
                 self.put_back(cx, connection);
             }
         }
     }
+}
+
+/// A client's sharded channels whose slots this node does not serve.
+fn unserved_channels(cx: &Context, connection: &Connection) -> Vec<Box<[u8]>> {
+    let (Some(map), Some(subscriptions)) = (cx.slots.map(), &connection.client.subscriptions)
+    else {
+        return Vec::new();
+    };
+    let channels = subscriptions.of(Topic::Shard);
+    let unserved = channels.filter(|name| !map.has_channels(key_slot(name)));
+    unserved.map(Box::from).collect()
 }

@@ -16,6 +16,7 @@ use crate::command::routing::{of_transaction, presence, request_of, route_on, ro
 use crate::command::spec::Flags;
 use crate::command::table::Registered;
 use crate::command::transactions::is_exec;
+use crate::keyspace::blocked::Waiter;
 use crate::net::Connection;
 use crate::resp::ErrorReply;
 use crate::resp::request::{Args, Caller};
@@ -86,7 +87,7 @@ impl Slots {
 impl Clients {
     /// Takes a new map, by which requests are judged from now on.
     pub fn take_slot_map(&mut self, cx: &mut Context, map: Arc<SlotMap>) {
-        let old = cx.slots.map.replace(map);
+        let old = cx.slots.map.replace(map.clone());
         cx.slots.map_due = true;
         if let Some(shard) = &mut cx.shard {
             cx.slots.update(shard);
@@ -96,6 +97,9 @@ impl Clients {
                 self.redirect_if_moved(cx, &mut connection);
                 self.put_back(cx, connection);
             }
+        }
+        if old.as_ref().is_some_and(|old| map.drops_channels_of(old)) {
+            self.end_unserved_subscriptions(cx);
         }
         if old.is_some_and(|old| old.holds_writes()) {
             self.resume_paused(cx);
@@ -210,6 +214,24 @@ pub fn redirection_on_held<'a>(
         of_transaction(request)
     };
     route_on(shard, &keys, &request).err()
+}
+
+/// The same for a blocked request that is about to run again. Its key may have changed because it was moved to another node,
+/// and the shard may know of a new owner before the client's home core does.
+pub fn redirection_of_waiter(
+    cx: &Context,
+    held: &[&mut Shard],
+    waiter: &Waiter,
+) -> Option<ErrorReply> {
+    cx.slots.map()?;
+    let slot = key_slot(waiter.keys().next()?);
+    let shard = held.iter().find(|shard| shard.has_slot(slot))?;
+    shard.slot_map.as_ref().filter(|map| !map.serves(slot))?;
+    let (command, args) = (
+        cx.table.by_id(waiter.command),
+        waiter.args.args(waiter.caller),
+    );
+    redirection_on_shard(cx, shard, command, &args)
 }
 
 /// The same for one command and its shard.

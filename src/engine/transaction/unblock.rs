@@ -21,6 +21,7 @@ use crate::transaction::{Transaction, Work};
 
 use crate::command::charge::charge;
 use crate::engine::clients::blocked::remove_waiter;
+use crate::engine::cluster::slots::redirection_of_waiter;
 use crate::engine::context::{Context, Held, begin_unit_on, shard_for, shard_refs};
 use crate::engine::core::Core;
 use crate::engine::persistence::log::end_unit_on;
@@ -171,7 +172,10 @@ impl Core {
             });
         }
         self.cx.clock.restart(ticks());
-        let is_mistyped = waiter.has_mistyped() && meets_other_type(&self.cx, held, waiter);
+        let refusal = redirection_of_waiter(&self.cx, held, waiter).or_else(|| {
+            let is_mistyped = waiter.has_mistyped() && meets_other_type(&self.cx, held, waiter);
+            is_mistyped.then_some(ErrorReply::WRONG_TYPE)
+        });
         let args = waiter.args.args(waiter.caller);
         let mut refs = held
             .iter_mut()
@@ -181,9 +185,9 @@ impl Core {
         let mut shards = Shards::for_waiter(&mut refs, self.cx.shards, waiter);
         shards.iter_mut().for_each(|shard| shard.effects.begin());
         let mut out = Vec::new();
-        let outcome = match is_mistyped {
-            true => Err(ErrorReply::WRONG_TYPE),
-            false => plan(
+        let outcome = match refusal {
+            Some(error) => Err(error),
+            None => plan(
                 &mut shards,
                 &args,
                 &mut Reply::new(&mut out, args.caller.resp3),
