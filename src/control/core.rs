@@ -274,7 +274,7 @@ impl Control {
         for message in self.mail.drain(..portion).collect::<Vec<_>>() {
             self.on_message(message);
         }
-        self.drain_stream_portion();
+        self.stream_turn();
         self.continue_trim();
         let now = steady_ms();
         if now >= self.next_cron_ms {
@@ -458,16 +458,19 @@ impl Control {
                 self.shut_down(order, Some((from, ticket)));
             }
             ControlAsk::Replication { note } | ControlAsk::ReplicationAfterChange { note } => {
-                let mut report = Box::new(self.report());
-                if matches!(ask, ControlAsk::ReplicationAfterChange { .. }) {
-                    report.link = self.link_report_after_change();
-                }
-                self.answer(from, ticket, CoreAnswer::Replication { report, note });
+                let after_change = matches!(ask, ControlAsk::ReplicationAfterChange { .. });
+                self.when_merged(move |control| {
+                    let mut report = Box::new(control.report());
+                    if after_change {
+                        report.link = control.link_report_after_change();
+                    }
+                    control.answer(from, ticket, CoreAnswer::Replication { report, note });
+                });
             }
-            ControlAsk::CountReplicas { on_disk } => {
-                let replicas = self.count_replicas(on_disk);
-                self.answer(from, ticket, CoreAnswer::Count(replicas));
-            }
+            ControlAsk::CountReplicas { on_disk } => self.when_merged(move |control| {
+                let replicas = control.count_replicas(on_disk);
+                control.answer(from, ticket, CoreAnswer::Count(replicas));
+            }),
             ControlAsk::DebugStream(command) => {
                 self.debug_stream(command);
                 self.answer(from, ticket, CoreAnswer::Done);

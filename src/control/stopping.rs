@@ -122,9 +122,9 @@ impl Control {
     }
 
     fn replicas_are_ready(&mut self) -> bool {
-        self.drain_stream();
+        let is_merged = self.merge_stream();
         let offset = self.offset_of_changes();
-        self.replicas.iter().all(|replica| replica.acked >= offset)
+        is_merged && self.replicas.iter().all(|replica| replica.acked >= offset)
     }
 
     /// Continues a stop when all replicas have caught up, or when the time is over.

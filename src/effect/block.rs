@@ -75,7 +75,24 @@ pub struct Part {
     pub marks: usize,
 }
 
+impl Mark {
+    /// Bytes of memory that the mark takes.
+    pub fn size(&self) -> usize {
+        size_of::<Mark>()
+            + match &self.what {
+                Marked::ReplicasOnly { bytes, .. } => bytes.len(),
+                Marked::Part(part) => size_of_val(&*part.shards),
+                _ => 0,
+            }
+    }
+}
+
 impl Block {
+    /// Bytes of memory that the block takes, without spare capacity. Linear in the number of marks.
+    pub fn size(&self) -> usize {
+        size_of::<Block>() + self.bytes.len() + self.marks.iter().map(Mark::size).sum::<usize>()
+    }
+
     /// Whether there is nothing in it.
     pub fn is_empty(&self) -> bool {
         self.bytes.is_empty() && self.marks.is_empty() && self.barrier.is_none()

@@ -12,7 +12,7 @@ mod block;
 mod stream;
 mod tap;
 
-pub use block::{Block, Mark, Marked, Part};
+pub use block::{Block, Marked, Part};
 pub use stream::{
     Audience, EPOCH_MARK, Effects, MOMENT_MARK, SEAL_MARK, Step, TIME_MARK, TRANSACTION_MARK,
 };

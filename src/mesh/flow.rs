@@ -2,22 +2,22 @@
 //!
 //! The producing end belongs to the shard and travels with it; the core that holds the shard forwards what a turn has recorded.
 //! Blocks go through one ring, and their memory comes back through another, so a steady stream allocates nothing. Neither end
-//! waits: blocks that do not fit into the ring are kept at the producing end, and if more is under way than the limit, the flow
-//! is lost: nothing more is forwarded, and replicas start again with a full sync.
+//! waits for the other: blocks that do not fit into the ring go to an overflow queue under a short lock. If the blocks that have
+//! not been merged exceed the limit, the flow is lost: nothing more is forwarded, and replicas start again with a full sync.
 //!
 //! Each block draws a stamp from one counter before it is sent, and no reply that depends on it is sent earlier. So what a
-//! client does after a reply has a higher stamp, on any shard; and a consumer that reads the counter and then empties the rings
-//! has all blocks below the value read ([`FlowEnd::complete_below`]).
+//! client does after a reply has a higher stamp, on any shard; and a consumer that reads the counter and then empties the flows
+//! has everything that the blocks below the value read depend on ([`collect`]). This requires that a sent block is always within
+//! the consumer's reach and never grows: a producer that held blocks back would let other shards overtake them.
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 
 use super::ring::{Receiver, Sender, channel};
-use super::sync::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use super::sync::{AtomicBool, AtomicU64, AtomicUsize, Mutex, Ordering, lock};
 use crate::effect::{Block, Effects};
 
-/// Most blocks in the ring; a turn makes one.
-const BLOCKS: usize = 256;
+/// Most blocks in the ring; a turn makes one. The loom model fills the ring with one block.
+const BLOCKS: usize = if cfg!(loom) { 1 } else { 256 };
 /// Largest block whose memory is returned for reuse, and the number of such blocks.
 const KEEP_BYTES: usize = 128 * 1024;
 const SPARES: usize = 4;
@@ -43,16 +43,15 @@ impl Counter {
 /// The shared counter.
 pub type Stamps = Arc<Counter>;
 
-/// No block is kept.
-const NOTHING: u64 = u64::MAX;
-
 /// What both ends share.
 #[derive(Debug)]
 struct Shared {
     stamps: Stamps,
-    /// The stamp of the first block that did not fit into the ring.
-    kept_from: AtomicU64,
-    /// Bytes forwarded and not taken yet.
+    /// Blocks that follow those in the ring.
+    overflow: Mutex<Vec<Block>>,
+    /// `overflow` has blocks, so the producer must not use the ring. Changed only under the lock.
+    overflows: AtomicBool,
+    /// Size of the blocks that have been sent and not given back.
     under_way: AtomicUsize,
     /// Some effects were not forwarded.
     lost: AtomicBool,
@@ -63,8 +62,6 @@ pub struct Flow {
     blocks: Sender<Block>,
     spare: Receiver<Block>,
     shared: Arc<Shared>,
-    /// Blocks that did not fit into the ring.
-    kept: VecDeque<Block>,
     /// Most bytes under way.
     limit: usize,
 }
@@ -82,7 +79,8 @@ pub fn flow(limit: usize, stamps: Stamps) -> (Flow, FlowEnd) {
     let (returned, spare) = channel(SPARES);
     let shared = Arc::new(Shared {
         stamps,
-        kept_from: AtomicU64::new(NOTHING),
+        overflow: Mutex::default(),
+        overflows: AtomicBool::default(),
         under_way: AtomicUsize::default(),
         lost: AtomicBool::default(),
     });
@@ -90,7 +88,6 @@ pub fn flow(limit: usize, stamps: Stamps) -> (Flow, FlowEnd) {
         blocks,
         spare,
         shared: shared.clone(),
-        kept: VecDeque::new(),
         limit,
     };
     let taker = FlowEnd {
@@ -101,76 +98,84 @@ pub fn flow(limit: usize, stamps: Stamps) -> (Flow, FlowEnd) {
     (producer, taker)
 }
 
+/// Passes all blocks that have been sent to `take`, with the index of their flow. The flows share one counter. Returns the stamp
+/// below which blocks may be merged: a block with a lower stamp that is still missing has not been acknowledged to any client.
+pub fn collect(flows: &mut [FlowEnd], mut take: impl FnMut(usize, Block)) -> u64 {
+    // The counter is read first: what was sent until then, and what it depends on, is among the blocks.
+    let below = flows.first().map_or(0, |flow| flow.shared.stamps.next());
+    for (index, flow) in flows.iter_mut().enumerate() {
+        flow.take_all(|block| take(index, block));
+    }
+    below
+}
+
 impl Flow {
     /// Forwards what `effects` has recorded since the last call. True if there is something new for the consuming end.
     #[inline]
     pub fn hand_on(&mut self, effects: &mut Effects) -> bool {
-        if effects.has_to_hand_on() {
-            effects.hand_on(self.open());
+        let has_some = effects.has_to_hand_on();
+        if has_some {
+            self.send(effects, None);
         }
-        !self.kept.is_empty() && self.send()
+        has_some
     }
 
     /// Marks a cut: everything before it has been forwarded.
-    pub fn barrier(&mut self, effects: &mut Effects, number: u64) -> bool {
-        let block = self.open();
-        effects.hand_on(block);
-        block.barrier = Some(number);
-        self.send()
+    pub fn barrier(&mut self, effects: &mut Effects, number: u64) {
+        self.send(effects, Some(number));
     }
 
-    /// The block that is being filled. A barrier is always the last thing in its block.
-    fn open(&mut self) -> &mut Block {
-        if self.kept.back().is_none_or(|block| block.barrier.is_some()) {
-            let mut block = self.spare.pop().unwrap_or_default();
-            block.stamp = self.shared.stamps.draw();
-            self.kept.push_back(block);
-        }
-        self.kept.back_mut().expect("one has just been put there")
-    }
-
-    fn send(&mut self) -> bool {
-        let kept: usize = self.kept.iter().map(|block| block.bytes.len()).sum();
-        let under_way = self.shared.under_way.load(Ordering::Relaxed);
-        if under_way + kept > self.limit || self.shared.lost.load(Ordering::Relaxed) {
-            self.shared.lost.store(true, Ordering::Release);
+    fn send(&mut self, effects: &mut Effects, barrier: Option<u64>) {
+        let shared = &*self.shared;
+        let mut block = self.spare.pop().unwrap_or_default();
+        effects.hand_on(&mut block);
+        let mut size = block.size();
+        let under_way = shared.under_way.load(Ordering::Relaxed);
+        if under_way + size > self.limit || shared.lost.load(Ordering::Relaxed) {
+            shared.lost.store(true, Ordering::Release);
+            if barrier.is_none() {
+                return;
+            }
             // Barriers are passed on all the same, since cuts wait for them.
-            self.kept.retain(|block| block.barrier.is_some());
-            for block in &mut self.kept {
-                (block.bytes, block.marks) = (Vec::new(), Vec::new());
-            }
+            block = Block::default();
+            size = block.size();
         }
-        let mut has_sent = false;
-        let was_kept = self.shared.kept_from.load(Ordering::Relaxed) != NOTHING;
-        while let Some(block) = self.kept.pop_front() {
-            let bytes = block.bytes.len();
-            self.shared.under_way.fetch_add(bytes, Ordering::Relaxed);
-            if let Err(block) = self.blocks.push(block) {
-                self.shared.under_way.fetch_sub(bytes, Ordering::Relaxed);
-                self.shared.kept_from.store(block.stamp, Ordering::SeqCst);
-                self.kept.push_front(block);
-                return has_sent;
-            }
-            has_sent = true;
+        shared.under_way.fetch_add(size, Ordering::Relaxed);
+        (block.barrier, block.stamp) = (barrier, shared.stamps.draw());
+        let pushed = match shared.overflows.load(Ordering::Acquire) {
+            true => Err(block),
+            false => self.blocks.push(block),
+        };
+        if let Err(block) = pushed {
+            let mut overflow = lock(&shared.overflow);
+            overflow.push(block);
+            shared.overflows.store(true, Ordering::Release);
         }
-        if was_kept {
-            self.shared.kept_from.store(NOTHING, Ordering::SeqCst);
-        }
-        has_sent || self.shared.lost.load(Ordering::Relaxed)
     }
 }
 
 impl FlowEnd {
-    /// Takes the oldest block.
-    pub fn take(&mut self) -> Option<Block> {
-        let block = self.blocks.pop()?;
-        let bytes = block.bytes.len();
-        self.shared.under_way.fetch_sub(bytes, Ordering::Relaxed);
-        Some(block)
+    /// Takes all blocks that have been sent, oldest first.
+    fn take_all(&mut self, mut take: impl FnMut(Block)) {
+        // Read before the ring is emptied. While the flag is set the ring gets no blocks, so it ends with the one that precedes
+        // the overflow.
+        let overflows = self.shared.overflows.load(Ordering::Acquire);
+        while let Some(block) = self.blocks.pop() {
+            take(block);
+        }
+        if overflows {
+            let mut overflow = lock(&self.shared.overflow);
+            self.shared.overflows.store(false, Ordering::Release);
+            let blocks = std::mem::take(&mut *overflow);
+            drop(overflow);
+            blocks.into_iter().for_each(take);
+        }
     }
 
-    /// Returns the memory of a block.
+    /// Returns a block that has been merged. Until then it counts against the limit.
     pub fn give_back(&mut self, mut block: Block) {
+        let size = block.size();
+        self.shared.under_way.fetch_sub(size, Ordering::Relaxed);
         if block.bytes.capacity() <= KEEP_BYTES {
             block.bytes.clear();
             block.marks.clear();
@@ -181,10 +186,10 @@ impl FlowEnd {
 
     /// Whether there is a block to take.
     pub fn has_some(&mut self) -> bool {
-        !self.blocks.is_empty()
+        !self.blocks.is_empty() || self.shared.overflows.load(Ordering::Acquire)
     }
 
-    /// Bytes forwarded and not taken yet.
+    /// Bytes forwarded and not merged yet.
     pub fn under_way(&self) -> usize {
         self.shared.under_way.load(Ordering::Relaxed)
     }
@@ -193,24 +198,9 @@ impl FlowEnd {
     pub fn is_lost(&self) -> bool {
         self.shared.lost.load(Ordering::Acquire)
     }
-
-    /// Whether the producer keeps blocks that did not fit into the ring.
-    pub fn is_stuck(&self) -> bool {
-        self.shared.kept_from.load(Ordering::SeqCst) != NOTHING
-    }
-
-    /// The stamps drawn so far by all flows that share the counter. Read this before emptying the rings.
-    pub fn stamps(&self) -> u64 {
-        self.shared.stamps.next()
-    }
-
-    /// A consumer that has emptied the ring after reading `stamps` has all blocks of this flow below the returned stamp.
-    pub fn complete_below(&self, stamps: u64) -> u64 {
-        stamps.min(self.shared.kept_from.load(Ordering::SeqCst))
-    }
 }
 
-#[cfg(test)]
+#[cfg(all(test, not(loom)))]
 mod tests {
     use super::*;
     use crate::resp::request::{Caller, OwnedArgs};
@@ -228,50 +218,52 @@ mod tests {
         effects
     }
 
-    #[test]
-    fn blocks_arrive_in_order_whatever_the_ring_has_room_for() {
-        let (mut from, mut to) = flow(1 << 20, Stamps::default());
-        let mut effects = streaming();
-        let mut sent = Vec::new();
-        for number in 0..3 * BLOCKS {
-            change(&mut effects, &number.to_string());
-            sent.extend_from_slice(effects.recorded());
-            from.hand_on(&mut effects);
-            effects.clear();
-        }
-        assert!(to.is_stuck());
-        assert!(to.complete_below(to.stamps()) <= BLOCKS as u64);
-        let mut got = Vec::new();
-        while let Some(block) = to.take() {
-            got.extend_from_slice(&block.bytes);
-            to.give_back(block);
-        }
-        assert!(got.len() < sent.len() && sent.starts_with(&got));
-        from.barrier(&mut effects, 7);
-        let mut barrier = None;
-        while let Some(block) = to.take() {
-            got.extend_from_slice(&block.bytes);
-            barrier = block.barrier;
-            to.give_back(block);
-        }
-        assert_eq!((got, barrier, to.is_lost()), (sent, Some(7), false));
-        assert!(!to.is_stuck());
+    fn collected(end: &mut FlowEnd) -> Vec<Block> {
+        let mut blocks = Vec::new();
+        let below = collect(std::slice::from_mut(end), |_, block| blocks.push(block));
+        assert!(blocks.iter().all(|block| block.stamp < below));
+        blocks
     }
 
     #[test]
-    fn a_flow_beyond_its_limit_is_lost_and_takes_no_more_memory() {
-        let (mut from, mut to) = flow(10_000, Stamps::default());
+    fn all_blocks_arrive_in_order_whatever_the_ring_has_room_for() {
+        let (mut from, mut to) = flow(1 << 20, Stamps::default());
         let mut effects = streaming();
-        for number in 0..1000 {
-            change(&mut effects, &number.to_string());
-            from.hand_on(&mut effects);
-            effects.clear();
+        for count in [3 * BLOCKS, 1, BLOCKS] {
+            let mut sent = Vec::new();
+            for number in 0..count {
+                change(&mut effects, &number.to_string());
+                sent.extend_from_slice(effects.recorded());
+                from.hand_on(&mut effects);
+                effects.clear();
+            }
+            from.barrier(&mut effects, 7);
+            let blocks = collected(&mut to);
+            assert_eq!((blocks.len(), blocks[count].barrier), (count + 1, Some(7)));
+            let got = blocks.iter().flat_map(|block| &block.bytes);
+            assert!(got.eq(&sent));
+            blocks.into_iter().for_each(|block| to.give_back(block));
+            assert!(!to.is_lost() && !to.has_some() && to.under_way() == 0);
         }
-        assert!(to.is_lost() && from.kept.is_empty());
-        let mut bytes = 0;
-        while let Some(block) = to.take() {
-            bytes += block.bytes.len();
+    }
+
+    #[test]
+    fn everything_that_is_not_merged_counts_against_the_limit() {
+        let write: fn(&mut Effects) = |effects| change(effects, "key");
+        let publish: fn(&mut Effects) = |effects| {
+            effects.tell_replicas(0, 2, [&b"PUBLISH"[..], &[b'x'; 500]].into_iter());
+        };
+        for record in [write, publish] {
+            let (mut from, mut to) = flow(10_000, Stamps::default());
+            let (mut effects, mut unmerged) = (streaming(), Vec::new());
+            for _ in 0..1000 {
+                record(&mut effects);
+                from.hand_on(&mut effects);
+                effects.clear();
+                unmerged.extend(collected(&mut to));
+            }
+            let size: usize = unmerged.iter().map(Block::size).sum();
+            assert!(to.is_lost() && (9_000..=10_000).contains(&size), "{size}");
         }
-        assert!(bytes <= 10_000);
     }
 }

@@ -1,29 +1,28 @@
 //! The mesh's synchronization: the standard library's, loom's when it is being modeled, or the simulator's in unit tests.
 //!
-//! `ring.rs`, `parking.rs` and `sleep.rs` use no other synchronization, so that tests/loom can include these files unchanged and
+//! `ring.rs`, `parking.rs`, `sleep.rs` and `flow.rs` use no other synchronization, so that tests/loom can include them unchanged and
 //! try every order in which threads may meet. In the server this module adds nothing.
 
 #[cfg(loom)]
 pub use loom::cell::UnsafeCell;
 #[cfg(loom)]
-pub use loom::sync::Arc;
+pub use loom::sync::atomic::{AtomicBool, AtomicPtr, AtomicU64, AtomicUsize, Ordering, fence};
 #[cfg(loom)]
-pub use loom::sync::atomic::{AtomicBool, AtomicPtr, AtomicUsize, Ordering, fence};
+pub use loom::sync::{Arc, Mutex, MutexGuard};
 
-#[cfg(not(loom))]
-pub use std::sync::Arc;
 #[cfg(not(any(loom, test)))]
 pub use std::sync::atomic::{AtomicBool, AtomicPtr, AtomicU64, AtomicUsize};
 #[cfg(not(loom))]
 pub use std::sync::atomic::{Ordering, fence};
+#[cfg(not(loom))]
+pub use std::sync::{Arc, Mutex, MutexGuard};
 
 #[cfg(all(test, not(loom)))]
 pub use simulated::{AtomicBool, AtomicPtr, AtomicU64, AtomicUsize};
 
 /// Locks a mutex. A panic aborts the process, so a poisoned lock is never met.
-#[cfg(not(loom))]
-pub fn lock<T>(mutex: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {
-    #[cfg(test)]
+pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    #[cfg(all(test, not(loom)))]
     if let Some(guard) = simulated::lock(mutex) {
         return guard;
     }

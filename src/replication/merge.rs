@@ -10,15 +10,21 @@
 //!
 //! Within a step, a command that all shards recorded alike (FLUSHALL) is written once, after all that the parts did
 //! before it and before all that they did afterwards.
+//!
+//! The work is linear in the size of the blocks, and a run can stop between any two steps, so the caller can bound it.
 
 use std::collections::VecDeque;
 use std::ops::Range;
 
+use smallvec::SmallVec;
+
 use crate::base::number::format_i64;
-use crate::effect::{Block, Mark, Marked, Part};
+use crate::effect::{Block, Marked, Part};
 
 const MULTI: &[u8] = b"*1\r\n$5\r\nMULTI\r\n";
 const EXEC: &[u8] = b"*1\r\n$4\r\nEXEC\r\n";
+/// The work that a run counts for looking at one mark or one input, in bytes of copying.
+const VISIT: usize = 16;
 
 /// Receives the merged stream.
 pub trait Sink {
@@ -44,13 +50,13 @@ struct Input {
     db: Option<u32>,
     /// Blocks merged since the beginning.
     done: u64,
+    /// What the input has reached, if it waits there for other inputs.
+    waits: Option<Head>,
 }
 
-/// What stands at the head of an input when the effects of its shard alone have been written.
-#[derive(Debug, PartialEq, Eq)]
+/// What an input shares with others.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Head {
-    /// Nothing that it shares: the block is at its end.
-    Nothing,
     /// A part of a step.
     Part(u64),
     /// A barrier.
@@ -77,6 +83,8 @@ pub struct Merge {
     below: u64,
     /// The last run stopped before it had merged all of these.
     is_unfinished: bool,
+    /// The work of the current run: bytes copied, and [`VISIT`] for each mark and input looked at.
+    work: usize,
 }
 
 /// How many blocks of each input had been taken at one moment.
@@ -91,6 +99,7 @@ impl Merge {
             db: None,
             below: 0,
             is_unfinished: false,
+            work: 0,
         }
     }
 
@@ -104,9 +113,13 @@ impl Merge {
         self.db.unwrap_or(0)
     }
 
-    /// Forgets all that has not been merged: new flows begin.
+    /// Forgets all that has not been merged: new flows begin. Earlier positions count as passed.
     pub fn reset(&mut self) {
-        *self = Merge::new(self.inputs.len());
+        let Position(taken) = self.position();
+        *self = Merge::new(taken.len());
+        for (input, done) in self.inputs.iter_mut().zip(taken) {
+            input.done = done;
+        }
     }
 
     /// Takes a shard's next block.
@@ -137,7 +150,7 @@ impl Merge {
         left.map_or(self.below, |left| left.min(self.below))
     }
 
-    /// Whether the last run stopped early. Then [`Merge::go_on`] must be called before more blocks are taken.
+    /// Whether the last run stopped early.
     pub fn is_unfinished(&self) -> bool {
         self.is_unfinished
     }
@@ -154,71 +167,49 @@ impl Merge {
         self.inputs.iter().any(later)
     }
 
-    /// Merges blocks with stamps below `below`, in their order; all of these must have been taken. Stops early, after a
-    /// block, when it has merged `most` bytes.
-    pub fn run(&mut self, below: u64, most: usize, sink: &mut impl Sink) {
-        self.below = below;
-        self.go_on(most, sink);
-    }
-
-    /// Continues a run that has stopped early.
-    pub fn go_on(&mut self, most: usize, sink: &mut impl Sink) {
-        let below = self.below;
-        let mut merged = 0;
-        self.is_unfinished = false;
-        let mut heads: Vec<Option<Head>> = Vec::new();
-        heads.resize_with(self.inputs.len(), || None);
-        loop {
-            // The earliest block of the shards that do not wait for others.
-            let free = (0..self.inputs.len()).filter(|&shard| heads[shard].is_none());
-            let first = free
-                .filter_map(|shard| Some((self.inputs[shard].blocks.front()?.stamp, shard)))
-                .filter(|(stamp, _)| *stamp < below)
-                .min();
-            let Some((_, shard)) = first else {
-                return;
-            };
-            if merged >= most {
+    /// Merges blocks with stamps below `below`, in their order; all of these must have been taken. Stops early when its work
+    /// has reached `most`, after a transaction or a range of one shard's effects. Returns the work, in bytes of copying.
+    pub fn run(&mut self, below: u64, most: usize, sink: &mut impl Sink) -> usize {
+        (self.below, self.is_unfinished, self.work) = (below, false, 0);
+        while let Some(shard) = self.earliest() {
+            if self.work >= most {
                 self.is_unfinished = true;
-                return;
+                break;
             }
-            let input = &self.inputs[shard];
-            let length = input.blocks.front().map_or(0, |block| block.bytes.len());
-            let (at, done) = (input.at, input.done);
+            self.work += self.inputs.len() * VISIT;
             let head = self.run_own(shard, sink);
-            // Every run meets a block that waits, whose bytes count once.
-            let input = &self.inputs[shard];
-            merged += if input.done == done { input.at } else { length } - at;
+            self.inputs[shard].waits = head;
             match head {
-                Head::Nothing => {}
-                Head::Barrier(number) => {
-                    heads[shard] = Some(Head::Barrier(number));
-                    if heads
-                        .iter()
-                        .all(|head| *head == Some(Head::Barrier(number)))
-                    {
+                None => self.end_block(shard, sink),
+                Some(Head::Barrier(number)) => {
+                    if self.inputs.iter().all(|input| input.waits == head) {
                         sink.on_barrier(number, self.db());
                         self.forget_db(); // a replica that gets this copy knows no database
                         for shard in 0..self.inputs.len() {
                             self.end_block(shard, sink);
                         }
-                        heads.fill_with(|| None);
                     }
                 }
-                Head::Part(number) => {
-                    heads[shard] = Some(Head::Part(number));
-                    let waits = |one: &u16| heads[usize::from(*one)] == Some(Head::Part(number));
+                Some(Head::Part(_)) => {
+                    let waits = |one: &u16| self.inputs[usize::from(*one)].waits == head;
                     let part = self.part_of(shard).expect("the head is a part");
                     if part.shards.iter().all(waits) {
-                        let shards = part.shards.clone();
+                        let shards = SmallVec::<[u16; 16]>::from_slice(&part.shards);
                         self.run_step(&shards, sink);
-                        for &shard in &shards {
-                            heads[usize::from(shard)] = None;
-                        }
                     }
                 }
             }
         }
+        self.work
+    }
+
+    /// The shard with the earliest block that may be merged, among those that do not wait for others.
+    fn earliest(&self) -> Option<usize> {
+        let inputs = self.inputs.iter().enumerate();
+        let free = inputs.filter(|(_, input)| input.waits.is_none());
+        let stamps = free.filter_map(|(shard, input)| Some((input.blocks.front()?.stamp, shard)));
+        let (stamp, shard) = stamps.min()?;
+        (stamp < self.below).then_some(shard)
     }
 
     fn part_of(&self, shard: usize) -> Option<&Part> {
@@ -230,37 +221,34 @@ impl Merge {
         }
     }
 
-    /// Writes the effects of one shard alone, to the end of its first block or up to what it shares with others.
-    fn run_own(&mut self, shard: usize, sink: &mut impl Sink) -> Head {
+    /// Writes the effects of one shard alone, up to what it shares with others. `None` at the end of its first block.
+    fn run_own(&mut self, shard: usize, sink: &mut impl Sink) -> Option<Head> {
         let input = &self.inputs[shard];
-        let Some(block) = input.blocks.front() else {
-            return Head::Nothing;
-        };
-        let part = |mark: &Mark| match &mark.what {
-            Marked::Part(part) => Some((mark.at, part.number)),
-            _ => None,
-        };
-        let next = block.marks[input.mark..].iter().find_map(part);
-        let (end, barrier) = (block.bytes.len(), block.barrier);
-        // Messages keep one order over all shards, so they belong to no single shard.
-        let is_message = |mark: &Mark| matches!(mark.what, Marked::ReplicasOnly { .. });
-        let has_message = block.marks[input.mark..].iter().any(is_message);
-        sink.begin_run((!has_message).then_some(shard), self.db());
-        self.emit(shard, next.map_or(end, |(at, _)| at), None, sink);
-        match (next, barrier) {
-            (Some((_, number)), _) => Head::Part(number),
-            (None, Some(number)) => Head::Barrier(number),
-            (None, None) => {
-                self.end_block(shard, sink);
-                Head::Nothing
+        let block = input.blocks.front()?;
+        let (mut end, mut head) = (block.bytes.len(), block.barrier.map(Head::Barrier));
+        let mut source = Some(shard);
+        // The search must end at the next part: a block may hold very many of them.
+        for mark in &block.marks[input.mark..] {
+            self.work += VISIT;
+            match &mark.what {
+                Marked::Part(part) => {
+                    (end, head) = (mark.at, Some(Head::Part(part.number)));
+                    break;
+                }
+                // Messages keep one order over all shards, so they belong to no single shard.
+                Marked::ReplicasOnly { .. } => source = None,
+                _ => {}
             }
         }
+        sink.begin_run(source, self.db());
+        self.emit(shard, end, None, sink);
+        head
     }
 
     fn end_block(&mut self, shard: usize, sink: &mut impl Sink) {
         let input = &mut self.inputs[shard];
         if let Some(block) = input.blocks.pop_front() {
-            (input.at, input.mark) = (0, 0);
+            (input.at, input.mark, input.waits) = (0, 0, None);
             input.done += 1;
             sink.on_done(shard, block);
         }
@@ -290,6 +278,7 @@ impl Merge {
             let next = marks.get(*mark).filter(|mark| mark.at <= to);
             let until = next.map_or(to, |mark| mark.at);
             plain(&block.bytes, *at..until, *db, &mut self.db, sink);
+            self.work += VISIT + until - *at;
             *at = until;
             let Some(next) = next else {
                 return false;
@@ -305,6 +294,7 @@ impl Merge {
                 Marked::LogsOnly { length } => *at += length,
                 Marked::ReplicasOnly { db, bytes } => {
                     plain(bytes, 0..bytes.len(), Some(*db), &mut self.db, sink);
+                    self.work += bytes.len();
                 }
             }
             *mark += 1;
@@ -313,11 +303,12 @@ impl Merge {
 
     /// Writes a step whose parts are all at the heads.
     fn run_step(&mut self, shards: &[u16], sink: &mut impl Sink) {
-        let mut ends = Vec::with_capacity(shards.len());
+        let mut ends = SmallVec::<[PartEnd; 16]>::new();
         for &shard in shards {
             let part = self.part_of(shard.into()).expect("the head is a part");
             let (head, length, tail, marks) = (part.head, part.length, part.tail, part.marks);
             let input = &mut self.inputs[usize::from(shard)];
+            input.waits = None;
             input.mark += 1;
             ends.push(PartEnd {
                 at: input.at + length - tail,
@@ -763,6 +754,55 @@ mod tests {
     }
 
     #[test]
+    fn work_is_linear_in_the_transactions_of_a_block_and_bounded_in_each_run() {
+        const MOST: usize = 4096;
+        for (shards, width) in [(2, 2), (16, 2), (16, 16)] {
+            let work_for = |steps: usize| {
+                let mut model = Model::new(shards);
+                for step in 0..steps {
+                    let parts = (0..width).map(|part| (step + part) % shards);
+                    model.step(|model| parts.for_each(|shard| model.set(shard, 0, "key")));
+                }
+                let (mut merge, mut out) = (Merge::new(shards), Out::default());
+                for shard in 0..shards {
+                    model.hand_on(shard, None);
+                    merge.take(shard, model.ways[shard].pop_front().unwrap());
+                }
+                let mut total = 0;
+                while !merge.has_passed(&merge.position()) {
+                    let before = out.bytes.len();
+                    let work = merge.run(u64::MAX, MOST, &mut out);
+                    assert!((1..2 * MOST).contains(&work), "{work}");
+                    assert!(out.bytes.len() - before < 2 * MOST);
+                    total += work;
+                }
+                let execs = words(&out.bytes).into_iter().filter(|word| word == "EXEC");
+                assert_eq!(execs.count(), steps);
+                total
+            };
+            let (few, many) = (work_for(160), work_for(1600));
+            assert!(many <= 11 * few, "{shards} shards: {few} and {many}");
+        }
+    }
+
+    #[test]
+    fn messages_for_replicas_count_as_work() {
+        let (mut model, mut merge) = (Model::new(1), Merge::new(1));
+        for _ in 0..10 {
+            let parts = [&b"PUBLISH"[..], &[b'x'; 1000]].into_iter();
+            model.shards[0].tell_replicas(0, 2, parts);
+            model.hand_on(0, None);
+            merge.take(0, model.ways[0].pop_front().unwrap());
+        }
+        let mut out = Out::default();
+        merge.run(u64::MAX, 1000, &mut out);
+        assert!(merge.is_unfinished() && out.bytes.len() < 2000);
+        let position = merge.position();
+        merge.reset();
+        assert!(merge.has_passed(&position));
+    }
+
+    #[test]
     fn random_histories_keep_order_databases_whole_steps_and_whole_cuts() {
         for seed in 0..300 {
             let mut random = Random::new(seed);
@@ -813,9 +853,9 @@ mod tests {
                     }
                 }
                 merge.run(u64::MAX, 1 + below(200), &mut out);
-                while merge.is_unfinished() {
+                while merge.is_unfinished() && below(4) > 0 {
                     assert!(merge.has_more());
-                    merge.go_on(1 + below(200), &mut out);
+                    merge.run(u64::MAX, 1 + below(200), &mut out);
                 }
             }
             for shard in 0..shards {

@@ -31,6 +31,19 @@ impl Milestones {
         }
     }
 
+    /// A block with this stamp has arrived. It may have drawn its stamp before the last moments were noted and been sent only
+    /// after them, so their offsets are valid up to this stamp only.
+    pub fn retract(&mut self, stamp: u64) {
+        let mut earliest = None;
+        while let Some(&(_, offset)) = self.moments.back().filter(|last| last.0 > stamp) {
+            earliest = Some(offset);
+            self.moments.pop_back();
+        }
+        if let Some(offset) = earliest {
+            self.note(stamp, offset);
+        }
+    }
+
     /// Forgets more than half of the moments: some 64 remain for each factor of e in their age.
     fn thin_out(&mut self) {
         let Some(&newest) = self.moments.back() else {
@@ -78,6 +91,18 @@ mod tests {
         );
         milestones.clear();
         assert_eq!(milestones.behind(1), None);
+    }
+
+    #[test]
+    fn a_block_that_is_sent_late_is_not_covered_by_earlier_offsets() {
+        let mut milestones = Milestones::default();
+        milestones.note(3, 100);
+        milestones.note(6, 160); // the block with stamp 5 is still on its way
+        milestones.note(8, 200);
+        milestones.retract(5);
+        milestones.note(8, 250);
+        let offsets = [3, 5, 6, 8].map(|stamp| milestones.behind(stamp));
+        assert_eq!(offsets, [100, 160, 250, 250].map(Some));
     }
 
     #[test]

@@ -93,7 +93,7 @@ impl Control {
     pub(super) fn cached_reply(&mut self, ask: &ClusterAsk) -> Option<Vec<u8>> {
         let name = ask.args.get(1)?.to_ascii_uppercase();
         if name == b"SHARDS" {
-            self.drain_stream(); // it shows this node's offset
+            self.merge_stream(); // it shows this node's offset
         }
         self.with_bus(|control, bus| {
             control.observe_for(bus);

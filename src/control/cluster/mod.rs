@@ -268,7 +268,7 @@ impl Control {
         if self.bus.is_none() {
             return;
         }
-        self.drain_stream();
+        self.merge_stream();
         self.adopt_keys();
         self.bound_late_replies(now);
         self.continue_slot_changes();
@@ -327,7 +327,10 @@ impl Control {
     /// Ends a turn: saves nodes.conf if needed, then performs the actions of the state machine.
     pub(in crate::control) fn bus_turn(&mut self) {
         self.with_bus(|control, bus| {
-            control.continue_handover(bus);
+            // The handover announces the final offset, so it waits for a merge that is behind.
+            if bus.handover.is_some() && control.merge_stream() {
+                control.continue_handover(bus);
+            }
             for _ in 0..ROUNDS_MAX {
                 let now = steady_ms();
                 for link in std::mem::take(&mut bus.broken) {

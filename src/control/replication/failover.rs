@@ -120,7 +120,9 @@ impl Control {
         if self.is_spreading_pause() {
             return; // some core may still accept writes
         }
-        self.drain_stream();
+        if !self.merge_stream() {
+            return; // the offset is not final yet
+        }
         let offset = self.replication.history.offset;
         // A replica that has acknowledged nothing yet may still be reading its copy, whatever its offset is.
         let is_ready = |replica: &&Replica| {

@@ -10,7 +10,7 @@ use crate::base::sim_scheduler::{self, World};
 use crate::command::table;
 use crate::config::{AppendFsync, Config};
 use crate::effect::Block;
-use crate::mesh::flow::{FlowEnd, flow};
+use crate::mesh::flow::{FlowEnd, collect, flow};
 use crate::mesh::message::CoreMessage;
 use crate::mesh::{Links, rings};
 use crate::observe::Observatory;
@@ -180,17 +180,10 @@ impl Server {
 
     /// Merges what the shards have forwarded, as the control core does. Returns whether the stream has grown.
     pub fn merge_stream(&mut self, history: &mut History) -> Verdict<bool> {
-        let Some(first) = self.flows.first() else {
-            return Ok(false);
-        };
-        let mut below = first.stamps();
-        for (shard, flow) in self.flows.iter_mut().enumerate() {
-            while let Some(block) = flow.take() {
-                self.merged += 1 + block.marks.len();
-                self.merge.take(shard, block);
-            }
-            below = flow.complete_below(below);
-        }
+        let below = collect(&mut self.flows, |shard, block| {
+            self.merged += 1 + block.marks.len();
+            self.merge.take(shard, block);
+        });
         let mut stream = Stream::default();
         self.merge.run(below, usize::MAX, &mut stream);
         history.replicate(commands(&stream.0)?);

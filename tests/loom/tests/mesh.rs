@@ -15,7 +15,7 @@ mod ring;
 #[allow(dead_code)]
 mod sleep;
 #[path = "../../../src/mesh/sync.rs"]
-#[allow(dead_code)]
+#[allow(dead_code, unused_imports)]
 mod sync;
 
 use loom::sync::atomic::{AtomicUsize, Ordering};

@@ -352,7 +352,7 @@ impl Control {
 
     /// Decides whether a new replica continues or gets a full copy.
     fn take_request(&mut self, place: u32, request: &SyncRequest) -> Result<(), ErrorReply> {
-        self.drain_stream();
+        self.merge_stream();
         self.track_divergence();
         if let SyncRequest::Partial {
             id,
@@ -864,6 +864,7 @@ impl Control {
     /// Duties of every turn.
     pub(in crate::control) fn replicas_turn(&mut self) {
         self.track_divergence();
+        self.answer_waiting();
         // No GETACK during a pause or a failover: it would move the offset that replicas have to reach.
         let pauses = || self.failover.is_some() || self.pause_asked_for().0 > steady_ms();
         let is_wanted = self.replicas.ack_wanted && !pauses();
@@ -874,7 +875,6 @@ impl Control {
         {
             self.append_own(b"*3\r\n$8\r\nREPLCONF\r\n$6\r\nGETACK\r\n$1\r\n*\r\n");
         }
-        self.answer_waiting();
         if std::mem::take(&mut self.replicas.report_due) {
             self.publish_report();
         }
@@ -891,7 +891,7 @@ impl Control {
         if self.stopping_for.is_some() {
             return; // the last snapshot holds the offset from which the next start continues
         }
-        self.drain_stream();
+        self.merge_stream();
         let from = self.offset_of_changes();
         self.append_to_stream(bytes);
         self.replicas.own = Some((from, self.replication.history.offset));

@@ -54,9 +54,9 @@ impl Control {
         status.replica_buffer_bytes.store(buffers as u64, Relaxed);
     }
 
-    /// The state of replication, including all changes that the shards have sent so far.
+    /// The state of replication, as far as the stream has been merged.
     pub(in crate::control) fn report(&mut self) -> Report {
-        self.drain_stream();
+        self.merge_stream();
         self.notice_end_of_link();
         self.track_divergence();
         let now = steady_ms();

@@ -9,19 +9,24 @@ use crate::control::Control;
 use crate::control::replication::divergence::Marker;
 use crate::control::replication::role::Following;
 use crate::effect::Block;
-use crate::mesh::flow::FlowEnd;
+use crate::mesh::flow::{FlowEnd, collect};
 use crate::mesh::message::CoreMessage;
-use crate::replication::{Backlog, Copy, Cut, History, Merge, Milestones, Replid, Sink, Streaming};
+use crate::replication::{
+    Backlog, Copy, Cut, History, Merge, Milestones, Position, Replid, Sink, Streaming,
+};
 
 /// Bytes of one shard's effects that may wait for this core, at least. Otherwise a replica that is fed through a short
 /// backlog would need a full copy whenever this core did not run for a moment.
 const FLOW_LIMIT_MIN: usize = 64 << 20;
-/// Bytes merged in one turn of this core, so that replicas, the bus and other threads on its processor get their turn.
+/// The work of the merge in one turn of this core, in bytes, so that replicas, the bus and other threads on its processor get their turn.
 const MERGED_AT_ONCE: usize = 256 * 1024;
 /// Bytes merged and sent before this core yields the processor: some hundred microseconds of work.
 const MOVED_AT_ONCE: usize = 256 * 1024;
 /// This core does not yield while a shard has this many bytes waiting for it.
 const HURRY_FROM: usize = FLOW_LIMIT_MIN / 8;
+
+/// Work that waits for the merge.
+type Continuation = Box<dyn FnOnce(&mut Control)>;
 
 /// What the control core knows of replication.
 pub(in crate::control) struct Replication {
@@ -38,6 +43,10 @@ pub(in crate::control) struct Replication {
     /// The file that records that this replica has diverged.
     pub(in crate::control::replication) marker: Marker,
     flows: Vec<FlowEnd>,
+    /// The work that the merge may still do in this turn.
+    budget: usize,
+    /// Requests that wait until the merge has passed a position, oldest first.
+    waiting: VecDeque<(Position, Continuation)>,
     /// The number of the last cut asked for.
     last_cut: u64,
     /// Bytes merged and sent since this core last yielded the processor.
@@ -57,6 +66,8 @@ impl Replication {
             following: Following::default(),
             marker: Marker::default(),
             flows: Vec::new(),
+            budget: MERGED_AT_ONCE,
+            waiting: VecDeque::new(),
             last_cut: 0,
             moved: 0,
             is_trimming: false,
@@ -65,7 +76,10 @@ impl Replication {
 
     /// Whether there is more to do, above all changes of the shards to merge. Asked before this core sleeps.
     pub fn has_work(&mut self) -> bool {
-        self.is_trimming || self.merge.has_more() || self.flows.iter_mut().any(FlowEnd::has_some)
+        self.is_trimming
+            || !self.waiting.is_empty()
+            || self.merge.has_more()
+            || self.flows.iter_mut().any(FlowEnd::has_some)
     }
 
     /// Yields the processor if much has been merged and sent since the last time, unless a shard produces more than this
@@ -129,76 +143,80 @@ impl Sink for Merged<'_> {
 }
 
 impl Control {
-    /// Merges all changes that the shards have sent so far, and sends them to the replicas.
-    pub(in crate::control) fn drain_stream(&mut self) {
-        if self.replication.merge.is_unfinished() {
-            self.merge_stream(usize::MAX);
+    /// Called once in each turn: merges with a new budget, and continues the requests that have waited for the merge.
+    pub(in crate::control) fn stream_turn(&mut self) {
+        self.replication.budget = MERGED_AT_ONCE;
+        let is_merged = self.merge_stream();
+        while let Some((position, _)) = self.replication.waiting.front()
+            && (is_merged || self.replication.merge.has_passed(position))
+            && let Some((_, then)) = self.replication.waiting.pop_front()
+        {
+            then(self);
         }
-        self.merge_stream(usize::MAX);
     }
 
-    /// Like `drain_stream`, but at most a turn's portion. The core does not sleep while something is left.
-    pub(in crate::control) fn drain_stream_portion(&mut self) {
-        self.merge_stream(MERGED_AT_ONCE);
+    /// Calls `then` when the changes that the shards have sent so far are in the stream: at once, unless the merge is behind.
+    pub(in crate::control) fn when_merged(&mut self, then: impl FnOnce(&mut Control) + 'static) {
+        if self.merge_stream() {
+            return then(self);
+        }
+        let position = self.replication.merge.position();
+        self.replication
+            .waiting
+            .push_back((position, Box::new(then)));
     }
 
-    /// Merges about `most` bytes. New blocks are taken only when all earlier ones are merged, so that the flows count
-    /// all that waits.
-    fn merge_stream(&mut self, most: usize) {
+    /// Merges all changes that the shards have sent so far, whatever the budget. The work is bounded only by the limit of the
+    /// flows, so this is for rare administrative commands that need an exact place in the stream.
+    pub(in crate::control) fn drain_stream(&mut self) {
+        self.merge_up_to(usize::MAX);
+    }
+
+    /// Merges as much as the budget of this turn allows. True if all changes that the shards have sent so far are in the stream.
+    /// The core does not sleep while something is left.
+    pub(in crate::control) fn merge_stream(&mut self) -> bool {
+        self.merge_up_to(self.replication.budget);
+        !self.replication.merge.is_unfinished()
+    }
+
+    /// Takes the blocks of all shards, merges them until the work has reached `most`, and sends the result to the replicas.
+    fn merge_up_to(&mut self, most: usize) {
         let Replication {
             history,
             backlog,
             merge,
+            milestones,
             flows,
+            budget,
             ..
         } = &mut self.replication;
-        let Some(first) = flows.first() else {
+        if flows.is_empty() {
             return;
-        };
-        let before = history.offset;
-        let mut lost = false;
-        let mut below = None;
-        if !merge.is_unfinished() {
-            // Read the stamps before taking any block: what was sent until now, and what it depends on, is then among
-            // the blocks.
-            let stamps = first.stamps();
-            for (shard, flow) in flows.iter_mut().enumerate() {
-                while let Some(block) = flow.take() {
-                    merge.take(shard, block);
-                }
-                lost |= flow.is_lost();
-                if flow.is_stuck() {
-                    self.links.core(shard).wake_by_event(); // it sends the rest at the end of its turn
-                }
-            }
-            let complete = |below, flow: &FlowEnd| flow.complete_below(below);
-            below = Some(flows.iter().fold(stamps, complete));
         }
+        let below = collect(flows, |shard, block| {
+            milestones.retract(block.stamp);
+            merge.take(shard, block);
+        });
+        if flows.iter().any(FlowEnd::is_lost) {
+            self.on_stream_lost();
+            return;
+        }
+        let before = history.offset;
         let mut merged = Merged {
             backlog: backlog.as_mut(),
             history,
             flows,
             barriers: VecDeque::new(),
         };
-        match below {
-            _ if lost => {}
-            Some(below) => merge.run(below, most, &mut merged),
-            None => merge.go_on(most, &mut merged),
-        }
+        *budget = budget.saturating_sub(merge.run(below, most, &mut merged));
         for (number, offset, db) in merged.barriers {
             self.on_barrier(number, offset, db);
         }
-        if lost {
-            self.on_stream_lost();
-            return;
-        }
-        if !self.replication.merge.is_unfinished() {
-            let offset = self.offset_of_changes();
-            let Replication {
-                merge, milestones, ..
-            } = &mut self.replication;
-            milestones.note(merge.merged_below(), offset);
-        }
+        let (stamp, offset) = (
+            self.replication.merge.merged_below(),
+            self.offset_of_changes(),
+        );
+        self.replication.milestones.note(stamp, offset);
         if self.replication.history.offset > before {
             self.replication.moved += (self.replication.history.offset - before) as usize;
             self.stream_grew();

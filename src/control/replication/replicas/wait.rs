@@ -27,7 +27,7 @@ pub(in crate::control) struct Waits(Vec<Wait>);
 impl Control {
     /// A client begins to wait.
     pub(in crate::control) fn await_replicas(&mut self, asked: AwaitReplicas) {
-        self.drain_stream();
+        self.merge_stream();
         let known = |stamp| self.replication.milestones.behind(stamp);
         self.waits.0.push(Wait {
             position: self.replication.merge.position(),
@@ -54,15 +54,16 @@ impl Control {
 
     /// Ends a client's wait and answers how many replicas have its writes so far.
     pub(in crate::control) fn stop_awaiting(&mut self, core: u16, place: Place, number: u64) {
-        self.drain_stream();
+        self.merge_stream();
+        self.answer_waiting();
         let same = |wait: &Wait| wait.asked.core == core && wait.asked.number == number;
         let Some(at) = self.waits.0.iter().position(same) else {
             return; // it has been answered
         };
         let wait = self.waits.0.swap_remove(at);
-        let changed = wait.offset.unwrap_or_else(|| self.offset_of_changes());
-        let replicas = self.replicas.count_with(changed, wait.asked.on_disk);
-        let offset = wait.offset;
+        // Without an offset the writes are not in the stream yet, so no replica has them.
+        let (offset, on_disk) = (wait.offset, wait.asked.on_disk);
+        let replicas = offset.map_or(0, |offset| self.replicas.count_with(offset, on_disk));
         self.tell_waiting(core, place, number, Have { replicas, offset });
     }
 
@@ -84,9 +85,10 @@ impl Control {
         }
         let offset = self.offset_of_changes();
         let mut answers = Vec::new();
-        let (merge, replicas) = (&self.replication.merge, &self.replicas);
+        let (merge, replicas) = (&self.replication.merge, &mut self.replicas);
         self.waits.0.retain_mut(|wait| {
-            if wait.offset.is_none() && merge.has_passed(&wait.position) {
+            let is_new = wait.offset.is_none() && merge.has_passed(&wait.position);
+            if is_new {
                 wait.offset = Some(offset);
             }
             let Some(offset) = wait.offset else {
@@ -101,6 +103,8 @@ impl Control {
                 };
                 answers.push((wait.asked.core, wait.asked.place, wait.asked.number, have));
             }
+            // An earlier GETACK may precede the writes in the stream.
+            replicas.ack_wanted |= is_new && !is_enough;
             !is_enough
         });
         for (core, place, number, have) in answers {
@@ -118,9 +122,8 @@ impl Control {
         core.wake_by_event();
     }
 
-    /// How many replicas have acknowledged all changes so far.
-    pub(in crate::control) fn count_replicas(&mut self, on_disk: bool) -> usize {
-        self.drain_stream();
+    /// How many replicas have acknowledged all changes that have been merged.
+    pub(in crate::control) fn count_replicas(&self, on_disk: bool) -> usize {
         self.replicas.count_with(self.offset_of_changes(), on_disk)
     }
 }
