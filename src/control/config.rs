@@ -10,6 +10,7 @@ use crate::mesh::message::{CoreAnswer, CoreAsk};
 use crate::persistence::aof::manifest::Durability;
 use crate::persistence::aof::rewrite::durability;
 use crate::persistence::aof::set;
+use crate::persistence::loading::Load;
 use crate::resp::ErrorReply;
 
 use super::core::Control;
@@ -26,11 +27,9 @@ impl Control {
             .iter()
             .map(|(name, value)| (&name[..], &value[..]))
             .collect();
-        let snapshots = &self.observatory.snapshots;
         let context = SetContext {
             client_is_local: local,
-            loading: snapshots.loading.load(Ordering::Relaxed)
-                || snapshots.loading_beside.load(Ordering::Relaxed),
+            loading: self.is_loading(),
         };
         let changed = self.config.set(&pairs, context);
         let changed = changed.and_then(|changed| self.carry_out(changed));
@@ -65,6 +64,14 @@ impl Control {
     /// Applies a change of the configuration to the process, before the new values are in force. If one part fails the
     /// whole change is refused, and nothing of it stays.
     fn carry_out(&mut self, changed: Changed) -> Result<Config, SetError> {
+        // Startup writes the durability that it began with into the manifest, and recovery relies on that.
+        let is_starting = self.observatory.snapshots.loading.current() == Some(Load::Startup);
+        if is_starting
+            && self.config.appendonly
+            && durability(&changed.config) != durability(&self.config)
+        {
+            return Err(SetError::Loading);
+        }
         for warning in &changed.warnings {
             log::warn!("{warning}");
         }

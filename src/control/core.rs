@@ -241,6 +241,7 @@ impl Control {
 
     fn turn(&mut self) {
         self.ring.turn(None);
+        self.continue_role();
         let mut completions = Vec::new();
         self.ring.completions(&mut completions);
         for mut completion in completions {

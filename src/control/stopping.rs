@@ -117,7 +117,7 @@ impl Control {
 
     fn saves_at_end(&self, save: Option<bool>) -> bool {
         // Data that are only half loaded must not replace the file they come from.
-        let loading = self.observatory.snapshots.loading.load(Ordering::Relaxed);
+        let loading = self.observatory.snapshots.loading.blocks_data();
         !loading && save.unwrap_or(!self.config.save.is_empty())
     }
 
@@ -244,7 +244,7 @@ impl Control {
 
     fn finish_shutdown(&mut self, save: Option<bool>, force: bool, askers: Vec<(u16, u64)>) {
         let status = &self.observatory.snapshots;
-        let loading = status.loading.load(Ordering::Relaxed);
+        let loading = status.loading.blocks_data();
         let log = &status.log;
         let is_beginning = !log.complete.load(Ordering::Relaxed) && !log.rewrites.has_failed();
         if self.config.appendonly && !loading && is_beginning {

@@ -62,6 +62,8 @@ pub(crate) struct Context {
     pub round: round::Round,
     /// Tasks that start at the end of the turn.
     pub due_tasks: Vec<AllShardsTask>,
+    /// Tasks that start when the load in progress has ended.
+    pub tasks_after_loading: Vec<AllShardsTask>,
     /// The core must not sleep before its next turn.
     pub polls_again: bool,
     pub stopping: bool,
@@ -99,6 +101,7 @@ impl Context {
             cron: Cron::default(),
             round: round::Round::default(),
             due_tasks: Vec::new(),
+            tasks_after_loading: Vec::new(),
             polls_again: false,
             stopping: false,
             allocation: Allocation::of_this_thread(),
@@ -107,7 +110,7 @@ impl Context {
             observatory,
         };
         context.role.is_replica = context.observatory.replication.is_replica.load(Relaxed);
-        context.gates.loading = context.observatory.snapshots.loading.load(Relaxed);
+        context.gates.loading = context.observatory.snapshots.loading.blocks_data();
         context
     }
 
@@ -216,8 +219,22 @@ impl Context {
     }
 
     /// Runs a task with all shards held, between two requests: at once if the shards can be borrowed, otherwise as a
-    /// transaction.
+    /// transaction. The task never sees an incomplete data set: it waits for the end of a load.
     pub fn begin_all_shards_task(&mut self, task: impl FnOnce(&mut Core, &mut Held) + 'static) {
+        self.begin_task_despite_loading(|core, held| {
+            if !core.cx.observatory.snapshots.loading.blocks_data() {
+                return task(core, held);
+            }
+            let retry = |core: &mut Core, _: &mut Held| core.cx.begin_all_shards_task(task);
+            core.cx.tasks_after_loading.push(Box::new(retry));
+        });
+    }
+
+    /// The same for tasks that are a part of a load, or that handle one themselves.
+    pub fn begin_task_despite_loading(
+        &mut self,
+        task: impl FnOnce(&mut Core, &mut Held) + 'static,
+    ) {
         self.due_tasks.push(Box::new(|core, held| {
             // A script that was aborted at shutdown may have left partial changes, which must not be saved.
             if !core.cx.observatory.snapshots.stopping.load(Relaxed) {

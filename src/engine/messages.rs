@@ -9,12 +9,13 @@ use crate::command::connection::list_lines;
 use crate::mesh::control_message::ControlMessage;
 use crate::mesh::message::{Accepted, ClientFilter, ClientsAsk, CoreAnswer, CoreAsk, CoreMessage};
 use crate::net::Connection;
+use crate::persistence::loading::Load;
 use crate::pubsub::Topic;
 
 use crate::engine::cluster::slots::on_drop_all_keys;
 use crate::engine::context::Context;
 use crate::engine::core::Core;
-use crate::engine::persistence::load::{load_keys, loading_ended};
+use crate::engine::persistence::load::load_keys;
 use crate::engine::persistence::snapshot::{save_between, save_finally};
 use crate::engine::replication::full_sync::end_full_sync;
 use crate::engine::request::long_input::resume_reading;
@@ -167,9 +168,8 @@ impl Core {
                     .cut_stream(&mut self.cx, &mut self.following, cut)
             }
 
-            CoreMessage::Loaded => loading_ended(&mut self.cx),
+            CoreMessage::LoadingChanged => self.on_loading_changed(),
             CoreMessage::Reloaded(place) => self.take_reloaded(place),
-            CoreMessage::Loading { beside } => self.refuse_while_loading(beside),
             CoreMessage::Feed(message) => self.on_feed(message),
             CoreMessage::BeginCopy {
                 empties,
@@ -387,6 +387,12 @@ impl Core {
                 assert_eq!(
                     (keyspace.index(), keyspace.shards()),
                     (self.cx.index, self.cx.shards)
+                );
+                let load = self.cx.observatory.snapshots.loading.current();
+                assert_eq!(
+                    load,
+                    Some(Load::Startup),
+                    "the data would replace newer data"
                 );
                 shard.set_keyspace(*keyspace);
             }

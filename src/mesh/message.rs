@@ -156,8 +156,8 @@ pub enum CoreMessage {
     Adopt(Box<Keyspace>),
     /// Reply when everything that was sent before has reached the receiver's shard.
     Arrived(mpsc::Sender<()>),
-    /// All keys of the file are stored: the receiver begins to serve.
-    Loaded,
+    /// A load has begun or ended: the receiver reads the state again (`persistence/loading.rs`).
+    LoadingChanged,
     /// The thread that reads files again for this connection of the receiver has finished.
     Reloaded(Place),
     /// To the core that applies the stream of a primary.
@@ -170,12 +170,6 @@ pub enum CoreMessage {
         refuses: bool,
         /// Notified when the shards are ready.
         done: mpsc::Sender<()>,
-    },
-    /// Until `Loaded`, refuse commands that need the data; or, if a copy is loaded beside the data, only the few that would
-    /// disturb it.
-    Loading {
-        /// It is loaded beside the data.
-        beside: bool,
     },
     /// To the first core: the copy is complete and replaces the data, or was given up.
     EndCopy {

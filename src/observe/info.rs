@@ -409,12 +409,9 @@ fn memory(lines: &mut Lines, facts: &Facts<'_>) {
 
 fn persistence(lines: &mut Lines, facts: &Facts<'_>) {
     let snapshots = &*facts.observatory.snapshots;
-    let loading = snapshots.loading.load(Relaxed);
+    let loading = snapshots.loading.blocks_data();
     lines.put("loading", u8::from(loading));
-    lines.put(
-        "async_loading",
-        u8::from(snapshots.loading_beside.load(Relaxed)),
-    );
+    lines.put("async_loading", u8::from(snapshots.loading.is_async()));
     let saves = &snapshots.saves;
     let under_way = saves.under_way();
     let (copied, (done, total)) = match &under_way {

@@ -280,10 +280,8 @@ pub struct Status {
     pub saved_changes: AtomicU64,
     /// Snapshots begun since start.
     pub begun: AtomicU64,
-    /// A file is being loaded and most commands are refused.
-    pub loading: AtomicBool,
-    /// A full copy is being loaded beside the data, which can still be read (`async_loading`).
-    pub loading_beside: AtomicBool,
+    /// The load in progress.
+    pub loading: super::loading::Loading,
     /// Unix seconds when loading began.
     pub load_started_at: AtomicI64,
     /// Size of the file, in bytes.

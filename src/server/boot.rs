@@ -444,10 +444,7 @@ fn run(
         true => Vec::new(),
         false => start::snapshot_files(&config)?,
     };
-    observatory
-        .snapshots
-        .loading
-        .store(!snapshot.is_empty() || config.appendonly, Ordering::Relaxed);
+    observatory.snapshots.loading.begin_startup();
     let terminate = Arc::new(AtomicBool::new(false));
     let signals = [Arc::default(), Arc::<AtomicBool>::default()];
     for (signal, flag) in [signal_hook::consts::SIGTERM, signal_hook::consts::SIGINT]

@@ -20,6 +20,7 @@ use crate::persistence::Status;
 use crate::persistence::file::RealDisk;
 use crate::persistence::flow::Sender;
 use crate::persistence::load::{self, LoadError, Plan, Report, StreamFacts};
+use crate::persistence::loading::Load;
 use crate::persistence::parts;
 use crate::persistence::rdb::Limits;
 use crate::recovery::Skipped;
@@ -91,9 +92,9 @@ pub(super) fn open_gates(links: &SharedLinks, status: &Status) {
             Err(_) => {}
         }
     }
-    status.loading.store(false, Relaxed);
+    status.loading.end(Load::Startup);
     for core in links.shard_cores() {
-        core.mail(CoreMessage::Loaded);
+        core.mail(CoreMessage::LoadingChanged);
         core.wake_by_event();
     }
 }

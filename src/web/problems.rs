@@ -174,7 +174,7 @@ impl Problems {
     }
 
     fn check_availability(&mut self, observatory: &Observatory) {
-        if observatory.snapshots.loading.load(Relaxed) {
+        if observatory.snapshots.loading.blocks_data() {
             self.add(
                 Warning,
                 "The data set is loading.",

@@ -499,7 +499,7 @@ impl Site {
     fn ready(&self) -> Reply {
         let no = |why: &'static str| plain(StatusCode::SERVICE_UNAVAILABLE, why);
         let loading = &self.observatory.snapshots.loading;
-        if loading.load(std::sync::atomic::Ordering::Relaxed) {
+        if loading.blocks_data() {
             return no("The data set is loading.\n");
         }
         let Some(shown) = self.observatory.window.look() else {

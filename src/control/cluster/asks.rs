@@ -8,8 +8,6 @@
 //! new map, all cores hold writes back. Otherwise a client could write a key after the count, and the key would stay on this node
 //! when its slot has gone to another one.
 
-use std::sync::atomic::Ordering::Relaxed;
-
 use crate::base::clock::steady_ms;
 use crate::base::number::parse_i64;
 use crate::base::slot::{SLOTS, Slot};
@@ -387,7 +385,11 @@ impl Control {
             ..
         } = counting;
         match wanted {
-            Wanted::Adopt(slots) => bus.cluster.adopt_keys(steady_ms(), &slots),
+            Wanted::Adopt(slots) => {
+                let lost = bus.lost_at_startup.take().unwrap_or_default();
+                let slots = slots.iter().filter(|slot| !lost.contains(*slot));
+                bus.cluster.adopt_keys(steady_ms(), &slots.collect());
+            }
             Wanted::Replicate(changes, with_keys) => self.replicate_changes(changes, &with_keys),
             Wanted::Command(ask) => {
                 let outcome = self.with_bus(|control, bus| control.run_cluster(bus, &ask, keys));
@@ -437,7 +439,7 @@ impl Control {
                 if cluster.me().is_replica() {
                     return Err(ErrorReply::SETSLOT_ON_REPLICA);
                 }
-                if self.observatory.snapshots.loading.load(Relaxed) {
+                if self.observatory.snapshots.loading.blocks_data() {
                     return Err(ErrorReply::LOADING);
                 }
                 let request = setslot::parse(ask, keys)?;

@@ -9,7 +9,6 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use socket2::{Domain, SockAddr, Socket, Type};
@@ -410,7 +409,7 @@ impl Control {
             return;
         }
         // A primary that is loading accepts no links, since it cannot say whether it works. Other nodes try again.
-        let is_loading = self.observatory.snapshots.loading.load(Relaxed);
+        let is_loading = self.observatory.snapshots.loading.blocks_data();
         if is_loading && !bus.cluster.me().is_replica() {
             return;
         }

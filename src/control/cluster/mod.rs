@@ -178,6 +178,8 @@ pub(in crate::control) struct Bus {
     late: LateReplies,
     /// The slots that have keys at the start have been looked for.
     has_adopted: bool,
+    /// Slots that other nodes have taken before that search has ended. Their keys are being deleted, so they are not adopted.
+    lost_at_startup: Option<SlotSet>,
     /// The state of replication that the state machine was last told.
     seen: Observed,
     /// The kind of packet that is ignored on arrival (DEBUG DROP-CLUSTER-PACKET-FILTER).
@@ -230,6 +232,7 @@ impl Control {
             map_round: None,
             late: LateReplies::default(),
             has_adopted: false,
+            lost_at_startup: Some(SlotSet::default()),
             seen,
             dropped_kind: None,
             handover: None,
@@ -285,8 +288,7 @@ impl Control {
 
     /// Tells the state machine the state of replication, if that has changed.
     fn observe_for(&mut self, bus: &mut Bus) {
-        let snapshots = &self.observatory.snapshots;
-        let is_loading = snapshots.loading.load(Relaxed) || snapshots.loading_beside.load(Relaxed);
+        let is_loading = self.is_loading();
         let has_diverged = self.has_diverged();
         let lacks_data = is_loading || has_diverged || !self.has_primarys_data();
         let observed = Observed {
@@ -311,8 +313,7 @@ impl Control {
 
     /// Once the data are loaded: this node takes over slots that have keys here and no owner.
     fn adopt_keys(&mut self) {
-        let loading = &self.observatory.snapshots.loading;
-        let is_loading = loading.load(Relaxed);
+        let is_loading = self.observatory.snapshots.loading.blocks_data();
         let waits = self.bus.as_ref().is_some_and(|bus| !bus.has_adopted);
         if is_loading || !waits {
             return;
@@ -404,8 +405,13 @@ impl Control {
                     self.promote("this node is a primary of its cluster");
                 }
             }
-            Action::DropAllKeys => self.tell_core(0, CoreMessage::DropAllKeys),
-            Action::DropKeys(slots) => self.trim_slots(slots, None),
+            Action::DropAllKeys => self.drop_all_keys(),
+            Action::DropKeys(slots) => {
+                if let Some(lost) = &mut bus.lost_at_startup {
+                    *lost = lost.iter().chain(slots.iter()).collect();
+                }
+                self.trim_slots(slots, None);
+            }
             Action::Migration(step) => self.carry_out_step(bus, *step),
             Action::DropSubscribers(slots) => {
                 // Subscribers keep their channels when the slot stays in this replica group.

@@ -3,6 +3,9 @@
 //!
 //! A change of the role has several steps, and each waits for the cores: they stop applying the old primary's stream, they
 //! learn the new role, and this server's own stream ends or continues. The next change waits until all steps are done.
+//!
+//! All role changes go through one queue, and `continue_role` alone begins a change or a link. It does neither while the server
+//! loads its own files: a load runs under one role, and a full sync can only follow it.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -15,6 +18,7 @@ use crate::control::replication::primary::flows::Weaving;
 use crate::control::replication::primary::link::Thread;
 use crate::control::replication::replicas::stream::Replication;
 use crate::mesh::message::{CoreAnswer, CoreAsk, CoreMessage, Role};
+use crate::persistence::loading::Load;
 use crate::persistence::snapshot::StreamPlace;
 use crate::replication::link::{Attempt, FeedMessage, LinkEvent, PrimaryLink};
 use crate::replication::report::{LinkReport, LinkState, TransferReport};
@@ -30,6 +34,8 @@ pub(in crate::control) struct Following {
     previous: Option<(Vec<u8>, u16)>,
     /// The link to the primary, once begun.
     pub(super) link: Option<Arc<PrimaryLink>>,
+    /// The link's thread could not be started. The next tick allows another attempt.
+    cannot_link: bool,
     /// The last link's number.
     generation: u64,
     /// The selected database, if the data are at a known offset of the history, from which a partial sync can continue.
@@ -62,6 +68,8 @@ struct Change {
     /// A replica's old primary had the same data as the new one.
     has_its_data: bool,
     failover: bool,
+    /// All keys are deleted when the old link has ended.
+    drops_keys: bool,
     /// Cores and tickets to answer at the end.
     askers: Vec<(u16, u64)>,
     step: Step,
@@ -87,9 +95,6 @@ impl Control {
         self.replication.following.standing = Standing::at_start();
         let is_replica = self.observatory.replication.is_replica.load(Relaxed);
         crate::control::logging::set_role(is_replica);
-        if self.config.replicaof.is_some() && !self.observatory.snapshots.loading.load(Relaxed) {
-            self.start_link();
-        }
     }
 
     /// At start: nodes.conf says that this node is a replica.
@@ -108,19 +113,25 @@ impl Control {
         crate::control::logging::set_role(false);
     }
 
-    /// Begins a link if there should be one. Called ten times a second.
+    /// Called ten times a second.
     pub(in crate::control) fn link_cron(&mut self) {
         self.give_pieces(); // a pause may be over
-        let following = &self.replication.following;
         let status = &self.observatory.replication;
         status.set_timeout(self.config.repl_timeout_s);
-        let loading = self.observatory.snapshots.loading.load(Relaxed);
-        if following.primary.is_some()
-            && following.link.is_none()
-            && following.changes.is_empty()
-            && !loading
-        {
-            self.start_link();
+        self.replication.following.cannot_link = false;
+    }
+
+    /// Whether the data set is being loaded, or a full sync is about to replace it.
+    pub(in crate::control) fn is_loading(&self) -> bool {
+        self.replication.following.loading || self.observatory.snapshots.loading.current().is_some()
+    }
+
+    /// Deletes all keys of a replica that is being reset. What its link applies or loads until it has ended is deleted then.
+    pub(in crate::control) fn drop_all_keys(&mut self) {
+        self.tell_core(0, CoreMessage::DropAllKeys);
+        let last = self.replication.following.changes.back_mut();
+        if let Some(change) = last.filter(|last| matches!(last.step, Step::Waits | Step::Unlinks)) {
+            change.drops_keys = true;
         }
     }
 
@@ -132,6 +143,10 @@ impl Control {
         ends: Backlog,
         begun: mpsc::Sender<()>,
     ) {
+        assert!(
+            self.replication.following.link.is_none(),
+            "no link begins during startup"
+        );
         let history = &mut self.replication.history;
         if self.replication.following.primary.is_some() {
             history.id = id;
@@ -187,6 +202,7 @@ impl Control {
             primary,
             has_its_data: true,
             failover: false,
+            drops_keys: false,
             askers: Vec::new(),
             step: Step::Waits,
         });
@@ -228,6 +244,7 @@ impl Control {
             primary: None,
             has_its_data: false,
             failover: false,
+            drops_keys: false,
             askers: Vec::new(),
             step: Step::Waits,
         });
@@ -239,6 +256,7 @@ impl Control {
             primary: Some((host.into_bytes(), port)),
             has_its_data,
             failover: false,
+            drops_keys: false,
             askers: Vec::new(),
             step: Step::Waits,
         });
@@ -250,6 +268,7 @@ impl Control {
             primary: Some((host.into_bytes(), port)),
             has_its_data: false,
             failover: true,
+            drops_keys: false,
             askers: Vec::new(),
             step: Step::Waits,
         });
@@ -278,17 +297,23 @@ impl Control {
         self.config = Arc::new(self.config.with_primary(change.primary.clone()));
         self.ask_all(CoreAsk::Configure(self.config.clone()), None);
         self.replication.following.changes.push_back(change);
-        self.continue_change();
+        self.continue_role();
     }
 
-    /// Takes the next steps of the change under way, unless it has to wait.
-    fn continue_change(&mut self) {
+    /// Takes the next steps of the change under way, unless it has to wait, and begins the link of a replica that has none. Also
+    /// called in every turn, since a load may have ended.
+    pub(in crate::control) fn continue_role(&mut self) {
         loop {
+            let is_loading_files = self.observatory.snapshots.loading.is_local();
             let following = &mut self.replication.following;
             let Some(change) = following.changes.front_mut() else {
+                if following.link.is_none() && !following.cannot_link && !is_loading_files {
+                    self.start_link();
+                }
                 return;
             };
             match change.step {
+                Step::Waits if is_loading_files => return,
                 Step::Waits
                     if following.loading && following.flushed && change.primary.is_none() =>
                 {
@@ -330,12 +355,23 @@ impl Control {
             return;
         };
         let (new, failover) = (change.primary.clone(), change.failover);
+        let drops_keys = change.drops_keys;
         let was_replica = following.primary.is_some();
         let has_its_data = was_replica && new.is_some() && change.has_its_data;
         following.previous = std::mem::replace(&mut following.primary, new.clone());
         following.standing.turn_to(steady_ms(), has_its_data);
         self.observatory.primary_link().reset();
         following.failover = failover;
+        let load = self.observatory.snapshots.loading.current();
+        // A reload may have begun since the change did. It holds all shards, which serializes it with the remaining steps.
+        assert!(
+            matches!(load, None | Some(Load::Reload)) || self.stopping,
+            "role change during {load:?}"
+        );
+        // Without a backlog the link has neither applied nor loaded anything.
+        if drops_keys && self.replication.backlog.is_some() {
+            self.tell_core(0, CoreMessage::DropAllKeys);
+        }
         let step = match (was_replica, &new) {
             (false, Some(_)) => {
                 log::info!(
@@ -450,17 +486,13 @@ impl Control {
         if self.replication.following.changes.is_empty() {
             self.role_has_changed();
         }
-        if !self.replication.following.changes.is_empty() {
-            self.continue_change();
-        } else if self.replication.following.primary.is_some() {
-            self.start_link();
-        }
+        self.continue_role();
         for (place, request) in std::mem::take(&mut self.replication.following.parked) {
             self.take_or_refuse(place, &request);
         }
     }
 
-    /// Begins a link to the primary.
+    /// Begins a link to the primary, if this server is a replica.
     fn start_link(&mut self) {
         let following = &mut self.replication.following;
         let Some((host, port)) = following.primary.clone() else {
@@ -480,7 +512,8 @@ impl Control {
         };
         if let Err(error) = thread.start() {
             log::warn!("Can't start the thread for the link to the primary: {error}");
-            self.replication.following.link = None; // `link_cron` tries again
+            let following = &mut self.replication.following;
+            (following.link, following.cannot_link) = (None, true);
         }
     }
 
@@ -498,7 +531,7 @@ impl Control {
         match event {
             LinkEvent::Lost { .. } if link.is_stopped() => {
                 following.loading = false;
-                self.continue_change();
+                self.continue_role();
             }
             LinkEvent::Lost { refused, since_ms } => {
                 self.on_link_lost(&link, refused, since_ms);
@@ -640,7 +673,7 @@ impl Control {
         self.replication.following.loading = false;
         self.replication.following.cached_db = Some(db);
         if link.is_stopped() || !self.replication.following.changes.is_empty() {
-            self.continue_change();
+            self.continue_role();
         } else {
             self.begin_feed(link, db, offset, answer);
         }
@@ -662,7 +695,7 @@ impl Control {
             self.observatory.primary_link().on_down(since_ms);
             self.announce_role(false);
         }
-        self.continue_change();
+        self.continue_role();
     }
 
     /// The first core has applied bytes of the primary's stream: they become part of the own stream.
@@ -709,7 +742,7 @@ impl Control {
         let place = self.followed_place();
         self.tell_core(0, CoreMessage::Feed(FeedMessage::Ended(place)));
         self.allow_attempt();
-        self.continue_change();
+        self.continue_role();
     }
 
     /// Notes that the connection to the primary has ended, even before the link's thread reports it, and tells the cores. Called

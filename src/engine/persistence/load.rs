@@ -4,46 +4,60 @@
 //! Until all cores have stored their last batch, commands that need the data are answered with LOADING, nothing expires and
 //! nothing is evicted.
 
-use std::sync::atomic::Ordering::Relaxed;
-
 use crate::mesh::message::CoreMessage;
 use crate::persistence::flow::Shipment;
 use crate::persistence::load::LoadError;
+use crate::persistence::loading::Load;
 use crate::persistence::rdb::{Content, Limits};
 use crate::shard::Shard;
 
 use crate::engine::context::Context;
 use crate::engine::core::Core;
 
-impl Core {
-    /// Makes all cores answer LOADING.
-    pub(crate) fn announce_loading(&mut self, beside: bool) {
-        self.refuse_while_loading(beside);
-        self.cx.send_to_others(|| CoreMessage::Loading { beside });
+impl Context {
+    /// Derives this core's gates from the load in progress. Messages only say when to do so, because those of different senders
+    /// may arrive in any order.
+    pub fn update_loading_gates(&mut self) {
+        let load = self.observatory.snapshots.loading.current();
+        self.gates.loading_beside = load == Some(Load::AsyncFullSync);
+        self.gates.loading = load.is_some() && !self.gates.loading_beside;
+        self.update_expiry_mode();
+        if !self.gates.loading {
+            self.due_tasks.append(&mut self.tasks_after_loading);
+        }
+    }
+
+    /// Tells all cores that a load has begun or ended, and wakes the control core, where a role change may be waiting.
+    pub fn announce_loading(&mut self) {
+        self.update_loading_gates();
+        self.send_to_others(|| CoreMessage::LoadingChanged);
+        self.links.control().wake_by_event();
     }
 }
 
-/// All cores have their keys: accepts commands again.
-pub fn loading_ended(cx: &mut Context) {
-    cx.gates.loading = false;
-    cx.gates.loading_beside = false;
-    cx.update_expiry_mode();
-}
+impl Core {
+    /// The same, and answers the requests that wait here if a load has begun.
+    pub(crate) fn announce_loading(&mut self) {
+        self.cx.announce_loading();
+        self.on_loading_changed();
+    }
 
-/// Ends the LOADING answers on all cores.
-pub fn announce_loaded(cx: &mut Context) {
-    loading_ended(cx);
-    cx.send_to_others(|| CoreMessage::Loaded);
+    /// A load has begun or ended.
+    pub(crate) fn on_loading_changed(&mut self) {
+        self.cx.update_loading_gates();
+        if self.cx.gates.loading {
+            self.abandon_stalled();
+        } else {
+            self.cx.links.control().wake_by_event(); // startup does not tell it
+        }
+    }
 }
 
 /// A request came while this core still answers LOADING: checks whether loading has ended. Another core may have served the
 /// client already, and the message that says so may still be on its way here.
 #[cold]
 pub fn check_loading(cx: &mut Context) {
-    if !cx.observatory.snapshots.loading.load(Relaxed) {
-        cx.gates.loading = false;
-        cx.update_expiry_mode();
-    }
+    cx.update_loading_gates();
 }
 
 /// Stores a batch of loaded keys.
@@ -54,6 +68,10 @@ pub fn load_keys(cx: &Context, shard: &mut Shard, shipment: Shipment) {
         flow,
         apart,
     } = shipment;
+    assert!(
+        apart || cx.observatory.snapshots.loading.current() == Some(Load::Startup),
+        "only startup loads keys into the live data set"
+    );
     let limits = Limits::of(&cx.config);
     let mut empty = 0;
     let outcome = keys.into_iter().try_for_each(|mut loaded| {

@@ -6,7 +6,6 @@
 //! transaction, so none runs between the old data and the new. Inside MULTI the files are read on the core itself, and all
 //! clients wait.
 
-use std::sync::atomic::Ordering::Relaxed;
 use std::sync::mpsc;
 use std::thread::JoinHandle;
 use std::time::Duration;
@@ -18,6 +17,7 @@ use crate::command::table::Registered;
 use crate::mesh::Place;
 use crate::mesh::message::CoreMessage;
 use crate::net::{Awaited, Connection};
+use crate::persistence::loading::Load;
 use crate::persistence::status::Purpose;
 use crate::recovery;
 use crate::resp::ErrorReply;
@@ -27,7 +27,6 @@ use crate::shard::Shards;
 use crate::engine::clients::Clients;
 use crate::engine::context::{Context, Held, shard_refs};
 use crate::engine::core::Core;
-use crate::engine::persistence::load::announce_loaded;
 use crate::engine::persistence::log::Aof;
 use crate::engine::transaction::pending::{Pending, Transactions};
 
@@ -106,7 +105,7 @@ impl Core {
                 return Some(held);
             }
         };
-        self.announce_loading(false);
+        self.announce_loading();
         let given = give.send((held, read));
         assert!(given.is_ok(), "the thread waits for what it is to read");
         let reloading = Reloading {
@@ -134,8 +133,8 @@ impl Core {
         let Some((held, outcome)) = thread.join().expect("a panic ends the process") else {
             unreachable!("it has been given the shards");
         };
-        self.cx.observatory.snapshots.loading.store(false, Relaxed);
-        announce_loaded(&mut self.cx);
+        self.cx.observatory.snapshots.loading.end(Load::Reload);
+        self.announce_loading();
         if let Some(mut connection) = self.clients.connections.take(place) {
             self.command_log.ran_since(
                 &mut self.cx,
@@ -156,7 +155,8 @@ impl Core {
 pub fn reload_held(cx: &mut Context, aof: &mut Aof, held: &mut Held, what: Reload) -> Outcome {
     let read = prepare_to_reload(cx, aof, held, what)?;
     let outcome = read(held);
-    cx.observatory.snapshots.loading.store(false, Relaxed);
+    cx.observatory.snapshots.loading.end(Load::Reload);
+    cx.announce_loading();
     outcome
 }
 
@@ -178,7 +178,7 @@ fn prepare_to_reload(
 ) -> Result<Reading, ErrorReply> {
     let status = cx.observatory.snapshots.clone();
     // Another load is running, from files or from a primary.
-    if status.loading_beside.load(Relaxed) || status.loading.swap(true, Relaxed) {
+    if !status.loading.try_begin(Load::Reload) {
         return Err(ErrorReply::LOADING);
     }
     let total = cx.shards;
@@ -202,7 +202,8 @@ fn prepare_to_reload(
         }),
     };
     if prepared.is_err() {
-        status.loading.store(false, Relaxed);
+        status.loading.end(Load::Reload);
+        cx.announce_loading();
     }
     prepared
 }

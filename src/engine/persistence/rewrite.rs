@@ -205,7 +205,7 @@ impl Rewriting {
     /// On the first core: applies a change of `appendonly`.
     pub fn switch_logs(&mut self, cx: &mut Context) {
         let status = cx.observatory.snapshots.clone();
-        if cx.index != 0 || status.loading.load(Relaxed) {
+        if cx.index != 0 || status.loading.blocks_data() {
             return;
         }
         let is_on = status.log.on.load(Relaxed);

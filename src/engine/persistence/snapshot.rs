@@ -19,6 +19,7 @@ use crate::command::transactions::is_exec;
 use crate::mesh::message::CoreAnswer;
 use crate::persistence::snapshot::StreamPlace;
 use crate::persistence::status::Purpose;
+use crate::resp::ErrorReply;
 use crate::resp::request::Args;
 use crate::shard::{Shards, saving};
 
@@ -121,7 +122,9 @@ impl Saving {
         if due && !std::mem::replace(&mut self.is_due, true) {
             save_at_position(cx, following, None, |core, held| {
                 core.saving.is_due = false;
-                if core.cx.observatory.snapshots.saves.under_way().is_none() {
+                if let Some(held) = held
+                    && core.cx.observatory.snapshots.saves.under_way().is_none()
+                {
                     saving::begin_snapshot(&mut Shards::new(&mut shard_refs(held), core.cx.shards));
                 }
             });
@@ -163,18 +166,21 @@ pub fn waits_for_snapshot(
 }
 
 /// Runs `save` with all shards. On a replica the file names an offset of the primary's stream, so it runs between two commands of
-/// the stream.
+/// the stream. If a load has begun meanwhile, `save` gets no shards: an incomplete data set must not replace the snapshot.
 fn save_at_position(
     cx: &mut Context,
     following: &mut Following,
     followed: Option<StreamPlace>,
-    save: impl FnOnce(&mut Core, &mut Held) + 'static,
+    save: impl FnOnce(&mut Core, Option<&mut Held>) + 'static,
 ) {
     following.begin_task_between_commands(cx, move |core, held| {
+        if core.cx.observatory.snapshots.loading.blocks_data() {
+            return save(core, None);
+        }
         let (cx, connections) = (&core.cx, &core.clients.connections);
         let position = core.following.snapshot_position(cx, connections, followed);
         cx.observatory.snapshots.set_followed(position);
-        save(core, held);
+        save(core, Some(held));
         core.cx.observatory.snapshots.set_followed(None);
     });
 }
@@ -188,6 +194,10 @@ pub fn save_between(
     followed: Option<StreamPlace>,
 ) {
     save_at_position(cx, following, followed, move |core, held| {
+        let Some(held) = held else {
+            let error = ErrorReply::LOADING.as_bytes().to_vec();
+            return core.reply_to(asker, CoreAnswer::Failed(error));
+        };
         core.aof.flush_all(&mut core.cx, held);
         let mut refs = shard_refs(held);
         let mut shards = Shards::new(&mut refs, core.cx.shards);
@@ -209,6 +219,9 @@ pub fn save_finally(
     followed: Option<StreamPlace>,
 ) {
     save_at_position(cx, following, followed, move |core, held| {
+        let Some(held) = held else {
+            return core.reply_to(asker, CoreAnswer::Done); // a shutdown during a load saves nothing
+        };
         if core
             .cx
             .observatory

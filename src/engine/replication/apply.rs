@@ -403,7 +403,7 @@ impl Following {
             return;
         };
         feed.cutting = true;
-        cx.begin_all_shards_task(|core, held| {
+        cx.begin_task_despite_loading(|core, held| {
             let tasks = match &mut core.following.feed {
                 Some(feed) => {
                     feed.cutting = false;
@@ -424,6 +424,8 @@ impl Following {
     }
 
     /// Runs a task with all shards held, and between two commands of the stream if there is one.
+    ///
+    /// The task does not wait for a load, after which its stream position would describe other data. It must check for one.
     pub fn begin_task_between_commands(
         &mut self,
         cx: &mut Context,
@@ -433,7 +435,7 @@ impl Following {
             Some(feed) => feed.tasks.push(Box::new(task)),
             None if self.ends => self.left.push(Box::new(task)),
             // A stream may begin while the shards are gathered.
-            None => cx.begin_all_shards_task(move |core, held| match &core.following.feed {
+            None => cx.begin_task_despite_loading(move |core, held| match &core.following.feed {
                 Some(_) => core
                     .following
                     .begin_task_between_commands(&mut core.cx, task),
@@ -521,7 +523,7 @@ impl Following {
         self.ends = false;
         for task in std::mem::take(&mut self.left) {
             let place = place.clone();
-            cx.begin_all_shards_task(move |core, held| {
+            cx.begin_task_despite_loading(move |core, held| {
                 core.following.ended_at = place;
                 task(core, held);
                 core.following.ended_at = None;

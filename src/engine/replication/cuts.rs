@@ -22,9 +22,9 @@ use crate::engine::replication::apply::Following;
 pub(crate) struct StreamCuts(VecDeque<Box<Cut>>);
 
 impl StreamCuts {
-    /// Cuts all shards for the stream. A cut that begins a copy waits until no snapshot is running.
+    /// Cuts all shards for the stream. A cut that begins a copy waits until no snapshot or load is running.
     pub fn cut_stream(&mut self, cx: &mut Context, following: &mut Following, cut: Box<Cut>) {
-        if cut.copy.is_some() && cx.observatory.snapshots.saves.under_way().is_some() {
+        if must_wait(cx, &cut) {
             self.0.push_back(cut);
             return;
         }
@@ -42,8 +42,8 @@ impl StreamCuts {
 
 impl Core {
     fn cut_stream_held(&mut self, held: &mut Held, mut cut: Box<Cut>) {
-        if cut.copy.is_some() && self.cx.observatory.snapshots.saves.under_way().is_some() {
-            self.stream_cuts.0.push_back(cut); // a snapshot began while the shards were gathered
+        if must_wait(&self.cx, &cut) {
+            self.stream_cuts.0.push_back(cut); // a snapshot or a load began while the shards were gathered
             return;
         }
         self.aof.flush_all(&mut self.cx, held);
@@ -79,6 +79,12 @@ impl Core {
         }
         self.cx.links.control().wake_by_event();
     }
+}
+
+/// Whether a cut begins a full sync, and cannot do so now.
+fn must_wait(cx: &Context, cut: &Cut) -> bool {
+    let status = &cx.observatory.snapshots;
+    cut.copy.is_some() && (status.saves.under_way().is_some() || status.loading.blocks_data())
 }
 
 /// Makes the shards forward their changes from now on.

@@ -8,11 +8,11 @@ use std::sync::mpsc;
 
 use crate::keyspace::Keyspace;
 use crate::mesh::message::CoreMessage;
+use crate::persistence::loading::Load;
 use crate::persistence::status::Purpose;
 
 use crate::engine::context::{Context, Held};
 use crate::engine::core::Core;
-use crate::engine::persistence::load::announce_loaded;
 use crate::engine::persistence::log::Aof;
 use crate::engine::persistence::rewrite::{Rewriting, end_logs};
 
@@ -48,9 +48,14 @@ impl Rewriting {
 impl Core {
     /// On the first core: prepares for a full sync.
     pub(crate) fn begin_full_sync(&mut self, empties: bool, refuses: bool, done: mpsc::Sender<()>) {
-        let (status, beside) = (&self.cx.observatory.snapshots, !refuses);
-        if self.cx.shard.is_none() && status.loading.load(Relaxed) {
-            // A thread is reading files again (DEBUG RELOAD), and ends the LOADING state when it has finished.
+        let loading = &self.cx.observatory.snapshots.loading;
+        let load = match refuses {
+            true => Load::FullSync,
+            false => Load::AsyncFullSync,
+        };
+        if !loading.try_begin(load) {
+            // No link exists during startup, and only one link loads at a time.
+            assert!(self.cx.shard.is_none(), "a reload holds all shards");
             let message = CoreMessage::BeginCopy {
                 empties,
                 refuses,
@@ -59,12 +64,8 @@ impl Core {
             self.cx.mail.defer(message);
             return;
         }
-        match beside {
-            true => status.loading_beside.store(true, Relaxed),
-            false => status.loading.store(true, Relaxed),
-        }
-        self.announce_loading(beside);
-        self.cx.begin_all_shards_task(move |core, held| {
+        self.announce_loading();
+        self.cx.begin_task_despite_loading(move |core, held| {
             core.aof.flush_all(&mut core.cx, held);
             if empties {
                 core.rewriting
@@ -78,24 +79,11 @@ impl Core {
             let _ = done.send(()); // the asker may have given up
         });
     }
-
-    /// Refuses commands that need the data until all of it is there, or, with `beside`, only those that would disturb a copy
-    /// that is loaded beside the data.
-    pub(crate) fn refuse_while_loading(&mut self, beside: bool) {
-        match beside {
-            true => self.cx.gates.loading_beside = true,
-            false => {
-                self.cx.gates.loading = true;
-                self.abandon_stalled();
-            }
-        }
-        self.cx.update_expiry_mode();
-    }
 }
 
 /// On the first core: the copy is complete, or was given up.
 pub fn end_full_sync(cx: &mut Context, whole: bool, done: mpsc::Sender<()>) {
-    cx.begin_all_shards_task(move |core, held| {
+    cx.begin_task_despite_loading(move |core, held| {
         core.aof.flush_all(&mut core.cx, held);
         if whole {
             core.rewriting
@@ -118,12 +106,12 @@ pub fn end_full_sync(cx: &mut Context, whole: bool, done: mpsc::Sender<()>) {
                 shard.discard_db(content);
             }
         }
-        let status = core.cx.observatory.snapshots.clone();
-        let was_loading = status.loading.swap(false, Relaxed);
-        let was_beside = status.loading_beside.swap(false, Relaxed);
-        if was_loading || was_beside {
-            announce_loaded(&mut core.cx);
-        }
+        let loading = &core.cx.observatory.snapshots.loading;
+        loading.end(match loading.is_async() {
+            true => Load::AsyncFullSync,
+            false => Load::FullSync,
+        });
+        core.cx.announce_loading();
         if whole {
             core.rewriting.switch_logs(&mut core.cx);
         }

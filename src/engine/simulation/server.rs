@@ -15,6 +15,7 @@ use crate::mesh::message::CoreMessage;
 use crate::mesh::{Links, rings};
 use crate::observe::Observatory;
 use crate::persistence::aof::log::Log;
+use crate::persistence::loading::Load;
 
 use crate::pubsub::Tracking;
 use crate::replication::{Merge, Sink};
@@ -68,7 +69,7 @@ impl Server {
         let disk = Disk::new(world.clone(), Config::clone(&config));
         let now = crate::base::clock::unix_ms();
         let observatory = Arc::new(Observatory::new(shards, count, 16, now, String::new()));
-        observatory.snapshots.loading.store(true, Relaxed);
+        observatory.snapshots.loading.begin_startup();
         let (links, users) = (Arc::new(Links::new(shards)), Arc::new(users));
         let (tracked_keys, mut flows) = (Arc::default(), Vec::new());
         // Small rings are full now and then.
@@ -114,8 +115,8 @@ impl Server {
         let status = &server.observatory.snapshots;
         status.log.on.store(server.config.appendonly, Relaxed);
         status.log.complete.store(true, Relaxed);
-        status.loading.store(false, Relaxed);
-        (0..shards).for_each(|core| server.mail(core, CoreMessage::Loaded));
+        status.loading.end(Load::Startup);
+        (0..shards).for_each(|core| server.mail(core, CoreMessage::LoadingChanged));
         server.wait_until_idle();
         server
     }
