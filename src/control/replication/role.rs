@@ -446,7 +446,7 @@ impl Control {
             return;
         }
         // The stream of a former primary ends now: all cores refuse writes.
-        if following.primary.is_some() && self.replication.has_flows() {
+        if following.primary.is_some() && self.replication.is_streaming() {
             let number = self.cut_stream(Streaming::Off, None);
             if let Some(change) = self.replication.following.changes.front_mut() {
                 change.step = Step::Cuts(number);
@@ -454,6 +454,21 @@ impl Control {
             return;
         }
         self.end_change();
+    }
+
+    /// The stream was lost and begins again with cut `anew`. A role change that waited for an earlier barrier gets another one.
+    pub(in crate::control) fn repeat_role_cut(&mut self, anew: u64) {
+        let change = self.replication.following.changes.front();
+        if !change.is_some_and(|change| matches!(change.step, Step::Cuts(_))) {
+            return;
+        }
+        let number = match self.is_replica() {
+            true => self.cut_stream(Streaming::Off, None),
+            false => anew,
+        };
+        if let Some(change) = self.replication.following.changes.front_mut() {
+            change.step = Step::Cuts(number);
+        }
     }
 
     /// All shards have passed a barrier. True when it was one of a change of the role.

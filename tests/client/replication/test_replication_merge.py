@@ -44,3 +44,20 @@ def test_writes_keep_their_order_and_wait_covers_them_when_the_queues_overflow(t
             applied += [word for word in monitor.read()[1].decode().split('"') if word.startswith("key:")]
         assert applied == keys
         assert admin.read()[1] == b"+OK\r\n"
+
+
+@pytest.mark.ends("both", default=("s2:s1",), soak=("s16:r",))
+def test_a_primary_that_is_demoted_while_its_stream_overflows_follows_its_new_primary(topology):
+    old, _ = topology.pair()
+    new = topology.primary()
+    with old.client() as client:
+        client.must("SET", "large", "x" * (4 << 20))
+        # Each command records the whole value, and the stream may fall behind by 64 MB.
+        rewrite = ("EVAL", "redis.call('SET', KEYS[1], redis.call('GET', KEYS[1]))", 1, "large")
+        client.transaction([*[rewrite] * 17, ("REPLICAOF", "127.0.0.1", new.port)])
+    old.logged("fell behind the replication stream")
+    old.wait_up()
+    with new.client() as client:
+        client.pipeline([("RPUSH", name, "element") for name in LISTS])
+    wait_same_offset(new, old)
+    equal_digest(new, old)

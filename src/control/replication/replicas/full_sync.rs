@@ -470,7 +470,10 @@ impl Control {
         self.drop_replicas();
         let anew = Streaming::Anew(self.flow_limit());
         self.on_stream_ended();
-        self.cut_stream(anew, None);
+        let cut = self.cut_stream(anew, None);
+        // Barriers that were not merged yet have been dropped with the flows.
+        self.copies.ending = None;
+        self.repeat_role_cut(cut);
     }
 }
 

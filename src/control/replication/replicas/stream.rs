@@ -47,6 +47,8 @@ pub(in crate::control) struct Replication {
     budget: usize,
     /// Requests that wait until the merge has passed a position, oldest first.
     waiting: VecDeque<(Position, Continuation)>,
+    /// The cuts asked for so far leave the flows on. They may not have arrived here yet.
+    wants_flows: bool,
     /// The number of the last cut asked for.
     last_cut: u64,
     /// Bytes merged and sent since this core last yielded the processor.
@@ -68,6 +70,7 @@ impl Replication {
             flows: Vec::new(),
             budget: MERGED_AT_ONCE,
             waiting: VecDeque::new(),
+            wants_flows: false,
             last_cut: 0,
             moved: 0,
             is_trimming: false,
@@ -97,6 +100,11 @@ impl Replication {
     /// Whether the shards send their changes here.
     pub fn has_flows(&self) -> bool {
         !self.flows.is_empty()
+    }
+
+    /// Whether the shards send their changes here, or will when the cuts asked for have been made.
+    pub fn is_streaming(&self) -> bool {
+        self.wants_flows || self.has_flows()
     }
 
     /// Appends to the stream.
@@ -253,6 +261,9 @@ impl Control {
         streaming: Streaming,
         copy: Option<Copy>,
     ) -> u64 {
+        if streaming != Streaming::Same {
+            self.replication.wants_flows = streaming != Streaming::Off;
+        }
         self.replication.last_cut += 1;
         let number = self.replication.last_cut;
         let first = self.links.core(0);
