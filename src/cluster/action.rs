@@ -76,8 +76,6 @@ pub enum Action {
     DropAllKeys,
     /// Drop all keys of these slots: they are another node's now. Not replicated, no events.
     DropKeys(SlotSet),
-    /// These slots have a new owner: subscribers of their sharded channels get `sunsubscribe`.
-    DropSubscribers(SlotSet),
     /// Pause writes, and whatever else changes the replication offset.
     PauseWrites {
         /// When the pause ends at the latest, in milliseconds.

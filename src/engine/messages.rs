@@ -97,9 +97,6 @@ impl Core {
                     .take(order, self.cx.index, self.cx.shards);
             }
             CoreMessage::DropAllKeys => on_drop_all_keys(&mut self.cx),
-            CoreMessage::DropSubscribers(slots) => {
-                self.clients.on_drop_subscribers(&mut self.cx, &slots)
-            }
             CoreMessage::Answer { ticket, answer } => self.on_answer(ticket, answer),
             CoreMessage::Forget { .. } | CoreMessage::RemoveWaiter(_) => {
                 self.cx.deregister(message)

@@ -198,8 +198,6 @@ pub enum CoreMessage {
     Transfer(Order),
     /// To the first core: delete all data.
     DropAllKeys,
-    /// End the subscriptions to sharded channels of these slots, and notify the clients.
-    DropSubscribers(Arc<SlotSet>),
     /// To the first core: a message from another node, for all subscribers here.
     BusDeliver(Box<BusMessage>),
     /// The server ends: send the replies that are ready, and stop.

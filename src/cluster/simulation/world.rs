@@ -485,7 +485,7 @@ impl World {
             Action::Log(_, text) => self.say(at, &text),
             Action::Migration(step) => self.machines[at].steps.push_back(*step),
             Action::DropKeys(_) => self.machines[at].drops_keys = true,
-            Action::Deliver { .. } | Action::DropSubscribers(_) => {}
+            Action::Deliver { .. } => {}
         }
     }
 

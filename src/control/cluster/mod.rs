@@ -22,7 +22,6 @@ mod silence;
 
 use std::collections::HashMap;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use crate::base::clock::steady_ms;
@@ -413,16 +412,6 @@ impl Control {
                 self.trim_slots(slots, None);
             }
             Action::Migration(step) => self.carry_out_step(bus, *step),
-            Action::DropSubscribers(slots) => {
-                // Subscribers keep their channels when the slot stays in this replica group.
-                let map = bus.cluster.slot_map();
-                let lost = slots.iter().filter(|slot| !map.is_of_my_group(*slot));
-                let lost: SlotSet = lost.collect();
-                if !lost.is_empty() {
-                    let lost = Arc::new(lost);
-                    self.tell_cores(|| CoreMessage::DropSubscribers(lost.clone()));
-                }
-            }
             Action::PauseWrites { until_ms } => {
                 self.bus_pause_until_ms = until_ms;
                 self.spread_pause();

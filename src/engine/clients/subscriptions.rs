@@ -8,7 +8,6 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use crate::base::slot::key_slot;
-use crate::cluster::SlotSet;
 use crate::mesh::Place;
 use crate::mesh::message::CoreMessage;
 use crate::net::{Awaited, Connection};
@@ -359,11 +358,6 @@ impl Clients {
             connection.client.refresh();
         }
         self.resume(cx, connection);
-    }
-
-    /// Handles `CoreMessage::DropSubscribers`.
-    pub fn on_drop_subscribers(&mut self, cx: &mut Context, _: &SlotSet) {
-        self.end_unserved_subscriptions(cx);
     }
 
     /// Ends the subscriptions to the sharded channels of slots that this node does not serve.
