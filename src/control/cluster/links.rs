@@ -4,7 +4,7 @@
 //! Packets that a socket does not take are queued. `cluster-link-sendbuf-limit` bounds the queue, and unanswered pings
 //! reveal a node that reads nothing. The input holds one unfinished packet at most, of at most 64 MiB.
 
-use std::collections::VecDeque;
+use std::collections::{HashMap, VecDeque};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
@@ -23,7 +23,7 @@ use crate::cluster::render::LinkUse;
 use crate::control::Control;
 use crate::engine::SharedLinks;
 use crate::mesh::control_message::ControlMessage;
-use crate::ring::{Completion, Operation};
+use crate::ring::{Completion, Operation, Ring};
 use crate::tls::{Channel, Peer, Secured};
 
 use super::super::listen::{Listener, listen_bus_at_once};
@@ -46,9 +46,38 @@ const SEALED_MAX: usize = 64 * 1024;
 /// Handshakes with other nodes that fail: the certificates need a look.
 static TLS_FAILED: Seldom = Seldom::new();
 
+/// The ring operations of the bus that have not completed. Each keeps its socket open, as the ring requires: if a closed link's
+/// descriptor were reused earlier, its pending receive would take the bytes of the new connection.
+#[derive(Default)]
+pub(super) struct PendingOperations {
+    receives: HashMap<LinkId, Arc<Socket>>,
+    write_waits: HashMap<LinkId, Arc<Socket>>,
+}
+
+impl PendingOperations {
+    fn receive(&mut self, ring: &mut Ring, link: LinkId, wire: &Wire) {
+        self.receives.insert(link, wire.socket.clone());
+        ring.receive(wire.socket.as_raw_fd(), TOKEN | link.0 & LINK_MASK);
+    }
+
+    fn await_writable(&mut self, ring: &mut Ring, link: LinkId, wire: &mut Wire) {
+        wire.is_awaited = true;
+        self.write_waits.insert(link, wire.socket.clone());
+        ring.await_writable(wire.socket.as_raw_fd(), TOKEN | link.0 & LINK_MASK);
+    }
+
+    fn complete(&mut self, link: LinkId, completion: &Completion) {
+        match completion.operation {
+            Operation::Receive if !completion.more => drop(self.receives.remove(&link)),
+            Operation::Writable => drop(self.write_waits.remove(&link)),
+            _ => {}
+        }
+    }
+}
+
 /// A connection.
 pub(super) struct Wire {
-    socket: Socket,
+    socket: Arc<Socket>,
     is_connected: bool,
     /// What its bytes go through if the bus speaks TLS.
     tls: Option<Box<Channel>>,
@@ -70,7 +99,7 @@ pub(super) struct Wire {
 impl Wire {
     fn new(socket: Socket, is_connected: bool) -> Self {
         Wire {
-            socket,
+            socket: Arc::new(socket),
             is_connected,
             tls: None,
             sealed: Vec::new(),
@@ -79,7 +108,7 @@ impl Wire {
             output: VecDeque::new(),
             sent: 0,
             queued_bytes: 0,
-            is_awaited: !is_connected,
+            is_awaited: false,
         }
     }
 
@@ -156,7 +185,7 @@ impl Wire {
 
 impl Drop for Wire {
     fn drop(&mut self) {
-        // Ends the ring's operations on it at once.
+        // Completes the pending operations, the last of which closes the socket.
         sys::shutdown_socket(self.socket.as_raw_fd());
     }
 }
@@ -307,9 +336,9 @@ impl Control {
         }
         match self.connect(ip, port) {
             Ok(socket) => {
-                self.ring
-                    .await_writable(socket.as_raw_fd(), TOKEN | link.0 & LINK_MASK);
-                bus.wires.insert(link, Wire::new(socket, false));
+                let mut wire = Wire::new(socket, false);
+                bus.pending.await_writable(&mut self.ring, link, &mut wire);
+                bus.wires.insert(link, wire);
             }
             Err(error) => {
                 log::debug!("Unable to connect to the cluster node at {ip}:{port}: {error}");
@@ -355,11 +384,7 @@ impl Control {
         };
         match wire.send() {
             Ok(false) => {}
-            Ok(true) => {
-                wire.is_awaited = true;
-                let fd = wire.socket.as_raw_fd();
-                self.ring.await_writable(fd, TOKEN | link.0 & LINK_MASK);
-            }
+            Ok(true) => bus.pending.await_writable(&mut self.ring, link, wire),
             Err(_) => bus.broken.push(link),
         }
     }
@@ -372,6 +397,7 @@ impl Control {
         self.with_bus(|control, bus| {
             bus.cache.clear_live();
             let link = LinkId(completion.token & LINK_MASK);
+            bus.pending.complete(link, completion);
             match completion.operation {
                 Operation::Accept => control.on_bus_accepted(bus, completion),
                 Operation::Writable => control.on_wire_writable(bus, link),
@@ -441,8 +467,8 @@ impl Control {
         sys::set_socket_option(fd, libc::IPPROTO_TCP, libc::TCP_KEEPIDLE, seconds);
         let (from, to) = (ip_of(socket.peer_addr()), ip_of(socket.local_addr()));
         let link = bus.cluster.link_accepted(steady_ms(), from, to);
-        self.ring.receive(fd, TOKEN | link.0 & LINK_MASK);
         let mut wire = Wire::new(socket, true);
+        bus.pending.receive(&mut self.ring, link, &wire);
         if let Some(peer) = peer {
             bus.broken.extend(peer.channel.ending().map(|_| link));
             (wire.tls, wire.input) = (Some(peer.channel), peer.early);
@@ -520,8 +546,7 @@ impl Control {
             (wire.tls, wire.input) = (Some(peer.channel), peer.early);
         }
         let local = ip_of(wire.socket.local_addr());
-        let fd = wire.socket.as_raw_fd();
-        self.ring.receive(fd, TOKEN | link.0 & LINK_MASK);
+        bus.pending.receive(&mut self.ring, link, wire);
         bus.cluster.link_connected(steady_ms(), link, local);
         self.take_packets(bus, link);
         self.send_wire(bus, link);
@@ -542,9 +567,8 @@ impl Control {
                 }
             }
         }
-        let fd = wire.socket.as_raw_fd();
         if !completion.more {
-            self.ring.receive(fd, TOKEN | link.0 & LINK_MASK);
+            bus.pending.receive(&mut self.ring, link, wire);
         }
         let mut has_ended = false;
         match &mut wire.tls {

@@ -38,7 +38,7 @@ use super::listen::{Listener, listen_bus};
 use asks::{Counting, Holding, LateReplies};
 use cached::Cache;
 use file::NodesFile;
-use links::Wire;
+use links::{PendingOperations, Wire};
 use setslot::Unacknowledged;
 use silence::Silence;
 
@@ -156,6 +156,7 @@ pub(in crate::control) struct Bus {
     pub(super) cluster: Cluster,
     file: NodesFile,
     wires: HashMap<LinkId, Wire>,
+    pending: PendingOperations,
     /// Sockets on which the bus listens, by the index in their tokens.
     listeners: Vec<Option<Listener>>,
     /// Their port.
@@ -220,6 +221,7 @@ impl Control {
             cluster,
             file: boot.file,
             wires: HashMap::new(),
+            pending: PendingOperations::default(),
             listeners: Vec::new(),
             port,
             broken: Vec::new(),

@@ -143,9 +143,9 @@ def test_sentinels_watch_over_tls_and_fail_over(node, certificates, fill):
 
 # --- the cluster ------------------------------------------------------------------------------------------------------
 
-def cluster(node, kinds):
+def cluster(node, kinds, *extra):
     """Nodes of these kinds that know each other over TLS, the first with all slots."""
-    made = [node(kind, "--cluster-enabled", "yes", "--tls-cluster", "yes").start() for kind in kinds]
+    made = [node(kind, "--cluster-enabled", "yes", "--tls-cluster", "yes", *extra).start() for kind in kinds]
     clients = [one.client() for one in made]
     clients[0].must("CLUSTER", "ADDSLOTSRANGE", 0, 16383)
     for other in made[1:]:
@@ -176,6 +176,21 @@ def test_nodes_speak_tls_and_tell_each_client_its_own_port(node, certificates):
     replica.must("CLUSTER", "FAILOVER")
     wait_until(lambda: b"role:master" in replica.must("INFO", "replication"), 30, "the failover")
     wait_until(lambda: is_up(clients[0]), 40, "the old primary to follow")
+
+
+def test_a_bus_link_that_reuses_the_descriptor_of_a_closed_one_completes_its_handshake(node):
+    made, clients = cluster(node, ["s", "s"], "--enable-debug-command", "yes")
+    peer = clients[1].must("CLUSTER", "MYID")
+    descriptors = f"/proc/{made[0].process.pid}/fd"
+    before = len(os.listdir(descriptors))
+    with made[1].client() as subscriber:
+        subscriber.must("SUBSCRIBE", "channel")
+        for number in range(20):
+            clients[0].must("DEBUG", "CLUSTERLINK", "KILL", "TO", peer)
+            wait_until(lambda: any(b"to" in link for link in clients[0].must("CLUSTER", "LINKS")), 30, "a new link")
+            clients[0].must("PUBLISH", "channel", number)  # waits on the new link for the end of its handshake
+            assert subscriber.read() == [b"message", b"channel", b"%d" % number]
+    wait_until(lambda: len(os.listdir(descriptors)) <= before + 2, 30, "the sockets of closed links to be closed")
 
 
 def test_a_replica_that_starts_again_finds_its_primary_over_tls(node):
