@@ -5,13 +5,16 @@
 //! and searched for each draw, and within the group the exact counts decide. A tree of counts that every insertion keeps exact
 //! was rejected: each write would pay for what only eviction reads.
 //!
+//! A small database would hardly ever be drawn that way, even if it holds the oldest keys. So each sample is followed by one of a
+//! small database ([`SmallDatabases`]). Redis samples every database for each eviction, which costs more with each that is in use.
+//!
 //! The best candidates from the samples are kept in a pool, as Redis does (approximated LRU, since 3.0): the best of many small
 //! samples is close to the true order. A candidate may have been used or deleted since, so its key is checked again before it
 //! is evicted.
 
 use crate::base::random::Random;
 
-use super::db::{KeyEntry, Keyspace};
+use super::db::{Db, KeyEntry, Keyspace};
 
 /// Slots whose keys are summed together.
 const GROUP_SLOTS: usize = 16;
@@ -35,13 +38,19 @@ pub enum Among {
     Volatile,
 }
 
+impl Db {
+    fn population(&self, among: Among) -> usize {
+        match among {
+            Among::All => self.keys(),
+            Among::Volatile => self.expires(),
+        }
+    }
+}
+
 impl Keyspace {
     /// Number of keys in all databases that may be evicted.
     pub fn population(&self, among: Among) -> usize {
-        let all = self.dbs.iter().map(|db| match among {
-            Among::All => db.keys(),
-            Among::Volatile => db.expires(),
-        });
+        let all = self.dbs.iter().map(|db| db.population(among));
         // Only a cluster hides slots, and it has one database.
         let hidden = self
             .hidden_places(0)
@@ -68,6 +77,14 @@ impl Keyspace {
                 .volatile
                 .get(place)
                 .map_or(0, |&n| u64::from(n)),
+        }
+    }
+
+    /// The first table at or after `from` that has keys that may be evicted.
+    fn next_evictable(&self, db: usize, from: usize, among: Among) -> Option<usize> {
+        match among {
+            Among::All => self.next_visible(db, from),
+            Among::Volatile => self.next_volatile(db, from),
         }
     }
 
@@ -213,6 +230,52 @@ impl Weights {
         self.of = Some(among);
         self.population = population;
         self.draws_left = DRAWS_MAX;
+    }
+}
+
+/// Samples the databases that hold less than half of the keys that may be evicted.
+#[derive(Debug, Default)]
+pub struct SmallDatabases {
+    /// The database at which the rotation continues.
+    next: usize,
+    /// For each database, the table at which its next sample begins.
+    cursors: Vec<u16>,
+}
+
+impl SmallDatabases {
+    /// Visits up to `count` keys of the next small database in rotation, and as many of `best` if that is another small one. The
+    /// caller names the database of its best candidate there, because more good candidates are likely to be in it.
+    pub fn sample(
+        &mut self,
+        keyspace: &Keyspace,
+        (among, count): (Among, usize),
+        best: Option<usize>,
+        random: &mut Random,
+        mut visit: impl FnMut(usize, &KeyEntry),
+    ) {
+        let total: usize = keyspace.dbs.iter().map(|db| db.population(among)).sum();
+        let is_small =
+            |db: &usize| (1..total.div_ceil(2)).contains(&keyspace.dbs[*db].population(among));
+        let mut rotation = (self.next..keyspace.databases()).chain(0..self.next);
+        let Some(next) = rotation.find(is_small) else {
+            return;
+        };
+        self.next = next + 1;
+        self.cursors.resize(keyspace.databases(), 0);
+        let best = best.filter(|db| *db != next && is_small(db));
+        for db in best.into_iter().chain([next]) {
+            let mut wanted = count.min(keyspace.dbs[db].population(among));
+            while wanted > 0 {
+                let table = keyspace.next_evictable(db, self.cursors[db].into(), among);
+                let Some(table) = table.or_else(|| keyspace.next_evictable(db, 0, among)) else {
+                    break;
+                };
+                self.cursors[db] = table as u16 + 1;
+                let met =
+                    keyspace.sample(db, table, among, wanted, random, |entry| visit(db, entry));
+                wanted -= met.max(1);
+            }
+        }
     }
 }
 

@@ -31,7 +31,7 @@ pub mod watch;
 pub use db::{Db, FoundKey, Hint, KeyEntry, KeyPlace, Keyspace};
 pub use defrag::DefragPass;
 pub use digest::Digest;
-pub use evict::{Among, Candidate, Pool, Weights};
+pub use evict::{Among, Candidate, Pool, SmallDatabases, Weights};
 pub use slots::SlotTables;
 pub use value::{Kind, Remains, TEXT_AT_ONCE_MAX, Value};
 pub(crate) use value::{for_each_type, with_type};

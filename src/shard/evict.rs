@@ -12,7 +12,7 @@ use std::cmp::Reverse;
 use smallvec::SmallVec;
 
 use crate::config::{Config, MaxmemoryPolicy};
-use crate::keyspace::{Among, KeyEntry, Keyspace, Pool, Weights};
+use crate::keyspace::{Among, KeyEntry, Keyspace, Pool, SmallDatabases, Weights};
 use crate::resp::request::Key;
 
 use super::access::{CLOCK_BACK_S, idle_seconds, is_due, lfu_counter};
@@ -35,6 +35,7 @@ pub(super) struct Evictor {
     /// The policy under which the pool was filled.
     policy: Option<MaxmemoryPolicy>,
     weights: Weights,
+    small_databases: SmallDatabases,
     pool: Pool,
     /// Under a random policy: the highest random number among this shard's keys; zero if it must be drawn.
     lot: u64,
@@ -251,6 +252,15 @@ impl Shard {
             }
             wanted -= met;
         }
+        if !is_random(policy) {
+            // These samples stay out of the history, which must represent all keys equally.
+            let (pool, count) = (&mut evictor.pool, config.maxmemory_samples as usize);
+            let best = pool.worst().map(|best| best.db as usize);
+            let offer =
+                |db, entry: &KeyEntry| pool.offer(score(config, now, entry, 0), db, entry.key());
+            let small = &mut evictor.small_databases;
+            small.sample(keyspace, (among, count), best, &mut self.random, offer);
+        }
         true
     }
 
@@ -384,6 +394,31 @@ mod tests {
                 "new: {}",
                 share(&there[2500..])
             );
+        }
+    }
+
+    #[test]
+    fn the_oldest_keys_are_found_in_a_small_database_among_many() {
+        use MaxmemoryPolicy::*;
+        for policy in [AllkeysLru, VolatileLru, AllkeysLfu, VolatileTtl] {
+            let mut shard = shard(policy);
+            let mut fill = |db, keys, now: i64| {
+                shard.set_now(now);
+                let caller = Caller {
+                    db,
+                    ..Caller::default()
+                };
+                for name in (0..keys).map(name) {
+                    let value = NewValue::Bytes(b"v");
+                    shard.put_until(&caller, &Key::new(&name), value, now + 100_000_000);
+                }
+            };
+            fill(9, 40, START_MS);
+            for db in (0..16).filter(|db| *db != 9) {
+                fill(db, if db == 0 { 20_000 } else { 300 }, START_MS + 600_000);
+            }
+            evict(&mut shard, 60);
+            assert_eq!(shard.keyspace.db(9).keys(), 0, "{policy:?}");
         }
     }
 
