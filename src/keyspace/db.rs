@@ -13,7 +13,8 @@ use crate::structures::stream::Extras;
 use crate::structures::table::{self, Found, Table};
 use crate::structures::times::NEVER;
 
-use super::hidden::{HIDDEN_RETRY_MS, has_bit};
+use super::deadlines::{DeadlineIndex, KeyPosition};
+use super::expiry::earliest_field;
 use super::per_slot::{PerSlot, Vacant};
 use super::sizes::{SizeClass, Sizes};
 use super::value::{Remains, Value};
@@ -31,17 +32,6 @@ impl Vacant for Table<KeyEntry> {
 
     fn is_vacant(&self) -> bool {
         self.is_empty()
-    }
-}
-
-/// A time of expiry.
-impl Vacant for i64 {
-    fn vacant() -> Self {
-        NEVER
-    }
-
-    fn is_vacant(&self) -> bool {
-        *self == NEVER
     }
 }
 
@@ -76,91 +66,84 @@ pub(super) struct Counts {
     expires: usize,
     /// An upper bound for the keys in any table.
     fullest: usize,
-    /// When fields of hashes expire.
-    pub(super) fields: FieldTimes,
+    /// The sum of the deadlines of all keys, for their mean TTL.
+    deadline_sum: i128,
+    pub(super) key_deadlines: DeadlineIndex,
+    /// Deadlines of hash fields and of stream idempotency records.
+    pub(super) field_deadlines: DeadlineIndex,
     /// Parts of streams, present or past, that not every format of snapshots holds.
     pub(super) streams: Extras,
     pub(super) sizes: Sizes,
 }
 
-/// When fields of hashes expire: for each slot a time before which none does, as `times.rs` keeps it for the ranges of one
-/// hash. So a hash needs no memory to be found again when its fields expire.
-#[derive(Default)]
-pub(super) struct FieldTimes {
-    /// By place; empty until the first such field.
-    earliest: PerSlot<i64>,
-    /// The earliest of all, or a time before it.
-    next: i64,
-    /// The place that is being searched, the cursor there, and the earliest time found there so far.
-    looking: Option<(usize, u64, i64)>,
-    /// The place from which the next search goes on, round and round, so that each has its turn.
-    after: usize,
-}
-
-impl FieldTimes {
-    /// Notes that a field of a hash at `place`, out of `slots` places, may expire at `time`.
-    fn expect(&mut self, place: usize, slots: usize, time: i64) {
-        if time == NEVER {
-            return;
-        }
-        if self.earliest.is_empty() {
-            self.next = NEVER;
-        }
-        let earliest = self.earliest.entry(place, slots);
-        *earliest = time.min(*earliest);
-        self.next = self.next.min(time);
-    }
-
-    /// Called when a table is removed: returns when its fields expire.
-    pub(super) fn take(&mut self, place: usize) -> i64 {
-        let earliest = self.earliest.get_mut(place);
-        let earliest = earliest.map_or(NEVER, |time| std::mem::replace(time, NEVER));
-        match self.looking.take_if(|looking| looking.0 == place) {
-            Some((_, _, passed)) => earliest.min(passed).min(0), // the rest has not been searched
-            None => earliest,
-        }
-    }
-}
+/// The lower bounds of a table's deadlines: those of its keys, and those within its values.
+pub(super) type TableDeadlines = (i64, i64);
 
 impl Counts {
     /// Notes what a value from elsewhere contains that has to be found again.
-    fn take_note(&mut self, place: usize, slots: usize, entry: &KeyEntry) {
+    fn take_note(&mut self, key: KeyPosition, entry: &KeyEntry) {
         if let Some(value) = entry.boxed() {
             self.streams = self.streams.and(value.extras());
-            self.fields.expect(place, slots, value.earliest_expiry());
+            self.field_deadlines.add(key, value.earliest_expiry());
         }
     }
 
-    /// Notes that a key of the table at `place` has an expiry now, out of `slots` tables.
-    fn add_volatile(&mut self, place: usize, slots: usize) {
-        *self.volatile.entry(place, slots) += 1;
-        self.expires += 1;
+    /// Records that a key's deadline changes from `old` to `new`. Every change of a TTL passes here.
+    #[inline]
+    fn change_expiry(&mut self, key: KeyPosition, old: Option<i64>, new: Option<i64>) {
+        match (old, new) {
+            (None, None) => return,
+            (None, Some(_)) => {
+                *self.volatile.entry(key.table, key.tables) += 1;
+                self.expires += 1;
+            }
+            (Some(_), None) => {
+                self.volatile[key.table] -= 1;
+                self.expires -= 1;
+            }
+            (Some(_), Some(_)) => {}
+        }
+        self.deadline_sum += i128::from(new.unwrap_or(0)) - i128::from(old.unwrap_or(0));
+        if let Some(new) = new.filter(|new| *new < old.unwrap_or(NEVER)) {
+            self.key_deadlines.add(key, new);
+        }
     }
 
-    /// Notes that a table with `keys` keys was removed; returns how many of them have an expiry.
-    pub(super) fn take_slot(&mut self, place: usize, keys: usize) -> (u32, i64) {
+    /// Notes that `table` was removed.
+    pub(super) fn take_slot(&mut self, place: usize, table: &Table<KeyEntry>) -> TableDeadlines {
+        self.keys -= table.len();
         let volatile = self.volatile.get_mut(place).map_or(0, std::mem::take);
-        self.keys -= keys;
-        self.expires -= volatile as usize;
+        if volatile > 0 {
+            self.expires -= volatile as usize;
+            self.deadline_sum -= deadlines(table).sum::<i128>();
+        }
         self.used[place / 64] &= !(1 << (place % 64));
-        (volatile, self.fields.take(place))
+        (
+            self.key_deadlines.take_table(place),
+            self.field_deadlines.take_table(place),
+        )
     }
 
-    /// Notes that a table with `keys` keys was inserted at an empty place, out of `slots`.
+    /// Notes that `table` was inserted at an empty place, out of `slots`.
     pub(super) fn put_slot(
         &mut self,
         place: usize,
         slots: usize,
-        keys: usize,
-        (volatile, fields): (u32, i64),
+        table: &Table<KeyEntry>,
+        (keys, fields): TableDeadlines,
     ) {
-        self.fields.expect(place, slots, fields);
-        if volatile > 0 {
-            *self.volatile.entry(place, slots) = volatile;
+        self.key_deadlines.put_table(place, slots, keys);
+        self.field_deadlines.put_table(place, slots, fields);
+        for entry in table.iter() {
+            self.sizes.add(SizeClass::of(entry), 1);
+            if let Some(deadline) = entry.expire_at() {
+                *self.volatile.entry(place, slots) += 1;
+                self.expires += 1;
+                self.deadline_sum += i128::from(deadline);
+            }
         }
-        self.keys += keys;
-        self.fullest = self.fullest.max(keys);
-        self.expires += volatile as usize;
+        self.keys += table.len();
+        self.fullest = self.fullest.max(table.len());
         self.used[place / 64] |= 1 << (place % 64);
     }
 
@@ -190,12 +173,11 @@ impl Counts {
         }
         Some(word * 64 + bits.trailing_zeros() as usize)
     }
+}
 
-    /// Notes that a key of the table at `place` has no expiry any more.
-    fn drop_volatile(&mut self, place: usize) {
-        self.volatile[place] -= 1;
-        self.expires -= 1;
-    }
+/// The deadlines of a table's keys.
+fn deadlines(table: &Table<KeyEntry>) -> impl Iterator<Item = i128> {
+    table.iter().filter_map(Entry::expire_at).map(i128::from)
 }
 
 /// A key that was found, with its place: it can be read, changed, replaced and removed without another search.
@@ -248,28 +230,29 @@ impl<'a> FoundKey<'a> {
     /// Sets or removes the expiry.
     #[inline]
     pub fn set_expire_at(&mut self, expire_at: Option<i64>) {
-        let entry = self.found.get_mut();
-        match (entry.expire_at().is_some(), expire_at.is_some()) {
-            (false, false) => return,
-            (false, true) => self.counts.add_volatile(self.place, self.slots),
-            (true, false) => self.counts.drop_volatile(self.place),
-            (true, true) => {}
+        let old = self.get().expire_at();
+        if old.or(expire_at).is_some() {
+            self.counts.change_expiry(self.position(), old, expire_at);
+            self.found.get_mut().set_expire_at(expire_at);
         }
-        entry.set_expire_at(expire_at);
+    }
+
+    #[inline]
+    fn position(&self) -> KeyPosition {
+        KeyPosition {
+            table: self.place,
+            tables: self.slots,
+            table_len: self.found.table_len(),
+            hash: self.hash,
+        }
     }
 
     /// Replaces the entry by `entry`, which must have the same key, and returns the old one.
     pub fn replace(&mut self, mut entry: KeyEntry) -> KeyEntry {
         entry.set_stamp(self.stamp);
-        self.counts.take_note(self.place, self.slots, &entry);
-        match (
-            self.get().expire_at().is_some(),
-            entry.expire_at().is_some(),
-        ) {
-            (false, true) => self.counts.add_volatile(self.place, self.slots),
-            (true, false) => self.counts.drop_volatile(self.place),
-            _ => {}
-        }
+        let (position, old) = (self.position(), self.get().expire_at());
+        self.counts.take_note(position, &entry);
+        self.counts.change_expiry(position, old, entry.expire_at());
         self.update(|old| std::mem::replace(old, entry))
     }
 
@@ -277,10 +260,11 @@ impl<'a> FoundKey<'a> {
     pub fn remove(self) -> KeyEntry {
         self.counts.keys -= 1;
         self.counts.sizes.add(SizeClass::of(self.get()), -1);
-        if self.found.get().expire_at().is_some() {
-            self.counts.drop_volatile(self.place);
-        }
-        if self.found.is_only() {
+        let (position, old) = (self.position(), self.get().expire_at());
+        self.counts.change_expiry(position, old, None);
+        if position.table_len == 1 {
+            self.counts.key_deadlines.free_ranges(self.place);
+            self.counts.field_deadlines.free_ranges(self.place);
             self.counts.used[self.place / 64] &= !(1 << (self.place % 64));
         }
         self.found.remove()
@@ -363,10 +347,10 @@ impl Db {
         self.counts.expires
     }
 
-    /// Whether a field of a hash may expire.
-    #[inline]
-    pub fn has_field_times(&self) -> bool {
-        !self.counts.fields.earliest.is_empty()
+    /// The mean deadline of the keys with an expiry, in Unix milliseconds.
+    pub fn mean_expiry(&self) -> Option<i64> {
+        let mean = self.counts.deadline_sum.checked_div(self.expires() as i128);
+        mean.map(|mean| mean as i64)
     }
 }
 
@@ -383,8 +367,18 @@ pub struct VacantKey<'a> {
 impl<'a> VacantKey<'a> {
     /// Adds `entry` with a value from elsewhere, which may be a hash with fields that expire.
     pub fn take_in(self, entry: KeyEntry) -> &'a mut KeyEntry {
-        self.counts.take_note(self.place, self.slots, &entry);
+        self.counts.take_note(self.position(), &entry);
         self.insert(entry)
+    }
+
+    #[inline]
+    fn position(&self) -> KeyPosition {
+        KeyPosition {
+            table: self.place,
+            tables: self.slots,
+            table_len: self.table.len() + 1,
+            hash: self.hash,
+        }
     }
 
     /// Adds `entry`, and returns it to edit its value.
@@ -396,20 +390,14 @@ impl<'a> VacantKey<'a> {
     /// Adds `entry`, which must have the key that was searched. The caller may only change its metadata.
     pub fn insert(self, mut entry: KeyEntry) -> &'a mut KeyEntry {
         entry.set_stamp(self.stamp);
-        if entry.expire_at().is_some() {
-            self.counts.add_volatile(self.place, self.slots);
-        }
+        self.counts
+            .change_expiry(self.position(), None, entry.expire_at());
         self.counts.keys += 1;
         self.counts.sizes.add(SizeClass::of(&entry), 1);
         self.counts.fullest = self.counts.fullest.max(self.table.len() + 1);
         self.counts.used[self.place / 64] |= 1 << (self.place % 64);
         self.table.insert(self.hash, entry)
     }
-}
-
-/// A time before which no field of a hash expires, and nothing is forgotten that producers have added to a stream.
-pub(super) fn earliest_field(entry: &KeyEntry) -> i64 {
-    entry.boxed().map_or(NEVER, Value::earliest_expiry)
 }
 
 /// The parts of a stream that not every format of snapshots holds. Other values have none.
@@ -461,13 +449,6 @@ impl Keyspace {
         self.dbs.len()
     }
 
-    /// Whether any key has an expiry, or any field of a hash.
-    pub fn has_volatile(&self) -> bool {
-        self.dbs
-            .iter()
-            .any(|db| db.expires() > 0 || db.has_field_times())
-    }
-
     /// Checks whether there is still something in the values that older servers do not know, until it is found or some
     /// `budget` keys have been visited: it stays noted when it goes.
     pub fn forget_newer(&mut self, budget: usize) {
@@ -501,96 +482,6 @@ impl Keyspace {
     pub fn expect_stream_extras(&mut self, db: usize, extras: Extras) {
         let known = &mut self.dbs[db].counts.streams;
         *known = known.and(extras);
-    }
-
-    /// Until one is found that expires: when such a field is deleted, the time at which it would have been searched stays noted.
-    fn forget_field_times(&mut self, mut budget: usize) {
-        for Db { tables, counts } in &mut self.dbs {
-            let fields = &mut counts.fields;
-            for (place, time) in fields.earliest.indexed_mut() {
-                if *time == NEVER || fields.looking.is_some() {
-                    continue;
-                }
-                let seen = tables.get(place).map_or(0, Table::len);
-                if seen > budget
-                    || seen > 0
-                        && tables[place]
-                            .iter()
-                            .any(|entry| earliest_field(entry) < NEVER)
-                {
-                    return;
-                }
-                budget -= seen;
-                *time = NEVER;
-            }
-            if fields.looking.is_none() && fields.earliest.iter().all(|time| *time == NEVER) {
-                (fields.earliest, fields.after) = (PerSlot::default(), 0);
-            }
-        }
-    }
-
-    /// Whether any field of a hash may expire.
-    pub fn has_field_times(&self) -> bool {
-        self.dbs.iter().any(Db::has_field_times)
-    }
-
-    /// Notes when the first field of a hash expires, or the first thing is forgotten that producers have added to a stream.
-    pub fn expect_fields_of(&mut self, db: usize, key: &Key<'_>) {
-        let earliest = self.find(db, key).map_or(NEVER, earliest_field);
-        let (place, slots) = (self.place(key.slot), self.slots());
-        self.dbs[db].counts.fields.expect(place, slots, earliest);
-    }
-
-    /// Continues to search one database for hashes with expired fields, and returns the names of some: at most those in one
-    /// bucket. False if there are no more. The caller then notes when the other fields of these hashes expire
-    /// ([`Keyspace::expect_fields_of`]).
-    pub fn look_for_due_fields(
-        &mut self,
-        db: usize,
-        now: i64,
-        mut give: impl FnMut(&[u8]),
-    ) -> bool {
-        let slots = self.slots();
-        let Db { tables, counts } = &mut self.dbs[db];
-        let fields = &mut counts.fields;
-        if fields.looking.is_none() {
-            if fields.earliest.is_empty() || fields.next > now {
-                return false;
-            }
-            let due_from = |from| {
-                let mut times = fields.earliest.indexed_from(from);
-                times.find_map(|(place, time)| (*time <= now).then_some(place))
-            };
-            let Some(place) = due_from(fields.after).or_else(|| due_from(0)) else {
-                fields.next = fields.earliest.iter().copied().min().unwrap_or(NEVER);
-                if fields.next == NEVER {
-                    (fields.earliest, fields.after) = (PerSlot::default(), 0);
-                }
-                return false;
-            };
-            fields.after = place + 1;
-            if has_bit(&self.hidden, place) {
-                fields.earliest[place] = now + HIDDEN_RETRY_MS;
-                return true;
-            }
-            fields.earliest[place] = NEVER;
-            fields.looking = Some((place, 0, NEVER));
-        }
-        let Some((place, cursor, passed)) = &mut fields.looking else {
-            return false;
-        };
-        *cursor = tables.get(*place).map_or(0, |table| {
-            table.scan(*cursor, |entry| match earliest_field(entry) {
-                time if time <= now => give(entry.key()),
-                time => *passed = time.min(*passed),
-            })
-        });
-        if *cursor == 0 {
-            let (place, passed) = (*place, *passed);
-            fields.looking = None;
-            fields.expect(place, slots, passed);
-        }
-        true
     }
 
     /// A database.
@@ -879,14 +770,21 @@ impl Keyspace {
     /// Compares everything with the counters. For tests.
     pub fn check(&self) {
         for db in &self.dbs {
-            let (mut keys, mut expires) = (0, 0);
+            let (mut keys, mut expires, mut deadline_sum) = (0, 0, 0);
             // Tests call this after every command, and nearly all tables are empty: those cost one comparison each.
             let allocated = db.tables.iter().filter(|table| table.is_allocated());
             assert_eq!(allocated.count(), db.counts.used_places().count());
             for place in db.counts.used_places() {
                 let table = &db.tables[place];
                 table.check();
-                let volatile = table.iter().filter(|e| e.expire_at().is_some()).count();
+                let (counts, is_hidden) = (&db.counts, self.is_hidden(place));
+                for entry in table.iter() {
+                    let (key, field) = (entry.expire_at().unwrap_or(NEVER), earliest_field(entry));
+                    counts.key_deadlines.check(place, is_hidden, entry, key);
+                    counts.field_deadlines.check(place, is_hidden, entry, field);
+                }
+                deadline_sum += deadlines(table).sum::<i128>();
+                let volatile = deadlines(table).count();
                 keys += table.len();
                 expires += volatile;
                 assert_eq!(
@@ -898,22 +796,8 @@ impl Keyspace {
             assert_eq!((db.counts.keys, db.counts.expires), (keys, expires));
             let volatile = db.counts.volatile.iter().map(|count| *count as usize);
             assert_eq!(volatile.fold(0, usize::wrapping_add), expires);
-            db.check_field_times();
+            assert_eq!(db.counts.deadline_sum, deadline_sum);
             db.counts.sizes.check(&db.tables, db.counts.used_places());
-        }
-    }
-}
-
-impl Db {
-    /// Checks that every field that expires will be found in time.
-    fn check_field_times(&self) {
-        let times = &self.counts.fields;
-        for place in self.counts.used_places() {
-            if times.looking.is_none_or(|looking| looking.0 != place) {
-                let known = times.earliest.get(place).copied().unwrap_or(NEVER);
-                let mut entries = self.tables[place].iter();
-                assert!(entries.all(|entry| earliest_field(entry) >= known));
-            }
         }
     }
 }

@@ -41,6 +41,9 @@ impl DefragPass {
                 return self.db == keyspace.databases();
             };
             self.place = place;
+            let counts = &mut keyspace.dbs[self.db].counts;
+            counts.key_deadlines.relocate(place, relocator);
+            counts.field_deadlines.relocate(place, relocator);
         }
         self.cursor = match keyspace.dbs[self.db].tables.get_mut(self.place) {
             Some(table) => table.relocate_bucket(self.cursor, relocator, |entry, relocator| {

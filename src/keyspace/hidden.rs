@@ -7,9 +7,6 @@ use super::db::{KeyEntry, Keyspace};
 use crate::base::random::Random;
 use crate::base::slot::Slot;
 
-/// How soon the search for expired hash fields returns to a hidden slot.
-pub(super) const HIDDEN_RETRY_MS: i64 = 100;
-
 impl Keyspace {
     /// Hides exactly these slots. Those of other shards are ignored.
     pub fn hide(&mut self, slots: impl Iterator<Item = Slot>) {
@@ -20,6 +17,10 @@ impl Keyspace {
                 self.hidden.resize(self.hidden.len().max(place / 64 + 1), 0);
                 self.hidden[place / 64] |= 1 << (place % 64);
             }
+        }
+        for db in &mut self.dbs {
+            db.counts.key_deadlines.refresh(&self.hidden);
+            db.counts.field_deadlines.refresh(&self.hidden);
         }
     }
 

@@ -2,9 +2,11 @@
 //!
 //! - `blocked.rs`: blocked keys
 //! - `db.rs`: one shard's databases
+//! - `deadlines.rs`: the index by which due keys are found
 //! - `defrag.rs`: one pass of active defragmentation over all keys
 //! - `digest.rs`: the digest of DEBUG DIGEST
 //! - `evict.rs`: finds keys to evict: which slot to search, and the best candidates so far
+//! - `expiry.rs`: finds due keys, and values with due parts
 //! - `hidden.rs`: slots whose keys clients do not see during a migration
 //! - `per_slot.rs`: an array by slot that is small while few slots are in use
 //! - `sizes.rs`: histograms of the sizes of values
@@ -16,9 +18,11 @@
 
 pub mod blocked;
 mod db;
+mod deadlines;
 mod defrag;
 mod digest;
 mod evict;
+mod expiry;
 mod hidden;
 mod per_slot;
 pub mod sizes;

@@ -1,20 +1,18 @@
 //! Moves whole slots when the number of shards changes.
 //!
-//! A slot's table is moved as it is, together with its counters: no key is hashed or copied. Only the size histograms are
-//! counted again, since they are not kept by slot.
+//! A slot's table is moved as it is: no key is hashed or copied. Sizes and TTLs are counted again.
 
 use crate::base::slot::{SLOTS, Slot};
 use crate::structures::stream::Extras;
 use crate::structures::table::Table;
 
-use super::db::{KeyEntry, Keyspace};
-use super::sizes::SizeClass;
+use super::db::{KeyEntry, Keyspace, TableDeadlines};
 
 /// A slot's keys in all databases.
 pub struct SlotTables {
     slot: Slot,
-    /// A database, its table for the slot, how many of its keys have an expiry, and when the first field of a hash expires.
-    tables: Vec<(usize, Table<KeyEntry>, (u32, i64))>,
+    /// A database, its table for the slot, and the bounds of that table's deadlines.
+    tables: Vec<(usize, Table<KeyEntry>, TableDeadlines)>,
 }
 
 impl SlotTables {
@@ -38,8 +36,8 @@ impl Keyspace {
                 continue;
             };
             let table = std::mem::take(table);
-            let volatile = db.counts.take_slot(place, table.len());
-            taken.tables.push((number, table, volatile));
+            let deadlines = db.counts.take_slot(place, &table);
+            taken.tables.push((number, table, deadlines));
         }
         taken
     }
@@ -52,17 +50,14 @@ impl Keyspace {
             "the slot is ours"
         );
         let (place, slots) = (self.place(taken.slot), self.slots());
-        for (number, table, volatile) in taken.tables {
+        for (number, table, deadlines) in taken.tables {
             let db = &mut self.dbs[number];
             db.prepare(number, slots);
             assert!(
                 db.tables.entry(place, slots).is_empty(),
                 "the slot holds no key"
             );
-            db.counts.put_slot(place, slots, table.len(), volatile);
-            for entry in table.iter() {
-                db.counts.sizes.add(SizeClass::of(entry), 1);
-            }
+            db.counts.put_slot(place, slots, &table, deadlines);
             db.tables[place] = table;
         }
     }

@@ -1,63 +1,97 @@
-//! Active expiry: deletes expired keys before a command looks for them.
+//! Active expiry: deletes expired keys and hash fields before a command looks for them.
 //!
-//! A scan goes round all slots that hold keys with an expiry, a few buckets each tick. While many of the keys that it meets
-//! have expired it continues, in short slices between requests, up to a share of the core's time; as soon as few have, it stops
-//! until the next tick. So a server without expired keys spends next to nothing on it, and one with millions of them deletes
-//! them in a quarter of its time (Redis: `activeExpireCycle`, whose percentages these are).
+//! At each tick, the keyspace's index (`keyspace/deadlines.rs`) says where keys have become due. They are deleted in short slices
+//! between requests. The databases, and the keys and fields of each, take turns, so that none waits for another.
+//!
+//! Expiry may use the time that requests leave. On a busy core it still gets a quarter of the time, as in Redis, but only a
+//! fifth of that for a database in which few of the scanned keys are due: there, waiting costs little memory and makes the next
+//! scan more productive.
 
 use crate::base::clock::ticks;
-use crate::observe::Observatory;
+use crate::observe::{CoreCounters, Observatory};
 use crate::resp::request::Key;
 use crate::shard::Shard;
 
 use super::fields;
 
-/// Keys with an expiry that are visited before the scan decides whether to continue: at the lowest effort, and for each step
-/// more.
-const BATCH_KEYS: usize = 64;
-const BATCH_KEYS_PER_EFFORT: usize = 16;
-/// Most buckets visited for each of these keys: where keys with an expiry are rare, looking for them pays less.
-const BUCKETS_PER_KEY: usize = 4;
-/// How long the scan runs before requests are served again, in nanoseconds. A request may wait for two of these: the one that it
+/// How long expiry runs before requests are served again, in nanoseconds. A request may wait for two of these: the one that it
 /// meets, and the one of its own turn, which precedes the reply.
 const SLICE_NS: u64 = 200_000;
-/// Most percent of the core's time: at the lowest effort, and for each step more.
+/// The guaranteed percentage of the core's time: at the lowest effort, and for each step more.
 const TIME_PERCENT: u64 = 25;
 const TIME_PERCENT_PER_EFFORT: u64 = 2;
-/// The scan stops when at most this percentage of the visited keys has expired: at the lowest effort; one less for each step
+/// A scan has a low yield if at most this percentage of the keys with a TTL is due: at the lowest effort; one less for each step
 /// more.
 const STALE_PERCENT: u64 = 10;
+/// Scans with a low yield are guaranteed the share of time divided by this.
+const LOW_YIELD_DIVISOR: u64 = 5;
 /// Ticks for which expired fields may stay while long replies are written: one second.
 const FIELDS_LATE_TICKS_MAX: u32 = 10;
 
-/// Position and state of the scan.
+/// The state of one core's active expiry.
 #[derive(Debug, Default)]
 pub(crate) struct Expiry {
-    db: usize,
-    place: usize,
-    cursor: u64,
-    /// The scan continues in the next turn.
+    /// Whose turn is next: twice the database for its keys, and one more for its fields.
+    turn: usize,
+    /// Expiry continues in the next iteration.
     pressing: bool,
     /// The length of a tick of the core.
     tick_ms: u64,
-    /// Ticks of the clock spent since the last tick of the core.
-    spent: u64,
-    /// Share of expired keys among those visited, running mean in hundredths of a percent.
-    stale: f64,
-    /// Expired keys of one bucket.
-    due: Vec<Box<[u8]>>,
+    /// What this tick does; `None` before its first slice.
+    cycle: Option<Cycle>,
+    /// The core's `busy_ns` counter at the start of the last cycle.
+    busy_ns: u64,
+    /// Nanoseconds spent since then.
+    spent_ns: u64,
+    /// Databases whose last turn in this cycle had a low yield.
+    low_yield: Vec<usize>,
+    /// The last time at which the shard was a replica's, in Unix milliseconds. The index is not maintained until then.
+    replica_until: i64,
+    due: Names,
     /// Ticks in a row at which a long reply was being written.
     fields_late: u32,
 }
 
-/// What some steps of the scan have visited.
-#[derive(Default)]
-struct Met {
-    volatile: usize,
-    due: usize,
-    buckets: usize,
-    /// The scan has gone round once.
-    round: bool,
+/// The work of one tick.
+#[derive(Clone, Copy, Debug)]
+struct Cycle {
+    /// Deadlines up to this time are looked for. If it followed the clock, a sweep would never end.
+    cutoff: i64,
+    budget_ns: u64,
+    low_yield_budget_ns: u64,
+    stale_percent: u64,
+}
+
+impl Cycle {
+    /// `other_ns` is the time that other work took in the last tick. Half of a tick of it leaves only the guaranteed share.
+    fn new(now: i64, tick_ms: u64, effort: u8, other_ns: u64) -> Self {
+        let (tick_ns, effort) = (tick_ms * 1_000_000, u64::from(effort.clamp(1, 10)) - 1);
+        let guaranteed = tick_ns * (TIME_PERCENT + TIME_PERCENT_PER_EFFORT * effort) / 100;
+        let spare = tick_ns.saturating_sub(other_ns.saturating_mul(2));
+        Cycle {
+            cutoff: now,
+            budget_ns: spare.max(guaranteed),
+            low_yield_budget_ns: spare.max(guaranteed / LOW_YIELD_DIVISOR),
+            stale_percent: STALE_PERCENT - effort,
+        }
+    }
+}
+
+/// Key names, in one buffer.
+#[derive(Debug, Default)]
+struct Names {
+    bytes: Vec<u8>,
+    ends: Vec<usize>,
+}
+
+/// The result of one turn of a database's keys.
+#[derive(Debug, Default)]
+struct Scanned {
+    /// Visited keys with a TTL, and those of them that were deleted.
+    volatile: u64,
+    due: u64,
+    /// The time ran out.
+    has_more: bool,
 }
 
 impl Expiry {
@@ -72,18 +106,18 @@ impl Expiry {
         is_written && self.fields_late <= FIELDS_LATE_TICKS_MAX
     }
 
-    /// Whether the scan continues in the next turn.
+    /// Whether expiry continues in the next iteration.
     pub fn is_pressing(&self) -> bool {
         self.pressing
     }
 
-    /// Begins a tick of `length_ms`, in which the scan may use its share of the time again.
+    /// Begins a tick of `length_ms`, in which expiry may use its share of the time again.
     pub fn begin_tick(&mut self, length_ms: u64, has_long_reply: bool) {
-        (self.spent, self.tick_ms) = (0, length_ms);
+        (self.cycle, self.tick_ms) = (None, length_ms);
         self.note_long_reply(has_long_reply);
     }
 
-    /// Runs a slice of the scan, if the shard is there. Keys of the dataset are deleted only if it `may_delete`.
+    /// Runs a slice, or postpones it if the shard is lent. Keys of the dataset are deleted only if it `may_delete`.
     pub fn expire_some(
         &mut self,
         shard: Option<&mut Shard>,
@@ -91,121 +125,122 @@ impl Expiry {
         may_delete: bool,
         has_long_reply: bool,
     ) {
-        self.pressing = false;
-        let Some(shard) = shard.filter(|shard| !shard.expiry_paused) else {
+        self.pressing = shard.is_none();
+        let Some(shard) = shard else {
             return;
         };
-        if !shard.own_expiries.is_empty() {
+        if !shard.expiry_paused && !shard.own_expiries.is_empty() {
             shard.expire_own();
         }
-        if may_delete && !shard.follows && shard.expires_actively && shard.keyspace.has_volatile() {
+        if shard.follows {
+            self.replica_until = shard.now;
+        } else if may_delete && !shard.expiry_paused && shard.expires_actively {
             self.expire_slice(shard, observatory, has_long_reply);
         }
+        self.publish(shard, observatory.core(shard.index));
+    }
+
+    fn begin_cycle(&mut self, shard: &Shard, counters: &CoreCounters) -> Cycle {
+        let busy_ns = counters.busy_ns.get();
+        let other_ns = busy_ns.saturating_sub(self.busy_ns + self.spent_ns);
+        (self.busy_ns, self.spent_ns) = (busy_ns, 0);
+        self.low_yield.clear();
+        let effort = shard.config.active_expire_effort;
+        *self
+            .cycle
+            .insert(Cycle::new(shard.now, self.tick_ms, effort, other_ns))
     }
 
     fn expire_slice(&mut self, shard: &mut Shard, observatory: &Observatory, has_long_reply: bool) {
-        let effort = u64::from(shard.config.active_expire_effort.clamp(1, 10)) - 1;
-        let batch = BATCH_KEYS + BATCH_KEYS_PER_EFFORT * effort as usize;
-        let scale = observatory.scale;
-        let percent = TIME_PERCENT + TIME_PERCENT_PER_EFFORT * effort;
-        let budget = scale.ticks(self.tick_ms * 1_000_000 * percent / 100);
-        let slice = scale.ticks(SLICE_NS);
-        let start = ticks();
-        let counters = observatory.core(shard.index);
-        let more_fields = !self.leaves_fields(has_long_reply)
-            && fields::drop_due(shard, &mut || ticks().wrapping_sub(start) < slice);
-        let pressing = loop {
-            let met = self.walk(shard, batch, |db, ttl| {
-                // A running mean, as slow as in Redis.
-                let mean = &counters.avg_ttl_ms[db];
-                let old = mean.get() as i64;
-                mean.set(
-                    if old == 0 {
-                        ttl
-                    } else {
-                        old + (ttl - old) / 50
-                    }
-                    .max(0) as u64,
-                );
-            });
-            if met.volatile > 0 {
-                let stale = met.due as f64 * 10_000.0 / met.volatile as f64;
-                self.stale += (stale - self.stale) * 0.05;
-            }
-            let few =
-                met.due as u64 * 100 <= met.volatile as u64 * STALE_PERCENT.saturating_sub(effort);
-            let spent = ticks().wrapping_sub(start);
-            if few || met.round && met.due == 0 {
-                break false;
-            }
-            if self.spent + spent >= budget {
-                counters.expire_capped.add(1);
-                break false;
-            }
-            if spent >= slice {
-                break true;
-            }
+        let (scale, counters) = (observatory.scale, observatory.core(shard.index));
+        let cycle = match self.cycle {
+            Some(cycle) => cycle,
+            None => self.begin_cycle(shard, counters),
         };
-        let spent = ticks().wrapping_sub(start);
-        self.spent += spent;
-        self.pressing = pressing || more_fields && self.spent < budget;
-        counters.expire_us.add(scale.ns(spent) / 1000);
-        counters.expired_stale.set(self.stale as u64);
-    }
-}
-
-impl Expiry {
-    /// Visits buckets until `keys` keys with an expiry were met, or as many buckets as that is worth; deletes the expired keys.
-    fn walk(&mut self, shard: &mut Shard, keys: usize, mut on_ttl: impl FnMut(usize, i64)) -> Met {
-        let mut met = Met::default();
-        let databases = shard.keyspace.databases();
-        let mut ended = 0;
-        while met.volatile < keys && met.buckets < keys * BUCKETS_PER_KEY {
-            let next = if shard.keyspace.db(self.db).expires() == 0 {
-                None
+        let (start, slice) = (ticks(), scale.ticks(SLICE_NS));
+        let mut has_time = || ticks().wrapping_sub(start) < slice;
+        let turns = 2 * shard.keyspace.databases();
+        let (mut has_more, mut is_deferred) = (false, false);
+        for _ in 0..turns {
+            let (db, is_fields) = (self.turn / 2, self.turn % 2 == 1);
+            self.turn = (self.turn + 1) % turns;
+            if is_fields {
+                has_more = !self.leaves_fields(has_long_reply)
+                    && fields::drop_due(shard, db, cycle.cutoff, &mut has_time);
+            } else if self.spent_ns >= cycle.low_yield_budget_ns && self.low_yield.contains(&db) {
+                is_deferred = true;
             } else {
-                shard.keyspace.next_volatile(self.db, self.place)
-            };
-            let Some(next) = next else {
-                self.db = (self.db + 1) % databases;
-                (self.place, self.cursor) = (0, 0);
-                met.round |= self.db == 0;
-                ended += 1;
-                if ended > databases {
-                    break;
+                let scanned = self.delete_due(shard, db, cycle.cutoff, &mut has_time);
+                has_more = scanned.has_more;
+                self.low_yield.retain(|other| *other != db);
+                if has_more {
+                    let stale = scanned.due * 10_000 / scanned.volatile.max(1);
+                    counters.expired_stale.set(stale);
+                    self.low_yield
+                        .extend((stale <= cycle.stale_percent * 100).then_some(db));
                 }
-                continue;
-            };
-            if next != self.place {
-                (self.place, self.cursor) = (next, 0);
             }
-            let (now, db, due) = (shard.now, self.db, &mut self.due);
-            // A sum in 128 bits: two keys that expire at the end of time do not fit into 64.
-            let (mut volatile, mut ttl) = (0, 0_i128);
-            self.cursor = shard.keyspace.scan(db, next, self.cursor, |entry| {
-                if let Some(at) = entry.expire_at() {
-                    volatile += 1;
-                    if at <= now {
-                        due.push(entry.key().into());
-                    } else {
-                        ttl += i128::from(at - now);
-                    }
-                }
-            });
-            met.buckets += 1;
-            met.volatile += volatile;
-            met.due += due.len();
-            if volatile > due.len() {
-                on_ttl(db, (ttl / (volatile - due.len()) as i128) as i64);
-            }
-            for name in due.drain(..) {
-                shard.expire(db, &Key::new(&name));
-            }
-            if self.cursor == 0 {
-                self.place += 1;
+            if has_more {
+                break;
             }
         }
-        met
+        let spent_ns = scale.ns(ticks().wrapping_sub(start));
+        self.spent_ns += spent_ns;
+        counters.expire_us.add(spent_ns / 1000);
+        self.pressing = has_more && self.spent_ns < cycle.budget_ns;
+        if !has_more && !is_deferred {
+            counters.expired_stale.set(0);
+        } else if !self.pressing {
+            counters.expire_capped.add(1);
+        }
+    }
+
+    /// Deletes the keys of one database that were due at `cutoff`, and other due keys that it meets, while `has_time`.
+    fn delete_due(
+        &mut self,
+        shard: &mut Shard,
+        db: usize,
+        cutoff: i64,
+        has_time: &mut dyn FnMut() -> bool,
+    ) -> Scanned {
+        let (mut scanned, now, due) = (Scanned::default(), shard.now, &mut self.due);
+        while !scanned.has_more
+            && shard
+                .keyspace
+                .scan_due_keys(db, cutoff.min(now), |name, deadline| {
+                    scanned.volatile += 1;
+                    if deadline <= now {
+                        due.bytes.extend_from_slice(name);
+                        due.ends.push(due.bytes.len());
+                    }
+                    deadline <= now
+                })
+        {
+            scanned.due += due.ends.len() as u64;
+            let mut start = 0;
+            for end in due.ends.drain(..) {
+                shard.expire(db, &Key::new(&due.bytes[start..end]));
+                start = end;
+            }
+            due.bytes.clear();
+            scanned.has_more = !has_time();
+        }
+        due.bytes = Vec::new(); // names can be very long
+        scanned
+    }
+
+    /// Publishes the expiry lag, and the mean TTL of each database.
+    fn publish(&self, shard: &Shard, counters: &CoreCounters) {
+        let mut oldest = shard.now;
+        for (index, mean_ttl) in counters.avg_ttl_ms.iter().enumerate() {
+            let db = shard.keyspace.db(index);
+            let mean = db
+                .mean_expiry()
+                .inspect(|_| oldest = oldest.min(db.earliest_expiry()));
+            mean_ttl.set(mean.map_or(0, |mean| mean.saturating_sub(shard.now).max(0) as u64));
+        }
+        let lag = shard.now.saturating_sub(oldest.max(self.replica_until));
+        counters.expire_lag_ms.set(lag.max(0) as u64);
     }
 }
 
@@ -214,44 +249,127 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
+    use crate::base::random::Random;
+    use crate::base::slot::key_slot;
     use crate::config::Config;
     use crate::resp::request::Caller;
     use crate::structures::entry::NewValue;
 
-    fn filled(keys: usize, ttl_ms: impl Fn(usize) -> Option<i64>) -> Shard {
+    const START: i64 = 1_000_000;
+
+    fn set(shard: &mut Shard, name: &str, deadline: Option<i64>) {
+        let (key, value) = (Key::new(name.as_bytes()), NewValue::Bytes(b"v"));
+        match deadline {
+            Some(deadline) => shard.put_until(&Caller::default(), &key, value, deadline),
+            None => shard.put(&Caller::default(), &key, value, false),
+        }
+    }
+
+    fn filled(prefix: &str, keys: usize, ttl_ms: impl Fn(usize) -> Option<i64>) -> Shard {
         let mut shard = Shard::new(0, 1, Arc::new(Config::default()), 1);
-        shard.set_now(1_000_000);
+        shard.set_now(START);
         for n in 0..keys {
-            let (name, value) = (format!("key:{n}"), NewValue::Bytes(b"v"));
-            let key = Key::new(name.as_bytes());
-            match ttl_ms(n) {
-                Some(ttl) => shard.put_until(&Caller::default(), &key, value, 1_000_000 + ttl),
-                None => shard.put(&Caller::default(), &key, value, false),
-            }
+            set(
+                &mut shard,
+                &format!("{prefix}{n}"),
+                ttl_ms(n).map(|ttl| START + ttl),
+            );
         }
         shard
     }
 
-    #[test]
-    fn the_walk_comes_round_and_deletes_exactly_what_is_due() {
-        let mut shard = filled(5000, |n| match n % 3 {
-            0 => None,
-            1 => Some(10),
-            _ => Some(1_000_000),
-        });
-        shard.set_now(1_000_010);
-        let (mut expiry, mut rounds, mut steps) = (Expiry::default(), 0, 0);
-        while rounds < 2 {
-            let met = expiry.walk(&mut shard, 64, |_, _| {});
-            assert!(met.volatile < 64 + 64 && met.buckets <= 256);
-            rounds += usize::from(met.round);
-            steps += 1;
+    /// Deletes all keys that are due at `now`, one range per slice. Returns the most keys with a TTL that a slice has visited, and
+    /// the number of slices.
+    fn sweep(shard: &mut Shard, now: i64) -> (u64, usize) {
+        shard.set_now(now);
+        let (mut expiry, mut most) = (Expiry::default(), 0);
+        for slices in 0..1_000_000 {
+            let scanned = expiry.delete_due(shard, 0, now, &mut || false);
+            if !scanned.has_more {
+                return (most, slices);
+            }
+            most = most.max(scanned.volatile);
         }
-        assert!(steps > 50, "in small steps");
-        assert_eq!(
-            (shard.stats.expired, shard.keyspace.db(0).keys()),
-            (1667, 3333)
-        );
+        panic!("the sweep does not end");
+    }
+
+    #[test]
+    fn a_few_due_keys_are_found_without_scanning_the_others() {
+        for prefix in ["key:", "{tag}"] {
+            for others in [None, Some(1_000_000)] {
+                let mut shard = filled(prefix, 50_000, |_| others);
+                (0..10)
+                    .for_each(|n| set(&mut shard, &format!("{prefix}due:{n}"), Some(START + 10)));
+                assert_eq!(sweep(&mut shard, START + 9), (0, 0));
+                let (most, slices) = sweep(&mut shard, START + 10);
+                assert!(
+                    most < 200 && slices <= 11,
+                    "{slices} slices of up to {most} keys"
+                );
+                assert_eq!(
+                    (shard.stats.expired, shard.keyspace.db(0).keys()),
+                    (10, 50_000)
+                );
+            }
+        }
+    }
+
+    #[test]
+    fn exactly_the_due_keys_are_deleted_while_tables_grow_and_shrink() {
+        let (mut shard, mut random) = (filled("", 0, |_| None), Random::new(42));
+        let (mut expiry, mut now) = (Expiry::default(), START);
+        for round in 0..120 {
+            let is_growing = round / 20 % 2 == 0;
+            for _ in 0..1500 {
+                let name = format!("{{{}}}{}", random.below(3), random.below(3000));
+                let (key, deadline) = (
+                    Key::new(name.as_bytes()),
+                    now + 1 + random.below(3000) as i64,
+                );
+                match random.below(if is_growing { 4 } else { 60 }) {
+                    0 => set(&mut shard, &name, None),
+                    1 => set(&mut shard, &name, Some(deadline)),
+                    2 => drop(shard.keyspace.set_expire_at(0, &key, Some(deadline))),
+                    _ => drop(shard.keyspace.remove(0, &key)),
+                }
+            }
+            now += 100;
+            shard.set_now(now);
+            let is_due = |deadline: Option<i64>| deadline.is_some_and(|deadline| deadline <= now);
+            let live = shard
+                .keyspace
+                .entries(0)
+                .filter(|entry| !is_due(entry.expire_at()));
+            let live = live.count();
+            if round % 3 == 0 {
+                sweep(&mut shard, now);
+                assert_eq!(shard.keyspace.db(0).keys(), live);
+                assert!(shard.keyspace.db(0).earliest_expiry() > now);
+            } else {
+                expiry.delete_due(&mut shard, 0, now, &mut || random.below(8) > 0);
+            }
+            shard.keyspace.check();
+        }
+        assert!(shard.stats.expired > 1000);
+    }
+
+    #[test]
+    fn keys_of_a_hidden_slot_expire_when_it_is_visible_again() {
+        let mut shard = filled("{tag}", 500, |_| Some(10));
+        shard.keyspace.hide([key_slot(b"tag")].into_iter());
+        assert_eq!(sweep(&mut shard, START + 10), (0, 0));
+        shard.keyspace.hide([].into_iter());
+        sweep(&mut shard, START + 10);
+        assert_eq!(shard.stats.expired, 500);
+    }
+
+    #[test]
+    fn an_idle_core_may_use_all_its_time_and_a_busy_one_a_share() {
+        let budgets = |other_ms: u64| {
+            let cycle = Cycle::new(0, 100, 1, other_ms * 1_000_000);
+            [cycle.budget_ns, cycle.low_yield_budget_ns].map(|ns| ns / 1_000_000)
+        };
+        assert_eq!([0, 20, 100].map(budgets), [[100, 100], [60, 60], [25, 5]]);
     }
 
     #[test]
@@ -270,20 +388,7 @@ mod tests {
 
     #[test]
     fn the_mean_of_the_longest_times_to_live_is_right() {
-        let longest = i64::MAX - 1_000_000;
-        let mut shard = filled(5000, |_| Some(longest));
-        let mut buckets = 0;
-        Expiry::default().walk(&mut shard, 5000, |_, ttl| {
-            assert_eq!(ttl, longest);
-            buckets += 1;
-        });
-        assert!(buckets > 0 && buckets < 5000, "some hold several keys");
-    }
-
-    #[test]
-    fn a_walk_over_databases_without_volatile_keys_ends_at_once() {
-        let mut shard = filled(1000, |_| None);
-        let met = Expiry::default().walk(&mut shard, 64, |_, _| {});
-        assert_eq!((met.buckets, met.volatile, met.round), (0, 0, true));
+        let shard = filled("key:", 5000, |_| Some(i64::MAX - START));
+        assert_eq!(shard.keyspace.db(0).mean_expiry(), Some(i64::MAX));
     }
 }

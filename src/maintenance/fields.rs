@@ -1,6 +1,6 @@
 //! Active expiry of hash fields: removes expired fields before a command looks for them.
 //!
-//! Every hash knows when its first field expires, and the keyspace knows it for each slot (`keyspace/db.rs`), so nothing is
+//! Every hash knows when its first field expires, and the keyspace knows it for each range of keys (`keyspace/deadlines.rs`), so nothing is
 //! searched before something in it has expired. A field is removed some 100 ms after its time, one tick of the core, unless
 //! there are more expired fields than active expiry can remove in its share of the time (`expire.rs`): some million fields a
 //! second for one core.
@@ -11,30 +11,33 @@ use crate::shard::Shard;
 /// Fields visited between two reads of the clock.
 const STEP_FIELDS: usize = 256;
 
-/// Removes expired fields while `more` returns true; true if there may be more of them.
-pub(super) fn drop_due(shard: &mut Shard, more: &mut dyn FnMut() -> bool) -> bool {
-    let now = shard.fields_now();
+/// Removes the fields of one database that were due at `cutoff`, while `more` returns true; true if there may be more of them.
+pub(super) fn drop_due(
+    shard: &mut Shard,
+    db: usize,
+    cutoff: i64,
+    more: &mut dyn FnMut() -> bool,
+) -> bool {
+    let cutoff = cutoff.min(shard.fields_now());
     let (mut due, mut goes_on): (Vec<Box<[u8]>>, _) = (Vec::new(), true);
-    for db in 0..shard.keyspace.databases() {
-        while shard
-            .keyspace
-            .look_for_due_fields(db, now, |key| due.push(key.into()))
-        {
-            for name in due.drain(..) {
-                let key = Key::new(&name);
-                while goes_on {
-                    let is_through = shard.drop_some_due(db, &key, STEP_FIELDS);
-                    goes_on = more();
-                    if is_through {
-                        break;
-                    }
+    while shard
+        .keyspace
+        .scan_due_fields(db, cutoff, |key| due.push(key.into()))
+    {
+        for name in due.drain(..) {
+            let key = Key::new(&name);
+            while goes_on {
+                let is_through = shard.drop_some_due(db, &key, STEP_FIELDS);
+                goes_on = more();
+                if is_through {
+                    break;
                 }
-                // The search has passed all hashes of a bucket. The next round finds the fields that are left.
-                shard.expect_fields(db, &key);
             }
-            if !goes_on || !more() {
-                return true;
-            }
+            // The scan has removed this key from the index. The next sweep finds the fields that are left.
+            shard.expect_fields(db, &key);
+        }
+        if !goes_on || !more() {
+            return true;
         }
     }
     false
@@ -82,7 +85,7 @@ mod tests {
             (999, 50_300),
         ] {
             shard.set_now(now);
-            while drop_due(&mut shard, &mut || false) {
+            while drop_due(&mut shard, 0, now, &mut || false) {
                 steps += 1;
                 assert!(steps < 10_000, "it comes to an end");
             }
@@ -92,7 +95,7 @@ mod tests {
         assert!(steps > 100, "{steps} steps");
         assert_eq!(shard.keyspace.db(0).keys(), 301, "the big one has gone");
         shard.set_now(1000);
-        while drop_due(&mut shard, &mut || false) {}
+        while drop_due(&mut shard, 0, 1000, &mut || false) {}
         assert_eq!(shard.stats.expired_fields, 50_600);
         assert_eq!(shard.keyspace.db(0).keys(), 301);
         assert!(!shard.keyspace.has_volatile());

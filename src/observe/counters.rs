@@ -304,6 +304,8 @@ core_counters! {
     expire_us,
     /// Expired keys among those that active expiry checked last, in hundredths of a percent (a gauge). The engine sets.
     expired_stale,
+    /// Milliseconds since the deadline of the oldest key that active expiry may not have deleted yet (a gauge).
+    expire_lag_ms,
     /// Size class of the largest client that `maxmemory-clients` may close, from 1; zero for none (a gauge).
     largest_client,
     /// Bytes of memory for connections: input, output and the state of clients (a gauge). The engine sets.
@@ -361,6 +363,7 @@ impl CoreCounters {
             &self.pubsub_shard_channels,
             &self.changes,
             &self.expired_stale,
+            &self.expire_lag_ms,
             &self.client_bytes,
             &self.largest_client,
             &self.key_bytes,

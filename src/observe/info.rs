@@ -572,6 +572,9 @@ fn stats(lines: &mut Lines, facts: &Facts<'_>) {
         "expire_cycle_cpu_milliseconds",
         observatory.sum(|core| core.expire_us.get()) / 1000,
     );
+    let lags = observatory.cores().iter();
+    let lag = lags.map(|core| core.expire_lag_ms.get()).max();
+    lines.put("expire_lag_milliseconds", lag.unwrap_or(0));
     lines.put("evicted_keys", observatory.sum(|core| core.evicted.get()));
     lines.put(
         "evicted_clients",

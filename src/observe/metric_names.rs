@@ -462,6 +462,7 @@ pub(super) const OWN_FIELDS: &[Field] = &[
         "expiry_seconds_total",
         Counter,
     ),
+    ("expire_lag_milliseconds", "expiry_lag_seconds", Gauge),
 ];
 
 /// Fields of INFO with which a replica describes its link to the primary. Their metrics have the primary's address as labels.

@@ -277,10 +277,10 @@ impl<'a, E: Element> Found<'a, E> {
         std::mem::replace(self.get_mut(), element)
     }
 
-    /// Whether the table holds nothing else.
+    /// The number of elements in the table, including this one.
     #[inline]
-    pub fn is_only(&self) -> bool {
-        self.table.len == 1
+    pub fn table_len(&self) -> usize {
+        self.table.len()
     }
 
     /// Takes the element out of the table.
@@ -535,6 +535,20 @@ impl<E: Element> Table<E> {
             });
         }
         next
+    }
+
+    /// Visits the elements whose hash is `range` modulo `ranges`, a power of two that is at most the number of buckets. All of them
+    /// are prefetched first, so that their cache misses overlap: there should be no more than a few hundred.
+    pub fn visit_range(&self, range: usize, ranges: usize, mut visit: impl FnMut(&E)) {
+        assert!(ranges.is_power_of_two() && ranges <= self.buckets as usize);
+        let indexes = (range as u32..self.buckets).step_by(ranges);
+        let buckets = || indexes.clone().map(|index| self.bucket_at(index));
+        buckets().for_each(|bucket| prefetch(bucket.address()));
+        // SAFETY: the chains are live, and occupied places hold elements.
+        unsafe {
+            buckets().for_each(|bucket| bucket.prefetch_all());
+            buckets().for_each(|bucket| bucket.for_each(|node, entry| visit(&*node.entry(entry))));
+        }
     }
 
     /// An element drawn nearly uniformly with numbers from `supply`.
