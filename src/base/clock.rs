@@ -21,7 +21,7 @@ const READING_US_MAX: i64 = 50;
 static SET_US: AtomicI64 = AtomicI64::new(0);
 
 /// One moment on both clocks, in milliseconds.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Moment {
     /// The steady clock, which never goes back. It starts as Unix time, so that its numbers look familiar.
     pub steady_ms: i64,

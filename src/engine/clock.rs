@@ -5,6 +5,8 @@ use crate::base::clock::{Moment, TickScale, ticks};
 /// The time of the turn, and when its last command ended.
 pub(super) struct Clock {
     now: Moment,
+    /// The time of the running request, if it shares that with shards that are not held for it (`transaction/time.rs`).
+    pub(super) limit: Option<Moment>,
     /// `last` when `now` was read.
     read_at: u64,
     /// Ticks at the beginning of the turn.
@@ -22,6 +24,7 @@ impl Clock {
         let now = ticks();
         Clock {
             now: Moment::now(),
+            limit: None,
             read_at: now,
             begun: now,
             last: now,

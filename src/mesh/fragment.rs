@@ -200,6 +200,14 @@ impl Fragment {
         (self.commit, self.share_ticks, self.is_slow) = (0, 0, false);
     }
 
+    /// The number of requests up to the last one that is part of a command or EXEC for several shards. They run at one time.
+    pub fn shared_time_requests(&self) -> usize {
+        let share = self.requests.iter().rposition(FragmentRequest::is_share);
+        let exec = self.execs.iter().rfind(|unit| !unit.is_whole);
+        let after_share = share.map_or(0, |index| index + 1);
+        after_share.max(exec.map_or(0, |unit| unit.requests.end))
+    }
+
     /// Memory of the replies in bytes, if they are large.
     #[inline]
     pub fn large_reply(&self) -> u64 {

@@ -1,7 +1,7 @@
 //! Every core as seen by the others: its parking slot, its inbox, whether it sleeps and how to wake it.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 
 use crate::ring::WakeHandle;
 
@@ -13,6 +13,7 @@ use super::parking::ParkingSlot;
 use super::ring::{Receiver, Sender, channel};
 use super::sleep::Sleep;
 use super::sync::{AtomicBool, AtomicU64, AtomicUsize, Ordering, fence, lock};
+use super::time::SharedTime;
 
 /// What the queues of the shards hold.
 pub trait Sequenced: Clone {
@@ -22,8 +23,12 @@ pub trait Sequenced: Clone {
     /// Whether each participant runs its part without waiting for the others.
     fn is_split(&self) -> bool;
 
-    /// Called once, in the global order and before any participant sees it, with its sequence number and the barrier before it.
-    fn on_sequenced(&self, sequence: u64, barrier: u64, commits: &Commits);
+    /// Whether it is split, and its fragments must use the same time.
+    fn fixes_time(&self) -> bool;
+
+    /// Called once, in the global order and before any participant sees it, with its sequence number, the barrier before it, and
+    /// the time that it shares with its neighbors in that order.
+    fn on_sequenced(&self, sequence: u64, barrier: u64, time: &Arc<SharedTime>, commits: &Commits);
 }
 
 /// One core as seen by the others. `S` is what its parking slot holds, `T` what is scheduled on it, `M` what it gets as mail.
@@ -127,6 +132,15 @@ impl<S, T, M> CoreLink<S, T, M> {
             .map(|(_, first)| first.clone())
     }
 
+    /// The first result of `find` for the transactions in the queue.
+    pub fn find_scheduled<R>(&self, find: impl FnMut(&T) -> Option<R>) -> Option<R> {
+        let queue = lock(&self.scheduled);
+        queue
+            .iter()
+            .map(|(_, transaction)| transaction)
+            .find_map(find)
+    }
+
     /// Removes the first transaction, which has run.
     pub fn unschedule(&self) {
         let mut queue = lock(&self.scheduled);
@@ -174,8 +188,8 @@ pub struct Links<S, T> {
     /// The control core. It has no shard, so nothing is in its parking slot or scheduled on it.
     control: CoreLink<S, T, ControlMessage>,
     /// Held while a transaction is put into the queues of its participants, so that all queues have the same order. It guards
-    /// the last sequence number.
-    order: Mutex<u64>,
+    /// the last sequence number, and the time of the next transactions.
+    order: Mutex<(u64, Arc<SharedTime>)>,
     /// See [`Links::barrier`].
     barrier: Padded<AtomicU64>,
     /// Which split transactions are committed.
@@ -198,7 +212,7 @@ impl<S, T: Sequenced> Links<S, T> {
         Links {
             cores: (0..shards).map(|_| CoreLink::new()).collect(),
             control: CoreLink::new(),
-            order: Mutex::new(0),
+            order: Mutex::default(),
             barrier: Padded::default(),
             commits: Commits::default(),
             waiters: CrossShardWaiters::default(),
@@ -278,16 +292,17 @@ impl<S, T: Sequenced> Links<S, T> {
         loop {
             // A core that finds the latch held has added its transactions before; the core that releases it looks afterwards.
             fence(Ordering::SeqCst);
-            let Ok(mut order) = self.order.try_lock() else {
+            let Ok(mut latch) = self.order.try_lock() else {
                 return scheduled;
             };
+            let (order, time) = &mut *latch;
             let all = std::mem::take(&mut *lock(&self.unscheduled));
             let mut barrier = self.barrier();
             for transaction in &all {
                 #[cfg(test)]
                 crate::base::sim_scheduler::count_serial(transaction.participants().len());
                 *order += 1;
-                transaction.on_sequenced(*order, barrier, &self.commits);
+                transaction.on_sequenced(*order, barrier, time, &self.commits);
                 if transaction.is_split() {
                     barrier = *order;
                 }
@@ -305,9 +320,13 @@ impl<S, T: Sequenced> Links<S, T> {
             }
             self.barrier.0.fetch_max(barrier, Ordering::SeqCst);
             self.scheduling.fetch_sub(all.len(), Ordering::SeqCst);
+            // After the barrier: a request that arrives later than this time must run after these transactions.
+            if all.iter().any(T::fixes_time) {
+                std::mem::take(time).fix();
+            }
             #[cfg(test)]
             crate::base::sim_scheduler::count_serial(0);
-            drop(order);
+            drop(latch);
             fence(Ordering::SeqCst);
             if lock(&self.unscheduled).is_empty() {
                 return scheduled;
@@ -318,8 +337,6 @@ impl<S, T: Sequenced> Links<S, T> {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use super::*;
     use crate::base::random::Random;
 
@@ -332,7 +349,11 @@ mod tests {
             self.0.is_multiple_of(2)
         }
 
-        fn on_sequenced(&self, _: u64, _: u64, _: &Commits) {}
+        fn fixes_time(&self) -> bool {
+            false
+        }
+
+        fn on_sequenced(&self, _: u64, _: u64, _: &Arc<SharedTime>, _: &Commits) {}
     }
 
     #[test]

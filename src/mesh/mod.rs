@@ -11,6 +11,7 @@
 //! - `ring.rs`: a bounded ring from one producing core to one consuming core, in shared memory
 //! - `sleep.rs`: how a core goes to sleep without missing messages
 //! - `sync.rs`: where the mesh's lock-free parts get their atomics
+//! - `time.rs`: the time that the fragments of a split transaction share
 
 mod commits;
 pub mod control_message;
@@ -23,6 +24,7 @@ mod place;
 mod ring;
 mod sleep;
 pub mod sync;
+mod time;
 
 pub use commits::Commits;
 pub use fragment::{Envelope, Fragment};
@@ -32,3 +34,4 @@ pub use place::Place;
 pub use ring::channel;
 pub use ring::{Receiver, Sender};
 pub use sleep::Waiting;
+pub use time::SharedTime;

@@ -462,6 +462,15 @@ impl Shard {
             || (self.core_rests && self.keyspace.has_volatile())
     }
 
+    /// The time for what runs next.
+    #[inline]
+    pub fn time(&self) -> Moment {
+        Moment {
+            steady_ms: self.steady_ms,
+            unix_ms: self.now,
+        }
+    }
+
     /// Sets the time for what runs next. An earlier time changes nothing: the turn of a core may have begun before that of the
     /// last holder, but time must not go back.
     #[inline]

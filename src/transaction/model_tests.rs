@@ -7,7 +7,6 @@
 use std::sync::Arc;
 
 use super::{Outcome, Transaction, Work};
-use crate::base::clock::Moment;
 use crate::base::random::Random;
 use crate::config::Config;
 use crate::mesh::{Links, Place};
@@ -129,8 +128,7 @@ impl World {
             self.cores[core].running = Some((script, held, 0));
             return;
         }
-        let (place, now) = (Place::NOWHERE, Moment::at(0));
-        let transaction = Transaction::new(core, place, participants, Work::Lend, now);
+        let transaction = Transaction::new(core, Place::NOWHERE, participants, Work::Lend);
         let to_schedule = &mut self.cores[core].to_schedule;
         to_schedule.push((Arc::new(transaction), script));
     }
@@ -263,8 +261,7 @@ fn a_shard_that_is_handed_to_a_transaction_given_up_meanwhile_is_not_lost() {
     let config = Arc::new(Config::default());
     let mut shard = Some(Box::new(Shard::new(1, 2, config, 7)));
     for _ in 0..5000 {
-        let (place, now) = (Place::NOWHERE, Moment::at(0));
-        let transaction = Transaction::new(0, place, vec![0, 1], Work::Lend, now);
+        let transaction = Transaction::new(0, Place::NOWHERE, vec![0, 1], Work::Lend);
         let handed = shard.take().expect("it has come back");
         shard = std::thread::scope(|scope| {
             let home = scope.spawn(|| match transaction.give_up() {

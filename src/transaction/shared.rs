@@ -2,10 +2,9 @@
 
 use std::sync::{Arc, Mutex, OnceLock};
 
-use crate::base::clock::Moment;
 use crate::effect::Step;
 use crate::mesh::sync::{AtomicBool, AtomicU64, AtomicUsize, Ordering, lock};
-use crate::mesh::{Commits, Fragment, Place, Sequenced};
+use crate::mesh::{Commits, Fragment, Place, Sequenced, SharedTime};
 use crate::shard::Shard;
 
 /// What a participant does when the transaction is at the head of its queue.
@@ -30,6 +29,8 @@ pub struct Split {
     weight: usize,
     /// Some fragment may run long.
     is_slow: bool,
+    /// Some command or EXEC spans fragments, which must therefore use the same time.
+    shares_time: bool,
 }
 
 impl Split {
@@ -78,8 +79,7 @@ pub struct Transaction {
     pub participants: Vec<u16>,
     /// What each of them does.
     pub work: Work,
-    /// The time at which it happens, the same on all shards.
-    pub now: Moment,
+    time: OnceLock<Arc<SharedTime>>,
     outcomes: Vec<Mutex<Option<Outcome>>>,
     arrived: AtomicUsize,
     taken: AtomicBool,
@@ -97,7 +97,14 @@ impl Sequenced for Arc<Transaction> {
         Transaction::is_split(self)
     }
 
-    fn on_sequenced(&self, sequence: u64, barrier: u64, commits: &Commits) {
+    fn fixes_time(&self) -> bool {
+        matches!(&self.work, Work::Split(split) if split.shares_time)
+    }
+
+    fn on_sequenced(&self, sequence: u64, barrier: u64, time: &Arc<SharedTime>, commits: &Commits) {
+        if self.fixes_time() || !self.is_split() {
+            self.time.get_or_init(|| time.clone());
+        }
         self.barrier.store(barrier, Ordering::Release);
         self.sequence.store(sequence, Ordering::Release);
         if let Work::Split(split) = &self.work
@@ -110,7 +117,7 @@ impl Sequenced for Arc<Transaction> {
 
 impl Transaction {
     /// A transaction of `participants` (ascending, each once).
-    pub fn new(home: usize, place: Place, participants: Vec<u16>, work: Work, now: Moment) -> Self {
+    pub fn new(home: usize, place: Place, participants: Vec<u16>, work: Work) -> Self {
         assert!(
             participants.is_sorted_by(|a, b| a < b),
             "participants ascend"
@@ -121,7 +128,7 @@ impl Transaction {
             place,
             participants,
             work,
-            now,
+            time: OnceLock::new(),
             outcomes,
             arrived: AtomicUsize::new(0),
             taken: AtomicBool::new(false),
@@ -136,7 +143,6 @@ impl Transaction {
         home: usize,
         mut fragments: Vec<(u16, Box<Fragment>)>,
         number: impl FnOnce() -> u64,
-        now: Moment,
     ) -> Self {
         fragments.sort_unstable_by_key(|(shard, _)| *shard);
         let mut split = Split::default();
@@ -148,9 +154,12 @@ impl Transaction {
         let weights = fragments.iter().map(|(_, fragment)| fragment.weight());
         split.weight = weights.max().unwrap_or(0);
         split.is_slow = fragments.iter().any(|(_, fragment)| fragment.is_slow);
+        split.shares_time = fragments
+            .iter()
+            .any(|(_, fragment)| fragment.shared_time_requests() > 0);
         let participants = fragments.iter().map(|(shard, _)| *shard).collect();
         let place = fragments[0].1.place;
-        let mut transaction = Transaction::new(home, place, participants, Work::Split(split), now);
+        let mut transaction = Transaction::new(home, place, participants, Work::Split(split));
         for (outcome, (_, fragment)) in transaction.outcomes.iter_mut().zip(fragments) {
             *outcome = Mutex::new(Some(Outcome::Fragment(fragment)));
         }
@@ -160,6 +169,12 @@ impl Transaction {
     /// Whether its participants run fragments, instead of lending their shards.
     pub fn is_split(&self) -> bool {
         matches!(self.work, Work::Split(_))
+    }
+
+    /// The time that its shards' clocks must not pass while it is in their queues. `None` until it is scheduled, and for a split
+    /// transaction whose requests are each for one shard.
+    pub fn time(&self) -> Option<&Arc<SharedTime>> {
+        self.time.get()
     }
 
     /// Its position in the global order; `u64::MAX` until it is scheduled.

@@ -103,13 +103,6 @@ impl Context {
         self.observatory.scale.ns(spent)
     }
 
-    /// Brings the time of the core and of its shard up to date. Within EXEC or a script, time stands still.
-    #[inline]
-    pub fn refresh_clock(&mut self) {
-        let now = self.clock.refresh(self.observatory.scale);
-        self.shard.iter_mut().for_each(|shard| shard.set_clock(now));
-    }
-
     /// Marks the end of startup. Earlier allocations do not count as `used_memory`, or a small cache on many cores could hold nothing.
     pub fn begin_serving(&mut self) {
         self.allocated_at_start = self.allocation.balance();

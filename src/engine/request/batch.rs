@@ -56,7 +56,7 @@ impl Exchange {
         if batch.is_split() {
             let number = || cx.observatory.snapshots.log.number();
             let fragments = batch.launch().collect();
-            let split = Transaction::split(cx.index, fragments, number, cx.clock.moment());
+            let split = Transaction::split(cx.index, fragments, number);
             cx.counters().transactions.add(1);
             return transactions.add(split);
         }

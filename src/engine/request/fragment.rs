@@ -135,6 +135,8 @@ impl Execution<'_> {
         };
         // The replies wait for a commit at their home core, so the other replies of this core need not.
         let mut commit = core.cx.round.take_commit();
+        let limit = core.cx.clock.limit.filter(|_| self.is_split);
+        let limited = limit.map_or(usize::MAX, |_| fragment.shared_time_requests());
         core.cx.clock.restart(ticks());
         while let Some(request) = requests.get(self.ends.len()) {
             let index = self.ends.len();
@@ -148,7 +150,11 @@ impl Execution<'_> {
                 core.reading
                     .prefetch_keys(&self.held[0], ahead.map(|key| (fragment.caller.db, *key)));
             }
-            self.held[0].set_clock(core.cx.clock.refresh(core.cx.observatory.scale));
+            if index == limited {
+                core.cx.clock.limit = None;
+            }
+            core.cx.clock.refresh(core.cx.observatory.scale);
+            core.cx.advance_clock(&mut self.held[0]);
             match next_exec.filter(|unit| unit.requests.start == index) {
                 Some(unit) => {
                     self.run_exec(core, unit);

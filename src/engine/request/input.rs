@@ -200,9 +200,13 @@ impl Core {
                     break;
                 }
                 *budget -= 1;
-                self.cx.refresh_clock();
                 let was_pinned = self.transactions.is_pinned();
+                let outer = was_pinned.then(|| self.transactions.share_time(&mut self.cx));
+                self.cx.refresh_clock();
                 flow = self.dispatch(connection, item.args(&all), item);
+                if let Some(outer) = outer {
+                    self.cx.clock.limit = outer;
+                }
                 if matches!(flow, Flow::Hold) {
                     connection.needs_shard = self.cx.shard.is_none();
                     break;

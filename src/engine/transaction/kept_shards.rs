@@ -13,7 +13,7 @@
 
 use std::sync::Arc;
 
-use crate::base::clock::ticks;
+use crate::base::clock::{Moment, ticks};
 use crate::command::spec::Flags;
 use crate::command::table::Registered;
 use crate::net::{Awaited, Connection};
@@ -171,6 +171,20 @@ impl Transactions {
         self.kept = Some(kept);
     }
 
+    /// Limits the time of the next request to one that all pinned shards may have, because a later request may use them together.
+    /// Returns the previous limit, which the caller restores.
+    #[cold]
+    pub fn share_time(&self, cx: &mut Context) -> Option<Moment> {
+        let now = cx.clock.refresh(cx.observatory.scale);
+        let held = self
+            .kept
+            .iter()
+            .flat_map(|kept| &kept.others)
+            .chain(&cx.shard);
+        let time = cx.common_time(held.map(|shard| &**shard), now);
+        cx.clock.limit.replace(time)
+    }
+
     /// Takes one of the kept shards, for one command; `return_to_hand` must follow.
     pub fn take_kept(&mut self, owner: usize) -> Option<Box<Shard>> {
         let others = &mut self.kept.as_mut()?.others;
@@ -323,7 +337,7 @@ impl Core {
         let Some(mut shard) = self.transactions.take_kept(owner) else {
             return false;
         };
-        shard.set_clock(self.cx.clock.moment());
+        self.cx.advance_clock(&mut shard);
         feed_monitors(&mut self.cx, &connection.client, command, args);
         let out = connection.output.buffer();
         let start = out.len();

@@ -7,6 +7,7 @@
 //! - `unblock.rs`: serves blocked clients whose keys have changed
 //! - `multi.rs`: MULTI, EXEC and WATCH
 //! - `script.rs`: EVAL and FCALL; `script_retry.rs` rolls back a script that needs other shards than those of its keys
+//! - `time.rs`: gives a command one time on all its shards
 //! - `busy.rs`: transactions while a script is over its time limit
 
 mod busy;
@@ -18,4 +19,5 @@ pub(crate) mod schedule;
 pub(crate) mod script;
 pub(crate) mod script_retry;
 pub(crate) mod split;
+mod time;
 mod unblock;

@@ -82,7 +82,6 @@ pub fn lend_on(cx: &mut Context, mut shard: Box<Shard>) -> Option<Box<Shard>> {
         if next.is_taken() || next.is_given_up() {
             continue;
         }
-        shard.set_clock(next.now);
         let is_complete = next.arrive(owner, Outcome::Fetched(shard));
         if next.is_given_up() {
             // Its home core may have looked for fetched shards before this one arrived.

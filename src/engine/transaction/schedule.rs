@@ -48,9 +48,9 @@ impl Transactions {
         connection.state.wait_for(Awaited::Task);
         cx.counters().transactions.add(1);
         cx.counters().waits.add(1);
-        let (place, now) = (connection.place, cx.clock.moment());
+        let place = connection.place;
         self.pending.insert(place.index, Pending::Lent(task));
-        let transaction = Transaction::new(cx.index, place, participants, Work::Lend, now);
+        let transaction = Transaction::new(cx.index, place, participants, Work::Lend);
         self.to_schedule.push(Arc::new(transaction));
     }
 }
@@ -123,8 +123,8 @@ impl Core {
                 self.release_shards(held);
                 continue;
             }
-            let (home, now) = (self.cx.index, self.cx.clock.moment());
-            let transaction = Transaction::new(home, Place::NOWHERE, participants, Work::Lend, now);
+            let home = self.cx.index;
+            let transaction = Transaction::new(home, Place::NOWHERE, participants, Work::Lend);
             let transaction = Arc::new(transaction);
             self.transactions.tasks.push((transaction.clone(), task));
             self.transactions.to_schedule.push(transaction);
@@ -156,10 +156,7 @@ impl Core {
                 None
             };
             match shard {
-                Some(mut shard) => {
-                    shard.set_clock(self.cx.clock.moment());
-                    held.push(shard);
-                }
+                Some(shard) => held.push(shard),
                 None => {
                     self.release_shards(held);
                     return None;
@@ -179,6 +176,7 @@ impl Core {
             self.release_shards(held);
             return None;
         }
+        self.cx.advance_clocks(&mut held, self.cx.clock.moment());
         Some(held)
     }
 
@@ -264,7 +262,6 @@ impl Core {
                 .take()
                 .or_else(|| self.cx.reserved_shard.take());
             let mut shard = shard.expect("the queue is served with the shard in hand");
-            shard.set_clock(transaction.now);
             if let Work::Split(split) = &transaction.work {
                 let (shard, outcome) = self.run_split(shard, &transaction, split);
                 self.restore_home(shard);
@@ -334,6 +331,7 @@ impl Core {
             }
             let transaction = self.transactions.under_way.swap_remove(index);
             let mut held = transaction.take_shards();
+            self.cx.advance_clocks(&mut held, self.cx.clock.moment());
             let is_served = self.unblock_held(&mut held);
             if transaction.place == Place::NOWHERE {
                 match self.transactions.take_task(&transaction) {
@@ -390,8 +388,8 @@ impl Core {
             replay_held(&mut held, true);
         }
         self.cx.refresh_clock();
-        for shard in &mut held {
-            shard.set_clock(self.cx.clock.moment());
+        self.cx.advance_clocks(&mut held, self.cx.clock.moment());
+        for shard in &held {
             self.cx.round.depend_on_commit(shard.uncommitted);
         }
         if !matches!(step, ShardsTask::Input(_) | ShardsTask::Watch(..)) {

@@ -193,7 +193,7 @@ impl Core {
             return None;
         }
         let mut shard = self.transactions.take_kept(owner.into())?;
-        shard.set_clock(self.cx.clock.moment());
+        self.cx.advance_clock(&mut shard);
         Some(shard)
     }
 

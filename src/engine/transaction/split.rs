@@ -24,14 +24,28 @@ impl Core {
             note_logged(&mut self.cx, transaction, index);
             return (shard, None);
         }
-        shard.set_clock(transaction.now);
         let step = split.step_on(index).filter(|_| shard.effects.begin_unit());
         if step.is_some() {
             shard.uncommitted = transaction.sequence();
         }
         let mut fragment = transaction.take_fragment(index);
+        let time = transaction
+            .time()
+            .filter(|_| fragment.shared_time_requests() > 0);
+        let time = time.map(|time| time.fix());
+        if let Some(time) = time {
+            // Only the simulator asserts this: a reload sets the clock of its shards by itself.
+            #[cfg(test)]
+            assert!(
+                shard.time() <= time,
+                "the shard's clock has passed the transaction's time"
+            );
+            (shard.now, shard.steady_ms) = (time.unix_ms, time.steady_ms);
+        }
+        let outer = std::mem::replace(&mut self.cx.clock.limit, time);
         let mut held = vec![shard];
         let is_done = self.run_fragment(&mut held, transaction.home, &mut fragment, true);
+        self.cx.clock.limit = outer;
         let mut shard = held.remove(0);
         if let Some(step) = step {
             shard.effects.end_fragment(step);

@@ -57,14 +57,7 @@ impl Transactions {
         participants.extend(held.iter().flat_map(|shard| shard.blocked.needs()));
         participants.sort_unstable();
         participants.dedup();
-        let now = cx.clock.moment();
-        self.add(Transaction::new(
-            cx.index,
-            place,
-            participants,
-            Work::Lend,
-            now,
-        ));
+        self.add(Transaction::new(cx.index, place, participants, Work::Lend));
     }
 }
 
@@ -94,14 +87,11 @@ impl Core {
     #[inline(never)]
     pub(crate) fn unblock_ready(&mut self, held: &mut [&mut Shard]) {
         // The unit may have taken long (a big EXEC, DEBUG SLEEP in it); what has expired during it serves no client.
-        let now = Moment::now();
+        self.cx.advance_clocks(held, Moment::now());
         // While a primary's stream is applied, expiry is left to the primary. Serving our own blocked clients needs normal
         // expiry, so switch it on here.
         let replaying = held.iter().any(|shard| shard.replaying);
-        held.iter_mut().for_each(|shard| {
-            shard.set_clock(now);
-            shard.replaying = false;
-        });
+        held.iter_mut().for_each(|shard| shard.replaying = false);
         let mut unserved: Vec<(usize, Ready)> = Vec::new();
         loop {
             let next = held

@@ -242,11 +242,25 @@ def test_lowering_maxmemory_evicts_a_key_that_holds_nearly_everything(servers, s
         support.wait_until(lambda: client.call("SET", "a", "b") == b"OK", 5, "a write after that")
 
 
+def test_the_oldest_keys_are_evicted_first_when_they_are_in_a_small_database(servers):
+    with servers.slotwise("--maxmemory-policy", "allkeys-lru", "--enable-debug-command", "yes") as server, server.client() as client:
+        client.must("SELECT", 5)
+        client.must("DEBUG", "POPULATE", 40, "old", 500_000)
+        support.wait_until(lambda: client.must("OBJECT", "IDLETIME", "old:39") >= 2, 20, "idle keys")
+        client.must("SELECT", 0)
+        client.must("DEBUG", "POPULATE", 100_000, "newer")
+        client.must("CONFIG", "SET", "maxmemory", used(client))
+        for number in range(500):
+            client.must("SET", f"new:{number}", b"x" * 10_000)
+        client.must("SELECT", 5)
+        support.wait_until(lambda: client.must("DBSIZE") <= 33, 20, "the eviction of old keys")
+        assert int(info(client, "evicted_keys")) < 2000
+
+
 def test_keys_that_expire_together_are_removed_without_being_accessed(client, scale):
     write(client, [("SET", f"k:{n}", "v", "PX", 1500) for n in range(60000 // scale)])
     write(client, [("SET", f"stays:{n}", "v") for n in range(1000)])
-    # A tenth may linger: that is what the effort of active expiry means.
-    support.wait_until(lambda: client.must("DBSIZE") < 1000 + 7000 // scale, 10, "the end of expired keys")
+    support.wait_until(lambda: client.must("DBSIZE") == 1000, 20, "the end of expired keys")
     assert alive(client, [f"stays:{n}" for n in range(1000)]) == 1000, "a lasting key has gone"
 
 
