@@ -220,7 +220,10 @@ impl Cluster {
             .filter(|(_, node)| !node.is_myself() && !node.is_in_handshake())
             .filter(|(_, node)| !is_sharded || node.shard_id == my_group)
             .filter_map(|(_, node)| {
-                Some((node.outbound?, node.flags.has(NodeFlags::LIGHT_PUBLISH)))
+                // A light packet names no sender. The receiver closes a link that begins with one.
+                let link = node.outbound?;
+                let is_known = self.links[&link].has_spoken;
+                Some((link, is_known && node.flags.has(NodeFlags::LIGHT_PUBLISH)))
             })
             .collect();
         let kind = match is_sharded {

@@ -835,13 +835,16 @@ fn messages_go_to_all_and_sharded_ones_to_the_group() {
         sent(&turn),
         [(cluster.nodes()[b].outbound.unwrap(), Kind::PublishShard)]
     );
-    // Under a light header only to those who have said that they read it.
+    // The light header needs a receiver that supports it and has answered on this link.
     cluster.nodes[b].flags.put(NodeFlags::LIGHT_PUBLISH, true);
-    cluster.publish(true, b"channel", b"message");
-    let turn = cluster.end_turn(NOW);
-    assert!(turn.actions.iter().any(|action| {
-        matches!(action, Action::Send { packet, .. } if packet.len() == 24 + 14)
-    }));
+    let link = cluster.nodes[b].outbound.unwrap();
+    for has_spoken in [false, true] {
+        cluster.links.get_mut(&link).unwrap().has_spoken = has_spoken;
+        cluster.publish(true, b"channel", b"message");
+        let turn = cluster.end_turn(NOW);
+        let is_light = |action: &Action| matches!(action, Action::Send { packet, .. } if packet.len() == 24 + 14);
+        assert_eq!(turn.actions.iter().any(is_light), has_spoken);
+    }
 }
 
 #[test]
