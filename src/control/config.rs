@@ -10,7 +10,6 @@ use crate::mesh::message::{CoreAnswer, CoreAsk};
 use crate::persistence::aof::manifest::Durability;
 use crate::persistence::aof::rewrite::durability;
 use crate::persistence::aof::set;
-use crate::persistence::loading::Load;
 use crate::resp::ErrorReply;
 
 use super::core::Control;
@@ -64,14 +63,6 @@ impl Control {
     /// Applies a change of the configuration to the process, before the new values are in force. If one part fails the
     /// whole change is refused, and nothing of it stays.
     fn carry_out(&mut self, changed: Changed) -> Result<Config, SetError> {
-        // Startup writes the durability that it began with into the manifest, and recovery relies on that.
-        let is_starting = self.observatory.snapshots.loading.current() == Some(Load::Startup);
-        if is_starting
-            && self.config.appendonly
-            && durability(&changed.config) != durability(&self.config)
-        {
-            return Err(SetError::Loading);
-        }
         for warning in &changed.warnings {
             log::warn!("{warning}");
         }
@@ -177,11 +168,12 @@ impl Control {
     fn note_weaker_durability(&self, old: &Config) {
         let log = &self.observatory.snapshots.log;
         let (before, now) = (durability(old), durability(&self.config));
+        let mut set = log.lock_set(); // startup reads `always` under this lock
         log.always
             .store(now == Durability::Always, Ordering::Relaxed);
         if before == Durability::Always
             && now != before
-            && let Some(set) = &mut *log.lock_set()
+            && let Some(set) = &mut *set
             && let Err(error) = set.set_durability(Durability::Relaxed)
         {
             log::warn!("Can't record the appendfsync change in the AOF manifest: {error}");

@@ -23,6 +23,8 @@ use crate::control::{
 use crate::engine::{Core, CoreParts, SharedLinks};
 use crate::mesh::{Links, rings};
 use crate::observe::{About, Observatory};
+use crate::persistence::aof::manifest::Durability;
+use crate::persistence::aof::rewrite::durability;
 use crate::persistence::file;
 use crate::pubsub::Tracking;
 use crate::shard::Shard;
@@ -445,6 +447,12 @@ fn run(
         false => start::snapshot_files(&config)?,
     };
     observatory.snapshots.loading.begin_startup();
+    let is_always = durability(&config) == Durability::Always;
+    observatory
+        .snapshots
+        .log
+        .always
+        .store(is_always, Ordering::Relaxed);
     let terminate = Arc::new(AtomicBool::new(false));
     let signals = [Arc::default(), Arc::<AtomicBool>::default()];
     for (signal, flag) in [signal_hook::consts::SIGTERM, signal_hook::consts::SIGINT]

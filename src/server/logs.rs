@@ -144,7 +144,6 @@ pub(super) fn start(
     let bases = bytes_of(&directory, set.manifest(), |kind| kind == FileKind::Base);
     status.base_bytes.store(bases, Relaxed);
     let is_late = set.is_late();
-    *status.lock_set() = Some(set);
     if is_full {
         let error = if is_complete {
             &status.write_error
@@ -154,11 +153,21 @@ pub(super) fn start(
         error.store(libc::ENOSPC, Relaxed);
         status.lacks_room.store(true, Relaxed);
     }
-    status
-        .always
-        .store(durability(config) == Durability::Always, Relaxed);
+    let mut locked = status.lock_set();
+    // CONFIG SET may have changed `appendfsync` during the load. A later change finds the AOF on, and records itself.
+    let promised = match status.always.load(Relaxed) {
+        true => Durability::Always,
+        false => Durability::Relaxed,
+    };
+    if promised != durability(config)
+        && let Err(error) = set.set_durability(promised)
+    {
+        log::warn!("Can't record the appendfsync change in the AOF manifest: {error}");
+    }
+    *locked = Some(set);
     status.on.store(is_complete, Relaxed);
     status.complete.store(is_complete, Relaxed);
+    drop(locked);
     recover::hand_over(keyspaces, links);
     hand_out(files, before, links);
     if is_late {

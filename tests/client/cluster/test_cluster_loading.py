@@ -146,7 +146,7 @@ def test_a_replica_that_is_reset_under_load_keeps_no_keys(clusters):
         wait_until(lambda: admin.call("DBSIZE") == 0, 20, "an empty node")
 
 
-def test_a_change_of_appendfsync_during_startup_is_refused_or_reaches_the_manifest(clusters):
+def test_a_change_of_appendfsync_during_startup_reaches_the_manifest(clusters):
     node = clusters.single(extra=("--appendonly", "yes"))
     make_aof_slow_to_load(node)
     assert ask(node, "WAITAOF", 1, 0, 0)[0] == 1
@@ -154,10 +154,7 @@ def test_a_change_of_appendfsync_during_startup_is_refused_or_reaches_the_manife
     with ThreadPoolExecutor(1) as pool:
         started = pool.submit(node.start)
         wait_until(lambda: log_of(node).count("Server initialized") == 2, 20, "the server to listen")
-        reply = ask(node, "CONFIG", "SET", "appendfsync", "always")
-        started.result()
-    if reply != b"OK":
-        assert reply.startswith(b"LOADING")
         assert ask(node, "CONFIG", "SET", "appendfsync", "always") == b"OK"
+        started.result()
     manifests = Path(node.dir, "appendonlydir")
     wait_until(lambda: any("fsync always" in path.read_text() for path in manifests.glob("*manifest")), 20, "the manifest")
