@@ -3,11 +3,12 @@
 
 use std::alloc::Layout;
 use std::cell::Cell;
-use std::ffi::{CString, c_int};
+use std::ffi::{CStr, c_int};
+use std::ptr::null_mut;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, LazyLock};
 
-use tikv_jemalloc_ctl::{arenas, epoch, raw, stats, stats_print, thread};
+use tikv_jemalloc_ctl::{epoch, raw, stats, stats_print, thread};
 use tikv_jemalloc_sys as jemalloc;
 
 /// The simulator needs the allocation counters.
@@ -103,26 +104,16 @@ pub fn report() -> Vec<u8> {
     text
 }
 
-/// Gives pages that hold nothing back to the system, at once.
-///
-/// An arena whose pages may stay unused for no time gives them all back as that time is set; then the old time is set
-/// again. (`arena.<i>.purge` would do it in one call, but it takes no value and the wrapper always passes one.)
+/// Returns the unused pages of all arenas to the system.
 pub fn purge() {
-    let Ok(count) = arenas::narenas::read() else {
-        return;
-    };
-    for arena in 0..count {
-        for kind in ["dirty", "muzzy"] {
-            let name = CString::new(format!("arena.{arena}.{kind}_decay_ms"))
-                .expect("a formatted number has no zero byte");
-            // SAFETY: the value of both names is a `ssize_t`; an arena not in use answers with an error.
-            let old = unsafe { raw::update(name.as_bytes_with_nul(), 0_isize) };
-            if let Ok(old) = old {
-                // SAFETY: as above.
-                let _ = unsafe { raw::write(name.as_bytes_with_nul(), old) };
-            }
-        }
-    }
+    // Arena 4096 stands for all arenas.
+    trigger(c"arena.4096.purge");
+}
+
+/// Calls a control that neither takes nor returns a value.
+fn trigger(name: &CStr) {
+    // SAFETY: the name is a C string, and no other memory is passed.
+    unsafe { jemalloc::mallctl(name.as_ptr(), null_mut(), null_mut(), null_mut(), 0) };
 }
 
 thread_local! {
@@ -190,19 +181,10 @@ impl Drop for SecondCache {
 
 /// Returns the free regions in the calling thread's caches to their slabs, which they keep from becoming empty.
 pub fn flush_thread_caches() {
-    use std::ptr::null_mut;
-    // SAFETY: the first entry takes no value, and the second the `unsigned` of a cache that only this thread uses.
-    unsafe {
-        jemalloc::mallctl(
-            c"thread.tcache.flush".as_ptr(),
-            null_mut(),
-            null_mut(),
-            null_mut(),
-            0,
-        );
-        if let Ok(Some(cache)) = SECOND_CACHE.try_with(|cache| cache.0) {
-            let _ = raw::write(b"tcache.flush\0", cache);
-        }
+    trigger(c"thread.tcache.flush");
+    if let Ok(Some(cache)) = SECOND_CACHE.try_with(|cache| cache.0) {
+        // SAFETY: the entry takes the `unsigned` of a cache, which only this thread uses.
+        let _ = unsafe { raw::write(b"tcache.flush\0", cache) };
     }
 }
 
