@@ -284,9 +284,12 @@ fn raised_at(lua: &Lua, (): ()) -> mlua::Result<MultiValue> {
     Ok(values)
 }
 
-/// A number as an argument of a command.
+/// A number as an argument of a command. Unlike in a reply, zero has no sign and NaN has one, as in Redis.
 pub(super) fn push_number(args: &mut OwnedArgs, value: f64) {
-    args.push(number::format_f64(value).as_bytes());
+    if value.is_nan() && value.is_sign_negative() {
+        return args.push(b"-nan");
+    }
+    args.push(number::format_f64(if value == 0.0 { 0.0 } else { value }).as_bytes());
 }
 
 /// Takes over a command's arguments. The `Err` is the text for invalid ones.

@@ -264,7 +264,7 @@ impl Interpreter {
                 convert::to_reply(&self.next, value, resp3, reply)
             }
             Outcome::Failed(value) => {
-                let (text, counted) = error_text(call.name, &value)?;
+                let (text, counted) = error_text(&self.lua, call.name, &value)?;
                 reply.error(&ErrorReply::text(text.clone()));
                 Ok(if counted { Vec::new() } else { vec![text] })
             }
@@ -287,7 +287,7 @@ impl Interpreter {
 }
 
 /// The reply to a script that ended by an error.
-fn error_text(name: &str, value: &Value) -> mlua::Result<(Vec<u8>, bool)> {
+fn error_text(lua: &Lua, name: &str, value: &Value) -> mlua::Result<(Vec<u8>, bool)> {
     let Value::Table(table) = value else {
         let text = match value {
             Value::String(text) => text.as_bytes().to_vec(),
@@ -297,12 +297,8 @@ fn error_text(name: &str, value: &Value) -> mlua::Result<(Vec<u8>, bool)> {
         return Ok((failed_to_run(name, &text), false));
     };
     let field = |name: &str| -> mlua::Result<Option<Vec<u8>>> {
-        Ok(match table.raw_get(name)? {
-            Value::String(text) => Some(convert::until_zero(&text.as_bytes())),
-            Value::Integer(number) => Some(number.to_string().into_bytes()),
-            Value::Number(number) => Some(number.to_string().into_bytes()),
-            _ => None,
-        })
+        let text = api::text_of(lua, &table.raw_get(name)?)?;
+        Ok(text.map(|text| convert::until_zero(&text)))
     };
     let mut text = field("err")?.unwrap_or_else(|| b"ERR unknown error".to_vec());
     if let (Some(source), Some(line)) = (field("source")?, field("line")?) {

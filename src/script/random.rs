@@ -2,6 +2,7 @@
 
 use std::ffi::c_int;
 
+use super::convert::truncated;
 use super::frame::{Frame, Slot};
 
 /// What drand48 begins with. Every interpreter draws the same numbers, as every Redis does.
@@ -14,7 +15,7 @@ pub(super) fn push_library(frame: Frame<'_>) {
 
 /// An argument as a C int.
 fn integer(frame: Frame<'_>, at: c_int) -> i32 {
-    frame.number_argument(at) as i64 as i32
+    truncated(frame.number_argument(at)) as i32
 }
 
 fn seed(frame: Frame<'_>, state: &mut u64, _: &mut Vec<u8>) -> c_int {
