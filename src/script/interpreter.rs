@@ -19,7 +19,7 @@ use super::lent::Lent;
 use super::raised::{self, raise};
 use super::register::Loading;
 use super::stack::{Outcome, Runner, Sandbox};
-use super::{analysis, bits, convert, frame, json, msgpack, structs};
+use super::{analysis, bits, convert, frame, json, msgpack, random, structs};
 
 /// Instructions between two checks of the time.
 const PULSE_INSTRUCTIONS: u32 = 10_000;
@@ -168,6 +168,7 @@ impl Interpreter {
         let failed = |text: &[u8]| [b"Error registering functions: ", text].concat();
         let is_stateless = analysis::is_stateless(&chunk.dump(true));
         let loaded = self.load_chunk(chunk, keep);
+        random::end_run(|| true); // every core loads the library, which must not advance the sequence
         if let (Ok(Ok(functions)), false) = (&loaded, is_stateless) {
             functions.iter().for_each(|it| it.reach.set_stateful());
         }
@@ -230,6 +231,7 @@ impl Interpreter {
         let start = reply.buffer().len();
         let lent = self.host.clone();
         let outcome = lent.during(host, || self.run_with(call, reply));
+        random::end_run(|| host.is_over());
         self.after_run();
         self.collect_garbage();
         let errors = outcome.unwrap_or_else(|error| {

@@ -256,9 +256,9 @@ fn the_sandbox_keeps_what_it_has() {
 }
 
 #[test]
-fn random_numbers_are_the_same_everywhere() {
+fn random_numbers_repeat_only_after_the_same_seed() {
     let code = "local t = {} for i = 1, 3 do t[i] = math.random(1000000) end return t";
-    assert_eq!(run(code), run(code));
+    assert_ne!(run(code), run(code));
     let seeded = "math.randomseed(17) return tostring(math.random())";
     assert_eq!(run(seeded), run(seeded));
 }
