@@ -117,33 +117,39 @@ fn trigger(name: &CStr) {
 }
 
 thread_local! {
-    /// Bytes that were announced here and have not come, modulo 2^64: they may come to another thread.
-    static ANNOUNCED: Cell<u64> = const { Cell::new(0) };
+    /// The sum of this thread's changes to any [`Uncounted`], modulo 2^64: one may be dropped on another thread.
+    static UNCOUNTED: Cell<u64> = const { Cell::new(0) };
 }
 
-/// Memory that is allocated for what somebody has announced. Until it comes nothing is written there, so the system provides
-/// no memory, and the balance does not count it.
-#[derive(Debug)]
-pub struct Announced(usize);
+/// Allocated bytes that a core leaves out of its balance, and so out of `used_memory`, until this is dropped.
+#[derive(Debug, Default)]
+pub struct Uncounted(usize);
 
-impl Announced {
-    /// So many bytes have been allocated.
+impl Uncounted {
+    /// Leaves out `bytes` bytes.
     pub fn new(bytes: usize) -> Self {
-        ANNOUNCED.set(ANNOUNCED.get().wrapping_add(bytes as u64));
-        Announced(bytes)
+        let mut uncounted = Uncounted(0);
+        uncounted.set(bytes);
+        uncounted
     }
 
-    /// So many more of them have been written.
-    pub fn came(&mut self, bytes: usize) {
-        let bytes = bytes.min(self.0);
-        self.0 -= bytes;
-        ANNOUNCED.set(ANNOUNCED.get().wrapping_sub(bytes as u64));
+    /// Changes the number of bytes.
+    #[inline]
+    pub fn set(&mut self, bytes: usize) {
+        let change = (bytes as u64).wrapping_sub(self.0 as u64);
+        UNCOUNTED.set(UNCOUNTED.get().wrapping_add(change));
+        self.0 = bytes;
+    }
+
+    /// Counts up to `bytes` of them again.
+    pub fn reduce(&mut self, bytes: usize) {
+        self.set(self.0.saturating_sub(bytes));
     }
 }
 
-impl Drop for Announced {
+impl Drop for Uncounted {
     fn drop(&mut self) {
-        self.came(self.0);
+        self.set(0);
     }
 }
 
@@ -247,14 +253,14 @@ impl Allocation {
         }
     }
 
-    /// Bytes allocated less bytes freed, modulo 2^64: a thread may free what others allocated. Without what was only announced.
+    /// Bytes allocated less bytes freed, modulo 2^64: a thread may free what others allocated. Without [`Uncounted`] bytes.
     #[inline]
     pub fn balance(&self) -> u64 {
         match (&self.allocated, &self.freed) {
             (Some(allocated), Some(freed)) => allocated
                 .get()
                 .wrapping_sub(freed.get())
-                .wrapping_sub(ANNOUNCED.get()),
+                .wrapping_sub(UNCOUNTED.get()),
             _ => 0,
         }
     }

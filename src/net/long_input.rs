@@ -8,7 +8,7 @@
 use std::io;
 use std::os::fd::RawFd;
 
-use crate::base::allocator::Announced;
+use crate::base::allocator::Uncounted;
 use crate::base::sys;
 use crate::resp::request::APART_MAX;
 use crate::structures::entry::Text;
@@ -35,7 +35,8 @@ struct Coming {
     length: usize,
     /// Received bytes of its line end.
     ended: usize,
-    announced: Announced,
+    /// The announced bytes that have not arrived. Nothing is written there, so the system provides no memory for them.
+    announced: Uncounted,
 }
 
 impl LongInput {
@@ -49,7 +50,7 @@ impl LongInput {
             bytes,
             length,
             ended: 0,
-            announced: Announced::new(length),
+            announced: Uncounted::new(length),
         });
         true
     }
@@ -64,7 +65,7 @@ impl LongInput {
         let coming = self.coming.as_mut()?;
         let (text, rest) = bytes.split_at(bytes.len().min(coming.length - coming.bytes.len()));
         coming.bytes.extend_from_slice(text);
-        coming.announced.came(text.len());
+        coming.announced.reduce(text.len());
         if coming.bytes.len() < coming.length {
             return None;
         }
@@ -92,7 +93,7 @@ impl LongInput {
             false => &mut end[..0],
         };
         let received = sys::receive_to(socket, &mut coming.bytes, most, end)?;
-        coming.announced.came(received.min(most));
+        coming.announced.reduce(received.min(most));
         coming.ended += received.saturating_sub(most);
         Ok((received, self.end()))
     }

@@ -6,6 +6,7 @@ use std::rc::Rc;
 
 use mlua::{Lua, MultiValue, Table, Value};
 
+use crate::base::allocator::Uncounted;
 use crate::base::number;
 use crate::base::sha1::sha1_hex;
 use crate::config::CompatVersion;
@@ -42,6 +43,8 @@ pub(super) struct Exchange {
     pub resp3: bool,
     /// The library that is being loaded.
     pub loading: Option<Loading>,
+    /// The size of Lua's heap, which is not part of `used_memory`: garbage must not displace keys.
+    pub heap: Uncounted,
 }
 
 /// Memory of each part of an exchange that is kept for the next command.

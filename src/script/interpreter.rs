@@ -27,6 +27,9 @@ const PULSE_INSTRUCTIONS: u32 = 10_000;
 /// Checks of the time while the code of a library runs, at most: about half a second.
 const LOAD_PULSES_MAX: u32 = 5_000;
 
+/// Bytes by which the heap may exceed twice its live size without a full collection after the script.
+const GARBAGE_ALLOWANCE: usize = 256 << 10;
+
 /// What an interpreter is for: scripts of EVAL and functions of libraries never see each other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
@@ -57,7 +60,11 @@ pub struct Interpreter {
     load: Function,
     doom: Function,
     next: Function,
+    /// The globals, unprotected.
+    globals: Table,
     memory_max: usize,
+    /// The smallest size of the heap since the last full collection, in bytes.
+    live_bytes: usize,
     /// Declared after all that belongs to Lua, which knows its address, so that it is dropped later.
     shared: Shared,
     host: Rc<Lent>,
@@ -116,6 +123,7 @@ impl Interpreter {
         };
         let runner = Runner::new(&lua, &shared, &values)?;
         lua.set_memory_limit(memory_max)?;
+        shared.borrow_mut().heap.set(lua.used_memory());
         Ok(Interpreter {
             kind,
             shared,
@@ -126,7 +134,9 @@ impl Interpreter {
             runner,
             doom,
             next,
+            globals: values.globals,
             memory_max,
+            live_bytes: lua.used_memory(),
             lua,
             host,
         })
@@ -148,12 +158,19 @@ impl Interpreter {
             .into_function();
         let defined = function
             .and_then(|function| self.define.call::<()>((name, &function)).and(Ok(function)));
+        self.collect_garbage();
         defined.map_err(|error| raised::shown(&error).into_bytes())
     }
 
     /// Runs a library's code (what follows its first line) and returns the functions that it registers. With `keep`
     /// they can be called from then on. `Err` is the text of the error.
     pub fn load(&mut self, code: &[u8], keep: bool) -> Result<Vec<super::Function>, Vec<u8>> {
+        let loaded = self.load_code(code, keep);
+        self.collect_garbage();
+        loaded
+    }
+
+    fn load_code(&mut self, code: &[u8], keep: bool) -> Result<Vec<super::Function>, Vec<u8>> {
         let chunk = self
             .lua
             .load(code)
@@ -244,13 +261,36 @@ impl Interpreter {
         errors.into_iter().map(ErrorReply::text).collect()
     }
 
-    /// Lua's collector keeps up with scripts by itself: it takes a step whenever memory is allocated, and begins a new cycle
-    /// when memory has doubled. After a script that has used much memory everything is collected, so that there is room for
-    /// the next one. Redis also takes a step after every fifty scripts, which costs a small script a tenth of its time.
+    /// Lua's collector runs only while scripts allocate, so an idle interpreter would keep the garbage of a large script. This
+    /// collects when the heap has more than doubled, which costs time in proportion to what the scripts have allocated. Redis
+    /// instead takes a step after every fifty scripts, which costs a small script a tenth of its time.
     fn collect_garbage(&mut self) {
-        if self.memory_max > 0 && self.lua.used_memory() > self.memory_max / 2 {
-            // This fails only for lack of memory, and then the next script gets the error.
+        let mut used = self.lua.used_memory();
+        if used > 2 * self.live_bytes + GARBAGE_ALLOWANCE
+            || self.memory_max > 0 && used > self.memory_max / 2
+        {
+            used = self.collect_fully();
+            self.live_bytes = used;
+        }
+        self.live_bytes = self.live_bytes.min(used);
+        self.shared.borrow_mut().heap.set(used);
+    }
+
+    /// Returns the size of the heap afterwards. Its calls fail only for lack of memory, and then the next script gets the error.
+    #[cold]
+    fn collect_fully(&mut self) -> usize {
+        if self.kind == Kind::Eval {
+            let _ = self.globals.raw_set("KEYS", Value::Nil);
+            let _ = self.globals.raw_set("ARGV", Value::Nil);
+        }
+        // A collection only halves the string table, the stack and the concatenation buffer.
+        loop {
+            let before = self.lua.used_memory();
             let _ = self.lua.gc_collect();
+            let after = self.lua.used_memory();
+            if after >= before - before / 8 {
+                return after;
+            }
         }
     }
 
@@ -329,6 +369,7 @@ fn failed_to_run(name: &str, text: &[u8]) -> Vec<u8> {
 fn on_pulse(lua: &Lua, shared: &Shared, doom: &Function) -> mlua::Result<VmState> {
     let reason = {
         let mut exchange = shared.borrow_mut();
+        exchange.heap.set(lua.used_memory());
         if let Some(loading) = &mut exchange.loading {
             loading.pulses_left = loading.pulses_left.saturating_sub(1);
             if loading.pulses_left > 0 {
