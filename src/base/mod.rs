@@ -17,6 +17,7 @@
 //! - `number.rs`: numbers as text, exactly as Redis 7.2 reads and writes them
 //! - `random.rs`: the random numbers of one shard
 //! - `relocate.rs`: moves allocations out of sparsely used slabs, for active defragmentation
+//! - `reserve_thread.rs`: a thread that is started in advance, for saving data at the thread limit
 //! - `seeds.rs`: the seeds of tests with chance in them
 //! - `seldom.rs`: log lines that anybody can cause who reaches a port
 //! - `sha1.rs`: SHA-1 (FIPS 180-4): the names of scripts
@@ -45,6 +46,7 @@ pub mod maps;
 pub mod number;
 pub mod random;
 pub mod relocate;
+pub mod reserve_thread;
 #[cfg(test)]
 pub mod seeds;
 pub mod seldom;

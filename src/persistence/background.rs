@@ -31,7 +31,7 @@ use super::spill::Spill;
 use crate::base::allocator::{Account, Beside};
 use crate::base::clock::unix_ms;
 use crate::base::crc64;
-use crate::base::sys;
+use crate::base::{reserve_thread, sys};
 
 /// The walk may fill one part in this many of the queue; the rest is for what writes force it to send or keep.
 const WALK_SHARE: usize = 2;
@@ -532,8 +532,7 @@ pub fn start(
         crate::base::sim_scheduler::with(|world, _| world.state().background = Some(job));
         return Ok(feed);
     }
-    let thread = std::thread::Builder::new().name("snapshot".to_owned());
-    thread.spawn(|| {
+    reserve_thread::spawn("snapshot", || {
         sys::be_background();
         write();
     })?;

@@ -1,11 +1,10 @@
-//! Files are put on disk by a few threads of the process where no ring of the kernel's does it: the call waits for the
-//! disk, and a core never waits.
+//! Runs fsync on a small thread pool, so that no core waits for the disk: with epoll, and when io_uring cannot run it.
 #![allow(unsafe_code)]
 
+use std::collections::VecDeque;
 use std::io;
 use std::os::fd::RawFd;
-use std::sync::mpsc::{self, Receiver, Sender};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 
 use super::wake::WakeHandle;
 
@@ -46,13 +45,20 @@ impl Syncs {
     pub fn begin(&mut self, fd: RawFd, token: u64) {
         let done = self.done.clone();
         self.under_way += 1;
-        // Without a thread it is done at once: late is better than never.
-        if let Err(mpsc::SendError(job)) = jobs().send(Job { fd, token, done }) {
-            job.run();
+        let job = Job { fd, token, done };
+        let mut pool = pool();
+        let is_saturated = pool.jobs.len() >= pool.idle && pool.threads < THREADS;
+        if is_saturated && pool.grow().is_err() && pool.threads == 0 {
+            drop(pool);
+            return job.run(); // blocking the core is the only way left to sync
         }
+        pool.jobs.push_back(job);
+        drop(pool);
+        QUEUED.notify_one();
     }
 
     /// Those that are over.
+    #[inline]
     pub fn take(&mut self) -> Vec<(u64, i32)> {
         if self.under_way == 0 {
             return Vec::new();
@@ -71,41 +77,66 @@ impl Done {
 
 impl Job {
     fn run(self) {
-        // SAFETY: takes no pointers; the caller keeps the file open.
-        let result = match unsafe { libc::fdatasync(self.fd) } {
-            0 => 0,
-            _ => -io::Error::last_os_error()
-                .raw_os_error()
-                .unwrap_or(libc::EIO),
+        let result = loop {
+            // SAFETY: takes no pointers; the caller keeps the file open.
+            if unsafe { libc::fdatasync(self.fd) } == 0 {
+                break 0;
+            }
+            match io::Error::last_os_error().raw_os_error() {
+                Some(libc::EINTR) => {}
+                errno => break -errno.unwrap_or(libc::EIO),
+            }
         };
         self.done.lock().push((self.token, result));
         self.done.wake.wake();
     }
 }
 
-/// Where the threads take their work from; they start with the first.
-fn jobs() -> &'static Sender<Job> {
-    static JOBS: OnceLock<Sender<Job>> = OnceLock::new();
-    JOBS.get_or_init(|| {
-        let (sender, jobs) = mpsc::channel();
-        let jobs = Arc::new(Mutex::new(jobs));
-        for _ in 0..THREADS {
-            let jobs = jobs.clone();
-            let thread = std::thread::Builder::new().name("sync".to_owned());
-            if thread.spawn(move || work(&jobs)).is_err() {
-                break; // fewer do
-            }
-        }
-        sender
-    })
+/// The threads, which all rings share, and their queue.
+struct Pool {
+    jobs: VecDeque<Job>,
+    threads: usize,
+    /// Threads that are not running a job.
+    idle: usize,
 }
 
-fn work(jobs: &Mutex<Receiver<Job>>) {
+static QUEUED: Condvar = Condvar::new();
+
+fn pool() -> MutexGuard<'static, Pool> {
+    static POOL: Mutex<Pool> = Mutex::new(Pool {
+        jobs: VecDeque::new(),
+        threads: 0,
+        idle: 0,
+    });
+    POOL.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Pool {
+    fn grow(&mut self) -> io::Result<()> {
+        let thread = std::thread::Builder::new().name("sync".to_owned());
+        thread.spawn(work)?;
+        self.threads += 1;
+        self.idle += 1;
+        Ok(())
+    }
+}
+
+/// Starts the first thread of the pool in advance: it is needed most when no thread can be started.
+pub fn start_sync_thread() -> io::Result<()> {
+    pool().grow()
+}
+
+fn work() {
+    let mut locked = pool();
     loop {
-        let next = jobs.lock().unwrap_or_else(PoisonError::into_inner).recv();
-        match next {
-            Ok(job) => job.run(),
-            Err(_) => return,
-        }
+        let Some(job) = locked.jobs.pop_front() else {
+            locked = QUEUED.wait(locked).unwrap_or_else(PoisonError::into_inner);
+            continue;
+        };
+        locked.idle -= 1;
+        drop(locked);
+        job.run();
+        locked = pool();
+        locked.idle += 1;
     }
 }

@@ -13,9 +13,11 @@ use std::time::Duration;
 use io_uring::{IoUring, cqueue, opcode, squeue, types};
 
 use crate::base::clock::{TickScale, ticks};
+use crate::base::seldom::Seldom;
 
 use super::buffers::{Buffers, GROUP};
 use super::completion::{Completion, Operation, Received};
+use super::syncs::Syncs;
 use super::wake::{self, WakeHandle};
 
 /// Submission entries; a fuller turn submits in between.
@@ -26,6 +28,9 @@ const COMPLETIONS: u32 = 8192;
 /// A wait may outlast its time by so much before the timer is brought forward: limits come in whole milliseconds, and the
 /// same deadline seen from two waits differs by a part of one.
 const TIMER_SLACK_NS: u64 = 1_000_000;
+
+/// Syncs that go to the thread pool after the kernel could not run one. It takes milliseconds to give up each time.
+const POOL_SYNCS: u32 = 1000;
 
 const TAG_SHIFT: u32 = 56;
 const TAG_RECEIVE: u64 = 1;
@@ -61,6 +66,11 @@ pub struct Ring {
     quick: Vec<(u64, u32)>,
     /// How many of these the kernel has taken. The others still have to be submitted, with the memory that they name.
     quick_taken: usize,
+    /// The token and file of each sync that the kernel has.
+    syncing: Vec<(u64, RawFd)>,
+    pool: Syncs,
+    /// Syncs for the pool before the kernel is tried again.
+    pool_syncs_left: u32,
 }
 
 impl Ring {
@@ -78,6 +88,12 @@ impl Ring {
         let buffers = Buffers::register(&uring)?;
         let event = wake::event()?;
         let _ = uring.completion();
+        let pool = Syncs::new(WakeHandle {
+            ring: None,
+            event: event.clone(),
+            #[cfg(test)]
+            actor: None,
+        });
         Ok(Ring {
             uring,
             buffers,
@@ -90,6 +106,9 @@ impl Ring {
             sending: Vec::new(),
             quick: Vec::new(),
             quick_taken: 0,
+            syncing: Vec::new(),
+            pool,
+            pool_syncs_left: 0,
         })
     }
 
@@ -159,6 +178,11 @@ impl Ring {
     /// Puts what has been written to the file `fd` on disk; its completion says so. The caller keeps the file open until
     /// then.
     pub fn sync(&mut self, fd: RawFd, token: u64) {
+        if self.pool_syncs_left > 0 {
+            self.pool_syncs_left -= 1;
+            return self.pool.begin(fd, token);
+        }
+        self.syncing.push((token, fd));
         self.push(
             opcode::Fsync::new(types::Fd(fd))
                 .flags(types::FsyncFlags::DATASYNC)
@@ -361,6 +385,9 @@ impl Ring {
             self.submit_now();
         }
         self.drain(into);
+        for (token, result) in self.pool.take() {
+            into.push(Completion::of(Operation::Sync, token, result));
+        }
         if self.quick.is_empty() {
             return;
         }
@@ -394,7 +421,17 @@ impl Ring {
                 TAG_RECEIVE => Operation::Receive,
                 TAG_SEND => Operation::Send,
                 TAG_ACCEPT => Operation::Accept,
-                TAG_SYNC => Operation::Sync,
+                TAG_SYNC => {
+                    let token = data & ((1 << TAG_SHIFT) - 1);
+                    let at = self.syncing.iter().position(|sync| sync.0 == token);
+                    let (_, fd) = self.syncing.swap_remove(at.expect("a sync completes once"));
+                    if sync_did_not_run(entry.result()) {
+                        self.pool_syncs_left = POOL_SYNCS;
+                        self.pool.begin(fd, token);
+                        continue;
+                    }
+                    Operation::Sync
+                }
                 TAG_WRITABLE => Operation::Writable,
                 TAG_READABLE => Operation::Readable,
                 TAG_WAKE => Operation::Wake,
@@ -449,6 +486,21 @@ impl Ring {
     pub fn enters(&self) -> u64 {
         self.enters
     }
+}
+
+/// Whether the result of a sync says nothing about the disk, which is then logged. The kernel runs fsync on a worker thread, and
+/// cancels it if it cannot start one. Other errors must not be retried: a second fsync can succeed although data was lost.
+fn sync_did_not_run(result: i32) -> bool {
+    static LOGGED: Seldom = Seldom::new();
+    let did_not_run = matches!(-result, libc::ECANCELED | libc::EAGAIN | libc::EINTR);
+    if did_not_run && let Some(more) = LOGGED.due() {
+        log::warn!(
+            "io_uring could not run an fsync: {}. Syncing on a server thread instead. Check the thread limit \
+             ('ulimit -u' or TasksMax).{more}",
+            io::Error::from_raw_os_error(-result)
+        );
+    }
+    did_not_run
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::{Mutex, PoisonError};
 
 use crate::base::clock::unix_ms;
 use crate::config::Config;
@@ -71,13 +72,23 @@ pub(super) fn write_bases(
         snapshot::write(&mut *output, &[keyspace], &about)?;
         output.sync()
     };
+    let pending = Mutex::new(bases.iter().zip(keyspaces.iter_mut()).enumerate());
+    let next = || {
+        pending
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .next()
+    };
+    let work = || {
+        std::iter::from_fn(next)
+            .try_for_each(|(shard, (path, keyspace))| write(shard, path, keyspace))
+    };
     std::thread::scope(|scope| {
-        let threads: Vec<_> = (bases.iter().zip(keyspaces.iter_mut()).enumerate())
-            .map(|(shard, (path, keyspace))| {
-                let write = &write;
-                scope.spawn(move || write(shard, path, keyspace))
-            })
+        // This thread writes too, so the files are written even if no other can be started.
+        let threads: Vec<_> = (1..bases.len())
+            .map_while(|_| std::thread::Builder::new().spawn_scoped(scope, work).ok())
             .collect();
+        work()?;
         threads.into_iter().try_for_each(|thread| {
             let failed = |_| Err(io::Error::other("a writer thread failed"));
             thread.join().unwrap_or_else(failed)

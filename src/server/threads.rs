@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use glommio::{ExecutorJoinHandle, LocalExecutorBuilder, Placement as Pinning};
 
-use crate::base::sys;
+use crate::base::{reserve_thread, sys};
 use crate::config::IoBackend;
 use crate::ring::{self, Backend, Ring};
 
@@ -153,6 +153,9 @@ pub(super) fn start(place: &Placement, ways: &[Way]) -> Result<(Vec<CoreThread>,
                 _ => {}
             }
             STARTING.store(false, Relaxed);
+            if let Err(error) = ring::start_sync_thread().and_then(|()| reserve_thread::start()) {
+                log::warn!("Can't start the threads for fsync and snapshots: {error}. {FEWER}");
+            }
             return started.map(|threads| (threads, way.1));
         }
     }

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use crate::base::clock::steady_ms;
+use crate::base::reserve_thread;
 use crate::mesh::message::CoreMessage;
 use crate::persistence::aof::log::{Log, LogPosition};
 use crate::persistence::aof::rewrite::{self, Bases, WAIT_MAX_S};
@@ -91,8 +92,7 @@ impl Rewriting {
         self.of_logs = cx.config.appendonly;
         let (links, config, shards) = (cx.links.clone(), cx.config.clone(), cx.shards);
         let prepares = status.clone();
-        let thread = std::thread::Builder::new().name("rewrite".to_owned());
-        let started = thread.spawn(move || match rewrite::prepare(&prepares, &config, shards) {
+        let prepare = move || match rewrite::prepare(&prepares, &config, shards) {
             Ok(rewrite) => {
                 let first = links.core(0);
                 first.mail(CoreMessage::CutLogs(Box::new(rewrite)));
@@ -102,8 +102,8 @@ impl Rewriting {
                 log::warn!("Can't create new append-only files: {error}");
                 prepares.log.rewrites.end(steady_ms(), false);
             }
-        });
-        if let Err(error) = started {
+        };
+        if let Err(error) = reserve_thread::spawn("rewrite", prepare) {
             log::warn!("Can't rewrite append only file in background: {error}");
             status.log.rewrites.end(cx.clock.steady_ms(), false);
         }

@@ -10,6 +10,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use smallvec::{SmallVec, smallvec};
 
+use crate::base::seldom::Seldom;
 use crate::base::slot::{Slot, key_slot};
 use crate::command::keys::key_places;
 use crate::command::spec::{Command, Flags, Group, Run};
@@ -165,7 +166,13 @@ pub fn defer_log(cx: &Context, shard: &mut Shard, ns: Option<u64>) {
                 );
             }
         }
-        Err(error) => log::warn!("Can't start the background AOF writer thread: {error}"),
+        Err(error) => {
+            // Every slow append tries again.
+            static LOGGED: Seldom = Seldom::new();
+            if let Some(more) = LOGGED.due() {
+                log::warn!("Can't start the background AOF writer thread: {error}{more}");
+            }
+        }
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
+use crate::base::reserve_thread;
 use crate::config::AppendFsync;
 use crate::effect::EPOCH_MARK;
 use crate::mesh::Place;
@@ -185,8 +186,7 @@ fn record_durability(cx: &Context, promise: Durability, positions: Vec<LogPositi
         log::warn!("Can't record in the AOF manifest that appendfsync is {what}: {error}");
     };
     let status = cx.observatory.snapshots.clone();
-    let thread = std::thread::Builder::new().name("sync".to_owned());
-    let started = thread.spawn(move || {
+    let started = reserve_thread::spawn("sync", move || {
         let synced = positions.iter().try_for_each(|position| {
             if !position.wait_until_written() {
                 return Err(std::io::Error::other("the AOF could not be written"));
