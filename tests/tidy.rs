@@ -41,6 +41,7 @@ const IMPURE: &[&str] = &[
 
 /// Files in which `unsafe` may stand, each with its reason. All the rest is safe code.
 const UNSAFE: &[(&str, &str)] = &[
+    ("base/accounting.rs", "the global allocator"),
     ("base/allocator.rs", "the allocator's controls"),
     ("base/clock.rs", "the processor's time stamp counter"),
     ("base/collate.rs", "the C library's orders of texts"),

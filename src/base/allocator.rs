@@ -11,6 +11,8 @@ use std::sync::{Arc, LazyLock};
 use tikv_jemalloc_ctl::{epoch, raw, stats, stats_print, thread};
 use tikv_jemalloc_sys as jemalloc;
 
+use super::accounting::counted;
+
 /// The simulator needs the allocation counters.
 #[cfg(all(test, not(asan), not(miri)))]
 #[global_allocator]
@@ -210,7 +212,9 @@ pub unsafe fn alloc_apart(layout: Layout) -> *mut u8 {
     // SAFETY: the layout has a size. There is a second cache only if jemalloc is the global allocator.
     unsafe {
         match second_cache_flags(layout) {
-            Some(flags) => jemalloc::mallocx(layout.size(), flags).cast(),
+            Some(flags) => counted((0, layout.size()), layout.align(), move || {
+                jemalloc::mallocx(layout.size(), flags).cast()
+            }),
             None => std::alloc::alloc(layout),
         }
     }
@@ -225,7 +229,12 @@ pub unsafe fn dealloc_apart(at: *mut u8, layout: Layout) {
     // SAFETY: promised by the caller; any cache of jemalloc takes any of its allocations.
     unsafe {
         match second_cache_flags(layout) {
-            Some(flags) => jemalloc::sdallocx(at.cast(), layout.size(), flags),
+            Some(flags) => {
+                counted((layout.size(), 0), layout.align(), move || {
+                    jemalloc::sdallocx(at.cast(), layout.size(), flags);
+                    null_mut()
+                });
+            }
             None => std::alloc::dealloc(at, layout),
         }
     }

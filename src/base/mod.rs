@@ -1,5 +1,6 @@
 //! The ground floor: small facilities that know nothing of commands, shards or sockets.
 //!
+//! - `accounting.rs`: the global allocator, which counts the memory of every thread for `used_memory`
 //! - `allocator.rs`: what only the allocator can do: report on itself and give unused memory back
 //! - `bits.rs`: sets of named bits: one declaration gives the constants, their words and the set operations
 //! - `bytes.rs`: copying and loading short byte strings without a call to `memcpy`
@@ -29,6 +30,7 @@
 //! - `title.rs`: what `ps` shows of the process
 //! - `words.rs`: words and quotes
 
+pub mod accounting;
 pub mod allocator;
 pub mod bits;
 pub mod bytes;

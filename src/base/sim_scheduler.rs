@@ -5,7 +5,7 @@
 
 use std::cell::RefCell;
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::Thread;
 
@@ -27,6 +27,8 @@ pub struct World {
     state: Mutex<State>,
     /// The thread that may run.
     running: AtomicUsize,
+    /// Bytes allocated minus bytes freed by background jobs, modulo 2^64.
+    pub background_bytes: AtomicU64,
 }
 
 /// A simulated thread.
@@ -189,6 +191,7 @@ impl World {
         let world = Arc::new(World {
             state: Mutex::new(state),
             running: AtomicUsize::new(DRIVER),
+            background_bytes: AtomicU64::new(0),
         });
         CURRENT.set(Some((world.clone(), DRIVER)));
         world

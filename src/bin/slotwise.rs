@@ -3,7 +3,8 @@
 // AddressSanitizer (tools/soak.sh) checks only the system allocator's memory.
 #[cfg(not(asan))]
 #[global_allocator]
-static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
+static ALLOCATOR: slotwise::base::accounting::CountingAllocator =
+    slotwise::base::accounting::CountingAllocator;
 
 fn main() -> std::process::ExitCode {
     slotwise::server::main()

@@ -527,7 +527,15 @@ pub fn start(
         let scanned = feed.clone();
         let job = crate::base::sim_scheduler::Job {
             is_ready: Box::new(move || scanned.queue().ended == shards),
-            run: Box::new(write),
+            run: Box::new(|| {
+                let allocation = crate::base::allocator::Allocation::of_this_thread();
+                let before = allocation.balance();
+                write();
+                let bytes = allocation.balance().wrapping_sub(before);
+                crate::base::sim_scheduler::with(|world, _| {
+                    world.background_bytes.fetch_add(bytes, Ordering::Relaxed)
+                });
+            }),
         };
         crate::base::sim_scheduler::with(|world, _| world.state().background = Some(job));
         return Ok(feed);

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use glommio::{ExecutorJoinHandle, LocalExecutorBuilder, Placement as Pinning};
 
-use crate::base::{reserve_thread, sys};
+use crate::base::{accounting, reserve_thread, sys};
 use crate::config::IoBackend;
 use crate::ring::{self, Backend, Ring};
 
@@ -229,6 +229,7 @@ fn start_one(
 ) -> Result<CoreThread, String> {
     let (work, given) = mpsc::channel::<Work>();
     let serve = move || {
+        accounting::count_separately();
         if !cpus.is_empty()
             && let Err(error) = sys::run_on(&cpus)
         {

@@ -41,6 +41,8 @@ pub struct LogStatus {
     pub write_delay_us: AtomicU64,
     /// Number of logs with more unwritten data than `aof-buffer-limit` allows.
     pub behind: AtomicUsize,
+    /// Memory of the data that waits for slow disks, in bytes. It does not count toward `maxmemory`.
+    pub queued_memory: AtomicUsize,
 }
 
 impl LogStatus {

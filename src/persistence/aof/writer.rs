@@ -12,6 +12,7 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use super::log::{LogFile, is_slow};
+use crate::base::accounting::usable_bytes;
 use crate::base::slot::{SLOTS, Slot};
 use crate::base::sys::voluntary_waits;
 use crate::persistence::Status;
@@ -25,6 +26,33 @@ pub(super) struct Chunk {
     pub from: u64,
     /// The commands.
     pub bytes: Vec<u8>,
+    /// Declared after `bytes`, so that they are freed before they count as data again.
+    memory: QueuedMemory,
+}
+
+/// A chunk's share of `queued_memory`.
+struct QueuedMemory {
+    status: Arc<Status>,
+    bytes: usize,
+}
+
+impl Chunk {
+    fn extend(&mut self, bytes: &[u8]) {
+        self.bytes.extend_from_slice(bytes);
+        let grown = usable_bytes(self.bytes.capacity(), 1) - self.memory.bytes;
+        self.memory.bytes += grown;
+        self.memory
+            .status
+            .log
+            .queued_memory
+            .fetch_add(grown, Relaxed);
+    }
+}
+
+impl Drop for QueuedMemory {
+    fn drop(&mut self) {
+        self.status.log.queued_memory.fetch_sub(self.bytes, Relaxed);
+    }
 }
 
 /// Data that the thread could not write.
@@ -221,12 +249,20 @@ impl Writer {
         let mut queue = self.queue();
         queue.bytes += bytes.len() as u64;
         match queue.chunks.back_mut() {
-            Some(last) if Arc::ptr_eq(&last.file, file) => last.bytes.extend_from_slice(bytes),
-            _ => queue.chunks.push_back(Chunk {
-                file: file.clone(),
-                from,
-                bytes: bytes.to_vec(),
-            }),
+            Some(last) if Arc::ptr_eq(&last.file, file) => last.extend(bytes),
+            _ => {
+                let mut chunk = Chunk {
+                    file: file.clone(),
+                    from,
+                    bytes: Vec::new(),
+                    memory: QueuedMemory {
+                        status: self.status.clone(),
+                        bytes: 0,
+                    },
+                };
+                chunk.extend(bytes);
+                queue.chunks.push_back(chunk);
+            }
         }
         if queue.error.is_some() {
             file.give_up(true); // the log learns of it with its next append

@@ -1,0 +1,137 @@
+//! Counts the memory of every thread for `used_memory`, without the thread's cooperation.
+//!
+//! Memory moves between threads, so the total is right only if every allocation and every free is counted, whichever thread makes
+//! it. The global allocator therefore counts for all threads by default: also for those that libraries start, and while a thread
+//! exits. Only the cores opt out ([`count_separately`]). They publish jemalloc's per-thread counters, which needs no atomic
+//! operation per allocation.
+#![allow(unsafe_code)]
+
+use std::alloc::{GlobalAlloc, Layout};
+use std::cell::Cell;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
+
+use tikv_jemalloc_sys as jemalloc;
+use tikv_jemallocator::Jemalloc;
+
+/// Bytes allocated minus bytes freed, modulo 2^64. Aligned so that no two share a cache line.
+#[repr(align(128))]
+struct Counter(AtomicU64);
+
+const COUNTERS_MAX: usize = 64;
+static COUNTERS: [Counter; COUNTERS_MAX] = [const { Counter(AtomicU64::new(0)) }; COUNTERS_MAX];
+/// Zero until [`begin`].
+static COUNTERS_USED: AtomicUsize = AtomicUsize::new(0);
+static NEXT_COUNTER: AtomicUsize = AtomicUsize::new(0);
+
+/// Values of `COUNTER` that are not an index.
+const SEPARATE: u8 = u8::MAX;
+const UNASSIGNED: u8 = u8::MAX - 1;
+
+thread_local! {
+    /// The index of this thread's counter. It has no destructor, so it is usable until the thread has exited.
+    static COUNTER: Cell<u8> = const { Cell::new(UNASSIGNED) };
+}
+
+/// Starts counting; what was allocated during startup is left out. Up to `threads` threads, such as the loaders of all shards,
+/// can allocate at once without sharing a counter.
+pub fn begin(threads: usize) {
+    let before = COUNTERS_USED.swap(threads.clamp(1, COUNTERS_MAX), Relaxed);
+    assert_eq!(before, 0, "counting begins once");
+}
+
+/// Stops counting the calling thread, which from now on must publish its own [`Allocation`](super::allocator::Allocation).
+pub fn count_separately() {
+    COUNTER.set(SEPARATE);
+}
+
+/// Bytes allocated minus bytes freed by all threads but the cores, modulo 2^64.
+pub fn background_bytes() -> u64 {
+    #[cfg(test)]
+    if let Some(bytes) = super::sim_scheduler::with(|world, _| world.background_bytes.load(Relaxed))
+    {
+        return bytes;
+    }
+    let counters = COUNTERS[..COUNTERS_USED.load(Relaxed)].iter();
+    counters.fold(0, |sum, counter| sum.wrapping_add(counter.0.load(Relaxed)))
+}
+
+/// The bytes that jemalloc uses for an allocation, or 0 if it is empty or too large.
+pub fn usable_bytes(size: usize, align: usize) -> usize {
+    match size {
+        0 => 0,
+        // SAFETY: the size is not zero, and nothing is allocated.
+        _ => unsafe { jemalloc::nallocx(size, jemalloc::MALLOCX_ALIGN(align)) },
+    }
+}
+
+/// Runs `allocate`, which replaces an allocation of `old` bytes by one of `new` bytes, and counts that. Either size may be zero.
+/// If `new` is not, a null result means that nothing has changed.
+#[inline(always)]
+pub(super) fn counted(
+    (old, new): (usize, usize),
+    align: usize,
+    allocate: impl FnOnce() -> *mut u8,
+) -> *mut u8 {
+    // Out of line, so that a core's call of jemalloc remains a tail call.
+    #[cold]
+    #[inline(never)]
+    fn slow(old: usize, new: usize, align: usize, allocate: impl FnOnce() -> *mut u8) -> *mut u8 {
+        let result = allocate();
+        if new == 0 || !result.is_null() {
+            add(usable_bytes(new, align).wrapping_sub(usable_bytes(old, align)) as u64);
+        }
+        result
+    }
+    match COUNTER.get() {
+        SEPARATE => allocate(),
+        _ => slow(old, new, align, allocate),
+    }
+}
+
+fn add(bytes: u64) {
+    if COUNTER.get() == UNASSIGNED {
+        let used = COUNTERS_USED.load(Relaxed);
+        if used == 0 {
+            return;
+        }
+        COUNTER.set((NEXT_COUNTER.fetch_add(1, Relaxed) % used) as u8);
+    }
+    let counter = &COUNTERS[usize::from(COUNTER.get())];
+    counter.0.fetch_add(bytes, Relaxed);
+}
+
+/// The server's global allocator: jemalloc, with counting.
+pub struct CountingAllocator;
+
+// SAFETY: every call is passed to jemalloc unchanged. Counting neither allocates nor panics.
+unsafe impl GlobalAlloc for CountingAllocator {
+    #[inline]
+    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+        // SAFETY: the caller's contract is the same.
+        let allocate = move || unsafe { Jemalloc.alloc(layout) };
+        counted((0, layout.size()), layout.align(), allocate)
+    }
+
+    #[inline]
+    unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
+        // SAFETY: the caller's contract is the same.
+        let allocate = move || unsafe { Jemalloc.alloc_zeroed(layout) };
+        counted((0, layout.size()), layout.align(), allocate)
+    }
+
+    #[inline]
+    unsafe fn realloc(&self, at: *mut u8, layout: Layout, size: usize) -> *mut u8 {
+        // SAFETY: the caller's contract is the same.
+        let reallocate = move || unsafe { Jemalloc.realloc(at, layout, size) };
+        counted((layout.size(), size), layout.align(), reallocate)
+    }
+
+    #[inline]
+    unsafe fn dealloc(&self, at: *mut u8, layout: Layout) {
+        counted((layout.size(), 0), layout.align(), move || {
+            // SAFETY: the caller's contract is the same.
+            unsafe { Jemalloc.dealloc(at, layout) };
+            std::ptr::null_mut()
+        });
+    }
+}
