@@ -59,9 +59,14 @@ impl Control {
         if self.handshakes.are_there() || context.get().is_none() {
             return;
         }
-        match Handshakes::start(context, &self.observatory.snapshots.beside) {
+        match Handshakes::start(context) {
             Ok(handshakes) => self.handshakes = handshakes,
-            Err(error) => log::error!("Can't start threads for TLS handshakes: {error}"),
+            Err(error) => {
+                static LOGGED: Seldom = Seldom::new();
+                if let Some(more) = LOGGED.due() {
+                    log::error!("Can't start threads for TLS handshakes: {error}{more}");
+                }
+            }
         }
     }
 
@@ -74,6 +79,7 @@ impl Control {
                 .fetch_sub(1, Relaxed);
             return; // tls-port is being closed
         };
+        self.start_handshakes(); // an earlier attempt may have hit the thread limit
         let (links, refused) = (self.links.clone(), self.observatory.clone());
         let then = move |secured| {
             if deliver(&links, newcomer, secured).is_err() {

@@ -349,7 +349,7 @@ fn time_limit_ns(tenacity: u8) -> u64 {
     }
 }
 
-/// Memory that counts for eviction: without snapshot buffers, the backlog that only slow replicas need, and clients that are about
+/// Memory that counts for eviction: without snapshot and AOF buffers, the backlog that only slow replicas need, and clients that are about
 /// to be closed.
 fn used_memory(cx: &Context, clients: &ClientMemory) -> u64 {
     cx.publish_memory();

@@ -532,14 +532,15 @@ impl Observatory {
     pub fn uncounted_memory(&self) -> u64 {
         self.replication.uncounted_bytes()
             + self.snapshots.saves.buffered.load(Ordering::Relaxed) as u64
+            + self.snapshots.log.queued_memory.load(Ordering::Relaxed) as u64
     }
 
     /// Bytes allocated in all for data and clients, without what the cores had before they served. Cores free each
     /// other's memory, so single counters may be negative.
     pub fn used_memory(&self) -> u64 {
-        let beside = self.snapshots.beside.bytes();
+        let background = crate::base::accounting::background_bytes();
         let cores = self.sum(|core| core.allocated.get());
-        (cores.wrapping_add(beside) as i64).max(0) as u64 + crate::tls::library_bytes()
+        (cores.wrapping_add(background) as i64).max(0) as u64 + crate::tls::library_bytes()
     }
 
     /// Bytes of large replies that are not counted for a client: they are on their way to one, or about to be freed.

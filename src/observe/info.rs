@@ -392,7 +392,8 @@ fn memory(lines: &mut Lines, facts: &Facts<'_>) {
     lines.put("mem_clients_normal", memory.clients);
     let cluster_links = links.cluster_link_bytes.load(Relaxed);
     lines.put("mem_cluster_links", cluster_links);
-    lines.put("mem_aof_buffer", 0);
+    let queued = &facts.observatory.snapshots.log.queued_memory;
+    lines.put("mem_aof_buffer", queued.load(Relaxed));
     lines.put("mem_allocator", AllocatorFacts::name());
     lines.put("mem_overhead_db_hashtable_rehashing", 0); // tables grow without a second copy
     let defrag_effort = facts.observatory.max(|core| core.defrag_effort.get());

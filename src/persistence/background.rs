@@ -28,7 +28,6 @@ use super::packing::{Packed, Packing};
 use super::rdb::{Compressor, Dialect, Newer, Writer};
 use super::snapshot::{Header, StreamPlace, header};
 use super::spill::Spill;
-use crate::base::allocator::{Account, Beside};
 use crate::base::clock::unix_ms;
 use crate::base::crc64;
 use crate::base::{reserve_thread, sys};
@@ -153,8 +152,6 @@ pub struct Plan {
     pub spill: PathBuf,
     /// Wakes a shard's core.
     pub wake: Wake,
-    /// Counts what the writer frees of the cores' memory.
-    pub beside: Beside,
 }
 
 /// What happens when writes have made walks send and keep more than the limit.
@@ -569,8 +566,6 @@ struct Writing<'a> {
     encoder: Writer,
     compressor: Compressor,
     next_line: u64,
-    /// Counts what it frees of the cores' memory.
-    account: Account,
     /// When it began to use the processor.
     working: Instant,
 }
@@ -578,7 +573,6 @@ struct Writing<'a> {
 impl<'a> Writing<'a> {
     fn new(feed: &'a Feed, plan: Plan, consumer: Box<dyn Consumer>, outputs: usize) -> Self {
         Writing {
-            account: plan.beside.account(),
             encoder: Writer::new(plan.compress).speaking(plan.dialect),
             compressor: Compressor::default(),
             feed,
@@ -657,7 +651,6 @@ impl<'a> Writing<'a> {
         }
         while let Some(chunk) = self.feed.next() {
             self.take(chunk)?;
-            self.account.settle();
             self.breathe();
         }
         if self.feed.is_over() {

@@ -12,7 +12,6 @@ use std::time::Duration;
 use super::aof::status::LogStatus;
 use super::background::{Feed, Wake};
 use super::snapshot::StreamPlace;
-use crate::base::allocator::Beside;
 use crate::base::clock::steady_ms;
 use crate::config::Config;
 
@@ -290,8 +289,6 @@ pub struct Status {
     pub load_done: AtomicU64,
     /// Microseconds that a save waits for each key (`rdb-key-save-delay`, for tests).
     pub key_delay_us: Arc<AtomicU64>,
-    /// Memory that threads other than cores have allocated or freed.
-    pub beside: Beside,
     /// Memory in use when the file was written, according to the file.
     pub load_used_memory: AtomicU64,
     /// Keys loaded the last time.

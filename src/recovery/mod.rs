@@ -150,7 +150,6 @@ pub fn recover(
     status.keys_loaded.store(0, Relaxed);
     status.keys_expired.store(0, Relaxed);
     status.load_begins(unix_ms(), choice.bytes());
-    let account = status.beside.account();
     let is_own = matches!(choice, Choice::Own { .. });
     let outcome = match choice {
         Choice::Nothing => Ok(Recovered {
@@ -168,7 +167,6 @@ pub fn recover(
         } => own::recover(&directory, manifest, config, shards, status, Files::Cut),
         Choice::Foreign(files) => foreign::recover(&files, config, shards, status),
     };
-    drop(account);
     match outcome {
         Ok(mut recovered) => {
             recovered.keys = recovered.keyspaces.iter().map(keys_of).sum();
@@ -225,10 +223,7 @@ fn in_parallel<T: Send, R: Send>(
             .map(|(index, item)| {
                 std::thread::Builder::new()
                     .name(format!("loading-{index}"))
-                    .spawn_scoped(scope, move || {
-                        let _account = status.beside.account();
-                        work(item)
-                    })
+                    .spawn_scoped(scope, move || work(item))
                     .map_err(|error| Halt::Fatal(format!("Can't start a thread: {error}")))
             })
             .collect();

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::acl::{UserLineError, Users};
-use crate::base::{allocator, clock, control_group, fault, hash, sys};
+use crate::base::{accounting, allocator, clock, control_group, fault, hash, sys};
 use crate::cli;
 use crate::command::table;
 use crate::config::{
@@ -538,6 +538,7 @@ fn run(
         control.run();
     })?;
     let _ = started.recv();
+    accounting::begin(shards);
     let mut outcome = Ok(());
     log::info!("Server initialized");
     if !snapshot.is_empty() {

@@ -15,7 +15,6 @@ use mio::unix::SourceFd;
 use mio::{Events, Interest, Poll, Token, Waker};
 use socket2::SockRef;
 
-use crate::base::allocator::Beside;
 use crate::base::sys;
 
 use super::context::{Shared, Watcher};
@@ -82,7 +81,7 @@ impl Handshakes {
     ///
     /// # Errors
     /// Where the system has no thread or poll.
-    pub fn start(context: &Shared, beside: &Beside) -> io::Result<Self> {
+    pub fn start(context: &Shared) -> io::Result<Self> {
         let cpus = std::thread::available_parallelism().map_or(1, usize::from);
         let mut threads = Vec::new();
         for number in 0..cpus.min(THREADS_MAX) {
@@ -90,13 +89,16 @@ impl Handshakes {
             let waker = Waker::new(poll.registry(), WOKEN)?;
             let (tasks, received) = channel();
             let watched = (number == 0).then(|| Watcher::new(context));
-            let beside = beside.clone();
             let thread = std::thread::Builder::new().name(format!("tls-{number}"));
-            thread.spawn(move || {
+            let started = thread.spawn(move || {
                 sys::be_background();
-                Worker::new(poll, received, watched).run(&beside);
-            })?;
-            threads.push(Thread { tasks, waker });
+                Worker::new(poll, received, watched).run();
+            });
+            match started {
+                Ok(_) => threads.push(Thread { tasks, waker }),
+                Err(error) if threads.is_empty() => return Err(error),
+                Err(_) => break, // fewer threads suffice
+            }
         }
         Ok(Handshakes { threads, next: 0 })
     }
@@ -183,8 +185,7 @@ impl Worker {
         }
     }
 
-    fn run(mut self, beside: &Beside) {
-        let mut account = beside.account();
+    fn run(mut self) {
         let mut events = Events::with_capacity(EVENTS_MAX);
         let mut looked = Instant::now();
         loop {
@@ -209,7 +210,6 @@ impl Worker {
                 self.end_late();
                 self.watched.iter_mut().for_each(Watcher::look);
             }
-            account.settle();
         }
     }
 

@@ -69,13 +69,10 @@ impl Core {
         let (place, begun) = (connection.place, ticks());
         let (give, take) = mpsc::channel::<(Held, Reading)>();
         let (links, home) = (self.cx.links.clone(), self.cx.index);
-        let status = self.cx.observatory.snapshots.clone();
         let thread = std::thread::Builder::new().name("reload".to_owned());
         let started = thread.spawn(move || {
             let (mut held, read) = take.recv().ok()?;
-            let account = status.beside.account();
             let outcome = read(&mut held);
-            drop(account);
             links.core(home).mail(CoreMessage::Reloaded(place));
             links.core(home).wake_by_event();
             Some((held, outcome))

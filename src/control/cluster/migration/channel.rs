@@ -7,7 +7,6 @@ use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
 use super::reader::Reader;
-use crate::base::allocator::Account;
 use crate::cluster::migration::transfer::{Cargo, Order, Outbox, Report, Signals, Transfer, lock};
 use crate::cluster::migration::{ChannelId, Message, Secret};
 use crate::config::Config;
@@ -77,8 +76,8 @@ impl Channel {
             state: Mutex::default(),
             changed: Condvar::new(),
         });
-        channel.spawn("slots-writer", around, move |channel, around, account| {
-            channel.run(origin, around, account)
+        channel.spawn("slots-writer", around, move |channel, around| {
+            channel.run(origin, around)
         });
         channel
     }
@@ -87,21 +86,15 @@ impl Channel {
         self: &Arc<Self>,
         name: &str,
         around: Surroundings,
-        work: impl FnOnce(&Arc<Channel>, &Surroundings, &mut Account) -> Result<(), String>
-        + Send
-        + 'static,
+        work: impl FnOnce(&Arc<Channel>, &Surroundings) -> Result<(), String> + Send + 'static,
     ) {
         let (channel, links) = (self.clone(), around.links.clone());
         let started = std::thread::Builder::new()
             .name(name.to_owned())
             .spawn(move || {
-                // These threads free what cores have allocated, and the reverse.
-                let mut account = around.observatory.snapshots.beside.account();
-                if let Err(reason) = work(&channel, &around, &mut account) {
+                if let Err(reason) = work(&channel, &around) {
                     around.links.report(Report::Closed(channel.id, reason));
                 }
-                drop((channel, around));
-                account.settle();
             });
         if let Err(error) = started {
             links.report(Report::Closed(
@@ -153,12 +146,7 @@ impl Channel {
     }
 
     /// The writer's thread.
-    fn run(
-        self: &Arc<Self>,
-        origin: Origin,
-        around: &Surroundings,
-        account: &mut Account,
-    ) -> Result<(), String> {
+    fn run(self: &Arc<Self>, origin: Origin, around: &Surroundings) -> Result<(), String> {
         let timeout = Duration::from_secs(around.config.repl_timeout_s.max(1).into());
         let (stream, input, auth) = match origin {
             Origin::Accepted(stream, input) => (stream, input, None),
@@ -181,13 +169,9 @@ impl Channel {
         let stream = Arc::new(stream);
         lock(&self.state).stream = Some(stream.clone());
         let (incoming, authenticates) = (stream.clone(), auth.is_some());
-        self.spawn(
-            "slots-reader",
-            around.clone(),
-            move |channel, around, account| {
-                Reader::new(channel, around).run(&incoming, input, authenticates, account)
-            },
-        );
+        self.spawn("slots-reader", around.clone(), move |channel, around| {
+            Reader::new(channel, around).run(&incoming, input, authenticates)
+        });
         let mut outcome = Ok(());
         if let Some(request) = auth {
             outcome = send_all(&stream, request);
@@ -210,7 +194,6 @@ impl Channel {
                 break;
             };
             outcome = send_all(&stream, bytes);
-            account.settle();
             self.outbox.sent(sizes.into_iter(), &*around.links);
         }
         stream.shut_down();

@@ -5,7 +5,6 @@ use std::io::ErrorKind;
 use std::sync::Arc;
 
 use super::channel::{Channel, Surroundings};
-use crate::base::allocator::Account;
 use crate::base::slot::key_slot;
 use crate::cluster::migration::Message;
 use crate::cluster::migration::transfer::{Batch, Order, Report, Signals, Transfer};
@@ -64,7 +63,6 @@ impl<'a> Reader<'a> {
         stream: &Stream,
         mut input: Vec<u8>,
         mut authenticates: bool,
-        account: &mut Account,
     ) -> Result<(), String> {
         let limits = Limits {
             bulk_max: COMMAND_MAX as u64,
@@ -114,7 +112,6 @@ impl<'a> Reader<'a> {
                 input.shrink_to(4 * READ_BYTES);
             }
             self.dispatch(UNAPPLIED_MAX)?;
-            account.settle();
             match stream.read(&mut chunk) {
                 Ok(0) => {
                     return Err(

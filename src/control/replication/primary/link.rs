@@ -13,7 +13,6 @@ use std::time::{Duration, Instant};
 
 use socket2::{Domain, Protocol, SockAddr, Socket, Type};
 
-use crate::base::allocator::Account;
 use crate::base::clock::steady_ms;
 use crate::config::Config;
 use crate::engine::SharedLinks;
@@ -90,8 +89,6 @@ pub(in crate::control::replication) struct Incoming {
     /// What has been read and not been used.
     pub rest: Vec<u8>,
     heard: Instant,
-    /// What comes in goes on to cores, which free it.
-    account: Account,
 }
 
 impl Incoming {
@@ -103,7 +100,6 @@ impl Incoming {
             observatory: thread.observatory.clone(),
             rest: Vec::new(),
             heard: Instant::now(),
-            account: thread.observatory.snapshots.beside.account(),
         }
     }
 
@@ -140,7 +136,6 @@ impl Incoming {
     }
 
     pub(in crate::control::replication) fn note(&mut self, count: usize) {
-        self.account.settle();
         self.heard = Instant::now();
         self.link.last_io_ms.store(steady_ms(), Relaxed);
         let bytes = &self.observatory.replication.bytes_in;
@@ -458,7 +453,6 @@ impl Thread {
             if due.is_zero() {
                 link.acknowledge(link.applied.load(Relaxed), &self.observatory.replication);
                 acknowledged = Instant::now();
-                incoming.account.settle();
                 continue;
             }
             if sent > 0 && !link.wait_for_room(0, sent, UNAPPLIED_MAX, due) {
