@@ -7,6 +7,9 @@
 //! What is known of a socket stands at its descriptor's number. Numbers are used again, and the kernel forgets a socket
 //! that is closed without a word, so `watched` is a guess that `watch` corrects, and what an event says is a hint: every call
 //! answers at once when there is nothing.
+//!
+//! Unlike io_uring, this ring holds no reference to a socket. The caller must keep the descriptor open until its operations have
+//! completed, which a shutdown brings about. Otherwise they would continue on the next socket that gets the number.
 #![allow(unsafe_code)]
 
 use std::io;
@@ -163,7 +166,16 @@ impl Ring {
         let watched =
             self.control(first, fd, wanted, mark)
                 .or_else(|error| match error.raw_os_error() {
-                    Some(libc::EEXIST | libc::ENOENT) => self.control(other, fd, wanted, mark),
+                    Some(libc::EEXIST) => self.control(other, fd, wanted, mark),
+                    Some(libc::ENOENT) => {
+                        // This is a new socket, so the operation that is being added must be the only one.
+                        debug_assert_ne!(
+                            events,
+                            READABLE | WRITABLE,
+                            "a socket was closed with an operation pending"
+                        );
+                        self.control(other, fd, wanted, mark)
+                    }
                     _ => Err(error),
                 });
         if let Err(error) = watched {
@@ -396,6 +408,9 @@ impl Ring {
                 Writer::Send { token, from, sent } => self.send_on(fd, token, (from, sent), into),
                 Writer::Writable(token) => {
                     self.of(fd).writer = Writer::Nobody;
+                    if reader == Reader::Nobody {
+                        self.forget(fd); // a duplicate of the descriptor would keep it registered after it is closed
+                    }
                     into.push(Completion::of(Operation::Writable, token, events as i32));
                 }
             }
