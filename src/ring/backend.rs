@@ -33,6 +33,10 @@ impl Backend {
 }
 
 /// One core's ring.
+#[expect(
+    clippy::large_enum_variant,
+    reason = "there is one for each core, and a box would cost every operation a load"
+)]
 pub enum Ring {
     /// On io_uring.
     Uring(uring::Ring),
