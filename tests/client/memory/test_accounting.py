@@ -1,5 +1,6 @@
 """used_memory returns to its baseline after each feature, whichever threads allocate and free; only data displaces keys."""
 
+import contextlib
 import http.client
 import re
 
@@ -268,10 +269,17 @@ def test_data_that_waits_for_a_slow_disk_displaces_no_keys(servers):
     client.must("DEBUG", "AOF-FLUSH-SLEEP", 20_000)
     wait_until(lambda: client.must("SET", "key", "") and "in the background" in server.log_tail(1000), 10, "the writer thread")
     client.must("DEBUG", "AOF-FLUSH-SLEEP", 600_000_000)  # the disk stalls for the rest of the test
+
+    def queued():
+        # An INFO that runs in the same iteration as the first stalled write waits for the disk too.
+        with contextlib.suppress(TimeoutError), server.client(timeout=1) as observer:
+            return info_number(observer, "persistence", "aof_buffer_length")
+        return 0
+
     writers = [server.client() for _ in range(50)]
     for count, writer in enumerate(writers, 1):
         writer.send("SET", "key", "x" * 200_000)
-        wait_until(lambda count=count: info_number(client, "persistence", "aof_buffer_length") > count * 200_000, 10, "the write")
+        wait_until(lambda count=count: queued() > count * 200_000, 10, "the write")
     assert info_number(client, "memory", "mem_aof_buffer") > 9 * MIB
     assert info_number(client, "stats", "evicted_keys") == 0
 

@@ -189,7 +189,7 @@ def test_a_bus_link_that_reuses_the_descriptor_of_a_closed_one_completes_its_han
             clients[0].must("DEBUG", "CLUSTERLINK", "KILL", "TO", peer)
             wait_until(lambda: any(b"to" in link for link in clients[0].must("CLUSTER", "LINKS")), 30, "a new link")
             clients[0].must("PUBLISH", "channel", number)  # waits on the new link for the end of its handshake
-            assert subscriber.read().value() == [b"message", b"channel", b"%d" % number]
+            assert subscriber.read()[0].value() == [b"message", b"channel", b"%d" % number]
     wait_until(lambda: len(os.listdir(descriptors)) <= before + 2, 30, "the sockets of closed links to be closed")
 
 
