@@ -17,6 +17,17 @@ pub fn shutdown_socket(fd: RawFd) {
     unsafe { libc::shutdown(fd, libc::SHUT_RDWR) };
 }
 
+/// Whether the peer has closed or reset a connection, even if some of its bytes are still unread.
+pub fn has_peer_closed(fd: RawFd) -> bool {
+    let mut poll = libc::pollfd {
+        fd,
+        events: libc::POLLRDHUP,
+        revents: 0,
+    };
+    // SAFETY: the one structure is live for the call.
+    unsafe { libc::poll(&raw mut poll, 1, 0) > 0 }
+}
+
 /// A descriptor that came as a number, in a message: the receiver owns it from here on.
 pub fn own(fd: RawFd) -> OwnedFd {
     assert!(fd >= 0, "a descriptor is no negative number");

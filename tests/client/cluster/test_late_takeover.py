@@ -1,6 +1,7 @@
 """The target of an atomic migration must not take slots from a source that has resumed writes."""
 
 import contextlib
+import socket
 import threading
 
 import pytest
@@ -34,6 +35,25 @@ class GrantDelay(Proxy):
         super().close()
 
 
+class GrantThenClose(Proxy):
+    """Delivers the first grant in one segment with the end of its connection, as a stalled target finds them after a restart of the source."""
+
+    def pump(self, source, target, down):
+        with contextlib.suppress(OSError):
+            while data := source.recv(1 << 16):
+                if b"STREAM-EOF" in data or b"FAILOVER-GRANTED" in data:
+                    self.refusing = True
+                    target.sendall(data, socket.MSG_MORE)
+                    return target.shutdown(socket.SHUT_WR)
+                target.sendall(data)
+
+
+def route_through(proxy, caller, callee):
+    configure([callee], "cluster-announce-bus-port", callee.port + 10000)
+    configure([callee], "cluster-announce-port", proxy.port)
+    wait_until(lambda: b":%d@" % proxy.port in ask(caller, "CLUSTER", "NODES"), 10, "the address of the proxy")
+
+
 def wait_for_end_of_attempt(dialect, target):
     """Returns why the attempt has failed, or "completed"."""
     def outcome():
@@ -51,9 +71,7 @@ def test_a_grant_that_the_network_has_delayed_is_refused(clusters, dialect, kind
         configure([target], PAUSE_TIMEOUT, 2000)
     caller, callee = (target, source) if dialect == REDIS else (source, target)
     with contextlib.closing(GrantDelay(callee.port)) as proxy:
-        configure([callee], "cluster-announce-bus-port", callee.port + 10000)
-        configure([callee], "cluster-announce-port", proxy.port)
-        wait_until(lambda: b":%d@" % proxy.port in ask(caller, "CLUSTER", "NODES"), 10, "the address of the proxy")
+        route_through(proxy, caller, callee)
         assert ask(source, "SET", key(0), "old") == b"OK"
         start(dialect, source, target)
         wait_until(proxy.has_grant.is_set, 20, "the grant")
@@ -62,6 +80,16 @@ def test_a_grant_that_the_network_has_delayed_is_refused(clusters, dialect, kind
         proxy.released.set()
         assert TOO_LATE in wait_for_end_of_attempt(dialect, target)
         assert ask(source, "GET", key(0)) == b"new"
+
+
+@pytest.mark.parametrize(("dialect", "kind"), [(REDIS, "r8"), (VALKEY, "v")])
+def test_a_grant_on_a_connection_that_the_source_has_closed_is_refused(clusters, dialect, kind):
+    source, target = form(clusters, [kind, "s"])
+    caller, callee = (target, source) if dialect == REDIS else (source, target)
+    with contextlib.closing(GrantThenClose(callee.port)) as proxy:
+        route_through(proxy, caller, callee)
+        start(dialect, source, target)
+        assert "Connection lost" in wait_for_end_of_attempt(dialect, target)
 
 
 @pytest.mark.parametrize("unapplied", [10, 3 << 20])

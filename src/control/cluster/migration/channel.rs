@@ -170,7 +170,7 @@ impl Channel {
         lock(&self.state).stream = Some(stream.clone());
         let (incoming, authenticates) = (stream.clone(), auth.is_some());
         self.spawn("slots-reader", around.clone(), move |channel, around| {
-            Reader::new(channel, around).run(&incoming, input, authenticates)
+            Reader::new(channel, &incoming, around).run(input, authenticates)
         });
         let mut outcome = Ok(());
         if let Some(request) = auth {

@@ -2,10 +2,12 @@
 //! that own their slots. A message that ends a stage is reported only after every command before it has been applied.
 
 use std::io::ErrorKind;
+use std::os::fd::AsRawFd;
 use std::sync::Arc;
 
 use super::channel::{Channel, Surroundings};
 use crate::base::slot::key_slot;
+use crate::base::sys;
 use crate::cluster::migration::Message;
 use crate::cluster::migration::transfer::{Batch, Order, Report, Signals, Transfer};
 use crate::cluster::migration::wire::SourceSettings;
@@ -32,10 +34,12 @@ const DECODED_FROM: usize = 256 * 1024;
 const SKIPPED: [&str; 6] = ["MULTI", "EXEC", "PING", "REPLCONF", "PUBLISH", "SPUBLISH"];
 
 const STOPPED: &str = "The import has stopped";
+const CLOSED: &str = "Connection lost. The other node's status may give the reason";
 
 /// See the head of the file.
 pub(super) struct Reader<'a> {
     channel: &'a Channel,
+    stream: &'a Stream,
     around: &'a Surroundings,
     import: Option<Arc<Transfer>>,
     /// By shard: commands that have not been sent to its core.
@@ -46,9 +50,10 @@ pub(super) struct Reader<'a> {
 }
 
 impl<'a> Reader<'a> {
-    pub(super) fn new(channel: &'a Channel, around: &'a Surroundings) -> Self {
+    pub(super) fn new(channel: &'a Channel, stream: &'a Stream, around: &'a Surroundings) -> Self {
         Reader {
             channel,
+            stream,
             around,
             import: None,
             batches: vec![Vec::new(); around.links.shards()],
@@ -58,12 +63,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads, beginning with `input`, until the channel ends, and returns the reason. If this node `authenticates`, the first reply is to its AUTH.
-    pub(super) fn run(
-        mut self,
-        stream: &Stream,
-        mut input: Vec<u8>,
-        mut authenticates: bool,
-    ) -> Result<(), String> {
+    pub(super) fn run(mut self, mut input: Vec<u8>, mut authenticates: bool) -> Result<(), String> {
         let limits = Limits {
             bulk_max: COMMAND_MAX as u64,
             authenticated: true,
@@ -112,12 +112,8 @@ impl<'a> Reader<'a> {
                 input.shrink_to(4 * READ_BYTES);
             }
             self.dispatch(UNAPPLIED_MAX)?;
-            match stream.read(&mut chunk) {
-                Ok(0) => {
-                    return Err(
-                        "Connection lost. The other node's status may give the reason".to_owned(),
-                    );
-                }
+            match self.stream.read(&mut chunk) {
+                Ok(0) => return Err(CLOSED.to_owned()),
                 Ok(count) => input.extend_from_slice(&chunk[..count]),
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
                 Err(error) => return Err(format!("Connection lost: {error}")),
@@ -203,6 +199,11 @@ impl<'a> Reader<'a> {
             Message::Alive => self.report(Message::Alive),
             message => {
                 self.dispatch(0)?;
+                // A source keeps the channel open after its grant. If it has restarted since, it accepts writes again.
+                let is_grant = matches!(message, Message::StreamEnd | Message::Granted);
+                if is_grant && sys::has_peer_closed(self.stream.as_raw_fd()) {
+                    return Err(CLOSED.to_owned());
+                }
                 self.report(message);
             }
         }
