@@ -298,13 +298,18 @@ impl<S, T: Sequenced> Links<S, T> {
             let (order, time) = &mut *latch;
             let all = std::mem::take(&mut *lock(&self.unscheduled));
             let mut barrier = self.barrier();
-            for transaction in &all {
+            let (last_fixing, mut to_fix) = (all.iter().rposition(T::fixes_time), None);
+            for (index, transaction) in all.iter().enumerate() {
                 #[cfg(test)]
                 crate::base::sim_scheduler::count_serial(transaction.participants().len());
                 *order += 1;
                 transaction.on_sequenced(*order, barrier, time, &self.commits);
                 if transaction.is_split() {
                     barrier = *order;
+                }
+                // Later transactions are beyond the barrier. New requests pass them, and must not get an earlier time from them.
+                if last_fixing == Some(index) {
+                    to_fix = Some(std::mem::take(time));
                 }
                 for &core in transaction.participants() {
                     let link = &self.cores[usize::from(core)];
@@ -321,8 +326,8 @@ impl<S, T: Sequenced> Links<S, T> {
             self.barrier.0.fetch_max(barrier, Ordering::SeqCst);
             self.scheduling.fetch_sub(all.len(), Ordering::SeqCst);
             // After the barrier: a request that arrives later than this time must run after these transactions.
-            if all.iter().any(T::fixes_time) {
-                std::mem::take(time).fix();
+            if let Some(time) = to_fix {
+                time.fix();
             }
             #[cfg(test)]
             crate::base::sim_scheduler::count_serial(0);

@@ -281,3 +281,29 @@ fn a_shard_that_is_handed_to_a_transaction_given_up_meanwhile_is_not_lost() {
         });
     }
 }
+
+#[test]
+fn a_split_transaction_fixes_the_time_of_earlier_transactions_but_not_of_later_ones() {
+    let exclusive = || Transaction::new(0, Place::NOWHERE, vec![0, 1], Work::Lend);
+    let fragment = |shard| {
+        let mut fragment = Box::<crate::mesh::Fragment>::default();
+        fragment.execs.push(crate::mesh::fragment::ExecUnit {
+            requests: 0..1,
+            ..Default::default()
+        });
+        (shard, fragment)
+    };
+    let split = Transaction::split(0, vec![fragment(0), fragment(1)], || 1);
+    let all = [exclusive(), exclusive(), split, exclusive()].map(Arc::new);
+    let times = || {
+        all.each_ref()
+            .map(|it| it.time().and_then(|time| time.get()))
+    };
+    let links: Links<Shard, Arc<Transaction>> = Links::new(2);
+    links.schedule(all[..1].iter().cloned());
+    assert_eq!(times(), [None; 4]);
+    links.schedule(all[1..].iter().cloned());
+    let fixed = times()[2];
+    assert!(fixed.is_some());
+    assert_eq!(times(), [fixed, fixed, fixed, None]);
+}
