@@ -23,6 +23,12 @@ impl Db {
         self.counts.key_deadlines.earliest()
     }
 
+    /// The same for hash fields and stream idempotency records.
+    #[inline]
+    pub fn earliest_field_expiry(&self) -> i64 {
+        self.counts.field_deadlines.earliest()
+    }
+
     /// Whether a field of a hash may expire.
     #[inline]
     pub fn has_field_times(&self) -> bool {

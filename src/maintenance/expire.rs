@@ -7,6 +7,8 @@
 //! fifth of that for a database in which few of the scanned keys are due: there, waiting costs little memory and makes the next
 //! scan more productive.
 
+use std::collections::VecDeque;
+
 use crate::base::clock::ticks;
 use crate::observe::{CoreCounters, Observatory};
 use crate::resp::request::Key;
@@ -31,8 +33,10 @@ const FIELDS_LATE_TICKS_MAX: u32 = 10;
 /// The state of one core's active expiry.
 #[derive(Debug, Default)]
 pub(crate) struct Expiry {
-    /// Whose turn is next: twice the database for its keys, and one more for its fields.
-    turn: usize,
+    /// The sweeps that have work in this cycle, in the order of their next turns.
+    sweeps: VecDeque<Sweep>,
+    /// The sweep that had the last turn. The next cycle begins after it.
+    last: Sweep,
     /// Expiry continues in the next iteration.
     pressing: bool,
     /// The length of a tick of the core.
@@ -43,13 +47,20 @@ pub(crate) struct Expiry {
     busy_ns: u64,
     /// Nanoseconds spent since then.
     spent_ns: u64,
-    /// Databases whose last turn in this cycle had a low yield.
-    low_yield: Vec<usize>,
+    /// A sweep has been left to the next cycle, because its yield is low.
+    has_deferred: bool,
     /// The last time at which the shard was a replica's, in Unix milliseconds. The index is not maintained until then.
     replica_until: i64,
     due: Names,
     /// Ticks in a row at which a long reply was being written.
     fields_late: u32,
+}
+
+/// The keys or the fields of one database.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct Sweep {
+    db: usize,
+    is_fields: bool,
 }
 
 /// The work of one tick.
@@ -132,19 +143,35 @@ impl Expiry {
         if !shard.expiry_paused && !shard.own_expiries.is_empty() {
             shard.expire_own();
         }
+        let is_first = self.cycle.is_none();
         if shard.follows {
             self.replica_until = shard.now;
         } else if may_delete && !shard.expiry_paused && shard.expires_actively {
             self.expire_slice(shard, observatory, has_long_reply);
         }
-        self.publish(shard, observatory.core(shard.index));
+        if is_first || !self.pressing {
+            self.publish(shard, observatory.core(shard.index));
+        }
     }
 
     fn begin_cycle(&mut self, shard: &Shard, counters: &CoreCounters) -> Cycle {
         let busy_ns = counters.busy_ns.get();
         let other_ns = busy_ns.saturating_sub(self.busy_ns + self.spent_ns);
         (self.busy_ns, self.spent_ns) = (busy_ns, 0);
-        self.low_yield.clear();
+        self.has_deferred = false;
+        self.sweeps.clear();
+        for db in 0..shard.keyspace.databases() {
+            let of = shard.keyspace.db(db);
+            for (is_fields, earliest) in [
+                (false, of.earliest_expiry()),
+                (true, of.earliest_field_expiry()),
+            ] {
+                self.sweeps
+                    .extend((earliest <= shard.now).then_some(Sweep { db, is_fields }));
+            }
+        }
+        let served = self.sweeps.partition_point(|sweep| *sweep <= self.last);
+        self.sweeps.rotate_left(served);
         let effort = shard.config.active_expire_effort;
         *self
             .cycle
@@ -159,36 +186,33 @@ impl Expiry {
         };
         let (start, slice) = (ticks(), scale.ticks(SLICE_NS));
         let mut has_time = || ticks().wrapping_sub(start) < slice;
-        let turns = 2 * shard.keyspace.databases();
-        let (mut has_more, mut is_deferred) = (false, false);
-        for _ in 0..turns {
-            let (db, is_fields) = (self.turn / 2, self.turn % 2 == 1);
-            self.turn = (self.turn + 1) % turns;
-            if is_fields {
-                has_more = !self.leaves_fields(has_long_reply)
-                    && fields::drop_due(shard, db, cycle.cutoff, &mut has_time);
-            } else if self.spent_ns >= cycle.low_yield_budget_ns && self.low_yield.contains(&db) {
-                is_deferred = true;
+        while let Some(sweep) = self.sweeps.pop_front() {
+            self.last = sweep;
+            let mut is_deferred = false;
+            let has_more = if sweep.is_fields {
+                !self.leaves_fields(has_long_reply)
+                    && fields::drop_due(shard, sweep.db, cycle.cutoff, &mut has_time)
             } else {
-                let scanned = self.delete_due(shard, db, cycle.cutoff, &mut has_time);
-                has_more = scanned.has_more;
-                self.low_yield.retain(|other| *other != db);
-                if has_more {
+                let scanned = self.delete_due(shard, sweep.db, cycle.cutoff, &mut has_time);
+                if scanned.has_more {
                     let stale = scanned.due * 10_000 / scanned.volatile.max(1);
                     counters.expired_stale.set(stale);
-                    self.low_yield
-                        .extend((stale <= cycle.stale_percent * 100).then_some(db));
+                    is_deferred = stale <= cycle.stale_percent * 100
+                        && self.spent_ns >= cycle.low_yield_budget_ns;
                 }
-            }
+                scanned.has_more
+            };
+            self.has_deferred |= is_deferred;
             if has_more {
+                self.sweeps.extend((!is_deferred).then_some(sweep));
                 break;
             }
         }
         let spent_ns = scale.ns(ticks().wrapping_sub(start));
         self.spent_ns += spent_ns;
         counters.expire_us.add(spent_ns / 1000);
-        self.pressing = has_more && self.spent_ns < cycle.budget_ns;
-        if !has_more && !is_deferred {
+        self.pressing = !self.sweeps.is_empty() && self.spent_ns < cycle.budget_ns;
+        if self.sweeps.is_empty() && !self.has_deferred {
             counters.expired_stale.set(0);
         } else if !self.pressing {
             counters.expire_capped.add(1);
@@ -234,9 +258,10 @@ impl Expiry {
         let mut oldest = shard.now;
         for (index, mean_ttl) in counters.avg_ttl_ms.iter().enumerate() {
             let db = shard.keyspace.db(index);
-            let mean = db
-                .mean_expiry()
-                .inspect(|_| oldest = oldest.min(db.earliest_expiry()));
+            let mean = db.mean_expiry();
+            oldest = oldest
+                .min(db.earliest_expiry())
+                .min(db.earliest_field_expiry());
             mean_ttl.set(mean.map_or(0, |mean| mean.saturating_sub(shard.now).max(0) as u64));
         }
         let lag = shard.now.saturating_sub(oldest.max(self.replica_until));

@@ -304,7 +304,7 @@ core_counters! {
     expire_us,
     /// Expired keys among those that active expiry checked last, in hundredths of a percent (a gauge). The engine sets.
     expired_stale,
-    /// Milliseconds since the deadline of the oldest key that active expiry may not have deleted yet (a gauge).
+    /// Milliseconds since the deadline of the oldest key or hash field that active expiry may not have deleted yet (a gauge).
     expire_lag_ms,
     /// Size class of the largest client that `maxmemory-clients` may close, from 1; zero for none (a gauge).
     largest_client,

@@ -28,6 +28,13 @@ def test_a_few_due_keys_are_deleted_among_many_others_in_every_database(client, 
     assert client.must("DBSIZE") == count
 
 
+def test_empty_databases_do_not_slow_expiry_down(servers):
+    with servers.slotwise("--databases", 16384) as server, server.client() as client:
+        for first in range(0, 50_000, 10_000):
+            client.must("EVAL", FILL, 0, first, "key:", "PX", 500)
+        wait_until(lambda: client.must("DBSIZE") == 0, 20, "active expiry")
+
+
 @pytest.mark.parametrize("commands", [
     [("SET", "k", "v", "EX", 3600), ("PEXPIRE", "k", 100)],
     [("SET", "k", "v", "EX", 3600), ("SET", "k", "w", "PX", 100)],
