@@ -456,15 +456,15 @@ impl Control {
         self.end_change();
     }
 
-    /// The stream was lost and begins again with cut `anew`. A role change that waited for an earlier barrier gets another one.
-    pub(in crate::control) fn repeat_role_cut(&mut self, anew: u64) {
+    /// The stream was lost and begins again with cut `restart`. A role change that waited for an earlier barrier gets another one.
+    pub(in crate::control) fn repeat_role_cut(&mut self, restart: u64) {
         let change = self.replication.following.changes.front();
         if !change.is_some_and(|change| matches!(change.step, Step::Cuts(_))) {
             return;
         }
         let number = match self.is_replica() {
             true => self.cut_stream(Streaming::Off, None),
-            false => anew,
+            false => restart,
         };
         if let Some(change) = self.replication.following.changes.front_mut() {
             change.step = Step::Cuts(number);

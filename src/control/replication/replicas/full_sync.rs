@@ -468,9 +468,9 @@ impl Control {
         let next = self.replication.history.offset + 1;
         self.replication.backlog = Some(crate::replication::Backlog::new(next));
         self.drop_replicas();
-        let anew = Streaming::Anew(self.flow_limit());
+        let restart = Streaming::Anew(self.flow_limit());
         self.on_stream_ended();
-        let cut = self.cut_stream(anew, None);
+        let cut = self.cut_stream(restart, None);
         // Barriers that were not merged yet have been dropped with the flows.
         self.copies.ending = None;
         self.repeat_role_cut(cut);
