@@ -39,6 +39,26 @@ def test_keys_that_expire_together_are_gone_within_ten_seconds(server: Server, c
     assert time.monotonic() - due < 10
 
 
+@pytest.mark.parametrize("options", [(), ("EX", 3600)], ids=["persistent", "volatile"])
+@pytest.mark.parametrize("prefix", ["key:", "{tag}"])
+def test_99_percent_of_due_keys_among_ten_million_are_gone_within_a_second(client: Client, prefix: str, options: tuple[object, ...]) -> None:
+    def add(count: int, name: str, *expiry: object) -> None:
+        script = "for n = ARGV[1], ARGV[1] + 999 do redis.call('set', ARGV[2] .. n, 'v', unpack(ARGV, 3)) end"
+        for first in range(0, count, 1000):
+            client.must("EVAL", script, 0, first, name, *expiry)
+
+    others = 10_000_000
+    add(others, prefix, *options)
+    for count in (1000, 1_000_000):
+        deadline = time.time() + 1 + count / 200_000
+        add(count, f"{prefix}due:", "PXAT", int(deadline * 1000))
+        time.sleep(deadline - time.time())
+        while client.must("DBSIZE") > others + count // 100:
+            assert time.time() - deadline < 1
+            time.sleep(0.01)
+        print(f"{count} due keys: {time.time() - deadline:.2f} s")
+
+
 def test_an_idle_server_below_maxmemory_uses_half_a_percent_of_a_cpu_per_thread(servers: Servers, shards: int) -> None:
     with servers.slotwise("--maxmemory", "100mb") as server, server.client() as client:
         client.must("SET", "a", "b")
