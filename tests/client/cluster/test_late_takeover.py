@@ -57,8 +57,9 @@ def route_through(proxy, caller, callee):
 def wait_for_end_of_attempt(dialect, target):
     """Returns why the attempt has failed, or "completed"."""
     def outcome():
-        job = jobs(dialect, target)[0]
-        return "completed" if job["state"] in ("completed", "success") else reason(job)
+        for job in jobs(dialect, target)[:1]:
+            return "completed" if job["state"] in ("completed", "success") else reason(job)
+        return None  # a Valkey-dialect source has not connected yet
     return wait_until(outcome, 10, "the end of the attempt")
 
 

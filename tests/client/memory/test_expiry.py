@@ -29,7 +29,7 @@ def test_a_few_due_keys_are_deleted_among_many_others_in_every_database(client, 
 
 
 def test_empty_databases_do_not_slow_expiry_down(servers):
-    with servers.slotwise("--databases", 16384) as server, server.client() as client:
+    with servers.slotwise("--databases", "16384") as server, server.client() as client:
         for first in range(0, 50_000, 10_000):
             client.must("EVAL", FILL, 0, first, "key:", "PX", 500)
         wait_until(lambda: client.must("DBSIZE") == 0, 20, "active expiry")
