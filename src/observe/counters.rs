@@ -65,6 +65,8 @@ pub struct CommandCounters {
     pub rejected: Counter,
     /// Ended in an error.
     pub failed: Counter,
+    /// Requests that needed several shards at once.
+    pub cross_shard: Counter,
     /// Durations, from the first call on.
     latency: OnceLock<Box<Histogram>>,
 }
@@ -133,6 +135,8 @@ macro_rules! core_counters {
             pub evict_quantiles: [Counter; crate::shard::QUANTILES],
             /// Errors by kind.
             pub error_kinds: ErrorKinds,
+            /// Requests by execution path.
+            pub paths: super::PathCounters,
         }
 
         impl CoreCounters {

@@ -33,6 +33,7 @@ mod lines;
 mod memory;
 mod metric_names;
 pub mod metrics;
+mod paths;
 mod popular;
 mod primary_link;
 mod rates;
@@ -46,4 +47,5 @@ pub use counters::{About, CommandCounters, CommandTotals, CoreCounters, Counter,
 pub use histogram::Histogram;
 pub use memory::{MemoryFacts, STARTUP_BYTES, ratio};
 pub(crate) use popular::Popular;
+pub use paths::{ExclusiveCause, Path, PathCounters, ScriptCause};
 pub use window::Shown;

@@ -38,6 +38,10 @@ pub struct Known {
     pub length: Length,
     /// It provably accesses only its declared keys.
     pub is_confined: bool,
+    /// Its running time may depend on its data, because it has a loop or recursion.
+    pub may_loop: bool,
+    /// It may change state in Lua variables. So it cannot be rolled back, and runs on its client's core, with all shards.
+    pub is_stateful: bool,
 }
 
 impl Script {
@@ -48,6 +52,8 @@ impl Script {
             is_wide: self.reach.is_wide(),
             length: self.reach.length(),
             is_confined: self.reach.is_confined(),
+            may_loop: self.reach.length() != Length::Short,
+            is_stateful: false,
         }
     }
 }
@@ -216,6 +222,8 @@ impl CoreScripts {
                 is_wide: function.reach.is_wide(),
                 length: function.reach.length(),
                 is_confined: false,
+                may_loop: true,
+                is_stateful: function.reach.is_stateful(),
             };
             (function.name.clone(), known)
         }))

@@ -63,6 +63,11 @@ impl Reach {
         self.left.load(Relaxed) > 0 || self.is_stateful.load(Relaxed)
     }
 
+    /// Whether it must never run twice for one request.
+    pub fn is_stateful(&self) -> bool {
+        self.is_stateful.load(Relaxed)
+    }
+
     /// Whether it provably accesses only its declared keys.
     pub fn is_confined(&self) -> bool {
         self.is_confined.load(Relaxed)

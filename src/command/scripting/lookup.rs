@@ -41,7 +41,8 @@ impl Found {
 
 impl CoreScripts {
     /// What is known of the script that a request names, without caching a new one: the request may yet be refused.
-    pub fn known(&self, source: Source, text: &[u8]) -> Option<Known> {
+    pub fn known(&self, source: Source, args: &Args<'_>) -> Option<Known> {
+        let text = args.get(1);
         let sha = match source {
             Source::Function => return Some(self.function(text).ok()??.1),
             Source::Sha => Sha::parse(text)?,

@@ -145,7 +145,7 @@ impl<'a> Window<'a> {
                         .cx
                         .scripting
                         .scripts()
-                        .known(source, args.get(1))
+                        .known(source, args)
                         .is_some_and(|it| it.is_confined)
             }
             Run::Client(_) => flags.has(Flags::BATCHABLE),
@@ -375,7 +375,7 @@ pub fn may_batch(cx: &Context, client: &Client) -> bool {
 fn shards_of(cx: &Context, command: &'static Registered, args: &Args<'_>) -> Owners {
     match command.spec.run {
         Run::Script { source, .. } => {
-            let known = cx.scripting.scripts().known(source, args.get(1));
+            let known = cx.scripting.scripts().known(source, args);
             first_shards(cx, command, args, known.is_some_and(|it| it.is_wide))
         }
         Run::Whole(_) => cx.everyone().into(),

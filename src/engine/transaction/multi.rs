@@ -203,7 +203,7 @@ impl Core {
                 }
                 Run::Any(_) | Run::Publish(_) => keyless = true,
                 Run::Script { source, .. } => {
-                    let mut known = self.cx.scripting.scripts().known(source, args.get(1));
+                    let mut known = self.cx.scripting.scripts().known(source, &args);
                     if known.is_none() && self.transactions.pins_a_subset(&self.cx) {
                         // It was confined when the pipeline was planned, and has left the cache since.
                         let found = self.cx.scripting.scripts().script_of(queued.command, &args);
