@@ -4,11 +4,21 @@
 #[derive(Debug, Default)]
 pub(super) struct Prototype<'a> {
     pub upvalues: usize,
+    pub parameters: usize,
+    pub is_variadic: bool,
     pub registers: usize,
     pub code: Vec<Instruction>,
-    /// `Some` for a string constant.
-    pub constants: Vec<Option<&'a [u8]>>,
+    pub constants: Vec<Constant<'a>>,
     pub children: Vec<Prototype<'a>>,
+}
+
+/// A constant of a function.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum Constant<'a> {
+    Text(&'a [u8]),
+    Number(f64),
+    /// Nil or a boolean.
+    Other,
 }
 
 /// The opcodes, in Lua's numbering.
@@ -140,12 +150,14 @@ impl<'a> Reader<'a> {
         (0..self.word()?).map(|_| item(self)).collect()
     }
 
-    fn constant(&mut self) -> Option<Option<&'a [u8]>> {
+    fn constant(&mut self) -> Option<Constant<'a>> {
         match self.bytes(1)?[0] {
-            0 => Some(None),
-            1 => self.bytes(1).map(|_| None),
-            3 => self.bytes(8).map(|_| None),
-            4 => self.string().map(Some),
+            0 => Some(Constant::Other),
+            1 => self.bytes(1).map(|_| Constant::Other),
+            3 => Some(Constant::Number(f64::from_le_bytes(
+                self.bytes(8)?.try_into().ok()?,
+            ))),
+            4 => self.string().map(Constant::Text),
             _ => None,
         }
     }
@@ -157,6 +169,8 @@ impl<'a> Reader<'a> {
         let sizes = self.bytes(4)?;
         let prototype = Prototype {
             upvalues: sizes[0].into(),
+            parameters: sizes[1].into(),
+            is_variadic: sizes[2] != 0,
             registers: sizes[3].into(),
             code: self.list(|reader| reader.word().map(Instruction))?,
             constants: self.list(Self::constant)?,

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use crate::base::hash::hash;
 use crate::resp::ErrorReply;
 
-use super::analysis;
+use super::analysis::{self, Properties, Scope};
 use super::flags::{Flags, Shebang};
 use super::interpreter::{Interpreter, Kind};
 use super::libraries::{Libraries, Library, Metadata};
@@ -36,26 +36,45 @@ pub struct Known {
     pub is_wide: bool,
     /// How long its last run took.
     pub length: Length,
-    /// It provably accesses only its declared keys.
+    /// It provably accesses only the hash slots of the request's declared keys, and does not publish.
     pub is_confined: bool,
-    /// Its running time may depend on its data, because it has a loop or recursion.
+    /// It is confined in any request whose declared keys all have a hash tag, because it only appends to them.
+    pub is_confined_by_tags: bool,
+    /// Its running time may depend on its data, because it has recursion, or a loop other than over its keys.
     pub may_loop: bool,
-    /// It may change state in Lua variables. So it cannot be rolled back, and runs on its client's core, with all shards.
+    /// It may use Lua state that changes between calls. So it cannot be rolled back, and runs on its client's core, with all shards.
     pub is_stateful: bool,
 }
 
-impl Script {
-    /// What is known of it before it runs.
-    pub fn known(&self) -> Known {
+impl Known {
+    fn of(flags: Flags, reach: &Reach) -> Known {
+        let properties = reach.properties.get().unwrap_or(&Properties::UNKNOWN);
         Known {
-            flags: self.flags,
-            is_wide: self.reach.is_wide(),
-            length: self.reach.length(),
-            is_confined: self.reach.is_confined(),
-            may_loop: self.reach.length() != Length::Short,
-            is_stateful: false,
+            flags,
+            is_wide: reach.is_wide(),
+            length: reach.length(),
+            is_confined: properties.scope == Scope::Declared,
+            is_confined_by_tags: properties.scope == Scope::Suffixed,
+            may_loop: properties.may_loop,
+            is_stateful: properties.is_stateful,
         }
     }
+}
+
+impl Script {
+    /// What is known of it before it runs, whatever the request.
+    pub fn known(&self) -> Known {
+        Known::of(self.flags, &self.reach)
+    }
+}
+
+/// A function that is loaded on this core.
+#[derive(Clone)]
+struct Callable {
+    /// This core's copy, so that cores do not contend for the reference count.
+    name: Arc<str>,
+    flags: Flags,
+    reach: Arc<Reach>,
 }
 
 /// A core's scripting. Interpreters are made when first needed, and are taken out while they run something.
@@ -73,6 +92,8 @@ pub struct CoreScripts {
     functions: RefCell<Option<Box<Interpreter>>>,
     /// The libraries loaded by it, as of `library_generation`.
     loaded: RefCell<Arc<Libraries>>,
+    /// Their functions, by name as registered and in lower case.
+    callable: RefCell<HashMap<Box<[u8]>, Callable, ahash::RandomState>>,
     library_generation: Cell<u64>,
 }
 
@@ -88,6 +109,7 @@ impl CoreScripts {
             evictions: Cell::new(0),
             functions: RefCell::new(None),
             loaded: RefCell::default(),
+            callable: RefCell::default(),
             library_generation: Cell::new(0),
         }
     }
@@ -139,6 +161,16 @@ impl CoreScripts {
         self.scripts.touch(&script);
         self.compile(*sha, &script)?;
         Ok(Some(script))
+    }
+
+    /// What is known of a cached script. Unlike `find`, it leaves the reference count alone, which all cores share.
+    pub fn find_known(&self, sha: &Sha) -> Result<Option<Known>, ErrorReply> {
+        self.follow_flush();
+        if let Some(script) = self.compiled.borrow().get(sha) {
+            self.scripts.touch(script);
+            return Ok(Some(script.known()));
+        }
+        Ok(self.find(sha)?.map(|script| script.known()))
     }
 
     /// A script that has run here lately, by its text.
@@ -197,11 +229,9 @@ impl CoreScripts {
         // Not `put_back`: a flush by another core must not drop the script before its caller has run it.
         *self.eval.borrow_mut() = Some(interpreter);
         let function = outcome.map_err(|text| ErrorReply::script_does_not_compile(&text))?;
-        if let Some(check) = self.scripts.call_check()
-            && !script.reach.is_confined()
-            && analysis::is_confined(&function.dump(true), check)
-        {
-            script.reach.set_confined();
+        if let Some(check) = self.scripts.call_check() {
+            let analyze = || analysis::of_script(&function.dump(true), check);
+            script.reach.properties.get_or_init(analyze);
         }
         self.compiled.borrow_mut().insert(sha, script.clone());
         if script.is_evicted() {
@@ -210,23 +240,18 @@ impl CoreScripts {
         Ok(())
     }
 
-    /// A function, loaded here: its name as its library has it, and its flags.
-    pub fn function(&self, name: &[u8]) -> Result<Option<(String, Known)>, ErrorReply> {
+    /// Finds a function by its name in any case, and loads it here. Calls `read` with its registered name and what is known of it.
+    pub fn function<R>(
+        &self,
+        name: &[u8],
+        read: impl FnOnce(&Arc<str>, Known) -> R,
+    ) -> Result<Option<R>, ErrorReply> {
         self.follow_libraries()?;
-        let name = std::str::from_utf8(name).unwrap_or("");
-        let loaded = self.loaded.borrow();
-        let found = loaded.function(name);
-        Ok(found.map(|(_, function)| {
-            let known = Known {
-                flags: function.flags,
-                is_wide: function.reach.is_wide(),
-                length: function.reach.length(),
-                is_confined: false,
-                may_loop: true,
-                is_stateful: function.reach.is_stateful(),
-            };
-            (function.name.clone(), known)
-        }))
+        let callable = self.callable.borrow();
+        let found = callable
+            .get(name)
+            .or_else(|| callable.get(&name.to_ascii_lowercase()[..]));
+        Ok(found.map(|found| read(&found.name, Known::of(found.flags, &found.reach))))
     }
 
     /// Calls `note` with what is remembered of a script's runs, or of a function's.
@@ -243,20 +268,26 @@ impl CoreScripts {
                 compiled.get(&sha).map(|script| note(&script.reach))
             }
             Kind::Functions => {
-                let loaded = self.loaded.borrow();
-                loaded
-                    .function(name)
-                    .map(|(_, function)| note(&function.reach))
+                let callable = self.callable.borrow();
+                callable
+                    .get(name.as_bytes())
+                    .map(|found| note(&found.reach))
             }
         }
     }
 
     /// Loads the libraries that have been added since this core last looked, and forgets those that were removed.
+    #[inline]
     fn follow_libraries(&self) -> Result<(), ErrorReply> {
         let generation = self.scripts.library_generation();
         if generation == self.library_generation.get() {
             return Ok(());
         }
+        self.load_libraries(generation)
+    }
+
+    #[cold]
+    fn load_libraries(&self, generation: u64) -> Result<(), ErrorReply> {
         let wanted = self.scripts.libraries();
         let mut interpreter = self.take(Kind::Functions)?;
         let loaded = self.loaded.replace(wanted.clone());
@@ -272,7 +303,9 @@ impl CoreScripts {
         for library in wanted.iter().filter(|library| !is_in(library, &loaded)) {
             // Its code has run once, on the core that got the FUNCTION LOAD, and does the same here.
             let skip = Metadata::of_library(&library.code).map_or(0, |found| found.skip);
-            if let Err(text) = interpreter.load(&library.code[skip..], true) {
+            let code = &library.code[skip..];
+            self.analyze(&mut interpreter, library, code);
+            if let Err(text) = interpreter.load(code, true) {
                 log::warn!(
                     "The function library {} could not be loaded on this core: {}",
                     library.name,
@@ -281,8 +314,36 @@ impl CoreScripts {
             }
         }
         self.put_back(Kind::Functions, interpreter);
+        let mut callable = self.callable.borrow_mut();
+        callable.clear();
+        for function in wanted.iter().flat_map(|library| &library.functions) {
+            let entry = Callable {
+                name: function.name.as_str().into(),
+                flags: function.flags,
+                reach: function.reach.clone(),
+            };
+            let name = function.name.as_bytes();
+            callable.insert(name.to_ascii_lowercase().into(), entry.clone());
+            callable.insert(name.into(), entry);
+        }
         self.library_generation.set(generation);
         Ok(())
+    }
+
+    /// Analyzes a library unless another core has. `read_library` cannot: at startup it runs before the call check is set.
+    fn analyze(&self, interpreter: &mut Interpreter, library: &Library, code: &[u8]) {
+        let functions = &library.functions;
+        if functions
+            .iter()
+            .all(|it| it.reach.properties.get().is_some())
+        {
+            return;
+        }
+        let names: Vec<&str> = functions.iter().map(|it| it.name.as_str()).collect();
+        let results = interpreter.analyze(code, &names, self.scripts.call_check());
+        for (function, properties) in functions.iter().zip(results) {
+            function.reach.properties.get_or_init(|| properties);
+        }
     }
 
     /// Runs a library's code to see what functions it has. `Err` is the text of the error.
@@ -361,6 +422,42 @@ mod tests {
         assert!((1..=RECENT).contains(&kept.count()));
         scripts.flush();
         assert!(names.iter().all(|body| core.find_recent(body).is_none()));
+    }
+
+    #[test]
+    fn a_function_is_found_in_any_case_until_its_library_is_removed() {
+        let scripts = Arc::new(Scripts::default());
+        let core = CoreScripts::new(scripts.clone());
+        let code = "#!lua name=lib
+            local n = 0
+            redis.register_function('Count', function() n = n + 1 end)
+            redis.register_function('read', function(k) return redis.call('get', k[1]) end)";
+        let library = Arc::new(core.read_library(code.as_bytes()).unwrap());
+        scripts
+            .change_libraries(|all| all.add(library, false))
+            .unwrap();
+        scripts.set_call_check(|_| true); // after the library, as at startup
+        let find = |name: &str| {
+            let read = |name: &Arc<str>, known: Known| {
+                (
+                    name.to_string(),
+                    [known.is_stateful, known.is_wide, known.is_confined],
+                )
+            };
+            core.function(name.as_bytes(), read).unwrap()
+        };
+        for name in ["Count", "count", "COUNT"] {
+            assert_eq!(find(name), Some(("Count".into(), [true, true, false])));
+        }
+        assert_eq!(find("read"), Some(("read".into(), [false, false, true])));
+        assert_eq!(
+            core.with_reach(Kind::Functions, "Count", Reach::is_wide),
+            Some(true)
+        );
+        scripts
+            .change_libraries(|all| all.remove("lib").then_some(()).ok_or(()))
+            .unwrap();
+        assert_eq!(find("read"), None);
     }
 
     #[test]

@@ -5,13 +5,15 @@
 //!
 //! They are functions in C, not of the prelude, because they count levels: a tail call to a function in Lua would have
 //! replaced the caller that is meant.
+//!
+//! The analysis of libraries reads the other part of a function's environment, its upvalues, through `replace_upvalue`.
 #![allow(unsafe_code)]
 
 use std::ffi::{CStr, c_int};
 use std::mem::MaybeUninit;
 
 use mlua::ffi::{self, lua_State};
-use mlua::{Function, Lua};
+use mlua::{Function, Lua, Value};
 
 use super::stack::run_job;
 
@@ -25,6 +27,27 @@ pub(super) fn environment_function(lua: &Lua, sets: bool) -> mlua::Result<Functi
     let function = if sets { setfenv } else { getfenv };
     // SAFETY: runs protected; the closure owns nothing.
     unsafe { lua.exec_raw((), |state| ffi::lua_pushcclosure(state, function, 0)) }
+}
+
+/// Assigns the upvalue with this index, counted from 0. Returns its previous value, or nil if there is no such upvalue.
+pub(super) fn replace_upvalue(
+    lua: &Lua,
+    function: &Function,
+    index: u8,
+    new: Value,
+) -> mlua::Result<Value> {
+    let number = c_int::from(index) + 1;
+    // SAFETY: runs protected with the two arguments on the stack and room for a third value; the closure owns nothing.
+    unsafe {
+        lua.exec_raw((function, new), |state| {
+            if ffi::lua_getupvalue(state, -2, number).is_null() {
+                return ffi::lua_pop(state, 2);
+            }
+            ffi::lua_insert(state, -2);
+            ffi::lua_setupvalue(state, -3, number);
+            ffi::lua_remove(state, -2);
+        })
+    }
 }
 
 // SAFETY: Lua calls it.

@@ -13,7 +13,9 @@ use mlua::{Function, HookTriggers, Lua, LuaOptions, StdLib, Table, Value, VmStat
 use crate::config::CompatVersion;
 use crate::resp::{ErrorReply, Reply};
 
+use super::analysis::{CallCheck, Properties};
 use super::api::{self, Answer, Exchange, Question, Shared, ask};
+use super::heap::Heap;
 use super::host::Host;
 use super::lent::Lent;
 use super::raised::{self, raise};
@@ -48,6 +50,9 @@ pub struct Call<'a> {
     /// The other arguments.
     pub args: &'a [&'a [u8]],
 }
+
+/// The functions that a library has registered, and a table of their callbacks by name.
+type Registered = (Vec<super::Function>, Table);
 
 /// One core's Lua.
 pub struct Interpreter {
@@ -165,12 +170,26 @@ impl Interpreter {
     /// Runs a library's code (what follows its first line) and returns the functions that it registers. With `keep`
     /// they can be called from then on. `Err` is the text of the error.
     pub fn load(&mut self, code: &[u8], keep: bool) -> Result<Vec<super::Function>, Vec<u8>> {
-        let loaded = self.load_code(code, keep);
+        let loaded = self.load_code(code, keep).map(|(functions, _)| functions);
         self.collect_garbage();
         loaded
     }
 
-    fn load_code(&mut self, code: &[u8], keep: bool) -> Result<Vec<super::Function>, Vec<u8>> {
+    /// Analyzes the named functions of a library, on a copy of it that is then discarded.
+    pub(super) fn analyze(
+        &mut self,
+        code: &[u8],
+        names: &[&str],
+        check: Option<CallCheck>,
+    ) -> Vec<Properties> {
+        let loaded = self.load_code(code, false).ok();
+        let heap = loaded.and_then(|(_, callbacks)| Heap::consume(&self.lua, &callbacks, names));
+        self.collect_garbage();
+        heap.and_then(|heap| analysis::of_library(&heap, check))
+            .unwrap_or_else(|| vec![Properties::STATEFUL; names.len()])
+    }
+
+    fn load_code(&mut self, code: &[u8], keep: bool) -> Result<Registered, Vec<u8>> {
         let chunk = self
             .lua
             .load(code)
@@ -183,12 +202,8 @@ impl Interpreter {
                 [b"Error compiling function: ", &text[..]].concat()
             })?;
         let failed = |text: &[u8]| [b"Error registering functions: ", text].concat();
-        let is_stateless = analysis::is_stateless(&chunk.dump(true));
         let loaded = self.load_chunk(chunk, keep);
         random::end_run(|| true); // every core loads the library, which must not advance the sequence
-        if let (Ok(Ok(functions)), false) = (&loaded, is_stateless) {
-            functions.iter().for_each(|it| it.reach.set_stateful());
-        }
         self.shared.borrow_mut().loading = None;
         loaded
             .unwrap_or_else(|error| Err(raised::shown(&error).into_bytes()))
@@ -199,7 +214,7 @@ impl Interpreter {
         &mut self,
         chunk: Function,
         keep: bool,
-    ) -> mlua::Result<Result<Vec<super::Function>, Vec<u8>>> {
+    ) -> mlua::Result<Result<Registered, Vec<u8>>> {
         let table = self.lua.create_table()?;
         self.shared.borrow_mut().loading = Some(Loading {
             functions: Vec::new(),
@@ -224,7 +239,7 @@ impl Interpreter {
                     .call::<()>((name, table.raw_get::<Function>(name)?))?;
             }
         }
-        Ok(Ok(functions))
+        Ok(Ok((functions, table)))
     }
 
     /// Removes a function.

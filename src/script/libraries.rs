@@ -135,14 +135,6 @@ impl Libraries {
         self.list.iter().find(|library| library.name == name)
     }
 
-    /// The function of that name, in any case, and its library.
-    pub fn function(&self, name: &str) -> Option<(&Arc<Library>, &Function)> {
-        let library = self.owners.get(&name.to_ascii_lowercase())?;
-        let mut functions = library.functions.iter();
-        let function = functions.find(|one| one.name.eq_ignore_ascii_case(name))?;
-        Some((library, function))
-    }
-
     /// The texts of all libraries, for snapshots, for FUNCTION DUMP and for the beginning of an append-only file.
     pub fn codes(&self) -> impl Iterator<Item = &[u8]> {
         self.list.iter().map(|library| &library.code[..])
@@ -221,8 +213,8 @@ mod tests {
         all.add(library("b", &["g"]), true).unwrap();
         all.add(library("a", &["f"]), false).unwrap();
         assert_eq!((all.len(), all.functions()), (2, 2));
-        assert_eq!(all.function("f").unwrap().0.name, "a");
-        assert!(all.remove("a") && !all.remove("a") && all.function("f").is_none());
+        assert_eq!(all.owners["f"].name, "a");
+        assert!(all.remove("a") && !all.remove("a") && !all.owners.contains_key("f"));
     }
 
     #[test]

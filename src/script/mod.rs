@@ -4,7 +4,7 @@
 //! `interpreter.rs` is a core's Lua, `stack.rs` the path through it of every run and call; `prelude.lua` the sandbox as
 //! scripts see it; `store.rs` what all cores share: the cached scripts, the function libraries and what is running.
 //!
-//! - `analysis.rs`: static analysis: which keys a script can access, and whether a library keeps state
+//! - `analysis.rs`: static analysis: which keys a script or function can access, whether it loops, and whether it uses library state
 //! - `api.rs`: the table `redis` of scripts, and the functions that the prelude needs
 //! - `bits.rs`: the library `bit`: operations on 32-bit integers, as LuaJIT's BitOp defines them
 //! - `bytecode.rs`: reads compiled Lua functions
@@ -14,6 +14,7 @@
 //! - `flags.rs`: the first line of a script (`#!lua flags=no-writes`) and the flags of scripts and functions
 //! - `frame.rs`: library functions that work directly on Lua's stack
 //! - `guards.rs`: `pairs`, `table.insert` and `pcall`, with the checks of the sandbox
+//! - `heap.rs`: the functions, variables and tables of a loaded library, as a graph for the analysis
 //! - `host.rs`: what a running script needs of the server
 //! - `json.rs`: the library `cjson`: Lua values as JSON and back, as Mark Pulford's library defines it, its settings
 //!   included
@@ -37,6 +38,7 @@ mod environments;
 mod flags;
 mod frame;
 mod guards;
+mod heap;
 mod host;
 mod interpreter;
 mod json;

@@ -4,7 +4,10 @@
 //! because the keys that a script uses may depend on its arguments. The number grows with each failure, so that a script that
 //! always uses other shards loses hardly any time.
 
-use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, Ordering::Relaxed};
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicU8, AtomicU32, Ordering::Relaxed};
+
+use super::analysis::Properties;
 
 /// Number of runs with all shards after the first failure, its factor for each further one, and its maximum.
 const FIRST: u32 = 32;
@@ -20,10 +23,8 @@ pub struct Reach {
     last: AtomicU32,
     /// The [`Length`] of the last run.
     length: AtomicU8,
-    /// It provably accesses only its declared keys (`analysis.rs`).
-    is_confined: AtomicBool,
-    /// Its library keeps state in Lua variables, which a rollback could not restore. So it always starts with all shards.
-    is_stateful: AtomicBool,
+    /// The result of the static analysis, set by the first core that compiles it.
+    pub(super) properties: OnceLock<Properties>,
 }
 
 /// How long a script runs, which decides whether a core runs it on a borrowed shard.
@@ -60,27 +61,7 @@ impl Reach {
 
     /// Whether the next run starts with all shards.
     pub fn is_wide(&self) -> bool {
-        self.left.load(Relaxed) > 0 || self.is_stateful.load(Relaxed)
-    }
-
-    /// Whether it must never run twice for one request.
-    pub fn is_stateful(&self) -> bool {
-        self.is_stateful.load(Relaxed)
-    }
-
-    /// Whether it provably accesses only its declared keys.
-    pub fn is_confined(&self) -> bool {
-        self.is_confined.load(Relaxed)
-    }
-
-    /// Notes that it provably accesses only its declared keys.
-    pub(super) fn set_confined(&self) {
-        self.is_confined.store(true, Relaxed);
-    }
-
-    /// Notes that it must never run twice for one request.
-    pub(super) fn set_stateful(&self) {
-        self.is_stateful.store(true, Relaxed);
+        self.left.load(Relaxed) > 0 || self.properties.get().is_some_and(|it| it.is_stateful)
     }
 
     /// How long the last run took.

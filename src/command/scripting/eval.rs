@@ -188,6 +188,7 @@ pub fn is_confined_call(site: &CallSite<'_>) -> bool {
         _ => false,
     };
     match command.spec.run {
+        _ if command.spec.flags.has(Flags::PUBSUB) => false,
         Run::Shard(_) | Run::Keys { .. } | Run::Plan(_) => {
             !command.spec.keys.is_empty() && command.spec.keys.iter().all(is_declared)
         }
@@ -223,7 +224,7 @@ mod tests {
         ] {
             assert!(confined(line), "{line}");
         }
-        let others = "get k, get ..., mset K v k v, del K ..., lmove K ..., sort K, publish K K, keys K, \
+        let others = "get k, get ..., mset K v k v, del K ..., lmove K ..., sort K, publish K K, spublish K K, keys K, \
             zunionstore K 1 K, xread streams K 0, object encoding K, georadius K ..., info, nothing K";
         for line in others.split(", ") {
             assert!(!confined(line), "{line}");

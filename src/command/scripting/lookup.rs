@@ -1,5 +1,7 @@
 //! Finds the script or function that a request names.
 
+use std::sync::Arc;
+
 use crate::command::spec::{Run, Source};
 use crate::command::table::Registered;
 use crate::resp::ErrorReply;
@@ -11,7 +13,7 @@ use super::split;
 /// The name of a script.
 enum Name {
     Script(Sha),
-    Function(String),
+    Function(Arc<str>),
 }
 
 /// A script that is about to run.
@@ -43,20 +45,26 @@ impl CoreScripts {
     /// What is known of the script that a request names, without caching a new one: the request may yet be refused.
     pub fn known(&self, source: Source, args: &Args<'_>) -> Option<Known> {
         let text = args.get(1);
-        let sha = match source {
-            Source::Function => return Some(self.function(text).ok()??.1),
-            Source::Sha => Sha::parse(text)?,
-            Source::Body => match self.find_recent(text) {
-                Some((_, known)) => return Some(known),
-                None => Sha::of(text),
-            },
+        let known = match source {
+            Source::Function => self.function(text, |_, known| known),
+            Source::Sha => self.find_known(&Sha::parse(text)?),
+            Source::Body => self.find_body(text).map(|(_, known)| known),
         };
-        let script = self.find(&sha).ok()??;
-        let known = script.known();
-        if source == Source::Body {
-            self.remember(sha, script);
+        Some(for_request(known.ok()??, args))
+    }
+
+    /// The digest of a script's text, and what is known of the script if it is cached.
+    fn find_body(&self, text: &[u8]) -> Result<(Sha, Option<Known>), ErrorReply> {
+        if let Some((sha, known)) = self.find_recent(text) {
+            return Ok((sha, Some(known)));
         }
-        Some(known)
+        let sha = Sha::of(text);
+        let Some(script) = self.find(&sha)? else {
+            return Ok((sha, None));
+        };
+        let known = script.known();
+        self.remember(sha, script);
+        Ok((sha, Some(known)))
     }
 
     /// Whether a request runs a script that has declared that it does not write.
@@ -80,13 +88,8 @@ impl CoreScripts {
         let text = args.opt(1)?;
         match source {
             Source::Body => Shebang::of_script(text).ok().map(|found| found.flags),
-            Source::Sha => Sha::parse(text)
-                .and_then(|sha| self.find(&sha).ok().flatten())
-                .map(|script| script.flags),
-            Source::Function => {
-                let found = self.function(text).ok().flatten();
-                found.map(|(_, known)| known.flags)
-            }
+            Source::Sha => Some(self.find_known(&Sha::parse(text)?).ok()??.flags),
+            Source::Function => self.function(text, |_, known| known.flags).ok()?,
         }
     }
 
@@ -100,45 +103,90 @@ impl CoreScripts {
             unreachable!("{} runs no script", command.name)
         };
         let text = args.get(1);
-        if source == Source::Function {
-            let found = self.function(text)?;
-            let (name, known) = found.ok_or(ErrorReply::FUNCTION_NOT_FOUND)?;
-            split(args).map_err(|error| {
-                if error == ErrorReply::NOT_INTEGER {
-                    ErrorReply::BAD_NUMBER_OF_KEYS
-                } else {
-                    error
-                }
-            })?;
-            let name = Name::Function(name);
-            return Ok(Found { name, known });
-        }
-        if source == Source::Sha && text.len() != 40 {
-            return Err(ErrorReply::NO_SCRIPT);
-        }
-        split(args)?;
-        let sha = match source {
-            Source::Sha => Sha::parse(text).ok_or(ErrorReply::NO_SCRIPT)?,
-            _ => match self.find_recent(text) {
-                Some((sha, known)) => {
-                    let name = Name::Script(sha);
-                    return Ok(Found { name, known });
-                }
-                None => Sha::of(text),
-            },
-        };
-        let name = Name::Script(sha);
-        if let Some(script) = self.find(&sha)? {
-            let known = script.known();
-            if source == Source::Body {
-                self.remember(sha, script);
+        let (name, known) = match source {
+            Source::Function => {
+                let found =
+                    self.function(text, |name, known| (Name::Function(name.clone()), known))?;
+                let found = found.ok_or(ErrorReply::FUNCTION_NOT_FOUND)?;
+                split(args).map_err(|error| {
+                    if error == ErrorReply::NOT_INTEGER {
+                        ErrorReply::BAD_NUMBER_OF_KEYS
+                    } else {
+                        error
+                    }
+                })?;
+                found
             }
-            return Ok(Found { name, known });
-        }
-        if source == Source::Sha {
-            return Err(ErrorReply::NO_SCRIPT);
-        }
-        let known = self.learn(sha, text)?;
+            Source::Sha => {
+                let sha = Sha::parse(text).ok_or(ErrorReply::NO_SCRIPT)?;
+                split(args)?;
+                let known = self.find_known(&sha)?.ok_or(ErrorReply::NO_SCRIPT)?;
+                (Name::Script(sha), known)
+            }
+            Source::Body => {
+                split(args)?;
+                match self.find_body(text)? {
+                    (sha, Some(known)) => (Name::Script(sha), known),
+                    (sha, None) => (Name::Script(sha), self.learn(sha, text)?),
+                }
+            }
+        };
+        let known = for_request(known, args);
         Ok(Found { name, known })
+    }
+}
+
+/// Completes what is known of a script with the keys of a request.
+fn for_request(mut known: Known, args: &Args<'_>) -> Known {
+    if known.is_confined_by_tags {
+        known.is_confined =
+            split(args).is_ok_and(|end| (3..end).all(|at| has_hash_tag(args.get(at))));
+    }
+    known
+}
+
+/// Whether the key has a complete, non-empty hash tag, so that no suffix can change its slot.
+fn has_hash_tag(key: &[u8]) -> bool {
+    memchr::memchr(b'{', key)
+        .and_then(|open| memchr::memchr(b'}', &key[open + 1..]))
+        .is_some_and(|length| length > 0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::command::scripting::is_confined_call;
+    use crate::command::table::commands;
+    use crate::resp::request::{Caller, OwnedArgs};
+    use crate::script::Scripts;
+
+    #[test]
+    fn a_script_that_appends_to_its_keys_is_confined_if_they_all_have_hash_tags() {
+        let scripts = Arc::new(Scripts::default());
+        scripts.set_call_check(is_confined_call);
+        let core = CoreScripts::new(scripts);
+        let script = "local k = KEYS[1] .. ':' .. ARGV[1] redis.call('incr', k)";
+        let eval = commands().find(b"eval").unwrap();
+        for (rest, is_confined) in [
+            ("1 {a} x", true),
+            ("2 x{a}y {b}{ x", true),
+            ("1 a {x}", false),
+            ("1 {a }", false),
+            ("1 }a{ x", false),
+            ("1 {}{a} x", false),
+            ("2 {a} b x", false),
+        ] {
+            let words = ["EVAL", script].into_iter().chain(rest.split(' '));
+            let owned: OwnedArgs = words.map(str::as_bytes).collect();
+            let args = owned.args(Caller::default());
+            let found = core.script_of(eval, &args).unwrap();
+            for known in [found.known, core.known(Source::Body, &args).unwrap()] {
+                assert_eq!(
+                    (known.is_confined, known.may_loop),
+                    (is_confined, false),
+                    "{rest}"
+                );
+            }
+        }
     }
 }
