@@ -17,7 +17,7 @@ import programs
 import support
 from scaling import SHARDS_PER_LOAD_PROCESS, Setup, positive, progress
 from scaling_load import Plan, connected_load
-from scaling_rows import ROWS, Keyspace, checked_call, populate, prepare
+from scaling_rows import ROWS, Keyspace, Pipelines, checked_call, populate, prepare
 
 PEERS = {"Redis 8.8": "r8", "Valkey 9.1": "v"}
 COLORS = {"Slotwise": "#0b6bcb", "Redis 8.8": "#8a8f98", "Valkey 9.1": "#b9bec6"}
@@ -26,12 +26,30 @@ WORKLOADS = [("get", 1), ("set", 1), ("get", 16), ("set", 16), ("get", 200), ("s
 Results = dict[str, dict[str, tuple[float, float]]]  # workload, product: requests per second and p99 in milliseconds
 
 
+def peer_servers(arguments: list[str]) -> list[support.Server]:
+    """Each peer with one thread and with an I/O thread per CPU, not yet started."""
+    threads = sorted({1, len(os.sched_getaffinity(0))})
+    return [support.redis(programs.peer(kind), [*arguments, "--io-threads", str(count)], name=name) for name, kind in PEERS.items() for count in threads]
+
+
+def alternate(servers: list[support.Server], pipelines: Pipelines, options: argparse.Namespace) -> list[Setup]:
+    """Measures the servers in turn, with the load on the same CPUs. The rates are command sequences per second."""
+    cpus = sorted(os.sched_getaffinity(0))
+    with servers[0].client() as client:
+        plan = Plan(pipelines.prepared, checked_call(client, pipelines.samples[0]) * pipelines.sequences, b"")
+    with ExitStack() as loads:
+        processes = -(-len(cpus) // SHARDS_PER_LOAD_PROCESS)
+        setups = [Setup([server], loads.enter_context(connected_load(plan, [server.port], options.clients, processes, cpus))) for server in servers]
+        for _ in range(options.rounds):
+            for setup in setups:
+                setup.load.run(options.seconds / 2)  # warm-up
+                setup.measure(options.seconds, pipelines.sequences)
+    return setups
+
+
 def measure(options: argparse.Namespace) -> Results:
-    cpus, keyspace = sorted(os.sched_getaffinity(0)), Keyspace(options.keys, zipf=False, tagged=False)
-    servers = [support.slotwise(options.slotwise, None, ["--save", ""], name="Slotwise")]
-    for name, kind in PEERS.items():
-        threads = sorted({1, len(cpus)})
-        servers += [support.redis(programs.peer(kind), ["--save", "", "--io-threads", str(count)], name=name) for count in threads]
+    keyspace = Keyspace(options.keys, zipf=False, tagged=False)
+    servers = [support.slotwise(options.slotwise, None, name="Slotwise"), *peer_servers([])]
     results: Results = {}
     with ExitStack() as running:
         for server in servers:
@@ -40,16 +58,7 @@ def measure(options: argparse.Namespace) -> Results:
         for name, depth in WORKLOADS:
             title = f"{ROWS[name].title}, " + (f"pipeline {depth}" if depth > 1 else "no pipeline")
             progress(title)
-            pipelines = prepare(ROWS[name], keyspace, depth, options.clients, 0)
-            with servers[0].client() as client:
-                plan = Plan(pipelines.prepared, checked_call(client, pipelines.samples[0]) * pipelines.sequences, b"")
-            with ExitStack() as loads:
-                processes = -(-len(cpus) // SHARDS_PER_LOAD_PROCESS)
-                setups = [Setup([server], loads.enter_context(connected_load(plan, [server.port], options.clients, processes, cpus))) for server in servers]
-                for _ in range(options.rounds):
-                    for setup in setups:
-                        setup.load.run(options.seconds / 2)  # warm-up
-                        setup.measure(options.seconds, pipelines.sequences)
+            setups = alternate(servers, prepare(ROWS[name], keyspace, depth, options.clients, 0), options)
             best = results[title] = {}
             for server, setup in zip(servers, setups):
                 best[server.name] = max(best.get(server.name, (0.0, 0.0)), (statistics.median(setup.rates), setup.percentile_ms(0.99)))
