@@ -8,7 +8,6 @@ use crate::acl::{ChannelNeed, User, Users};
 use crate::base::number::parse_i64;
 use crate::config::Config;
 use crate::keyspace::watch::WatchToken;
-use crate::mesh::fragment::ScriptClient;
 use crate::mesh::message::{Ask, ClientFilter, ClientKind, CoreAnswer};
 use crate::observe::Observatory;
 use crate::pubsub::{Subscriptions, Topic, Whereabouts};
@@ -564,7 +563,11 @@ impl Client {
     /// Whether its requests can be admitted without waiting for the results of earlier ones.
     #[inline]
     pub fn may_batch(&self) -> bool {
-        self.authenticated && self.reply_mode == ReplyMode::On && !(self.monitor | self.special)
+        let is_restricted =
+            self.monitor | self.asking | self.announcing | self.subscribed & !self.resp3;
+        self.authenticated
+            && matches!(self.reply_mode, ReplyMode::On | ReplyMode::Off)
+            && !is_restricted
     }
 
     /// Whether another core could serve it as well: it has begun nothing that its core or the shards know of.
@@ -612,33 +615,13 @@ impl Client {
         })
     }
 
-    /// The part of the client that a script on another core may read.
-    pub fn for_script(&self) -> ScriptClient {
-        ScriptClient {
-            id: self.id,
-            peer: self.peer.clone(),
-            local: self.local.clone(),
-            unix: self.unix,
-            fd: self.fd,
-            user: self.user.clone(),
-            trusted: self.trusted,
-        }
-    }
-
-    /// The client of a script that another core has sent.
-    pub fn of_script(sent: ScriptClient, now: i64, users: &Users) -> Self {
-        let ScriptClient {
-            id,
-            peer,
-            local,
-            unix,
-            fd,
-            user,
-            trusted,
-        } = sent;
-        let mut client = Client::new(id, peer, local, unix, fd, now, users);
-        (client.user, client.trusted) = (user, trusted);
-        client
+    /// A copy of what a script may learn about the client, for running it elsewhere.
+    pub fn stand_in(&self, now: i64, users: &Users) -> Box<Self> {
+        let (peer, local) = (self.peer.clone(), self.local.clone());
+        let mut client = Client::new(self.id, peer, local, self.unix, self.fd, now, users);
+        (client.user, client.trusted) = (self.user.clone(), self.trusted);
+        client.primary = self.primary;
+        Box::new(client)
     }
 
     /// Whether its user may do everything.

@@ -145,6 +145,8 @@ bits! {
         BATCHABLE = 33, "";
         /// It can allocate far more memory than its request has bytes.
         EXPANDS = 34, "";
+        /// A client command that uses nothing of its client, and whose reply depends on when it runs. In a batch it runs in a fragment.
+        IN_FRAGMENT = 35, "";
         /// Meant for the server's own use and for tests (COMMAND DOCS: `syscmd`).
         SYSTEM = 23, "";
     }

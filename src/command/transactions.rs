@@ -58,6 +58,7 @@ pub(super) const COMMANDS: &[Command] = &[
         name: "DISCARD",
         arity: Arity::Exactly(1),
         flags: Flags::NOSCRIPT
+            .and(Flags::BATCHABLE)
             .and(Flags::LOADING)
             .and(Flags::STALE)
             .and(Flags::FAST)
@@ -80,6 +81,7 @@ pub(super) const COMMANDS: &[Command] = &[
         name: "WATCH",
         arity: Arity::AtLeast(2),
         flags: Flags::NOSCRIPT
+            .and(Flags::BATCHABLE)
             .and(Flags::LOADING)
             .and(Flags::STALE)
             .and(Flags::FAST)
@@ -102,6 +104,7 @@ pub(super) const COMMANDS: &[Command] = &[
         name: "UNWATCH",
         arity: Arity::Exactly(1),
         flags: Flags::NOSCRIPT
+            .and(Flags::BATCHABLE)
             .and(Flags::LOADING)
             .and(Flags::STALE)
             .and(Flags::FAST)

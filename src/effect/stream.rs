@@ -73,6 +73,16 @@ impl<'a> Step<'a> {
     }
 }
 
+/// The beginning of a unit: its size and the database that it has selected.
+#[derive(Debug)]
+struct Savepoint {
+    bytes: usize,
+    marks: usize,
+    commands: usize,
+    asides: usize,
+    db: Option<u32>,
+}
+
 /// What a shard has done, in order.
 #[derive(Debug, Default)]
 pub struct Effects {
@@ -116,6 +126,8 @@ pub struct Effects {
     db: Option<u32>,
     /// The number of bytes and marks and the selected database before the current unit, for `take_back_unit`.
     before_unit: Option<(usize, usize, Option<u32>)>,
+    /// What a rollback keeps of the current unit, if anything.
+    savepoint: Option<Savepoint>,
     /// The copy for slot migrations, while there are any.
     tap: Option<Box<Tap>>,
 }
@@ -363,25 +375,33 @@ impl Effects {
         }
     }
 
-    /// Appends an empty part of a step to the log, between units. Recovery keeps what follows it only if the logs of all `shards`
-    /// reach their part, which orders later writes after the earlier ones on all of them.
-    pub fn fence(&mut self, number: u64, shards: &[u16]) {
-        assert!(!self.in_unit, "a fence stands between units");
-        self.append_log_only(|bytes| {
-            annotate_part(bytes, number, shards);
-            bytes.extend_from_slice(MULTI);
-            bytes.extend_from_slice(EXEC);
+    /// Notes how much of the current unit `take_back_unit` keeps: a script may be a part of a larger unit.
+    pub fn set_savepoint(&mut self) {
+        self.tap.iter_mut().for_each(|tap| tap.begin_unit());
+        self.savepoint = self.has_streamed_part().then(|| Savepoint {
+            bytes: self.bytes.len() - self.unit_from,
+            marks: self.marks.len() - self.unit_marks,
+            commands: self.unit_commands,
+            asides: self.unit_asides,
+            db: self.db,
         });
-        self.has_step = true;
     }
 
-    /// Drops the current unit, whose changes have been undone. `changes` is the number of changes before it.
+    /// Drops the current unit from the savepoint on, because its changes have been undone. `changes` is the number of changes
+    /// at the savepoint.
     pub fn take_back_unit(&mut self, changes: u64) {
         (self.changes, self.before) = (changes, changes);
         if !self.in_unit {
             return;
         }
         self.tap.iter_mut().for_each(|tap| tap.take_back_unit());
+        if let Some(kept) = self.savepoint.take() {
+            self.bytes.truncate(self.unit_from + kept.bytes);
+            self.marks.truncate(self.unit_marks + kept.marks);
+            (self.unit_commands, self.unit_asides) = (kept.commands, kept.asides);
+            self.db = kept.db;
+            return;
+        }
         match self.before_unit.take() {
             Some((bytes, marks, db)) => {
                 (self.unit_from, self.unit_marks, self.db) = (bytes, marks, db);

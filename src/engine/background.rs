@@ -1,4 +1,7 @@
 //! What a core does between requests: expiry, freeing, timeouts, limits. All of it is incremental.
+//!
+//! It takes one step in each turn. When turns are long or the shard is lent, it takes as many as fit into a share of the time since
+//! it last had the shard.
 
 use crate::base::clock::ticks;
 use crate::config::BufferLimits;
@@ -15,8 +18,16 @@ use crate::engine::request::long_input::free_orphans;
 
 /// After this long without input from the client, its unused input buffer is freed (as in Redis).
 const INPUT_IDLE_MS: i64 = 2000;
+/// How long a tick waits for the shard.
+const TICK_DELAY_MS: i64 = 20;
 /// Connections checked in one tick.
 const CRON_CONNECTIONS: usize = 256;
+
+/// Background work is caught up when it has not had the shard for this long.
+const CATCH_UP_NS: u64 = 1_000_000;
+/// It may then run for this fraction of that time, which makes a quarter of all time, and at most for `BURST_MAX_NS`.
+const SHARE_DIVISOR: u64 = 3;
+const BURST_MAX_NS: u64 = 20_000_000;
 
 /// When the core does its regular work.
 #[derive(Default)]
@@ -31,6 +42,8 @@ pub(super) struct Cron {
     has_idle_client: bool,
     /// Bytes received and sent by clients up to the last tick.
     traffic: u64,
+    /// Clock ticks when background work last had the shard.
+    pub maintained: u64,
 }
 
 impl Cron {
@@ -144,21 +157,31 @@ impl Core {
             || self.rewriting.is_synced()
     }
 
-    /// Does a bounded piece of background work.
-    pub(crate) fn between_requests(&mut self) {
-        if let Some(shard) = &mut self.cx.shard
-            && shard.has_garbage()
+    /// Whether background work that this core keeps track of waits for the shard.
+    pub(crate) fn awaits_shard(&self) -> bool {
+        self.cx.shard.is_none()
+            && (self.expiry.is_pressing()
+                || self.memory.has_waiting()
+                || !self.long_replies.is_empty())
+    }
+
+    /// Gives background work its share, if it has not run for a while. Called between inputs, and before the shard is lent.
+    #[inline]
+    pub(crate) fn catch_up(&mut self) {
+        let waited = self.cx.clock.last().saturating_sub(self.cx.cron.maintained);
+        if self.cx.observatory.scale.ns(waited) >= CATCH_UP_NS
+            && self.cx.shard.is_some()
+            && !self.cx.scripting.runs()
         {
-            shard.free_between_requests();
+            self.cx.refresh_clock();
+            self.between_requests();
         }
-        if self
-            .cx
-            .shard
-            .as_ref()
-            .is_some_and(|shard| shard.walk().is_some())
-        {
-            self.saving
-                .continue_scan(&mut self.cx, &mut self.clients.connections);
+    }
+
+    /// Takes one step of each kind of incremental work. Returns whether any has more to do.
+    fn step_background(&mut self) -> bool {
+        if let Some(shard) = self.cx.shard.as_mut().filter(|it| it.has_garbage()) {
+            shard.free_between_requests();
         }
         if transfer::has_work(&self.cx) {
             transfer::step(self);
@@ -166,13 +189,41 @@ impl Core {
         if !self.long_replies.is_empty() {
             self.continue_long_replies();
         }
+        if self.expiry.is_pressing() {
+            self.expire_some();
+        }
+        if self.migrations.copies() || self.target_links.has_answers() {
+            self.continue_migrations();
+        }
+        self.memory.memory_tick(&mut self.cx, &mut self.clients);
+        self.cx.shard.as_ref().is_some_and(|shard| {
+            shard.has_garbage()
+                || self.expiry.is_pressing()
+                || self.memory.is_pressing()
+                || self.migrations.copies()
+                || !self.long_replies.is_empty()
+        }) || transfer::has_work(&self.cx)
+    }
+
+    /// Does the background work that is due.
+    pub(crate) fn between_requests(&mut self) {
+        let (start, scale) = (ticks(), self.cx.observatory.scale);
+        let waited = start.saturating_sub(self.cx.cron.maintained);
+        if self
+            .cx
+            .shard
+            .as_ref()
+            .is_some_and(|shard| shard.walk().is_some())
+        {
+            self.saving
+                .continue_scan(&mut self.cx, &mut self.clients.connections, waited);
+        }
         let (now, cx) = (self.cx.clock.steady_ms(), &mut self.cx);
         if self.defrag.is_due(now) {
             let keyspace = cx.shard.as_mut().map(|shard| &mut shard.keyspace);
             self.defrag
                 .run(cx.index, keyspace, &cx.config, &cx.observatory, now);
         }
-        self.memory.memory_tick(&mut self.cx, &mut self.clients);
         limit_tracking(&mut self.cx);
         if self.clients.memory.are_limited() {
             self.clients.limit_clients(&mut self.cx);
@@ -182,7 +233,13 @@ impl Core {
         if self.cx.index == 0 && rewrites.is_due() && !saves.is_saving() {
             self.cx.cron.next_ms = self.cx.clock.steady_ms(); // a rewrite was requested, and its client may be watching INFO
         }
-        if self.cx.clock.steady_ms() >= self.cx.cron.next_ms {
+        // Much of a tick needs the shard, so it waits a while for one that is lent.
+        let delay_ms = if self.cx.shard.is_some() {
+            0
+        } else {
+            TICK_DELAY_MS
+        };
+        if self.cx.clock.steady_ms() >= self.cx.cron.next_ms + delay_ms {
             let begun = ticks();
             self.tick();
             let ns = self.cx.ns_since(begun);
@@ -195,12 +252,9 @@ impl Core {
             self.cx.cron.traffic = traffic_now(&self.cx);
             self.cx.cron.next_ms = self.cx.clock.steady_ms() + interval;
             tick_at_end_of_pause(&mut self.cx);
-        } else if self.expiry.is_pressing() {
-            self.expire_some();
         }
-        if self.migrations.copies() || self.target_links.has_answers() {
-            self.continue_migrations();
-        }
+        let until = start + (waited / SHARE_DIVISOR).min(scale.ticks(BURST_MAX_NS));
+        while self.step_background() && ticks() < until {}
         if self.rewriting.is_synced() {
             let held = self.rewriting.finish_switch(&mut self.cx, &mut self.aof);
             self.release_shards(held);
@@ -208,7 +262,9 @@ impl Core {
         if !self.cx.due_tasks.is_empty() {
             self.start_all_shards_tasks();
         }
-        if let Some(shard) = self.cx.shard.take() {
+        if let Some(mut shard) = self.cx.shard.take() {
+            (shard.maintained_ms, self.cx.cron.maintained) = (self.cx.clock.steady_ms(), ticks());
+            self.cx.clock.restart(self.cx.cron.maintained);
             self.restore_home(shard); // a deletion may be what a blocked client waits for
         }
     }

@@ -60,6 +60,8 @@ pub(crate) struct Context {
     pub clock: Clock,
     pub cron: Cron,
     pub round: round::Round,
+    /// Exclusive batches for which this core has brought the last shard, and which it therefore runs.
+    pub gathered: Vec<Arc<Transaction>>,
     /// Tasks that start at the end of the turn.
     pub due_tasks: Vec<AllShardsTask>,
     /// Tasks that start when the load in progress has ended.
@@ -100,6 +102,7 @@ impl Context {
             clock: Clock::new(),
             cron: Cron::default(),
             round: round::Round::default(),
+            gathered: Vec::new(),
             due_tasks: Vec::new(),
             tasks_after_loading: Vec::new(),
             polls_again: false,
@@ -162,6 +165,15 @@ impl Context {
     pub fn send(&mut self, core: usize, message: CoreMessage) {
         self.links.core(core).mail(message);
         self.wake(core);
+    }
+
+    /// Called by the last participant of a transaction: tells the core that continues it.
+    pub fn on_complete(&mut self, transaction: Arc<Transaction>) {
+        if transaction.runs_anywhere() {
+            self.gathered.push(transaction);
+        } else if transaction.home != self.index {
+            self.send(transaction.home, CoreMessage::Complete);
+        }
     }
 
     /// Sends a message to every other data core.

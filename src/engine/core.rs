@@ -206,17 +206,25 @@ impl Core {
 
     /// Sends, receives and runs work of other cores in the middle of a turn.
     pub(crate) fn exchange_now(&mut self) {
+        if has_mail(&self.cx) {
+            self.take_mail();
+        }
         self.schedule();
         self.take_from_cores();
+        self.send_to_cores();
+        if self.exchange.are_replies_due(&self.cx) {
+            self.send_replies();
+        }
+        self.cx.ring.submit();
+    }
+
+    /// Logs the changes so far, and sends what waits for other cores.
+    pub(crate) fn send_to_cores(&mut self) {
         self.log_changes();
         self.flush_outgoing();
         self.aof.send_logged_mails(&mut self.cx);
         self.clients.take_served(&mut self.cx);
         self.clients.flush_pushes(&mut self.cx);
-        if self.exchange.are_replies_due(&self.cx) {
-            self.send_replies();
-        }
-        self.cx.ring.submit();
     }
 
     /// Runs what is due: timeouts, requests that have waited, background work, and the next transactions.
@@ -228,12 +236,13 @@ impl Core {
         self.between_requests();
         self.cx.publish();
         if self.cx.shards > 1 {
-            self.release_kept_shards();
             self.schedule();
             self.run_inbound(); // fragments for this core's own shard
             self.finish_committed();
-            self.release_kept_shards(); // a script that has restarted may have borrowed them
             self.aof.send_logged_mails(&mut self.cx);
+        } else if self.exchange.has_inbound() || self.exchange.has_outgoing() {
+            self.run_inbound(); // a script that has arrived while the only shard was away
+            self.send_to_cores();
         } else if self.transactions.all().next().is_some() {
             self.run_postponed();
         }
@@ -246,6 +255,7 @@ impl Core {
         self.clients.take_served(&mut self.cx);
         self.aof.flush_home(&mut self.cx);
         self.aof.end_round(&mut self.cx);
+        self.pass_on();
         if self.aof.has_pending_output(&self.cx) {
             self.clients.flush_pushes(&mut self.cx);
             self.gate_output();

@@ -7,6 +7,8 @@
 //!
 //! Backpressure bounds the excess: beyond a tolerance, commands wait. They are refused only when no key is left to evict.
 
+use std::ops::DerefMut;
+
 use crate::base::allocator::Allocation;
 use crate::base::clock::ticks;
 use crate::mesh::message::CoreMessage;
@@ -94,6 +96,8 @@ pub(crate) struct Memory {
     /// Connections whose command waits for memory.
     waiting: Vec<u32>,
     resample_at_ms: i64,
+    /// Counts the attempts to evict from held shards.
+    turn: usize,
 }
 
 impl Default for Memory {
@@ -108,6 +112,7 @@ impl Default for Memory {
             has_delegated: false,
             waiting: Vec::new(),
             resample_at_ms: 0,
+            turn: 0,
         }
     }
 }
@@ -158,21 +163,31 @@ impl Memory {
         self.room
     }
 
-    /// Makes room on a held shard for a command that cannot wait. False if memory is used up and no key can be evicted.
+    /// Makes room on the held shards for a command that cannot wait. False if memory is used up and no key can be evicted.
     #[cold]
     pub fn make_room_on(
         &mut self,
         cx: &mut Context,
         clients: &mut Clients,
-        shard: &mut Shard,
+        held: &mut [impl DerefMut<Target = Shard>],
     ) -> bool {
         let margin = (cx.config.maxmemory / EMERGENCY_DIVISOR).max(self.tolerance.bytes_min);
         let emergency = self.tolerance.bytes.saturating_add(margin);
+        let (count, mut fruitless) = (held.len(), 0);
         loop {
+            // The shards take turns, and each evicts only keys that are cold for the whole server.
+            self.turn = self.turn.wrapping_add(1);
+            let shard: &mut Shard = &mut held[self.turn % count];
+            cx.publish_shard(shard);
             let evicted = shard.stats.evicted;
             self.enforce(cx, clients, Some(shard), emergency);
+            fruitless = if shard.stats.evicted == evicted {
+                fruitless + 1
+            } else {
+                0
+            };
             // This ends soon: the excess beyond the tolerance is what the last commands have allocated.
-            if self.room != Room::Later || shard.stats.evicted == evicted {
+            if self.room == Room::Enough || fruitless == count {
                 return self.room != Room::Nothing;
             }
         }

@@ -118,17 +118,10 @@ impl Core {
                 waiter,
                 reply,
             } => self.clients.on_served(&mut self.cx, place, waiter, reply),
-            CoreMessage::LongReply { from, part, bytes } => {
-                self.on_long_reply(usize::from(from), part, bytes);
-            }
+            CoreMessage::LongReply { part, bytes } => self.on_long_reply(part, bytes),
             CoreMessage::Complete | CoreMessage::Evict => {} // looked at every turn
             CoreMessage::Push(pushes) => self.clients.on_pushes(&mut self.cx, pushes),
-            CoreMessage::Counted(counts) => {
-                for (place, receivers) in counts {
-                    self.clients.on_counted(&mut self.cx, place, receivers);
-                }
-            }
-            CoreMessage::InvalidationAck(places) => self.clients.outbox.acks.receive(places),
+            CoreMessage::PushAck(places) => self.clients.outbox.acks.receive(places),
             CoreMessage::Audience {
                 from,
                 number,

@@ -8,7 +8,7 @@ use crate::command::client::{Context as Invocation, FinishFn};
 use crate::command::table::Registered;
 use crate::mesh::Place;
 use crate::mesh::control_message::{ControlAsk, ControlMessage, FailoverOrder};
-use crate::mesh::message::{Ask, CoreAnswer, CoreAsk, CoreMessage};
+use crate::mesh::message::{Ask, ClientsAsk, CoreAnswer, CoreAsk, CoreMessage};
 use crate::net::{Awaited, Connection};
 use crate::resp::Reply;
 use crate::resp::request::{Args, OwnedArgs};
@@ -52,10 +52,10 @@ impl Questions {
     }
 
     /// Asks every data core. This core's answer arrives as a message too, once the connection is back in its place.
-    fn ask_cores(&mut self, cx: &mut Context, place: Place, ask: &CoreAsk) {
+    fn ask_cores(&mut self, cx: &mut Context, place: Place, first: usize, ask: &CoreAsk) {
         let from = cx.index as u16;
         for core in 0..cx.shards {
-            let (ticket, ask) = (self.ticket(place, core), ask.clone());
+            let (ticket, ask) = (self.ticket(place, first + core), ask.clone());
             cx.send(core, CoreMessage::Ask { from, ticket, ask });
         }
     }
@@ -65,6 +65,17 @@ impl Questions {
         let (from, ticket) = (cx.index as u16, self.ticket(place, answer));
         cx.links
             .tell_control(ControlMessage::Ask { from, ticket, ask });
+    }
+
+    /// Asks all cores that have clients. The indexes of their answers begin at `first`.
+    fn ask_clients(&mut self, cx: &mut Context, place: Place, first: usize, ask: ClientsAsk) {
+        self.ask_control(
+            cx,
+            place,
+            first + cx.shards,
+            ControlAsk::Clients(ask.clone()),
+        );
+        self.ask_cores(cx, place, first, &CoreAsk::Clients(ask));
     }
 
     fn ticket(&mut self, place: Place, answer: usize) -> u64 {
@@ -98,8 +109,8 @@ impl Core {
             self.cx.counters().blocked.add(1);
         }
         let expected = match ask {
-            Ask::Cores(_) => self.cx.shards,
-            Ask::Clients(_) => self.cx.shards + 1,
+            Ask::Cores(_) => self.cx.shards * requests.len(),
+            Ask::Clients(_) => (self.cx.shards + 1) * requests.len(),
             Ask::Control(_) => 1,
         };
         let pending = Pending::Answers {
@@ -112,13 +123,8 @@ impl Core {
         };
         self.transactions.wait(place.index, pending);
         match ask {
-            Ask::Cores(ask) => self.questions.ask_cores(&mut self.cx, place, &ask),
-            Ask::Clients(ask) => {
-                let (control, last) = (ControlAsk::Clients(ask.clone()), self.cx.shards);
-                self.questions.ask_control(&self.cx, place, last, control);
-                self.questions
-                    .ask_cores(&mut self.cx, place, &CoreAsk::Clients(ask));
-            }
+            Ask::Cores(ask) => self.questions.ask_cores(&mut self.cx, place, 0, &ask),
+            Ask::Clients(ask) => self.questions.ask_clients(&mut self.cx, place, 0, ask),
             Ask::Control(ask) => {
                 if matches!(
                     ask,
@@ -130,6 +136,27 @@ impl Core {
                     self.aof.flush_home(&mut self.cx); // the answer counts what this turn has done so far
                 }
                 self.questions.ask_control(&self.cx, place, 0, ask);
+            }
+        }
+    }
+
+    /// Asks the same cores one question for each request.
+    pub(crate) fn ask_each(
+        &mut self,
+        connection: &mut Connection,
+        mut asks: Vec<Ask>,
+        requests: Vec<Asked>,
+    ) {
+        self.ask(connection, asks.remove(0), requests, None);
+        let (shards, place, cx) = (self.cx.shards, connection.place, &mut self.cx);
+        for (index, ask) in (1..).zip(asks) {
+            match ask {
+                Ask::Cores(ask) => self.questions.ask_cores(cx, place, index * shards, &ask),
+                Ask::Clients(ask) => {
+                    self.questions
+                        .ask_clients(cx, place, index * (shards + 1), ask)
+                }
+                Ask::Control(_) => unreachable!("the control core groups its own answers"),
             }
         }
     }
@@ -240,9 +267,15 @@ impl Core {
         mut answers: Vec<CoreAnswer>,
         asked: u64,
     ) -> Vec<u8> {
-        let answers = match &mut answers[..] {
+        let answers: Vec<_> = match &mut answers[..] {
             [CoreAnswer::Each(each)] => each.drain(..).map(|answer| vec![answer]).collect(),
-            _ => vec![answers],
+            _ => {
+                let (each, mut answers) = (answers.len() / requests.len(), answers.into_iter());
+                requests
+                    .iter()
+                    .map(|_| answers.by_ref().take(each).collect())
+                    .collect()
+            }
         };
         assert_eq!(answers.len(), requests.len(), "each request has an answer");
         // Together they took as long as one, so each counts with its share, and none looks slow.

@@ -6,6 +6,7 @@
 
 use std::time::Duration;
 
+use crate::base::clock::ticks;
 use crate::mesh::Waiting;
 use crate::shard::Shard;
 
@@ -19,6 +20,7 @@ const SLEEP_MAX: Duration = Duration::from_millis(1000);
 impl Core {
     /// Submits operations to the kernel, waits for an event if there is nothing to do, and starts the next turn.
     pub(crate) fn submit_and_collect(&mut self) {
+        let had_shard = self.cx.shard.is_some();
         let limit = (!self.has_work()).then(|| self.sleep_limit());
         let limit = limit.filter(|_| self.park());
         self.cx.counters().sleeps.add(limit.is_some().into());
@@ -26,6 +28,9 @@ impl Core {
         if limit.is_some() {
             self.cx.link().sleep.awake();
             self.reclaim_shard();
+            if had_shard {
+                self.cx.cron.maintained = ticks(); // no background work has waited meanwhile
+            }
         }
         self.begin_turn();
     }
@@ -36,20 +41,19 @@ impl Core {
         let awaited = [
             self.exchange.awaited_commit(),
             self.aof.awaited_commit(),
-            self.transactions.awaited_commit(),
+            self.transactions.awaited_commit(&self.cx),
         ];
         let awaited = awaited.into_iter().flatten().min();
         std::mem::take(&mut self.cx.polls_again)
             || may_run && has_shard && self.exchange.has_inbound()
             || may_run && (has_shard || self.cx.gates.busy) && self.clients.connections.ready() > 0
             || self.cx.reserved_shard.is_some()
-            || self.transactions.keeps_shards()
             || self.has_background_work()
             || self.clients.has_pushes()
             // The only shard may be lent for long, to a thread that reads files.
             || self.transactions.has_new() && (self.cx.shards > 1 || has_shard)
             // This core may have been the last to arrive, after it looked for complete transactions.
-            || self.transactions.has_complete(&self.cx.links.commits)
+            || self.transactions.has_complete(&self.cx)
             || self.exchange.has_outgoing()
             || !self.completions.is_empty()
             || self.cx.mail.has_postponed()
@@ -99,7 +103,8 @@ impl Core {
         }
         let stalled = self.exchange.has_inbound()
             || self.clients.connections.ready() > 0
-            || self.cx.mail.has_deferred();
+            || self.cx.mail.has_deferred()
+            || self.awaits_shard();
         let keeps_shard = !self.cx.config.borrow && shard.is_some();
         let exchange = &mut self.exchange;
         let quiet = link.sleep.park(

@@ -31,6 +31,8 @@ const FUTILE: u64 = 100;
 const BACKOFF_MS: i64 = 60_000;
 /// The pause when the shard is lent at the time of a slice.
 const RETRY_NS: u64 = 1_000_000;
+/// The longest delay for which a slice makes up.
+const LATE_MAX_NS: u64 = 50_000_000;
 
 /// Active defragmentation of one core's shard.
 #[derive(Default)]
@@ -148,7 +150,14 @@ impl Pass {
         };
         let (keys, relocator) = (&mut self.keys, &mut self.relocator);
         let (hits, misses) = (relocator.hits, relocator.misses);
-        let slice = scale.ticks(config.active_defrag_cycle_us * 1000);
+        // A slice that long requests have delayed makes up for its share of the delay.
+        let late = if self.due == 0 {
+            0
+        } else {
+            (start - self.due).min(scale.ticks(LATE_MAX_NS))
+        };
+        let owed = late * effort / 100;
+        let slice = scale.ticks(config.active_defrag_cycle_us * 1000) + owed;
         let (is_done, spent) = loop {
             relocator.set_budget(config.active_defrag_max_scan_fields);
             let is_done = keys.step(keyspace, relocator);
@@ -158,7 +167,9 @@ impl Pass {
             }
         };
         // The thread may have been preempted, which must not stretch the pause without limit.
-        let charged = spent.min(slice + scale.ticks(RETRY_NS));
+        let charged = spent
+            .min(slice + scale.ticks(RETRY_NS))
+            .saturating_sub(owed);
         self.due = start + spent + charged * (100 - effort) / effort;
         counters.defrag_hits.add(relocator.hits - hits);
         counters.defrag_misses.add(relocator.misses - misses);

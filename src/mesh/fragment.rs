@@ -1,13 +1,17 @@
-//! A fragment: the requests of one connection for one shard, and later their replies.
+//! A fragment: requests of one connection that travel together, and later their replies.
+//!
+//! Usually they are all for one shard. A *sequential* fragment has all requests of its batch, for any shards, and goes wherever the
+//! next one has to run.
 
+use std::any::Any;
 use std::ops::Range;
 use std::sync::Arc;
 
 use smallvec::SmallVec;
 
-use crate::acl::User;
 use crate::keyspace::blocked::Waiter;
 use crate::keyspace::watch::WatchToken;
+use crate::pubsub::Outgoing;
 use crate::resp::Lent;
 use crate::resp::request::{APART_FROM, Args, Caller, Key, KeyHash, Span};
 use crate::structures::entry::Text;
@@ -26,10 +30,28 @@ pub enum Envelope {
 /// See the module documentation.
 #[derive(Default)]
 pub struct Fragment {
-    /// The connection, on its home core.
+    /// The core of the connection, and its place there.
+    pub home: u16,
+    /// See `home`.
     pub place: Place,
-    /// The client that sent the requests.
+    /// Its index within the batch.
+    pub index: u16,
+    /// The core to which `home` has sent it, until it is back.
+    pub sent_to: Option<u16>,
+    /// The client as of the last request.
     pub caller: Caller,
+    /// The client as it was before each change within the batch, such as SELECT.
+    earlier_callers: Vec<Caller>,
+    /// If it is sequential: the shards of all its requests, ascending.
+    pub shards: SmallVec<[u16; 16]>,
+    /// Its requests say which shard they need.
+    pub is_sequential: bool,
+    /// Its remaining requests run on the exclusive path, because one of them needs several shards.
+    pub needs_several: bool,
+    /// It has a function with library state, of which each core has its own copy.
+    pub stays_home: bool,
+    /// The client tracks keys, and gets the invalidations itself.
+    pub is_tracked: bool,
     /// Transactions up to this sequence number must run on the shard first ([`Links::barrier`](super::Links::barrier)).
     pub barrier: u64,
     /// The requests in order.
@@ -42,12 +64,16 @@ pub struct Fragment {
     apart: Vec<Text>,
     /// The ranges of requests that belong to an EXEC.
     pub execs: Vec<ExecUnit>,
+    /// The index of each WATCH, with the client's token.
+    pub watches: Vec<(usize, Arc<WatchToken>)>,
     /// Some request may write.
     pub writes: bool,
     /// Some request may run long, so the shard's own core should run it.
     pub is_slow: bool,
-    /// The client as scripts see it, if there is a script among the requests.
-    pub script_client: Option<Box<ScriptClient>>,
+    /// The work of its scripts, in units of a short one.
+    pub scripts: usize,
+    /// A stand-in for the client, if a request needs one. Its type belongs to a higher module.
+    pub client: Option<Box<dyn Any + Send>>,
     /// If there are monitors: the client's description for their lines.
     pub shown: Option<String>,
     /// Replies beyond this many bytes exceed a limit of the client.
@@ -67,13 +93,13 @@ pub struct Fragment {
     pub commit: u64,
     /// Clock ticks spent on requests that are shares of a larger one, which the home core counts.
     pub share_ticks: u64,
-    /// The only request, a script, needs other shards and has to start again with all.
-    pub starts_again: bool,
+    /// Published messages, which are sent when the batch has committed.
+    pub published: Vec<Outgoing>,
     /// Slow commands, for the slow log. The home core writes it, since it knows the client.
     pub slow: Vec<SlowRun>,
     /// The last request has blocked its client, and has no reply yet.
     pub blocked: Option<Arc<Waiter>>,
-    /// Cores whose clients cache keys that the requests have changed, and have been notified.
+    /// Cores that have been sent invalidations or messages of these requests, and have to acknowledge them.
     pub ack_cores: SmallVec<[u16; 4]>,
 }
 
@@ -114,30 +140,13 @@ pub struct ExecUnit {
     pub is_whole: bool,
     /// The client's watch. If it is broken, the reply is null.
     pub watch: Option<Box<Watch>>,
+    /// One of its scripts may turn out to need other shards. Then the whole EXEC is rolled back.
+    pub may_retry: bool,
     /// The lines that monitors get for EXEC itself, after those of its commands.
     pub shown: Vec<u8>,
 }
 
-/// What a script may ask about its client when it runs on another core.
-#[derive(Clone, Debug)]
-pub struct ScriptClient {
-    /// The client's number.
-    pub id: u64,
-    /// `ip:port` of the peer.
-    pub peer: String,
-    /// `ip:port` of this end.
-    pub local: String,
-    /// Whether it has come over a unix socket.
-    pub unix: bool,
-    /// Its socket.
-    pub fd: i32,
-    /// Its user.
-    pub user: Arc<User>,
-    /// Whether this user may do everything.
-    pub trusted: bool,
-}
-
-/// A watch whose keys are all on the receiver's shard. It ends there, with the EXEC: if a separate message ended it, that could
+/// A watch whose keys are all on the shards of its EXEC. It ends there, with the EXEC: if a separate message ended it, that could
 /// arrive before the EXEC, and a change in between would go unnoticed.
 #[derive(Clone, Debug)]
 pub struct Watch {
@@ -146,6 +155,11 @@ pub struct Watch {
     /// Database and key.
     pub keys: Vec<(u32, Box<[u8]>)>,
 }
+
+/// The shard of a request without keys.
+pub const ANY_SHARD: u16 = u16::MAX;
+/// The shard of a request that needs several at once.
+pub const SEVERAL_SHARDS: u16 = u16::MAX - 1;
 
 /// One request within a fragment.
 #[derive(Clone, Copy, Debug)]
@@ -156,6 +170,10 @@ pub struct FragmentRequest {
     key: u8,
     /// For one shard's share of a request such as MGET: the distance between its keys, all of which are hashed. Otherwise zero.
     step: u8,
+    /// In a sequential fragment: its shard, [`ANY_SHARD`] or [`SEVERAL_SHARDS`].
+    pub shard: u16,
+    /// Index in `earlier_callers`; one beyond them for the last caller.
+    caller: u16,
     keys_from: u32,
     spans_from: u32,
     spans_to: u32,
@@ -195,9 +213,50 @@ impl Fragment {
         self.lent.clear();
         self.slow.clear();
         self.ack_cores.clear();
-        (self.script_client, self.shown, self.blocked) = (None, None, None);
-        (self.writes, self.is_over_budget, self.starts_again) = (false, false, false);
-        (self.commit, self.share_ticks, self.is_slow) = (0, 0, false);
+        self.earlier_callers.clear();
+        self.shards.clear();
+        self.watches.clear();
+        self.published = Vec::new();
+        (self.client, self.shown, self.blocked) = (None, None, None);
+        (self.writes, self.is_over_budget, self.is_slow) = (false, false, false);
+        (self.is_sequential, self.needs_several, self.stays_home) = (false, false, false);
+        (self.commit, self.share_ticks, self.scripts) = (0, 0, 0);
+    }
+
+    /// Sets the client for the requests that are added from now on.
+    pub fn change_caller(&mut self, caller: Caller) {
+        let earlier = std::mem::replace(&mut self.caller, caller);
+        self.earlier_callers.push(earlier);
+    }
+
+    /// The client as of a request.
+    #[inline]
+    pub fn caller_of(&self, request: &FragmentRequest) -> Caller {
+        let earlier = self.earlier_callers.get(usize::from(request.caller));
+        *earlier.unwrap_or(&self.caller)
+    }
+
+    /// The requests that have not run.
+    #[inline]
+    pub fn remaining(&self) -> &[FragmentRequest] {
+        &self.requests[self.ends.len()..]
+    }
+
+    /// The shard on which a sequential fragment continues; `None` if it needs several, or has no request left.
+    pub fn next_shard(&self) -> Option<u16> {
+        let mut shards = self.remaining().iter().map(|request| request.shard);
+        let first = shards.find(|shard| *shard != ANY_SHARD);
+        let is_single = !self.needs_several && !self.remaining().is_empty();
+        is_single.then(|| first.unwrap_or(self.home))
+    }
+
+    /// The index of the first request from `first` on that needs another shard than this one, or the number of requests.
+    pub fn end_of_run_from(&self, first: usize, shard: usize) -> usize {
+        if !self.is_sequential {
+            return self.requests.len();
+        }
+        let is_here = |it: &&FragmentRequest| it.shard == shard as u16 || it.shard == ANY_SHARD;
+        first + self.requests[first..].iter().take_while(is_here).count()
     }
 
     /// The number of requests up to the last one that is part of a command or EXEC for several shards. They run at one time.
@@ -229,10 +288,17 @@ impl Fragment {
             command,
             key: hashed.map_or(0, |(index, _)| index as u8),
             step: 0,
+            shard: ANY_SHARD,
+            caller: self.earlier_callers.len() as u16,
             keys_from,
             spans_from,
             spans_to: self.spans.len() as u32,
         });
+    }
+
+    /// Adds another key of the last request, only so that it is prefetched.
+    pub fn add_prefetch(&mut self, key: KeyHash) {
+        self.keys.push(key);
     }
 
     /// Appends a request without keys as this shard's share of it.
@@ -250,6 +316,8 @@ impl Fragment {
             command,
             key: 1,
             step,
+            shard: ANY_SHARD,
+            caller: self.earlier_callers.len() as u16,
             keys_from: self.keys.len() as u32,
             spans_from,
             spans_to: spans_from + 1,
@@ -320,7 +388,7 @@ impl Fragment {
     #[inline(always)]
     pub fn args(&self, request: &FragmentRequest) -> Args<'_> {
         let spans = &self.spans[request.spans_from as usize..request.spans_to as usize];
-        let args = Args::new(&self.bytes, spans, self.caller).with_apart(&self.apart);
+        let args = Args::new(&self.bytes, spans, self.caller_of(request)).with_apart(&self.apart);
         match self.key(request) {
             Some(_) if request.is_share() => {
                 args.with_keys(&self.keys[request.keys_from as usize..], request.step)
@@ -351,7 +419,7 @@ impl Fragment {
 
     /// The number of key accesses, as an estimate of the work.
     pub fn weight(&self) -> usize {
-        self.requests.len().max(self.keys.len())
+        self.requests.len().max(self.keys.len()) + 4 * self.scripts
     }
 
     /// Takes the long arguments that have not become values of keys, once all requests have run.
@@ -365,13 +433,19 @@ impl Fragment {
         prefetch_start(std::slice::from_ref(self));
     }
 
-    /// Prefetches its first requests; if there are many, the CPU prefetches the rest by itself.
+    /// Prefetches its next requests; if there are many, the CPU prefetches the rest by itself.
     #[inline]
     pub fn prefetch_requests(&self) {
-        prefetch_start(&self.keys);
-        prefetch_start(&self.requests);
-        prefetch_start(&self.spans);
-        prefetch_start(&self.bytes);
+        if self.ends.is_empty() {
+            prefetch_start(&self.keys);
+            prefetch_start(&self.requests);
+            prefetch_start(&self.spans);
+            prefetch_start(&self.bytes);
+        } else {
+            prefetch_lines(self.remaining(), 2);
+            prefetch_spare(&self.out, 0);
+            prefetch_spare(&self.ends, 0);
+        }
     }
 
     /// Prefetches the arguments of about `keys` keys from request `first` on, and the index of as many after them.

@@ -14,6 +14,7 @@ use super::ring::{Receiver, Sender, channel};
 use super::sleep::Sleep;
 use super::sync::{AtomicBool, AtomicU64, AtomicUsize, Ordering, fence, lock};
 use super::time::SharedTime;
+use super::waiters::CrossShardWaiters;
 
 /// What the queues of the shards hold.
 pub trait Sequenced: Clone {
@@ -26,9 +27,9 @@ pub trait Sequenced: Clone {
     /// Whether it is split, and its fragments must use the same time.
     fn fixes_time(&self) -> bool;
 
-    /// Called once, in the global order and before any participant sees it, with its sequence number, the barrier before it, and
+    /// Called once, in the global order and before any participant sees it, with its sequence number and
     /// the time that it shares with its neighbors in that order.
-    fn on_sequenced(&self, sequence: u64, barrier: u64, time: &Arc<SharedTime>, commits: &Commits);
+    fn on_sequenced(&self, sequence: u64, time: &Arc<SharedTime>, commits: &Commits);
 }
 
 /// One core as seen by the others. `S` is what its parking slot holds, `T` what is scheduled on it, `M` what it gets as mail.
@@ -122,6 +123,11 @@ impl<S, T, M> CoreLink<S, T, M> {
         self.first_sequence.load(Ordering::SeqCst) > barrier
     }
 
+    /// The sequence number of the first transaction in the queue; `u64::MAX` if there is none.
+    pub fn first_sequence(&self) -> u64 {
+        self.first_sequence.load(Ordering::SeqCst)
+    }
+
     /// The next transaction for this core's shard; it stays the first until `unschedule`.
     pub fn first_scheduled(&self) -> Option<T>
     where
@@ -170,16 +176,6 @@ pub fn rings<T: Send>(cores: usize, capacity: usize) -> Vec<RingEnds<T>> {
 #[derive(Debug, Default)]
 #[repr(align(128))]
 struct Padded<T>(T);
-
-/// Counts the blocked clients that could observe the order in which the fragments of a split transaction run.
-#[derive(Debug, Default)]
-#[repr(align(128))]
-pub struct CrossShardWaiters {
-    /// Those that wait for the first of several keys.
-    pub selecting: AtomicUsize,
-    /// Those that move an element to another shard.
-    pub moving: AtomicUsize,
-}
 
 /// All cores and their links.
 pub struct Links<S, T> {
@@ -303,7 +299,7 @@ impl<S, T: Sequenced> Links<S, T> {
                 #[cfg(test)]
                 crate::base::sim_scheduler::count_serial(transaction.participants().len());
                 *order += 1;
-                transaction.on_sequenced(*order, barrier, time, &self.commits);
+                transaction.on_sequenced(*order, time, &self.commits);
                 if transaction.is_split() {
                     barrier = *order;
                 }
@@ -358,7 +354,7 @@ mod tests {
             false
         }
 
-        fn on_sequenced(&self, _: u64, _: u64, _: &Arc<SharedTime>, _: &Commits) {}
+        fn on_sequenced(&self, _: u64, _: &Arc<SharedTime>, _: &Commits) {}
     }
 
     #[test]

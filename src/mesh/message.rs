@@ -85,8 +85,6 @@ pub enum CoreMessage {
     },
     /// A long reply to a request of the receiver, whose batch was returned without it.
     LongReply {
-        /// The core that has run the request.
-        from: u16,
         /// The request with its reply.
         part: Box<Fragment>,
         /// Bytes of that reply, which count for its client from now on.
@@ -98,10 +96,8 @@ pub enum CoreMessage {
     Evict,
     /// Messages to clients of the receiver, in order.
     Push(Vec<Push>),
-    /// Connections of the receiver whose PUBLISH has been delivered on all cores, with the numbers of receivers.
-    Counted(Vec<(Place, usize)>),
-    /// Connections of the receiver that have changed keys: clients of the sender that cache these have been notified.
-    InvalidationAck(Vec<Place>),
+    /// The sender has passed on the pushes that these connections of the receiver have caused.
+    PushAck(Vec<Place>),
     /// Changes of the subscriptions and tracked keys of another core's clients, for the receiver's shard.
     Audience {
         /// That core.
@@ -228,12 +224,7 @@ pub struct Have {
 #[derive(Clone, Debug)]
 pub enum Push {
     /// To all subscribers of the receiving core.
-    Publication {
-        /// The message.
-        publication: Arc<Publication>,
-        /// The core and the connection that wait for the number of receivers.
-        asker: Option<(u16, Place)>,
-    },
+    Publication(Arc<Publication>),
     /// To one client: keys are no longer valid.
     Invalidation {
         /// The client.
@@ -242,12 +233,11 @@ pub enum Push {
         on_behalf_of: Option<(u16, Place)>,
         /// The keys.
         invalidation: Arc<Invalidation>,
+        /// The client that has changed them; zero if they have expired or were evicted.
+        writer: u64,
     },
-    /// The receiver answers this connection of that core when it has passed on the invalidations before this message.
-    AckRequest {
-        /// The core, and the connection whose command has caused them.
-        asker: (u16, Place),
-    },
+    /// The receiver answers when it has passed on the pushes before this one.
+    AckRequest(Writer),
     /// The client to which this one redirects has disconnected.
     RedirectBroken {
         /// The client.
@@ -255,13 +245,24 @@ pub enum Push {
     },
 }
 
+/// A connection that waits until the pushes that it has caused are passed on.
+#[derive(Clone, Copy, Debug)]
+pub struct Writer {
+    /// Its core.
+    pub home: u16,
+    /// Its place there.
+    pub place: Place,
+    /// Its client's id.
+    pub client: u64,
+}
+
 impl Push {
     /// Its memory in bytes, roughly, and at most: several cores may share it.
     pub fn size(&self) -> usize {
         match self {
-            Push::Publication { publication, .. } => publication.size(),
+            Push::Publication(publication) => publication.size(),
             Push::Invalidation { invalidation, .. } => invalidation.size(),
-            Push::AckRequest { .. } | Push::RedirectBroken { .. } => 0,
+            Push::AckRequest(_) | Push::RedirectBroken { .. } => 0,
         }
     }
 }

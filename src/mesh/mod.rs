@@ -4,7 +4,7 @@
 //! - `commits.rs`: which split transactions are in the logs of all their shards
 //! - `control_message.rs`: everything that other cores and threads can send to the control core
 //! - `flow.rs`: the effects of one shard on their way to the control core
-//! - `fragment.rs`: the requests of one connection for one shard, and their replies
+//! - `fragment.rs`: requests of one connection that travel together, and their replies
 //! - `links.rs`: every core as the others see it: its parking slot, its inbox, whether it sleeps and how to wake it
 //! - `message.rs`: everything that is sent to a data core, but for requests and what belongs to them
 //! - `place.rs`: where a connection is kept on its core, by which messages between cores refer to it
@@ -12,6 +12,7 @@
 //! - `sleep.rs`: how a core goes to sleep without missing messages
 //! - `sync.rs`: where the mesh's lock-free parts get their atomics
 //! - `time.rs`: the time that the fragments of a split transaction share
+//! - `waiters.rs`: the hash slots of clients that are blocked across shards
 
 mod commits;
 pub mod control_message;
@@ -25,6 +26,7 @@ mod ring;
 mod sleep;
 pub mod sync;
 mod time;
+mod waiters;
 
 pub use commits::Commits;
 pub use fragment::{Envelope, Fragment};

@@ -1,12 +1,13 @@
 //! A pipeline batch: consecutive requests of one connection that run on several shards at once, and their replies in order.
 //!
-//! Each shard gets one fragment. When all fragments are back, the replies are assembled in the order of the requests. Until
+//! Each shard gets one fragment, unless the batch is sequential and has only one. When all fragments are back, the replies are assembled in the order of the requests. Until
 //! then the connection's further input waits, so later commands see all effects of the batch.
 
 use std::ops::Range;
 
 use smallvec::SmallVec;
 
+use crate::command::client::Watching;
 use crate::command::merge::merge_by_key;
 use crate::command::spec::{Flags, Merge};
 use crate::command::table::Registered;
@@ -14,6 +15,7 @@ use crate::mesh::fragment::{ExecUnit, large_bytes};
 use crate::mesh::{Fragment, Place};
 use crate::resp::request::{Args, Caller};
 use crate::resp::{ErrorReply, Lent, Reply};
+use crate::transaction::plan::Order;
 
 /// Where the next replies come from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,8 +34,12 @@ enum Source {
 /// What all fragments of a batch have in common.
 #[derive(Clone, Debug, Default)]
 pub struct Origin {
-    /// The connection.
+    /// The core of the connection.
+    pub home: u16,
+    /// Its place there.
     pub place: Place,
+    /// See [`Fragment::is_tracked`].
+    pub is_tracked: bool,
     /// Its client.
     pub caller: Caller,
     /// See [`Fragment::reply_budget`].
@@ -68,7 +74,16 @@ pub struct Batch {
     /// Number of fragments that are not back yet.
     running: usize,
     is_launched: bool,
-    is_ordered: bool,
+    /// How its requests run.
+    pub order: Order,
+    /// It takes no more requests.
+    pub is_closed: bool,
+    /// Its requests return to a hash slot after they have left its shard.
+    pub revisits: bool,
+    /// The number of requests that have been added. They are counted for their path when it is known.
+    pub requests: u64,
+    /// Watches that the client has ended. They are removed when the batch, which may begin them, has run.
+    pub unwatched: Vec<Watching>,
 }
 
 /// Fragments and batches that are kept for reuse.
@@ -128,7 +143,8 @@ impl Batch {
         self.last_shares.clear();
         (self.running, self.execs, self.inline_commit) = (0, 0, 0);
         self.exec_refusal = None;
-        (self.is_launched, self.is_ordered) = (false, false);
+        (self.is_launched, self.is_closed, self.revisits) = (false, false, false);
+        (self.order, self.requests) = (Order::Relaxed, 0);
     }
 
     /// Memory of its large replies so far, in bytes. Small ones are in buffers of the core.
@@ -137,19 +153,27 @@ impl Batch {
         (large_bytes(&self.inline) + fragments.sum::<u64>()) as usize
     }
 
-    /// The requests must take effect in order.
-    pub fn set_ordered(&mut self) {
-        self.is_ordered = true;
-    }
-
-    /// Whether the requests must take effect in order.
-    pub fn is_ordered(&self) -> bool {
-        self.is_ordered
-    }
-
-    /// Whether it has to run as a split transaction: it is ordered and has fragments for several shards.
+    /// Whether it has to run as a split transaction.
     pub fn is_split(&self) -> bool {
-        self.is_ordered && self.fragments.len() > 1
+        self.order == Order::Split && self.fragments.len() > 1
+    }
+
+    /// The shard of its first fragment, which also gets the requests without keys.
+    pub fn first_shard(&self) -> Option<usize> {
+        self.fragments.first().map(|(shard, _)| usize::from(*shard))
+    }
+
+    /// Notes the state of the client for the next requests, which an earlier one may have changed.
+    #[inline]
+    pub fn follow(&mut self, caller: Caller) {
+        let state = |it: &Caller| (it.db, it.no_touch, it.remembers);
+        if state(&caller) != state(&self.origin.caller) {
+            let borrows = self.origin.caller.borrows;
+            self.origin.caller = Caller { borrows, ..caller };
+            for fragment in self.fragments.iter_mut().flat_map(|(_, it)| it) {
+                fragment.change_caller(self.origin.caller);
+            }
+        }
     }
 
     /// Whether it has a fragment for this shard.
@@ -203,7 +227,10 @@ impl Batch {
         if self.indexes[shard] == 0 {
             let mut fragment = pool.fragments.pop().unwrap_or_default();
             (fragment.place, fragment.caller) = (self.origin.place, self.origin.caller);
+            (fragment.home, fragment.index) = (self.origin.home, self.fragments.len() as u16);
             fragment.reply_budget = self.origin.reply_budget;
+            fragment.is_tracked = self.origin.is_tracked;
+            fragment.is_sequential = self.order == Order::Sequential;
             self.fragments.push((shard as u16, Some(fragment)));
             self.last_shares.push(0);
             self.indexes[shard] = self.fragments.len() as u16;
@@ -237,7 +264,7 @@ impl Batch {
         fragment
     }
 
-    /// Adds a request whose keys are all on `shard`. Returns its fragment.
+    /// Adds a request to the fragment for `shard`, and returns that. The only fragment of a sequential batch is at shard zero.
     #[inline]
     pub fn push(
         &mut self,
@@ -299,7 +326,6 @@ impl Batch {
         }
         let shares = Source::Shares(merge, self.indexes.len() as u32);
         self.sources.push(shares);
-        self.is_ordered = true;
     }
 
     /// The requests that are added until `end_exec` are the commands of one EXEC.
@@ -336,12 +362,25 @@ impl Batch {
     }
 
     /// Takes a fragment that is back; true if it was the last one.
-    pub fn take_back(&mut self, shard: usize, fragment: Box<Fragment>) -> bool {
-        let (_, place) = &mut self.fragments[usize::from(self.indexes[shard]) - 1];
+    pub fn take_back(&mut self, fragment: Box<Fragment>) -> bool {
+        let (_, place) = &mut self.fragments[usize::from(fragment.index)];
         assert!(place.is_none(), "each fragment comes back once");
         *place = Some(fragment);
         self.running -= 1;
         self.running == 0
+    }
+
+    /// Makes it ready to be launched again if its sequential fragment has come back with requests left.
+    pub fn reopen_if_unfinished(&mut self) -> bool {
+        let is_unfinished = self.returned().any(|it| !it.remaining().is_empty());
+        self.is_launched = !is_unfinished;
+        is_unfinished
+    }
+
+    /// Takes the messages that its requests have published.
+    pub fn take_published(&mut self) -> impl Iterator<Item = crate::pubsub::Outgoing> {
+        let fragments = self.fragments.iter_mut().flat_map(|(_, it)| it);
+        fragments.flat_map(|it| std::mem::take(&mut it.published))
     }
 
     /// The fragments that are at home.
@@ -501,7 +540,7 @@ mod tests {
                     fragment.out.extend_from_slice(reply.as_bytes());
                     fragment.ends.push(fragment.out.len());
                 }
-                assert_eq!(batch.take_back(shard.into(), fragment), shard == 0);
+                assert_eq!(batch.take_back(fragment), shard == 0);
             }
             let (mut out, mut counted) = (Vec::new(), Vec::new());
             batch.assemble(&mut out, |_, args, _, _| counted.push(args.len()));

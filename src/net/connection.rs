@@ -12,6 +12,7 @@ use crate::keyspace::blocked::Waiter;
 use crate::mesh::Place;
 use crate::mesh::message::Have;
 use crate::persistence::rdb::Restoring;
+use crate::pubsub::Publication;
 use crate::replication::SyncRequest;
 use crate::resp::parser::Parser;
 use crate::tls::Channel;
@@ -91,11 +92,15 @@ pub struct Connection {
     pub unconfirmed: bool,
     /// The last announcement of its subscriptions for which its output is held back, and how many there were in a row.
     pub announced: (u64, u32),
-    /// Number of cores that have still to tell their clients of this one's changes (`engine/clients/invalidation_acks.rs`).
+    /// Number of cores that have still to tell their clients of this one's changes (`engine/clients/push_acks.rs`).
     pub missing_acks: u32,
     /// Number of bytes of kept input that came before other cores were asked for their pending input
     /// (`engine/clients/publish_barrier.rs`).
     pub drained_input: usize,
+    /// Until when it counts as publishing in bulk, in milliseconds on the steady clock.
+    pub bulk_until_ms: i64,
+    /// Its PUBLISH is answered when this message has been delivered.
+    pub publication: Option<Arc<Publication>>,
     /// It is in the core's list of connections with output to send.
     pub dirty: bool,
     /// It is in the core's list of connections with input to execute.
@@ -150,8 +155,8 @@ pub struct Held(u8);
 impl Held {
     /// The disk does not have the data yet that they depend on.
     pub const DISK: Held = Held(1);
-    /// Clients of other cores do not know yet that keys have changed which they cache.
-    pub const CACHES: Held = Held(2);
+    /// Invalidations or messages that it has caused have not been passed on to their receivers.
+    pub const PUSHES: Held = Held(2);
 
     /// Whether there is any reason.
     #[inline]
@@ -307,6 +312,8 @@ impl Connection {
             missing_acks: 0,
             announced: (0, 0),
             drained_input: 0,
+            publication: None,
+            bulk_until_ms: 0,
             dirty: false,
             ready: false,
             receiving: false,

@@ -25,8 +25,6 @@ pub enum Awaited {
     Memory,
     /// Subscriptions that other cores may have received before its PUBLISH.
     Subscribers,
-    /// The number of receivers of its PUBLISH.
-    Receivers,
     /// All shards to confirm its subscriptions.
     Confirmation,
     /// Its migration to another core.

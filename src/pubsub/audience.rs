@@ -23,9 +23,9 @@ pub type Cores = SmallVec<[u16; 4]>;
 /// A subscription that begins or ends.
 #[derive(Clone, Debug)]
 pub struct Subscription {
-    topic: Topic,
-    begins: bool,
-    name: Box<[u8]>,
+    pub(super) topic: Topic,
+    pub(super) begins: bool,
+    pub(super) name: Box<[u8]>,
     /// The entry that the first shard to apply this change has made.
     entry: OnceLock<Entry>,
 }

@@ -1,7 +1,7 @@
 //! Messages as clients read them: encoded once for RESP2 and once for RESP3, however many clients receive them.
 
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::AtomicUsize;
 
 use super::subscriptions::Topic;
 use crate::resp::Reply;
@@ -73,9 +73,8 @@ pub struct Publication {
     /// PUBLISH or SPUBLISH.
     pub topic: Topic,
     message: Message,
-    receivers: AtomicUsize,
-    /// Cores that have not delivered it.
-    missing: AtomicUsize,
+    /// The number of deliveries so far.
+    pub receivers: AtomicUsize,
 }
 
 impl Publication {
@@ -89,7 +88,6 @@ impl Publication {
             topic,
             message: Message::new(&[word, channel, payload]),
             receivers: AtomicUsize::new(0),
-            missing: AtomicUsize::new(0),
         }
     }
 
@@ -106,18 +104,6 @@ impl Publication {
     /// For clients that have subscribed to `pattern`.
     pub fn message_for(&self, pattern: &[u8]) -> Message {
         Message::new(&[b"pmessage", pattern, self.channel(), self.message.word(2)])
-    }
-
-    /// It is sent to this number of cores.
-    pub fn leaves(&self, cores: usize) {
-        self.missing.store(cores, Ordering::Release);
-    }
-
-    /// A core has delivered it to `receivers` of its clients. Returns the number of all receivers to the last core.
-    pub fn delivered(&self, receivers: usize) -> Option<usize> {
-        self.receivers.fetch_add(receivers, Ordering::Relaxed);
-        (self.missing.fetch_sub(1, Ordering::AcqRel) == 1)
-            .then(|| self.receivers.load(Ordering::Relaxed))
     }
 
     /// See `Message::size`.
@@ -196,15 +182,6 @@ mod tests {
                 .sum();
             assert_eq!(message.resp2.len(), 4 + foreseen);
         }
-    }
-
-    #[test]
-    fn the_last_core_to_deliver_learns_the_number_of_receivers() {
-        let publication = Publication::new(Topic::Channel, b"c", b"m");
-        publication.leaves(3);
-        assert_eq!(publication.delivered(2), None);
-        assert_eq!(publication.delivered(0), None);
-        assert_eq!(publication.delivered(40), Some(42));
     }
 
     #[test]

@@ -6,9 +6,11 @@
 //! `tracking.rs` knows which clients must be told that a key has changed. `news.rs` collects what handlers have for
 //! clients until the engine delivers it.
 //!
+//! - `listeners.rs`: the subscriptions that can receive keyspace notifications
 //! - `message.rs`: messages as clients read them
 
 mod audience;
+mod listeners;
 mod message;
 mod news;
 mod registry;
@@ -16,6 +18,7 @@ mod subscriptions;
 mod tracking;
 
 pub use audience::Subscription;
+pub use listeners::EventListeners;
 pub use message::{Message, Publication, confirmation};
 pub use news::{Change, News, Outgoing};
 pub use registry::Registry;

@@ -3,7 +3,6 @@
 //!
 //! A handler knows no sockets. It can check here whether there are receivers, so that no message is built without need.
 
-use std::io::Write;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -13,8 +12,8 @@ use super::subscriptions::Topic;
 use super::tracking::{Group, Readers, Tracker, Tracking};
 
 /// Bits of `notify-keyspace-events` that say on which channels events appear: `K` and `E`.
-const ON_KEY_CHANNEL: u32 = 1;
-const ON_EVENT_CHANNEL: u32 = 1 << 1;
+pub(super) const ON_KEY_CHANNEL: u32 = 1;
+pub(super) const ON_EVENT_CHANNEL: u32 = 1 << 1;
 
 /// Something to be delivered.
 #[derive(Debug)]
@@ -47,6 +46,15 @@ pub enum Change {
 
 /// Set in `News::attention` while some client tracks keys. The bits for Redis's letters are far lower.
 const TRACKED: u32 = 1 << 31;
+
+/// Sets `name` to the channel of a keyspace notification.
+pub(super) fn event_channel(name: &mut Vec<u8>, kind: &str, db: usize, about: &[u8]) {
+    let db = crate::base::number::format_i64(db as i64);
+    name.clear();
+    for part in [b"__", kind.as_bytes(), b"@", &db, b"__:", about] {
+        name.extend_from_slice(part);
+    }
+}
 
 /// The messages of one shard, and what is known of their receivers.
 #[derive(Debug, Default)]
@@ -120,9 +128,7 @@ impl News {
             (ON_EVENT_CHANNEL, "keyevent", event.as_bytes(), key),
         ] {
             if self.attention & bit != 0 {
-                name.clear();
-                write!(name, "__{kind}@{db}__:").expect("a vector takes what is written");
-                name.extend_from_slice(about);
+                event_channel(&mut name, kind, db, about);
                 self.publish(Topic::Channel, &name, payload);
             }
         }

@@ -28,9 +28,10 @@ pub struct Reach {
 }
 
 /// How long a script runs, which decides whether a core runs it on a borrowed shard.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Length {
     /// Shorter than waking another core.
+    #[default]
     Short,
     /// Worth waking another core if this one has more to do.
     Medium,

@@ -172,6 +172,8 @@ pub struct Shard {
     pub decoded: Option<Box<Restoring>>,
     /// The core sleeps for longer because no key here has an expiry: a core that sets one must wake it.
     pub core_rests: bool,
+    /// When its own core last did background work on it, in milliseconds on the steady clock.
+    pub maintained_ms: i64,
     /// Keys also expire in the background (DEBUG SET-ACTIVE-EXPIRE), not only when a command finds them.
     pub expires_actively: bool,
     /// Values to be freed in steps.
@@ -371,6 +373,7 @@ impl Shard {
             incoming: None,
             decoded: None,
             core_rests: false,
+            maintained_ms: 0,
             expires_actively: true,
             garbage: Vec::new(),
             evictor: Evictor::default(),
@@ -452,6 +455,11 @@ impl Shard {
     /// number of receivers. PUBLISH and SPUBLISH use this wherever they run. It changes no data and is written to no file.
     pub fn publish(&mut self, topic: Topic, channel: &[u8], payload: &[u8]) -> usize {
         self.news.publish(topic, channel, payload)
+    }
+
+    /// Whether its own core has background work on it, and has not had it for more than a millisecond.
+    pub fn is_overdue_at_home(&self, steady_ms: i64) -> bool {
+        self.wants_its_core() && steady_ms > self.maintained_ms + 1
     }
 
     /// Whether the shard's own core has work to do on it. Another core checks this when it returns the shard.

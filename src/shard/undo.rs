@@ -225,6 +225,7 @@ impl Shard {
         undo.stats = self.stats;
         undo.changes = self.effects.changes();
         self.keepers = keepers;
+        self.effects.set_savepoint();
         self.watched.hold_back();
     }
 

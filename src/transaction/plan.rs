@@ -1,39 +1,54 @@
 //! The planner: chooses the execution path for requests of one connection that were parsed together.
 //!
-//! It keeps two promises. Requests that are not plain take effect in pipeline order. And the requests for one shard run there
-//! without other clients in between. docs/design/shards.md has the table of paths.
+//! It keeps two promises. Requests that are not plain take effect in pipeline order. And the requests for one hash slot run
+//! without other clients in between, up to the first that cannot join a batch. docs/design/shards.md has the table of paths.
 
 use smallvec::SmallVec;
 
+use crate::base::slot::Slot;
+
 /// Shard indexes, ascending, each once.
 pub type Owners = SmallVec<[u16; 16]>;
+/// The hash slots of a request's keys.
+pub type Slots = SmallVec<[Slot; 16]>;
 
-/// How a request can be combined with others.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// This many consecutive requests that can run in parallel are worth a batch of their own.
+const PARALLEL_MIN: usize = 8;
+
+/// How a request can be combined with others, from the least to the most demanding.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
     /// It has one key and may overtake plain requests for other shards.
     Plain,
-    /// It can join a batch, which it makes ordered: no data flows between shards.
+    /// It can run in parallel with its neighbors, within one transaction: no data flows between shards.
     Ordered,
-    /// It runs by itself, after all earlier requests have finished.
+    /// It runs after earlier requests have finished, and before later ones begin.
+    Sequential,
+    /// The same, and later requests cannot even be admitted before it has finished.
+    Last,
+    /// It cannot join a batch.
     Alone,
 }
 
-/// What the planner knows beside the requests.
-#[derive(Clone, Copy, Debug)]
-pub struct Situation {
-    /// The shard of the connection's core.
-    pub home: u16,
-    /// Requests can run on the home shard now.
-    pub is_home_ready: bool,
-    /// The connection has a batch that has not been launched.
-    pub has_batch: bool,
-    /// An ordered batch may span several shards.
-    pub may_split: bool,
-    /// The requests for one shard have to run together, for which the connection may acquire shards.
-    pub may_acquire: bool,
-    /// Writes go to an append-only file, which must keep their order across shards.
-    pub is_logged: bool,
+/// How the requests of a batch run.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Order {
+    /// Each shard runs its own, whenever it gets to them.
+    #[default]
+    Relaxed,
+    /// Each shard runs its own, as one transaction.
+    Split,
+    /// One after the other.
+    Sequential,
+}
+
+/// What a request needs.
+#[derive(Clone, Debug, Default)]
+pub struct Need {
+    /// The slots of its keys.
+    pub slots: Slots,
+    /// Their shards, or all if it may use other keys.
+    pub owners: Owners,
 }
 
 /// The path for the first requests.
@@ -42,102 +57,82 @@ pub enum Plan {
     /// Run this many now, one by one.
     Direct(usize),
     /// Add this many to the connection's batch.
-    Batch {
-        /// The number of requests.
-        count: usize,
-        /// Whether they make the batch ordered.
-        is_ordered: bool,
-    },
-    /// Acquire these shards, then run all requests with them.
-    Exclusive(Owners),
+    Batch(usize, Order),
     /// Launch the connection's batch and plan again when it has finished.
     Flush,
 }
 
-/// Plans requests of these kinds. `owners` computes the shards of a request, and is called as rarely as possible.
-pub fn plan(kinds: &[Kind], at: Situation, mut owners: impl FnMut(usize) -> Owners) -> Plan {
-    let is_local = |owners: &Owners| at.is_home_ready && owners.iter().all(|it| *it == at.home);
-    let batch = |kinds: &[Kind]| Plan::Batch {
-        count: kinds.len(),
-        is_ordered: kinds.contains(&Kind::Ordered),
+/// Plans requests of these kinds. `batch` is the connection's open batch, and `home` its core's shard if requests can run on it
+/// now. `need` is called as rarely as possible.
+pub fn plan<'a>(
+    kinds: &[Kind],
+    batch: Option<Order>,
+    home: Option<u16>,
+    need: impl Fn(usize) -> &'a Need,
+) -> Plan {
+    let end = match kinds.iter().position(|kind| *kind >= Kind::Last) {
+        Some(at) => at + usize::from(kinds[at] == Kind::Last),
+        None => kinds.len(),
     };
-    let is_one_batch = match at.may_split {
-        true => !kinds.contains(&Kind::Alone),
-        false => !at.has_batch && kinds.iter().all(|kind| *kind == Kind::Plain),
+    if end == 0 {
+        let alone = kinds.iter().take_while(|kind| **kind == Kind::Alone);
+        return batch.map_or(Plan::Direct(alone.count()), |_| Plan::Flush);
+    }
+    let is_local = |index| need(index).owners.iter().all(|it| Some(*it) == home);
+    if batch.is_none() && home.is_some() && (0..end).all(is_local) {
+        return Plan::Direct(end);
+    }
+    // The connection waits between two batches, so no slot may be in both.
+    let may_cut = |at: usize| {
+        let before: Vec<Slot> = (0..at).flat_map(|it| need(it).slots.clone()).collect();
+        let mut after = (at..end).flat_map(|index| &need(index).slots);
+        before.len() <= SLOTS_MAX && !after.any(|slot| before.contains(slot))
     };
-    if is_one_batch {
-        let is_direct = !at.has_batch && (0..kinds.len()).all(|index| is_local(&owners(index)));
-        return match is_direct {
-            true => Plan::Direct(kinds.len()),
-            false => batch(kinds),
-        };
-    }
-    if at.has_batch {
-        return Plan::Flush;
-    }
-    let runs = runs(kinds, at.may_split, owners);
-    if runs.iter().all(|run| is_local(&run.owners)) {
-        return Plan::Direct(kinds.len());
-    }
-    // Other clients can run whenever the connection waits for another core: after each run that is not local, and also before it
-    // unless it is plain, because only plain requests for the home shard run at once.
-    let (mut all, mut finished, mut is_torn) = (Owners::new(), Owners::new(), false);
-    for run in &runs {
-        if run.is_ordered && !is_local(&run.owners) {
-            finished.clone_from(&all);
+    let is_sequential = |kind: &Kind| *kind >= Kind::Sequential;
+    let first = kinds[..end].iter().position(is_sequential);
+    let (count, order) = match first.filter(|at| *at < PARALLEL_MIN || !may_cut(*at)) {
+        Some(_) => {
+            let last = kinds[..end].iter().rposition(is_sequential).unwrap_or(0);
+            let has_tail = end - last > PARALLEL_MIN && may_cut(last + 1);
+            (if has_tail { last + 1 } else { end }, Order::Sequential)
         }
-        is_torn |= run.owners.iter().any(|shard| finished.contains(shard));
-        merge(&mut all, &run.owners);
-        if !is_local(&run.owners) {
-            finished.clone_from(&all);
-        }
-    }
-    let keyed_runs = runs.iter().filter(|run| !run.owners.is_empty()).count();
-    if at.may_acquire && (is_torn || at.is_logged && keyed_runs > 1 && all.len() > 1) {
-        merge(&mut all, &[at.home]);
-        return Plan::Exclusive(all);
-    }
-    let first = &runs[0];
-    match first.is_batch && !is_local(&first.owners) {
-        true => batch(&kinds[..first.count]),
-        false => Plan::Direct(first.count),
-    }
-}
-
-/// Consecutive requests that can run as one batch, or a single one that cannot.
-struct Run {
-    count: usize,
-    owners: Owners,
-    is_batch: bool,
-    is_ordered: bool,
-}
-
-fn runs(kinds: &[Kind], may_split: bool, mut owners: impl FnMut(usize) -> Owners) -> Vec<Run> {
-    let mut runs: Vec<Run> = Vec::new();
-    for (index, &kind) in kinds.iter().enumerate() {
-        let (owners, is_ordered) = (owners(index), kind != Kind::Plain);
-        let is_batch = kind != Kind::Alone && (may_split || owners.len() < 2);
-        if let Some(last) = runs.last_mut().filter(|last| last.is_batch && is_batch) {
-            let mut joined = last.owners.clone();
-            merge(&mut joined, &owners);
-            if may_split || joined.len() < 2 || !(is_ordered || last.is_ordered) {
-                last.count += 1;
-                last.owners = joined;
-                last.is_ordered |= is_ordered;
-                continue;
+        None => {
+            let count = first.unwrap_or(end);
+            match kinds[..count].contains(&Kind::Ordered) {
+                true => (count, Order::Split),
+                false => (count, Order::Relaxed),
             }
         }
-        runs.push(Run {
-            count: 1,
-            owners,
-            is_batch,
-            is_ordered,
-        });
+    };
+    match batch {
+        Some(Order::Sequential) if count < PARALLEL_MIN => Plan::Batch(count, Order::Sequential),
+        Some(open) if (open == Order::Sequential) != (order == Order::Sequential) => Plan::Flush,
+        _ => Plan::Batch(count, order),
     }
-    runs
+}
+
+/// Above this many slots, requests are assumed to share one, which saves comparing them.
+const SLOTS_MAX: usize = 256;
+
+/// Whether sequential requests return to a slot after they have left its shard. Other clients could then run in between, unless
+/// the shards are held together.
+pub fn revisits_a_slot(needs: &[Need]) -> bool {
+    let mut slots = SmallVec::<[Slot; 64]>::new();
+    let (mut left, mut shard) = (0, None);
+    for need in needs.iter().filter(|need| !need.owners.is_empty()) {
+        if shard.replace(need.owners[0]) != Some(need.owners[0]) {
+            left = slots.len();
+        }
+        if left > SLOTS_MAX || need.slots.iter().any(|it| slots[..left].contains(it)) {
+            return true;
+        }
+        slots.extend_from_slice(&need.slots);
+    }
+    false
 }
 
 /// Adds shards to a set.
+#[inline]
 pub fn merge(set: &mut Owners, shards: &[u16]) {
     for shard in shards {
         if let Err(at) = set.binary_search(shard) {
@@ -150,94 +145,77 @@ pub fn merge(set: &mut Owners, shards: &[u16]) {
 mod tests {
     use super::*;
 
-    const USUAL: Situation = Situation {
-        home: 0,
-        is_home_ready: true,
-        has_batch: false,
-        may_split: true,
-        may_acquire: true,
-        is_logged: false,
-    };
-
-    /// A request is the initial of its kind, followed by its shards.
-    fn planned(requests: &str, situation: Situation) -> String {
-        let requests: Vec<&[u8]> = requests.split(' ').map(str::as_bytes).collect();
-        let kind = |request: &&[u8]| match request[0] {
-            b'P' => Kind::Plain,
-            b'O' => Kind::Ordered,
-            _ => Kind::Alone,
+    /// A request is the initial of its kind, followed by its slots. Even slots are on shard 0, odd ones on shard 1.
+    fn parse(requests: &str) -> (Vec<Kind>, Vec<Need>) {
+        let request = |text: &str| {
+            let kind = match text.as_bytes()[0] {
+                b'P' => Kind::Plain,
+                b'O' => Kind::Ordered,
+                b'S' => Kind::Sequential,
+                b'L' => Kind::Last,
+                _ => Kind::Alone,
+            };
+            let mut need = Need::default();
+            for digit in text[1..].bytes() {
+                need.slots.push(Slot::from(digit - b'0'));
+                merge(&mut need.owners, &[u16::from(digit % 2)]);
+            }
+            (kind, need)
         };
-        let kinds: Vec<Kind> = requests.iter().map(kind).collect();
-        let shard = |digit: &u8| u16::from(digit - b'0');
-        let owners = |index: usize| requests[index][1..].iter().map(shard).collect();
-        match plan(&kinds, situation, owners) {
-            Plan::Direct(count) => format!("direct {count}"),
-            Plan::Batch { count, is_ordered } if is_ordered => format!("ordered {count}"),
-            Plan::Batch { count, .. } => format!("batch {count}"),
-            Plan::Exclusive(shards) => format!("exclusive {shards:?}"),
-            Plan::Flush => "flush".to_owned(),
-        }
+        requests.split(' ').map(request).unzip()
+    }
+
+    fn planned(requests: &str, batch: Option<Order>) -> Plan {
+        let (kinds, needs) = parse(requests);
+        plan(&kinds, batch, Some(0), |index| &needs[index])
     }
 
     #[test]
-    fn requests_without_data_flow_between_shards_form_one_batch() {
-        assert_eq!(planned("P1 P0 P2 P1", USUAL), "batch 4");
-        assert_eq!(planned("O1 O0 O12 P1", USUAL), "ordered 4");
-        assert_eq!(planned("O0 P0 O", USUAL), "direct 3");
+    fn the_most_demanding_request_decides_the_order_of_a_batch() {
+        assert_eq!(planned("P1 P0 P3", None), Plan::Batch(3, Order::Relaxed));
+        assert_eq!(planned("O1 O01 P1", None), Plan::Batch(3, Order::Split));
+        assert_eq!(planned("P1 S0 O1", None), Plan::Batch(3, Order::Sequential));
     }
 
     #[test]
-    fn shards_are_acquired_if_other_clients_could_run_between_the_requests_for_one() {
-        assert_eq!(planned("P1 A P1", USUAL), "exclusive [0, 1]");
-        assert_eq!(planned("P0 P1 A P0", USUAL), "exclusive [0, 1]");
-        assert_eq!(planned("A12 P1", USUAL), "exclusive [0, 1, 2]");
-        assert_eq!(planned("A0 O01", USUAL), "exclusive [0, 1]");
-        assert_eq!(planned("P0 A01", USUAL), "exclusive [0, 1]");
-        assert_eq!(planned("P0 A P0", USUAL), "direct 3");
-        assert_eq!(planned("P0 A P0 P1", USUAL), "direct 1");
-        assert_eq!(planned("A12 P0", USUAL), "direct 1");
-        assert_eq!(planned("P1 O2 A", USUAL), "ordered 2");
+    fn requests_for_the_home_shard_run_at_once_if_it_is_available() {
+        assert_eq!(planned("O0 S2 P0 O", None), Plan::Direct(4));
+        let (kinds, needs) = parse("P0 P0");
+        let away = plan(&kinds, None, None, |index| &needs[index]);
+        assert_eq!(away, Plan::Batch(2, Order::Relaxed));
     }
 
     #[test]
-    fn without_split_transactions_an_ordered_batch_stays_on_one_shard() {
-        let unsplit = Situation {
-            may_split: false,
-            ..USUAL
-        };
-        assert_eq!(planned("P1 P2 P1", unsplit), "batch 3");
-        assert_eq!(planned("O1 P1 O2", unsplit), "ordered 2");
-        assert_eq!(planned("O12", unsplit), "direct 1");
-        assert_eq!(planned("O1 O2 O1", unsplit), "exclusive [0, 1, 2]");
+    fn a_batch_ends_before_a_request_that_runs_alone_and_after_a_last_one() {
+        assert_eq!(planned("P1 A P1", None), Plan::Batch(1, Order::Relaxed));
+        assert_eq!(planned("P1 L1 P1", None), Plan::Batch(2, Order::Sequential));
+        assert_eq!(planned("A A P1", None), Plan::Direct(2));
+        assert_eq!(planned("A", Some(Order::Split)), Plan::Flush);
     }
 
     #[test]
-    fn an_open_batch_takes_local_requests_but_precedes_those_that_run_alone() {
-        let open = Situation {
-            has_batch: true,
-            ..USUAL
-        };
-        assert_eq!(planned("O0", open), "ordered 1");
-        assert_eq!(planned("P1 A", open), "flush");
+    fn long_parallel_runs_get_their_own_batch_unless_they_share_a_slot() {
+        let run = "P1 P2 P1 P2 P1 P2 P1 P2";
+        let plan = |requests: String| planned(&requests, None);
+        assert_eq!(plan(format!("{run} S3")), Plan::Batch(8, Order::Relaxed));
+        assert_eq!(plan(format!("S3 {run}")), Plan::Batch(1, Order::Sequential));
+        assert_eq!(plan(format!("{run} S2")), Plan::Batch(9, Order::Sequential));
+        assert_eq!(plan(format!("S2 {run}")), Plan::Batch(9, Order::Sequential));
     }
 
     #[test]
-    fn an_unavailable_home_shard_is_treated_like_a_remote_one() {
-        let away = Situation {
-            is_home_ready: false,
-            ..USUAL
-        };
-        assert_eq!(planned("P0 P0", away), "batch 2");
-        assert_eq!(planned("P0 A P0", away), "exclusive [0]");
+    fn an_open_batch_takes_only_requests_that_fit_its_order() {
+        let (split, sequential) = (Some(Order::Split), Some(Order::Sequential));
+        assert_eq!(planned("O0", split), Plan::Batch(1, Order::Split));
+        assert_eq!(planned("S0", split), Plan::Flush);
+        assert_eq!(planned("P0", sequential), Plan::Batch(1, Order::Sequential));
+        assert_eq!(planned(&["P0"; 8].join(" "), sequential), Plan::Flush);
     }
 
     #[test]
-    fn logged_runs_on_different_shards_are_ordered_under_exclusive_access() {
-        let logged = Situation {
-            is_logged: true,
-            ..USUAL
-        };
-        assert_eq!(planned("P0 A12", logged), "exclusive [0, 1, 2]");
-        assert_eq!(planned("A P1 P2", logged), "direct 1");
+    fn only_a_return_to_a_slot_from_another_shard_counts() {
+        let revisits = |requests| revisits_a_slot(&parse(requests).1);
+        assert!(revisits("S0 S1 S0") && revisits("S1 S2 O S31"));
+        assert!(!revisits("S0 S1 S2 S3") && !revisits("S0 S2 O S0 S1"));
     }
 }

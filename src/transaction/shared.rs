@@ -8,10 +8,16 @@ use crate::mesh::{Commits, Fragment, Place, Sequenced, SharedTime};
 use crate::shard::Shard;
 
 /// What a participant does when the transaction is at the head of its queue.
-#[derive(Debug)]
 pub enum Work {
     /// Lends its shard to the home core.
     Lend,
+    /// Lends its shard for a sequential batch, which any core may run unless it `stays_home`.
+    Batch {
+        /// The batch, until a core takes it to run or to refuse it.
+        fragment: Mutex<Option<Box<Fragment>>>,
+        /// Only the home core may run it.
+        stays_home: bool,
+    },
     /// Runs its fragment of a batch.
     Split(Split),
 }
@@ -84,7 +90,6 @@ pub struct Transaction {
     arrived: AtomicUsize,
     taken: AtomicBool,
     sequence: AtomicU64,
-    barrier: AtomicU64,
     uncommitted: AtomicU64,
 }
 
@@ -101,11 +106,10 @@ impl Sequenced for Arc<Transaction> {
         matches!(&self.work, Work::Split(split) if split.shares_time)
     }
 
-    fn on_sequenced(&self, sequence: u64, barrier: u64, time: &Arc<SharedTime>, commits: &Commits) {
+    fn on_sequenced(&self, sequence: u64, time: &Arc<SharedTime>, commits: &Commits) {
         if self.fixes_time() || !self.is_split() {
             self.time.get_or_init(|| time.clone());
         }
-        self.barrier.store(barrier, Ordering::Release);
         self.sequence.store(sequence, Ordering::Release);
         if let Work::Split(split) = &self.work
             && !split.writers.is_empty()
@@ -133,7 +137,6 @@ impl Transaction {
             arrived: AtomicUsize::new(0),
             taken: AtomicBool::new(false),
             sequence: AtomicU64::new(u64::MAX),
-            barrier: AtomicU64::new(u64::MAX),
             uncommitted: AtomicU64::new(0),
         }
     }
@@ -166,6 +169,45 @@ impl Transaction {
         transaction
     }
 
+    /// An exclusive transaction that runs a sequential fragment.
+    pub fn batch(fragment: Box<Fragment>) -> Self {
+        let (home, place, shards) = (
+            fragment.home.into(),
+            fragment.place,
+            fragment.shards.to_vec(),
+        );
+        let (stays_home, fragment) = (fragment.stays_home, Mutex::new(Some(fragment)));
+        Transaction::new(
+            home,
+            place,
+            shards,
+            Work::Batch {
+                fragment,
+                stays_home,
+            },
+        )
+    }
+
+    /// Whether it is run by the core that completes it, or by one that holds its shards already.
+    pub fn runs_anywhere(&self) -> bool {
+        matches!(
+            self.work,
+            Work::Batch {
+                stays_home: false,
+                ..
+            }
+        )
+    }
+
+    /// Takes its sequential fragment, unless another core has.
+    pub fn take_batch(&self) -> Option<Box<Fragment>> {
+        let Work::Batch { fragment, .. } = &self.work else {
+            return None;
+        };
+        self.taken.store(true, Ordering::Release);
+        lock(fragment).take()
+    }
+
     /// Whether its participants run fragments, instead of lending their shards.
     pub fn is_split(&self) -> bool {
         matches!(self.work, Work::Split(_))
@@ -180,11 +222,6 @@ impl Transaction {
     /// Its position in the global order; `u64::MAX` until it is scheduled.
     pub fn sequence(&self) -> u64 {
         self.sequence.load(Ordering::Acquire)
-    }
-
-    /// The sequence number of the last split transaction before it; `u64::MAX` until it is scheduled.
-    pub fn barrier(&self) -> u64 {
-        self.barrier.load(Ordering::Acquire)
     }
 
     /// Takes a participant's fragment of a split transaction.
@@ -211,13 +248,7 @@ impl Transaction {
         &self.outcomes[place.expect("only participants arrive")]
     }
 
-    /// The home core has run it with shards that it held for another transaction, so participants skip it. They see
-    /// that when their shard, which is lent while this is set, comes back.
-    pub fn take(&self) {
-        self.taken.store(true, Ordering::Release);
-    }
-
-    /// Whether participants are to skip it: see `take`.
+    /// Whether its sequential fragment has been taken.
     pub fn is_taken(&self) -> bool {
         self.taken.load(Ordering::Acquire)
     }

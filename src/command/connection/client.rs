@@ -39,7 +39,10 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
     Command {
         name: "GETNAME",
         arity: Arity::Exactly(2),
-        flags: Flags::NOSCRIPT.and(Flags::LOADING).and(Flags::STALE),
+        flags: Flags::NOSCRIPT
+            .and(Flags::BATCHABLE)
+            .and(Flags::LOADING)
+            .and(Flags::STALE),
         acl: Acl::CONNECTION,
         keys: &[],
         docs: Docs {
@@ -74,7 +77,10 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
     Command {
         name: "ID",
         arity: Arity::Exactly(2),
-        flags: Flags::NOSCRIPT.and(Flags::LOADING).and(Flags::STALE),
+        flags: Flags::NOSCRIPT
+            .and(Flags::BATCHABLE)
+            .and(Flags::LOADING)
+            .and(Flags::STALE),
         acl: Acl::CONNECTION,
         keys: &[],
         docs: Docs {
@@ -265,7 +271,10 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
     Command {
         name: "NO-TOUCH",
         arity: Arity::Exactly(3),
-        flags: Flags::NOSCRIPT.and(Flags::LOADING).and(Flags::STALE),
+        flags: Flags::NOSCRIPT
+            .and(Flags::BATCHABLE)
+            .and(Flags::LOADING)
+            .and(Flags::STALE),
         acl: Acl::CONNECTION,
         keys: &[],
         docs: Docs {
@@ -341,7 +350,10 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
     Command {
         name: "SETINFO",
         arity: Arity::Exactly(4),
-        flags: Flags::NOSCRIPT.and(Flags::LOADING).and(Flags::STALE),
+        flags: Flags::NOSCRIPT
+            .and(Flags::BATCHABLE)
+            .and(Flags::LOADING)
+            .and(Flags::STALE),
         acl: Acl::CONNECTION,
         keys: &[],
         docs: Docs {
@@ -365,7 +377,10 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
     Command {
         name: "SETNAME",
         arity: Arity::Exactly(3),
-        flags: Flags::NOSCRIPT.and(Flags::LOADING).and(Flags::STALE),
+        flags: Flags::NOSCRIPT
+            .and(Flags::BATCHABLE)
+            .and(Flags::LOADING)
+            .and(Flags::STALE),
         acl: Acl::CONNECTION,
         keys: &[],
         docs: Docs {

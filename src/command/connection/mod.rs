@@ -197,7 +197,10 @@ pub(super) const COMMANDS: &[Command] = &[
     Command {
         name: "SELECT",
         arity: Arity::Exactly(2),
-        flags: Flags::LOADING.and(Flags::STALE).and(Flags::FAST),
+        flags: Flags::LOADING
+            .and(Flags::BATCHABLE)
+            .and(Flags::STALE)
+            .and(Flags::FAST),
         acl: Acl::CONNECTION,
         keys: &[],
         docs: Docs {

@@ -13,7 +13,10 @@ use crate::resp::{ErrorReply, Reply};
 pub(super) const CACHING: Command = Command {
     name: "CACHING",
     arity: Arity::Exactly(3),
-    flags: Flags::NOSCRIPT.and(Flags::LOADING).and(Flags::STALE),
+    flags: Flags::NOSCRIPT
+        .and(Flags::BATCHABLE)
+        .and(Flags::LOADING)
+        .and(Flags::STALE),
     acl: Acl::CONNECTION,
     keys: &[],
     docs: Docs {
@@ -34,7 +37,10 @@ pub(super) const CACHING: Command = Command {
 pub(super) const GETREDIR: Command = Command {
     name: "GETREDIR",
     arity: Arity::Exactly(2),
-    flags: Flags::NOSCRIPT.and(Flags::LOADING).and(Flags::STALE),
+    flags: Flags::NOSCRIPT
+        .and(Flags::BATCHABLE)
+        .and(Flags::LOADING)
+        .and(Flags::STALE),
     acl: Acl::CONNECTION,
     keys: &[],
     docs: Docs {

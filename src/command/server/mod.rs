@@ -234,7 +234,10 @@ pub(super) const COMMANDS: &[Command] = &[
     Command {
         name: "TIME",
         arity: Arity::Exactly(1),
-        flags: Flags::LOADING.and(Flags::STALE).and(Flags::FAST),
+        flags: Flags::LOADING
+            .and(Flags::IN_FRAGMENT)
+            .and(Flags::STALE)
+            .and(Flags::FAST),
         acl: Acl::NONE,
         keys: &[],
         docs: Docs {

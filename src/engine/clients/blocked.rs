@@ -6,20 +6,20 @@
 use std::collections::BTreeSet;
 use std::ops::DerefMut;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 
 use smallvec::SmallVec;
 
 use crate::acl;
+use crate::base::slot::key_slot;
 use crate::command::table::Registered;
 use crate::keyspace::blocked::{Wait, Waiter};
 use crate::mesh::Place;
 use crate::mesh::message::CoreMessage;
-use crate::mesh::sync::AtomicUsize;
 use crate::net::{Awaited, Blocking, Connection};
 use crate::resp::request::{Args, OwnedArgs};
 use crate::resp::{ErrorReply, Reply};
 use crate::shard::Shard;
+use crate::transaction::plan::Slots;
 
 use crate::engine::clients::Clients;
 use crate::engine::clients::permissions::check_again;
@@ -58,9 +58,7 @@ impl BlockedClients {
             let timed = self.deadlines.len();
             cx.counters().timed.set(timed as u64);
         }
-        if let Some(count) = cross_shard_count(cx, &blocking) {
-            count.fetch_add(1, Relaxed);
-        }
+        count_if_cross_shard(cx, &blocking, true);
         connection.blocked = Some(Box::new(blocking));
         resume_reading(cx, connection); // reading may have been stopped while the command was on another core
     }
@@ -68,9 +66,7 @@ impl BlockedClients {
     /// Ends the blocking of a connection.
     fn unblock(&mut self, cx: &Context, connection: &mut Connection) -> Option<Box<Blocking>> {
         let blocking = connection.blocked.take()?;
-        if let Some(count) = cross_shard_count(cx, &blocking) {
-            count.fetch_sub(1, Relaxed);
-        }
+        count_if_cross_shard(cx, &blocking, false);
         connection.state.end_wait(Awaited::Blocked);
         cx.counters().blocked.subtract(1);
         if let Some(until) = blocking.until {
@@ -286,21 +282,16 @@ pub fn register(
     waiter
 }
 
-/// The server-wide count that includes a blocked client, if its keys are on several shards.
-fn cross_shard_count<'a>(cx: &'a Context, blocking: &Blocking) -> Option<&'a AtomicUsize> {
-    let waiter = blocking.waiter.as_ref().filter(|_| cx.shards > 1)?;
-    let mut owners = waiter.keys().map(|key| cx.owner_of(key));
-    let first = owners.next()?;
-    let args = waiter.args.args(waiter.caller);
-    match waiter
-        .wait
-        .target
-        .map(|it| cx.owner_of(args.get(it as usize)))
-    {
-        Some(target) if target != first => Some(&cx.links.waiters.moving),
-        _ => owners
-            .any(|it| it != first)
-            .then_some(&cx.links.waiters.selecting),
+/// Publishes that a client `begins` or ends to wait, if its keys are on several shards.
+fn count_if_cross_shard(cx: &Context, blocking: &Blocking, begins: bool) {
+    let Some(waiter) = blocking.waiter.as_ref().filter(|_| cx.shards > 1) else {
+        return;
+    };
+    let (args, target) = (waiter.args.args(waiter.caller), waiter.wait.target);
+    let keys = waiter.keys().chain(target.map(|it| args.get(it as usize)));
+    let slots: Slots = keys.map(key_slot).collect();
+    if cx.owners_of_slots(&slots).len() > 1 {
+        cx.links.waiters.count(&slots, target.is_some(), begins);
     }
 }
 

@@ -9,20 +9,20 @@
 //! - `migration.rs`: connection migration between cores
 //! - `subscriptions.rs`: subscriptions and tracking; `outbox.rs` sends messages, keyspace events and invalidations
 //! - `publish_barrier.rs`: orders a PUBLISH after subscriptions on other cores
-//! - `invalidation_acks.rs`: orders the reply to a write after its invalidations
+//! - `push_acks.rs`: orders the reply to a write or PUBLISH after the pushes that it causes
 //! - `monitor.rs`: MONITOR, command statistics and the slow log
 //! - `permissions.rs`: ACL changes and the ACL log
 //! - `steps.rs`: what the handler of a client command leaves to its core
 
 pub(crate) mod blocked;
 pub(crate) mod connections;
-pub(crate) mod invalidation_acks;
 pub(crate) mod memory;
 pub(crate) mod migration;
 pub(crate) mod monitor;
 pub(crate) mod outbox;
 pub(crate) mod permissions;
 pub(crate) mod publish_barrier;
+pub(crate) mod push_acks;
 pub(crate) mod steps;
 pub(crate) mod subscriptions;
 #[cfg(test)]

@@ -5,7 +5,6 @@ use crate::command::client::Client;
 use crate::command::table::Registered;
 use crate::command::trace;
 use crate::config::Config;
-use crate::mesh::Fragment;
 use crate::mesh::control_message::{ControlAsk, ControlMessage};
 use crate::mesh::fragment::{Cause, SlowRun};
 use crate::mesh::message::CoreMessage;
@@ -244,25 +243,6 @@ pub fn monitor_lines(
     args.caller.db = client.db; // SELECT is shown in the database that it selects, as in Redis
     let source = trace::monitor_source(client);
     lines.extend(trace::monitor_line(command, &args, &source, unix_us()));
-}
-
-/// Shows the commands of another core's connection that ran here, as one block if they are a transaction.
-///
-/// `source` is the connection as MONITOR shows it; `ran` is false if a broken WATCH has kept the commands from running.
-pub fn show_fragment(cx: &mut Context, part: &Fragment, source: &str, ran: bool) {
-    let mut lines = Vec::new();
-    let now_us = unix_us();
-    for request in part.requests.iter().filter(|_| ran) {
-        let command = cx.table.by_id(request.command);
-        if trace::is_monitored(command) {
-            let args = part.args(request);
-            lines.extend(trace::monitor_line(command, &args, source, now_us));
-        }
-    }
-    for exec in &part.execs {
-        lines.extend_from_slice(&exec.shown);
-    }
-    send_to_monitors(cx, lines);
 }
 
 /// Sends lines to the monitors of all cores. Monitors of this core get them through the inbox too, behind lines that other

@@ -15,13 +15,13 @@ use std::sync::atomic::Ordering;
 use crate::mesh::Place;
 use crate::mesh::control_message::ControlMessage;
 use crate::mesh::message::{BusMessage, CoreMessage, Push};
-use crate::net::{Awaited, Connection};
+use crate::net::Connection;
 use crate::pubsub::{Form, Group, Invalidation, Message, Outgoing, Publication, Topic, Tracker};
 use crate::resp::Reply;
 use crate::shard::{Shard, Shards};
 
 use crate::engine::clients::Clients;
-use crate::engine::clients::invalidation_acks::InvalidationAcks;
+use crate::engine::clients::push_acks::{PushAcks, SEVERAL_WRITERS};
 use crate::engine::context::Context;
 
 /// Most bytes on their way to one core. Above that, this core executes no requests until that core has caught up.
@@ -38,13 +38,10 @@ pub(crate) struct Outbox {
     own_mailed: bool,
     /// There are messages to flush at the end of the turn.
     due: bool,
-    /// Numbers of receivers for connections of each core.
-    counts: Vec<Vec<(Place, usize)>>,
-    /// The connection whose PUBLISH is being run; it waits if the message goes to other cores.
-    asker: Option<Place>,
-    /// Whether it must wait.
-    asker_waits: bool,
-
+    /// The running command is PUBLISH, whose reply waits until the message is passed on.
+    pub is_publishing: bool,
+    /// The message of that command.
+    pub published: Option<Arc<Publication>>,
     /// Keys with the prefix of a group that have changed in this turn, each with the client that did it.
     broadcast: Vec<(Arc<Group>, BTreeMap<Box<[u8]>, u64>)>,
     /// Some core has more than [`BACKLOG_MAX`] bytes to read.
@@ -55,8 +52,8 @@ pub(crate) struct Outbox {
     postponed: Option<(Place, Vec<u8>)>,
     /// While a script runs: its messages, each with the client that caused it. They are dropped if it is rolled back.
     of_script: Option<Vec<(Outgoing, u64)>>,
-    /// The cores that have to acknowledge invalidations before a writer gets its reply.
-    pub acks: InvalidationAcks,
+    /// The cores that have to acknowledge pushes before a writer gets its reply.
+    pub acks: PushAcks,
 }
 
 impl Outbox {
@@ -78,8 +75,6 @@ impl Outbox {
     pub fn new(shards: usize) -> Self {
         Outbox {
             boxes: (0..shards).map(|_| Vec::new()).collect(),
-            counts: vec![Vec::new(); shards],
-
             ..Outbox::default()
         }
     }
@@ -89,19 +84,33 @@ impl Outbox {
         self.own_mailed = false;
     }
 
-    /// Starts the PUBLISH of a connection, which waits for the number of receivers if the message goes to other cores.
-    pub fn begin_publish(&mut self, place: Place) {
-        self.asker = Some(place);
+    /// Whether the messages of a running script or EXEC are being kept.
+    pub fn is_buffering(&self) -> bool {
+        self.of_script.is_some()
     }
 
-    /// Whether that connection has to wait.
-    pub fn is_counting(&self) -> bool {
-        self.asker_waits
+    /// Removes the invalidations that are queued for this connection of core `home`, and appends them to `out`.
+    #[cold]
+    pub fn move_invalidations(&mut self, home: usize, of: Place, out: &mut Vec<u8>) {
+        self.boxes[home].retain(|push| match push {
+            Push::Invalidation {
+                place,
+                on_behalf_of: None,
+                invalidation,
+                ..
+            } if *place == of => {
+                out.extend_from_slice(invalidation.bytes(Form::Push));
+                false
+            }
+            _ => true,
+        });
     }
 
-    /// Ends the PUBLISH.
-    pub fn end_publish(&mut self) {
-        (self.asker, self.asker_waits) = (None, false);
+    /// Queues a message of a pipelined PUBLISH by `client`.
+    pub fn publish(&mut self, cx: &Context, outgoing: Outgoing, client: u64) {
+        self.is_publishing = true;
+        self.enqueue(cx, outgoing, client);
+        (self.is_publishing, self.published) = (false, None);
     }
 
     /// Replaces the buffer for the messages of a running script, and returns the previous one. With `None`, messages are sent.
@@ -141,13 +150,20 @@ impl Outbox {
         }
         match outgoing {
             Outgoing::Publication(cores, publication) => {
-                self.send_publication(cx, &cores, publication);
+                self.spread |= cores.len() > 1;
+                for core in cores {
+                    self.push_to(core.into(), Push::Publication(publication.clone()));
+                    if self.is_publishing {
+                        self.acks.note(client, core);
+                        self.published = Some(publication.clone());
+                    }
+                }
             }
             Outgoing::Invalid(tracker, key) => {
                 if !(tracker.noloop && key.is_some() && tracker.client == client) {
-                    self.acks.note(client, &tracker);
+                    self.acks.note_tracker(client, &tracker);
                     let invalidation = Invalidation::new(key.map(|key| vec![key]));
-                    self.invalidate(&tracker, Arc::new(invalidation));
+                    self.invalidate(&tracker, Arc::new(invalidation), client);
                 }
             }
             Outgoing::ToNodes(topic, channel, message) => {
@@ -185,7 +201,7 @@ impl Outbox {
     }
 
     /// Sends an invalidation to a tracking client, or to the client that it redirects to.
-    fn invalidate(&mut self, tracker: &Tracker, invalidation: Arc<Invalidation>) {
+    fn invalidate(&mut self, tracker: &Tracker, invalidation: Arc<Invalidation>, writer: u64) {
         let own = (tracker.at.0, Place::of_token(tracker.at.1));
         let (core, token) = tracker.redirect.unwrap_or(tracker.at);
         self.push_to(
@@ -194,6 +210,7 @@ impl Outbox {
                 place: Place::of_token(token),
                 on_behalf_of: tracker.redirect.map(|_| own),
                 invalidation,
+                writer,
             },
         );
     }
@@ -206,39 +223,19 @@ impl Outbox {
                 wanted.map(|(key, _)| key.clone()).collect()
             };
             let all = Arc::new(Invalidation::new(Some(list(None))));
+            let one_writer =
+                |one: u64, other: u64| if one == other { one } else { SEVERAL_WRITERS };
+            let writer = keys.values().copied().reduce(one_writer).unwrap_or(0);
             for tracker in &group.trackers {
                 if !tracker.noloop {
-                    self.invalidate(tracker, all.clone());
+                    self.invalidate(tracker, all.clone(), writer);
                     continue;
                 }
                 let others = list(Some(tracker.client));
                 if !others.is_empty() {
-                    self.invalidate(tracker, Arc::new(Invalidation::new(Some(others))));
+                    self.invalidate(tracker, Arc::new(Invalidation::new(Some(others))), writer);
                 }
             }
-        }
-    }
-
-    fn send_publication(&mut self, cx: &Context, cores: &[u16], publication: Arc<Publication>) {
-        let may_deliver_own = self.may_deliver_own(cx);
-
-        self.due = true;
-        let mut asker = None;
-        if let Some(place) = self.asker {
-            // With subscribers on this core only, which get the message at the end of this turn, their number is known now.
-            let at_once = cores == [cx.index as u16] && may_deliver_own && !cx.mail.has_deferred();
-            if !at_once {
-                asker = Some((cx.index as u16, place));
-                self.asker_waits = true;
-                publication.leaves(cores.len());
-            }
-        }
-        self.spread |= cores.len() > 1;
-        for &core in cores {
-            self.boxes[usize::from(core)].push(Push::Publication {
-                publication: publication.clone(),
-                asker,
-            });
         }
     }
 
@@ -306,13 +303,6 @@ impl Clients {
         if self.subscribers.is_due() {
             self.announce_changes(cx);
         }
-        for core in 0..cx.shards {
-            let counts = &mut self.outbox.counts[core];
-            if core != own && !counts.is_empty() {
-                let counts = std::mem::take(counts);
-                cx.send(core, CoreMessage::Counted(counts));
-            }
-        }
         told.into_iter().for_each(|core| cx.wake(core));
     }
 
@@ -335,29 +325,20 @@ impl Clients {
 
     fn deliver(&mut self, cx: &mut Context, push: Push, current: &mut Option<&mut Connection>) {
         match push {
-            Push::Publication { publication, asker } => {
-                let receivers = self.deliver_publication(cx, &publication, current);
-                if let Some((home, place)) = asker
-                    && let Some(receivers) = publication.delivered(receivers)
-                {
-                    if usize::from(home) == cx.index {
-                        self.on_counted(cx, place, receivers);
-                    } else {
-                        self.outbox.counts[usize::from(home)].push((place, receivers));
-                        self.outbox.due = true;
-                    }
-                }
-            }
+            Push::Publication(publication) => self.deliver_publication(cx, &publication, current),
             Push::Invalidation {
                 place,
                 on_behalf_of,
                 invalidation,
+                writer,
             } => {
                 let redirected = on_behalf_of.is_some();
                 if self.postpone(cx, place, || invalidation.bytes(Form::Push)) {
                     return;
                 }
+                let mut is_late = false;
                 let told = self.append_with(cx, place, current, |connection| {
+                    is_late = connection.batch.is_some();
                     let client = &connection.client;
                     let form = if client.resp3 {
                         Some(Form::Push)
@@ -366,14 +347,15 @@ impl Clients {
                     };
                     form.map(|form| invalidation.bytes(form))
                 });
+                if is_late && writer != 0 {
+                    self.outbox.acks.delay(writer, place);
+                }
                 if let (false, Some((core, place))) = (told, on_behalf_of) {
                     self.outbox
                         .push_to(core.into(), Push::RedirectBroken { place });
                 }
             }
-            Push::AckRequest {
-                asker: (home, place),
-            } => self.outbox.acks.ask(home, place),
+            Push::AckRequest(writer) => self.outbox.acks.ask(cx, writer),
             Push::RedirectBroken { place } => {
                 let mut message = Vec::new();
                 self.append_with(cx, place, current, |connection| {
@@ -394,7 +376,7 @@ impl Clients {
         cx: &mut Context,
         publication: &Publication,
         current: &mut Option<&mut Connection>,
-    ) -> usize {
+    ) {
         let (topic, channel) = (publication.topic, publication.channel());
         let mut receivers = std::mem::take(&mut self.outbox.receivers);
         let registry = self.subscribers.registry();
@@ -416,7 +398,7 @@ impl Clients {
             }
         }
         self.outbox.receivers = receivers;
-        count
+        publication.receivers.fetch_add(count, Ordering::Relaxed);
     }
 
     /// Writes a message to a client of this core; false if it has disconnected.
@@ -471,22 +453,30 @@ impl Clients {
         written
     }
 
-    /// A message has been delivered on all cores: replies to its PUBLISH.
-    pub fn on_counted(&mut self, cx: &mut Context, place: Place, receivers: usize) {
-        let Some(mut connection) = self.connections.take(place) else {
-            return;
-        };
-        connection.state.end_wait(Awaited::Receivers);
-        self.write_reply(&mut connection, |reply| reply.count(receivers));
-        write_late(&mut connection);
-        self.resume(cx, &mut connection);
-        self.put_back(cx, connection);
-    }
-
-    /// Delivers earlier messages before subscriptions change, since they are for the subscribers as of now.
-    pub fn deliver_pending(&mut self, cx: &mut Context, connection: &mut Connection) {
+    /// Delivers this core's messages to its clients now, while `connection` is being served. False if some have to pass through the
+    /// inbox, and arrive in the next turn.
+    pub fn deliver_pending(&mut self, cx: &mut Context, connection: &mut Connection) -> bool {
         if self.outbox.may_deliver_own(cx) {
             self.deliver_own(cx, &mut Some(connection));
+        }
+        self.outbox.boxes[cx.index].is_empty()
+    }
+
+    /// Makes a connection that gets pushes wait until those which its last request may have caused are written.
+    pub fn await_own_pushes(&mut self, cx: &Context, connection: &Connection) {
+        let has_pushes =
+            || !self.outbox.boxes[cx.index].is_empty() || !self.outbox.may_deliver_own(cx);
+        if (connection.client.subscribed || connection.tracks) && has_pushes() {
+            self.outbox.acks.note(connection.client.id, cx.index as u16);
+        }
+    }
+
+    /// Writes the messages that came while the connection's batch was running, now that its replies are written.
+    pub fn write_late(&mut self, cx: &mut Context, connection: &mut Connection) {
+        if !connection.late.is_empty() {
+            connection.output.buffer().append(&mut connection.late);
+            connection.output.close_reply();
+            self.outbox.acks.end_delay(cx, connection.place);
         }
     }
 }
@@ -500,19 +490,11 @@ pub fn write<'a>(
         return false;
     }
     if let Some(bytes) = bytes(connection) {
-        if connection.batch.is_some() || connection.state.waits_for(Awaited::Receivers) {
+        if connection.batch.is_some() {
             connection.late.extend_from_slice(bytes);
         } else {
             connection.output.buffer().extend_from_slice(bytes);
         }
     }
     true
-}
-
-/// Writes the messages that came while a reply was computed, now that it is written.
-pub fn write_late(connection: &mut Connection) {
-    if !connection.late.is_empty() {
-        connection.output.buffer().append(&mut connection.late);
-        connection.output.close_reply();
-    }
 }

@@ -11,16 +11,13 @@
 //! only clients count that began to leave before the core had read its input, and a client settles whatever others wait for.
 //!
 //! One question in a turn serves all connections that were read before it (`Connection::heard`). PUBLISH in a script does not
-//! ask.
+//! ask, and a connection that publishes in bulk asks only before its first pipeline.
 
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering::SeqCst;
 
 use smallvec::SmallVec;
 
-use crate::command::spec::Run;
-use crate::command::table::Registered;
-use crate::command::transactions;
 use crate::mesh::Place;
 use crate::mesh::message::CoreMessage;
 use crate::net::{Awaited, Connection};
@@ -31,6 +28,10 @@ use crate::engine::context::Context;
 
 /// Fewest connections that one turn reads while more have input (Linux: IO_LOCAL_TW_DEFAULT_MAX).
 const READ_MIN: u64 = 20;
+
+/// A connection publishes in bulk while it sends pipelines of this many requests, with at most this gap between them.
+const BULK_MIN: usize = 8;
+const BULK_GAP_MS: i64 = 20;
 
 /// Questions of this core, and answers that it owes to others.
 #[derive(Default)]
@@ -70,21 +71,21 @@ impl PublishBarrier {
         }
     }
 
-    /// Whether a command that ends at `end` of the input may publish now. If not, the connection waits until it may.
-    pub fn may_publish(
+    /// Whether other cores may have subscriptions that came before the connection's input. Then its next `requests`, of which
+    /// one publishes, wait for them.
+    pub fn must_wait(
         &mut self,
         cx: &mut Context,
         connection: &mut Connection,
-        command: &'static Registered,
-        end: u32,
+        requests: usize,
     ) -> bool {
-        let publishes = |command: &Registered| matches!(command.spec.run, Run::Publish(_));
-        let queue = connection.client.multi.as_ref().map(|multi| &multi.queue);
-        let concerned = publishes(command)
-            || transactions::is_exec(command)
-                && queue.is_some_and(|queue| queue.iter().any(|queued| publishes(queued.command)));
-        if !concerned || end as usize <= connection.drained_input || connection.client.primary {
-            return true;
+        let now_ms = cx.clock.steady_ms();
+        if requests >= BULK_MIN && now_ms < connection.bulk_until_ms {
+            connection.bulk_until_ms = now_ms + BULK_GAP_MS;
+            return false;
+        }
+        if requests >= BULK_MIN && connection.batch.is_none() {
+            connection.bulk_until_ms = now_ms + BULK_GAP_MS;
         }
         let turn = cx.counters().turns.get();
         if self.looked_in != turn {
@@ -97,12 +98,15 @@ impl PublishBarrier {
             .iter_mut()
             .rfind(|question| question.number == number);
         let Some(question) = question else {
-            return true; // no core was asked, or all have answered
+            return false; // no core was asked, or all have answered
         };
+        if connection.batch.is_some() {
+            return true; // it asks again when its batch has run
+        }
         question.connections.push(connection.place);
         self.fresh.push(connection.place);
         connection.state.wait_for(Awaited::Subscribers);
-        false
+        true
     }
 
     /// Asks the other cores that may have pending input. Returns the number of the question, or zero if there is no such core.

@@ -132,7 +132,7 @@ impl Core {
                     .await_confirmation(&self.cx, connection);
             }
             Step::Whole(plan) => {
-                let task = ShardsTask::Plan(command, Some(plan), OwnedArgs::copy_of(args));
+                let task = ShardsTask::Plan(command, plan, OwnedArgs::copy_of(args));
                 self.run_exclusive(connection, self.cx.everyone(), task);
             }
             Step::Reload(what) => {

@@ -11,7 +11,9 @@ use crate::base::slot::key_slot;
 use crate::mesh::Place;
 use crate::mesh::message::CoreMessage;
 use crate::net::{Awaited, Connection};
-use crate::pubsub::{Change, Registry, Subscription, Subscriptions, Topic, Tracker, confirmation};
+use crate::pubsub::{
+    Change, EventListeners, Registry, Subscription, Subscriptions, Topic, Tracker, confirmation,
+};
 use crate::resp::Reply;
 use crate::resp::request::Args;
 
@@ -26,6 +28,8 @@ const ANNOUNCEMENTS_MAX: u32 = 16;
 #[derive(Default)]
 pub(crate) struct Subscribers {
     registry: Registry<Place>,
+    /// The subscriptions of all cores to keyspace notifications.
+    pub listeners: EventListeners,
     /// Changes that are not announced yet.
     changes: Vec<Change>,
     /// Changes that the home shard has missed because it was lent.
@@ -151,11 +155,9 @@ impl Subscribers {
             false => self.registry.remove(topic, &name, connection.place),
         }
         connection.unconfirmed = true;
-        self.note(
-            cx,
-            Change::Subscription(Subscription::new(topic, begins, name)),
-            held,
-        );
+        let subscription = Subscription::new(topic, begins, name);
+        self.listeners.apply(cx.index as u16, &subscription);
+        self.note(cx, Change::Subscription(subscription), held);
     }
 
     /// Notes for all shards that a client begins to track keys, changes how, or ends.
@@ -321,6 +323,11 @@ impl Clients {
         let by = shard.index as u16;
         for change in changes.iter() {
             shard.news.apply(from, change);
+            if let Change::Subscription(subscription) = change
+                && from != by
+            {
+                self.subscribers.listeners.apply(from, subscription);
+            }
         }
         match from == by {
             true => self.on_audience_known(cx, cx.index, number),

@@ -61,25 +61,14 @@ fn stored(clients: &mut Clients, place: Place) -> &mut Connection {
 fn a_publish_waits_only_for_cores_that_have_clients() {
     let (mut cx, mut clients) = start();
     let mut connection = connect(&cx, &mut clients, 1);
-    let (place, publish) = (connection.place, command("publish"));
+    let place = connection.place;
     cx.counters().turns.add(1);
-    assert!(
-        clients
-            .barrier
-            .may_publish(&mut cx, &mut connection, publish, 10)
-    );
+    assert!(!clients.barrier.must_wait(&mut cx, &mut connection, 32));
     cx.counters().turns.add(1);
     cx.links.core(1).connections.store(1, SeqCst);
-    assert!(
-        clients
-            .barrier
-            .may_publish(&mut cx, &mut connection, command("get"), 10)
-    );
-    assert!(
-        !clients
-            .barrier
-            .may_publish(&mut cx, &mut connection, publish, 10)
-    );
+    let in_bulk = clients.barrier.must_wait(&mut cx, &mut connection, 32);
+    assert!(!in_bulk, "only the first of its long pipelines asks");
+    assert!(clients.barrier.must_wait(&mut cx, &mut connection, 1));
     clients.put_back(&mut cx, connection);
     assert!(
         stored(&mut clients, place)

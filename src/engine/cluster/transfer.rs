@@ -132,7 +132,7 @@ pub fn step(core: &mut Core) {
             } else if core.memory.is_short()
                 && !core
                     .memory
-                    .make_room_on(&mut core.cx, &mut core.clients, &mut shard)
+                    .make_room_on(&mut core.cx, &mut core.clients, &mut [&mut *shard])
             {
                 Err("Ran out of memory (OOM) during slot import".to_owned())
             } else {

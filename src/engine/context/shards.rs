@@ -1,6 +1,6 @@
 //! Maps keys and commands to shards.
 
-use crate::base::slot::{key_slot, shard_of};
+use crate::base::slot::{Slot, key_slot, shard_of};
 use crate::command::keys::key_places;
 use crate::command::table::Registered;
 use crate::resp::request::Args;
@@ -31,6 +31,16 @@ impl Context {
             for (place, _) in places {
                 self.add_owner(&mut owners, args.get(place as usize));
             }
+        }
+        owners
+    }
+
+    /// The shards of these hash slots.
+    #[inline]
+    pub fn owners_of_slots(&self, slots: &[Slot]) -> Owners {
+        let mut owners = Owners::new();
+        for slot in slots {
+            plan::merge(&mut owners, &[shard_of(*slot, self.shards) as u16]);
         }
         owners
     }

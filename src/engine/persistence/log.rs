@@ -73,7 +73,7 @@ pub(crate) struct Aof {
     mails: Vec<(usize, CoreMessage)>,
     pub(super) gates: Gates<Behind>,
     /// Replies to other cores' requests that gates have released in this turn.
-    released: Vec<(usize, Box<Fragment>)>,
+    released: Vec<Box<Fragment>>,
     /// Syncs under way, by their number.
     syncs: Vec<Option<Sync>>,
     /// When the next epoch is due, Unix milliseconds.
@@ -466,7 +466,7 @@ pub(super) struct Behind {
     /// A split transaction that must be committed too; zero for none.
     commit: u64,
     /// Replies to the requests of other cores.
-    replies: Vec<(usize, Box<Fragment>)>,
+    replies: Vec<Box<Fragment>>,
     arrivals: Vec<Arrival>,
     mails: Vec<(usize, CoreMessage)>,
     /// A client that waits for the disk only (WAITAOF).
@@ -557,11 +557,13 @@ pub fn end_unit_on(cx: &Context, shards: &mut [impl DerefMut<Target = Shard>]) {
 
 /// Whether a crash can take something from this shard's log that it takes from no other.
 fn may_lose_data(shard: &mut Shard, always: bool) -> bool {
-    let Some(log) = shard.log.as_mut().filter(|log| always || log.is_slow()) else {
+    let Some(log) = &mut shard.log else {
         return false;
     };
     let mut positions = Vec::new();
-    log.add_dependencies(always, &mut positions);
+    if always || log.is_slow() {
+        log.add_dependencies(always, &mut positions);
+    }
     !shard.effects.is_empty() || positions.iter().any(|it| !it.is_reached())
 }
 

@@ -273,6 +273,7 @@ pub fn take_unaffected(connection: &mut Connection, own: Option<&Shard>) -> bool
 pub fn are_unaffected(fragment: &Fragment, own: Option<&Shard>, table: &CommandTable) -> bool {
     fragment.execs.is_empty()
         && fragment.blocked.is_none()
+        && fragment.shards.len() < 2
         && fragment.requests.iter().all(|request| {
             let spec = table.by_id(request.command).spec;
             match (spec.run, fragment.key(request)) {

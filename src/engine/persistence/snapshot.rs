@@ -1,8 +1,8 @@
 //! Snapshots as a core sees them: steps of the scan between requests, save points, the save before a shutdown.
 //!
-//! While requests come, the scan gets at most one part in seventeen of the core's time, in slices of a fraction of a
-//! millisecond: each turn it may use a sixteenth of what the turns since its last step have taken. So a save takes longer on a
-//! busy core, but does not slow its clients. On an idle core the scan continues in short steps and polls the ring after each.
+//! While requests come, the scan gets one part in seventeen of the time: each step may use a sixteenth of the time since the last one,
+//! whoever has held the shard. So a save takes longer on a busy core, but hardly slows its clients. On an idle core the scan continues
+//! in short steps and polls the ring after each.
 //! When the writer has to catch up, the core sleeps until it is woken. When the copies that the scan keeps because of writes
 //! reach their limit, writes that would need more of them wait as in a pause ([`waits_for_snapshot`]). If the disk accepts
 //! nothing at all, the save is aborted.
@@ -35,7 +35,7 @@ const SHARE: u64 = 16;
 /// A step is not begun unless it may take this long.
 const STEP_MIN_NS: u64 = 20_000;
 /// Longest step while requests come.
-const STEP_MAX_NS: u64 = 250_000;
+const STEP_MAX_NS: u64 = 10_000_000;
 /// Longest step while none come. The next request waits for half of it on average.
 const STEP_IDLE_NS: u64 = 150_000;
 /// Buckets or pieces between two reads of the clock.
@@ -46,9 +46,7 @@ const RETRY_S: i64 = 5;
 /// How the core's time is shared between the scan and requests.
 #[derive(Debug, Default)]
 pub(crate) struct Saving {
-    /// When the last step ended, in ticks.
-    stepped: u64,
-    /// Ticks since then that the core spent on other work.
+    /// Ticks since the last step that were spent on other work.
     worked: u64,
     /// Count of requests at the end of the last turn.
     requests: u64,
@@ -57,9 +55,9 @@ pub(crate) struct Saving {
 }
 
 impl Saving {
-    /// A step of the scan, if one is due.
+    /// A step of the scan, if one is due. Other work has had the shard for `waited` ticks since the last call.
     #[cold]
-    pub fn continue_scan(&mut self, cx: &mut Context, connections: &mut Connections) {
+    pub fn continue_scan(&mut self, cx: &mut Context, connections: &mut Connections, waited: u64) {
         let counters = cx.counters();
         let requests = counters
             .bytes_in
@@ -70,15 +68,10 @@ impl Saving {
         self.requests = requests;
         let scale = cx.observatory.scale;
         let start = ticks();
-        // This turn's time counts in full; time in which the core slept does not.
-        self.worked += start.wrapping_sub(cx.clock.begun().max(self.stepped));
-        let slice = if idle {
-            scale.ticks(STEP_IDLE_NS)
-        } else {
-            (self.worked / SHARE).min(scale.ticks(STEP_MAX_NS))
-        };
+        self.worked += waited;
+        let least = if idle { scale.ticks(STEP_IDLE_NS) } else { 0 };
+        let slice = (self.worked / SHARE).clamp(least, scale.ticks(STEP_MAX_NS));
         if slice < scale.ticks(STEP_MIN_NS) {
-            self.stepped = start;
             return;
         }
         let Some(shard) = &mut cx.shard else {
@@ -89,7 +82,6 @@ impl Saving {
             looks += 1;
             looks % LOOK_EVERY != 0 || ticks().wrapping_sub(start) < slice
         });
-        self.stepped = ticks();
         self.worked = 0;
     }
 

@@ -52,8 +52,8 @@ impl Clients {
             connection.state.end_wait(Awaited::Migration);
             return Some(connection);
         }
-        // Other cores that have still to tell their clients of its changes answer here (`clients/invalidation_acks.rs`).
-        let awaits_answers = connection.held.has(Held::CACHES);
+        // Other cores that have still to tell their clients of its changes answer here (`clients/push_acks.rs`).
+        let awaits_answers = connection.held.has(Held::PUSHES);
         if connection.receiving || !connection.output.is_done() || awaits_answers {
             return Some(connection);
         }

@@ -26,7 +26,7 @@ use crate::engine::replication::role::is_being_promoted;
 use crate::engine::request::input::Flow;
 use crate::engine::request::parse::Found;
 use crate::engine::request::pause::{is_paused, may_write};
-use crate::engine::request::plan::may_batch;
+use crate::engine::request::plan::Path;
 
 impl Clients {
     /// Cluster mode: decides whether a request runs here. `None` lets it continue, perhaps to the core that holds its shard and
@@ -41,10 +41,7 @@ impl Clients {
     ) -> Option<Flow> {
         let error = match route_by_slot(cx, &connection.client, command, args) {
             Routing::Proceed if transfer::holds_back(cx, command, args, &connection.client) => {
-                return Some(match connection.batch {
-                    Some(_) => Flow::Hold,
-                    None => self.keep_waiting(cx, connection),
-                });
+                return Some(self.keep_waiting(cx, connection));
             }
             Routing::Proceed => return None,
             Routing::Wait => return Some(Flow::Hold),
@@ -75,6 +72,12 @@ impl Core {
             && admit::needs_memory(command, &connection.client)
         {
             self.memory.make_room(&mut self.cx, &mut self.clients)
+        } else if self.memory.is_short() && matches!(command.spec.run, Run::Script { .. }) {
+            // A script waits for eviction like a write. Whether it is refused depends on what it does.
+            match self.memory.make_room(&mut self.cx, &mut self.clients) {
+                Room::Later if !connection.client.primary => Room::Later,
+                _ => Room::Enough,
+            }
         } else {
             Room::Enough
         };
@@ -96,7 +99,7 @@ impl Core {
                 }
             } else {
                 if connection.client.tracking.is_some() {
-                    if self.cx.shard.is_none() {
+                    if self.cx.shard.is_none() && self.reading.path == Path::Direct {
                         return Err(Flow::Hold);
                     }
                     end_caching(&mut connection.client, previous);
@@ -165,13 +168,8 @@ impl Core {
                     .reject(&mut self.cx, connection, command, args, refusal)
             });
         }
-        // Neither does queueing a command.
-        let only_queues = connection.client.multi.is_some()
-            && may_batch(&self.cx, &connection.client)
-            && room == Room::Enough
-            && !self.cx.gates.snapshot_memory_full
-            && !(self.cx.gates.read_only && is_being_promoted(&self.cx));
-        if connection.batch.is_some() && !only_queues {
+        // Requests in the open batch may free memory.
+        if connection.batch.is_some() && room != Room::Enough {
             return Some(Flow::Hold);
         }
         if connection.client.announcing
@@ -240,7 +238,7 @@ impl Core {
         {
             return Some(flow);
         }
-        if self.cx.has_monitors() && self.cx.shard.is_some() {
+        if self.cx.has_monitors() && self.cx.shard.is_some() && self.reading.path == Path::Direct {
             // If the command runs here, show it now. If another core runs it, that core shows it. But a command that may block
             // is shown once when it arrives, since it may run several times before it is served.
             let now = match command.spec.run {

@@ -1,25 +1,32 @@
 //! Fills a connection's batch (`net/batch.rs`), launches it, and writes its replies when all fragments are back.
 
 use crate::base::clock::ticks;
-use crate::command::client::{Queued, ReplyMode, Step, Watching};
-use crate::command::spec::{Flags, Run};
+use crate::base::slot::shard_of;
+use crate::command::client::{Client, Queued, ReplyMode, Step, Watching};
+use crate::command::keys::key_places;
+use crate::command::spec::Run;
 use crate::command::table::Registered;
 use crate::command::trace;
 use crate::mesh::Fragment;
-use crate::mesh::fragment::Watch;
+use crate::mesh::fragment::{ANY_SHARD, SEVERAL_SHARDS, Watch};
 use crate::net::{Awaited, Batch, Connection, Origin};
+use crate::observe::{self, ExclusiveCause};
 use crate::resp::request::Args;
+use crate::script::Length;
+use crate::transaction::plan::{self, Order};
 use crate::transaction::{Owners, Transaction};
 
 use crate::engine::clients::monitor::CommandLog;
-use crate::engine::clients::outbox::write_late;
 use crate::engine::context::Context;
 use crate::engine::core::Core;
 use crate::engine::persistence::slow_disk::is_unaffected;
-use crate::engine::request::exchange::Exchange;
+use crate::engine::request::parse::Reading;
 use crate::engine::request::plan::Path;
-use crate::engine::transaction::pending::Transactions;
-use crate::engine::transaction::script::first_shards;
+use crate::engine::request::window::{need_of, runs_in_fragment};
+use crate::engine::transaction::multi::{forget_watch, forget_watches, note_watched};
+
+/// Most keys of a request that are prefetched after its first.
+const PREFETCHED_MAX: usize = 3;
 
 impl CommandLog {
     fn write_replies(&mut self, cx: &mut Context, connection: &mut Connection, batch: &mut Batch) {
@@ -41,34 +48,65 @@ impl CommandLog {
     }
 }
 
-impl Exchange {
+impl Core {
     /// Sends the fragments of the connection's batch. The connection waits until they are back.
-    pub fn launch_batch(
-        &mut self,
-        cx: &Context,
-        transactions: &mut Transactions,
-        connection: &mut Connection,
-    ) {
+    pub(crate) fn launch_batch(&mut self, connection: &mut Connection) {
         let Some(batch) = connection.batch.as_mut().filter(|it| !it.is_launched()) else {
             return;
         };
         connection.state.wait_for(Awaited::Batch);
+        let (cx, requests) = (&self.cx, std::mem::take(&mut batch.requests));
+        let paths = &cx.counters().paths;
         if batch.is_split() {
             let number = || cx.observatory.snapshots.log.number();
             let fragments = batch.launch().collect();
             let split = Transaction::split(cx.index, fragments, number);
             cx.counters().transactions.add(1);
-            return transactions.add(split);
+            paths.count(observe::Path::Split, requests);
+            return self.transactions.add(split);
         }
-        let barrier = cx.links.barrier();
-        for (shard, mut fragment) in batch.launch() {
+        let (barrier, revisits) = (cx.links.barrier(), batch.revisits);
+        for (mut shard, mut fragment) in batch.launch() {
+            if fragment.is_sequential {
+                if let Some(cause) = self.exclusive_cause(&fragment, revisits) {
+                    paths.count_exclusive(cause, requests);
+                    cx.counters().transactions.add(1);
+                    return self.transactions.add(Transaction::batch(fragment));
+                }
+                shard = fragment.next_shard().expect("it needs one shard at a time");
+            }
             fragment.barrier = barrier;
-            self.request(shard.into(), fragment);
+            self.exchange.request(shard.into(), fragment);
+        }
+        paths.count(observe::Path::Forward, requests);
+    }
+
+    /// Why a sequential fragment takes the exclusive path, if it does not go from shard to shard.
+    fn exclusive_cause(&self, fragment: &Fragment, revisits: bool) -> Option<ExclusiveCause> {
+        let cx = &self.cx;
+        let is_parked = |shard: &u16| {
+            let core = usize::from(*shard);
+            self.exchange.outstanding(core) == 0
+                && (core == cx.index || cx.links.core(core).parking.is_filled())
+        };
+        match () {
+            () if fragment.needs_several => Some(ExclusiveCause::CrossShard),
+            () if fragment.shards.len() < 2 => None,
+            () if revisits => Some(ExclusiveCause::RepeatedSlot),
+            () if self.aof.is_always() || cx.gates.notes_reads => Some(ExclusiveCause::Disk),
+            () => {
+                let has_work = !self.completions.is_empty()
+                    || self.clients.connections.ready() > 0
+                    || self.exchange.has_inbound();
+                let is_idle = cx.config.borrow
+                    && !has_work
+                    && !fragment.is_slow
+                    && fragment.shards.iter().all(is_parked);
+                is_idle.then_some(ExclusiveCause::Idle)
+            }
         }
     }
-}
 
-impl Core {
     /// Takes the connection's batch, which is created if there is none. The caller puts it back.
     #[inline]
     fn take_batch(&mut self, connection: &mut Connection) -> Box<Batch> {
@@ -76,19 +114,31 @@ impl Core {
             Some(batch) => batch,
             None => self.new_batch(connection),
         };
-        if self.reading.path == (Path::Batch { is_ordered: true }) {
-            batch.set_ordered();
-        }
+        batch.follow(connection.client.caller());
+        batch.order = batch.order.max(self.order());
         batch
     }
 
+    /// The order of the requests that are being dispatched.
+    #[inline]
+    fn order(&self) -> Order {
+        match self.reading.path {
+            Path::Direct => Order::Sequential,
+            Path::Mixed => Order::Relaxed,
+            Path::Batch(order) => order,
+        }
+    }
+
     fn new_batch(&mut self, connection: &Connection) -> Box<Batch> {
-        let mut caller = connection.client.caller();
-        caller.borrows = connection.client.reply_mode == ReplyMode::On;
+        let client = &connection.client;
+        let mut caller = client.caller();
+        caller.borrows = client.reply_mode == ReplyMode::On;
         let origin = Origin {
+            home: self.cx.index as u16,
             place: connection.place,
+            is_tracked: connection.tracks && client.resp3 && caller.borrows,
             caller,
-            reply_budget: match connection.client.reply_mode {
+            reply_budget: match client.reply_mode {
                 ReplyMode::Off | ReplyMode::Skip => usize::MAX, // its replies are dropped
                 _ => self.clients.memory.reply_budget(&self.cx, connection),
             },
@@ -112,16 +162,59 @@ impl Core {
         command: &'static Registered,
         args: &Args<'_>,
     ) {
+        if self.order() == Order::Sequential {
+            return self.add_sequential(connection, &[owner as u16], command, args);
+        }
         let mut batch = self.take_batch(connection);
         let fragment = batch.push(owner, command, args, &mut self.exchange.pool);
-        if let Run::Script { .. } = command.spec.run {
-            fragment.is_slow = true;
-            let client = &mut fragment.script_client;
-            client.get_or_insert_with(|| Box::new(connection.client.for_script()));
-        } else if self.cx.has_monitors() && !command.spec.flags.has(Flags::BLOCKING) {
-            fragment.shown = Some(trace::monitor_source(&connection.client));
+        if !matches!(command.spec.run, Run::Shard(_)) {
+            prepare_request(
+                (&self.cx, &self.reading),
+                fragment,
+                &mut connection.client,
+                command,
+                args,
+            );
         }
         connection.batch = Some(batch);
+    }
+
+    /// Adds a request that needs these shards to the connection's sequential batch.
+    pub(crate) fn add_sequential(
+        &mut self,
+        connection: &mut Connection,
+        owners: &[u16],
+        command: &'static Registered,
+        args: &Args<'_>,
+    ) {
+        let mut batch = self.take_batch(connection);
+        batch.revisits |= std::mem::take(&mut self.reading.revisits);
+        let fragment = batch.push(0, command, args, &mut self.exchange.pool);
+        let request = fragment.requests.last_mut().expect("it was added");
+        request.shard = match owners {
+            [] => ANY_SHARD,
+            [one] => *one,
+            _ => SEVERAL_SHARDS,
+        };
+        fragment.needs_several |= owners.len() > 1;
+        plan::merge(&mut fragment.shards, owners);
+        prepare_request(
+            (&self.cx, &self.reading),
+            fragment,
+            &mut connection.client,
+            command,
+            args,
+        );
+        if self.cx.has_monitors() {
+            let source = || trace::monitor_source(&connection.client);
+            fragment.shown.get_or_insert_with(source);
+        }
+        connection.batch = Some(batch);
+    }
+
+    /// The shards that the planner has found for the current request of a sequential run.
+    pub(crate) fn planned_owners(&mut self) -> Owners {
+        std::mem::take(&mut self.reading.needs[self.reading.current].owners)
     }
 
     /// Adds any request that the planner has admitted to a batch.
@@ -131,22 +224,38 @@ impl Core {
         command: &'static Registered,
         args: &Args<'_>,
     ) {
+        if let Run::Client(handler) = command.spec.run
+            && !runs_in_fragment(&self.cx, command)
+        {
+            let mut out = std::mem::take(&mut self.reading.reply);
+            let step = self.call_client(connection, command, args, &mut out, handler);
+            let is_watch = matches!(step, Step::Watch);
+            match step {
+                Step::Done | Step::Unwatch => {
+                    if matches!(step, Step::Unwatch) {
+                        forget_watches(&mut self.cx, connection);
+                    }
+                    self.clients
+                        .write_reply(connection, |reply| reply.buffer().extend_from_slice(&out));
+                }
+                Step::Watch => {}
+                step => self.take_step(connection, command, args, step, 0),
+            }
+            out.clear();
+            out.shrink_to(1024);
+            self.reading.reply = out;
+            if !is_watch {
+                return;
+            }
+        }
+        if self.order() == Order::Sequential {
+            let owners = self.planned_owners();
+            return self.add_sequential(connection, &owners, command, args);
+        }
         // In cluster mode the keys of a client's request share a slot.
         let is_one_slot = self.cx.slots.map().is_some() && !args.caller.primary;
         let spans_shards = |step: u8| args.len() > 1 + usize::from(step) && !is_one_slot;
         match command.spec.run {
-            Run::Client(handler) => {
-                let mut out = std::mem::take(&mut self.reading.reply);
-                match self.call_client(connection, command, args, &mut out, handler) {
-                    Step::Done => self
-                        .clients
-                        .write_reply(connection, |reply| reply.buffer().extend_from_slice(&out)),
-                    step => self.take_step(connection, command, args, step, 0),
-                }
-                out.clear();
-                out.shrink_to(1024);
-                self.reading.reply = out;
-            }
             Run::Keys { step, merge, .. } if spans_shards(step) => {
                 let mut batch = self.take_batch(connection);
                 batch.push_shares(command, args, (step, merge), &mut self.exchange.pool);
@@ -159,43 +268,54 @@ impl Core {
             }
             _ => {
                 let owner = match args.hashed_key() {
-                    Some((index, _)) => args.key(index).shard(self.cx.shards),
-                    None => self
-                        .cx
-                        .owners_of(command, args)
+                    Some((index, _)) => Some(args.key(index).shard(self.cx.shards)),
+                    None => need_of(&self.cx, command, args, false)
+                        .owners
                         .first()
-                        .map_or(self.cx.index, |it| usize::from(*it)),
+                        .map(|it| usize::from(*it)),
                 };
+                // One fragment has all requests without keys, which keeps them in order.
+                let first = || connection.batch.as_ref()?.first_shard();
+                let owner = owner.or_else(first).unwrap_or(self.cx.index);
                 self.add_request(connection, owner, command, args);
             }
         }
     }
 
-    /// Adds the commands of an EXEC. `only` is its shard if it has no other, which is so whenever it has a watch. `shown` is what
-    /// monitors see of EXEC itself.
+    /// Adds the commands of an EXEC. In a sequential batch it needs the shards `owners`. `shown` is what monitors see of EXEC itself.
     pub(crate) fn add_exec(
         &mut self,
         connection: &mut Connection,
         queue: &[Queued],
-        only: Option<usize>,
+        owners: &[u16],
         watching: Option<Box<Watching>>,
         shown: Vec<u8>,
     ) {
         let mut batch = self.take_batch(connection);
+        let is_sequential = batch.order == Order::Sequential;
+        let only = match is_sequential {
+            true => Some(0),
+            false => only_shard(&self.cx, queue, batch.first_shard()),
+        };
         batch.begin_exec(only.is_none().then_some(queue.len()));
         connection.batch = Some(batch);
+        let mut may_retry = false;
         for queued in queue {
-            let args = queued.args(connection.client.caller());
+            let (command, args) = (queued.command, queued.args(connection.client.caller()));
             match only {
-                Some(owner) => self.add_request(connection, owner, queued.command, &args),
-                None => self.add_to_batch(connection, queued.command, &args),
+                _ if is_sequential => self.add_sequential(connection, owners, command, &args),
+                Some(owner) => self.add_request(connection, owner, command, &args),
+                None => self.add_to_batch(connection, command, &args),
             }
+            may_retry |= is_sequential
+                && watching.is_none()
+                && matches!(command.spec.run, Run::Script { .. });
         }
         let batch = connection.batch.as_mut().expect("the EXEC is in a batch");
         batch.end_exec(only.is_none());
         if let Some(owner) = only {
             let unit = batch.last_exec(owner);
-            (unit.is_whole, unit.shown) = (true, shown);
+            (unit.is_whole, unit.may_retry, unit.shown) = (true, may_retry, shown);
             unit.watch = watching.map(|watching| {
                 let Watching { token, keys, .. } = *watching;
                 Box::new(Watch { token, keys })
@@ -203,21 +323,23 @@ impl Core {
         }
     }
 
-    /// Handles a fragment that is back from `shard` with its replies.
-    pub(crate) fn on_fragment(&mut self, shard: usize, mut fragment: Box<Fragment>) {
+    /// Handles a fragment that is back with its replies.
+    pub(crate) fn on_fragment(&mut self, mut fragment: Box<Fragment>) {
+        self.exchange.count_returned(&mut fragment);
         let counted = std::mem::take(&mut fragment.counted);
         self.command_log.add_slow_runs(&mut fragment.slow);
         if let Some(mut connection) = self.clients.connections.take(fragment.place) {
             if !fragment.ack_cores.is_empty() {
+                let cores = std::mem::take(&mut fragment.ack_cores);
                 self.clients
                     .outbox
-                    .await_acks(&self.cx, &mut connection, &fragment.ack_cores);
+                    .await_acks(&self.cx, &mut connection, &cores);
             }
             let batch = connection
                 .batch
                 .as_mut()
                 .expect("a connection waits for its batch");
-            if batch.take_back(shard, fragment) {
+            if batch.take_back(fragment) {
                 self.finish_batch(&mut connection);
             }
             self.clients.put_back(&mut self.cx, connection);
@@ -249,7 +371,18 @@ impl Core {
             connection.batch = Some(batch);
             return;
         }
+        if batch.reopen_if_unfinished() {
+            connection.batch = Some(batch);
+            return self.launch_batch(connection);
+        }
         connection.state.end_wait(Awaited::Batch);
+        for watching in batch.unwatched.drain(..) {
+            forget_watch(&mut self.cx, watching.token, watching.keys);
+        }
+        let client = connection.client.caller().client;
+        for message in batch.take_published() {
+            self.clients.outbox.publish(&self.cx, message, client);
+        }
         connection
             .output
             .lend(self.clients.connections.spare_buffers());
@@ -257,40 +390,85 @@ impl Core {
             self.clients.close_over_budget(&mut self.cx, connection);
         }
         let blocked = batch.returned().find_map(|it| it.blocked.clone());
-        if let Some(fragment) = batch.returned().find(|it| it.starts_again) {
-            write_late(connection);
-            self.start_script_again(connection, fragment);
-        } else if let Some(waiter) = blocked {
-            write_late(connection);
+        // A blocked request has no reply yet, and CLIENT REPLY SKIP is for that reply.
+        let has_replies = blocked.is_none() || connection.client.reply_mode != ReplyMode::Skip;
+        if has_replies && !connection.state.is_closed() {
+            self.command_log
+                .write_replies(&mut self.cx, connection, &mut batch);
+        }
+        self.clients.write_late(&mut self.cx, connection);
+        if batch.is_closed {
+            self.clients.await_own_pushes(&self.cx, connection);
+        }
+        if let Some(waiter) = blocked {
             self.clients
                 .on_blocked_remotely(&mut self.cx, connection, waiter);
         } else if !connection.state.is_closed() {
-            self.command_log
-                .write_replies(&mut self.cx, connection, &mut batch);
-            write_late(connection);
             self.clients.resume(&mut self.cx, connection);
-            self.clients.moving.leave_if_due(&mut self.cx, connection);
+            if !self.clients.outbox.acks.is_noted() {
+                self.clients.moving.leave_if_due(&mut self.cx, connection);
+            }
         }
         self.exchange.pool.recycle(batch);
     }
 }
 
-/// The shard of a batchable EXEC, if it has only one.
-pub fn only_shard(cx: &Context, queue: &[Queued]) -> Option<usize> {
+/// Gives a fragment what its last request needs besides its arguments.
+fn prepare_request(
+    (cx, reading): (&Context, &Reading),
+    fragment: &mut Fragment,
+    client: &mut Client,
+    command: &Registered,
+    args: &Args<'_>,
+) {
+    let has_more_keys = match command.spec.run {
+        Run::Script { .. } => !matches!(args.get(2), b"0" | b"1"),
+        run => matches!(run, Run::Plan(_)),
+    };
+    if has_more_keys {
+        let places = key_places(command.spec, args).unwrap_or_default();
+        let others = places
+            .iter()
+            .skip(args.hashed_key().is_some().into())
+            .take(PREFETCHED_MAX);
+        others.for_each(|(place, _)| fragment.add_prefetch(args.key(*place as usize).hashed()));
+    }
+    match command.spec.run {
+        Run::Script { .. } => {
+            let (length, is_stateful) = reading.scripts.get();
+            fragment.is_slow |= length == Length::Long;
+            fragment.scripts += if length == Length::Short { 1 } else { 16 };
+            fragment.stays_home |= is_stateful;
+        }
+        Run::Client(_) if command.spec.name == "WATCH" => {
+            let token = note_watched(cx, client, args);
+            return fragment.watches.push((fragment.requests.len() - 1, token));
+        }
+        Run::Client(_) => {}
+        _ => return,
+    }
+    let stand_in = || client.stand_in(cx.clock.steady_ms(), &cx.users) as _;
+    fragment.client.get_or_insert_with(stand_in);
+}
+
+/// The shard of an EXEC that is not sequential, if it has only one. `first` is the shard for commands without keys, if that is settled.
+fn only_shard(cx: &Context, queue: &[Queued], first: Option<usize>) -> Option<usize> {
     let mut all = Owners::new();
     for queued in queue {
-        let args = queued.args(Default::default());
-        let owners = match queued.key {
-            Some(_) if queued.command.has_one_key() => {
-                let key = args.key(queued.command.first_key.into());
-                Owners::from_slice(&[key.shard(cx.shards) as u16])
-            }
-            _ => first_shards(cx, queued.command, &args, false),
-        };
-        crate::transaction::plan::merge(&mut all, &owners);
-        if all.len() > 1 {
-            return None;
+        if let Some((_, key)) = queued.key.filter(|_| queued.command.has_one_key()) {
+            plan::merge(&mut all, &[shard_of(key.slot, cx.shards) as u16]);
+            continue;
         }
+        let args = queued.args(Default::default());
+        let mut owners = need_of(cx, queued.command, &args, false).owners;
+        if matches!(queued.command.spec.run, Run::Publish(_)) {
+            owners.extend(first.map(|it| it as u16));
+        }
+        plan::merge(&mut all, &owners);
     }
-    all.first().map(|only| usize::from(*only))
+    match all[..] {
+        [] => Some(first.unwrap_or(cx.index)),
+        [only] => Some(only.into()),
+        _ => None,
+    }
 }

@@ -20,12 +20,12 @@ impl Exchange {
     /// Refuses the fragments that wait for this core's shard. A primary's commands are never refused.
     #[cold]
     pub fn refuse_inbound(&mut self, cx: &mut Context) {
-        for (home, mut fragment) in std::mem::take(self.inbound()) {
+        for mut fragment in std::mem::take(self.inbound()) {
             if fragment.caller.primary {
-                self.inbound().push_back((home, fragment));
+                self.inbound().push_back(fragment);
             } else {
                 refuse_fragment(cx, &mut fragment);
-                self.reply(home, fragment);
+                self.reply(fragment);
             }
         }
     }
@@ -74,6 +74,7 @@ impl Core {
             self.transactions
                 .watch_while_busy(&mut self.cx, &mut self.clients, held);
         }
+        self.pass_on();
         if self.aof.has_pending_output(&self.cx) {
             self.gate_output();
         }
@@ -87,11 +88,13 @@ impl Core {
     pub(crate) fn refuse_outgoing(&mut self, to: usize) {
         for mut fragment in self.exchange.take_requests(to) {
             if fragment.caller.primary {
-                self.exchange.put_back(to, fragment);
+                self.exchange.pass_to(to, fragment);
             } else {
                 refuse_fragment(&mut self.cx, &mut fragment);
-                self.exchange.count_returned(to, 1);
-                self.on_fragment(to, fragment);
+                match usize::from(fragment.home) == self.cx.index {
+                    true => self.on_fragment(fragment),
+                    false => self.exchange.reply(fragment),
+                }
             }
         }
     }
@@ -106,6 +109,7 @@ pub fn refuse_fragment(cx: &mut Context, fragment: &mut Fragment) {
         let index = fragment.ends.len();
         let mut reply = Reply::new(&mut fragment.out, false);
         let mut units = execs.iter_mut();
+        let watch = fragment.watches.iter().find(|(at, _)| *at == index);
         let end = match units.find(|unit| unit.is_whole && unit.requests.start == index) {
             Some(unit) => {
                 if let Some(watch) = unit.watch.take() {
@@ -113,6 +117,13 @@ pub fn refuse_fragment(cx: &mut Context, fragment: &mut Fragment) {
                 }
                 reply.error(&ErrorReply::exec_abort(&error));
                 unit.requests.end
+            }
+            // A busy server allows WATCH. The script may change the keys unnoticed, so the watch counts as broken.
+            None if watch.is_some() => {
+                watch.inspect(|(_, token)| token.set_broken());
+                reply.ok();
+                fragment.ends.push(fragment.out.len());
+                continue;
             }
             None => {
                 let counters = &cx.counters().commands[usize::from(request.command)];

@@ -32,9 +32,8 @@ struct Peer {
     receiver: Option<Receiver<Envelope>>,
     requests: Fragments,
     replies: Fragments,
-    /// Number of fragments queued for it so far, and how many of them are back.
-    sent: u64,
-    returned: u64,
+    /// Number of fragments of this core's connections that were queued for it and are not back.
+    outstanding: usize,
 }
 
 /// See the module documentation.
@@ -42,8 +41,10 @@ pub(crate) struct Exchange {
     peers: Vec<Peer>,
     /// The peers with something to send.
     pending: Vec<usize>,
-    /// Fragments for this core's shard, each with the core of its connection.
-    inbound: VecDeque<(usize, Box<Fragment>)>,
+    /// Fragments for this core's shard.
+    inbound: VecDeque<Box<Fragment>>,
+    /// Sequential fragments that continue elsewhere, once their writes so far are logged.
+    pub passing: Fragments,
     /// Connections whose batch is back and waits for the commit of a transaction.
     uncommitted: BinaryHeap<Reverse<(u64, u64)>>,
     spare_lists: Vec<Fragments>,
@@ -71,6 +72,7 @@ impl Exchange {
             peers: senders.into_iter().zip(receivers).map(peer).collect(),
             pending: Vec::new(),
             inbound: VecDeque::new(),
+            passing: Vec::new(),
             uncommitted: BinaryHeap::new(),
             spare_lists: Vec::new(),
             pool: Pool::default(),
@@ -135,23 +137,31 @@ impl Exchange {
         peer
     }
 
-    /// Queues a fragment for the shard of a core, which may be this one.
-    pub(super) fn request(&mut self, core: usize, fragment: Box<Fragment>) {
-        self.peers[core].sent += 1;
+    /// Queues a fragment of this core's connection for the shard of a core, which may be this one.
+    pub(super) fn request(&mut self, core: usize, mut fragment: Box<Fragment>) {
+        self.peers[core].outstanding += 1;
+        fragment.sent_to = Some(core as u16);
+        self.pass_to(core, fragment);
+    }
+
+    /// The same for any fragment that is under way already.
+    pub(super) fn pass_to(&mut self, core: usize, fragment: Box<Fragment>) {
         match self.peers[core].sender {
             Some(_) => self.peer_to_send(core).requests.push(fragment),
-            None => self.inbound.push_back((core, fragment)),
+            None => self.inbound.push_back(fragment),
         }
     }
 
     /// Queues a fragment that has run for the core of its connection.
-    pub fn reply(&mut self, core: usize, fragment: Box<Fragment>) {
-        self.peer_to_send(core).replies.push(fragment);
+    pub fn reply(&mut self, fragment: Box<Fragment>) {
+        self.peer_to_send(fragment.home.into())
+            .replies
+            .push(fragment);
     }
 
     /// Whether something waits to be sent.
     pub fn has_outgoing(&self) -> bool {
-        !self.pending.is_empty()
+        !self.pending.is_empty() || !self.passing.is_empty()
     }
 
     /// Takes the cores for which something waits. `send` must be called for each.
@@ -168,11 +178,6 @@ impl Exchange {
     pub(super) fn take_requests(&mut self, core: usize) -> Fragments {
         let spare = self.spare_lists.pop().unwrap_or_default();
         std::mem::replace(&mut self.peers[core].requests, spare)
-    }
-
-    /// Puts back a request that was taken.
-    pub(super) fn put_back(&mut self, core: usize, fragment: Box<Fragment>) {
-        self.peer_to_send(core).requests.push(fragment);
     }
 
     /// Whether replies wait to be sent to a core.
@@ -216,8 +221,7 @@ impl Exchange {
                 Envelope::Replies(fragments) => return Some(fragments),
                 Envelope::Requests(mut fragments) => {
                     fragments.iter().for_each(|fragment| fragment.prefetch());
-                    self.inbound
-                        .extend(fragments.drain(..).map(|it| (core, it)));
+                    self.inbound.extend(fragments.drain(..));
                     self.reuse(fragments);
                 }
             }
@@ -236,40 +240,27 @@ impl Exchange {
     }
 
     /// The fragments that wait for this core's shard, the oldest first.
-    pub(super) fn inbound(&mut self) -> &mut VecDeque<(usize, Box<Fragment>)> {
+    pub(super) fn inbound(&mut self) -> &mut VecDeque<Box<Fragment>> {
         &mut self.inbound
     }
 
-    /// Notes that this many fragments are back from a core.
-    pub(super) fn count_returned(&mut self, core: usize, count: usize) {
-        self.peers[core].returned += count as u64;
+    /// Notes that a fragment of this core's connection is back.
+    pub(super) fn count_returned(&mut self, fragment: &mut Fragment) {
+        if let Some(core) = fragment.sent_to.take() {
+            self.peers[usize::from(core)].outstanding -= 1;
+        }
     }
 
-    /// Number of fragments for a core that are queued or running.
+    /// Number of this core's fragments for a core that are queued or running.
     pub fn outstanding(&self, core: usize) -> usize {
-        (self.peers[core].sent - self.peers[core].returned) as usize
+        self.peers[core].outstanding
     }
 
-    /// The number of fragments queued for each core so far.
-    pub(super) fn sent(&self) -> Vec<u64> {
-        self.peers.iter().map(|peer| peer.sent).collect()
-    }
-
-    /// Whether as many fragments are back from each core.
-    pub(super) fn has_returned(&self, sent: &[u64]) -> bool {
-        let mut peers = self.peers.iter().zip(sent);
-        peers.all(|(peer, sent)| peer.returned >= *sent)
-    }
-
-    /// Takes the replies that have to wait, each with the core that it is for.
-    pub fn take_replies(
-        &mut self,
-        must_wait: impl Fn(&Fragment) -> bool,
-    ) -> Vec<(usize, Box<Fragment>)> {
+    /// Takes the replies that have to wait.
+    pub fn take_replies(&mut self, must_wait: impl Fn(&Fragment) -> bool) -> Fragments {
         let mut taken = Vec::new();
         for &core in &self.pending {
-            let waiting = self.peers[core].replies.extract_if(.., |it| must_wait(it));
-            taken.extend(waiting.map(|fragment| (core, fragment)));
+            taken.extend(self.peers[core].replies.extract_if(.., |it| must_wait(it)));
         }
         taken
     }
@@ -318,7 +309,9 @@ mod tests {
         let [mut zero, mut one] = pair(4);
         zero.request(1, Box::default());
         assert!(zero.send(1));
-        zero.reply(1, Box::default());
+        let mut fragment = Box::<Fragment>::default();
+        fragment.home = 1;
+        zero.reply(fragment);
         assert!(zero.send(1));
         assert_eq!(one.receive(0).map(|replies| replies.len()), Some(1));
         assert!(one.has_inbound() && !one.has_incoming());

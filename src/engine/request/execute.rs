@@ -208,14 +208,14 @@ impl Core {
         }
     }
 
-    /// Runs a command over held shards.
+    /// Runs a command over held shards. Like `execute_plan` it may have to wait.
     pub(crate) fn run_held(
         &mut self,
         held: &mut Held,
         command: &'static Registered,
         args: &Args<'_>,
         out: &mut Vec<u8>,
-    ) {
+    ) -> Option<Wait> {
         match command.spec.run {
             Run::Shard(handler) => {
                 let index = usize::from(command.first_key);
@@ -253,7 +253,7 @@ impl Core {
             | Run::Plan(plan)
             | Run::Reach { plan, .. }
             | Run::Whole(plan) => {
-                self.execute_plan(&mut shard_refs(held), command, plan, args, out);
+                return self.execute_plan(&mut shard_refs(held), command, plan, args, out);
             }
             Run::Any(_) | Run::Publish(_) => {
                 // The home shard knows the subscriptions made by this transaction.
@@ -266,6 +266,7 @@ impl Core {
                 unreachable!("{} is run by the core that holds the shards", command.name)
             }
         }
+        None
     }
 }
 

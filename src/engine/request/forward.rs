@@ -1,14 +1,21 @@
 //! The forward path: sends fragments to the cores of their shards, and runs those that arrive.
 //!
+//! A sequential fragment goes from core to core, to the shard of its next request.
+//!
 //! A little work for the shard of a sleeping core is done here instead, by borrowing the shard.
 
+use std::collections::VecDeque;
+
 use crate::base::clock::ticks;
+use crate::command::spec::Run;
 use crate::mesh::Fragment;
+use crate::mesh::fragment::FragmentRequest;
 use crate::shard::Shard;
 
 use crate::engine::context::Context;
 use crate::engine::core::Core;
 use crate::engine::request::exchange::Exchange;
+use crate::engine::request::fragment::Progress;
 use crate::engine::request::parse::Reading;
 
 /// Most key accesses that run on a borrowed shard at once. Waking a core, sending it fragments and taking them back costs both
@@ -18,14 +25,19 @@ pub(crate) const BORROW_MAX: usize = 128;
 /// Fragments that are prefetched together.
 const FRAGMENTS_AHEAD: usize = 16;
 
+/// Up to this many keys of a fragment are prefetched together with those of other fragments.
+pub(super) const FEW_KEYS: usize = 3;
+
 impl Exchange {
     /// Whether the requests for a core are better run here: it sleeps, has nothing else to do, and they are few and quick.
     fn may_borrow_for(&self, cx: &Context, to: usize) -> bool {
         let requests = self.requests(to);
+        let (home, sent_to) = (cx.index as u16, Some(to as u16));
+        let is_counted = |it: &Fragment| it.home == home && it.sent_to == sent_to;
         cx.config.borrow
             && !cx.round.is_gating()
             && !requests.is_empty()
-            && requests.len() == self.outstanding(to)
+            && requests.iter().filter(|it| is_counted(it)).count() == self.outstanding(to)
             && !self.has_replies_for(to)
             && requests.iter().map(|it| it.weight()).sum::<usize>() <= BORROW_MAX
             && cx.links.core(to).parking.is_filled()
@@ -34,7 +46,7 @@ impl Exchange {
 }
 
 impl Reading {
-    /// Prefetches the first of these fragments, and the keys of those that have only one. Returns how many it has covered.
+    /// Prefetches the first of these fragments, and the next keys of those that have few for this shard. Returns how many it has covered.
     fn prefetch_fragments<'a>(
         &mut self,
         shard: &Shard,
@@ -42,11 +54,17 @@ impl Reading {
     ) -> usize {
         let first = fragments.take(FRAGMENTS_AHEAD);
         first.clone().for_each(|it| it.prefetch_requests());
-        let single = |fragment: &'a Fragment| match fragment.keys() {
-            [key] => Some((fragment.caller.db, *key)),
-            _ => None,
+        let next_keys = |it: &'a Fragment| {
+            let keys = it.keys_before(it.ends.len())
+                ..it.keys_before(it.end_of_run_from(it.ends.len(), shard.index));
+            let keys = if keys.len() <= FEW_KEYS {
+                &it.keys()[keys]
+            } else {
+                &[]
+            };
+            keys.iter().map(|key| (it.caller.db, *key))
         };
-        self.prefetch_keys(shard, first.clone().filter_map(|it| single(it)));
+        self.prefetch_keys(shard, first.clone().flat_map(|it| next_keys(it)));
         first.count()
     }
 }
@@ -56,23 +74,40 @@ impl Core {
     pub(crate) fn receive_fragments(&mut self) {
         for from in 0..self.cx.shards {
             while let Some(replies) = self.exchange.receive(from) {
-                // Messages that the requests have caused were sent first, and precede those of the connection's next request.
-                if self.cx.link().has_mail() {
-                    self.take_mail();
-                }
-                self.on_replies(from, replies);
+                self.on_replies(replies);
             }
         }
     }
 
-    fn on_replies(&mut self, from: usize, mut replies: Vec<Box<Fragment>>) {
-        self.exchange.count_returned(from, replies.len());
+    fn on_replies(&mut self, mut replies: Vec<Box<Fragment>>) {
+        // Messages that the requests have caused were sent first, and precede those of the connection's next request.
+        if !replies.is_empty() && self.cx.link().has_mail() {
+            self.take_mail();
+        }
         replies.iter().for_each(|fragment| fragment.prefetch());
         replies.iter().for_each(|it| it.prefetch_replies());
         for fragment in replies.drain(..) {
-            self.on_fragment(from, fragment);
+            self.on_fragment(fragment);
         }
         self.exchange.reuse(replies);
+    }
+
+    /// Sends sequential fragments on to their next shards, now that their writes so far are logged. While these can still be lost,
+    /// a fragment returns home like a reply, and is launched again from there.
+    pub(crate) fn pass_on(&mut self) {
+        let mut passing = std::mem::take(&mut self.exchange.passing);
+        for mut fragment in passing.drain(..) {
+            let is_safe =
+                !self.cx.round.is_gating() && self.cx.links.commits.includes(fragment.commit);
+            match fragment.next_shard().filter(|_| is_safe) {
+                Some(shard) => {
+                    fragment.barrier = self.cx.links.barrier();
+                    self.exchange.pass_to(shard.into(), fragment);
+                }
+                None => self.exchange.reply(fragment),
+            }
+        }
+        self.exchange.passing = passing;
     }
 
     /// Runs the fragments that wait for this core's shard, as far as no earlier transaction is in its queue.
@@ -84,33 +119,43 @@ impl Core {
             return self.exchange.refuse_inbound(&mut self.cx);
         }
         let (mut held, mut prefetched) = (Vec::new(), 0);
-        while let Some((home, mut fragment)) = self.exchange.inbound().pop_front() {
+        while let Some(mut fragment) = self.exchange.inbound().pop_front() {
             let may_run = self.cx.link().has_passed(fragment.barrier)
                 && !self.clients.outbox.is_choked()
                 && self.exchange.take_credit(self.cx.turn_ns());
             let Some(shard) = self.cx.shard.take_if(|_| may_run && !self.cx.stopping) else {
-                self.exchange.inbound().push_front((home, fragment));
+                self.exchange.inbound().push_front(fragment);
                 break;
             };
             if prefetched == 0 {
                 let inbound = std::mem::take(self.exchange.inbound());
-                let next = std::iter::once(&fragment).chain(inbound.iter().map(|(_, it)| it));
+                let next = std::iter::once(&fragment).chain(&inbound);
                 prefetched = self.reading.prefetch_fragments(&shard, next);
                 *self.exchange.inbound() = inbound;
             }
             prefetched -= 1;
             held.push(shard);
-            let requests = fragment.requests.len();
-            let is_done = self.run_fragment(&mut held, home, &mut fragment, false);
+            let before = fragment.remaining().len();
+            let progress = self.run_fragment(&mut held, &mut fragment, false);
             self.restore_home(held.remove(0));
-            if !is_done {
-                self.exchange.inbound().push_front((home, fragment));
-                continue;
+            if usize::from(fragment.home) != self.cx.index {
+                let ran = before.saturating_sub(fragment.remaining().len());
+                self.cx.counters().remote.add(ran as u64);
             }
-            if home != self.cx.index {
-                self.cx.counters().remote.add(requests as u64);
+            match progress {
+                Progress::Done => self.exchange.reply(fragment),
+                Progress::Suspended => self.exchange.inbound().push_front(fragment),
+                Progress::Elsewhere => self.exchange.passing.push(fragment),
             }
-            self.exchange.reply(home, fragment);
+            // Other cores may be idle until they get these fragments.
+            if self.exchange.has_outgoing()
+                && self.exchange.has_inbound()
+                && self.exchange.is_due(&self.cx)
+            {
+                self.send_to_cores();
+                self.cx.ring.submit();
+                self.exchange.note(ticks());
+            }
         }
         self.cx.publish();
     }
@@ -120,7 +165,7 @@ impl Core {
         for to in self.exchange.take_pending() {
             if to == self.cx.index {
                 let replies = self.exchange.take_replies_for(to);
-                self.on_replies(to, replies);
+                self.on_replies(replies);
                 continue;
             }
             if self.cx.scripting.runs() {
@@ -148,32 +193,47 @@ impl Core {
         if !is_free {
             return self.release_shards(vec![shard]);
         }
-        let mut fragments = self.exchange.take_requests(to);
-        let (mut held, mut done) = (vec![shard], 0);
-        while done < fragments.len() && !held[0].blocked.has_ready() {
-            if done % FRAGMENTS_AHEAD == 0 {
-                self.reading
-                    .prefetch_fragments(&held[0], fragments[done..].iter());
+        let mut fragments = VecDeque::from(self.exchange.take_requests(to));
+        let (mut held, mut prefetched, mut own) = (vec![shard], 0, Vec::new());
+        while !fragments.is_empty() && !held[0].blocked.has_ready() {
+            if prefetched == 0 {
+                prefetched = self.reading.prefetch_fragments(&held[0], fragments.iter());
             }
-            let requests = fragments[done].requests.len();
-            if !self.run_fragment(&mut held, self.cx.index, &mut fragments[done], false) {
+            prefetched -= 1;
+            let before = fragments[0].remaining().len();
+            let progress = self.run_fragment(&mut held, &mut fragments[0], false);
+            let ran = before - fragments[0].remaining().len();
+            self.cx.counters().borrowed.add(ran as u64);
+            if progress == Progress::Suspended {
                 break;
             }
-            self.cx.counters().borrowed.add(requests as u64);
-            done += 1;
+            let fragment = fragments.pop_front().expect("it has just run");
+            match progress {
+                Progress::Done if usize::from(fragment.home) == self.cx.index => own.push(fragment),
+                _ => self.exchange.passing.push(fragment),
+            }
         }
+        self.end_transaction(&mut held);
+        self.clients.flush_pushes(&mut self.cx); // before the owner causes later ones
         self.release_shards(held);
-        for fragment in fragments.drain(done..) {
-            self.exchange.put_back(to, fragment);
+        for fragment in fragments.drain(..) {
+            self.exchange.pass_to(to, fragment);
         }
-        self.on_replies(to, fragments);
+        self.exchange.reuse(fragments.into());
+        if !own.is_empty() {
+            self.on_replies(own);
+        }
     }
 
     /// Called between the inputs of two connections. In a long turn it exchanges work with the other cores and sends the finished
     /// replies, so that neither the cores nor the clients wait for the end of the turn.
     #[inline]
     pub(crate) fn between_inputs(&mut self) {
-        if self.cx.shards == 1 || self.cx.scripting.runs() || self.cx.stopping {
+        if self.cx.scripting.runs() || self.cx.stopping {
+            return;
+        }
+        self.catch_up();
+        if self.cx.shards == 1 {
             return;
         }
         if self.exchange.is_due(&self.cx) {
@@ -188,8 +248,9 @@ impl Core {
 
 /// Whether a fragment cannot hold up this core's clients for long.
 fn is_quick(cx: &Context, fragment: &Fragment) -> bool {
-    fragment.requests.iter().all(|request| {
+    let is_quick = |request: &FragmentRequest| {
         let command = cx.table.by_id(request.command);
-        command.quick || !fragment.execs.is_empty() && fragment.script_client.is_none()
-    })
+        command.quick || matches!(command.spec.run, Run::Script { .. } | Run::Publish(_))
+    };
+    !fragment.is_slow && (!fragment.execs.is_empty() || fragment.remaining().iter().all(is_quick))
 }

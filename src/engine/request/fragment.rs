@@ -1,32 +1,50 @@
-//! Executes a fragment on its shard. The forward path and split transactions both end here.
+//! Executes a fragment with the shards that this core holds. All paths but the local one end here.
 
 use std::sync::Arc;
 
-use crate::base::clock::ticks;
-use crate::command::client::Client;
+use crate::base::clock::{ticks, unix_us};
+use crate::command::client::{Client, Context as Invocation};
 use crate::command::spec::{Flags, Run};
 use crate::command::table::Registered;
+use crate::command::trace;
 use crate::keyspace::blocked::Waiter;
 use crate::mesh::Fragment;
-use crate::mesh::fragment::{ExecUnit, FragmentRequest};
+use crate::mesh::fragment::{ExecUnit, FragmentRequest, SEVERAL_SHARDS};
+use crate::pubsub::Outgoing;
 use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Lent, Reply};
 use crate::structures::table::prefetch_spare;
+use crate::transaction::plan::merge;
 
 use crate::engine::clients::blocked::register;
-use crate::engine::clients::monitor::show_fragment;
-use crate::engine::cluster::slots::{redirection_on_held, redirection_on_shard};
-use crate::engine::context::Held;
+use crate::engine::clients::monitor::send_to_monitors;
+use crate::engine::cluster::slots::redirection_on_held;
+use crate::engine::context::{Held, begin_unit_on, shard_for};
 use crate::engine::core::Core;
+use crate::engine::persistence::log::{end_unit_on, replicate};
+use crate::engine::request::forward::FEW_KEYS;
 use crate::engine::request::parse::LOOKAHEAD;
+use crate::engine::transaction::multi::end_watch_on;
 use crate::engine::transaction::script::show_script;
+
+/// How far a fragment has got.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Progress {
+    /// All its requests have run.
+    Done,
+    /// It continues on the same shard: after a blocked client has been served with another one, or on the shard's own core, which
+    /// alone writes a long reply incrementally.
+    Suspended,
+    /// It is sequential, and continues with other shards or after other transactions.
+    Elsewhere,
+}
 
 /// A fragment while it runs. Its results are separate from its requests, which the arguments borrow.
 struct Execution<'a> {
-    /// The only shard.
+    /// One shard, or all that a sequential fragment needs.
     held: &'a mut Held,
-    /// The core of its connection.
-    home: usize,
+    /// The index in `held` of the current request's shard.
+    at: usize,
     fragment: &'a Fragment,
     /// It belongs to a split transaction, so it cannot be suspended.
     is_split: bool,
@@ -36,154 +54,237 @@ struct Execution<'a> {
     lent_bytes: usize,
     is_over_budget: bool,
     share_ticks: u64,
-    starts_again: bool,
+    /// A script has been rolled back, because it needs all shards.
+    needs_all: bool,
     blocked: Option<Arc<Waiter>>,
-    /// An EXEC did not run because its watch was broken.
-    is_aborted: bool,
-    script_client: Option<Client>,
+    client: Option<Box<Client>>,
+    published: Vec<Outgoing>,
+    /// Lines for monitors.
+    shown: Vec<u8>,
 }
 
 impl Core {
-    /// Runs a fragment of core `home` on the only shard in `held`. False if a forwarded fragment has to be suspended: a blocked
-    /// client must be served first and needs another shard, or a long reply is left to the shard's own core. The next call
-    /// continues it.
+    /// Runs the next requests of a fragment, as far as `held` has their shards.
     pub(crate) fn run_fragment(
         &mut self,
         held: &mut Held,
-        home: usize,
         fragment: &mut Box<Fragment>,
         is_split: bool,
-    ) -> bool {
+    ) -> Progress {
         let slow_before = self.command_log.slow_runs();
-        held[0].replaying = fragment.caller.primary;
+        for shard in held.iter_mut() {
+            shard.replaying = fragment.caller.primary;
+        }
         let mut run = Execution {
             held,
-            home,
+            at: 0,
             is_split,
             out: std::mem::take(&mut fragment.out),
             ends: std::mem::take(&mut fragment.ends),
             lent: std::mem::take(&mut fragment.lent),
+            client: fragment.client.take().and_then(|it| it.downcast().ok()),
+            published: std::mem::take(&mut fragment.published),
             fragment,
             lent_bytes: 0,
             is_over_budget: fragment.is_over_budget,
             share_ticks: fragment.share_ticks,
-            starts_again: false,
+            needs_all: false,
             blocked: None,
-            is_aborted: false,
-            script_client: None,
+            shown: Vec::new(),
         };
         run.run(self);
-        let (is_aborted, totals) = (run.is_aborted, (run.is_over_budget, run.share_ticks));
-        let (replies, ending) = (
-            (run.out, run.ends, run.lent),
-            (run.starts_again, run.blocked),
-        );
-        (fragment.out, fragment.ends, fragment.lent) = replies;
-        (fragment.is_over_budget, fragment.share_ticks) = totals;
-        (fragment.starts_again, fragment.blocked) = ending;
-
-        let shard = &mut *held[0];
-        shard.replaying = false;
-        fragment.commit = self.cx.uncommitted(shard);
+        let Execution {
+            out,
+            ends,
+            lent,
+            client,
+            published,
+            is_over_budget,
+            share_ticks,
+            needs_all,
+            blocked,
+            ..
+        } = run;
+        (fragment.out, fragment.ends, fragment.lent) = (out, ends, lent);
+        (fragment.is_over_budget, fragment.share_ticks) = (is_over_budget, share_ticks);
+        (fragment.published, fragment.blocked) = (published, blocked);
+        fragment.client = client.map(|it| it as _);
+        if needs_all {
+            fragment.needs_several = true;
+            merge(&mut fragment.shards, &self.cx.everyone());
+        }
+        for shard in held.iter_mut() {
+            shard.replaying = false;
+            fragment.commit = fragment.commit.max(self.cx.uncommitted(shard));
+        }
         if self.clients.outbox.acks.is_noted() {
             let told = self.clients.outbox.acks.take(fragment.caller.client);
             fragment.ack_cores.extend(told);
+            fragment.ack_cores.sort_unstable();
+            fragment.ack_cores.dedup();
         }
         if self.command_log.slow_runs() > slow_before {
             let slow = self.command_log.take_slow_runs(slow_before);
             fragment.slow.extend(slow);
         }
+        let shard = &mut *held[0];
         if shard.unfinished.is_some() && shard.index != self.cx.index {
-            // Only the shard's own core writes a reply incrementally: the request starts again there.
             shard.unfinished = None;
             fragment.out.clear();
-            return false;
-        }
-        if let Some(source) = fragment.shown.take() {
-            show_fragment(&mut self.cx, fragment, &source, !is_aborted);
+            fragment.shown = None; // monitors have seen it
+            return Progress::Suspended;
         }
         if shard.unfinished.is_some() {
             self.long_replies
-                .keep_fragment(&mut self.cx, shard, home, fragment);
-            return true;
+                .keep_fragment(&mut self.cx, shard, fragment);
+            return Progress::Done;
         }
-        if fragment.ends.len() < fragment.requests.len() {
-            return false;
+        if !fragment.remaining().is_empty() {
+            let stays =
+                shard.blocked.has_ready() && fragment.next_shard() == Some(shard.index as u16);
+            return match stays || !fragment.is_sequential {
+                true => Progress::Suspended,
+                false => Progress::Elsewhere,
+            };
         }
-        if !fragment.starts_again {
-            let orphans = fragment.take_orphans();
-            orphans.for_each(|text| shard.discard_text(text));
-        }
+        fragment
+            .take_orphans()
+            .for_each(|text| shard.discard_text(text));
         // Until they arrive, large replies are counted for no client.
         fragment.counted = fragment.large_reply();
         self.cx.counters().replies_left.add(fragment.counted);
-        true
+        Progress::Done
     }
 }
 
 impl Execution<'_> {
     fn run(&mut self, core: &mut Core) {
-        let fragment = self.fragment;
+        let (fragment, first) = (self.fragment, self.ends.len());
         let (requests, keys) = (&fragment.requests, fragment.keys());
-        let mut execs = fragment.execs.iter();
-        let mut next_exec = execs.find(|unit| unit.requests.start >= self.ends.len());
-        // Single keys are prefetched together with those of other fragments.
-        let mut prefetched = if keys.len() > 1 {
-            fragment.keys_before(self.ends.len())
-        } else {
-            1
+        let is_exclusive = self.held.len() > 1;
+        let end = match is_exclusive {
+            true => requests.len(),
+            false => fragment.end_of_run_from(first, self.held[0].index),
         };
+        let mut execs = fragment.execs.iter();
+        let mut next_exec = execs.find(|unit| unit.requests.start >= first);
+        let (mut prefetched, keys_end) = (fragment.keys_before(first), fragment.keys_before(end));
+        if keys_end - prefetched <= FEW_KEYS && !self.is_split {
+            prefetched = keys_end; // together with those of other fragments
+        }
         // The replies wait for a commit at their home core, so the other replies of this core need not.
         let mut commit = core.cx.round.take_commit();
         let limit = core.cx.clock.limit.filter(|_| self.is_split);
         let limited = limit.map_or(usize::MAX, |_| fragment.shared_time_requests());
         core.cx.clock.restart(ticks());
-        while let Some(request) = requests.get(self.ends.len()) {
+        let (mut follows_slow_script, mut is_in_unit) = (false, false);
+        while let Some(request) = requests[..end].get(self.ends.len()) {
             let index = self.ends.len();
             prefetch_spare(&self.out, 256);
             prefetch_spare(&self.ends, 128);
             if fragment.keys_before(index + 1) > prefetched {
                 prefetched = prefetched.max(fragment.keys_before(index));
-                let ahead = keys[prefetched..].iter().take(LOOKAHEAD);
+                let ahead = &keys[prefetched..keys_end.min(prefetched + LOOKAHEAD)];
                 prefetched += ahead.len();
                 fragment.prefetch_window(index, LOOKAHEAD);
                 core.reading
-                    .prefetch_keys(&self.held[0], ahead.map(|key| (fragment.caller.db, *key)));
+                    .prefetch_held(self.held, fragment.caller_of(request).db, ahead);
             }
             if index == limited {
                 core.cx.clock.limit = None;
             }
-            core.cx.clock.refresh(core.cx.observatory.scale);
-            core.cx.advance_clock(&mut self.held[0]);
-            match next_exec.filter(|unit| unit.requests.start == index) {
+            let now = core.cx.clock.refresh(core.cx.observatory.scale);
+            if is_exclusive {
+                core.cx.advance_clocks(self.held, now);
+                let found = self
+                    .held
+                    .binary_search_by_key(&request.shard, |it| it.index as u16);
+                self.at = found.unwrap_or(0);
+            } else {
+                core.cx.advance_clock(&mut self.held[0]);
+            }
+            // A transaction that arrived during the script has stopped the clock. It runs first.
+            if follows_slow_script && self.held[0].time() < now {
+                break;
+            }
+            let exec = next_exec.filter(|unit| unit.requests.start == index);
+            // Requests with the same command share a transaction in the logs, which ties them together once.
+            let continues =
+                exec.is_none() && index > first && requests[index - 1].command == request.command;
+            if is_exclusive && requests.len() > 1 && !continues {
+                self.end_unit(core, is_in_unit);
+                is_in_unit = begin_unit_on(self.held);
+            }
+            match exec {
                 Some(unit) => {
                     self.run_exec(core, unit);
                     next_exec = execs.next();
                 }
                 None => self.run_alone(core, request),
             }
-            let shard = &mut *self.held[0];
-            if shard.unfinished.is_some() || core.cx.stopping {
+            if !self.shown.is_empty() {
+                send_to_monitors(&mut core.cx, std::mem::take(&mut self.shown));
+            }
+            let shard = &mut *self.held[self.at];
+            if shard.unfinished.is_some() || core.cx.stopping || self.needs_all {
                 break;
             }
             if !shard.lent.is_empty() {
                 self.lent_bytes += shard.lent.iter().map(|it| it.text.len()).sum::<usize>();
                 self.lent.append(&mut shard.lent);
             }
+            if fragment.is_tracked {
+                self.append_invalidations(core, request);
+            }
             if self.is_over_budget || self.out.len() + self.lent_bytes > fragment.reply_budget {
                 // The client will be closed. Its writes still run, because those on other shards may have.
                 (self.is_over_budget, self.out, self.lent) = (true, Vec::new(), Vec::new());
             }
-            if shard.blocked.has_ready() {
-                core.unblock_ready(&mut [&mut *shard]);
-                commit = commit.max(shard.uncommitted);
-                if shard.blocked.has_ready() && !self.is_split {
+            follows_slow_script =
+                fragment.is_sequential && self.client.is_some() && core.cx.scripting.was_slow();
+            if self.held.iter().any(|shard| shard.blocked.has_ready()) {
+                let is_served = core.unblock_held(self.held);
+                commit = commit.max(self.held[0].uncommitted);
+                if !is_served && !self.is_split {
                     break;
                 }
             }
         }
+        if is_exclusive {
+            self.end_unit(core, is_in_unit);
+        }
         core.cx.round.take_commit();
         core.cx.round.depend_on_commit(commit);
+    }
+
+    /// Ends the unit on the held shards if it `is_open`, and forwards their writes to replicas ahead of later ones.
+    fn end_unit(&mut self, core: &mut Core, is_open: bool) {
+        if is_open {
+            end_unit_on(&core.cx, self.held);
+        }
+        self.held
+            .iter_mut()
+            .for_each(|shard| replicate(&mut core.cx, shard));
+    }
+
+    /// Puts the invalidations that a request has caused for its own client behind its reply.
+    #[cold]
+    fn append_invalidations(&mut self, core: &mut Core, request: &FragmentRequest) {
+        let (fragment, last) = (self.fragment, self.ends.len() - 1);
+        let is_part = |unit: &ExecUnit| !unit.is_whole && unit.requests.contains(&last);
+        if !request.is_share() && !fragment.execs.iter().any(is_part) {
+            let outbox = &mut core.clients.outbox;
+            outbox.move_invalidations(fragment.home.into(), fragment.place, &mut self.out);
+            self.ends[last] = self.out.len();
+        }
+    }
+
+    /// Whether memory is used up and nothing can be evicted.
+    #[inline]
+    fn is_full(&mut self, core: &mut Core) -> bool {
+        !core
+            .memory
+            .make_room_on(&mut core.cx, &mut core.clients, self.held)
     }
 
     /// Runs a request that is not part of an EXEC.
@@ -193,14 +294,10 @@ impl Execution<'_> {
         let command = core.cx.table.by_id(request.command);
         let flags = command.spec.flags;
         let mut args = fragment.args(request);
-        let is_only = fragment.requests.len() == 1 && !self.is_split;
+        let is_only = fragment.requests.len() == 1 && !self.is_split && self.held.len() == 1;
         args.caller.waits = is_only && args.caller.borrows && !args.caller.primary;
-        let shard = &mut *self.held[0];
-        let is_full = core.memory.is_short()
-            && flags.has(Flags::DENYOOM)
-            && !core
-                .memory
-                .make_room_on(&mut core.cx, &mut core.clients, shard);
+        let is_full = core.memory.is_short() && flags.has(Flags::DENYOOM) && self.is_full(core);
+        let shard = &*self.held[self.at];
         let is_served = shard.slot_map.is_none()
             || command.has_one_key()
                 && fragment
@@ -210,7 +307,10 @@ impl Execution<'_> {
         let refusal = match () {
             () if request.is_share() || args.caller.primary => None,
             () if is_full => Some(ErrorReply::OUT_OF_MEMORY),
-            () if !is_served => redirection_on_shard(&core.cx, shard, command, &args),
+            () if !is_served => {
+                let commands = std::iter::once((command, args));
+                redirection_on_held(&core.cx, self.held, &args.caller, commands)
+            }
             () => None,
         };
         if let Some(error) = refusal {
@@ -218,11 +318,22 @@ impl Execution<'_> {
             self.refuse(core, &error);
         } else if !(self.is_over_budget && flags.has(Flags::READONLY)) {
             match command.spec.run {
-                Run::Shard(handler) => core.execute(shard, command, handler, &args, &mut self.out),
+                Run::Shard(handler) if fragment.shown.is_none() => {
+                    core.execute(
+                        &mut self.held[self.at],
+                        command,
+                        handler,
+                        &args,
+                        &mut self.out,
+                    );
+                }
                 _ => self.execute(core, command, request, args),
             }
         }
-        if self.held[0].unfinished.is_none() {
+        if request.shard == SEVERAL_SHARDS && !self.needs_all {
+            core.cx.counters_of(command).cross_shard.add(1);
+        }
+        if self.held[self.at].unfinished.is_none() && !self.needs_all {
             self.ends.push(self.out.len());
         }
     }
@@ -235,26 +346,17 @@ impl Execution<'_> {
 
     /// Runs the commands of an EXEC. If it is refused, the first one gets the reply and the others get none.
     fn run_exec(&mut self, core: &mut Core, unit: &ExecUnit) {
-        let fragment = self.fragment;
+        let (fragment, start, table) = (self.fragment, self.out.len(), core.cx.table);
         let requests = &fragment.requests[unit.requests.clone()];
-        let grows = |request: &FragmentRequest| {
-            let command = crate::command::table::commands().by_id(request.command);
-            command.spec.flags.has(Flags::DENYOOM)
-        };
-        let shard = &mut *self.held[0];
-        let is_full = core.memory.is_short()
-            && requests.iter().any(grows)
-            && !core
-                .memory
-                .make_room_on(&mut core.cx, &mut core.clients, shard);
+        let grows = |it: &FragmentRequest| table.by_id(it.command).spec.flags.has(Flags::DENYOOM);
+        let is_full = core.memory.is_short() && requests.iter().any(grows) && self.is_full(core);
         if unit.is_whole {
-            let mut watch = unit.watch.iter();
-            let is_broken = watch.any(|watch| shard.end_watch(&watch.token, &watch.keys));
+            let watch = unit.watch.as_deref();
+            let is_broken = watch.is_some_and(|it| end_watch_on(self.held, &it.token, &it.keys));
             let refusal = match () {
                 () if fragment.caller.primary || is_broken => None,
                 () if is_full => Some(ErrorReply::exec_abort(&ErrorReply::OUT_OF_MEMORY)),
                 () => {
-                    let table = core.cx.table;
                     let commands = requests
                         .iter()
                         .map(|it| (table.by_id(it.command), fragment.args(it)));
@@ -268,19 +370,49 @@ impl Execution<'_> {
                 None => reply.array(requests.len()),
             }
             if refusal.is_some() || is_broken {
-                self.is_aborted = true;
+                self.shown.extend_from_slice(&unit.shown);
                 return self.ends.resize(unit.requests.end, self.out.len());
             }
         }
-        let has_begun = self.held[0].effects.begin_unit();
+        let may_retry = unit.may_retry && self.held.len() < core.cx.shards;
+        // The undo log would have to copy what a snapshot is scanning.
+        self.needs_all = may_retry && self.held.iter().any(|shard| shard.walk().is_some());
+        let has_begun = begin_unit_on(self.held);
+        if may_retry {
+            core.clients.outbox.begin_attempt(self.held, true);
+        }
         for request in requests {
+            if self.needs_all {
+                break;
+            }
             let mut args = fragment.args(request);
             (args.caller.deny_blocking, args.caller.borrows) = (true, false);
-            self.execute(core, core.cx.table.by_id(request.command), request, args);
+            self.execute(core, table.by_id(request.command), request, args);
             self.ends.push(self.out.len());
         }
-        if has_begun {
-            self.held[0].effects.end_unit(None);
+        self.shown.extend_from_slice(&unit.shown);
+        if self.needs_all {
+            assert!(
+                may_retry,
+                "an EXEC that cannot be rolled back has all shards that it needs"
+            );
+            core.clients.outbox.roll_back_attempt(self.held);
+            self.ends.truncate(unit.requests.start);
+            self.out.truncate(start);
+            self.shown.clear();
+        } else if may_retry {
+            core.clients
+                .outbox
+                .commit_attempt(&core.cx, self.held, true);
+        }
+        if requests[0].shard == SEVERAL_SHARDS && !self.needs_all {
+            let exec = table.find(b"exec").expect("EXEC is a command");
+            core.cx.counters_of(exec).cross_shard.add(1);
+        }
+        match &mut self.held[..] {
+            _ if !has_begun => {}
+            [shard] => shard.effects.end_unit(None),
+            held => end_unit_on(&core.cx, held),
         }
     }
 
@@ -292,9 +424,24 @@ impl Execution<'_> {
         request: &FragmentRequest,
         mut args: Args<'_>,
     ) {
-        let (shard, out) = (&mut *self.held[0], &mut self.out);
-        match command.spec.run {
-            Run::Shard(handler) => core.execute(shard, command, handler, &args, out),
+        let (fragment, run) = (self.fragment, command.spec.run);
+        if let Some(source) = &fragment.shown
+            && trace::is_monitored(command)
+            // A request that may block is shown when it arrives.
+            && (args.caller.deny_blocking || !command.spec.flags.has(Flags::BLOCKING))
+            && !matches!(run, Run::Script { .. })
+        {
+            self.shown
+                .extend(trace::monitor_line(command, &args, source, unix_us()));
+        }
+        let is_on_one =
+            self.held.len() == 1 || self.held[self.at].index == usize::from(request.shard);
+        let (shard, out) = (&mut *self.held[self.at], &mut self.out);
+        args.caller.borrows &= is_on_one;
+        let wait = match run {
+            Run::Shard(handler) if is_on_one => {
+                return core.execute(shard, command, handler, &args, out);
+            }
             run if request.is_share() => {
                 args.caller.borrows = false;
                 match run {
@@ -306,24 +453,65 @@ impl Execution<'_> {
                 }
                 let now = ticks();
                 self.share_ticks += now.wrapping_sub(core.cx.clock.last());
-                core.cx.clock.restart(now);
+                return core.cx.clock.restart(now);
             }
             Run::Script { .. } => {
                 args.caller.borrows = false;
-                let client = self.script_client.get_or_insert_with(|| {
-                    let sent = self.fragment.script_client.as_deref();
-                    let sent = sent.expect("a script comes with its client").clone();
-                    Client::of_script(sent, core.cx.clock.unix_ms(), &core.cx.users)
-                });
-                self.starts_again = !core.run_script(client, self.held, command, &args, out);
-                show_script(&mut core.cx);
+                let client = self
+                    .client
+                    .as_mut()
+                    .expect("a script comes with its client");
+                client.db = args.caller.db;
+                self.needs_all = !core.run_script(client, self.held, command, &args, out);
+                return match args.caller.deny_blocking {
+                    true => self.shown.append(core.cx.scripting.lines()),
+                    false => show_script(&mut core.cx),
+                };
             }
-            _ => {
-                if let Some(wait) = core.run_on(shard, command, &args, out) {
-                    let home = (self.home, self.fragment.place);
-                    self.blocked = Some(register(&mut [shard], home, command, &args, wait));
+            Run::Client(handler) if command.spec.name != "WATCH" => {
+                let client = self.client.as_mut().expect("it comes with its client");
+                let (start, view) = (out.len(), &core.cx.view(core.cx.clock.unix_ms()));
+                let mut context = Invocation { client, core: view };
+                if let Err(error) =
+                    handler(&mut context, &args, &mut Reply::new(out, args.caller.resp3))
+                {
+                    core.cx.failed(command, &error, out, start);
                 }
+                return core.command_log.ran(&mut core.cx, command, &args, 0);
             }
+            Run::Client(_) => {
+                let at = fragment
+                    .watches
+                    .partition_point(|(at, _)| *at < self.ends.len());
+                for key in args.iter_from(1) {
+                    let shard =
+                        shard_for(self.held, key).expect("WATCH has the shards of its keys");
+                    shard.begin_watch(&fragment.watches[at].1, args.db(), key);
+                }
+                return Reply::new(&mut self.out, false).ok();
+            }
+            // Other fragments may still run or be lost, so the message waits for the commit of the batch.
+            Run::Publish(_) if !fragment.is_sequential => {
+                let outer = core.clients.outbox.buffer_script(Some(Vec::new()));
+                core.run_on(shard, command, &args, out);
+                let messages = core.clients.outbox.buffer_script(outer).unwrap_or_default();
+                return self.published.extend(messages.into_iter().map(|it| it.0));
+            }
+            Run::Publish(_) => {
+                core.clients.outbox.is_publishing = true;
+                core.run_held(self.held, command, &args, &mut self.out);
+                (
+                    core.clients.outbox.is_publishing,
+                    core.clients.outbox.published,
+                ) = (false, None);
+                return;
+            }
+            _ if is_on_one => core.run_on(shard, command, &args, out),
+            _ => core.run_held(self.held, command, &args, &mut self.out),
+        };
+        if let Some(wait) = wait {
+            let home = (fragment.home.into(), fragment.place);
+            self.blocked = Some(register(self.held, home, command, &args, wait));
         }
     }
 }

@@ -7,6 +7,7 @@ use crate::command::spec::{Flags, Run};
 use crate::command::table::Registered;
 use crate::command::{cursor_slot, transactions};
 use crate::net::{Awaited, Connection};
+use crate::observe;
 use crate::resp::ErrorReply;
 use crate::resp::parser::{self};
 use crate::resp::request::Args;
@@ -155,7 +156,7 @@ impl Core {
     fn process(&mut self, connection: &mut Connection, bytes: &[u8], budget: &mut u32) -> usize {
         let mut spans = std::mem::take(&mut self.reading.spans);
         let mut items = std::mem::take(&mut self.reading.items);
-        let mut done = 0;
+        let (mut done, mut requests) = (0, 0u64);
         // Long arguments of the first request.
         let mut long = connection.long.take_if(|long| !long.is_coming());
         (connection.needs, connection.needs_shard) = (0, false);
@@ -175,7 +176,7 @@ impl Core {
             if items.len() > 1 && items[0].names_subcommand() && long.is_none() {
                 let most = *budget as usize;
                 let read = (&mut spans, &mut items, &mut stop);
-                begun = self.begin_slot_changes(connection, bytes, read, most);
+                begun = self.begin_grouped(connection, bytes, read, most);
             }
             let mut runs = &items[..];
             if begun > 0 {
@@ -194,19 +195,15 @@ impl Core {
                 let all = Args::new(bytes, &spans, connection.client.caller()).with_apart(apart);
                 if ran >= planned && *budget > 0 {
                     planned = ran + self.plan(connection, &all, &runs[ran..]).unwrap_or(0);
+                    self.reading.current = 0;
                 }
                 if ran >= planned || *budget == 0 {
                     flow = Flow::Hold;
                     break;
                 }
                 *budget -= 1;
-                let was_pinned = self.transactions.is_pinned();
-                let outer = was_pinned.then(|| self.transactions.share_time(&mut self.cx));
                 self.cx.refresh_clock();
                 flow = self.dispatch(connection, item.args(&all), item);
-                if let Some(outer) = outer {
-                    self.cx.clock.limit = outer;
-                }
                 if matches!(flow, Flow::Hold) {
                     connection.needs_shard = self.cx.shard.is_none();
                     break;
@@ -215,19 +212,20 @@ impl Core {
                 if let Some(long) = long.take() {
                     self.cx.free_texts(long.into_orphans()); // before the next command changes the values that it has brought
                 }
-                if self.transactions.keeps_shards() {
-                    self.transactions
-                        .order_kept_writes(&mut self.cx, &mut self.aof);
-                }
-                if was_pinned && !self.transactions.is_pinned() {
-                    planned = ran; // the request has returned the shards on which the plan relied
+                self.reading.current += 1;
+                if let Some(batch) = &mut connection.batch {
+                    batch.requests += u64::from(self.reading.path != Path::Mixed);
+                    batch.is_closed |= self.reading.path == Path::Direct
+                        || ran == planned && std::mem::take(&mut self.reading.ends_batch);
+                } else if matches!(flow, Flow::Next) && !self.may_continue(connection) {
+                    (flow, self.reading.waits) = (Flow::Stop, true);
                 }
                 if connection.output.blocks() > 0 {
                     self.clients.limit_replies(&mut self.cx, connection);
                 }
                 if matches!(flow, Flow::Refused) {
                     flow = Flow::Next;
-                    if matches!(self.reading.path, Path::Batch { .. }) {
+                    if matches!(self.reading.path, Path::Batch(_)) {
                         planned = ran; // the plan has assumed that a MULTI or EXEC succeeds
                     }
                 }
@@ -235,6 +233,7 @@ impl Core {
                     break;
                 }
             }
+            requests += (ran + begun) as u64;
             if !self.popular.pass(ran as u32) {
                 // A primary's stream says nothing about clients of this server.
                 let is_client = !connection.client.primary;
@@ -280,6 +279,7 @@ impl Core {
                     if connection.state.is_waiting()
                         || !connection.state.is_open()
                         || connection.batch.is_some()
+                        || connection.publication.is_some()
                     {
                         break;
                     }
@@ -292,16 +292,47 @@ impl Core {
         self.reading.spans = spans;
         self.reading.items = items;
         self.exchange.add_credit();
-        self.exchange
-            .launch_batch(&self.cx, &mut self.transactions, connection);
-        if self.transactions.end_input() {
-            self.release_kept_shards();
+        let batched = connection.batch.as_ref().map_or(0, |batch| batch.requests);
+        let paths = &self.cx.counters().paths;
+        let gathered = std::mem::take(&mut self.reading.gathered);
+        if gathered > 0 {
+            paths.count_exclusive(observe::ExclusiveCause::CrossShard, gathered);
         }
+        paths.count(
+            observe::Path::Local,
+            requests.saturating_sub(batched + gathered),
+        );
+        self.launch_batch(connection);
         self.clients
             .connections
             .spare_buffers()
             .extend(connection.output.release());
         done
+    }
+
+    /// Called after a request that has run here. False if the next one has to wait for the next turn: for pushes to the client itself,
+    /// or for a transaction that has stopped the shard's clock during a slow script.
+    #[inline]
+    fn may_continue(&mut self, connection: &mut Connection) -> bool {
+        let client = &connection.client;
+        let is_script = |it: &Registered| matches!(it.spec.run, Run::Script { .. });
+        if client.last_command.is_some_and(is_script) && self.cx.shards > 1 {
+            self.cx.refresh_clock();
+            let now = self.cx.clock.moment();
+            if self.cx.scripting.was_slow()
+                && self.cx.shard.as_ref().is_some_and(|it| it.time() < now)
+            {
+                return false;
+            }
+        }
+        let may_continue = !(client.subscribed | connection.tracks)
+            || connection.state.is_waiting()
+            || client.announcing
+            || self.clients.deliver_pending(&mut self.cx, connection);
+        if !may_continue {
+            self.clients.await_own_pushes(&self.cx, connection);
+        }
+        may_continue
     }
 
     /// Runs one request, or sends it to the core that can.
@@ -366,11 +397,11 @@ impl Core {
     ) -> Flow {
         let (command, path) = (found.command, self.reading.path);
         let owner = shard_of(found.slot, self.cx.shards);
-        if owner != self.cx.index || matches!(path, Path::Batch { .. }) {
-            if path == Path::Direct && self.run_on_kept(connection, owner, command, args) {
-                return Flow::Next;
-            }
+        if owner != self.cx.index || matches!(path, Path::Batch(_)) {
             self.add_request(connection, owner, command, args);
+            if let (Path::Mixed, Some(batch)) = (path, &mut connection.batch) {
+                batch.requests += 1;
+            }
             return if path == Path::Direct {
                 Flow::Stop
             } else {
@@ -452,15 +483,6 @@ impl Core {
                 return Flow::Hold;
             }
         }
-        if !is_batched
-            && self.cx.shards > 1
-            && !self
-                .clients
-                .barrier
-                .may_publish(&mut self.cx, connection, command, end)
-        {
-            return Flow::Hold;
-        }
         if connection.client.primary
             && self
                 .following
@@ -478,6 +500,7 @@ impl Core {
         }
         if connection.state.is_waiting()
             || connection.batch.is_some()
+            || connection.publication.is_some()
             || !connection.state.is_open()
         {
             Flow::Stop
@@ -513,13 +536,12 @@ impl Core {
                     let all = Args::new(&request, &spans, connection.client.caller());
                     if self.cx.shards > 1 {
                         self.plan(connection, &all, one)?;
+                        self.reading.current = 0;
                     }
                     if let Flow::Hold = self.dispatch(connection, item.args(&all), item) {
                         connection.needs_shard = self.cx.shard.is_none();
                         return None;
                     }
-                    self.transactions
-                        .order_kept_writes(&mut self.cx, &mut self.aof);
                 }
                 Some(used)
             }

@@ -98,17 +98,16 @@ impl LongReply {
 }
 
 impl LongReplies {
-    /// Keeps a fragment of core `home` whose only reply is not finished. An empty one returns in its place.
+    /// Keeps a fragment whose only reply is not finished. An empty one returns in its place.
     #[cold]
     pub fn keep_fragment(
         &mut self,
         cx: &mut Context,
         shard: &mut Shard,
-        home: usize,
         place: &mut Box<Fragment>,
     ) {
         let mut part = std::mem::take(place);
-        place.place = Place::NOWHERE;
+        (place.home, place.place, place.sent_to) = (part.home, Place::NOWHERE, part.sent_to.take());
         let [request] = &part.requests[..] else {
             unreachable!("only requests that come alone leave replies unfinished")
         };
@@ -116,7 +115,7 @@ impl LongReplies {
         let first = std::mem::take(&mut part.out);
         let args = OwnedArgs::copy_of(&part.args(request));
         let args = args.args(part.caller);
-        let home = Home::There(home, part);
+        let home = Home::There(part.home.into(), part);
         self.begin_long_reply(cx, shard, home, command, &args, first);
     }
 
@@ -291,9 +290,8 @@ impl Core {
                 part.ends.push(part.out.len());
                 part.slow
                     .extend(self.command_log.take_slow_runs(slow_before));
-                let from = self.cx.index as u16;
                 self.aof
-                    .mail_later(home, CoreMessage::LongReply { from, part, bytes });
+                    .mail_later(home, CoreMessage::LongReply { part, bytes });
             }
             Home::Here(place) => {
                 long_reply_ended(&self.cx, command);
@@ -316,12 +314,12 @@ impl Core {
         }
     }
 
-    /// A part with a long reply is back from core `from`; `bytes` bytes of it are counted for its client from now on.
-    pub(crate) fn on_long_reply(&mut self, from: usize, part: Box<Fragment>, bytes: u64) {
+    /// A part with a long reply is back; `bytes` bytes of it are counted for its client from now on.
+    pub(crate) fn on_long_reply(&mut self, part: Box<Fragment>, bytes: u64) {
         if let Some(request) = part.requests.last() {
             long_reply_ended(&self.cx, self.cx.table.by_id(request.command));
         }
-        self.on_fragment(from, part);
+        self.on_fragment(part);
         self.cx.account_replies(bytes);
     }
 }

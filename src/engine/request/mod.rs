@@ -2,7 +2,8 @@
 //!
 //! - `parse.rs`: parses requests and prefetches their keys
 //! - `input.rs`: dispatches them, and `wide.rs` those that are not for a single key; `long_input.rs` receives long arguments
-//! - `plan.rs`: asks the planner for their execution path; `slot_changes.rs` groups changes of the cluster's slots
+//! - `plan.rs`: asks the planner for their execution path, as `window.rs` describes them
+//! - `grouped.rs`: asks other cores once for several requests
 //! - `admit.rs`: admission checks; `pause.rs` holds requests during CLIENT PAUSE
 //! - `batch.rs`: fills a pipeline batch and writes its replies
 //! - `forward.rs`: moves fragments between cores, through the queues in `exchange.rs`
@@ -16,7 +17,8 @@ pub(crate) mod busy;
 pub(crate) mod exchange;
 pub(crate) mod execute;
 pub(crate) mod forward;
-mod fragment;
+pub(crate) mod fragment;
+mod grouped;
 pub(crate) mod input;
 pub(crate) mod long_input;
 pub(crate) mod long_reply;
@@ -24,5 +26,5 @@ pub(crate) mod parse;
 pub(crate) mod pause;
 pub(crate) mod plan;
 mod refuse;
-mod slot_changes;
 mod wide;
+pub(crate) mod window;

@@ -2,6 +2,8 @@
 //!
 //! Several requests are parsed at a time, so that their cache misses overlap and the planner can choose one path for all (`plan.rs`).
 
+use std::cell::{Cell, OnceCell, RefCell};
+
 use crate::base::seldom::Seldom;
 use crate::base::slot::{Slot, shard_of};
 use crate::command::admit;
@@ -14,8 +16,10 @@ use crate::resp::ErrorReply;
 use crate::resp::parser::{self, Limits, Parsed};
 use crate::resp::request::{Args, Key, KeyHash, Span};
 use crate::ring::Completion;
+use crate::script::{Known, Length};
 use crate::shard::Shard;
 use crate::structures::entry::Text;
+use crate::transaction::plan::Need;
 
 use crate::engine::cluster::restore::HEAVY;
 use crate::engine::context::Context;
@@ -65,6 +69,12 @@ impl Item {
         all.part(self.spans_from as usize..self.spans_to as usize)
     }
 
+    /// The same with the hash of its first key.
+    pub(super) fn hashed_args<'a>(&self, all: &Args<'a>) -> Args<'a> {
+        self.args(all)
+            .with_key(self.key.into(), self.hash, self.slot)
+    }
+
     /// Its first key with its hash, unless that is a long argument; `spans` are those of all requests.
     pub(super) fn key<'a>(&self, bytes: &'a [u8], spans: &[Span]) -> Option<(u64, &'a [u8])> {
         let place = usize::from(self.command?.first_key);
@@ -102,9 +112,33 @@ pub(crate) struct Reading {
     pub(super) remote: Option<usize>,
     /// The reply to a client command within a batch.
     pub(super) reply: Vec<u8>,
+    /// What each request needs, as far as the planner has asked.
+    pub(super) cells: Vec<OnceCell<Need>>,
+    /// The same for the requests of a sequential run, and the index of the current one.
+    pub needs: Vec<Need>,
+    pub current: usize,
+    /// These requests return to a slot after they have left its shard.
+    pub(super) revisits: bool,
+    /// The last of them ends its batch.
+    pub(super) ends_batch: bool,
+    /// The number of requests in this input that have become exclusive tasks.
+    pub gathered: u64,
+    /// Only one request was left to plan.
+    pub(super) is_lone: bool,
+    /// Of the scripts among the planned requests: the greatest length, and whether one is stateful.
+    pub(super) scripts: Cell<(Length, bool)>,
+    /// A buffer for the name of a channel.
+    pub(super) channel: RefCell<Vec<u8>>,
 }
 
 impl Reading {
+    /// Notes a script among the planned requests.
+    pub fn note_script(&self, known: &Known) {
+        let (length, is_stateful) = self.scripts.get();
+        self.scripts
+            .set((length.max(known.length), is_stateful | known.is_stateful));
+    }
+
     /// Prefetches what looking up the hinted keys will read.
     #[inline]
     pub fn prefetch(&self, shard: &Shard) {
@@ -118,6 +152,22 @@ impl Reading {
         self.hints
             .extend(keys.map(|(db, key)| shard.keyspace.hint(db, key.slot, key.hash)));
         self.prefetch(shard);
+    }
+
+    /// The same for those keys whose shards are held.
+    pub fn prefetch_held(&mut self, held: &[Box<Shard>], db: u32, keys: &[KeyHash]) {
+        if let [shard] = held {
+            return self.prefetch_keys(shard, keys.iter().map(|key| (db, *key)));
+        }
+        let mut found = smallvec::SmallVec::<[(&Keyspace, Hint); LOOKAHEAD]>::new();
+        for key in keys {
+            let owner = shard_of(key.slot, held[0].keyspace.shards());
+            if let Ok(at) = held.binary_search_by_key(&owner, |shard| shard.index) {
+                let keyspace = &held[at].keyspace;
+                found.push((keyspace, keyspace.hint(db, key.slot, key.hash)));
+            }
+        }
+        Keyspace::prefetch(found.iter().copied());
     }
 
     /// Parses some more requests in `bytes`.

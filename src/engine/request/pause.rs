@@ -10,6 +10,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use crate::command::client::Client;
 use crate::command::spec::Flags;
 use crate::command::table::Registered;
+use crate::mesh::Place;
 use crate::mesh::message::CoreAnswer;
 use crate::net::{Awaited, Connection};
 use crate::resp::request::Args;
@@ -54,8 +55,8 @@ impl Pause {
 /// A request for a pause that is not confirmed yet, and what was running when the pause began.
 pub(crate) struct PauseRequest {
     asker: Asker,
-    /// For each core: the number of fragments for it so far.
-    sent: Vec<u64>,
+    /// The connections with a batch, each with the number of its commands so far.
+    batches: Vec<(Place, u64)>,
     transactions: Vec<Arc<Transaction>>,
 }
 
@@ -77,8 +78,11 @@ impl Clients {
         }
     }
 
-    /// Makes a request wait until [`Clients::resume_paused`].
+    /// Makes a request wait until [`Clients::resume_paused`], or first for the connection's batch.
     pub fn keep_waiting(&mut self, cx: &Context, connection: &mut Connection) -> Flow {
+        if connection.batch.is_some() {
+            return Flow::Hold;
+        }
         connection.state.wait_for(Awaited::Pause);
         self.paused.push(connection.place.index);
         cx.counters().blocked.add(1);
@@ -98,13 +102,16 @@ impl Core {
         if !waits {
             return self.reply_to(asker, CoreAnswer::Done);
         }
-        let (sent, transactions) = (
-            self.exchange.sent(),
-            self.transactions.all().cloned().collect(),
-        );
+        let running = self
+            .clients
+            .connections
+            .iter()
+            .filter(|it| it.batch.is_some());
+        let batches = running.map(|it| (it.place, it.commands)).collect();
+        let transactions = self.transactions.all().cloned().collect();
         self.pause_requests.push(PauseRequest {
             asker,
-            sent,
+            batches,
             transactions,
         });
         self.report_pauses();
@@ -116,10 +123,16 @@ impl Core {
             let is_running =
                 |it: &Arc<Transaction>| self.transactions.all().any(|other| Arc::ptr_eq(it, other));
             request.transactions.retain(is_running);
+            request.batches.retain(|(place, commands)| {
+                let connection = self.clients.connections.get(place.index as usize);
+                connection.is_some_and(|it| {
+                    it.place == *place && it.commands == *commands && it.batch.is_some()
+                })
+            });
             let is_in_force = request.transactions.is_empty()
                 && !self.cx.scripting.runs()
                 && self.cx.link().long_changes.load(Relaxed) == 0
-                && self.exchange.has_returned(&request.sent);
+                && request.batches.is_empty();
             match is_in_force {
                 true => self.reply_to(request.asker, CoreAnswer::Done),
                 false => self.pause_requests.push(request),

@@ -1,20 +1,19 @@
 //! Dispatches commands that are not for a single key.
 //!
-//! If all keys are on the home shard, the command runs now. If all are on one other shard, it is forwarded. Otherwise it becomes a
-//! transaction (`transaction/schedule.rs`).
+//! If it needs only the home shard, the command runs now. Otherwise it becomes a batch, or an exclusive task if it needs all shards.
 
-use std::sync::atomic::Ordering::Relaxed;
-
+use crate::command::client::ReplyMode;
 use crate::command::cursor_begins;
 use crate::command::spec::Run;
 use crate::command::table::Registered;
-use crate::net::{Awaited, Connection};
+use crate::net::Connection;
 use crate::resp::request::{Args, OwnedArgs};
 
 use crate::engine::clients::blocked::register;
 use crate::engine::clients::monitor::feed_monitors;
 use crate::engine::core::Core;
 use crate::engine::request::input::cursor_owner;
+use crate::engine::request::window::{need_of, prefers_home};
 use crate::engine::transaction::pending::ShardsTask;
 use crate::engine::transaction::schedule::is_shown_when_run;
 
@@ -27,31 +26,15 @@ impl Core {
         args: &Args<'_>,
     ) {
         let is_alone = self.cx.shards == 1;
-        let (plan, owners) = match command.spec.run {
+        let plan = match command.spec.run {
             Run::Client(handler) => {
                 return self.run_client_command(connection, command, handler, args);
             }
             Run::Script { .. } => return self.run_script_wide(connection, command, args),
-            Run::Any(_) => return self.run_here(connection, command, args),
-            Run::Every { .. } if is_alone => return self.run_here(connection, command, args),
-            Run::Publish(_) => {
-                self.clients.outbox.begin_publish(connection.place);
-                self.run_here(connection, command, args);
-                return self.clients.outbox.end_publish();
-            }
-            // A fragment could run between a push and the move that the push owes to a blocked client.
-            Run::Every { .. } if self.cx.links.waiters.moving.load(Relaxed) > 0 => {
-                let task = ShardsTask::Plan(command, None, OwnedArgs::copy_of(args));
-                return self.run_exclusive(connection, self.cx.everyone(), task);
-            }
-            Run::Every { .. } => {
-                feed_monitors(&mut self.cx, &connection.client, command, args);
-                return self.add_to_batch(connection, command, args);
-            }
             Run::Cursor { begin, .. }
                 if !is_alone && cursor_begins(args.opt(1).unwrap_or_default()) =>
             {
-                (begin, self.cx.everyone().into())
+                begin
             }
             Run::Cursor { .. } => {
                 return match cursor_owner(&self.cx, args) {
@@ -59,28 +42,29 @@ impl Core {
                     owner => self.add_request(connection, owner, command, args),
                 };
             }
-            Run::Whole(plan) => (plan, self.cx.everyone().into()),
-            Run::Reach { plan, everything } if everything(args) => {
-                (plan, self.cx.everyone().into())
-            }
-            Run::Keys { plan, .. } | Run::Plan(plan) | Run::Reach { plan, .. } => {
-                (plan, self.cx.owners_of(command, args))
-            }
-            Run::Shard(_) | Run::Container => {
-                unreachable!("{} is dispatched elsewhere", command.name)
-            }
-        };
-        match owners[..] {
-            [] => self.run_here(connection, command, args),
-            [one] if usize::from(one) == self.cx.index => self.run_here(connection, command, args),
-            [one] if !self.transactions.are_kept(&self.cx, &[one]) => {
-                self.add_request(connection, one.into(), command, args)
+            Run::Whole(plan) if !is_alone => plan,
+            _ if is_alone => return self.run_here(connection, command, args),
+            Run::Keys { plan, .. } | Run::Plan(plan)
+                if prefers_home(&self.cx, &connection.client, command)
+                    && self.cx.owners_of(command, args).len() > 1 =>
+            {
+                let task = ShardsTask::Plan(command, plan, OwnedArgs::copy_of(args));
+                return self.run_exclusive(
+                    connection,
+                    self.cx.owners_of(command, args).to_vec(),
+                    task,
+                );
             }
             _ => {
-                let task = ShardsTask::Plan(command, Some(plan), OwnedArgs::copy_of(args));
-                self.run_exclusive(connection, owners.to_vec(), task);
+                let owners = need_of(&self.cx, command, args, false).owners;
+                return match owners.iter().all(|it| usize::from(*it) == self.cx.index) {
+                    true => self.run_here(connection, command, args),
+                    false => self.add_sequential(connection, &owners, command, args),
+                };
             }
-        }
+        };
+        let task = ShardsTask::Plan(command, plan, OwnedArgs::copy_of(args));
+        self.run_exclusive(connection, self.cx.everyone(), task);
     }
 
     /// Runs a command on the home shard and writes its reply.
@@ -97,13 +81,23 @@ impl Core {
             feed_monitors(&mut self.cx, &connection.client, command, args);
         }
         let start = connection.output.buffer().len();
-        if let Some(wait) = self.run_on(&mut shard, command, args, connection.output.buffer()) {
+        self.clients.outbox.published = None;
+        self.clients.outbox.is_publishing = matches!(command.spec.run, Run::Publish(_));
+        let wait = self.run_on(&mut shard, command, args, connection.output.buffer());
+        self.clients.outbox.is_publishing = false;
+        let published = self.clients.outbox.published.take();
+        let client = &connection.client;
+        let counts = self.reading.is_lone
+            && self.cx.shards > 1
+            && client.reply_mode == ReplyMode::On
+            && !(client.subscribed || client.primary);
+        if let Some(publication) = published.filter(|_| counts) {
+            connection.output.buffer().truncate(start);
+            connection.publication = Some(publication);
+        } else if let Some(wait) = wait {
             let home = (self.cx.index, connection.place);
             let waiter = register(&mut [&mut *shard], home, command, args, wait);
             self.clients.block_on_keys(&mut self.cx, connection, waiter);
-        } else if self.clients.outbox.is_counting() {
-            connection.output.buffer().truncate(start);
-            connection.state.wait_for(Awaited::Receivers);
         } else {
             connection.end_reply(start);
         }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use crate::mesh::message::CoreMessage;
 use crate::net::{Awaited, Connection};
 use crate::resp::ErrorReply;
-use crate::transaction::Transaction;
+use crate::transaction::{Transaction, Work};
 
 use crate::engine::clients::Clients;
 use crate::engine::context::{Context, Held};
@@ -58,17 +58,23 @@ impl Core {
         let waits = |transaction: &&Arc<Transaction>| {
             let is_stuck = runs_here || transaction.participants.iter().any(is_busy);
             match transactions.pending(transaction.place.index) {
+                _ if matches!(transaction.work, Work::Batch { .. }) => true,
                 _ if transaction.is_split() => is_stuck,
-                Some(Pending::Lent(ShardsTask::Input(_))) => true,
-                Some(Pending::Lent(
-                    ShardsTask::Plan(..) | ShardsTask::Exec(_) | ShardsTask::Script(..),
-                )) => is_stuck,
+                Some(Pending::Lent(ShardsTask::Plan(..) | ShardsTask::Exec(_))) => is_stuck,
                 _ => false,
             }
         };
         let waiting: Vec<_> = transactions.all().filter(waits).cloned().collect();
         for transaction in waiting {
             self.abandon(&transaction);
+        }
+        let refused: Vec<_> = self
+            .cx
+            .gathered
+            .extract_if(.., |it| it.is_taken())
+            .collect();
+        for transaction in refused {
+            self.release_shards(transaction.take_shards());
         }
     }
 
@@ -85,7 +91,7 @@ impl Core {
         for &shard in &transaction.participants {
             let mut fragment = transaction.take_fragment(shard.into());
             refuse_fragment(&mut self.cx, &mut fragment);
-            self.on_fragment(shard.into(), fragment);
+            self.on_fragment(fragment);
         }
     }
 
@@ -98,8 +104,12 @@ impl Core {
         if !connection.is_some_and(may_refuse) {
             return;
         }
-        if !transaction.give_up() {
-            if !self.cx.scripting.runs() || transaction.is_split() {
+        let batch = transaction.take_batch();
+        if batch.is_none() && matches!(transaction.work, Work::Batch { .. }) {
+            return; // it is running
+        }
+        if !transaction.give_up() && !transaction.runs_anywhere() {
+            if !self.cx.scripting.runs() && batch.is_none() || transaction.is_split() {
                 return; // it runs in this turn, or has begun and ends after the script
             }
             self.release_shards(transaction.take_shards());
@@ -119,6 +129,10 @@ impl Core {
         if transaction.is_split() {
             return self.refuse_split(transaction);
         }
+        if let Some(mut fragment) = batch {
+            refuse_fragment(&mut self.cx, &mut fragment);
+            return self.on_fragment(fragment);
+        }
         let pending = self.transactions.pending.remove(&place.index);
         let Some(mut connection) = self.clients.connections.take(place) else {
             return;
@@ -130,7 +144,7 @@ impl Core {
                 self.clients
                     .refuse_busy(&mut self.cx, &mut connection, exec.command);
             }
-            Some(Pending::Lent(ShardsTask::Plan(command, ..) | ShardsTask::Script(command, _))) => {
+            Some(Pending::Lent(ShardsTask::Plan(command, ..))) => {
                 self.clients
                     .refuse_busy(&mut self.cx, &mut connection, command);
             }

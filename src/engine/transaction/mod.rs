@@ -3,7 +3,8 @@
 //! - `pending.rs`: the transactions that this core has begun, and the connections that wait for them
 //! - `split.rs`: the split path, on which the fragments of a batch run in parallel
 //! - `schedule.rs`: the shards' queues, and the exclusive path, which gathers shards on one core
-//! - `remote_queue.rs`: serves the queues of sleeping cores; `kept_shards.rs` runs several requests with the gathered shards
+//! - `remote_queue.rs`: serves the queues of sleeping cores
+//! - `exclusive.rs`: runs the sequential batches of all cores with the gathered shards
 //! - `unblock.rs`: serves blocked clients whose keys have changed
 //! - `multi.rs`: MULTI, EXEC and WATCH
 //! - `script.rs`: EVAL and FCALL; `script_retry.rs` rolls back a script that needs other shards than those of its keys
@@ -11,7 +12,7 @@
 //! - `busy.rs`: transactions while a script is over its time limit
 
 mod busy;
-pub(crate) mod kept_shards;
+mod exclusive;
 pub(crate) mod multi;
 pub(crate) mod pending;
 pub(crate) mod remote_queue;

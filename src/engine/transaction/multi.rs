@@ -1,13 +1,13 @@
 //! MULTI, EXEC and WATCH as a core runs them.
 //!
-//! An EXEC without data flow between shards joins the connection's batch, and so does any EXEC for one other shard. Otherwise it
-//! is an exclusive transaction over the shards that its queue needs (`transaction/schedule.rs`), which runs the queue. If a command has to ask other cores, the
-//! queue continues after the answer, with the same shards.
+//! An EXEC joins the connection's batch, unless it needs only the home shard or has commands about the client or the server. Such an
+//! EXEC is an exclusive task on its home core (`transaction/schedule.rs`). If a command has to ask other cores, the queue continues
+//! after the answer, with the same shards.
 
 use std::sync::Arc;
 
 use crate::acl;
-use crate::command::client::{Queued, ReplyMode, Watching};
+use crate::command::client::{Client, Queued, ReplyMode, Watching};
 use crate::command::spec::{Flags, Run};
 use crate::command::table::Registered;
 use crate::keyspace::watch::WatchToken;
@@ -16,7 +16,8 @@ use crate::mesh::message::CoreMessage;
 use crate::net::{Awaited, Connection};
 use crate::resp::request::{Args, OwnedArgs, Span};
 use crate::resp::{ErrorReply, Reply};
-use crate::transaction::{Owners, plan};
+use crate::transaction::Owners;
+use crate::transaction::plan::{self, Order};
 
 use crate::engine::clients::Clients;
 use crate::engine::clients::monitor::{monitor_lines, send_to_monitors};
@@ -27,10 +28,8 @@ use crate::engine::core::Core;
 use crate::engine::eviction::Room;
 use crate::engine::persistence::log::end_unit_on;
 use crate::engine::replication::apply::replay_held;
-use crate::engine::request::batch::only_shard;
 use crate::engine::request::plan::Path;
 use crate::engine::transaction::pending::ShardsTask;
-use crate::engine::transaction::script::first_shards;
 
 /// Memory of a watched key beside its name: the client and the shard both keep it.
 const WATCH_BYTES: usize = 96;
@@ -86,6 +85,7 @@ impl Clients {
         connection.output.close_reply();
         connection.output.buffer().extend_from_slice(&exec.messages);
         self.subscribers.await_confirmation(cx, connection);
+        self.await_own_pushes(cx, connection);
         if !connection.state.is_waiting() {
             self.resume(cx, connection);
         }
@@ -100,14 +100,7 @@ impl Clients {
         held: &mut Held,
     ) {
         let db = connection.client.db;
-        let watching = connection.client.watching.get_or_insert_with(|| {
-            Box::new(Watching {
-                counted: Arc::clone(&cx.counters().watchers),
-                token: Arc::new(WatchToken::default()),
-                keys: Vec::new(),
-                bytes: 0,
-            })
-        });
+        let watching = watching_of(cx, &mut connection.client);
         for bytes in args.args(Default::default()).iter_from(1) {
             if shard_for(held, bytes)
                 .is_some_and(|it| it.begin_watch(&watching.token, db as usize, bytes))
@@ -175,8 +168,11 @@ impl Core {
         let multi = multi.expect("an EXEC without MULTI was refused");
         let watching = connection.client.watching.take();
         if self.reading.path != Path::Direct {
-            let only = only_shard(&self.cx, &multi.queue);
-            self.add_exec(connection, &multi.queue, only, watching, shown);
+            let owners = match self.reading.path {
+                Path::Batch(Order::Sequential) => self.planned_owners(),
+                _ => Owners::new(),
+            };
+            self.add_exec(connection, &multi.queue, &owners, watching, shown);
             return self
                 .command_log
                 .ran_since(&mut self.cx, command, args, begun, 0);
@@ -203,19 +199,13 @@ impl Core {
                 }
                 Run::Any(_) | Run::Publish(_) => keyless = true,
                 Run::Script { source, .. } => {
-                    let mut known = self.cx.scripting.scripts().known(source, &args);
-                    if known.is_none() && self.transactions.pins_a_subset(&self.cx) {
-                        // It was confined when the pipeline was planned, and has left the cache since.
-                        let found = self.cx.scripting.scripts().script_of(queued.command, &args);
-                        known = found.ok().map(|found| found.known);
-                    }
+                    let known = self.cx.scripting.scripts().known(source, &args);
                     let is_confined = known.is_some_and(|it| it.is_confined);
                     all |= !is_confined || connection.client.primary;
                     travels = false;
-                    plan::merge(
-                        &mut owners,
-                        &first_shards(&self.cx, queued.command, &args, false),
-                    );
+                    let keys = self.cx.owners_of(queued.command, &args);
+                    keyless |= keys.is_empty();
+                    plan::merge(&mut owners, &keys);
                 }
                 Run::Every { .. } | Run::Whole(_) | Run::Cursor { .. } => all = true,
                 Run::Reach { everything, .. } if everything(&args) => all = true,
@@ -239,12 +229,11 @@ impl Core {
         }
         if let [one] = owners[..]
             && usize::from(one) != self.cx.index
-            && !self.transactions.are_kept(&self.cx, &[one])
             && travels
             && !multi.queue.is_empty()
             && may_still_run(&connection.client, &multi.queue)
         {
-            self.add_exec(connection, &multi.queue, Some(one.into()), watching, shown);
+            self.add_exec(connection, &multi.queue, &[one], watching, shown);
             self.command_log
                 .ran_since(&mut self.cx, command, args, begun, 0);
             return;
@@ -294,14 +283,13 @@ impl Core {
                 connection.client.reply_mode,
                 ReplyMode::Off | ReplyMode::Skip
             );
-            if let Some(watching) = &exec.watching {
-                drop_watches(watching, &mut exec.held);
-                if watching.token.is_broken() {
-                    let resp3 = connection.client.resp3;
-                    Reply::new(&mut exec.out, resp3).null_array();
-                    exec.mute(connection.client.reply_mode, 0);
-                    return self.end_exec(connection, *exec);
-                }
+            if let Some(watching) = &exec.watching
+                && end_watch_on(&mut exec.held, &watching.token, &watching.keys)
+            {
+                let resp3 = connection.client.resp3;
+                Reply::new(&mut exec.out, resp3).null_array();
+                exec.mute(connection.client.reply_mode, 0);
+                return self.end_exec(connection, *exec);
             }
             let caller = connection.client.caller();
             let queued = exec
@@ -434,19 +422,46 @@ impl Core {
     }
 }
 
-/// Removes a client's watches from the shards in `held`, and breaks the watch if a watched key has expired.
-fn drop_watches(watching: &Watching, held: &mut Held) {
-    for watched in &watching.keys {
-        if let Some(shard) = shard_for(held, &watched.1) {
-            shard.end_watch(&watching.token, std::slice::from_ref(watched));
+/// The watch of a client, which begins if it has none.
+fn watching_of<'a>(cx: &Context, client: &'a mut Client) -> &'a mut Watching {
+    client.watching.get_or_insert_with(|| {
+        Box::new(Watching {
+            counted: Arc::clone(&cx.counters().watchers),
+            token: Arc::new(WatchToken::default()),
+            keys: Vec::new(),
+            bytes: 0,
+        })
+    })
+}
+
+/// Notes the keys of a WATCH that joins a batch. Returns the token with which their shards register them.
+pub fn note_watched(cx: &Context, client: &mut Client, args: &Args<'_>) -> Arc<WatchToken> {
+    let (db, watching) = (client.db, watching_of(cx, client));
+    for key in args.iter_from(1) {
+        if !watching.keys.iter().any(|it| it.0 == db && *it.1 == *key) {
+            watching.keys.push((db, key.into()));
+            watching.bytes += key.len() + WATCH_BYTES;
         }
     }
+    watching.token.clone()
+}
+
+/// Removes a watch from the shards in `held`. True if it is broken, which includes that a watched key has expired.
+pub fn end_watch_on(held: &mut Held, token: &Arc<WatchToken>, keys: &[(u32, Box<[u8]>)]) -> bool {
+    for watched in keys {
+        if let Some(shard) = shard_for(held, &watched.1) {
+            shard.end_watch(token, std::slice::from_ref(watched));
+        }
+    }
+    token.is_broken()
 }
 
 /// Ends the watches of a connection.
 pub fn forget_watches(cx: &mut Context, connection: &mut Connection) {
-    if let Some(watching) = connection.client.watching.take() {
-        forget_watch(cx, watching.token, watching.keys);
+    match (connection.client.watching.take(), &mut connection.batch) {
+        (Some(watching), Some(batch)) => batch.unwatched.push(*watching),
+        (Some(watching), None) => forget_watch(cx, watching.token, watching.keys),
+        (None, _) => {}
     }
 }
 

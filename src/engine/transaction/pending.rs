@@ -6,7 +6,6 @@ use std::sync::Arc;
 use crate::base::clock::ticks;
 use crate::command::client::{PlanFn, Reload};
 use crate::command::table::Registered;
-use crate::mesh::Commits;
 use crate::mesh::control_message::ControlAsk;
 use crate::mesh::message::CoreAnswer;
 use crate::persistence::rdb::Restoring;
@@ -14,11 +13,10 @@ use crate::resp::request::OwnedArgs;
 use crate::transaction::Transaction;
 
 use crate::engine::cluster::migrate::Migrating;
-use crate::engine::context::Held;
+use crate::engine::context::{Context, Held};
 use crate::engine::core::Core;
 use crate::engine::persistence::reload::Reloading;
 use crate::engine::questions::Asked;
-use crate::engine::transaction::kept_shards::KeptShards;
 use crate::engine::transaction::multi::Exec;
 
 /// What a connection waits for.
@@ -47,18 +45,14 @@ pub(crate) enum Pending {
 
 /// What to do with lent shards for a connection.
 pub(crate) enum ShardsTask {
-    /// Run a command. It has no plan if every shard answers it for itself.
-    Plan(&'static Registered, Option<PlanFn>, OwnedArgs),
+    /// Run a command.
+    Plan(&'static Registered, PlanFn, OwnedArgs),
     /// Run a queue of commands.
     Exec(Box<Exec>),
-    /// Run the connection's kept input. The number says how many of its first requests were planned for these shards.
-    Input(usize),
     /// Begin to watch.
     Watch(&'static Registered, OwnedArgs),
     /// Read files again, which replace all data.
     Reload(Reload, &'static Registered, OwnedArgs),
-    /// Run a script.
-    Script(&'static Registered, OwnedArgs),
     /// Continue to move keys to another server.
     Migrate(Box<Migrating>),
     /// RESTORE with a decoded value.
@@ -81,9 +75,6 @@ pub(crate) struct Transactions {
     pub(super) lent_to: Option<Arc<Transaction>>,
     /// Clock ticks when this core's shard was lent, until it is back.
     lent_since: Option<u64>,
-    /// Other cores' shards that are kept for the next transaction.
-    pub(super) kept: Option<KeptShards>,
-
     /// A transaction is fetching the shards that blocked clients of the reserved home shard need.
     pub(super) is_fetching: bool,
     /// Tasks whose transaction has been scheduled.
@@ -106,15 +97,23 @@ impl Transactions {
         !self.to_schedule.is_empty()
     }
 
-    /// Whether there is a transaction that has all its shards and can run.
-    pub fn has_complete(&self, commits: &Commits) -> bool {
-        self.under_way.iter().any(|one| one.may_run(commits))
+    /// The transactions that have all their participants, and that this core continues.
+    fn complete<'a>(&'a self, cx: &'a Context) -> impl Iterator<Item = &'a Arc<Transaction>> {
+        let own = self
+            .under_way
+            .iter()
+            .filter(|it| !it.runs_anywhere() && !it.is_taken());
+        own.filter(|it| it.is_complete()).chain(&cx.gathered)
+    }
+
+    /// Whether one of them can run.
+    pub fn has_complete(&self, cx: &Context) -> bool {
+        self.complete(cx).any(|one| one.may_run(&cx.links.commits))
     }
 
     /// The oldest split transaction for whose commit an exclusive one waits with all its shards.
-    pub fn awaited_commit(&self) -> Option<u64> {
-        let complete = self.under_way.iter().filter(|one| one.is_complete());
-        complete.map(|one| one.uncommitted()).min()
+    pub fn awaited_commit(&self, cx: &Context) -> Option<u64> {
+        self.complete(cx).map(|one| one.uncommitted()).min()
     }
 
     /// Notes that this core's shard is lent to a transaction from now on.
@@ -128,12 +127,6 @@ impl Transactions {
     pub fn end_lending(&mut self) -> Option<u64> {
         let since = self.lent_since.take()?;
         Some(ticks().saturating_sub(since))
-    }
-
-    /// Whether shards of other cores are kept for the next transaction.
-    #[inline]
-    pub fn keeps_shards(&self) -> bool {
-        self.kept.is_some()
     }
 
     /// Makes the connection with this index wait.

@@ -7,7 +7,6 @@
 
 use std::sync::Arc;
 
-use crate::mesh::message::CoreMessage;
 use crate::shard::Shard;
 use crate::transaction::{Outcome, Transaction, Work};
 
@@ -19,7 +18,7 @@ impl Core {
     /// Serves the queues of sleeping participants of a transaction that has just been scheduled.
     pub(crate) fn fetch_shards(&mut self, transaction: &Arc<Transaction>) {
         let is_worth_it = match &transaction.work {
-            Work::Lend => true,
+            Work::Lend | Work::Batch { .. } => true,
             Work::Split(split) => split.is_quick(BORROW_MAX),
         };
         if !self.cx.config.borrow || !is_worth_it {
@@ -71,15 +70,16 @@ pub fn lend_on(cx: &mut Context, mut shard: Box<Shard>) -> Option<Box<Shard>> {
         || link.parking.is_wanted()
         || !cx.config.borrow
         || shard.blocked.has_ready()
+        || shard.is_overdue_at_home(cx.clock.steady_ms())
     {
         return Some(shard);
     }
     while let Some(next) = link.first_scheduled()
-        && matches!(next.work, Work::Lend)
-        && (next.home != cx.index || !cx.scripting.runs())
+        && !next.is_split()
+        && (next.home != cx.index && !next.runs_anywhere() || !cx.scripting.runs())
     {
         link.unschedule();
-        if next.is_taken() || next.is_given_up() {
+        if next.is_given_up() {
             continue;
         }
         let is_complete = next.arrive(owner, Outcome::Fetched(shard));
@@ -91,8 +91,8 @@ pub fn lend_on(cx: &mut Context, mut shard: Box<Shard>) -> Option<Box<Shard>> {
             }
             continue;
         }
-        if is_complete && next.home != cx.index {
-            cx.send(next.home, CoreMessage::Complete);
+        if is_complete {
+            cx.on_complete(next);
         }
         return None;
     }

@@ -4,14 +4,12 @@
 
 use std::sync::Arc;
 
-use crate::base::clock::ticks;
 use crate::command::spec::{Flags, Run};
 use crate::command::table::Registered;
 use crate::mesh::Place;
 use crate::net::{Awaited, Connection};
 use crate::transaction::{Outcome, Transaction, Work};
 
-use crate::engine::clients::blocked::register;
 use crate::engine::clients::monitor::feed_monitors;
 use crate::engine::context::{Context, Held, shard_refs};
 use crate::engine::core::Core;
@@ -19,9 +17,7 @@ use crate::engine::persistence::log::Aof;
 use crate::engine::persistence::slow_disk::note_read_of;
 use crate::engine::replication::apply::replay_held;
 use crate::engine::request::forward::BORROW_MAX;
-use crate::engine::transaction::kept_shards::KEEP_NS;
 use crate::engine::transaction::pending::{Pending, ShardsTask, Transactions};
-use crate::engine::transaction::script::show_script;
 
 impl Aof {
     /// Hands in the outcomes of fragments that have run, once what they have recorded is written.
@@ -56,7 +52,7 @@ impl Transactions {
 }
 
 impl Core {
-    /// Runs a task with these shards: at once if they are kept or parked, otherwise as a transaction that the connection waits for.
+    /// Runs a task with these shards: at once if they are parked, otherwise as a transaction that the connection waits for.
     pub(crate) fn run_exclusive(
         &mut self,
         connection: &mut Connection,
@@ -64,50 +60,33 @@ impl Core {
         task: ShardsTask,
     ) {
         connection.state.wait_for(Awaited::Task);
-        if participants != [self.cx.index as u16] && !self.transactions.keeps_shards() {
+        self.reading.gathered += u64::from(participants.len() > 1);
+        let is_local = participants == [self.cx.index as u16];
+        if !is_local {
             self.aof.flush_earlier_writes(&mut self.cx, connection);
         }
         // A script over its time limit admits only WATCH.
-        let left = match !self.cx.scripting.runs() || matches!(task, ShardsTask::Watch(..)) {
-            true => self.run_at_once(connection, &participants, task),
-            false => Some(task),
-        };
-        match left {
-            Some(task) => self
+        let may_run = !self.cx.scripting.runs() || matches!(task, ShardsTask::Watch(..));
+        let Some(held) = may_run.then(|| self.borrow_all(&participants)).flatten() else {
+            return self
                 .transactions
-                .enqueue(&self.cx, connection, participants, task),
-            None => self.cx.counters().transactions.add(1),
-        }
-    }
-
-    /// Runs a transaction if the shards are held or can be borrowed; otherwise returns it.
-    fn run_at_once(
-        &mut self,
-        connection: &mut Connection,
-        participants: &[u16],
-        step: ShardsTask,
-    ) -> Option<ShardsTask> {
-        let step = self.run_with_kept_shards(connection, participants, step)?;
-        let Some(held) = self.borrow_all(participants) else {
-            return Some(step);
+                .enqueue(&self.cx, connection, participants, task);
         };
-        let keeps = step.may_share(connection);
-        match self.run_task(connection, step, held) {
+        self.cx.counters().transactions.add(1);
+        let is_command = matches!(
+            task,
+            ShardsTask::Plan(..) | ShardsTask::Exec(_) | ShardsTask::Watch(..)
+        );
+        match self.run_task(connection, task, held) {
             // Like any local command, it is logged at the end of the round.
-            Some(mut held) if keeps && participants == [self.cx.index as u16] => {
+            Some(mut held) if is_local && is_command && !connection.client.primary => {
                 self.collect_pushes(&mut held);
                 held.into_iter()
                     .for_each(|home| self.on_shard_returned(home));
             }
-            Some(mut held) if keeps => {
-                self.end_transaction(&mut held);
-                let until = ticks() + self.cx.observatory.scale.ticks(KEEP_NS);
-                self.keep_shards(held, until, false);
-            }
             Some(held) => self.release_shards(held),
             None => {}
         }
-        None
     }
 
     /// Begins the tasks that are due. With a single shard they wait until it is back.
@@ -185,7 +164,9 @@ impl Core {
         if self.transactions.to_schedule.is_empty() {
             return;
         }
-        self.aof.flush_home(&mut self.cx); // the connections' earlier writes
+        // The connections' earlier writes, and the pushes that they have caused.
+        self.aof.flush_home(&mut self.cx);
+        self.clients.flush_pushes(&mut self.cx);
         let new = std::mem::take(&mut self.transactions.to_schedule);
         self.transactions.under_way.extend(new.iter().cloned());
         let scheduled = self.cx.links.schedule(new.iter().cloned());
@@ -228,6 +209,9 @@ impl Core {
         if !self.cx.link().has_scheduled() {
             return;
         }
+        if may_lend {
+            self.catch_up();
+        }
         let (barrier, mut ran) = (self.cx.links.barrier(), Vec::new());
         let horizon = self.exchange.horizon(barrier, self.cx.turn_ns());
         // Only who holds the shard changes its queue: another core may serve it.
@@ -239,7 +223,7 @@ impl Core {
                 break;
             };
             let is_due = match transaction.work {
-                Work::Lend => may_lend,
+                Work::Lend | Work::Batch { .. } => may_lend,
                 Work::Split(_) => transaction.sequence() <= horizon,
             };
             if !is_due {
@@ -253,7 +237,7 @@ impl Core {
                 self.cx.ring.submit();
             }
             self.cx.link().unschedule();
-            if !transaction.is_split() && (transaction.is_taken() || transaction.is_given_up()) {
+            if !transaction.is_split() && transaction.is_given_up() {
                 continue;
             }
             let shard = self
@@ -268,6 +252,7 @@ impl Core {
                 ran.extend(outcome.map(|outcome| (transaction, outcome)));
                 continue;
             }
+            self.clients.flush_pushes(&mut self.cx); // before another core causes later ones on this shard
             self.cx.counters().lends.add(1);
             self.transactions.lends(transaction.clone());
             self.aof.flush(&mut self.cx, &mut shard);
@@ -295,12 +280,11 @@ impl Core {
     pub(crate) fn take_complete(&mut self) {
         // Those that begin meanwhile wait for the next turn: first come the requests that wait for the shard.
         for _ in 0..=self.transactions.under_way.len() {
-            self.run_complete();
-            if self.cx.shard.is_none() || !self.cx.link().has_scheduled() {
+            if self.run_complete() || self.cx.shard.is_none() || !self.cx.link().has_scheduled() {
                 return;
             }
             self.serve_queue(true);
-            if !self.transactions.has_complete(&self.cx.links.commits) {
+            if !self.transactions.has_complete(&self.cx) {
                 return;
             }
         }
@@ -308,6 +292,7 @@ impl Core {
 
     /// Finishes the split transactions of this core whose fragments have all run.
     pub(crate) fn finish_splits(&mut self) {
+        self.transactions.under_way.retain(|it| !it.is_taken());
         let is_done = |it: &mut Arc<Transaction>| it.is_split() && it.is_complete();
         let done: Vec<_> = self
             .transactions
@@ -316,20 +301,37 @@ impl Core {
             .collect();
         for transaction in done {
             for &shard in &transaction.participants {
-                self.on_fragment(shard.into(), transaction.take_fragment(shard.into()));
+                self.on_fragment(transaction.take_fragment(shard.into()));
             }
         }
     }
 
-    fn run_complete(&mut self) {
+    /// Runs the transactions that have all their shards. Returns whether there were batches among them.
+    fn run_complete(&mut self) -> bool {
         self.finish_splits();
+        let commits = &self.cx.links.commits;
+        let gathered: Vec<_> = self
+            .cx
+            .gathered
+            .extract_if(.., |it| it.may_run(commits))
+            .collect();
+        let mut has_batches = !gathered.is_empty();
+        gathered.into_iter().for_each(|it| self.run_batches(it));
         let mut index = 0;
         while let Some(transaction) = self.transactions.under_way.get(index) {
-            if transaction.is_split() || !transaction.may_run(&self.cx.links.commits) {
+            if transaction.is_split()
+                || transaction.runs_anywhere()
+                || !transaction.may_run(&self.cx.links.commits)
+            {
                 index += 1;
                 continue;
             }
-            let transaction = self.transactions.under_way.swap_remove(index);
+            let transaction = self.transactions.under_way.remove(index);
+            if matches!(transaction.work, Work::Batch { .. }) {
+                self.run_batches(transaction);
+                has_batches = true;
+                continue;
+            }
             let mut held = transaction.take_shards();
             self.cx.advance_clocks(&mut held, self.cx.clock.moment());
             let is_served = self.unblock_held(&mut held);
@@ -357,23 +359,12 @@ impl Core {
                 self.release_shards(held);
                 continue;
             };
-            let keeps = task.may_share(&connection);
-            match self.run_task(&mut connection, task, held) {
-                Some(mut held) if keeps => {
-                    self.end_transaction(&mut held);
-                    self.clients
-                        .moving
-                        .leave_if_due(&mut self.cx, &mut connection);
-                    self.clients.put_back(&mut self.cx, connection);
-                    self.run_followers(&transaction.participants, held);
-                    index = 0;
-                    continue;
-                }
-                Some(held) => self.release_shards(held),
-                None => {}
+            if let Some(held) = self.run_task(&mut connection, task, held) {
+                self.release_shards(held);
             }
             self.clients.put_back(&mut self.cx, connection);
         }
+        has_batches
     }
 
     /// Runs a transaction with all its shards. Returns the shards, unless the transaction continues later with them.
@@ -392,11 +383,11 @@ impl Core {
         for shard in &held {
             self.cx.round.depend_on_commit(shard.uncommitted);
         }
-        if !matches!(step, ShardsTask::Input(_) | ShardsTask::Watch(..)) {
+        if !matches!(step, ShardsTask::Watch(..)) {
             self.cx.round.note_writes(connection);
             connection.unlogged.exclusive_round = self.cx.round.number();
         }
-        // Scripts and EXEC make this check themselves.
+        // EXEC makes this check itself.
         if let Plan(command, _, args) | Watch(command, args) | Restore(command, args, _) = &step {
             connection.state.end_wait(Awaited::Task);
             let args = args.args(connection.client.caller());
@@ -418,48 +409,20 @@ impl Core {
                     note_read_of(&self.cx, connection, command, &args, &held);
                 }
                 let out = connection.output.buffer();
-                let wait = if let Some(plan) = plan {
-                    self.execute_plan(&mut shard_refs(&mut held), command, plan, &args, out)
-                } else {
-                    self.run_held(&mut held, command, &args, out);
-                    None
-                };
-                if let Some(wait) = wait {
-                    let home = (self.cx.index, connection.place);
-                    let waiter = register(&mut held, home, command, &args, wait);
-                    self.clients.block_on_keys(&mut self.cx, connection, waiter);
-                } else {
-                    connection.end_reply(start);
-                    self.clients.resume(&mut self.cx, connection);
-                }
+                self.execute_plan(&mut shard_refs(&mut held), command, plan, &args, out);
+                self.cx
+                    .counters_of(command)
+                    .cross_shard
+                    .add((held.len() > 1).into());
+                connection.end_reply(start);
+                self.clients.await_own_pushes(&self.cx, connection);
+                self.clients.resume(&mut self.cx, connection);
                 self.unblock_held(&mut held);
                 Some(held)
             }
             ShardsTask::Reload(what, command, args) => {
                 self.begin_reload(connection, held, what, command, args)
             }
-            ShardsTask::Script(command, args) => {
-                connection.state.end_wait(Awaited::Task);
-                let start = connection.output.buffer().len();
-                let request = args.args(connection.client.caller());
-                let (client, out) = (&connection.client, connection.output.buffer());
-                let stays = self.run_script(client, &mut held, command, &request, out);
-                if !stays {
-                    self.release_shards(held);
-                    self.run_exclusive(
-                        connection,
-                        self.cx.everyone(),
-                        ShardsTask::Script(command, args),
-                    );
-                    return None;
-                }
-                show_script(&mut self.cx);
-                connection.end_reply(start);
-                self.clients.resume(&mut self.cx, connection);
-                self.unblock_held(&mut held);
-                Some(held)
-            }
-            ShardsTask::Input(known) => self.run_input_held(connection, held, known),
             ShardsTask::Watch(_, args) => {
                 self.clients
                     .watch_held(&self.cx, connection, &args, &mut held);

@@ -15,11 +15,10 @@ use crate::command::spec::{Run, Source};
 use crate::command::table::Registered;
 use crate::command::{scripting, trace};
 use crate::net::Connection;
-use crate::resp::request::{Args, OwnedArgs};
+use crate::observe::ScriptCause;
+use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
 use crate::script::{Call, CoreScripts, Host, Kind, Length, Scripts};
-use crate::shard::Shard;
-use crate::transaction::Owners;
 
 use crate::command::charge::charge;
 use crate::engine::clients::monitor::{CommandLog, send_to_monitors};
@@ -27,7 +26,7 @@ use crate::engine::cluster::slots::redirection_on_held;
 use crate::engine::context::{Context, Held, begin_unit_on};
 use crate::engine::core::Core;
 use crate::engine::persistence::log::end_unit_on;
-use crate::engine::transaction::pending::ShardsTask;
+use crate::engine::request::window::need_of;
 use host::{Leaving, ScriptHost, log_line};
 
 mod host;
@@ -44,6 +43,8 @@ pub(crate) struct Scripting {
     running: Option<RawFd>,
     /// What monitors will see of the script that has just run: itself and the commands it called.
     lines: Vec<u8>,
+    /// That script has taken a millisecond or more.
+    was_slow: bool,
 }
 
 impl Scripting {
@@ -55,6 +56,7 @@ impl Scripting {
             scripts: CoreScripts::new(scripts),
             running: None,
             lines: Vec::new(),
+            was_slow: false,
         }
     }
 
@@ -67,6 +69,12 @@ impl Scripting {
     #[inline]
     pub fn runs(&self) -> bool {
         self.running.is_some()
+    }
+
+    /// Whether a script has taken a millisecond or more since the last call.
+    #[inline]
+    pub fn was_slow(&mut self) -> bool {
+        std::mem::take(&mut self.was_slow)
     }
 
     /// The socket of the client whose script is running.
@@ -86,7 +94,7 @@ impl Scripting {
 }
 
 impl Core {
-    /// Handles a request for a script: refuses it, or runs it as soon as all shards are held.
+    /// Handles a request for a script that is in no batch: refuses it, runs it on the home shard, or adds it to a new batch.
     pub(crate) fn run_script_wide(
         &mut self,
         connection: &mut Connection,
@@ -124,77 +132,24 @@ impl Core {
                 );
             }
         };
-        if found.known.is_wide && self.cx.shards > 1 {
-            let scripts = &self.cx.scripting.scripts;
-            scripts.with_reach(found.kind(), found.name(), |reach| reach.takes_all());
-        }
-        let is_wide = found.known.is_wide || connection.client.primary;
-        let participants = first_shards(&self.cx, command, args, is_wide);
-        if let [owner] = participants[..]
-            && self.forwards_script(owner, found.known.length)
-        {
-            return self.add_request(connection, owner.into(), command, args);
-        }
-        let Some(shard) = self.take_for_script(connection, &participants) else {
-            let task = ShardsTask::Script(command, OwnedArgs::copy_of(args));
-            self.run_exclusive(connection, participants.to_vec(), task);
-            return;
-        };
-        let mut held = vec![shard];
-        let (client, out) = (&connection.client, connection.output.buffer());
-        let start = out.len();
-        let stays = self.run_found_script(client, &mut held, command, args, Ok(found), out);
-        if stays {
-            show_script(&mut self.cx);
-            connection.end_reply(start);
-        }
-        // Kept shards may share fences that are not written yet, so none is returned to its core by itself.
-        match held.pop() {
-            Some(shard) if shard.index == self.cx.index => self.restore_home(shard),
-            Some(shard) => self.put_back_kept(shard),
-            None => {}
-        }
-        if !stays {
-            self.run_exclusive(
-                connection,
-                self.cx.everyone(),
-                ShardsTask::Script(command, OwnedArgs::copy_of(args)),
-            );
-        }
-    }
-
-    /// Whether a script for one shard is forwarded to its core, because the shard is not held and is not worth borrowing.
-    fn forwards_script(&self, owner: u16, length: Length) -> bool {
-        let core = usize::from(owner);
-        let is_idle = self.completions.is_empty() && self.clients.connections.ready() == 0;
-        let may_borrow = self.cx.config.borrow
-            && (length == Length::Short || length == Length::Medium && is_idle)
-            && self.exchange.outstanding(core) == 0
-            && self.cx.links.core(core).parking.is_filled();
-        core != self.cx.index && !may_borrow && !self.transactions.are_kept(&self.cx, &[owner])
-    }
-
-    /// Takes the only shard that a script needs, if it is this core's or is kept for the present requests.
-    fn take_for_script(
-        &mut self,
-        connection: &Connection,
-        participants: &[u16],
-    ) -> Option<Box<Shard>> {
-        let [owner] = *participants else {
-            return None;
-        };
-        if usize::from(owner) == self.cx.index {
-            if !self.transactions.is_pinned() {
-                self.release_kept_shards(); // the script may run long
+        let known = found.known;
+        let is_wide = known.is_wide || connection.client.primary;
+        let mut owners = need_of(&self.cx, command, args, is_wide).owners;
+        let is_local = owners.iter().all(|it| usize::from(*it) == self.cx.index);
+        if let Some(shard) = self.cx.shard.take_if(|_| is_local) {
+            let mut held = vec![shard];
+            let (client, out) = (&connection.client, connection.output.buffer());
+            let start = out.len();
+            let stays = self.run_found_script(client, &mut held, command, args, Ok(found), out);
+            self.restore_home(held.remove(0));
+            if stays {
+                show_script(&mut self.cx);
+                return connection.end_reply(start);
             }
-            return self.cx.shard.take();
+            owners = self.cx.everyone().into();
         }
-        if connection.client.primary || !self.transactions.are_kept(&self.cx, &[owner]) {
-            return None;
-        }
-        let mut shard = self.transactions.take_kept(owner.into())?;
-        self.cx.advance_clock(&mut shard);
-        Some(shard)
+        self.reading.note_script(&known);
+        self.add_sequential(connection, &owners, command, args);
     }
 
     /// Runs a script over the held shards. False if it needs others: its effects are undone, and it has to start again with all
@@ -274,10 +229,10 @@ impl Core {
         }
         let gates = self.cx.gates;
         let rights = Rights::of(flags, read_only, gates, client.primary, || {
-            let own = held.iter().position(|shard| shard.index == self.cx.index);
-            let (cx, clients, shard) =
-                (&mut self.cx, &mut self.clients, &mut held[own.unwrap_or(0)]);
-            self.memory.is_short() && !self.memory.make_room_on(cx, clients, shard)
+            self.memory.is_short()
+                && !self
+                    .memory
+                    .make_room_on(&mut self.cx, &mut self.clients, held)
         })?;
         let request = scripting::read(args)?;
         let call = Call {
@@ -296,7 +251,11 @@ impl Core {
         let outer = self.cx.scripting.running.replace(client.fd);
         let is_unit = begin_unit_on(held);
         let may_retry = held.len() < self.cx.shards && !found.known.is_confined;
-        self.clients.outbox.begin_attempt(held, may_retry);
+        // An EXEC that can be rolled back has begun the attempt already.
+        let is_attempt = !self.clients.outbox.is_buffering();
+        if is_attempt {
+            self.clients.outbox.begin_attempt(held, may_retry);
+        }
         let mut host = ScriptHost {
             now: self.cx.clock.unix_ms(),
             time_us: None,
@@ -332,7 +291,9 @@ impl Core {
             scripts.with_reach(kind, name, |reach| reach.set_length(length));
         }
         self.cx.scripting.running = outer;
+        self.cx.scripting.was_slow = length == Length::Long;
         match left {
+            _ if !is_attempt => {}
             Some(_) => self.clients.outbox.roll_back_attempt(held),
             None => self
                 .clients
@@ -362,6 +323,9 @@ impl Core {
             }
             return Ok(false);
         }
+        if held.len() > 1 {
+            count_wide_run(&self.cx, found, command, args);
+        }
         logged
             .iter()
             .for_each(|(level, line)| log_line(*level, line));
@@ -374,21 +338,20 @@ impl Core {
     }
 }
 
-/// The shards of a request's keys, or this core's if it has none, or all if it `is_wide`.
-pub fn first_shards(
-    cx: &Context,
-    command: &'static Registered,
-    args: &Args<'_>,
-    is_wide: bool,
-) -> Owners {
-    if is_wide {
-        return cx.everyone().into();
-    }
-    let mut owners = cx.owners_of(command, args);
-    if owners.is_empty() {
-        owners.push(cx.index as u16);
-    }
-    owners
+/// Counts the run of a script with several shards, if it has needed them.
+fn count_wide_run(cx: &Context, found: &Found, command: &'static Registered, args: &Args<'_>) {
+    let cause = if found.known.is_stateful {
+        ScriptCause::LibraryState
+    } else if found.known.is_wide {
+        let scripts = &cx.scripting.scripts;
+        scripts.with_reach(found.kind(), found.name(), |reach| reach.takes_all());
+        ScriptCause::UndeclaredKeys
+    } else if args.get(2) != b"1" && cx.owners_of(command, args).len() > 1 {
+        ScriptCause::DeclaredKeys
+    } else {
+        return;
+    };
+    cx.counters().paths.count_script(found.name(), cause);
 }
 
 /// Replies with the error because of which a script does not run.

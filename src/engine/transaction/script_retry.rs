@@ -10,16 +10,12 @@
 //! attempt cannot fail, because there is no other shard.
 
 use crate::command::table::Registered;
-use crate::mesh::Fragment;
-use crate::net::Connection;
 use crate::pubsub::Outgoing;
-use crate::resp::request::{Args, OwnedArgs};
+use crate::resp::request::Args;
 use crate::shard;
 
 use crate::engine::clients::outbox::Outbox;
 use crate::engine::context::{Context, Held, shard_for};
-use crate::engine::core::Core;
-use crate::engine::transaction::pending::ShardsTask;
 
 impl Outbox {
     /// Called before a script runs: its messages are kept, and its changes can be undone if it `may_leave` its shards.
@@ -52,25 +48,6 @@ impl Outbox {
                 shard.remember_read(tracker.client, &key);
             }
         }
-    }
-}
-
-impl Core {
-    /// Restarts a forwarded script, the only request of this fragment, with all shards.
-    #[cold]
-    pub(crate) fn start_script_again(&mut self, connection: &mut Connection, fragment: &Fragment) {
-        let request = &fragment.requests[0];
-        let command = self.cx.table.by_id(request.command);
-        if self.cx.gates.busy {
-            self.clients.refuse_busy(&mut self.cx, connection, command);
-            return self.clients.resume(&mut self.cx, connection);
-        }
-        let args = OwnedArgs::copy_of(&fragment.args(request));
-        self.run_exclusive(
-            connection,
-            self.cx.everyone(),
-            ShardsTask::Script(command, args),
-        );
     }
 }
 

@@ -10,6 +10,7 @@ use crate::transaction::{Outcome, Split, Transaction, Work};
 
 use crate::engine::context::Context;
 use crate::engine::core::Core;
+use crate::engine::request::fragment::Progress;
 
 impl Core {
     /// Runs the fragment for a shard whose queue has reached the transaction. `None` if the transaction was given up.
@@ -44,7 +45,7 @@ impl Core {
         }
         let outer = std::mem::replace(&mut self.cx.clock.limit, time);
         let mut held = vec![shard];
-        let is_done = self.run_fragment(&mut held, transaction.home, &mut fragment, true);
+        let is_done = self.run_fragment(&mut held, &mut fragment, true) == Progress::Done;
         self.cx.clock.limit = outer;
         let mut shard = held.remove(0);
         if let Some(step) = step {

@@ -155,11 +155,8 @@ impl Core {
             unreachable!("only plans block, {} is none", command.name);
         };
         if self.memory.is_short() && command.spec.flags.has(Flags::DENYOOM) {
-            held.iter_mut().for_each(|shard| {
-                _ = self
-                    .memory
-                    .make_room_on(&mut self.cx, &mut self.clients, shard)
-            });
+            self.memory
+                .make_room_on(&mut self.cx, &mut self.clients, held);
         }
         self.cx.clock.restart(ticks());
         let refusal = redirection_of_waiter(&self.cx, held, waiter).or_else(|| {

@@ -207,8 +207,8 @@ impl Aof {
 
     /// Sends the replies to other cores that gates have released.
     fn release(&mut self, exchange: &mut Exchange) {
-        for (to, fragment) in self.released.drain(..) {
-            exchange.reply(to, fragment);
+        for fragment in self.released.drain(..) {
+            exchange.reply(fragment);
         }
     }
 
@@ -309,7 +309,7 @@ impl Aof {
 
 fn arrive(cx: &mut Context, (transaction, shard, outcome): Arrival) {
     note_logged(cx, &transaction, shard);
-    if transaction.arrive(shard, outcome) && transaction.home != cx.index {
-        cx.send(transaction.home, CoreMessage::Complete);
+    if transaction.arrive(shard, outcome) {
+        cx.on_complete(transaction);
     }
 }

@@ -228,20 +228,10 @@ impl ScriptHost<'_> {
         }
         let (now, caller) = (self.now, args.caller);
         let client = self.client;
-        let stand_in = self.stand_in.get_or_insert_with(|| {
-            let (peer, local) = (client.peer.clone(), client.local.clone());
-            let mut stand_in = Client::new(
-                client.id,
-                peer,
-                local,
-                client.unix,
-                client.fd,
-                self.core.cx.clock.steady_ms(),
-                &self.core.cx.users,
-            );
-            stand_in.user = client.user.clone();
-            Box::new(stand_in)
-        });
+        let cx = &self.core.cx;
+        let stand_in = self
+            .stand_in
+            .get_or_insert_with(|| client.stand_in(cx.clock.steady_ms(), &cx.users));
         (stand_in.db, stand_in.resp3) = (caller.db, caller.resp3);
         stand_in.script_us = Some(*self.time_us.get_or_insert_with(unix_us));
         let core = self.core.cx.view(now);
@@ -325,7 +315,7 @@ impl Host for ScriptHost<'_> {
         self.core.cx.clock.restart(ticks()); // what the script has computed since its last command is not this one's time
         match command.spec.run {
             Run::Client(handler) => self.call_client(command, handler, &args, out),
-            _ => self.core.run_held(self.held, command, &args, out),
+            _ => _ = self.core.run_held(self.held, command, &args, out),
         }
         match self.left {
             Some(_) => Err(Vec::new()),

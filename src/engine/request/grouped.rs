@@ -1,4 +1,4 @@
-//! Changes of the cluster's slots that follow each other in a client's input go to the control core as one question.
+//! Asks other cores once for requests that follow each other in a client's input: changes of the cluster's slots, or CLIENT LIST.
 //!
 //! Each change is saved in nodes.conf and published to all cores before its reply, which takes milliseconds where the disk has to
 //! confirm it. A pipeline that moves thousands of slots would wait for each of them; so all that have been read are saved and
@@ -10,7 +10,7 @@
 use crate::command::admit;
 use crate::command::client::{Context as Invocation, Step};
 use crate::command::spec::{Flags, Run};
-use crate::mesh::control_message::{ClusterAsk, ControlAsk};
+use crate::mesh::control_message::ControlAsk;
 use crate::mesh::message::Ask;
 use crate::net::Connection;
 use crate::resp::Reply;
@@ -21,12 +21,15 @@ use crate::engine::core::Core;
 use crate::engine::questions::Asked;
 use crate::engine::request::parse::{Item, LOOKAHEAD, Stop};
 
+/// Most answers that the CLIENT LISTs of a group wait for, unless they were parsed together.
+const ANSWERS_MAX: usize = 4096;
+
 impl Core {
-    /// Asks the control core to make the changes of slots with which the parsed requests begin, and parses more as long as there
-    /// are only such changes. The connection waits for the answer. Returns how many requests have begun: none if there are
+    /// Asks other cores for the requests of one kind with which the parsed ones begin, and parses more as long as there
+    /// are no others. The connection waits for the answer. Returns how many requests have begun: none if there are
     /// fewer than two, or if each has to be looked at by itself.
     #[cold]
-    pub(crate) fn begin_slot_changes(
+    pub(crate) fn begin_grouped(
         &mut self,
         connection: &mut Connection,
         bytes: &[u8],
@@ -40,7 +43,6 @@ impl Core {
             || connection.batch.is_some()
             || self.cx.shard.is_none()
             || self.cx.scripting.runs()
-            || !self.cx.config.cluster_enabled
         {
             return 0;
         }
@@ -48,8 +50,14 @@ impl Core {
         loop {
             let all = Args::new(bytes, spans, connection.client.caller());
             for item in &items[asks.len()..] {
-                let Some((ask, request)) = slot_change(&self.cx, connection, &item.args(&all))
-                else {
+                let is_alike = |(ask, _): &(Ask, Asked)| {
+                    let mut earlier = asks.iter().map(std::mem::discriminant);
+                    earlier
+                        .next()
+                        .is_none_or(|it| it == std::mem::discriminant(ask))
+                };
+                let found = question_of(&self.cx, connection, &item.args(&all));
+                let Some((ask, request)) = found.filter(is_alike) else {
                     break;
                 };
                 asks.push(ask);
@@ -59,7 +67,11 @@ impl Core {
                 break;
             };
             let begun = asks.len();
-            if begun < items.len() || begun + LOOKAHEAD > most {
+            if begun < items.len()
+                || begun + LOOKAHEAD > most
+                || !matches!(asks[0], Ask::Control(_))
+                    && (begun + LOOKAHEAD) * (self.cx.shards + 1) > ANSWERS_MAX
+            {
                 break;
             }
             *stop = self
@@ -75,23 +87,31 @@ impl Core {
         }
         connection.commands += begun as u64;
         connection.client.last_command = asked.last().map(|request| request.command);
-        let ask = Ask::Control(ControlAsk::ClusterChanges(asks));
-        self.ask(connection, ask, asked, None);
+        let (mut changes, mut lists) = (Vec::new(), Vec::new());
+        for ask in asks {
+            match ask {
+                Ask::Control(ControlAsk::Cluster(change)) => changes.push(*change),
+                list => lists.push(list),
+            }
+        }
+        if lists.is_empty() {
+            let ask = Ask::Control(ControlAsk::ClusterChanges(changes));
+            self.ask(connection, ask, asked, None);
+        } else {
+            self.ask_each(connection, lists, asked);
+        }
         begun
     }
 }
 
-/// The question to the control core for one request, if that changes slots and may run.
-fn slot_change(
-    cx: &Context,
-    connection: &mut Connection,
-    args: &Args<'_>,
-) -> Option<(ClusterAsk, Asked)> {
+/// The question for one request, if that can be grouped and may run.
+fn question_of(cx: &Context, connection: &mut Connection, args: &Args<'_>) -> Option<(Ask, Asked)> {
     let command = admit::find(cx.table, args).ok()?;
     let Run::Client(handler) = command.spec.run else {
         return None;
     };
-    if !command.spec.flags.has(Flags::SAVED_TOGETHER)
+    let is_change = command.spec.flags.has(Flags::SAVED_TOGETHER) && cx.config.cluster_enabled;
+    if !(is_change || command.name == "client|list")
         || admit::admit(command, &connection.client, args, cx.gates).is_err()
     {
         return None;
@@ -102,12 +122,12 @@ fn slot_change(
         core: &core,
     };
     let step = handler(&mut context, args, &mut Reply::new(&mut Vec::new(), false));
-    let Ok(Step::Ask {
-        ask: Ask::Control(ControlAsk::Cluster(ask)),
-        then,
-    }) = step
-    else {
-        return None;
-    };
-    Some((*ask, Asked::new(command, args, then)))
+    match step {
+        Ok(Step::Ask { ask, then })
+            if !is_change || matches!(ask, Ask::Control(ControlAsk::Cluster(_))) =>
+        {
+            Some((ask, Asked::new(command, args, then)))
+        }
+        _ => None,
+    }
 }

@@ -1,20 +1,23 @@
-//! Holds back the reply to a write until clients that cache its key have been notified.
+//! Holds back the reply to a write until clients that cache its key have been notified, and the reply to PUBLISH until the
+//! subscribers have been sent the message.
 //!
 //! A program may write over one connection and read from the cache of another: in Redis, the invalidation has been written when
 //! the reply comes. Here the caching client may belong to another core, which may sleep. So the core of the writing connection
-//! sends each such core a question behind the invalidation. Until all have answered, the connection's replies are held back and it
-//! runs no more commands; requests that were read together wait once, not each for itself. A write that concerns no client of
-//! another core waits for nothing.
+//! sends each such core a question behind the pushes. Until all have answered, the connection's replies are held back and it
+//! runs no more commands; requests that were read together wait once, not each for itself. That is also the backpressure on publishers.
+//!
+//! An invalidation for a client whose batch is running has to follow that batch's replies, so the answer waits for them.
 //!
 //! When the answers are there, the replies are passed to the ring before the next requests run. These may change such keys again,
 //! and a client that goes on writing would otherwise never get a reply.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use smallvec::SmallVec;
 
 use crate::mesh::Place;
-use crate::mesh::message::{CoreMessage, Push};
+use crate::mesh::message::{CoreMessage, Push, Writer};
 use crate::net::{Connection, Held};
 use crate::pubsub::{Group, Tracker};
 
@@ -25,28 +28,35 @@ use crate::engine::context::Context;
 /// Cores by their numbers, each once.
 type Cores = SmallVec<[u16; 4]>;
 
-/// Invalidations for which this core awaits, or owes, an acknowledgement.
+/// Stands for the writers of an invalidation that several clients have caused.
+pub const SEVERAL_WRITERS: u64 = u64::MAX;
+
+/// Pushes for which this core awaits, or owes, an acknowledgement.
 #[derive(Default)]
-pub(crate) struct InvalidationAcks {
-    /// The client whose command has caused the last invalidations.
+pub(crate) struct PushAcks {
+    /// The client whose command has caused the last pushes.
     client: u64,
     /// Cores with clients that these concern.
     cores: Cores,
     /// Groups whose cores are among them: each group counts its clients once, not for each key.
     groups: Vec<Arc<Group>>,
-    /// Questions of connections of other cores. The invalidations before them leave with this turn's output.
-    asked: Vec<(u16, Place)>,
+    /// Questions of connections of other cores. The pushes before them leave with this turn's output.
+    asked: Vec<Writer>,
     /// The same of the turn before, whose output has left.
-    due: Vec<(u16, Place)>,
+    due: Vec<Writer>,
+    /// Invalidations that wait for the end of a batch: the writer, and the connection with that batch.
+    late: Vec<(u64, Place)>,
+    /// Questions that wait for some of them, each with the connections that still have a batch.
+    delayed: Vec<(Writer, Vec<Place>)>,
     /// Answers to connections of this core.
     answers: Vec<Place>,
     /// Connections whose replies are sent at the end of this turn. Then they go on.
     released: Vec<Place>,
 }
 
-impl InvalidationAcks {
-    /// A command of `client` concerns this tracker.
-    pub fn note(&mut self, client: u64, tracker: &Tracker) {
+impl PushAcks {
+    /// A command of `client` has caused a push to a client of this core.
+    pub fn note(&mut self, client: u64, core: u16) {
         if client == 0 {
             return; // the key has expired or was evicted
         }
@@ -54,9 +64,15 @@ impl InvalidationAcks {
             self.forget();
             self.client = client;
         }
-        let (core, _) = tracker.redirect.unwrap_or(tracker.at);
         if !self.cores.contains(&core) {
             self.cores.push(core);
+        }
+    }
+
+    /// The same for a tracking client. A client's own invalidations are written between its replies.
+    pub fn note_tracker(&mut self, client: u64, tracker: &Tracker) {
+        if tracker.client != client || tracker.redirect.is_some() || tracker.bcast {
+            self.note(client, tracker.redirect.unwrap_or(tracker.at).0);
         }
     }
 
@@ -67,7 +83,7 @@ impl InvalidationAcks {
             return;
         }
         for tracker in &group.trackers {
-            self.note(client, tracker);
+            self.note_tracker(client, tracker);
         }
         if self.client == client {
             self.groups.push(group.clone());
@@ -94,12 +110,44 @@ impl InvalidationAcks {
         std::mem::take(&mut self.cores)
     }
 
-    /// A connection of core `home` wants to know when the invalidations before its question have been passed on.
-    pub fn ask(&mut self, home: u16, place: Place) {
-        self.asked.push((home, place));
+    /// A connection wants to know when the pushes before its question have been passed on.
+    pub fn ask(&mut self, cx: &Context, writer: Writer) {
+        let is_own = |(by, _): &&(u64, Place)| *by == writer.client || *by == SEVERAL_WRITERS;
+        let late: Vec<Place> = self.late.iter().filter(is_own).map(|it| it.1).collect();
+        match late.is_empty() {
+            true => self.answer(cx, writer),
+            false => self.delayed.push((writer, late)),
+        }
     }
 
-    /// Other cores have passed on the invalidations of these connections' writes.
+    fn answer(&mut self, cx: &Context, writer: Writer) {
+        match usize::from(writer.home) == cx.index {
+            true => self.answers.push(writer.place), // the pushes are sent together with its reply
+            false => self.asked.push(writer),
+        }
+    }
+
+    /// An invalidation that `writer` has caused waits for the batch of this connection.
+    pub fn delay(&mut self, writer: u64, place: Place) {
+        if !self.late.contains(&(writer, place)) {
+            self.late.push((writer, place));
+        }
+    }
+
+    /// That batch has ended.
+    pub fn end_delay(&mut self, cx: &mut Context, place: Place) {
+        self.late.retain(|(_, late)| *late != place);
+        for (writer, mut late) in std::mem::take(&mut self.delayed) {
+            late.retain(|late| *late != place);
+            cx.poll_again(late.is_empty());
+            match late.is_empty() {
+                true => self.answer(cx, writer),
+                false => self.delayed.push((writer, late)),
+            }
+        }
+    }
+
+    /// Other cores have passed on the pushes that these connections have caused.
     pub fn receive(&mut self, places: Vec<Place>) {
         self.answers.extend(places);
     }
@@ -107,7 +155,7 @@ impl InvalidationAcks {
     /// Whether there is something to do at the end of this turn.
     #[inline]
     pub fn is_busy(&self) -> bool {
-        let InvalidationAcks {
+        let PushAcks {
             asked,
             due,
             answers,
@@ -124,25 +172,24 @@ impl InvalidationAcks {
 }
 
 impl Outbox {
-    /// Holds back a connection until these cores have passed on the invalidations that they have been sent.
+    /// Holds back a connection until these cores have passed on the pushes that they have been sent.
     #[cold]
     pub fn await_acks(&mut self, cx: &Context, connection: &mut Connection, cores: &[u16]) {
         if connection.client.primary {
             return; // a replica's clients wait for nobody who has written to the primary
         }
-        let place = connection.place;
-        for core in cores.iter().map(|core| usize::from(*core)) {
-            if core != cx.index {
-                let asker = (cx.index as u16, place);
-                self.push_to(core, Push::AckRequest { asker });
-            } else if cx.link().has_mail() {
-                // Another core's invalidations for clients of this one may lie in the inbox. This comes after them.
-                cx.link().mail(CoreMessage::InvalidationAck(vec![place]));
-            } else {
-                continue; // they are written before the reply
-            }
+        if cx.shards == 1 {
+            return; // they are written before the reply
+        }
+        let writer = Writer {
+            home: cx.index as u16,
+            place: connection.place,
+            client: connection.client.id,
+        };
+        for core in cores {
+            self.push_to(usize::from(*core), Push::AckRequest(writer));
             connection.missing_acks += 1;
-            connection.held.add(Held::CACHES);
+            connection.held.add(Held::PUSHES);
             connection.output.hold(true);
         }
     }
@@ -156,9 +203,8 @@ impl Clients {
         if !cx.scripting.runs() {
             self.outbox.acks.forget(); // the client is served by another core, which asks all
         }
-        for (home, place) in std::mem::take(&mut self.outbox.acks.due) {
-            let home = usize::from(home);
-            cx.send(home, CoreMessage::InvalidationAck(vec![place]));
+        for writer in std::mem::take(&mut self.outbox.acks.due) {
+            cx.send(writer.home.into(), CoreMessage::PushAck(vec![writer.place]));
         }
         self.outbox.acks.due = std::mem::take(&mut self.outbox.acks.asked);
         cx.poll_again(!self.outbox.acks.due.is_empty());
@@ -168,6 +214,10 @@ impl Clients {
             } else if let Some(mut connection) = self.connections.take(place) {
                 connection.missing_acks -= 1;
                 if connection.missing_acks == 0 {
+                    if let Some(publication) = connection.publication.take() {
+                        let receivers = publication.receivers.load(Relaxed);
+                        self.write_reply(&mut connection, |reply| reply.count(receivers));
+                    }
                     connection.output.hold(connection.announced.0 > 0);
                     self.outbox.acks.released.push(place);
                 }
@@ -182,7 +232,7 @@ impl Clients {
         for place in std::mem::take(&mut self.outbox.acks.released) {
             if let Some(mut connection) = self.connections.take(place) {
                 if connection.missing_acks == 0 {
-                    connection.held.remove(Held::CACHES);
+                    connection.held.remove(Held::PUSHES);
                     self.resume(cx, &mut connection);
                 }
                 self.put_back(cx, connection);

@@ -1,0 +1,500 @@
+//! Describes parsed requests of one connection to the planner (`transaction/plan.rs`): the kind of each, and what it needs.
+
+use std::cell::OnceCell;
+use std::sync::atomic::Ordering::Relaxed;
+
+use smallvec::SmallVec;
+
+use crate::base::slot::key_slot;
+use crate::command::client::Client;
+use crate::command::keys::key_places;
+use crate::command::spec::{Flags, Run};
+use crate::command::table::Registered;
+use crate::command::transactions::is_exec;
+use crate::config::PipelineOrder;
+use crate::resp::request::Args;
+use crate::script::{Known, Length};
+use crate::transaction::plan::{Kind, Need, Slots, merge};
+
+use crate::engine::clients::permissions::may_still_run;
+use crate::engine::context::Context;
+use crate::engine::core::Core;
+use crate::engine::request::parse::{Item, LOOKAHEAD};
+use crate::engine::request::plan::may_batch;
+
+/// Most watched keys of a client whose WATCH joins a batch. Its home core has to look for duplicates among them.
+const WATCHED_MAX: usize = 64;
+
+/// See the module documentation.
+pub(super) struct Window<'a> {
+    core: &'a Core,
+    client: &'a Client,
+    all: &'a Args<'a>,
+    items: &'a [Item],
+    pub kinds: SmallVec<[Kind; LOOKAHEAD]>,
+    roles: SmallVec<[Role; LOOKAHEAD]>,
+    needs: &'a [OnceCell<Need>],
+    /// Requests with these flags have to be checked for an observer; `None` if all have to.
+    observed: Option<Flags>,
+    /// An earlier request has selected a database.
+    has_selected: bool,
+    /// The client watches keys, or an earlier request is a WATCH.
+    may_watch: bool,
+    /// Some request is a PUBLISH of a client, or follows one in a transaction.
+    pub publishes: bool,
+}
+
+/// What happens to a request when its turn comes.
+#[derive(Clone, Copy)]
+enum Role {
+    /// It is refused, or only queued.
+    Inert,
+    Runs(&'static Registered),
+    /// A script that starts with all shards.
+    Wide(&'static Registered),
+    Exec(Span),
+}
+
+/// Where a transaction has begun. `None` is before the window.
+#[derive(Clone, Copy, Default)]
+struct Span {
+    multi: Option<u8>,
+    /// The last request that has ended the client's watches.
+    unwatch: Option<u8>,
+}
+
+impl<'a> Window<'a> {
+    /// `needs` has an empty cell for each request. `is_ordered` says that they join an ordered batch.
+    pub fn new(
+        core: &'a Core,
+        client: &'a Client,
+        (all, items): (&'a Args<'a>, &'a [Item]),
+        needs: &'a [OnceCell<Need>],
+        is_ordered: bool,
+    ) -> Self {
+        let mut window = Window {
+            core,
+            client,
+            all,
+            items,
+            kinds: SmallVec::new(),
+            roles: SmallVec::new(),
+            needs,
+            observed: observed_flags(core),
+            has_selected: false,
+            may_watch: client.watching.is_some(),
+            publishes: false,
+        };
+        core.reading.scripts.take();
+        let (mut span, mut is_in_multi) = (Span::default(), client.multi.is_some());
+        for (index, item) in items.iter().enumerate() {
+            let command = window.command(item);
+            window.publishes |= command.is_some_and(|command| {
+                let mut queue = client.multi.iter().flat_map(|multi| &multi.queue);
+                !client.primary
+                    && (is_publish(command)
+                        || is_in_multi
+                            && is_exec(command)
+                            && queue.any(|it| is_publish(it.command)))
+            });
+            let (kind, role) = match command {
+                None => (Kind::Plain, Role::Inert),
+                Some(command) if command.spec.flags.has(Flags::IMMEDIATE) => {
+                    let (name, at) = (command.spec.name, Some(index as u8));
+                    let described = match is_in_multi && is_exec(command) {
+                        true => (window.kind_of_exec(span, index), Role::Exec(span)),
+                        false => window.describe(command, &item.hashed_args(all)),
+                    };
+                    match name {
+                        "WATCH" => window.may_watch = true,
+                        "MULTI" if !is_in_multi => (is_in_multi, span.multi) = (true, at),
+                        "EXEC" | "DISCARD" if is_in_multi => {
+                            (is_in_multi, span.unwatch) = (false, at)
+                        }
+                        _ => {}
+                    }
+                    described
+                }
+                Some(_) if is_in_multi => (Kind::Ordered, Role::Inert),
+                Some(command) => {
+                    if matches!(command.spec.run, Run::Client(_)) {
+                        window.has_selected |= command.spec.name == "SELECT";
+                        if command.spec.name == "UNWATCH" {
+                            span.unwatch = Some(index as u8);
+                        }
+                    }
+                    window.describe(command, &item.hashed_args(all))
+                }
+            };
+            window.kinds.push(kind);
+            window.roles.push(role);
+            if kind >= Kind::Last {
+                break; // the plan ends here
+            }
+        }
+        if is_ordered || window.kinds.iter().any(|kind| *kind > Kind::Plain) {
+            window.order_observed_plain_requests();
+        }
+        window
+    }
+
+    /// Plain requests may be observed in any order, but not across an ordered one.
+    fn order_observed_plain_requests(&mut self) {
+        if self.observed == Some(Flags::NONE) {
+            return;
+        }
+        for (index, item) in self.items.iter().enumerate().take(self.kinds.len()) {
+            if let (Kind::Plain, Role::Runs(command)) = (self.kinds[index], self.roles[index])
+                && self.is_observed(command, &item.hashed_args(self.all))
+            {
+                self.kinds[index] = Kind::Sequential;
+            }
+        }
+    }
+
+    /// The command of a well-formed request.
+    #[inline]
+    fn command(&self, item: &Item) -> Option<&'static Registered> {
+        let args = item.args(self.all);
+        let command = match item.command? {
+            container if !container.subcommands.is_empty() => self.core.cx.table.resolve(&args)?,
+            command => command,
+        };
+        command.spec.arity.accepts(args.len()).then_some(command)
+    }
+
+    /// The command of request `index`, if it runs and is no EXEC.
+    pub fn running(&self, index: usize) -> Option<&'static Registered> {
+        match self.roles[index] {
+            Role::Runs(command) | Role::Wide(command) => Some(command),
+            Role::Inert | Role::Exec(_) => None,
+        }
+    }
+
+    #[inline]
+    fn describe(&self, command: &'static Registered, args: &Args<'_>) -> (Kind, Role) {
+        let (cx, client, flags) = (&self.core.cx, self.client, command.spec.flags);
+        let on_one_shard = || match cx.owners_of(command, args).len() {
+            1 => Kind::Ordered,
+            _ => Kind::Sequential,
+        };
+        let is_lone = self.items.len() == 1 && client.multi.is_none();
+        let mut role = Role::Runs(command);
+        let mut kind = match command.spec.run {
+            _ if !may_batch(cx, client) || client.heavy && flags.has(Flags::DECODES) => Kind::Alone,
+            Run::Shard(_)
+                if command.plain && cx.config.pipeline_order == PipelineOrder::Relaxed =>
+            {
+                Kind::Plain
+            }
+            // By itself, it waits for the exact number of receivers.
+            Run::Publish(_) if is_lone => Kind::Alone,
+            Run::Keys { .. } | Run::Plan(_)
+                if is_lone
+                    && prefers_home(cx, client, command)
+                    && on_one_shard() != Kind::Ordered =>
+            {
+                Kind::Alone
+            }
+            Run::Shard(_) | Run::Any(_) | Run::Publish(_) | Run::Every { .. } => Kind::Ordered,
+            Run::Keys { step, .. }
+                if (args.len() - 1).is_multiple_of(step.into()) && !args.has_long() =>
+            {
+                Kind::Ordered
+            }
+            Run::Plan(_) if flags.has(Flags::BLOCKING) => Kind::Last,
+            Run::Reach { everything, .. } if everything(args) => Kind::Sequential,
+            Run::Keys { .. } => Kind::Sequential,
+            Run::Plan(_) | Run::Reach { .. } => on_one_shard(),
+            Run::Script { .. } if client.primary || client.wants_debugger => Kind::Alone,
+            Run::Script { source, .. } => match cx
+                .scripting
+                .scripts()
+                .known(source, args)
+                .inspect(|it| self.core.reading.note_script(it))
+            {
+                Some(known) if known.is_wide => {
+                    role = Role::Wide(command);
+                    Kind::Sequential
+                }
+                Some(known) if may_run_in_parallel(known) => match args.get(2) {
+                    b"0" | b"1" => Kind::Ordered,
+                    _ => on_one_shard(),
+                },
+                _ => Kind::Sequential,
+            },
+            Run::Client(_) if command.spec.name == "WATCH" => {
+                let watched = client.watching.as_ref().map_or(0, |it| it.keys.len());
+                match args.len() {
+                    count if count + watched > WATCHED_MAX => Kind::Alone,
+                    2 => Kind::Ordered,
+                    _ => on_one_shard(),
+                }
+            }
+            Run::Client(_) if flags.any(Flags::BATCHABLE.and(Flags::IN_FRAGMENT)) => Kind::Ordered,
+            _ => Kind::Alone,
+        };
+        if self.observed != Some(Flags::NONE) || client.subscribed || client.tracking.is_some() {
+            kind = kind.max(self.kind_for_observers(kind, command, args));
+        }
+        (kind, role)
+    }
+
+    /// The least kind with which monitors, blocked clients, subscribers and the client itself see a request in its place.
+    fn kind_for_observers(
+        &self,
+        kind: Kind,
+        command: &'static Registered,
+        args: &Args<'_>,
+    ) -> Kind {
+        let (client, flags, run) = (self.client, command.spec.flags, command.spec.run);
+        if self.core.cx.has_monitors() {
+            // These are shown by their home core.
+            let is_at_home =
+                matches!(run, Run::Client(_)) && !runs_in_fragment(&self.core.cx, command);
+            if is_at_home || flags.has(Flags::BLOCKING) || client.primary {
+                return Kind::Alone;
+            }
+            return if client.subscribed {
+                Kind::Last
+            } else {
+                Kind::Sequential
+            };
+        }
+        let may_publish = matches!(run, Run::Publish(_))
+            || matches!(run, Run::Script { .. }) && kind > Kind::Ordered;
+        if client.subscribed && (may_publish || self.is_observed(command, args)) {
+            return Kind::Last; // its own messages precede the replies to its later requests
+        }
+        // The reply to a divided request leaves no place for the client's own invalidation.
+        let invalidates_own =
+            client.tracking.is_some() && matches!(run, Run::Keys { .. }) && flags.has(Flags::WRITE);
+        match invalidates_own || kind == Kind::Ordered && self.is_observed(command, args) {
+            true => Kind::Sequential,
+            false => kind,
+        }
+    }
+
+    /// Whether a blocked client or a subscriber to keyspace notifications could notice when this request runs.
+    fn is_observed(&self, command: &'static Registered, args: &Args<'_>) -> bool {
+        let (cx, flags) = (&self.core.cx, command.spec.flags);
+        if self.observed.is_some_and(|observed| !flags.any(observed)) {
+            return false;
+        }
+        // With a slow disk, a split write would make all replies of its shards wait for its commit.
+        if matches!(command.spec.run, Run::Every { .. })
+            || cx.gates.notes_reads && flags.any(Flags::CHANGES)
+        {
+            return true;
+        }
+        let (listeners, events) = (
+            &self.core.clients.subscribers.listeners,
+            cx.config.notify_keyspace_events,
+        );
+        let may_hear = flags.any(Flags::CHANGES) && listeners.may_hear(events);
+        // A script may write other keys of the slot, and select another database.
+        let is_script = matches!(command.spec.run, Run::Script { .. });
+        if may_hear && (is_script || self.has_selected) {
+            return true;
+        }
+        if let Some((_, key)) = args
+            .hashed_key()
+            .filter(|_| !may_hear && command.has_one_key())
+        {
+            return cx.links.waiters.has(key.slot);
+        }
+        let mut name = self.core.reading.channel.borrow_mut();
+        let places = key_places(command.spec, args).unwrap_or_default();
+        places.iter().any(|(place, _)| {
+            let key = args.get(*place as usize);
+            cx.links.waiters.has(key_slot(key))
+                || may_hear && listeners.hears(events, self.client.db, key, &mut name)
+        })
+    }
+
+    /// The commands of the EXEC at index `exec`.
+    fn queued(
+        &self,
+        span: Span,
+        exec: usize,
+    ) -> impl Iterator<Item = (&'static Registered, Args<'a>)> {
+        let (client, all) = (self.client, self.all);
+        let earlier = client.multi.iter().filter(move |_| span.multi.is_none());
+        let earlier = earlier.flat_map(|multi| &multi.queue);
+        let earlier = earlier.map(|queued| (queued.command, queued.args(all.caller)));
+        let items = self.items[after(span.multi)..exec].iter();
+        let later = items.filter_map(move |item| Some((self.command(item)?, item.args(all))));
+        earlier.chain(later.filter(|(command, _)| !command.spec.flags.has(Flags::IMMEDIATE)))
+    }
+
+    /// The slots of the keys that are watched when the EXEC at index `exec` runs.
+    fn watched(&self, span: Span, exec: usize) -> Slots {
+        let earlier = self
+            .client
+            .watching
+            .iter()
+            .filter(|_| span.unwatch.is_none());
+        let earlier = earlier.flat_map(|watching| &watching.keys);
+        let mut slots: Slots = earlier.map(|(_, key)| key_slot(key)).collect();
+        for index in after(span.unwatch)..exec {
+            if self
+                .running(index)
+                .is_some_and(|it| it.spec.name == "WATCH")
+            {
+                slots.extend_from_slice(&self.need(index).slots);
+            }
+        }
+        slots
+    }
+
+    fn kind_of_exec(&self, span: Span, exec: usize) -> Kind {
+        let (mut kind, mut flags, mut count) = (Kind::Ordered, Flags::NONE, 0);
+        let mut has_keyless = false;
+        for (command, args) in self.queued(span, exec) {
+            (flags, count) = (flags.and(command.spec.flags), count + 1);
+            has_keyless |= matches!(command.spec.run, Run::Any(_) | Run::Publish(_));
+            kind = kind.max(match command.spec.run {
+                Run::Shard(_) if self.observed == Some(Flags::NONE) && !self.client.heavy => {
+                    Kind::Ordered
+                }
+                Run::Client(_) => Kind::Alone,
+                Run::Every { .. } => Kind::Sequential,
+                _ if command.spec.flags.has(Flags::BLOCKING) && !self.client.subscribed => {
+                    Kind::Sequential
+                }
+                _ => match self.describe(command, &args).0 {
+                    Kind::Plain if self.is_observed(command, &args) => Kind::Sequential,
+                    kind => kind,
+                },
+            });
+        }
+        let earlier = self.client.multi.as_ref().filter(|_| span.multi.is_none());
+        if count == 0
+            || kind == Kind::Alone
+            || self.core.cx.has_monitors()
+            || !may_batch(&self.core.cx, self.client)
+            || earlier.is_some_and(|earlier| !may_still_run(self.client, &earlier.queue))
+        {
+            return Kind::Alone;
+        }
+        // Only an EXEC that runs in one place can be refused there: for a broken watch, or for memory that the batch has used up.
+        // The same goes for following its reply with the client's own invalidations.
+        let is_whole = self.may_watch && !self.watched(span, exec).is_empty()
+            || self.core.memory.is_limited() && flags.any(Flags::EXPANDS.and(Flags::MAY_REPLICATE))
+            || self.client.tracking.is_some() && flags.any(Flags::CHANGES);
+        let need = || self.needs[exec].get_or_init(|| self.need_of_exec(span, exec));
+        match is_whole && (has_keyless || need().owners.len() != 1) {
+            true => kind.max(Kind::Sequential),
+            false => kind,
+        }
+    }
+
+    fn need_of_exec(&self, span: Span, exec: usize) -> Need {
+        let cx = &self.core.cx;
+        let slots = self.watched(span, exec);
+        let (is_watched, owners) = (!slots.is_empty(), cx.owners_of_slots(&slots));
+        let mut need = Need { slots, owners };
+        for (command, args) in self.queued(span, exec) {
+            // A rollback would not restore the watch.
+            let is_wide = match command.spec.run {
+                Run::Script { source, .. } => {
+                    let known = cx.scripting.scripts().known(source, &args);
+                    known.is_some_and(|it| it.is_wide)
+                        || is_watched && !known.is_some_and(|it| it.is_confined)
+                }
+                _ => false,
+            };
+            let part = need_of(cx, command, &args, is_wide);
+            need.slots.extend_from_slice(&part.slots);
+            merge(&mut need.owners, &part.owners);
+        }
+        need
+    }
+
+    /// What request `index` needs.
+    pub fn need(&self, index: usize) -> &'a Need {
+        self.needs[index].get_or_init(|| {
+            let (cx, item) = (&self.core.cx, &self.items[index]);
+            match self.roles[index] {
+                Role::Inert => Need::default(),
+                Role::Runs(command) | Role::Wide(command) => {
+                    let is_wide = matches!(self.roles[index], Role::Wide(_));
+                    need_of(cx, command, &item.hashed_args(self.all), is_wide)
+                }
+                Role::Exec(span) => self.need_of_exec(span, index),
+            }
+        })
+    }
+}
+
+/// Whether a command for several shards is better run by its home core than in a batch: that core can tell whether its reply depends
+/// on a slow disk, and need not delay invalidations for a tracking client.
+pub fn prefers_home(cx: &Context, client: &Client, command: &Registered) -> bool {
+    let flags = command.spec.flags;
+    !flags.has(Flags::BLOCKING)
+        && (cx.gates.notes_reads || client.tracking.is_some() && flags.has(Flags::WRITE))
+}
+
+/// Whether a client command in a batch runs in a fragment. Monitors see PING and ECHO in their place only then.
+pub fn runs_in_fragment(cx: &Context, command: &Registered) -> bool {
+    command.spec.flags.has(Flags::IN_FRAGMENT)
+        || cx.has_monitors() && matches!(command.spec.name, "PING" | "ECHO")
+}
+
+fn is_publish(command: &Registered) -> bool {
+    matches!(command.spec.run, Run::Publish(_))
+}
+
+fn after(index: Option<u8>) -> usize {
+    index.map_or(0, |index| usize::from(index) + 1)
+}
+
+/// Whether later requests may run on other shards while this script runs: it is never rolled back, and is over before they could
+/// tell by the time.
+fn may_run_in_parallel(known: Known) -> bool {
+    known.is_confined && !known.may_loop && known.length != Length::Long
+}
+
+/// The flags of the requests whose order some client may be able to observe; `None` for all requests.
+fn observed_flags(core: &Core) -> Option<Flags> {
+    let (cx, waiters) = (&core.cx, &core.cx.links.waiters);
+    let listeners = &core.clients.subscribers.listeners;
+    if cx.has_monitors() || cx.gates.notes_reads || waiters.moving.load(Relaxed) > 0 {
+        None
+    } else if listeners.may_hear(cx.config.notify_keyspace_events) {
+        Some(Flags::CHANGES)
+    } else if waiters.selecting.load(Relaxed) > 0 {
+        Some(Flags::WAKES.and(Flags::MAY_REPLICATE))
+    } else {
+        Some(Flags::NONE)
+    }
+}
+
+/// What a command needs. A script starts with the shards of its declared keys, unless it `is_wide`.
+#[inline]
+pub fn need_of(cx: &Context, command: &'static Registered, args: &Args<'_>, is_wide: bool) -> Need {
+    let run = command.spec.run;
+    let has_one_key = match run {
+        Run::Script { .. } => args.get(2) == b"1",
+        _ => command.has_one_key(),
+    };
+    let slots = match (run, args.hashed_key()) {
+        (Run::Client(_), _) if command.spec.name != "WATCH" => Slots::new(),
+        (_, Some((_, key))) if has_one_key => Slots::from_slice(&[key.slot]),
+        _ => {
+            let places = key_places(command.spec, args).unwrap_or_default();
+            let keys = places.iter().map(|(place, _)| args.get(*place as usize));
+            keys.map(key_slot).collect()
+        }
+    };
+    let needs_all = match run {
+        Run::Every { .. } | Run::Whole(_) => true,
+        Run::Reach { everything, .. } => everything(args),
+        _ => is_wide,
+    };
+    let owners = match needs_all {
+        true => (0..cx.shards as u16).collect(),
+        false => cx.owners_of_slots(&slots),
+    };
+    Need { slots, owners }
+}

@@ -1,0 +1,95 @@
+//! The subscriptions that can receive keyspace notifications. Each core has a copy, so that it can tell without a shard whether a
+//! subscriber could see the order of writes to a key.
+
+use super::audience::{Audience, Subscription};
+use super::news::{ON_EVENT_CHANNEL, ON_KEY_CHANNEL, event_channel};
+use super::subscriptions::Topic;
+
+/// The bits of `notify-keyspace-events` for events that no request orders: expired and evicted keys.
+const UNORDERED: u32 = 1 << 8 | 1 << 9;
+
+/// See the module documentation.
+#[derive(Debug, Default)]
+pub struct EventListeners {
+    /// Subscriptions that may match a `__keyspace@` channel.
+    by_key: Audience,
+    /// The number of those that may match the `__keyevent@` channel of a write.
+    by_event: i64,
+}
+
+impl EventListeners {
+    /// Applies a change on `core`.
+    pub fn apply(&mut self, core: u16, change: &Subscription) {
+        let name = &change.name[..];
+        let may_match = |prefix: &[u8]| match change.topic {
+            Topic::Channel => name.starts_with(prefix),
+            Topic::Pattern => {
+                let literal = name.iter().take_while(|byte| !b"*?[\\".contains(byte));
+                literal.zip(prefix).all(|(one, other)| one == other)
+            }
+            Topic::Shard => false,
+        };
+        if may_match(b"__keyspace@") {
+            self.by_key.apply(core, change);
+        }
+        let is_unordered = name.ends_with(b":expired") || name.ends_with(b":evicted");
+        if may_match(b"__keyevent@") && !is_unordered {
+            self.by_event += if change.begins { 1 } else { -1 };
+        }
+    }
+
+    /// Whether any write may be reported to a subscriber, with these bits of `notify-keyspace-events`.
+    #[inline]
+    pub fn may_hear(&self, events: u32) -> bool {
+        events & !(UNORDERED | ON_KEY_CHANNEL | ON_EVENT_CHANNEL) != 0
+            && (self.hears_all(events) || events & ON_KEY_CHANNEL != 0 && !self.by_key.is_empty())
+    }
+
+    /// Whether a write to this key may be, given that [`EventListeners::may_hear`] is true. `name` is a reused buffer.
+    pub fn hears(&self, events: u32, db: u32, key: &[u8], name: &mut Vec<u8>) -> bool {
+        self.hears_all(events) || {
+            event_channel(name, "keyspace", db as usize, key);
+            self.by_key.receivers(Topic::Channel, name) > 0
+        }
+    }
+
+    fn hears_all(&self, events: u32) -> bool {
+        events & ON_EVENT_CHANNEL != 0 && self.by_event > 0
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const ALL: u32 = 0x7ff;
+
+    fn hears(topic: Topic, name: &str, events: u32) -> bool {
+        let change = |begins| Subscription::new(topic, begins, name.as_bytes().into());
+        let mut listeners = EventListeners::default();
+        listeners.apply(0, &change(true));
+        let hears =
+            listeners.may_hear(events) && listeners.hears(events, 0, b"user:1", &mut Vec::new());
+        listeners.apply(0, &change(false));
+        assert!(!listeners.may_hear(events));
+        hears
+    }
+
+    #[test]
+    fn only_subscriptions_that_match_a_write_hear_it() {
+        for pattern in [
+            "*",
+            "__key*__:*",
+            "__keyspace@0__:user:*",
+            "__keyevent@*:set",
+        ] {
+            assert!(hears(Topic::Pattern, pattern, ALL), "{pattern}");
+        }
+        for pattern in ["news*", "__keyspace@0__:other*", "__keyevent@*__:expired"] {
+            assert!(!hears(Topic::Pattern, pattern, ALL), "{pattern}");
+        }
+        assert!(hears(Topic::Channel, "__keyspace@0__:user:1", ALL));
+        assert!(!hears(Topic::Channel, "__keyspace@1__:user:1", ALL));
+        assert!(!hears(Topic::Pattern, "*", UNORDERED | ON_EVENT_CHANNEL));
+    }
+}
