@@ -90,7 +90,13 @@ impl CommandCounters {
     }
 
     fn reset(&self) {
-        for counter in [&self.calls, &self.ticks, &self.rejected, &self.failed] {
+        for counter in [
+            &self.calls,
+            &self.ticks,
+            &self.rejected,
+            &self.failed,
+            &self.cross_shard,
+        ] {
             counter.set(0);
         }
         if let Some(latency) = self.latency() {
@@ -110,6 +116,8 @@ pub struct CommandTotals {
     pub rejected: u64,
     /// Ended in an error.
     pub failed: u64,
+    /// Requests that needed several shards at once.
+    pub cross_shard: u64,
 }
 
 macro_rules! core_counters {
@@ -149,6 +157,7 @@ macro_rules! core_counters {
                 }
                 self.commands.iter().for_each(CommandCounters::reset);
                 self.error_kinds.reset();
+                self.paths.reset();
             }
         }
     };
@@ -613,6 +622,7 @@ impl Observatory {
                 total.ticks += command.ticks.get();
                 total.rejected += command.rejected.get();
                 total.failed += command.failed.get();
+                total.cross_shard += command.cross_shard.get();
             }
         }
         totals

@@ -1,7 +1,7 @@
 //! The text of INFO, section by section: a pure function of counters and facts.
 //!
 //! Names and order of the fields are Redis 8.2's, because tools read them. Fields for parts that this build does not
-//! have (forks, modules) stand with the value they have in a Redis that does not use them. `shards` is ours.
+//! have (forks, modules) stand with the value they have in a Redis that does not use them. `shards` and `execution` are ours.
 
 use std::cell::OnceCell;
 use std::collections::BTreeMap;
@@ -43,6 +43,7 @@ pub enum Section {
     Keyspace,
     Keysizes,
     Shards,
+    Execution,
     Tls,
     Debug,
 }
@@ -67,6 +68,7 @@ const SECTIONS: &[(Section, &str, bool, bool)] = &[
     (Keyspace, "keyspace", true, true),
     (Keysizes, "keysizes", true, true),
     (Shards, "shards", false, true),
+    (Execution, "execution", false, true),
     (Tls, "tls", false, true),
     (Debug, "debug", false, false), // only when asked for by name (INFO, 7.2)
 ];
@@ -185,6 +187,7 @@ pub fn render(sections: &[Section], facts: &Facts<'_>) -> String {
             Keyspace => ("Keyspace", keyspace),
             Keysizes => ("Keysizes", keysizes),
             Shards => ("Shards", shards),
+            Execution => ("Execution", super::execution::write),
             Tls => ("TLS", certificates::write),
             Debug => ("Debug", debug),
         };
@@ -728,6 +731,7 @@ fn command_stats(lines: &mut Lines, facts: &Facts<'_>) {
             ticks,
             rejected,
             failed,
+            ..
         } = *total;
         if calls == 0 && rejected == 0 && failed == 0 {
             continue;
@@ -870,6 +874,7 @@ mod tests {
         assert!(default.contains(&Modules) && !default.contains(&Commandstats));
         let all = names(&["all"]);
         assert!(!all.contains(&Modules) && all.contains(&Commandstats) && all.contains(&Shards));
+        assert!(all.contains(&Execution) && !default.contains(&Execution));
         // All except those that have to be named.
         assert_eq!(names(&["everything"]).len(), SECTIONS.len() - 1);
         assert_eq!(names(&["debug"]), [Debug]);

@@ -11,8 +11,10 @@ use std::fmt::Write;
 
 use crate::sentinel;
 
+use super::execution::LISTED_MAX;
 use super::metric_names::Kind::{Counter, Gauge};
 use super::metric_names::{FIELDS, Field, Kind, NEWER_FIELDS, OF_PRIMARY, OF_SHARD, OWN_FIELDS};
+use super::paths::{ExclusiveCause, Path};
 use super::sentinel_metrics;
 
 /// Series at most.
@@ -267,6 +269,8 @@ struct Info<'a> {
     databases: Vec<(&'a str, &'a str)>,
     replicas: Vec<&'a str>,
     shards: Vec<(&'a str, &'a str)>,
+    cross_shard_commands: Vec<(&'a str, &'a str)>,
+    cross_shard_scripts: Vec<(&'a str, &'a str)>,
 }
 
 impl<'a> Info<'a> {
@@ -287,6 +291,10 @@ impl<'a> Info<'a> {
                 info.percentiles.insert(command, value);
             } else if let Some(code) = name.strip_prefix("errorstat_") {
                 info.errors.push((code, value));
+            } else if let Some(command) = name.strip_prefix("cross_shard_cmd_") {
+                info.cross_shard_commands.push((command, value));
+            } else if let Some(script) = name.strip_prefix("cross_shard_script_") {
+                info.cross_shard_scripts.push((script, value));
             } else if let Some(shard) = number_after("shard") {
                 info.shards.push((shard, value));
             } else if number_after("slave").is_some() {
@@ -379,6 +387,7 @@ pub fn render(
     }
     replicas(&mut metrics, &info);
     shards(&mut metrics, &info);
+    execution(&mut metrics, &info);
     commands(&mut metrics, &info, durations); // last: they get the room that is left
     metrics.finish()
 }
@@ -583,6 +592,51 @@ fn shards(metrics: &mut Metrics, info: &Info<'_>) {
     }
 }
 
+/// Requests by execution path, and the commands and scripts that most often need several shards.
+fn execution(metrics: &mut Metrics, info: &Info<'_>) {
+    for (name, help, label, prefix, values) in [
+        (
+            "slotwise_requests_total",
+            "Requests per execution path",
+            "path",
+            "requests_",
+            &Path::NAMES[..],
+        ),
+        (
+            "slotwise_exclusive_requests_total",
+            "Requests on the exclusive path per cause",
+            "cause",
+            "exclusive_cause_",
+            &ExclusiveCause::NAMES[..],
+        ),
+    ] {
+        metrics.begin([name, ""], Counter.word(), [help, ""]);
+        for value in values {
+            if let Some(count) = info.fields.get(format!("{prefix}{value}").as_str()) {
+                metrics.line("", &[(label, value)], Text(count));
+            }
+        }
+    }
+    let (name, help) = (
+        "slotwise_cross_shard_commands_total",
+        "Requests that needed several shards at once, for the most frequent commands",
+    );
+    metrics.begin([name, ""], Counter.word(), [help, ""]);
+    for (command, value) in info.cross_shard_commands.iter().take(LISTED_MAX) {
+        metrics.line("", &[("cmd", command)], Text(part(value, "calls")));
+    }
+    let (name, help) = (
+        "slotwise_cross_shard_scripts_total",
+        "Runs that held several shards, for the most frequent scripts and functions",
+    );
+    metrics.begin([name, ""], Counter.word(), [help, ""]);
+    for (script, value) in info.cross_shard_scripts.iter().take(LISTED_MAX) {
+        for (cause, runs) in pairs(value).filter(|(name, runs)| *name != "calls" && *runs != "0") {
+            metrics.line("", &[("script", script), ("cause", cause)], Text(runs));
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -593,6 +647,8 @@ mod tests {
         latency_percentiles_usec_get:p50=3.007,p99.9=9.023\r\nerrorstat_ERR:count=3\r\n\
         slave0:ip=10.0.0.2,port=6380,state=online,offset=500,lag=1\r\n\
         db0:keys=7,expires=2,avg_ttl=1500\r\nshard0:keys=7,memory=-5,ops=12,busy_usec=1500\r\n\
+        requests_split:5\r\nrequests_split_perc:50.00\r\nexclusive_cause_disk:2\r\ncross_shard_cmd_copy:calls=3\r\n\
+        cross_shard_script_job:calls=4,declared_keys=0,undeclared_keys=4,library_state=0\r\n\
         eventloop_duration_aof_sum:2000\r\ncluster_state:fail\r\n\
         expire_cycle_cpu_milliseconds:1500\r\ninstantaneous_eventloop_duration_usec:7\r\nexpired_subkeys:3\r\n";
 
@@ -625,6 +681,10 @@ mod tests {
             "redis_db_keys{db=\"db15\"} 0",
             "slotwise_shard_commands_total{shard=\"0\"} 12",
             "slotwise_shard_busy_seconds_total{shard=\"0\"} 0.0015",
+            "slotwise_requests_total{path=\"split\"} 5",
+            "slotwise_exclusive_requests_total{cause=\"disk\"} 2",
+            "slotwise_cross_shard_commands_total{cmd=\"copy\"} 3",
+            "slotwise_cross_shard_scripts_total{script=\"job\",cause=\"undeclared_keys\"} 4",
             "slotwise_log_seconds_total 0.002",
             "slotwise_expiry_seconds_total 1.5",
             "redis_expire_cycle_cpu_time_ms_total 1500",
@@ -640,6 +700,7 @@ mod tests {
             assert!(text.lines().any(|known| known == line), "{line} in\n{text}");
         }
         assert_eq!(text.matches("# TYPE redis_db_keys gauge").count(), 1);
+        assert_eq!(text.matches("script=\"job\"").count(), 1);
         let open = rendered(Form::Open);
         assert!(open.contains("# TYPE redis_commands counter\nredis_commands_total{"));
         assert!(open.contains("{cmd=\"get\",quantile=\"0.999\"} 9.023\n"));
@@ -667,6 +728,8 @@ mod tests {
         let mut info = "errorstat_A\"\\B:count=1\r\n".to_owned();
         for number in 0..5000 {
             info += &format!("cmdstat_c{number}:calls={number},usec=1\r\n");
+            info += &format!("cross_shard_cmd_x{number}:calls=1\r\n");
+            info += &format!("cross_shard_script_s{number}:calls=1,declared_keys=1\r\n");
             info += &format!("latency_percentiles_usec_c{number}:p50=1,p99=2,p99.9=3\r\n");
             info += &format!("shard{number}:keys=1\r\nslave{number}:ip=10.0.0.2,port={number}\r\n");
             info += &format!(

@@ -3,6 +3,7 @@
 //! - `certificates.rs`: INFO's section `tls`: when the certificates in use expire
 //! - `counters.rs`: counters with one writer: a plain load and store each, visible to every core
 //! - `errors.rs`: errors by their first word, as INFO errorstats counts them
+//! - `execution.rs`: the INFO section `execution`
 //! - `histogram.rs`: a histogram of durations with a relative error below four percent, in eight kilobytes
 //! - `info.rs`: the text of INFO, section by section: a pure function of counters and facts
 //! - `keyspace.rs`: the INFO sections `keyspace` and `keysizes`
@@ -11,6 +12,7 @@
 //! - `memory.rs`: where memory goes, for INFO and MEMORY STATS
 //! - `metric_names.rs`: which field of INFO becomes which metric
 //! - `metrics.rs`: metrics for Prometheus, with the names and labels of the widely used Redis exporter
+//! - `paths.rs`: requests by execution path, and the scripts that need several shards
 //! - `popular.rs`: samples which keys clients ask for most
 //! - `primary_link.rs`: statistics of a replica's link to its primary
 //! - `rates.rs`: rates: how much happens each second now
@@ -24,6 +26,7 @@
 mod certificates;
 mod counters;
 mod errors;
+mod execution;
 mod histogram;
 pub mod info;
 mod keyspace;
@@ -46,6 +49,6 @@ mod window;
 pub use counters::{About, CommandCounters, CommandTotals, CoreCounters, Counter, Observatory};
 pub use histogram::Histogram;
 pub use memory::{MemoryFacts, STARTUP_BYTES, ratio};
+pub use paths::{ExclusiveCause, Path, PathCounters, PathTotals, ScriptCause, most_frequent};
 pub(crate) use popular::Popular;
-pub use paths::{ExclusiveCause, Path, PathCounters, ScriptCause};
 pub use window::Shown;
