@@ -6,9 +6,12 @@ use serde_json::{Value, json};
 
 use crate::command::table::commands;
 use crate::observe::latencies::Durations;
-use crate::observe::{CommandTotals, Histogram, Observatory};
+use crate::observe::{
+    CommandTotals, ExclusiveCause, Histogram, Observatory, Path, PathTotals, ScriptCause,
+    most_frequent,
+};
 
-/// The busiest commands that are shown.
+/// The most commands or scripts that a list shows.
 const COMMANDS_SHOWN: usize = 8;
 
 /// Counters of all cores at one moment.
@@ -25,6 +28,7 @@ pub(super) struct Reading {
     /// Requests and nanoseconds of work of each core.
     cores: Vec<(u64, u64)>,
     commands: Vec<CommandTotals>,
+    paths: PathTotals,
     /// Durations of all commands together.
     durations: Vec<u64>,
     /// Durations by command, shared with scrapes: with many cores it takes long to add them up.
@@ -91,6 +95,7 @@ impl Reading {
                 .map(|core| (core.processed.get(), core.busy_ns.get()))
                 .collect(),
             commands,
+            paths: PathTotals::of(observatory),
             durations,
             of_commands: Arc::new(of_commands),
         }
@@ -184,6 +189,36 @@ impl Reading {
         });
         shown.collect()
     }
+
+    /// Requests per second by execution path and by cause, and of the commands and scripts that most often needed several shards.
+    pub fn execution_since(&self, before: &Reading) -> Value {
+        let seconds = self.seconds_since(before);
+        let rates = |names: &[&str], counts: &[u64]| -> Value {
+            let rates = counts.iter().map(|count| *count as f64 / seconds);
+            names.iter().copied().zip(rates).collect()
+        };
+        let totals = self.paths.since(&before.paths);
+        let calls = self.commands.iter().zip(&before.commands);
+        let calls = calls.map(|(now, then)| now.cross_shard.saturating_sub(then.cross_shard));
+        let top = most_frequent(commands().all().iter().zip(calls), COMMANDS_SHOWN);
+        let top_commands = top.into_iter().map(|(command, calls)| {
+            json!({
+                "name": command.name,
+                "calls": calls as f64 / seconds,
+                "has_keys": !command.spec.keys.is_empty(),
+            })
+        });
+        let top_scripts = totals.top_scripts(COMMANDS_SHOWN).into_iter();
+        let top_scripts = top_scripts.map(
+            |(name, runs)| json!({ "name": name, "causes": rates(&ScriptCause::NAMES, &runs) }),
+        );
+        json!({
+            "paths": rates(&Path::NAMES, &totals.paths),
+            "causes": rates(&ExclusiveCause::NAMES, &totals.causes),
+            "commands": top_commands.collect::<Value>(),
+            "scripts": top_scripts.collect::<Value>(),
+        })
+    }
 }
 
 impl Second {
@@ -241,5 +276,32 @@ mod tests {
         assert_eq!(busiest[0]["calls"], 5.0);
         let quiet = after.since(&after.clone(), &observatory);
         assert_eq!((quiet.requests, quiet.hit_rate), (0.0, None));
+    }
+
+    #[test]
+    fn execution_paths_show_only_what_happened_between_two_readings() {
+        let observatory = Observatory::new(2, commands().all().len(), 16, 0, String::new());
+        let core = observatory.core(1);
+        let command = |name: &[u8]| &core.commands[usize::from(commands().find(name).unwrap().id)];
+        core.paths.count(Path::Local, 1000);
+        core.paths.count_script("old", ScriptCause::DeclaredKeys);
+        command(b"rename").cross_shard.add(1000);
+        let before = Reading::take(&observatory, 10_000);
+        core.paths.count(Path::Local, 6);
+        core.paths.count_exclusive(ExclusiveCause::CrossShard, 4);
+        core.paths.count_script("new", ScriptCause::LibraryState);
+        command(b"copy").cross_shard.add(2);
+        assert_eq!(
+            Reading::take(&observatory, 12_000).execution_since(&before),
+            json!({
+                "paths": { "local": 3.0, "forward": 0.0, "split": 0.0, "exclusive": 2.0 },
+                "causes": { "cross_shard": 2.0, "repeated_slot": 0.0, "disk": 0.0, "idle": 0.0 },
+                "commands": [{ "name": "copy", "calls": 1.0, "has_keys": true }],
+                "scripts": [{
+                    "name": "new",
+                    "causes": { "declared_keys": 0.0, "undeclared_keys": 0.0, "library_state": 0.5 },
+                }],
+            })
+        );
     }
 }

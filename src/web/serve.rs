@@ -365,6 +365,7 @@ impl Site {
             let work = json!({
                 "cores": reading.cores_since(&last, &self.observatory),
                 "commands": reading.commands_since(&last, &self.observatory),
+                "execution": reading.execution_since(&last),
             });
             if !watched.pages.is_empty() {
                 let mut now = self.state(&work);

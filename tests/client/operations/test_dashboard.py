@@ -251,6 +251,27 @@ def test_hostile_names_stay_text(servers, browser):
         browser.picture("hostile-phone")
 
 
+@pytest.mark.min_shards(2)
+def test_execution_paths_name_what_needs_several_shards(servers, browser):
+    keys = [f"key:{number}" for number in range(20)]
+    with site(servers) as (server, port), server.client() as client, load(server):
+        sha = client.must("SCRIPT", "LOAD", "return redis.call('mget', unpack(KEYS))").decode()
+        client.must("FUNCTION", "LOAD", "#!lua name=counting\nlocal n = 0 redis.register_function('count_calls', function() n = n + 1 end)")
+
+        def shown():
+            client.pipeline([("EVALSHA", sha, len(keys), *keys), ("FCALL", "count_calls", 0), *(("COPY", keys[0], key) for key in keys[1:])])
+            shares, commands, scripts = browser.value("""['paths', 'cross-commands', 'cross-scripts'].map(id =>
+                [...document.getElementById(id).rows].slice(1).map(row => [...row.cells].map(cell => cell.textContent)))""")
+            advice = {name: text for name, _, text in commands + scripts}
+            return {"copy", sha, "count_calls"} <= set(advice) and ({name: float(share.rstrip(" %")) for name, share, *_ in shares}, advice)
+        for name, size, dark in (("paths", WIDE, False), ("paths-phone-dark", PHONE, True)):
+            browser.show(port, size, dark)
+            shares, advice = wait_until(shown, 60, "COPY and both scripts on the dashboard")
+            assert sum(shares.values()) == pytest.approx(100, abs=0.5) and shares["exclusive: cross shard"] > 0
+            assert "hash tag" in advice["copy"] and "hash tag" in advice[sha] and "variables" in advice["count_calls"]
+            browser.picture(name)
+
+
 def test_a_primary_and_its_replica_show_each_other(servers, browser):
     with site(servers) as (primary, port), site(servers, "--replicaof", f"127.0.0.1 {primary.port}") as (replica, other), load(primary):
         browser.show(port)
