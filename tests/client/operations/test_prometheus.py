@@ -56,6 +56,7 @@ def healthy(servers):
     def scrape_after_traffic():
         with primary.client() as client:
             client.pipeline([("SET", "key", "value"), ("GET", "key"), ("GET", "missing"), ("INCR", "key")])
+            client.must("EVAL", "return redis.call('mget', unpack(KEYS))", 20, *(f"key:{number}" for number in range(20)))  # needs several shards
         return {series: value for name, port in ports.items() for series, value in scrape(name, port).items()}
 
     def settled():
@@ -85,6 +86,7 @@ def case(name, series, text, expectations):
     return {"name": name, "interval": "1m", "input_series": inputs, "promql_expr_test": tests}
 
 
+@pytest.mark.min_shards(2)
 def test_alerts_fire_on_their_fault_only_and_every_dashboard_query_has_data(healthy, scratch):
     promtool = programs.monitor("promtool")
     run(promtool, "check", "rules", "--lint-fatal", RULES)
