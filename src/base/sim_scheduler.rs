@@ -82,6 +82,8 @@ pub struct State {
     pub random: Random,
     /// Nanoseconds since the start.
     pub now_ns: u64,
+    /// How long it takes to read the clock. The engine does that for each command and each piece of background work.
+    pub clock_read_ns: u64,
     /// The network.
     pub sockets: Sockets,
     /// The snapshot writer, while there is one.
@@ -176,6 +178,7 @@ impl World {
         let mut state = State {
             random: Random::new(seed),
             now_ns: 0,
+            clock_read_ns: 500,
             sockets: Sockets::default(),
             background: None,
             steps: 0,
@@ -340,7 +343,8 @@ pub fn sleep(ns: u64) {
 pub fn now_ns() -> Option<u64> {
     with(|world, own| {
         let mut state = world.state();
-        state.work(own, 500);
+        let ns = state.clock_read_ns;
+        state.work(own, ns);
         state.now_ns
     })
 }

@@ -6,6 +6,8 @@
 //! - `workload.rs`: the operations that clients send, and what their replies mean
 //! - `client.rs`: a connection as its client sees it
 //! - `history.rs`: checks the order of operations, also in recovered and replicated data
+//! - `pushes.rs`: checks the order of messages, keyspace events and invalidations
+//! - `saturation.rs`: checks background work, `maxmemory` and waiting times while the cores are never idle
 //! - `profile.rs`: counts cross-core work per request
 //!
 //! `SLOTWISE_SIM_SEEDS=100-200` chooses other seeds; `SLOTWISE_SIM_SEED=7` runs one and prints its history if it fails.
@@ -20,6 +22,10 @@ mod history;
 #[cfg(test)]
 mod profile;
 #[cfg(test)]
+mod pushes;
+#[cfg(test)]
+mod saturation;
+#[cfg(test)]
 mod server;
 #[cfg(test)]
 mod workload;
@@ -32,7 +38,7 @@ use crate::config::{AppendFsync, Config, MaxmemoryPolicy, PipelineOrder};
 use client::Client;
 use history::History;
 use server::Server;
-use workload::{Op, Role, Workload};
+use workload::{Op, Workload};
 
 /// Preemption points after which a run counts as a livelock.
 const STEPS_MAX: u64 = 30_000_000;
@@ -41,6 +47,8 @@ const NAP_MAX_NS: u64 = 2_000_000;
 
 /// `client-output-buffer-limit` in some runs: less than the largest value.
 const OUTPUT_LIMIT: u64 = 100_000;
+/// `notify-keyspace-events` in some runs: the bits of `E$ls`.
+const KEYSPACE_EVENTS: u32 = 0b11_1010;
 
 type Verdict<T = ()> = Result<T, String>;
 
@@ -70,6 +78,9 @@ fn draw_config(random: &mut Random) -> Config {
     if one_in(random, 6) {
         config.client_output_buffer_limit[0].hard_bytes = OUTPUT_LIMIT;
     }
+    if one_in(random, 3) {
+        config.notify_keyspace_events = KEYSPACE_EVENTS;
+    }
     config
 }
 
@@ -81,6 +92,8 @@ struct Simulation {
     clients: Vec<Client>,
     random: Random,
     rewrites_left: u32,
+    /// The last client that has sent SCRIPT KILL.
+    killer: Option<usize>,
 }
 
 impl Simulation {
@@ -96,6 +109,7 @@ impl Simulation {
             history,
             clients: Vec::new(),
             random,
+            killer: None,
         }
     }
 
@@ -116,52 +130,56 @@ impl Simulation {
 
     /// Runs until all clients have their replies and the cores sleep. `has_faults` adds crashes, rewrites, migrations and slow cores.
     fn settle(&mut self, has_faults: bool) -> Verdict {
-        let mut last_kill = usize::MAX;
-        loop {
-            let mut has_acted = self.server.merge_stream(&mut self.history)?;
-            for client in &mut self.clients {
-                has_acted |= client.act(&self.server, &mut self.history, &mut self.random)?;
-            }
-            has_acted |= self.server.advance_disks(&mut self.random);
-            if self.server.disk.is_rewriting() && (!has_acted || one_in(&mut self.random, 50)) {
-                has_acted |= self
-                    .server
-                    .disk
-                    .finish_rewrite(&self.server.observatory.snapshots)?;
-            }
-            if has_faults && has_acted {
-                self.inject_faults()?;
-            }
-            let is_killing = self.clients.get(last_kill).is_some_and(Client::is_waiting);
-            if self.server.observatory.scripts.is_busy()
-                && !is_killing
-                && one_in(&mut self.random, 8)
-            {
-                last_kill = self.clients.len();
-                self.connect(vec![vec![Op::kill_script()]], true);
-                has_acted = true;
-            }
-            let mut state = self.server.world.state();
-            if let Some(failure) = state.failure.clone() {
-                return Err(failure);
-            }
-            let waiting = || self.clients.iter().filter_map(Client::waits_for);
-            if state.steps > STEPS_MAX {
-                return Err(format!("livelock: {:?}", waiting().collect::<Vec<_>>()));
-            }
-            if let Some(until) = state.idle_until().filter(|_| !has_acted) {
-                if waiting().next().is_none() && !self.server.disk.is_rewriting() {
-                    return Ok(());
-                }
-                let stalled = waiting().find(|op| !op.may_block);
-                if let Some(op) = stalled.filter(|_| until > state.now_ns + NAP_MAX_NS) {
-                    return Err(format!("all cores sleep, but {op:?} has no reply"));
-                }
-                state.now_ns = until;
-            }
-            drop(state);
-            sim_scheduler::give_way(1000);
+        while !self.step(has_faults)? {}
+        Ok(())
+    }
+
+    /// Lets the clients and the disks act once, and then the cores. Returns whether the server has settled.
+    fn step(&mut self, has_faults: bool) -> Verdict<bool> {
+        let mut has_acted = self.server.merge_stream(&mut self.history)?;
+        for client in &mut self.clients {
+            client.note_arrivals(&self.server, &mut self.history);
         }
+        for client in &mut self.clients {
+            has_acted |= client.act(&self.server, &mut self.history, &mut self.random)?;
+        }
+        has_acted |= self.server.advance_disks(&mut self.random);
+        if self.server.disk.is_rewriting() && (!has_acted || one_in(&mut self.random, 50)) {
+            has_acted |= self
+                .server
+                .disk
+                .finish_rewrite(&self.server.observatory.snapshots)?;
+        }
+        if has_faults && has_acted {
+            self.inject_faults()?;
+        }
+        let is_killing = self.killer.is_some_and(|it| self.clients[it].is_waiting());
+        if self.server.observatory.scripts.is_busy() && !is_killing && one_in(&mut self.random, 8) {
+            self.killer = Some(self.clients.len());
+            self.connect(vec![vec![Op::kill_script()]], true);
+            has_acted = true;
+        }
+        let mut state = self.server.world.state();
+        if let Some(failure) = state.failure.clone() {
+            return Err(failure);
+        }
+        let waiting = || self.clients.iter().filter_map(Client::waits_for);
+        if state.steps > STEPS_MAX {
+            return Err(format!("livelock: {:?}", waiting().collect::<Vec<_>>()));
+        }
+        if let Some(until) = state.idle_until().filter(|_| !has_acted) {
+            if waiting().next().is_none() && !self.server.disk.is_rewriting() {
+                return Ok(true);
+            }
+            let stalled = waiting().find(|op| !op.may_block);
+            if let Some(op) = stalled.filter(|_| until > state.now_ns + NAP_MAX_NS) {
+                return Err(format!("all cores sleep, but {op:?} has no reply"));
+            }
+            state.now_ns = until;
+        }
+        drop(state);
+        sim_scheduler::give_way(1000);
+        Ok(false)
     }
 
     fn inject_faults(&mut self) -> Verdict {
@@ -207,18 +225,10 @@ impl Simulation {
     }
 
     fn run(&mut self) -> Verdict<u64> {
+        self.connect(vec![Op::load_libraries()], true);
+        self.settle(false)?;
         for _ in 0..3 + self.random.below(5) {
-            let role = pick(
-                &mut self.random,
-                &[
-                    Role::Writer,
-                    Role::Writer,
-                    Role::Writer,
-                    Role::Subscriber,
-                    Role::Tracker,
-                ],
-            );
-            let pipelines = self.workload.pipelines(role, &mut self.random);
+            let pipelines = self.workload.pipelines(&mut self.random);
             let is_reliable = !one_in(&mut self.random, 3);
             self.connect(pipelines, is_reliable);
         }
@@ -241,14 +251,15 @@ fn simulate(seed: u64) -> Verdict<u64> {
     let mut random = Random::new(!seed);
     let config = draw_config(&mut random);
     let setup = format!(
-        "{} shards, borrow {}, {:?}, appendonly {} {:?}, maxmemory {}, busy after {} ms",
+        "{} shards, borrow {}, {:?}, appendonly {} {:?}, maxmemory {}, busy after {} ms, events {}",
         config.shards,
         config.borrow,
         config.pipeline_order,
         config.appendonly,
         config.appendfsync,
         config.maxmemory,
-        config.busy_reply_threshold_ms
+        config.busy_reply_threshold_ms,
+        config.notify_keyspace_events != 0
     );
     let (quantum, has_replica) = (pick(&mut random, &[15, 50, 200]), !one_in(&mut random, 3));
     let mut simulation = Simulation::start(seed, config, quantum, has_replica);
@@ -260,12 +271,17 @@ fn simulate(seed: u64) -> Verdict<u64> {
     outcome.map_err(|problem| format!("seed {seed} ({setup}): {problem}"))
 }
 
+/// Runs a scenario with each seed, `few` by default, and reports the first failures.
+fn check_seeds<T>(few: u64, scenario: impl Fn(u64) -> Verdict<T>) {
+    let failures = seeds(few).filter_map(|seed| scenario(seed).err());
+    let failures: Vec<String> = failures.take(10).collect();
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
+}
+
 #[test]
 #[cfg_attr(miri, ignore = "calls Lua")]
 fn clients_that_mix_all_features_see_one_legal_history() {
-    let failures = seeds(300).filter_map(|seed| simulate(seed).err());
-    let failures: Vec<String> = failures.take(10).collect();
-    assert!(failures.is_empty(), "{}", failures.join("\n"));
+    check_seeds(300, simulate);
 }
 
 #[test]

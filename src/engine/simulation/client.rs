@@ -64,6 +64,14 @@ fn parse(bytes: &mut &[u8]) -> Option<Value> {
     })
 }
 
+fn encode(pipeline: &[Op]) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    for request in pipeline.iter().flat_map(|op| &op.requests) {
+        write_parts(&mut bytes, request.len(), request.iter().map(Vec::as_slice));
+    }
+    bytes
+}
+
 /// An operation that a client has begun to send.
 pub(super) struct Record {
     pub op: Op,
@@ -73,6 +81,18 @@ pub(super) struct Record {
     pub sent: u64,
     pub answered: Option<u64>,
     pub replies: Vec<Value>,
+}
+
+/// A push that a client has received.
+#[derive(Debug)]
+pub(super) struct Push {
+    pub items: Vec<Value>,
+    /// Number of records that were answered before it.
+    pub answered: usize,
+    /// Number of records of which it follows at least one reply.
+    pub begun: usize,
+    /// The time in the history at which it was in the socket.
+    pub arrived: u64,
 }
 
 /// See the module documentation.
@@ -90,8 +110,15 @@ pub(super) struct Client {
     /// Number of records that are answered.
     answered: usize,
     pub records: Vec<Record>,
-    /// The pushes that it has received, each with the number of records that were answered before.
-    pub pushes: Vec<(usize, Vec<Value>)>,
+    pub pushes: Vec<Push>,
+    /// Its socket has been full, so the server could not always send at once.
+    pub was_congested: bool,
+    /// Its output waits for the disk, because of `appendfsync always`.
+    pub awaits_fsync: bool,
+    /// Number of bytes that it has parsed.
+    parsed: usize,
+    /// For the bytes that it has not parsed: how many had arrived in total, and when.
+    arrivals: VecDeque<(usize, u64)>,
 }
 
 impl Client {
@@ -103,12 +130,7 @@ impl Client {
         is_reliable: bool,
         random: &mut Random,
     ) -> Self {
-        let words = pipelines
-            .iter()
-            .flatten()
-            .flat_map(|op| &op.requests)
-            .flatten();
-        let bytes: usize = words.map(|word| word.len() + 8).sum();
+        let bytes: usize = pipelines.iter().map(|it| encode(it).len()).sum();
         // Small pieces of large values would take too long.
         let piece = (bytes / 150).max(7);
         let write_max = pick(random, &[piece, usize::MAX, usize::MAX]);
@@ -124,10 +146,10 @@ impl Client {
         Client {
             write_max,
             read_max: pick(random, &[1000, usize::MAX, usize::MAX]),
-            bytes_left: if is_reliable {
-                usize::MAX
-            } else {
-                random.below(bytes as u64) as usize
+            bytes_left: match is_reliable {
+                true => usize::MAX,
+                false if one_in(random, 3) => bytes, // right behind its last request
+                false => random.below(bytes as u64) as usize,
             },
             ..Client::new(server, id, core, pipelines, socket)
         }
@@ -136,7 +158,7 @@ impl Client {
     /// Connects a client that writes whole pipelines and reads at once.
     pub fn steady(server: &Server, id: usize, core: usize, pipelines: Vec<Vec<Op>>) -> Self {
         let socket = Socket {
-            capacity: 65536,
+            capacity: 1 << 20,
             segment: 65536,
             ..Socket::default()
         };
@@ -174,7 +196,22 @@ impl Client {
             answered: 0,
             records: Vec::new(),
             pushes: Vec::new(),
+            was_congested: false,
+            awaits_fsync: server.syncs_always(),
+            parsed: 0,
+            arrivals: VecDeque::new(),
         }
+    }
+
+    /// Queues another pipeline.
+    pub fn send(&mut self, pipeline: Vec<Op>) {
+        self.pipelines.push_back(pipeline);
+    }
+
+    /// Removes the records that are answered.
+    pub fn take_answered(&mut self) -> Vec<Record> {
+        let answered = std::mem::take(&mut self.answered);
+        self.records.drain(..answered).collect()
     }
 
     /// The oldest operation without a reply.
@@ -206,6 +243,17 @@ impl Client {
             let socket = state.sockets.get(self.fd);
             (socket.has_ended, socket.is_reset) = (true, resets);
             socket.actor.inspect(|actor| state.wake(*actor));
+        }
+    }
+
+    /// Notes the time of the bytes that the server has sent since the last call. It precedes each call of `act`.
+    pub fn note_arrivals(&mut self, server: &Server, history: &mut History) {
+        let mut state = server.world.state();
+        let socket = state.sockets.get(self.fd);
+        self.was_congested |= socket.replies.len() == socket.capacity;
+        let total = self.parsed + self.received.len() + socket.replies.len();
+        if total > self.arrivals.back().map_or(self.parsed, |it| it.0) {
+            self.arrivals.push_back((total, history.now()));
         }
     }
 
@@ -255,11 +303,8 @@ impl Client {
     }
 
     fn begin(&mut self, pipeline: Vec<Op>, history: &mut History) {
-        let (mut bytes, mut count) = (Vec::new(), 0);
-        for request in pipeline.iter().flat_map(|op| &op.requests) {
-            write_parts(&mut bytes, request.len(), request.iter().map(Vec::as_slice));
-            count += 1;
-        }
+        let bytes = encode(&pipeline);
+        let count: usize = pipeline.iter().map(|op| op.requests.len()).sum();
         let is_whole = self.write_max == usize::MAX && bytes.len() < 16384 && count <= 32;
         let (sent, index) = (history.now(), self.records.len());
         self.records.extend(pipeline.into_iter().map(|op| Record {
@@ -276,10 +321,20 @@ impl Client {
         let (mut rest, mut used) = (&self.received[..], 0);
         while let Some(value) = parse(&mut rest) {
             used = self.received.len() - rest.len();
+            while self.arrivals[0].0 < self.parsed + used {
+                self.arrivals.pop_front();
+            }
             let confirmation = Value::Text(b"subscribe".to_vec());
             let value = match value {
                 Value::Push(items) if items[0] != confirmation => {
-                    self.pushes.push((self.answered, items));
+                    let next = self.records.get(self.answered);
+                    self.pushes.push(Push {
+                        items,
+                        answered: self.answered,
+                        begun: self.answered
+                            + usize::from(next.is_some_and(|it| !it.replies.is_empty())),
+                        arrived: self.arrivals[0].1,
+                    });
                     continue;
                 }
                 value => value,
@@ -288,12 +343,13 @@ impl Client {
                 return Err(format!("{value:?} answers no request"));
             };
             record.replies.push(value);
-            if record.replies.len() == record.op.requests.len() {
+            if record.replies.len() == record.op.requests.len() - record.op.unanswered {
                 record.answered = Some(history.now());
                 self.answered += 1;
             }
         }
         self.received.drain(..used);
+        self.parsed += used;
         Ok(())
     }
 }

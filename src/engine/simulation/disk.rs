@@ -27,7 +27,7 @@ use crate::structures::quicklist::End;
 
 use super::Verdict;
 use super::history::Command;
-use super::workload::{GROUP, LISTS, STRINGS, TOKEN};
+use super::workload::{GROUP, LISTS, OTHER_DB, STRINGS, TOKEN};
 
 /// The simulated file with this index.
 struct LogFile(Arc<World>, usize);
@@ -228,7 +228,7 @@ fn base_commands(bytes: &[u8], config: &Config) -> Verdict<Vec<Command>> {
         };
         match &loaded.content {
             Content::Bytes(value) if is_in(&GROUP) => add("MSET", value),
-            Content::Bytes(value) if is_in(&STRINGS) => {
+            Content::Bytes(value) if is_in(&STRINGS) || is_in(&OTHER_DB) => {
                 value.chunks(TOKEN).for_each(|it| add("APPEND", it))
             }
             Content::Value(value) if is_in(&LISTS) => {

@@ -7,14 +7,22 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::base::number::parse_i64;
 use crate::config::{Config, PipelineOrder};
 
 use super::Verdict;
 use super::client::{Client, Record, Value};
-use super::workload::{GROUP, Meaning, QUEUES, TOKEN};
+use super::pushes;
+use super::workload::{GROUP, LEASE_MS, Meaning, OTHER_DB, QUEUES, TOKEN};
 
 /// The arguments of a request.
 pub(super) type Command = Vec<Vec<u8>>;
+
+/// The final value of each key.
+pub(super) type Values<'a> = BTreeMap<&'a str, Vec<u8>>;
+
+/// How far the time of a command may lag: the engine reads the clock once per millisecond, and rounds down.
+const CLOCK_LAG_MS: i64 = 2;
 
 /// What the driver notes during a run.
 pub(super) struct History {
@@ -28,13 +36,17 @@ pub(super) struct History {
 }
 
 /// An operation with what its reply says.
-struct Node<'a> {
-    client: usize,
-    record: &'a Record,
+pub(super) struct Node<'a> {
+    pub client: usize,
+    /// Its index among the operations of its client.
+    pub position: usize,
+    pub record: &'a Record,
     /// Keys with the tokens that it has seen.
-    reads: Vec<(&'static str, Vec<u8>)>,
+    pub reads: Vec<(&'static str, Vec<u8>)>,
     /// Keys with a token and, if the reply says so, the length after it.
-    writes: Vec<(&'static str, &'a [u8], Option<usize>)>,
+    pub writes: Vec<(&'static str, &'a [u8], Option<usize>)>,
+    /// The tokens of its messages and keyspace events, and whether the reply says that they were published.
+    pub published: Vec<(&'a [u8], bool)>,
     /// The server has said that it did not run.
     is_refused: bool,
     pushed: Vec<&'a [u8]>,
@@ -74,17 +86,28 @@ impl<'a> Node<'a> {
                 self.writes
                     .push((key, token, Some(*length as usize / unit)));
             }
-            (Meaning::Read(key), Some(value)) => self.reads.push((key, text(value)?)),
+            (Meaning::Unanswered(meaning), _) => self.interpret(meaning, None)?,
+            (Meaning::Published(token), _) => {
+                let is_certain = matches!(reply, Some(Value::Integer(_)));
+                self.published.push((token, is_certain));
+            }
+            (Meaning::Read(key) | Meaning::Copied(key), Some(value)) => {
+                self.reads.push((key, text(value)?))
+            }
             (Meaning::ReadAll(keys), Some(Value::Array(items))) if items.len() == keys.len() => {
                 for (key, item) in keys.iter().zip(items) {
                     self.reads.push((key, text(item)?));
                 }
             }
-            (Meaning::Group, Some(Value::Array(items))) if items.len() == GROUP.len() => {
-                if items.iter().any(|item| *item != items[0]) {
-                    return Err("the MGET is torn".to_owned());
+            (Meaning::Uniform { except }, Some(Value::Array(items))) if items.len() > 1 => {
+                let differs = |(index, item)| Some(index) != *except && item != &items[0];
+                if items.iter().enumerate().any(differs) {
+                    return Err(format!("the keys of a group differ: {items:?}"));
                 }
             }
+            (Meaning::AllOrNone(all), Some(Value::Integer(count))) if [0, *all].contains(count) => {
+            }
+            (Meaning::Absent, Some(Value::Null)) | (Meaning::EndTime, Some(Value::Array(_))) => {}
             (Meaning::Pushed(token), Some(Value::Integer(_))) => self.pushed.push(token),
             (Meaning::Popped, Some(Value::Array(items))) if items.len() == 2 => {
                 self.popped.push(text(&items[1])?)
@@ -101,7 +124,7 @@ impl<'a> Node<'a> {
         Ok(())
     }
 
-    fn name(&self) -> String {
+    pub fn name(&self) -> String {
         format!("client {} {:?}", self.client, self.record.op)
     }
 }
@@ -271,9 +294,8 @@ impl History {
     pub fn check(&self, clients: &[Client]) -> Verdict {
         let nodes = self.interpret(clients)?;
         let last = nodes.iter().filter(|node| node.client == clients.len() - 1);
-        let values: BTreeMap<&str, Vec<u8>> = last.flat_map(|node| node.reads.clone()).collect();
+        let values: Values<'_> = last.flat_map(|node| node.reads.clone()).collect();
         check_queues(&nodes, &values)?;
-        check_pushes(clients, &nodes, &values)?;
         let mut graph = Graph {
             successors: vec![Vec::new(); nodes.len() + self.now as usize + 1],
             nodes,
@@ -287,18 +309,31 @@ impl History {
             check.map_err(|problem| format!("after a crash, {problem}"))?;
         }
         let check = self.check_stream(&graph, &order);
-        check.map_err(|problem| format!("on a replica, {problem}"))
+        check.map_err(|problem| format!("on a replica, {problem}"))?;
+        let mut problems = pushes::check(clients, &graph.nodes, &values);
+        problems.extend(check_slow_scripts(&graph.nodes).err());
+        match problems.is_empty() {
+            true => Ok(()),
+            false => Err(problems.join("\n  and ")),
+        }
     }
 
     fn interpret<'a>(&self, clients: &'a [Client]) -> Verdict<Vec<Node<'a>>> {
         let mut nodes = Vec::new();
         for (client, records) in clients.iter().map(|client| &client.records).enumerate() {
-            for record in records {
-                let reply = record.replies.last().filter(|_| record.answered.is_some());
+            for (position, record) in records.iter().enumerate() {
+                let error = record
+                    .replies
+                    .iter()
+                    .find(|it| matches!(it, Value::Error(_)));
+                let reply = error.or(record.replies.last());
+                let reply = reply.filter(|_| record.answered.is_some());
                 let is_aborted = record.op.is_watched && reply == Some(&Value::Null);
                 let mut node = Node {
                     client,
+                    position,
                     record,
+                    published: Vec::new(),
                     reads: Vec::new(),
                     writes: Vec::new(),
                     is_refused: is_aborted || matches!(reply, Some(Value::Error(_))),
@@ -318,7 +353,7 @@ impl History {
         Ok(nodes)
     }
 
-    fn add_data_edges(&self, graph: &mut Graph<'_>, values: &BTreeMap<&str, Vec<u8>>) -> Verdict {
+    fn add_data_edges(&self, graph: &mut Graph<'_>, values: &Values<'_>) -> Verdict {
         let mut versions: BTreeMap<&str, Vec<Option<usize>>> = BTreeMap::new();
         let mut places: BTreeMap<&[u8], usize> = BTreeMap::new();
         for (key, value) in values.iter().filter(|(key, _)| !QUEUES.contains(key)) {
@@ -331,7 +366,8 @@ impl History {
                 .iter()
                 .filter(|it| places.contains_key(it.1))
                 .count();
-            if applied > 0 && (node.is_refused || applied < node.writes.len() && !self.may_refuse) {
+            let has_run = applied > 0 || node.record.answered.is_some() && !node.is_refused;
+            if has_run && (node.is_refused || applied < node.writes.len() && !self.may_refuse) {
                 return Err(format!("{} has left {applied} writes", node.name()));
             }
             for &(key, token, length) in &node.writes {
@@ -363,7 +399,7 @@ impl History {
                     }
                     let count = seen.len() / TOKEN;
                     if let Some(writer) = count.checked_sub(1).map(|last| writers[last]) {
-                        let is_script = node.record.op.requests[0][0] == b"EVAL";
+                        let is_script = matches!(node.record.op.name(), b"EVAL" | b"FCALL");
                         edges.push((writer, index, if is_script { "data" } else { "reading" }));
                         let answered = node.record.answered;
                         edges.extend(answered.map(|it| (writer, time + it as usize, "time")));
@@ -397,9 +433,12 @@ impl History {
             if before != after {
                 ended.extend(before);
                 let yields = || {
-                    nodes
-                        .iter()
-                        .any(|it| pipeline(it) == after && it.record.op.yields)
+                    nodes.iter().any(|it| {
+                        // A subscriber waits for its own messages within a pipeline.
+                        let subscribes = it.record.op.requests[0][0] == b"SUBSCRIBE"
+                            && it.client == nodes[two[1]].client;
+                        subscribes || pipeline(it) == after && it.record.op.yields
+                    })
                 };
                 if after.is_some_and(|after| ended.contains(&after)) && !yields() {
                     return Err(format!(
@@ -446,8 +485,16 @@ impl History {
             return Ok(());
         }
         let (mut units, mut group) = (BTreeMap::new(), BTreeMap::new());
-        let (mut unit, mut is_in_multi) = (1, false);
+        let (mut unit, mut is_in_multi, mut is_in_other_db) = (1, false, false);
         for command in &self.stream {
+            if command[0] == b"SELECT" {
+                is_in_other_db = command[1] != b"0";
+            }
+            if let Some(token) = tokens(command)
+                && is_in_other_db != OTHER_DB.iter().any(|key| key.as_bytes() == command[1])
+            {
+                return Err(format!("{} is in the wrong database", token.escape_ascii()));
+            }
             is_in_multi = command[0] == b"MULTI" || is_in_multi && command[0] != b"EXEC";
             units.extend(tokens(command).map(|token| (token, unit)));
             apply_to_group(&mut group, command);
@@ -503,7 +550,7 @@ fn check_crash(graph: &Graph<'_>, order: &[usize], time: u64, commands: &[Comman
 }
 
 /// Every element of a queue is popped once or is still there, unless a client has disconnected during a pop.
-fn check_queues(nodes: &[Node<'_>], values: &BTreeMap<&str, Vec<u8>>) -> Verdict {
+fn check_queues(nodes: &[Node<'_>], values: &Values<'_>) -> Verdict {
     let left = QUEUES.iter().flat_map(|key| values[key].chunks(TOKEN));
     let popped = nodes
         .iter()
@@ -526,48 +573,31 @@ fn check_queues(nodes: &[Node<'_>], values: &BTreeMap<&str, Vec<u8>>) -> Verdict
     }
 }
 
-/// Subscribers get each publisher's messages in order, and no tracking client is left with a stale value.
-fn check_pushes(
-    clients: &[Client],
-    nodes: &[Node<'_>],
-    values: &BTreeMap<&str, Vec<u8>>,
-) -> Verdict {
-    let senders: BTreeMap<&[u8], usize> = nodes
-        .iter()
-        .filter_map(|node| Some((&node.record.op.requests[0].last()?[..], node.client)))
-        .collect();
-    for (index, client) in clients.iter().enumerate() {
-        let mut last: BTreeMap<usize, Vec<u8>> = BTreeMap::new();
-        for (_, items) in client.pushes.iter().filter(|(_, items)| items.len() == 3) {
-            let token = text(&items[2])?;
-            let sender = senders[&token[..]];
-            if last
-                .insert(sender, token.clone())
-                .is_some_and(|earlier| earlier >= token)
-            {
-                return Err(format!(
-                    "message {} of client {sender} was overtaken",
-                    token.escape_ascii()
-                ));
-            }
+/// The commands behind a slow script see the time after it. `Workload::slow_script_and_ttls` generates these operations.
+fn check_slow_scripts(nodes: &[Node<'_>]) -> Verdict {
+    for four in nodes.windows(4) {
+        let reply = |index: usize| four[index].record.replies.first();
+        let (Meaning::EndTime, Some(Value::Array(time))) = (&four[0].record.op.meaning, reply(0))
+        else {
+            continue;
+        };
+        let number =
+            |value: &Value| parse_i64(&text(value)?).ok_or(format!("{value:?} is not a time"));
+        let end_ms = number(&time[0])? * 1000 + number(&time[1])? / 1000;
+        if let Some(Value::Text(_)) = reply(1) {
+            return Err(format!(
+                "{} has read a key that expired during the script before it",
+                four[1].name()
+            ));
         }
-        let tracks = client.records.get(1).is_some_and(|it| {
-            it.op.requests[0][0] == b"CLIENT" && it.replies == [Value::Text(b"OK".to_vec())]
-        });
-        let own = nodes.iter().filter(|node| node.client == index).enumerate();
-        for (position, node) in own.filter(|_| tracks && client.is_connected()) {
-            for (key, _) in node.reads.iter().filter(|(key, seen)| values[key] != *seen) {
-                // An operation that writes a key after reading it may get the invalidation before its reply.
-                let mut later = client
-                    .pushes
-                    .iter()
-                    .filter(|(answered, _)| *answered >= position);
-                if !later.any(|(_, items)| {
-                    items.len() == 2 && text(&items[1]).is_ok_and(|it| it == key.as_bytes())
-                }) {
-                    return Err(format!("{} got no invalidation of {key}", node.name()));
-                }
-            }
+        if let Some(&Value::Integer(deadline @ 0..)) = reply(3)
+            && deadline - LEASE_MS < end_ms - CLOCK_LAG_MS
+        {
+            let early = end_ms - (deadline - LEASE_MS);
+            return Err(format!(
+                "{} has run {early} ms before the end of the script before it",
+                four[2].name()
+            ));
         }
     }
     Ok(())

@@ -2,7 +2,7 @@
 
 use crate::base::random::Random;
 use crate::base::sim_scheduler::World;
-use crate::config::Config;
+use crate::config::{Config, PipelineOrder};
 
 use super::Simulation;
 use super::workload::Op;
@@ -45,9 +45,9 @@ fn request(name: &str, random: &mut Random) -> Op {
     }
 }
 
-fn profile(name: &str, shards: usize) -> Profile {
+fn profile(name: &str, order: PipelineOrder, shards: usize) -> Profile {
     let mut config = Config::default();
-    config.shards = shards as u32;
+    (config.shards, config.pipeline_order) = (shards as u32, order);
     let mut simulation = Simulation::start(1, config, 200, true);
     let mut random = Random::new(1);
     simulation.connect(vec![vec![request(name, &mut random)]], true);
@@ -94,15 +94,22 @@ fn profile(name: &str, shards: usize) -> Profile {
 #[test]
 #[cfg_attr(miri, ignore = "calls Lua")]
 fn pipelines_share_their_cross_core_work() {
-    for name in [
-        "GET",
-        "SET",
-        "MSET of 10",
-        "EVAL, one key",
-        "EXEC, two keys",
+    use PipelineOrder::{Relaxed, Strict};
+    for (command, order) in [
+        ("GET", Relaxed),
+        ("SET", Relaxed),
+        ("MSET of 10", Relaxed),
+        ("EVAL, one key", Relaxed),
+        ("EXEC, two keys", Relaxed),
+        ("GET", Strict),
+        ("SET", Strict),
     ] {
+        let name = format!(
+            "{command}{}",
+            if order == Strict { ", `strict`" } else { "" }
+        );
         for shards in [2, 8, 64] {
-            let it = profile(name, shards);
+            let it = profile(command, order, shards);
             let messages = it.messages;
             println!(
                 "| {name} | {shards} | {messages:.2} | {:.3} | {:.2} | {:.2} % | {:.2} |",

@@ -121,6 +121,10 @@ impl Server {
         server
     }
 
+    pub fn syncs_always(&self) -> bool {
+        self.config.appendonly && self.config.appendfsync == AppendFsync::Always
+    }
+
     pub fn shards(&self) -> usize {
         self.links.shards()
     }

@@ -4,19 +4,49 @@
 //! the length in a write's reply tells exactly which writes came before it (`history.rs`).
 
 use crate::base::random::Random;
-use crate::config::Config;
+use crate::config::{Config, PipelineOrder};
 
 use super::history::Command;
 use super::{one_in, pick};
 
-pub(super) const STRINGS: [&str; 6] = ["s0", "s1", "s2", "s3", "s4", "s5"];
+/// The last two share the hash slots of the first two.
+pub(super) const STRINGS: [&str; 8] = ["s0", "s1", "s2", "s3", "s4", "s5", "s{s0}", "s{s1}"];
+/// Strings in database 1.
+pub(super) const OTHER_DB: [&str; 2] = ["s6", "s7"];
 pub(super) const LISTS: [&str; 3] = ["l0", "l1", "l4"];
 /// These keys are always set or deleted together.
 pub(super) const GROUP: [&str; 5] = ["g0", "g1", "g2", "g3", "g4"];
+/// These keys always get the same value and the same short TTL.
+const VOLATILE: [&str; 5] = ["t0", "t1", "t2", "t3", "t4"];
 /// Lists from which clients pop.
 pub(super) const QUEUES: [&str; 3] = ["q0", "q1", "q4"];
 /// Bytes of a token.
 pub(super) const TOKEN: usize = 6;
+/// The TTL that is set behind a slow script.
+pub(super) const LEASE_MS: i64 = 1_000_000;
+/// Channels whose messages are tokens. The key of an LPUSH or SADD is a token.
+pub(super) const TOKEN_CHANNELS: [&str; 3] =
+    ["news", "__keyevent@0__:lpush", "__keyevent@0__:sadd"];
+/// The channel of the events of the checked strings.
+pub(super) const APPEND_CHANNEL: &str = "__keyevent@0__:append";
+
+/// The functions of the second library keep state between calls, which a rollback cannot restore.
+const LIBRARIES: [&str; 2] = [
+    "#!lua name=stateless
+    redis.register_function('declared', function(keys, args)
+        return {redis.call('append', keys[1], args[1]), redis.call('get', keys[2])}
+    end)
+    redis.register_function('undeclared', function(keys, args)
+        return {redis.call('append', keys[1], args[1]), redis.call('get', args[2])}
+    end)",
+    "#!lua name=stateful
+    local seen = {}
+    redis.register_function('once', function(keys, args)
+        if seen[args[1]] then return redis.error_reply('ERR the function has run twice') end
+        seen[args[1]] = true
+        return {redis.call('append', keys[1], args[1]), redis.call('get', args[2])}
+    end)",
+];
 
 /// What an element of a reply says.
 #[derive(Clone, Debug)]
@@ -27,8 +57,22 @@ pub(super) enum Meaning {
     Read(&'static str),
     /// The values of these keys.
     ReadAll(Vec<&'static str>),
-    /// The values of the group.
-    Group,
+    /// The value of the key, read from a copy. That does not track the key.
+    Copied(&'static str),
+    /// The elements are equal, apart from the one with this index.
+    Uniform {
+        except: Option<usize>,
+    },
+    /// The reply is zero or this number.
+    AllOrNone(i64),
+    /// The reply is null.
+    Absent,
+    /// TIME at the end of a slow script.
+    EndTime,
+    /// Subscribers get this token in a message or a keyspace event.
+    Published(Vec<u8>),
+    /// What the reply would have said without CLIENT REPLY OFF.
+    Unanswered(Box<Meaning>),
     /// This token was pushed to a queue.
     Pushed(Vec<u8>),
     /// What was popped from a queue.
@@ -40,7 +84,7 @@ pub(super) enum Meaning {
     Nothing,
 }
 
-/// Requests that take effect atomically. Only the reply to the last one has a meaning.
+/// Requests that take effect atomically. Only the last reply, or the first error, has a meaning.
 #[derive(Clone)]
 pub(super) struct Op {
     pub requests: Vec<Command>,
@@ -52,6 +96,8 @@ pub(super) struct Op {
     pub yields: bool,
     /// The previous operation is a read under WATCH of the key that this one writes.
     pub is_watched: bool,
+    /// Number of requests that get no reply.
+    pub unanswered: usize,
 }
 
 impl std::fmt::Debug for Op {
@@ -77,13 +123,19 @@ fn words<const N: usize>(words: [&dyn AsRef<[u8]>; N]) -> Command {
 
 impl Op {
     pub fn new(request: Command, meaning: Meaning) -> Self {
-        let plain: [&[u8]; 5] = [b"GET", b"SET", b"APPEND", b"LRANGE", b"LPOP"];
-        let yielding: [&[u8]; 8] = [
-            b"PUBLISH",
+        let plain: [&[u8]; 7] = [
+            b"GET",
+            b"SET",
+            b"APPEND",
+            b"LRANGE",
+            b"LPOP",
+            b"SADD",
+            b"PEXPIRETIME",
+        ];
+        let yielding: [&[u8]; 6] = [
             b"BLPOP",
             b"BLMOVE",
             b"SCRIPT",
-            b"DBSIZE",
             b"HELLO",
             b"SUBSCRIBE",
             b"CLIENT",
@@ -94,6 +146,7 @@ impl Op {
             may_block: request[0].starts_with(b"BL"),
             yields: yielding.contains(&&request[0][..]) || is_large,
             is_watched: false,
+            unanswered: 0,
             requests: vec![request],
             meaning,
         }
@@ -102,6 +155,38 @@ impl Op {
     /// A request whose reply does not matter.
     pub fn line(line: &str) -> Self {
         Op::new(line.split(' ').map(Vec::from).collect(), Meaning::Nothing)
+    }
+
+    /// A script whose reply does not matter. `rest` begins with the number of keys.
+    pub fn eval(script: &str, rest: &str) -> Self {
+        let mut op = Op::line(&format!("EVAL {rest}"));
+        op.requests[0].insert(1, script.into());
+        op
+    }
+
+    /// These requests, one after the other.
+    fn lines(lines: &[&str], meaning: Meaning) -> Self {
+        let ops = || lines.iter().map(|line| Op::line(line));
+        Op {
+            requests: ops().flat_map(|op| op.requests).collect(),
+            is_plain: false,
+            yields: ops().any(|op| op.yields),
+            ..Op::line(lines[0]).with(meaning)
+        }
+    }
+
+    fn with(self, meaning: Meaning) -> Self {
+        Op { meaning, ..self }
+    }
+
+    /// The command of its first request.
+    pub fn name(&self) -> &[u8] {
+        &self.requests[0][0]
+    }
+
+    pub fn load_libraries() -> Vec<Self> {
+        let load = |code| Op::new(words([&"FUNCTION", &"LOAD", &code]), Meaning::Nothing);
+        LIBRARIES.map(load).into()
     }
 
     pub fn kill_script() -> Self {
@@ -123,26 +208,27 @@ impl Op {
     }
 }
 
-/// What a client does beside the common operations.
-#[derive(Clone, Copy, PartialEq)]
-pub(super) enum Role {
-    Writer,
-    Subscriber,
-    Tracker,
-}
-
 type Generator = fn(&mut Workload, &mut Random) -> Vec<Op>;
 
 /// Generates operations. Each run uses a random subset of the kinds, so that rare combinations get dense runs too.
 pub(super) struct Workload {
     generators: Vec<Generator>,
-    has_listeners: bool,
+    has_trackers: bool,
+    /// The channels of the subscribers.
+    channels: Vec<&'static str>,
+    is_strict: bool,
     tokens: u32,
 }
 
 impl Workload {
     pub fn draw(random: &mut Random, config: &Config) -> Self {
-        let optional: [Generator; 15] = [
+        let optional: [Generator; 21] = [
+            |it, random| vec![it.function(random)],
+            |it, random| vec![it.computed_script(random)],
+            |it, random| vec![it.abandoned_watch(random)],
+            |it, random| vec![it.data_flow(random)],
+            Self::slow_script_and_ttls,
+            Self::keyless_between_plain,
             |it, random| vec![it.push(random)],
             |it, random| vec![it.read_many(random)],
             |it, random| vec![it.group(random)],
@@ -180,22 +266,46 @@ impl Workload {
         if config.maxmemory > 0 {
             generators.push(|it, random| vec![it.large(random)]);
         }
+        // BUSY would refuse SELECT and CLIENT REPLY, and eviction would take single keys of a group.
+        let conditional: [(bool, Generator); 3] = [
+            (config.busy_reply_threshold_ms >= 100, Self::other_database),
+            (config.busy_reply_threshold_ms >= 100, |it, random| {
+                vec![it.without_reply(random)]
+            }),
+            (config.maxmemory == 0, Self::volatile_group),
+        ];
+        for (is_possible, generator) in conditional {
+            generators.extend((is_possible && one_in(random, sparseness)).then_some(generator));
+        }
+        let mut channels = vec![TOKEN_CHANNELS[0]];
+        if config.notify_keyspace_events != 0 {
+            generators.push(|it, random| vec![it.event(random), it.event(random)]);
+            channels.extend(&TOKEN_CHANNELS[1..]);
+            channels.extend(one_in(random, 2).then_some(APPEND_CHANNEL));
+        }
         Workload {
             generators,
-            has_listeners: one_in(random, 2),
+            has_trackers: one_in(random, 2),
+            channels,
+            is_strict: config.pipeline_order == PipelineOrder::Strict,
             tokens: 0,
         }
     }
 
     /// All that one client sends. It waits for the replies to each pipeline before the next.
-    pub fn pipelines(&mut self, role: Role, random: &mut Random) -> Vec<Vec<Op>> {
-        let mut pipelines = match role {
-            Role::Subscriber => vec![vec![Op::line("HELLO 3"), Op::line("SUBSCRIBE news")]],
-            Role::Tracker if self.has_listeners => {
-                vec![vec![Op::line("HELLO 3"), Op::line("CLIENT TRACKING ON")]]
-            }
-            Role::Tracker | Role::Writer => Vec::new(),
-        };
+    pub fn pipelines(&mut self, random: &mut Random) -> Vec<Vec<Op>> {
+        let mut setup = vec![Op::line("HELLO 3")];
+        if self.has_trackers && one_in(random, 3) {
+            setup.push(Op::line("CLIENT TRACKING ON"));
+        }
+        if one_in(random, 3) {
+            setup.extend(
+                self.channels
+                    .iter()
+                    .map(|it| Op::line(&format!("SUBSCRIBE {it}"))),
+            );
+        }
+        let mut pipelines = Vec::from_iter((setup.len() > 1).then_some(setup));
         let depths = pick(random, &[[1, 1, 1], [1, 2, 4], [2, 6, 40]]);
         for _ in 0..8 {
             let mut pipeline = Vec::new();
@@ -204,14 +314,20 @@ impl Workload {
             }
             pipelines.push(pipeline);
         }
+        if one_in(random, 3) {
+            let watch = Op::line(&format!("WATCH {}", pick(random, &STRINGS)));
+            pipelines.push(vec![self.plain(random), watch]); // only the disconnect ends it
+        }
         pipelines
     }
 
     /// Reads the final state.
     pub fn read_everything(&self) -> Vec<Op> {
-        let strings = STRINGS.map(|key| Op::new(words([&"GET", &key]), Meaning::Read(key)));
-        let lists = LISTS.iter().chain(&QUEUES).map(|key| read_list(key));
-        strings.into_iter().chain(lists).collect()
+        let mut ops = Vec::from(STRINGS.map(read_string));
+        ops.extend(LISTS.iter().chain(&QUEUES).map(|key| read_list(key)));
+        ops.push(Op::line("SELECT 1"));
+        ops.extend(OTHER_DB.map(read_string));
+        ops
     }
 
     fn token(&mut self) -> Vec<u8> {
@@ -220,15 +336,24 @@ impl Workload {
     }
 
     fn plain(&mut self, random: &mut Random) -> Op {
-        let (key, token) = (pick(random, &STRINGS), self.token());
         match random.below(6) {
             0 => read_list(pick(random, &LISTS)),
-            1 | 2 => Op::new(words([&"GET", &key]), Meaning::Read(key)),
-            _ => Op::new(
-                words([&"APPEND", &key, &token]),
-                Meaning::Appended(key, token),
-            ),
+            1 | 2 => read_string(pick(random, &STRINGS)),
+            _ => self.append(pick(random, &STRINGS)),
         }
+    }
+
+    fn append(&mut self, key: &'static str) -> Op {
+        let token = self.token();
+        Op::new(
+            words([&"APPEND", &key, &token]),
+            Meaning::Appended(key, token),
+        )
+    }
+
+    /// A key that no other operation uses.
+    fn private_key(&mut self) -> String {
+        format!("p{}", self.token().escape_ascii())
     }
 
     fn push(&mut self, random: &mut Random) -> Op {
@@ -260,7 +385,7 @@ impl Workload {
         Op::new(
             request,
             if name == "MGET" {
-                Meaning::Group
+                Meaning::Uniform { except: None }
             } else {
                 Meaning::Nothing
             },
@@ -268,12 +393,15 @@ impl Workload {
     }
 
     fn exec(&mut self, random: &mut Random) -> Op {
-        let mut op = |random: &mut Random| match random.below(12) {
+        let mut op = |random: &mut Random| match random.below(14) {
             0 | 1 => self.push(random),
             2 => self.read_many(random),
             3 => self.group(random),
             4 => self.confined_script(random),
-            5 if one_in(random, 3) => self.open_script(random),
+            5 => self.open_script(random),
+            6 => self.computed_script(random),
+            7 => self.function(random),
+            8 if one_in(random, 2) => self.publish(random),
             _ => self.plain(random),
         };
         Op::exec((0..1 + random.below(4)).map(|_| op(random)).collect())
@@ -282,8 +410,9 @@ impl Workload {
     fn watch(&mut self, random: &mut Random) -> Vec<Op> {
         let (key, token) = (pick(random, &STRINGS), self.token());
         let mut read = Op::new(words([&"GET", &key]), Meaning::Read(key));
-        read.requests
-            .insert(0, words([&"WATCH", &key, &pick(random, &[key, "s0"])]));
+        let mut watch = words([&"WATCH", &key]);
+        watch.extend(one_in(random, 2).then(|| pick(random, &[key, "s0"]).into()));
+        read.requests.insert(0, watch);
         read.is_plain = false;
         let mut ops = vec![Op::new(
             words([&"APPEND", &key, &token]),
@@ -293,6 +422,187 @@ impl Workload {
         let mut exec = Op::exec(ops);
         exec.is_watched = true;
         vec![read, exec]
+    }
+
+    /// A watch that ends without EXEC. If it stayed, it would abort a later EXEC.
+    fn abandoned_watch(&mut self, random: &mut Random) -> Op {
+        let key = pick(random, &STRINGS);
+        let (watch, append) = (format!("WATCH {key}"), format!("APPEND {key} never,"));
+        match one_in(random, 2) {
+            true => Op::lines(&[&watch, "UNWATCH"], Meaning::Nothing),
+            false => Op::lines(&[&watch, "MULTI", &append, "DISCARD"], Meaning::Nothing),
+        }
+    }
+
+    /// A function that appends to a declared key and then reads a key, which it may not have declared.
+    fn function(&mut self, random: &mut Random) -> Op {
+        let (first, token) = (pick(random, &STRINGS), self.token());
+        let second = if one_in(random, 4) {
+            pick(random, &STRINGS)
+        } else {
+            first
+        };
+        let name = pick(random, &["declared", "undeclared", "once"]);
+        let request = match name {
+            "declared" => words([&"FCALL", &name, &"2", &first, &second, &token]),
+            _ => words([&"FCALL", &name, &"1", &first, &token, &second]),
+        };
+        let meanings = vec![Meaning::Appended(first, token), Meaning::Read(second)];
+        Op {
+            yields: name != "declared" && second != first,
+            ..Op::new(request, Meaning::Each(meanings))
+        }
+    }
+
+    /// A script that appends to its declared key and to one whose name it builds, usually in the same hash slot.
+    fn computed_script(&mut self, random: &mut Random) -> Op {
+        let (tag, computed) = pick(random, &[("s0", "s{s0}"), ("s1", "s{s1}")]);
+        let declared = if one_in(random, 5) {
+            pick(random, &STRINGS)
+        } else {
+            tag
+        };
+        let (one, other) = (self.token(), self.token());
+        let script = format!(
+            "return {{redis.call('append',KEYS[1],ARGV[1]), redis.call('append','s{{'..ARGV[2]..'}}',ARGV[3])}} --{}",
+            random.below(4)
+        );
+        let request = words([&"EVAL", &script, &"1", &declared, &one, &tag, &other]);
+        let meanings = vec![
+            Meaning::Appended(declared, one),
+            Meaning::Appended(computed, other),
+        ];
+        Op {
+            yields: declared != tag,
+            ..Op::new(request, Meaning::Each(meanings))
+        }
+    }
+
+    /// Moves a value to another key, usually on another shard, and reads it there.
+    fn data_flow(&mut self, random: &mut Random) -> Op {
+        let (key, from, to) = (
+            pick(random, &STRINGS),
+            self.private_key(),
+            self.private_key(),
+        );
+        let read = format!("GETDEL {to}");
+        match one_in(random, 3) {
+            true => {
+                let (write, rename) =
+                    (format!("MSET {from} {from}"), format!("RENAME {from} {to}"));
+                Op::lines(&[&write, &rename, &read], Meaning::Equals(from.into()))
+            }
+            false => Op::lines(&[&format!("COPY {key} {to}"), &read], Meaning::Copied(key)),
+        }
+    }
+
+    /// Requests in database 1, where the keys of database 0 do not exist.
+    fn other_database(&mut self, random: &mut Random) -> Vec<Op> {
+        let mut ops = vec![Op::line("SELECT 1")];
+        for _ in 0..1 + random.below(3) {
+            let (key, absent) = (pick(random, &OTHER_DB), pick(random, &STRINGS));
+            ops.push(match random.below(4) {
+                0 => read_string(absent).with(Meaning::Absent),
+                1 => read_string(key),
+                _ => self.append(key),
+            });
+        }
+        ops.push(Op::line("SELECT 0"));
+        ops
+    }
+
+    fn without_reply(&mut self, random: &mut Random) -> Op {
+        let write = self.append(pick(random, &STRINGS));
+        let meaning = Meaning::Unanswered(Box::new(write.meaning));
+        let mut op = Op::lines(&["CLIENT REPLY OFF", "CLIENT REPLY ON"], meaning);
+        op.requests.splice(1..1, write.requests);
+        Op {
+            unanswered: 2,
+            ..op
+        }
+    }
+
+    /// Plain commands, and between them a command without keys, which orders them.
+    fn keyless_between_plain(&mut self, random: &mut Random) -> Vec<Op> {
+        let (before, token) = (self.plain(random), self.token());
+        let keyless = match random.below(4) {
+            0 => Op::new(words([&"PING", &token]), Meaning::Equals(token)),
+            1 => Op::line("TIME"),
+            2 => Op::line("DBSIZE"),
+            _ => Op::new(
+                words([&"PUBLISH", &"news", &token]),
+                Meaning::Published(token),
+            ),
+        };
+        vec![before, keyless, self.plain(random)]
+    }
+
+    /// Sets equal TTLs in one transaction, and then reads the keys while they expire.
+    fn volatile_group(&mut self, random: &mut Random) -> Vec<Op> {
+        let (value, ttl_ms, keys) = (self.private_key(), 1 + random.below(3), VOLATILE.join(" "));
+        // The script takes 2 ms in the middle of the transaction.
+        let exec = |command: &dyn Fn(&str) -> String, is_slow: bool| {
+            let mut ops = Vec::from(VOLATILE.map(|key| Op::line(&command(key))));
+            ops.splice(2..2, is_slow.then(|| Op::eval("for i=1,25000 do end", "0")));
+            Op::exec(ops).with(Meaning::Uniform {
+                except: is_slow.then_some(2),
+            })
+        };
+        let for_each_key = |call: &str, is_slow: bool| {
+            let loops = if is_slow { 6000 } else { 0 };
+            let script = format!(
+                "local r={{}} for i=1,5 do for j=1,{loops} do end r[i]=redis.call({call}) end return r"
+            );
+            Op::eval(&script, &format!("5 {keys} {value} {ttl_ms}"))
+                .with(Meaning::Uniform { except: None })
+        };
+        let mut ops = Vec::new();
+        for index in 0..1 + random.below(4) {
+            let is_slow = one_in(random, 3);
+            ops.push(
+                match if index == 0 {
+                    random.below(3)
+                } else {
+                    2 + random.below(5)
+                } {
+                    0 => exec(&|key| format!("SET {key} {value} PX {ttl_ms}"), is_slow),
+                    1 => for_each_key("'set',KEYS[i],ARGV[1],'px',ARGV[2]", is_slow),
+                    2 => Op::line(&format!("MGET {keys}")).with(Meaning::Uniform { except: None }),
+                    3 => Op::line(&format!("EXISTS {keys}")).with(Meaning::AllOrNone(5)),
+                    4 => exec(&|key| format!("GET {key}"), is_slow),
+                    5 => exec(&|key| format!("PEXPIRETIME {key}"), is_slow),
+                    _ => for_each_key("'get',KEYS[i]", is_slow),
+                },
+            );
+        }
+        ops
+    }
+
+    /// A script of 6 ms during which a key expires, then a read of that key, and a new TTL. See `check_slow_scripts`.
+    fn slow_script_and_ttls(&mut self, random: &mut Random) -> Vec<Op> {
+        if !one_in(random, 4) {
+            return vec![self.plain(random)];
+        }
+        let (expiring, lease) = (self.private_key(), self.private_key());
+        let script = "for i=1,65000 do end redis.call('exists',KEYS[1]) return redis.call('time')";
+        vec![
+            Op::line(&format!("SET {expiring} 1 PX 2")),
+            Op::eval(script, &format!("1 {}", pick(random, &STRINGS))).with(Meaning::EndTime),
+            Op::line(&format!("GET {expiring}")),
+            Op::line(&format!("SET {lease} 1 PX {LEASE_MS}")),
+            Op::line(&format!("PEXPIRETIME {lease}")),
+        ]
+    }
+
+    /// A write that must keep its place in the pipeline, and whose keyspace event carries a token.
+    fn event(&mut self, random: &mut Random) -> Op {
+        let token = self.token();
+        let name = if self.is_strict && one_in(random, 2) {
+            "SADD"
+        } else {
+            "LPUSH"
+        };
+        Op::new(words([&name, &token, &"x"]), Meaning::Published(token))
     }
 
     /// A script that appends to `first` and then reads `second`, both declared.
@@ -367,13 +677,14 @@ impl Workload {
         } else {
             key
         };
-        let op = match random.below(6) {
+        let op = match random.below(7) {
             0 => Op::new(words([&"LPOP", &key]), Meaning::Popped),
             1 => Op::new(words([&"BLPOP", &key, &other, &"0.01"]), Meaning::Popped),
             2 => Op::new(
                 words([&"BLMOVE", &key, &other, &"LEFT", &"RIGHT", &"0.01"]),
                 Meaning::Nothing,
             ),
+            3 => Op::line(&format!("LMOVE {key} {other} LEFT RIGHT")),
             _ => Op::new(words([&"RPUSH", &key, &token]), Meaning::Pushed(token)),
         };
         Op { yields: true, ..op }
@@ -387,7 +698,7 @@ impl Workload {
             true => words([&"PUBLISH", &"news", &token]),
             false => words([&"EVAL", &script, &"1", &key, &token]),
         };
-        Op::new(request, Meaning::Nothing)
+        Op::new(request, Meaning::Published(token))
     }
 
     /// Writes a large value that may be evicted, or reads one.
@@ -412,6 +723,10 @@ impl Workload {
             _ => Op::new(words([&"ECHO", &token]), Meaning::Equals(token)),
         }
     }
+}
+
+fn read_string(key: &'static str) -> Op {
+    Op::new(words([&"GET", &key]), Meaning::Read(key))
 }
 
 fn read_list(key: &'static str) -> Op {

@@ -1,0 +1,249 @@
+//! Checks the pushes that the clients of a simulation have received: their order among each other, and relative to replies.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::Verdict;
+use super::client::{Client, Push, Record, Value};
+use super::history::{Node, Values};
+use super::workload::{APPEND_CHANNEL, Meaning, TOKEN, TOKEN_CHANNELS};
+
+/// Returns the first violation of each rule.
+pub(super) fn check(clients: &[Client], nodes: &[Node<'_>], values: &Values<'_>) -> Vec<String> {
+    let reads = tracked_reads(clients, nodes, values);
+    let verdicts = [
+        check_publisher_order(clients, nodes),
+        check_common_order(clients),
+        check_own_messages(clients, nodes),
+        check_event_counts(clients, values),
+        reads.iter().try_for_each(StaleRead::check_invalidated),
+        reads.iter().try_for_each(StaleRead::check_own_write),
+        reads.iter().try_for_each(StaleRead::check_other_write),
+    ];
+    verdicts.into_iter().filter_map(Result::err).collect()
+}
+
+/// The messages that a client has received on these channels.
+fn messages<'a>(
+    client: &'a Client,
+    channels: &'a [&str],
+) -> impl Iterator<Item = (&'a Push, &'a [u8])> {
+    client
+        .pushes
+        .iter()
+        .filter_map(|push| match &push.items[..] {
+            [_, Value::Text(channel), Value::Text(message)]
+                if channels.iter().any(|it| it.as_bytes() == channel) =>
+            {
+                Some((push, &message[..]))
+            }
+            _ => None,
+        })
+}
+
+/// Whether the client has sent this command, and it has never failed.
+fn has_succeeded(client: &Client, start: &[&str]) -> bool {
+    let has_start = |request: &[Vec<u8>]| start.iter().zip(request).all(|(a, b)| a.as_bytes() == b);
+    let mut records = client
+        .records
+        .iter()
+        .filter(|it| has_start(&it.op.requests[0]))
+        .peekable();
+    records.peek().is_some() && records.all(|it| !matches!(it.replies[..], [] | [Value::Error(_)]))
+}
+
+/// The messages and keyspace events of one connection arrive in request order, and only once.
+fn check_publisher_order(clients: &[Client], nodes: &[Node<'_>]) -> Verdict {
+    let mut senders = BTreeMap::new();
+    for node in nodes {
+        senders.extend(node.published.iter().map(|(token, _)| (*token, node)));
+    }
+    for client in clients {
+        let mut last = BTreeMap::new();
+        for (_, token) in messages(client, &TOKEN_CHANNELS) {
+            let sender = senders[token];
+            // A pipeline that began before the subscription was confirmed may not have known of it.
+            let is_unconfirmed = |it: &Record| {
+                it.op.requests[0][0] == b"SUBSCRIBE"
+                    && it.answered.is_none_or(|at| at > sender.record.sent)
+            };
+            if client.records.iter().any(is_unconfirmed) {
+                continue;
+            }
+            if let Some((earlier, other)) = last.insert(sender.client, (token, sender))
+                && earlier >= token
+            {
+                return Err(format!(
+                    "the push of {} was overtaken by that of {}",
+                    sender.name(),
+                    other.name()
+                ));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Any two subscribers agree on the order of the messages and events that both have received.
+fn check_common_order(clients: &[Client]) -> Verdict {
+    let tokens = |client| messages(client, &TOKEN_CHANNELS).map(|(_, token)| token);
+    for (index, one) in clients.iter().enumerate() {
+        let ranks: BTreeMap<&[u8], usize> = tokens(one).zip(0..).collect();
+        for other in &clients[..index] {
+            let common: Vec<_> = tokens(other).filter(|it| ranks.contains_key(it)).collect();
+            if let Some(two) = common.windows(2).find(|two| ranks[two[0]] > ranks[two[1]]) {
+                let (first, second) = (two[0].escape_ascii(), two[1].escape_ascii());
+                return Err(format!(
+                    "subscribers disagree on the order of {first} and {second}"
+                ));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// A subscriber gets its own message or event before the reply to its next operation.
+fn check_own_messages(clients: &[Client], nodes: &[Node<'_>]) -> Verdict {
+    for node in nodes {
+        let client = &clients[node.client];
+        for (token, _) in node.published.iter().filter(|(_, is_certain)| *is_certain) {
+            let mut messages = messages(client, &TOKEN_CHANNELS);
+            if has_succeeded(client, &["SUBSCRIBE"])
+                && has_later_reply(client, node)
+                && !messages.any(|(push, it)| it == *token && push.begun <= node.position + 1)
+            {
+                return Err(format!(
+                    "{}: a later reply precedes its own message",
+                    node.name()
+                ));
+            }
+        }
+    }
+    Ok(())
+}
+
+fn has_later_reply(client: &Client, node: &Node<'_>) -> bool {
+    let next = client.records.get(node.position + 1);
+    next.is_some_and(|it| !it.replies.is_empty())
+}
+
+/// A write that was rolled back causes no event.
+fn check_event_counts(clients: &[Client], values: &Values<'_>) -> Verdict {
+    for client in clients {
+        for (key, value) in values {
+            let events =
+                messages(client, &[APPEND_CHANNEL]).filter(|(_, it)| *it == key.as_bytes());
+            if events.count() > value.len() / TOKEN {
+                return Err(format!("{key} has more keyspace events than writes"));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// A tracking client has read a key that was changed afterwards.
+struct StaleRead<'a> {
+    tracker: &'a Client,
+    reader: &'a Node<'a>,
+    key: &'static str,
+    /// The first operation that has changed the value.
+    writer: &'a Node<'a>,
+}
+
+fn tracked_reads<'a>(
+    clients: &'a [Client],
+    nodes: &'a [Node<'a>],
+    values: &Values<'_>,
+) -> Vec<StaleRead<'a>> {
+    let mut writers = BTreeMap::new();
+    for node in nodes {
+        writers.extend(node.writes.iter().map(|(_, token, _)| (*token, node)));
+    }
+    let tracks = |index: &usize| {
+        clients[*index].is_connected() && has_succeeded(&clients[*index], &["CLIENT", "TRACKING"])
+    };
+    let trackers: BTreeSet<usize> = (0..clients.len()).filter(tracks).collect();
+    let mut reads = Vec::new();
+    for reader in nodes.iter().filter(|it| trackers.contains(&it.client)) {
+        if matches!(reader.record.op.meaning, Meaning::Copied(_)) {
+            continue;
+        }
+        for (key, seen) in &reader.reads {
+            let next = values[key][seen.len()..].chunks(TOKEN).next();
+            reads.extend(next.map(|token| StaleRead {
+                tracker: &clients[reader.client],
+                reader,
+                key,
+                writer: writers[token],
+            }));
+        }
+    }
+    reads
+}
+
+impl StaleRead<'_> {
+    /// The first invalidation of the key after the reply to the read. A client ignores earlier ones, since it has cached nothing yet.
+    fn invalidation(&self) -> Option<&Push> {
+        // An operation that writes a key after reading it may get the invalidation before its reply.
+        let answered = self.reader.position + usize::from(!std::ptr::eq(self.reader, self.writer));
+        let key = Value::Text(self.key.into());
+        let mut later = self
+            .tracker
+            .pushes
+            .iter()
+            .filter(|push| push.answered >= answered);
+        later.find(|push| matches!(&push.items[..], [_, Value::Array(keys)] if keys.contains(&key)))
+    }
+
+    fn check_invalidated(&self) -> Verdict {
+        match self.invalidation() {
+            Some(_) => Ok(()),
+            None => Err(format!(
+                "{} got no invalidation of {} after its reply",
+                self.reader.name(),
+                self.key
+            )),
+        }
+    }
+
+    /// The invalidation for a client's own write precedes the reply to its next operation.
+    fn check_own_write(&self) -> Verdict {
+        let is_late = |push: &Push| push.begun > self.writer.position + 1;
+        match self.writer.client == self.reader.client && self.invalidation().is_some_and(is_late) {
+            true => Err(format!(
+                "{}: a later reply precedes its own invalidation",
+                self.writer.name()
+            )),
+            false => Ok(()),
+        }
+    }
+
+    /// If the value was cached before another client sent its write, the invalidation is in the socket when that client has its reply.
+    fn check_other_write(&self) -> Verdict {
+        let (read, write) = (self.reader.record, self.writer.record);
+        let was_cached = read.answered.is_some_and(|it| it < write.sent);
+        let is_late = |push: &Push| write.answered.is_some_and(|it| it < push.arrived);
+        let applies =
+            self.writer.client != self.reader.client && was_cached && !self.tracker.was_congested;
+        // The tracking client's own writes hold back its output, as docs/guarantees.md says.
+        let is_writing = |it: &Record| {
+            let reads: [&[u8]; 3] = [b"GET", b"MGET", b"LRANGE"];
+            write.answered.is_some_and(|answered| it.sent < answered)
+                && it.answered.is_none_or(|answered| answered > write.sent)
+                && it
+                    .op
+                    .requests
+                    .iter()
+                    .any(|request| !reads.contains(&&request[0][..]))
+        };
+        let applies =
+            applies && !self.tracker.awaits_fsync && !self.tracker.records.iter().any(is_writing);
+        match applies && self.invalidation().is_some_and(is_late) {
+            true => Err(format!(
+                "{} was answered before the invalidation for {} was sent",
+                self.writer.name(),
+                self.reader.name()
+            )),
+            false => Ok(()),
+        }
+    }
+}
