@@ -16,7 +16,7 @@ FIELDS = [*(f"requests_{path}" for path in PATHS), *(f"exclusive_cause_{cause}" 
 # With these, the path of a request does not depend on which cores are asleep or busy.
 STEADY = ("--borrow", "no", "--move-clients", "no")
 RUNS = 5
-COMPUTED_KEY = "return redis.call('incr', KEYS[1] .. ':count')"
+COMPUTED_KEY = "return redis.call('incr', string.format('%s:count', KEYS[1]))"
 UNDECLARED_KEY = "return redis.call('incr', ARGV[1])"
 TWO_KEYS = "redis.call('incr', KEYS[1]) return redis.call('incr', KEYS[2])"
 LIBRARY = """#!lua name=counting
