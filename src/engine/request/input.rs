@@ -160,6 +160,8 @@ impl Core {
         // Long arguments of the first request.
         let mut long = connection.long.take_if(|long| !long.is_coming());
         (connection.needs, connection.needs_shard) = (0, false);
+        // A reply also acknowledges earlier writes that had none.
+        self.cx.round.depend_on_commit(connection.unlogged.commit);
         connection
             .output
             .lend(self.clients.connections.spare_buffers());

@@ -145,9 +145,11 @@ impl Reading {
         Keyspace::prefetch(self.hints.iter().map(|hint| (&shard.keyspace, *hint)));
     }
 
-    /// The same for these keys, each with its database.
+    /// The same for these keys, each with its database. A malformed request may name keys of other shards, which are skipped.
     #[inline]
     pub fn prefetch_keys(&mut self, shard: &Shard, keys: impl Iterator<Item = (u32, KeyHash)>) {
+        let shards = shard.keyspace.shards();
+        let keys = keys.filter(|(_, key)| shard_of(key.slot, shards) == shard.index);
         self.hints.clear();
         self.hints
             .extend(keys.map(|(db, key)| shard.keyspace.hint(db, key.slot, key.hash)));
