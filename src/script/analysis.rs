@@ -8,7 +8,7 @@
 //!
 //! | What escapes | Consequence |
 //! |---|---|
-//! | a capability: `KEYS`, `redis`, `redis.call` | the script is not confined |
+//! | a capability: `KEYS`, `ARGV` if a key is built from it, `redis`, `redis.call` | the script is not confined |
 //! | a function | it is called with unknown arguments, any number of times |
 //! | a table of the library | it is written, and its content escapes |
 //!
@@ -50,12 +50,15 @@ pub struct CallSite<'a> {
 /// Decides whether a call accesses only keys that come from `KEYS`.
 pub type CallCheck = fn(&CallSite<'_>) -> bool;
 
+/// A set of elements of `ARGV`; the lowest bit is `ARGV[1]`.
+pub type ArgumentSet = u32;
+
 /// The keys that a script can access.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Scope {
     Declared,
-    /// Keys that start with a declared key.
-    Suffixed,
+    /// Keys that have the hash tag of a declared key or of one of the `tagged_arguments`, if these all have one.
+    Tagged,
     Any,
 }
 
@@ -63,6 +66,7 @@ pub(super) enum Scope {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Properties {
     pub scope: Scope,
+    pub tagged_arguments: ArgumentSet,
     pub may_loop: bool,
     pub is_stateful: bool,
 }
@@ -71,6 +75,7 @@ impl Properties {
     /// Of a script about which nothing is proven.
     pub const UNKNOWN: Properties = Properties {
         scope: Scope::Any,
+        tagged_arguments: 0,
         may_loop: true,
         is_stateful: false,
     };
@@ -80,13 +85,22 @@ impl Properties {
         is_stateful: true,
         ..Properties::UNKNOWN
     };
+
+    /// These properties, or those of a second analysis if only that confines the script.
+    fn or_confined_by(self, second: impl FnOnce() -> Option<Properties>) -> Properties {
+        let second = (self.scope == Scope::Any).then(second).flatten();
+        second.filter(|it| it.scope < Scope::Any).unwrap_or(self)
+    }
 }
 
 /// Analyzes the bytecode of an EVAL script.
 pub(super) fn of_script(dump: &[u8], check: CallCheck) -> Properties {
-    let mut is_mutable = [];
-    let library = Library::default();
-    bytecode::parse(dump)
-        .and_then(|main| Analysis::new(&library, &mut is_mutable, Some(check)).script(&main))
-        .unwrap_or(Properties::UNKNOWN)
+    let (library, Some(main)) = (Library::default(), bytecode::parse(dump)) else {
+        return Properties::UNKNOWN;
+    };
+    let analysis = || Analysis::new(&library, &mut [], Some(check));
+    let first = analysis().script(&main);
+    first.map_or(Properties::UNKNOWN, |first| {
+        first.or_confined_by(|| analysis().with_arguments().script(&main))
+    })
 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use crate::base::hash::hash;
 use crate::resp::ErrorReply;
 
-use super::analysis::{self, Properties, Scope};
+use super::analysis::{self, ArgumentSet, Properties, Scope};
 use super::flags::{Flags, Shebang};
 use super::interpreter::{Interpreter, Kind};
 use super::libraries::{Libraries, Library, Metadata};
@@ -38,9 +38,9 @@ pub struct Known {
     pub length: Length,
     /// It provably accesses only the hash slots of the request's declared keys, and does not publish.
     pub is_confined: bool,
-    /// It is confined in any request whose declared keys all have a hash tag, because it only appends to them.
-    pub is_confined_by_tags: bool,
-    /// Its running time may depend on its data, because it has recursion, or a loop other than over its keys.
+    /// It builds its keys from the declared ones and these arguments. So it is confined if they all have hash tags of declared keys.
+    pub confined_by_tags: Option<ArgumentSet>,
+    /// Its running time is not bounded by the size of its data: it has recursion, or a loop other than over a table.
     pub may_loop: bool,
     /// It may use Lua state that changes between calls. So it cannot be rolled back, and runs on its client's core, with all shards.
     pub is_stateful: bool,
@@ -54,7 +54,8 @@ impl Known {
             is_wide: reach.is_wide(),
             length: reach.length(),
             is_confined: properties.scope == Scope::Declared,
-            is_confined_by_tags: properties.scope == Scope::Suffixed,
+            confined_by_tags: (properties.scope == Scope::Tagged)
+                .then_some(properties.tagged_arguments),
             may_loop: properties.may_loop,
             is_stateful: properties.is_stateful,
         }

@@ -21,7 +21,7 @@ pub struct Reach {
     left: AtomicU32,
     /// That number after the last failure.
     last: AtomicU32,
-    /// The [`Length`] of the last run.
+    /// The [`Length`] of the last run, counted from the longest: that is assumed before the first.
     length: AtomicU8,
     /// The result of the static analysis, set by the first core that compiles it.
     pub(super) properties: OnceLock<Properties>,
@@ -67,12 +67,13 @@ impl Reach {
 
     /// How long the last run took.
     pub fn length(&self) -> Length {
-        [Length::Short, Length::Medium, Length::Long][usize::from(self.length.load(Relaxed))]
+        [Length::Long, Length::Medium, Length::Short][usize::from(self.length.load(Relaxed))]
     }
 
     /// Notes how long a run took.
     pub fn set_length(&self, length: Length) {
-        self.length.store(length as u8, Relaxed);
+        self.length
+            .store(Length::Long as u8 - length as u8, Relaxed);
     }
 
     /// Notes that a run has used another shard.

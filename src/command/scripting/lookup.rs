@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use crate::base::slot::key_slot;
 use crate::command::spec::{Run, Source};
 use crate::command::table::Registered;
 use crate::resp::ErrorReply;
@@ -138,9 +139,21 @@ impl CoreScripts {
 
 /// Completes what is known of a script with the keys of a request.
 fn for_request(mut known: Known, args: &Args<'_>) -> Known {
-    if known.is_confined_by_tags {
-        known.is_confined =
-            split(args).is_ok_and(|end| (3..end).all(|at| has_hash_tag(args.get(at))));
+    if let Some(arguments) = known.confined_by_tags
+        && let Ok(end) = split(args)
+    {
+        let is_declared = |prefix: &[u8]| {
+            let slot = key_slot(prefix);
+            has_hash_tag(prefix) && (3..end).any(|at| args.key(at).slot == slot)
+        };
+        let used = (0..arguments
+            .checked_ilog2()
+            .map_or(0, |last| last as usize + 1))
+            .filter(|at| arguments >> at & 1 == 1);
+        known.is_confined = (3..end).all(|at| has_hash_tag(args.get(at)))
+            && used
+                .map(|at| args.opt(end + at))
+                .all(|it| it.is_some_and(is_declared));
     }
     known
 }
@@ -159,6 +172,29 @@ mod tests {
     use crate::command::table::commands;
     use crate::resp::request::{Caller, OwnedArgs};
     use crate::script::Scripts;
+
+    #[test]
+    fn a_script_whose_key_prefix_is_an_argument_is_confined_if_that_has_a_declared_tag() {
+        let scripts = Arc::new(Scripts::default());
+        scripts.set_call_check(is_confined_call);
+        let core = CoreScripts::new(scripts);
+        let script = "redis.call('hset', ARGV[2] .. redis.call('incr', KEYS[1]), 'data', ARGV[1])";
+        let eval = commands().find(b"eval").unwrap();
+        for (rest, is_confined) in [
+            ("1 {a}:id data {a}:", true),
+            ("2 {a}:id {b} data jobs:{b}", true),
+            ("1 {a}:id {a} {b}:", false),
+            ("1 {a}:id data a", false),
+            ("1 {a}:id data {a", false),
+            ("1 {a}:id {a}", false),
+            ("0 data {a}", false),
+        ] {
+            let words = ["EVAL", script].into_iter().chain(rest.split(' '));
+            let owned: OwnedArgs = words.map(str::as_bytes).collect();
+            let found = core.script_of(eval, &owned.args(Caller::default()));
+            assert_eq!(found.unwrap().known.is_confined, is_confined, "{rest}");
+        }
+    }
 
     #[test]
     fn a_script_that_appends_to_its_keys_is_confined_if_they_all_have_hash_tags() {

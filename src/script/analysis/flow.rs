@@ -9,7 +9,7 @@ use crate::script::heap::Object;
 
 use super::library::Library;
 use super::value::{Builtin, Registers, TableSet, Value, set_of};
-use super::{CallCheck, CallSite, Properties, REFLECTION, Scope, WORK_MAX};
+use super::{ArgumentSet, CallCheck, CallSite, Properties, REFLECTION, Scope, WORK_MAX};
 
 /// Nested calls that are followed, at most.
 const DEPTH_MAX: usize = 12;
@@ -36,7 +36,10 @@ pub(super) struct Analysis<'a, 'b> {
     stack: Vec<Value<'a>>,
     /// Values whose escape `finish` has yet to account for.
     escaped: Vec<Value<'a>>,
+    /// The value of `ARGV`: `Arguments` if it is tracked, otherwise `Data`.
+    arguments: Value<'a>,
     scope: Scope,
+    tagged_arguments: ArgumentSet,
     may_loop: bool,
     uses_metatables: bool,
     pub work: usize,
@@ -57,11 +60,19 @@ impl<'a, 'b> Analysis<'a, 'b> {
             results: HashMap::new(),
             stack: Vec::new(),
             escaped: Vec::new(),
+            arguments: Value::Data,
             scope: Scope::Declared,
+            tagged_arguments: 0,
             may_loop: false,
             uses_metatables: false,
             work: 0,
         }
+    }
+
+    /// Also tracks `ARGV`. That proves scripts whose key prefix is an argument, but fails for those that let `ARGV` escape.
+    pub fn with_arguments(self) -> Self {
+        let arguments = Value::Arguments;
+        Analysis { arguments, ..self }
     }
 
     /// Analyzes an EVAL script. The server only reads its result, so that does not escape.
@@ -73,7 +84,7 @@ impl<'a, 'b> Analysis<'a, 'b> {
 
     /// Analyzes a registered function.
     pub fn callback(&mut self, object: usize) -> Option<Properties> {
-        self.call_function(self.object(object), &[Value::Keys])?;
+        self.call_function(self.object(object), &[Value::Keys, self.arguments])?;
         self.finish()
     }
 
@@ -108,9 +119,10 @@ impl<'a, 'b> Analysis<'a, 'b> {
         }
         Some(Properties {
             scope: match self.scope {
-                Scope::Suffixed if self.uses_metatables => Scope::Any,
+                Scope::Tagged if self.uses_metatables => Scope::Any,
                 scope => scope,
             },
+            tagged_arguments: self.tagged_arguments,
             may_loop: self.may_loop,
             is_stateful: false,
         })
@@ -161,6 +173,8 @@ impl<'a, 'b> Analysis<'a, 'b> {
         self.escaped.push(key); // to `__index`
         Some(match (table, key) {
             (Value::Keys, _) => Value::Key,
+            (Value::Arguments, Value::Positive(at @ 1..)) => Value::Tagged(1 << (at - 1)),
+            (Value::Arguments, _) => Value::Data,
             (Value::Redis, Value::Text(b"call" | b"pcall")) => Value::RedisCall,
             (Value::Redis, Value::Text(_)) => Value::Data,
             (Value::Builtin(Builtin::Module(reader)), Value::Text(name)) if name == reader => {
@@ -198,6 +212,7 @@ impl<'a, 'b> Analysis<'a, 'b> {
     fn global(&mut self, name: &[u8]) -> Option<Value<'a>> {
         Some(match name {
             b"KEYS" => Value::Keys,
+            b"ARGV" => self.arguments,
             b"redis" | b"server" => Value::Redis,
             b"pairs" | b"ipairs" => Value::Builtin(Builtin::Pairs),
             b"unpack" | b"next" | b"rawget" => Value::Builtin(Builtin::Unpack),
@@ -340,21 +355,21 @@ impl<'a, 'b> Analysis<'a, 'b> {
                 registers.set(a + 1, receiver, &mut self.escaped)?;
                 self.index(receiver, name)?
             }
-            Op::Length if operand(b)? == Value::Keys => Value::KeyCount,
             // These call a metamethod only if every operand has it, which a value that has not escaped does not.
-            Op::Length | Op::Unary => Value::Data,
+            Op::Length => Value::Length,
+            Op::Unary => Value::Data,
             Op::Compare | Op::Test | Op::Jump => return Some(()),
             Op::LoadBool | Op::NewTable => Value::Data,
             Op::Arithmetic => self.escape([b, c].map(operand)).map(|()| Value::Data)?,
             Op::Concat => {
                 self.escape((b..=c).map(operand))?;
-                let is_suffixed = operand(b)?.is_key();
+                // A prefix without an opening brace leaves the hash tag of what follows.
+                let is_neutral =
+                    |it: &Value<'_>| matches!(it, Value::Text(text) if !text.contains(&b'{'));
+                let first = (b..=c).filter_map(operand).find(|it| !is_neutral(it));
                 registers.overwrite(b..=c)?;
-                if is_suffixed {
-                    Value::Suffixed
-                } else {
-                    Value::Data
-                }
+                let key = first.filter(|it| it.is_key());
+                key.map_or(Value::Data, |key| Value::Tagged(key.arguments()))
             }
             Op::LoadNil => return registers.overwrite(a..=b),
             Op::Vararg if b == 0 => Value::Data,
@@ -369,7 +384,14 @@ impl<'a, 'b> Analysis<'a, 'b> {
             }
             Op::ForPrepare => {
                 let range = [operand(a)?, operand(a + 1)?, operand(a + 2)?];
-                self.may_loop |= range != [Value::Positive, Value::KeyCount, Value::Positive];
+                self.may_loop |= !matches!(
+                    range,
+                    [
+                        Value::Positive(_),
+                        Value::Length | Value::Positive(1..),
+                        Value::Positive(_)
+                    ]
+                );
                 Value::Data
             }
             Op::ForLoop => return registers.overwrite([a, a + 3]),
@@ -393,7 +415,7 @@ impl<'a, 'b> Analysis<'a, 'b> {
     fn iterate(&mut self, a: usize, variables: usize, registers: &mut Registers<'a>) -> Option<()> {
         let (iterator, table) = (registers.get(a)?, registers.get(a + 1)?);
         let is_builtin = iterator == Value::Builtin(Builtin::Iterator);
-        self.may_loop |= !is_builtin || table != Value::Keys;
+        self.may_loop |= !is_builtin;
         self.escaped.extend([iterator, registers.get(a + 2)?]);
         let element = if is_builtin {
             self.index(table, Value::Data)?
@@ -475,24 +497,37 @@ impl<'a, 'b> Analysis<'a, 'b> {
     }
 
     /// The keys that `redis.call` can access with these arguments.
-    fn scope_of(&self, arguments: &[Value<'a>], is_variadic: bool) -> Scope {
+    fn scope_of(&mut self, arguments: &[Value<'a>], is_variadic: bool) -> Scope {
         let (Some(check), Some(Value::Text(command))) = (self.check, arguments.first()) else {
             return Scope::Any;
         };
-        let is_confined = |is_key: fn(Value<'a>) -> bool| {
+        let is_confined = |is_key: &[bool]| {
             check(&CallSite {
                 command,
-                is_key: &arguments.iter().copied().map(is_key).collect::<Vec<_>>(),
+                is_key,
                 is_variadic,
             })
         };
-        if is_confined(|value| value == Value::Key) {
-            Scope::Declared
-        } else if is_confined(Value::is_key) {
-            Scope::Suffixed
-        } else {
-            Scope::Any
+        let is_declared: Vec<bool> = arguments.iter().map(|it| *it == Value::Key).collect();
+        if is_confined(&is_declared) {
+            return Scope::Declared;
         }
+        let mut is_key: Vec<bool> = arguments.iter().map(|it| it.is_key()).collect();
+        if !is_confined(&is_key) {
+            return Scope::Any;
+        }
+        // Elements of `ARGV` that are only values need no hash tag.
+        for (at, value) in arguments
+            .iter()
+            .enumerate()
+            .filter(|it| it.1.arguments() != 0)
+        {
+            is_key[at] = false;
+            is_key[at] = !is_confined(&is_key);
+            self.tagged_arguments |= if is_key[at] { value.arguments() } else { 0 };
+            self.work += arguments.len();
+        }
+        Scope::Tagged
     }
 }
 

@@ -91,7 +91,17 @@ pub(in crate::script) fn of_library(
         .zip(results)
         .map(|(callback, result)| match callback {
             Some(index) if is_stateful[*index] => Properties::STATEFUL,
-            _ => result.unwrap_or(Properties::UNKNOWN),
+            _ => result.map_or(Properties::UNKNOWN, |first| {
+                first.or_confined_by(|| {
+                    let callback = callback.filter(|_| work <= LIBRARY_WORK_MAX)?;
+                    let mut is_mutable = is_mutable.clone();
+                    let mut analysis =
+                        Analysis::new(&library, &mut is_mutable, check).with_arguments();
+                    let second = analysis.callback(callback);
+                    work += analysis.work + objects.len();
+                    second
+                })
+            }),
         });
     Some(results.collect())
 }

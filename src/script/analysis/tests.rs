@@ -81,9 +81,16 @@ fn common_scripts_are_confined() {
 fn a_script_that_can_reach_another_key_is_not_confined() {
     for source in [
         "redis.call('get', 'other')",
-        "redis.call('get', ARGV[1])",
-        "redis.call('get', 'count:' .. KEYS[1])",
-        "redis.call('get', ARGV[1] .. KEYS[1])",
+        "redis.call('get', ARGV[33])",
+        "redis.call('get', ARGV[1.5])",
+        "redis.call('get', ARGV[#ARGV])",
+        "redis.call('get', ARGV[ARGV[1] and 1 or 2])",
+        "redis.call('get', '{count}:' .. KEYS[1])",
+        "redis.call('get', tostring(ARGV[1]) .. KEYS[1])",
+        "ARGV[1] = 'other' redis.call('get', ARGV[1])",
+        "table.remove(ARGV, 1) redis.call('get', ARGV[1])",
+        "local all = KEYS[1] and ARGV or {} all[1] = 'other' redis.call('get', ARGV[1])",
+        "local p = ARGV[1] local function set() p = 'other' end set() redis.call('get', p)",
         "redis.call('get', (KEYS[9] or '') .. 'x')",
         "redis.call('get', (KEYS[1] .. 'x'):sub(2))",
         "redis.call('get', KEYS[1] .. setmetatable({}, {__concat = function() return 'other' end}))",
@@ -160,17 +167,48 @@ fn a_script_may_append_to_its_keys() {
         "local base = KEYS[1] .. ':' redis.call('get', KEYS[1]) redis.call('get', base .. 1)",
         "local k = KEYS[1] if ARGV[1] then k = k .. ARGV[1] end redis.call('get', k)",
         "for _, key in ipairs(KEYS) do redis.call('get', key .. ':count') end",
+        "redis.call('set', 'lock:' .. KEYS[1], ARGV[1]) table.remove(ARGV)",
     ] {
-        assert_eq!(script(source).scope, Scope::Suffixed, "{source}");
+        let found = script(source);
+        assert_eq!(
+            (found.scope, found.tagged_arguments),
+            (Scope::Tagged, 0),
+            "{source}"
+        );
     }
 }
 
 #[test]
-fn only_loops_over_the_keys_are_bounded() {
+fn a_script_may_take_a_key_prefix_from_its_arguments() {
+    for (source, arguments) in [
+        (
+            "redis.call('set', ARGV[2] .. 'x', ARGV[1], unpack(ARGV))",
+            0b10,
+        ),
+        ("redis.call('get', ARGV[32])", 1 << 31),
+        ("redis.call('get', ARGV[1] or ARGV[3] or KEYS[1])", 0b101),
+        (
+            "local function add(p, id) redis.call('set', p .. ':' .. id, ARGV[1]) end add(ARGV[3], 7)",
+            0b100,
+        ),
+    ] {
+        let found = script(source);
+        assert_eq!(
+            (found.scope, found.tagged_arguments),
+            (Scope::Tagged, arguments),
+            "{source}"
+        );
+    }
+}
+
+#[test]
+fn only_loops_over_tables_or_few_numbers_are_bounded() {
     for source in [
         "if ARGV[1] then return 1 else return redis.call('get', KEYS[1]) end",
         "for i = 1, #KEYS do if ARGV[i] then redis.call('get', KEYS[i]) end end",
         "for _, key in ipairs(KEYS) do if key == 'x' then break end end",
+        "for _ in pairs(redis.call('smembers', KEYS[1])) do for i = 1, 3 do end end",
+        "for i = 1, #ARGV, 2 do end",
         "local function f(n) return n + 1 end local function g() return f(f(1)) end return g()",
     ] {
         assert!(!script(source).may_loop, "{source}");
@@ -182,7 +220,7 @@ fn only_loops_over_the_keys_are_bounded() {
         "for i = -1e15, #KEYS do end",
         "for i = 1, #KEYS, 1e-15 do end",
         "local n = #KEYS if ARGV[1] then n = 1e15 end for i = 1, n do end",
-        "for _ in pairs(ARGV) do end",
+        "for i = 1, 1e9 do end",
         "for _ in type, KEYS do end",
         "for _ in ipairs(KEYS) do while ARGV[1] do end end",
         "local function f() return f() end f()",
@@ -209,10 +247,10 @@ fn the_keys_of_a_function_are_its_first_parameter() {
         ),
         ("return M:twice(k)", Scope::Declared, false),
         ("return get(k[factorial(3)])", Scope::Declared, true),
-        ("return get(name(k[1], a[1]))", Scope::Suffixed, false),
+        ("return get(name(k[1], a[1]))", Scope::Tagged, false),
         ("return get(name(PREFIX, k[1]))", Scope::Any, false),
-        ("return get(a[1])", Scope::Any, false),
-        ("return M:twice(a)", Scope::Any, false),
+        ("return get(a[1])", Scope::Tagged, false),
+        ("return M:twice(a)", Scope::Tagged, false),
         ("k[1] = 'other' return get(k[1])", Scope::Any, false),
         ("return M[a[1]]('other')", Scope::Any, true),
     ] {

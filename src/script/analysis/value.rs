@@ -2,6 +2,8 @@
 
 use crate::script::bytecode::Constant;
 
+use super::ArgumentSet;
+
 /// Longer strings are not tracked, so that comparing two values takes constant time.
 const TEXT_BYTES_MAX: usize = 64;
 
@@ -34,16 +36,18 @@ pub(super) enum Value<'a> {
     /// Anything that is not tracked, including whatever has escaped.
     Data,
     Text(&'a [u8]),
-    /// A constant number, at least 1.
-    Positive,
-    /// `#KEYS`.
-    KeyCount,
+    /// A constant number, at least 1. If it is a small integer, that; otherwise zero.
+    Positive(u8),
+    /// The length of a table or string.
+    Length,
     /// An element of `KEYS`, or nil.
     Key,
-    /// A string that starts with an element of `KEYS`, or nil. That holds only if no value has a `__concat` metamethod.
-    Suffixed,
+    /// Nil, or a string that has the hash tag of an element of `KEYS` or of one of these of `ARGV`, provided that they all have one.
+    /// That holds only if no value has a `__concat` metamethod.
+    Tagged(ArgumentSet),
     Builtin(Builtin),
     Keys,
+    Arguments,
     Redis,
     RedisCall,
     /// The function of the library with this index.
@@ -62,13 +66,24 @@ impl<'a> Value<'a> {
     pub fn of_constant(constant: Constant<'a>) -> Self {
         match constant {
             Constant::Text(text) if text.len() <= TEXT_BYTES_MAX => Value::Text(text),
-            Constant::Number(number) if number >= 1.0 => Value::Positive,
+            Constant::Number(number) if number >= 1.0 => {
+                let is_small = number.fract() == 0.0 && number <= f64::from(ArgumentSet::BITS);
+                Value::Positive(if is_small { number as u8 } else { 0 })
+            }
             _ => Value::Data,
         }
     }
 
     pub fn is_key(self) -> bool {
-        matches!(self, Value::Key | Value::Suffixed)
+        matches!(self, Value::Key | Value::Tagged(_))
+    }
+
+    /// The elements of `ARGV` whose hash tag it may have.
+    pub fn arguments(self) -> ArgumentSet {
+        match self {
+            Value::Tagged(set) => set,
+            _ => 0,
+        }
     }
 
     pub fn is_function(self) -> bool {
@@ -78,7 +93,7 @@ impl<'a> Value<'a> {
     pub fn may_be_capability(self) -> bool {
         matches!(
             self,
-            Value::Keys | Value::Redis | Value::RedisCall | Value::Ambiguous(_)
+            Value::Keys | Value::Arguments | Value::Redis | Value::RedisCall | Value::Ambiguous(_)
         )
     }
 
@@ -99,7 +114,12 @@ impl<'a> Value<'a> {
         escaped.extend([self, other].into_iter().filter(|it| it.is_function()));
         match self.tables() | other.tables() {
             set if self.may_be_capability() || other.may_be_capability() => Value::Ambiguous(set),
-            0 if self.is_key() && other.is_key() => Value::Suffixed,
+            0 if self.is_key() && other.is_key() => {
+                Value::Tagged(self.arguments() | other.arguments())
+            }
+            0 if matches!((self, other), (Value::Positive(_), Value::Positive(_))) => {
+                Value::Positive(0)
+            }
             0 => Value::Data,
             set => Value::Tables(set),
         }
@@ -172,7 +192,7 @@ impl<'a> Registers<'a> {
         let (value, capture) = self.0.get_mut(register)?;
         if matches!(
             value,
-            Value::Data | Value::Text(_) | Value::Positive | Value::KeyCount
+            Value::Data | Value::Text(_) | Value::Positive(_) | Value::Length
         ) {
             // On another path, a closure may rely on a value that this one could assign.
             (*capture != Capture::Frozen).then_some(())?;
