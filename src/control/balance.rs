@@ -1,8 +1,8 @@
 //! Decides how many cores serve clients, and which clients move.
 //!
-//! If other programs, such as a load generator, take part of the CPUs, light requests are cheaper on fewer cores: each core handles
-//! more of them per wakeup, and borrows the parked shards of the others. Pipelines and slow commands are not, since their work
-//! is sent to the owning core anyway. Time that exclusive transactions spend waiting for each other counts as one more program,
+//! Light requests are cheaper on fewer cores: each core handles more of them per wakeup, and borrows the parked shards of the others.
+//! So clients gather if fewer cores would still be half idle, or if other programs, such as a load generator, take part of the CPUs.
+//! The latter does not apply to pipelines and slow commands, whose work is sent to the owning core anyway. Time that exclusive transactions spend waiting for each other counts as one more program,
 //! because a single core runs them without waiting.
 //!
 //! While there is traffic, the control core compares the CPU time of all programs with that of this process, and asks cores to
@@ -33,6 +33,8 @@ const LACK_TO_BEGIN: f64 = 0.45;
 /// It does so only when the process uses this much of a CPU for each core that serves clients now: fewer cores disturb each other
 /// less.
 const NEED_MIN: f64 = 0.7;
+/// Clients gather on fewer cores if each of these would then use at most this much of a CPU.
+const NEED_TO_GATHER: f64 = 0.55;
 /// A core keeps clients beyond its share up to this part of the share: a difference that small is not worth a move.
 const SURPLUS: usize = 4;
 
@@ -73,7 +75,7 @@ pub(super) struct Balance {
     last: Option<Look>,
     /// The last look has changed nothing.
     is_steady: bool,
-    /// The last look has found too few free CPUs. Clients move only if the next one confirms that.
+    /// The last look has found that fewer cores should serve. Clients move only if the next one confirms that.
     was_crowded: bool,
     /// The number of commands at the last call of `is_due`.
     commands: u64,
@@ -146,8 +148,14 @@ impl Balance {
         let others = if is_light { (busy - own).max(0.0) } else { 0.0 };
         let lost = now.waits.saturating_sub(last.waits) as f64 * WAIT_NS / span_ns;
         let left = count - others - lost;
-        let wanted = serving(self.serving, self.shards, left);
-        let before = self.serving;
+        let (before, enough) = (
+            self.serving,
+            (own / NEED_TO_GATHER).ceil().max(1.0) as usize,
+        );
+        let mut wanted = serving(before, self.shards, left);
+        if enough < before {
+            wanted = wanted.min(enough);
+        }
         self.was_crowded = wanted < before;
         let moves = match self.was_crowded {
             true => was_crowded,
@@ -382,6 +390,22 @@ mod tests {
         assert_eq!([10_000; 4].map(&mut pass), [2; 4]);
         assert_eq!([150_000; 2].map(&mut pass), [2, 1], "single requests");
         assert_eq!(pass(10_000), 2, "pipelines again");
+    }
+
+    #[test]
+    fn a_light_load_gathers_the_clients_and_a_heavier_one_spreads_them() {
+        let mut balance = Balance::new((0..8).collect(), 8, true);
+        let mut look = Look::default();
+        let mut pass = |percent: u64| {
+            look.time_ms += 1000;
+            look.own_ns += percent * 10_000_000;
+            look.cpus.total += 800;
+            look.cpus.busy += percent;
+            balance.take(look);
+            balance.serving()
+        };
+        assert_eq!([40, 40, 40, 60].map(&mut pass), [8, 8, 1, 1]);
+        assert_eq!([95, 700, 200, 200, 200].map(&mut pass), [8, 8, 8, 4, 4]);
     }
 
     #[test]

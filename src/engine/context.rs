@@ -117,31 +117,44 @@ impl Context {
         context
     }
 
-    /// Removes a watch or a waiter from the home shard, or defers that until the shard is back.
-    pub fn deregister(&mut self, message: CoreMessage) {
-        match (&mut self.shard, message) {
-            (Some(shard), CoreMessage::Forget { token, keys }) => {
-                for (db, key) in &keys {
-                    shard.watched.remove(*db as usize, key, &token);
-                }
-            }
-            (Some(shard), CoreMessage::RemoveWaiter(waiter)) => {
-                for key in waiter
-                    .keys()
-                    .filter(|key| shard_of(key_slot(key), self.shards) == self.index)
-                {
-                    shard.blocked.remove(waiter.caller.db, key, &waiter);
-                }
-            }
-            (_, message) => self.mail.defer(message),
+    /// Makes a small change to the shard of a sleeping core, which saves waking it. False if the shard is not parked.
+    pub fn change_parked(&mut self, owner: usize, change: impl FnOnce(&mut Shard)) -> bool {
+        let link = self.links.core(owner);
+        let Some(mut shard) = self.config.borrow.then(|| link.parking.borrow()).flatten() else {
+            return false;
+        };
+        change(&mut shard);
+        self.publish_shard(&shard);
+        if link.parking.put(shard) || link.has_scheduled() {
+            self.wake(owner);
         }
+        true
     }
 
-    /// Sends `Forget` or `RemoveWaiter` to the core of a shard, which may be this one.
+    /// Applies `Forget` or `RemoveWaiter` to a shard. If that is not available, its core does so later.
     pub fn deregister_on(&mut self, owner: usize, message: CoreMessage) {
-        match owner == self.index {
-            true => self.deregister(message),
-            false => self.send(owner, message),
+        let shards = self.shards;
+        let remove = |shard: &mut Shard| match &message {
+            CoreMessage::Forget { token, keys } => {
+                for (db, key) in keys {
+                    shard.watched.remove(*db as usize, key, token);
+                }
+            }
+            CoreMessage::RemoveWaiter(waiter) => {
+                let is_here = |key: &&[u8]| shard_of(key_slot(key), shards) == owner;
+                for key in waiter.keys().filter(is_here) {
+                    shard.blocked.remove(waiter.caller.db, key, waiter);
+                }
+            }
+            _ => unreachable!("the message removes no registration"),
+        };
+        if owner == self.index {
+            match &mut self.shard {
+                Some(shard) => remove(shard),
+                None => self.mail.defer(message),
+            }
+        } else if !self.change_parked(owner, remove) {
+            self.send(owner, message);
         }
     }
 

@@ -99,7 +99,7 @@ impl Core {
             CoreMessage::DropAllKeys => on_drop_all_keys(&mut self.cx),
             CoreMessage::Answer { ticket, answer } => self.on_answer(ticket, answer),
             CoreMessage::Forget { .. } | CoreMessage::RemoveWaiter(_) => {
-                self.cx.deregister(message)
+                self.cx.deregister_on(self.cx.index, message)
             }
             CoreMessage::BusDeliver(_)
             | CoreMessage::Load(_)

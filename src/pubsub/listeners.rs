@@ -18,22 +18,19 @@ pub struct EventListeners {
 }
 
 impl EventListeners {
+    /// Whether a change may concern keyspace notifications.
+    pub fn concerns(change: &Subscription) -> bool {
+        may_match(change, b"__keyspace@") || may_match(change, b"__keyevent@")
+    }
+
     /// Applies a change on `core`.
     pub fn apply(&mut self, core: u16, change: &Subscription) {
-        let name = &change.name[..];
-        let may_match = |prefix: &[u8]| match change.topic {
-            Topic::Channel => name.starts_with(prefix),
-            Topic::Pattern => {
-                let literal = name.iter().take_while(|byte| !b"*?[\\".contains(byte));
-                literal.zip(prefix).all(|(one, other)| one == other)
-            }
-            Topic::Shard => false,
-        };
-        if may_match(b"__keyspace@") {
+        if may_match(change, b"__keyspace@") {
             self.by_key.apply(core, change);
         }
+        let name = &change.name[..];
         let is_unordered = name.ends_with(b":expired") || name.ends_with(b":evicted");
-        if may_match(b"__keyevent@") && !is_unordered {
+        if may_match(change, b"__keyevent@") && !is_unordered {
             self.by_event += if change.begins { 1 } else { -1 };
         }
     }
@@ -55,6 +52,19 @@ impl EventListeners {
 
     fn hears_all(&self, events: u32) -> bool {
         events & ON_EVENT_CHANNEL != 0 && self.by_event > 0
+    }
+}
+
+/// Whether a subscription may match a channel with this prefix.
+fn may_match(subscription: &Subscription, prefix: &[u8]) -> bool {
+    let name = &subscription.name[..];
+    match subscription.topic {
+        Topic::Channel => name.starts_with(prefix),
+        Topic::Pattern => {
+            let literal = name.iter().take_while(|byte| !b"*?[\\".contains(byte));
+            literal.zip(prefix).all(|(one, other)| one == other)
+        }
+        Topic::Shard => false,
     }
 }
 

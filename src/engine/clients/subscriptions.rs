@@ -16,10 +16,12 @@ use crate::pubsub::{
 };
 use crate::resp::Reply;
 use crate::resp::request::Args;
+use crate::shard::Shard;
 
 use crate::engine::clients::Clients;
 use crate::engine::clients::outbox::write;
 use crate::engine::context::{Context, Held};
+use crate::engine::request::forward::BORROW_MAX;
 
 /// A connection that keeps changing its subscriptions gets its confirmations after this many turns at the latest.
 const ANNOUNCEMENTS_MAX: u32 = 16;
@@ -290,11 +292,26 @@ impl Clients {
         self.subscribers.announced += 1;
         let number = self.subscribers.announced;
         let from = own as u16;
-        cx.send_to_others(|| CoreMessage::Audience {
-            from,
-            number,
-            changes: changes.clone(),
-        });
+        // Each core keeps its own list of the listeners to keyspace notifications.
+        let is_for_cores = |change: &Change| matches!(change, Change::Subscription(it) if EventListeners::concerns(it));
+        let is_quick = changes.len() <= BORROW_MAX && !changes.iter().any(is_for_cores);
+        let apply = |shard: &mut Shard| changes.iter().for_each(|it| shard.news.apply(from, it));
+        for core in (0..cx.shards).filter(|core| *core != own) {
+            let known = &mut self.subscribers.known[core];
+            if is_quick && *known + 1 == number && cx.change_parked(core, apply) {
+                *known = number;
+                continue;
+            }
+            let changes = changes.clone();
+            cx.send(
+                core,
+                CoreMessage::Audience {
+                    from,
+                    number,
+                    changes,
+                },
+            );
+        }
         let own_changes = std::mem::take(&mut self.subscribers.own_changes);
         if own_changes.is_empty() && !cx.mail.has_deferred() {
             self.on_audience_known(cx, own, number);

@@ -7,7 +7,7 @@
 use std::collections::VecDeque;
 
 use crate::base::clock::ticks;
-use crate::command::spec::Run;
+use crate::command::spec::{Flags, Run};
 use crate::mesh::Fragment;
 use crate::mesh::fragment::FragmentRequest;
 use crate::shard::Shard;
@@ -250,7 +250,9 @@ impl Core {
 fn is_quick(cx: &Context, fragment: &Fragment) -> bool {
     let is_quick = |request: &FragmentRequest| {
         let command = cx.table.by_id(request.command);
-        command.quick || matches!(command.spec.run, Run::Script { .. } | Run::Publish(_))
+        command.quick
+            || command.spec.flags.any(Flags::FAST.and(Flags::BLOCKING))
+            || matches!(command.spec.run, Run::Script { .. } | Run::Publish(_))
     };
     !fragment.is_slow && (!fragment.execs.is_empty() || fragment.remaining().iter().all(is_quick))
 }
