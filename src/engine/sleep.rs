@@ -14,6 +14,8 @@ use crate::engine::core::{Core, TICK_MS};
 
 /// How long a core sleeps while its clients wait for another core to free memory or read its messages.
 const NAP: Duration = Duration::from_millis(1);
+/// After this long a core that is awake asks for its lent shard, even without work for it.
+const LENT_MAX_NS: u64 = 30_000_000;
 /// Longest sleep of a core with nothing to do.
 const SLEEP_MAX: Duration = Duration::from_millis(1000);
 
@@ -27,10 +29,10 @@ impl Core {
         self.cx.ring.turn(limit);
         if limit.is_some() {
             self.cx.link().sleep.awake();
-            self.reclaim_shard();
             if had_shard {
                 self.cx.cron.maintained = ticks(); // no background work has waited meanwhile
             }
+            self.reclaim_shard();
         }
         self.begin_turn();
     }
@@ -86,7 +88,7 @@ impl Core {
     }
 
     /// Puts the shard into its parking slot, announces that the core sleeps, and checks for work once more. False if there is some:
-    /// then the core has its shard again, or has asked for it.
+    /// then the core has its shard again, unless it is lent.
     fn park(&mut self) -> bool {
         let link = self.cx.links.core(self.cx.index);
         if self.cx.shards == 1 {
@@ -101,10 +103,7 @@ impl Core {
         if let Some(shard) = &mut shard {
             shard.core_rests = self.cx.cron.next_ms() - self.cx.clock.steady_ms() > TICK_MS;
         }
-        let stalled = self.exchange.has_inbound()
-            || self.clients.connections.ready() > 0
-            || self.cx.mail.has_deferred()
-            || self.awaits_shard();
+        let stalled = self.needs_shard();
         let keeps_shard = !self.cx.config.borrow && shard.is_some();
         let exchange = &mut self.exchange;
         let quiet = link.sleep.park(
@@ -125,12 +124,30 @@ impl Core {
         quiet
     }
 
-    /// Takes the shard out of its parking slot. If it is lent, the borrower will wake this core.
-    pub(crate) fn reclaim_shard(&mut self) {
-        if self.cx.shard.is_none()
-            && self.cx.reserved_shard.is_none()
-            && let Some(shard) = self.cx.link().parking.take_or_want()
-        {
+    /// Whether requests or background work wait for the home shard.
+    fn needs_shard(&self) -> bool {
+        self.exchange.has_inbound()
+            || self.clients.connections.ready() > 0
+            || self.cx.mail.has_deferred()
+            || self.awaits_shard()
+    }
+
+    /// Takes the shard out of its parking slot. If it is lent, this core asks for it only when it needs it or has not had it for
+    /// long: a core that runs one exclusive batch after another then keeps the shards, and their data stays in its cache.
+    fn reclaim_shard(&mut self) {
+        if self.cx.shard.is_some() || self.cx.reserved_shard.is_some() {
+            return;
+        }
+        let parking = &self.cx.link().parking;
+        let asks = self.needs_shard()
+            || parking.is_wanted()
+            || self.cx.clock.steady_ms() >= self.cx.cron.next_ms()
+            || self.cx.ns_since(self.cx.cron.maintained) > LENT_MAX_NS;
+        let shard = match asks {
+            true => parking.take_or_want(),
+            false => parking.take(),
+        };
+        if let Some(shard) = shard {
             self.on_shard_returned(shard);
         }
     }

@@ -454,7 +454,8 @@ impl Fragment {
         let request = &self.requests[first];
         let spans = &self.spans[request.spans_from as usize..];
         let bytes = self.bytes.get(spans[0].start as usize..);
-        prefetch_lines(bytes.unwrap_or_default(), keys / 2);
+        let lines = keys * self.bytes.len() / self.keys.len().max(1) / LINE;
+        prefetch_lines(bytes.unwrap_or_default(), lines.min(2 * keys) + 1);
         prefetch_lines(spans, keys / 2);
         prefetch_start(self.requests.get(first + keys..).unwrap_or_default());
         let later = request.keys_from as usize + keys;

@@ -63,8 +63,8 @@ impl Sleep {
     }
 
     /// Puts the shard in `hand`, if any, into the parking slot if `park` is set, announces the sleep and checks once more: `waits`
-    /// tells whether something of that kind waits. True: sleep now. False: there is work to do; the shard is in `hand` again,
-    /// or lent and marked as wanted.
+    /// tells whether something of that kind waits. True: sleep now. False: there is work to do; a shard that was in `hand` is
+    /// there again, or borrowed and marked as wanted.
     pub fn park<S>(
         &self,
         parking: &ParkingSlot<S>,
@@ -87,7 +87,7 @@ impl Sleep {
         }
         if !quiet {
             self.awake();
-            if hand.is_none() {
+            if hand.is_none() && !away {
                 *hand = parking.take_or_want();
             }
         }

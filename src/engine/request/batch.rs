@@ -269,6 +269,7 @@ impl Core {
             _ => {
                 let owner = match args.hashed_key() {
                     Some((index, _)) => Some(args.key(index).shard(self.cx.shards)),
+                    None if command.spec.keys.is_empty() => None,
                     None => need_of(&self.cx, command, args, false)
                         .owners
                         .first()
@@ -437,7 +438,7 @@ fn prepare_request(
         Run::Script { .. } => {
             let (length, is_stateful) = reading.scripts.get();
             fragment.is_slow |= length == Length::Long;
-            fragment.scripts += if length == Length::Short { 1 } else { 16 };
+            fragment.scripts += if length == Length::Short { 1 } else { 6 };
             fragment.stays_home |= is_stateful;
         }
         Run::Client(_) if command.spec.name == "WATCH" => {

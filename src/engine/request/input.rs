@@ -18,7 +18,7 @@ use crate::engine::context::Context;
 use crate::engine::core::{COMMANDS_MAX, Core};
 use crate::engine::request::long_input::{begin_long, resume_reading};
 use crate::engine::request::long_reply::Home;
-use crate::engine::request::parse::{Found, Item, Stop, prefetch_collections, resolve_command};
+use crate::engine::request::parse::{Found, Item, Stop, resolve_command};
 use crate::engine::request::plan::{Path, needs_home_shard};
 
 /// Unexecuted bytes of a connection above which it is not read any further: the kernel's buffers then hold the client back. An
@@ -185,19 +185,16 @@ impl Core {
                 (flow, runs) = (Flow::Stop, &[]);
                 done = items[begun - 1].end as usize;
                 *budget = budget.saturating_sub(begun as u32);
-            } else if let Some(shard) = self.cx.shard.as_ref().filter(|_| items.len() > 1) {
-                self.reading.prefetch(shard);
-                let all = Args::new(bytes, &spans, connection.client.caller()).with_apart(apart);
-                prefetch_collections(&self.cx, shard, &all, &items);
             }
-            let mut ran = 0;
-            let mut planned = if self.cx.shards == 1 { runs.len() } else { 0 };
+            let (mut ran, mut planned) = (0, 0);
             while let Some(item) = runs.get(ran) {
                 let apart = long.as_ref().map_or(&[][..], |long| long.arguments());
                 let all = Args::new(bytes, &spans, connection.client.caller()).with_apart(apart);
                 if ran >= planned && *budget > 0 {
                     planned = ran + self.plan(connection, &all, &runs[ran..]).unwrap_or(0);
-                    self.reading.current = 0;
+                    if ran == 0 && runs.len() > 1 {
+                        self.reading.prefetch_parsed(&self.cx, &all, runs);
+                    }
                 }
                 if ran >= planned || *budget == 0 {
                     flow = Flow::Hold;
@@ -536,10 +533,7 @@ impl Core {
                     item.end = (at + used) as u32; // an offset in the received bytes, not in the converted request
                     let one = std::slice::from_ref(&*item);
                     let all = Args::new(&request, &spans, connection.client.caller());
-                    if self.cx.shards > 1 {
-                        self.plan(connection, &all, one)?;
-                        self.reading.current = 0;
-                    }
+                    self.plan(connection, &all, one)?;
                     if let Flow::Hold = self.dispatch(connection, item.args(&all), item) {
                         connection.needs_shard = self.cx.shard.is_none();
                         return None;

@@ -172,6 +172,23 @@ impl Reading {
         Keyspace::prefetch(found.iter().copied());
     }
 
+    /// Prefetches the keys of parsed requests for the home shard, and then what they read within collections. A batch does so when it runs.
+    #[inline]
+    pub fn prefetch_parsed(&self, cx: &Context, all: &Args<'_>, items: &[Item]) {
+        let (Some(shard), Path::Direct | Path::Mixed) = (&cx.shard, self.path) else {
+            return;
+        };
+        self.prefetch(shard);
+        let reads = |item: &Item| item.command.map_or(Reads::Nothing, |command| command.reads);
+        let is_own = |item: &Item| item.key == 1 && shard_of(item.slot, cx.shards) == cx.index;
+        let is_wanted = |item: &&Item| reads(item) != Reads::Nothing && is_own(item);
+        if let Some(first) = items.iter().position(|item| is_wanted(&item)) {
+            let wanted = items[first..].iter().filter(is_wanted);
+            let requests = wanted.map(|item| (reads(item), item.hashed_args(all)));
+            prefetch_elements(&shard.keyspace, requests);
+        }
+    }
+
     /// Parses some more requests in `bytes`.
     pub fn parse(
         &mut self,
@@ -302,25 +319,6 @@ impl Reading {
             }
         }
         self.prefetch(shard);
-    }
-}
-
-/// Prefetches what these requests will read within collections of this core's shard, once their keys have been prefetched.
-#[inline]
-pub fn prefetch_collections(cx: &Context, shard: &Shard, all: &Args<'_>, items: &[Item]) {
-    let reads = |item: &Item| item.command.map_or(Reads::Nothing, |command| command.reads);
-    let is_wanted = |item: &&Item| {
-        reads(item) != Reads::Nothing && item.key == 1 && shard_of(item.slot, cx.shards) == cx.index
-    };
-    if let Some(first) = items.iter().position(|item| is_wanted(&item)) {
-        let wanted = items[first..].iter().filter(is_wanted);
-        let requests = wanted.map(|item| {
-            (
-                reads(item),
-                item.args(all).with_key(1, item.hash, item.slot),
-            )
-        });
-        prefetch_elements(&shard.keyspace, requests);
     }
 }
 

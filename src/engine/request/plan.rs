@@ -38,6 +38,10 @@ impl Core {
         all: &Args<'_>,
         items: &[Item],
     ) -> Option<usize> {
+        self.reading.current = 0;
+        if self.cx.shards == 1 {
+            return Some(items.len());
+        }
         let is_home_ready =
             self.cx.shard.is_some() && self.cx.link().has_passed(connection.barrier);
         let (client, order) = (

@@ -36,6 +36,8 @@ pub(super) struct Window<'a> {
     needs: &'a [OnceCell<Need>],
     /// Requests with these flags have to be checked for an observer; `None` if all have to.
     observed: Option<Flags>,
+    /// The kind of a plain request, if neither the client's state nor an observer has to be considered.
+    usual_kind: Option<Kind>,
     /// An earlier request has selected a database.
     has_selected: bool,
     /// The client watches keys, or an earlier request is a WATCH.
@@ -72,6 +74,10 @@ impl<'a> Window<'a> {
         needs: &'a [OnceCell<Need>],
         is_ordered: bool,
     ) -> Self {
+        let observed = observed_flags(core);
+        let is_usual = observed == Some(Flags::NONE)
+            && !(client.subscribed || client.tracking.is_some() || client.heavy)
+            && may_batch(&core.cx, client);
         let mut window = Window {
             core,
             client,
@@ -80,7 +86,8 @@ impl<'a> Window<'a> {
             kinds: SmallVec::new(),
             roles: SmallVec::new(),
             needs,
-            observed: observed_flags(core),
+            observed,
+            usual_kind: is_usual.then(|| plain_kind(&core.cx)),
             has_selected: false,
             may_watch: client.watching.is_some(),
             publishes: false,
@@ -89,6 +96,15 @@ impl<'a> Window<'a> {
         let (mut span, mut is_in_multi) = (Span::default(), client.multi.is_some());
         for (index, item) in items.iter().enumerate() {
             let command = window.command(item);
+            if let (Some(command), Some(kind), false) = (command, window.usual_kind, is_in_multi)
+                && command.has_one_key()
+            {
+                window
+                    .kinds
+                    .push(if command.plain { kind } else { Kind::Ordered });
+                window.roles.push(Role::Runs(command));
+                continue;
+            }
             window.publishes |= command.is_some_and(|command| {
                 let mut queue = client.multi.iter().flat_map(|multi| &multi.queue);
                 !client.primary
@@ -182,11 +198,7 @@ impl<'a> Window<'a> {
         let mut role = Role::Runs(command);
         let mut kind = match command.spec.run {
             _ if !may_batch(cx, client) || client.heavy && flags.has(Flags::DECODES) => Kind::Alone,
-            Run::Shard(_)
-                if command.plain && cx.config.pipeline_order == PipelineOrder::Relaxed =>
-            {
-                Kind::Plain
-            }
+            Run::Shard(_) if command.plain => plain_kind(cx),
             // By itself, it waits for the exact number of receivers.
             Run::Publish(_) if is_lone => Kind::Alone,
             Run::Keys { .. } | Run::Plan(_)
@@ -234,7 +246,7 @@ impl<'a> Window<'a> {
             Run::Client(_) if flags.any(Flags::BATCHABLE.and(Flags::IN_FRAGMENT)) => Kind::Ordered,
             _ => Kind::Alone,
         };
-        if self.observed != Some(Flags::NONE) || client.subscribed || client.tracking.is_some() {
+        if self.usual_kind.is_none() {
             kind = kind.max(self.kind_for_observers(kind, command, args));
         }
         (kind, role)
@@ -354,9 +366,7 @@ impl<'a> Window<'a> {
             (flags, count) = (flags.and(command.spec.flags), count + 1);
             has_keyless |= matches!(command.spec.run, Run::Any(_) | Run::Publish(_));
             kind = kind.max(match command.spec.run {
-                Run::Shard(_) if self.observed == Some(Flags::NONE) && !self.client.heavy => {
-                    Kind::Ordered
-                }
+                Run::Shard(_) if self.usual_kind.is_some() => Kind::Ordered,
                 Run::Client(_) => Kind::Alone,
                 Run::Every { .. } => Kind::Sequential,
                 _ if command.spec.flags.has(Flags::BLOCKING) && !self.client.subscribed => {
@@ -439,6 +449,13 @@ pub fn prefers_home(cx: &Context, client: &Client, command: &Registered) -> bool
 pub fn runs_in_fragment(cx: &Context, command: &Registered) -> bool {
     command.spec.flags.has(Flags::IN_FRAGMENT)
         || cx.has_monitors() && matches!(command.spec.name, "PING" | "ECHO")
+}
+
+fn plain_kind(cx: &Context) -> Kind {
+    match cx.config.pipeline_order {
+        PipelineOrder::Relaxed => Kind::Plain,
+        PipelineOrder::Strict => Kind::Ordered,
+    }
 }
 
 fn is_publish(command: &Registered) -> bool {

@@ -223,3 +223,40 @@ def test_dashboard_events_show_the_current_second_only(servers, keys):
             return (second["paths"]["exclusive"], second["commands"], second["scripts"]) == (0, [], [])
         wait_until(shows_traffic, 20, "an event with COPY and the script")
         wait_until(is_quiet, 20, "an event without them")
+
+
+JOB = "for _, field in ipairs({'a', 'b'}) do redis.call('hset', ARGV[1] .. redis.call('incr', KEYS[1]), field, 1) end return 1"
+
+
+def test_pipelined_scripts_with_a_tagged_prefix_run_in_parallel(client, keys):
+    requests = [("EVAL", JOB, 1, f"{key}:id", f"{key}:job:") for key in keys[:2]]
+    # A run that the machine has delayed counts as slow, and makes the next ones sequential.
+    wait_until(lambda: client.pipeline(requests) == [1, 1] and execution(client)["requests_split"] > 0, 10, "a split pipeline")
+    assert execution(client)["requests_exclusive"] == 0
+
+
+def test_a_prefix_with_another_tag_still_reaches_its_shard(client, keys):
+    client.must("EVAL", JOB, 1, f"{keys[0]}:id", f"{keys[0]}:job:")
+    replies = client.pipeline([("EVAL", JOB, 1, f"{keys[0]}:id", f"{keys[1]}:job:"), ("HGET", f"{keys[1]}:job:4", "b")])
+    assert replies == [1, b"1"]
+
+
+def turns_by_core(client):
+    lines = (line for line in client.must("INFO", "shards").decode().splitlines() if line.startswith("shard") and "turns=" in line)
+    return [int(line.split("turns=")[1].split(",")[0]) for line in lines]
+
+
+def test_subscriptions_and_served_waiters_leave_idle_cores_asleep(servers):
+    shards, rounds = 8, 300
+    queues = [key_on(shard, shards) for shard in range(shards)]
+    with servers.slotwise("--move-clients", "no", shards=shards) as server, server.client() as producer, server.client() as worker:
+        before = turns_by_core(producer)
+        for _ in range(rounds):
+            assert worker.call("SUBSCRIBE", "results") == [b"subscribe", b"results", 1]
+            assert worker.call("UNSUBSCRIBE", "results") == [b"unsubscribe", b"results", 0]
+            worker.send("BRPOP", *queues, 0)
+            producer.must("LPUSH", queues[-1], "job")
+            assert worker.read()[0].value() == [queues[-1].encode(), b"job"]
+        turns = sorted(after - earlier for after, earlier in zip(turns_by_core(producer), before))
+        assert turns[shards // 2] < rounds
+        wait_until(lambda: b"total_blocking_keys:0" in producer.must("INFO", "clients"), 10, "the waiters to be removed")
