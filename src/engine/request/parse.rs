@@ -64,6 +64,11 @@ impl Item {
             .is_some_and(|command| !command.subcommands.is_empty())
     }
 
+    /// The number of its arguments.
+    pub(super) fn len(&self) -> usize {
+        (self.spans_to - self.spans_from) as usize
+    }
+
     /// Its arguments among those of all requests that were parsed together.
     pub(super) fn args<'a>(&self, all: &Args<'a>) -> Args<'a> {
         all.part(self.spans_from as usize..self.spans_to as usize)

@@ -171,12 +171,13 @@ impl<'a> Window<'a> {
     /// The command of a well-formed request.
     #[inline]
     fn command(&self, item: &Item) -> Option<&'static Registered> {
-        let args = item.args(self.all);
         let command = match item.command? {
-            container if !container.subcommands.is_empty() => self.core.cx.table.resolve(&args)?,
+            container if !container.subcommands.is_empty() => {
+                self.core.cx.table.resolve(&item.args(self.all))?
+            }
             command => command,
         };
-        command.spec.arity.accepts(args.len()).then_some(command)
+        command.spec.arity.accepts(item.len()).then_some(command)
     }
 
     /// The command of request `index`, if it runs and is no EXEC.
