@@ -71,8 +71,8 @@ impl PublishBarrier {
         }
     }
 
-    /// Whether other cores may have subscriptions that came before the connection's input. Then its next `requests`, of which
-    /// one publishes, wait for them.
+    /// Whether other cores may have subscriptions that came before the connection's input. Then its next requests, of which
+    /// one publishes, wait for them. The input has at least this many `requests`.
     pub fn must_wait(
         &mut self,
         cx: &mut Context,

@@ -156,7 +156,8 @@ impl Core {
     fn process(&mut self, connection: &mut Connection, bytes: &[u8], budget: &mut u32) -> usize {
         let mut spans = std::mem::take(&mut self.reading.spans);
         let mut items = std::mem::take(&mut self.reading.items);
-        let (mut done, mut requests) = (0, 0u64);
+        let mut done = 0;
+        self.reading.earlier = 0;
         // Long arguments of the first request.
         let mut long = connection.long.take_if(|long| !long.is_coming());
         (connection.needs, connection.needs_shard) = (0, false);
@@ -232,7 +233,7 @@ impl Core {
                     break;
                 }
             }
-            requests += (ran + begun) as u64;
+            self.reading.earlier += ran + begun;
             if !self.popular.pass(ran as u32) {
                 // A primary's stream says nothing about clients of this server.
                 let is_client = !connection.client.primary;
@@ -299,7 +300,7 @@ impl Core {
         }
         paths.count(
             observe::Path::Local,
-            requests.saturating_sub(batched + gathered),
+            (self.reading.earlier as u64).saturating_sub(batched + gathered),
         );
         self.launch_batch(connection);
         self.clients

@@ -126,6 +126,8 @@ pub(crate) struct Reading {
     pub(super) revisits: bool,
     /// The last of them ends its batch.
     pub(super) ends_batch: bool,
+    /// The number of requests in this input before those that are being dispatched.
+    pub(super) earlier: usize,
     /// The number of requests in this input that have become exclusive tasks.
     pub gathered: u64,
     /// Only one request was left to plan.

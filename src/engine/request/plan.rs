@@ -124,10 +124,11 @@ impl Core {
                 None
             }
             _ if publishes
-                && self
-                    .clients
-                    .barrier
-                    .must_wait(&mut self.cx, connection, items.len()) =>
+                && self.clients.barrier.must_wait(
+                    &mut self.cx,
+                    connection,
+                    self.reading.earlier + items.len(),
+                ) =>
             {
                 None
             }
