@@ -365,9 +365,13 @@ impl<'a> Window<'a> {
         let mut has_keyless = false;
         for (command, args) in self.queued(span, exec) {
             (flags, count) = (flags.and(command.spec.flags), count + 1);
-            has_keyless |= matches!(command.spec.run, Run::Any(_) | Run::Publish(_));
+            has_keyless |= matches!(
+                command.spec.run,
+                Run::Any(_) | Run::Publish(_) | Run::Client(_)
+            );
             kind = kind.max(match command.spec.run {
                 Run::Shard(_) if self.usual_kind.is_some() => Kind::Ordered,
+                Run::Client(_) if only_replies(command) => Kind::Ordered,
                 Run::Client(_) => Kind::Alone,
                 Run::Every { .. } => Kind::Sequential,
                 _ if command.spec.flags.has(Flags::BLOCKING) && !self.client.subscribed => {
@@ -448,8 +452,12 @@ pub fn prefers_home(cx: &Context, client: &Client, command: &Registered) -> bool
 
 /// Whether a client command in a batch runs in a fragment. Monitors see PING and ECHO in their place only then.
 pub fn runs_in_fragment(cx: &Context, command: &Registered) -> bool {
-    command.spec.flags.has(Flags::IN_FRAGMENT)
-        || cx.has_monitors() && matches!(command.spec.name, "PING" | "ECHO")
+    command.spec.flags.has(Flags::IN_FRAGMENT) || cx.has_monitors() && only_replies(command)
+}
+
+/// Whether a client command neither needs nor changes the client's state, so that any core can answer it.
+fn only_replies(command: &Registered) -> bool {
+    matches!(command.spec.name, "PING" | "ECHO" | "TIME")
 }
 
 fn plain_kind(cx: &Context) -> Kind {
