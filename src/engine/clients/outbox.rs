@@ -12,9 +12,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use crate::mesh::Place;
 use crate::mesh::control_message::ControlMessage;
 use crate::mesh::message::{BusMessage, CoreMessage, Push};
+use crate::mesh::{Fragment, Place};
 use crate::net::Connection;
 use crate::pubsub::{Form, Group, Invalidation, Message, Outgoing, Publication, Topic, Tracker};
 use crate::resp::Reply;
@@ -89,16 +89,17 @@ impl Outbox {
         self.of_script.is_some()
     }
 
-    /// Removes the invalidations that are queued for this connection of core `home`, and appends them to `out`.
+    /// Removes the invalidations that a fragment's client has caused for itself, and appends them to `out`. Those of other writers
+    /// have to follow the whole batch: another fragment may have read the key for a later reply.
     #[cold]
-    pub fn move_invalidations(&mut self, home: usize, of: Place, out: &mut Vec<u8>) {
-        self.boxes[home].retain(|push| match push {
+    pub fn move_invalidations(&mut self, fragment: &Fragment, out: &mut Vec<u8>) {
+        self.boxes[usize::from(fragment.home)].retain(|push| match push {
             Push::Invalidation {
                 place,
                 on_behalf_of: None,
                 invalidation,
-                ..
-            } if *place == of => {
+                writer,
+            } if *place == fragment.place && *writer == fragment.caller.client => {
                 out.extend_from_slice(invalidation.bytes(Form::Push));
                 false
             }

@@ -8,7 +8,7 @@ use crate::command::client::Client;
 use crate::command::table::{self, Registered};
 use crate::config::{self, Config};
 use crate::mesh::message::{ClientFilter, CoreMessage};
-use crate::mesh::{Links, Place};
+use crate::mesh::{Fragment, Links, Place};
 use crate::net::{Awaited, Blocking, Connection};
 use crate::observe::Observatory;
 use crate::pubsub::{Outgoing, Topic, Tracker};
@@ -137,6 +137,20 @@ fn a_writer_gets_its_reply_after_other_cores_have_acknowledged_the_invalidations
     clients.outbox.acks.receive(vec![place]);
     clients.exchange_acks(&mut cx);
     assert!(stored(&mut clients, place).output.can_send());
+}
+
+#[test]
+fn only_invalidations_of_its_own_writes_go_between_the_replies_of_a_batch() {
+    let (cx, mut clients) = start();
+    let (mut fragment, mut out) = (Fragment::default(), Vec::new());
+    (fragment.home, fragment.place, fragment.caller.client) = (1, Place::of_token(0), 9);
+    let outbox = &mut clients.outbox;
+    outbox.enqueue(&cx, invalidation_for_other_core(), 1);
+    outbox.move_invalidations(&fragment, &mut out);
+    assert_eq!(out, b"");
+    outbox.enqueue(&cx, invalidation_for_other_core(), 9);
+    outbox.move_invalidations(&fragment, &mut out);
+    assert_eq!(out, b">2\r\n$10\r\ninvalidate\r\n*1\r\n$3\r\nkey\r\n");
 }
 
 #[test]
