@@ -80,6 +80,9 @@ impl Core {
         }
         self.flush_outgoing();
         self.clients.connections.send_dirty(&mut self.cx);
+        // A send that is still in flight when the script ends would delay an invalidation past the reply to its writer.
+        self.cx.ring.turn(None);
+        self.take_completions();
         self.cx.round.depend_on_commit(commit);
     }
 
