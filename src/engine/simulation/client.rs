@@ -75,7 +75,7 @@ fn encode(pipeline: &[Op]) -> Vec<u8> {
 /// An operation that a client has begun to send.
 pub(super) struct Record {
     pub op: Op,
-    /// The index of its pipeline, if that has reached the server in one read.
+    /// The index of its pipeline, if that has reached the server in one read and no script can have let other clients in.
     pub whole_pipeline: Option<usize>,
     /// Times in the history.
     pub sent: u64,
@@ -115,6 +115,8 @@ pub(super) struct Client {
     pub was_congested: bool,
     /// Its output waits for the disk, because of `appendfsync always`.
     pub awaits_fsync: bool,
+    /// The index of the first record of the current pipeline and the time at which it was sent, if it has a script.
+    scripted: Option<(usize, u64)>,
     /// Number of bytes that it has parsed.
     parsed: usize,
     /// For the bytes that it has not parsed: how many had arrived in total, and when.
@@ -198,6 +200,7 @@ impl Client {
             pushes: Vec::new(),
             was_congested: false,
             awaits_fsync: server.syncs_always(),
+            scripted: None,
             parsed: 0,
             arrivals: VecDeque::new(),
         }
@@ -272,9 +275,19 @@ impl Client {
             && !self.is_closed
             && let Some(pipeline) = self.pipelines.pop_front()
         {
-            self.begin(pipeline, history);
+            self.begin(pipeline, history, server.world.state().now_ns);
         }
         let mut state = server.world.state();
+        // Other clients may run after a script of a millisecond, and before one that restarts because a snapshot scans its shard.
+        let may_yield = |(_, sent_ns): &mut (usize, u64)| {
+            state.now_ns >= *sent_ns + 1_000_000 || server.disk.is_rewriting()
+        };
+        if self.waits_for().is_some()
+            && let Some((first, _)) = self.scripted.take_if(may_yield)
+        {
+            let records = self.records.iter_mut().skip(first);
+            records.for_each(|record| record.whole_pipeline = None);
+        }
         let socket = state.sockets.get(self.fd);
         if socket.is_shut_down && !self.is_closed && server.may_close_clients() {
             drop(state);
@@ -302,11 +315,14 @@ impl Client {
         Ok(written + read > 0 || self.bytes_left == 0 && !self.is_closed)
     }
 
-    fn begin(&mut self, pipeline: Vec<Op>, history: &mut History) {
+    fn begin(&mut self, pipeline: Vec<Op>, history: &mut History, now_ns: u64) {
         let bytes = encode(&pipeline);
         let count: usize = pipeline.iter().map(|op| op.requests.len()).sum();
         let is_whole = self.write_max == usize::MAX && bytes.len() < 16384 && count <= 32;
         let (sent, index) = (history.now(), self.records.len());
+        let mut requests = pipeline.iter().flat_map(|op| &op.requests);
+        let has_script = requests.any(|request| matches!(&request[0][..], b"EVAL" | b"FCALL"));
+        self.scripted = has_script.then_some((index, now_ns));
         self.records.extend(pipeline.into_iter().map(|op| Record {
             op,
             whole_pipeline: is_whole.then_some(index),

@@ -434,10 +434,12 @@ impl History {
                 ended.extend(before);
                 let yields = || {
                     nodes.iter().any(|it| {
-                        // A subscriber waits for its own messages within a pipeline.
-                        let subscribes = it.record.op.requests[0][0] == b"SUBSCRIBE"
-                            && it.client == nodes[two[1]].client;
-                        subscribes || pipeline(it) == after && it.record.op.yields
+                        // A client that gets pushes waits for its own within a pipeline.
+                        let request = &it.record.op.requests[0];
+                        let gets_pushes = it.client == nodes[two[1]].client
+                            && (request[0] == b"SUBSCRIBE"
+                                || request[0] == b"CLIENT" && request[1] == b"TRACKING");
+                        gets_pushes || pipeline(it) == after && it.record.op.yields
                     })
                 };
                 if after.is_some_and(|after| ended.contains(&after)) && !yields() {
