@@ -106,8 +106,8 @@ impl Pool {
 
     /// Frees most of what is unused, so that a burst of clients leaves nothing behind.
     pub fn trim(&mut self) {
-        self.fragments.truncate(self.fragments.len() / 4 + 2);
-        self.batches.truncate(self.batches.len() / 4 + 2);
+        self.fragments.truncate(self.fragments.len() / 4);
+        self.batches.truncate(self.batches.len() / 4);
     }
 
     /// Takes back a batch with its fragments.
