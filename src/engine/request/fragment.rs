@@ -110,6 +110,8 @@ impl Core {
         (fragment.published, fragment.blocked) = (published, blocked);
         fragment.client = client.map(|it| it as _);
         if needs_all {
+            let restarted = fragment.ends.len();
+            fragment.requests[restarted].shard = SEVERAL_SHARDS;
             fragment.needs_several = true;
             merge(&mut fragment.shards, &self.cx.everyone());
         }
@@ -178,6 +180,7 @@ impl Execution<'_> {
         let limited = limit.map_or(usize::MAX, |_| fragment.shared_time_requests());
         core.cx.clock.restart(ticks());
         let (mut follows_slow_script, mut is_in_unit) = (false, false);
+        core.cx.scripting.was_slow(); // discards the result of another client's script
         while let Some(request) = requests[..end].get(self.ends.len()) {
             let index = self.ends.len();
             prefetch_spare(&self.out, 256);
@@ -274,7 +277,7 @@ impl Execution<'_> {
         let is_part = |unit: &ExecUnit| !unit.is_whole && unit.requests.contains(&last);
         if !request.is_share() && !fragment.execs.iter().any(is_part) {
             let outbox = &mut core.clients.outbox;
-            outbox.move_invalidations(fragment.home.into(), fragment.place, &mut self.out);
+            outbox.move_invalidations(fragment, &mut self.out);
             self.ends[last] = self.out.len();
         }
     }
