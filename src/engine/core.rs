@@ -70,8 +70,8 @@ pub struct CoreParts {
     pub config: Arc<Config>,
     /// All users.
     pub users: Arc<Users>,
-    /// There are more shards than CPUs.
-    pub is_crowded: bool,
+    /// The number of CPUs that the server may use.
+    pub cpus: usize,
 }
 
 /// A data core: the event loop that connects its parts.
@@ -96,6 +96,8 @@ pub struct Core {
     pub(super) following: Following,
     pub(super) migrations: Migrations,
     pub(super) target_links: TargetLinks,
+    /// The number of CPUs that the server may use.
+    pub(super) cpus: usize,
     /// Unhandled completions, oldest first. A single queue keeps the bytes of each connection in order.
     pub(super) completions: VecDeque<Completion>,
     fresh_completions: Vec<Completion>,
@@ -116,7 +118,8 @@ impl Core {
         );
         cx.config = parts.config;
         let mut core = Core {
-            clients: Clients::new(cx.shards, parts.is_crowded),
+            clients: Clients::new(cx.shards, cx.shards > parts.cpus),
+            cpus: parts.cpus,
             exchange: Exchange::new(parts.senders, parts.receivers),
             popular: Popular::new(cx.index as u64),
             cx,

@@ -259,6 +259,14 @@ impl Fragment {
         first + self.requests[first..].iter().take_while(is_here).count()
     }
 
+    /// How often a sequential fragment changes shards.
+    pub fn hops(&self) -> usize {
+        let shards = self.requests.iter().map(|request| request.shard);
+        let shards = shards.filter(|shard| *shard != ANY_SHARD);
+        let pairs = shards.clone().zip(shards.skip(1));
+        pairs.filter(|(from, to)| from != to).count()
+    }
+
     /// The number of requests up to the last one that is part of a command or EXEC for several shards. They run at one time.
     pub fn shared_time_requests(&self) -> usize {
         let share = self.requests.iter().rposition(FragmentRequest::is_share);

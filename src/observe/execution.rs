@@ -77,6 +77,7 @@ mod tests {
                 "exclusive_cause_cross_shard:8",
                 "exclusive_cause_repeated_slot:6",
                 "exclusive_cause_disk:4",
+                "exclusive_cause_hops:0",
                 "exclusive_cause_idle:2",
                 "requests_local_perc:40.00",
                 "requests_forward_perc:30.00",

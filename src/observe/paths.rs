@@ -41,13 +41,15 @@ pub enum ExclusiveCause {
     RepeatedSlot,
     /// They run one after the other, and each change of shard would wait for the disk.
     Disk,
+    /// They run one after the other, and change shards so often that passing them between cores would cost more.
+    Hops,
     /// The other cores were idle, so borrowing their shards was cheaper than waking them.
     Idle,
 }
 
 impl ExclusiveCause {
     /// The names in INFO and in metrics, in the order of the variants.
-    pub const NAMES: [&str; 4] = ["cross_shard", "repeated_slot", "disk", "idle"];
+    pub const NAMES: [&str; 5] = ["cross_shard", "repeated_slot", "disk", "hops", "idle"];
 }
 
 /// Why a script needs several shards.
@@ -236,7 +238,10 @@ mod tests {
         core.paths.count_script("f", ScriptCause::UndeclaredKeys);
         core.commands[0].cross_shard.add(1);
         let before = PathTotals::of(&observatory);
-        assert_eq!((before.paths, before.causes), ([0, 0, 3, 2], [0, 0, 0, 2]));
+        assert_eq!(
+            (before.paths, before.causes),
+            ([0, 0, 3, 2], [0, 0, 0, 0, 2])
+        );
         core.reset();
         let after = PathTotals::of(&observatory);
         assert_eq!(after, PathTotals::default());

@@ -494,7 +494,7 @@ fn run(
             observatory: observatory.clone(),
             config: config.clone(),
             users: users.clone(),
-            is_crowded: shards > cpus,
+            cpus,
         };
         serving.push(thread.run(move |ring| Core::new(parts, ring).run())?);
     }

@@ -13,7 +13,10 @@ pub type Owners = SmallVec<[u16; 16]>;
 pub type Slots = SmallVec<[Slot; 16]>;
 
 /// This many consecutive requests that can run in parallel are worth a batch of their own.
-const PARALLEL_MIN: usize = 8;
+const PARALLEL_MIN: usize = 24;
+/// The costs of passing a batch to another core and of gathering its shards on one, in key accesses.
+const HOP_COST: usize = 20;
+const GATHER_COST: usize = 60;
 
 /// How a request can be combined with others, from the least to the most demanding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -131,6 +134,13 @@ pub fn revisits_a_slot(needs: &[Need]) -> bool {
     false
 }
 
+/// Whether a sequential batch is faster with all its shards on one core than going from shard to shard. It changes shards `hops`
+/// times, its work is `weight` key accesses, and its shards' cores have `cpus` CPUs.
+pub fn hops_cost_more(hops: usize, weight: usize, cpus: usize) -> bool {
+    // While one core holds the shards, the other CPUs cannot work on them.
+    hops * HOP_COST > (cpus - 1) * weight + GATHER_COST
+}
+
 /// Adds shards to a set.
 #[inline]
 pub fn merge(set: &mut Owners, shards: &[u16]) {
@@ -195,12 +205,14 @@ mod tests {
 
     #[test]
     fn long_parallel_runs_get_their_own_batch_unless_they_share_a_slot() {
-        let run = "P1 P2 P1 P2 P1 P2 P1 P2";
+        let run = ["P1 P2"; PARALLEL_MIN / 2].join(" ");
         let plan = |requests: String| planned(&requests, None);
-        assert_eq!(plan(format!("{run} S3")), Plan::Batch(8, Order::Relaxed));
+        let together = Plan::Batch(PARALLEL_MIN + 1, Order::Sequential);
+        let apart = Plan::Batch(PARALLEL_MIN, Order::Relaxed);
+        assert_eq!(plan(format!("{run} S3")), apart);
         assert_eq!(plan(format!("S3 {run}")), Plan::Batch(1, Order::Sequential));
-        assert_eq!(plan(format!("{run} S2")), Plan::Batch(9, Order::Sequential));
-        assert_eq!(plan(format!("S2 {run}")), Plan::Batch(9, Order::Sequential));
+        assert_eq!(plan(format!("{run} S2")), together);
+        assert_eq!(plan(format!("S2 {run}")), together);
     }
 
     #[test]
@@ -209,7 +221,18 @@ mod tests {
         assert_eq!(planned("O0", split), Plan::Batch(1, Order::Split));
         assert_eq!(planned("S0", split), Plan::Flush);
         assert_eq!(planned("P0", sequential), Plan::Batch(1, Order::Sequential));
-        assert_eq!(planned(&["P0"; 8].join(" "), sequential), Plan::Flush);
+        assert_eq!(
+            planned(&["P0"; PARALLEL_MIN].join(" "), sequential),
+            Plan::Flush
+        );
+    }
+
+    #[test]
+    fn only_many_hops_with_little_work_on_few_cpus_cost_more_than_holding_the_shards() {
+        assert!(hops_cost_more(25, 250, 2));
+        assert!(!hops_cost_more(3, 4, 2));
+        assert!(!hops_cost_more(25, 1250, 2));
+        assert!(!hops_cost_more(44, 250, 8));
     }
 
     #[test]

@@ -295,7 +295,7 @@ mod tests {
             Reading::take(&observatory, 12_000).execution_since(&before),
             json!({
                 "paths": { "local": 3.0, "forward": 0.0, "split": 0.0, "exclusive": 2.0 },
-                "causes": { "cross_shard": 2.0, "repeated_slot": 0.0, "disk": 0.0, "idle": 0.0 },
+                "causes": { "cross_shard": 2.0, "repeated_slot": 0.0, "disk": 0.0, "hops": 0.0, "idle": 0.0 },
                 "commands": [{ "name": "copy", "calls": 1.0, "has_keys": true }],
                 "scripts": [{
                     "name": "new",

@@ -89,11 +89,15 @@ impl Core {
             self.exchange.outstanding(core) == 0
                 && (core == cx.index || cx.links.core(core).parking.is_filled())
         };
+        let cpus = fragment.shards.len().min(self.cpus);
         match () {
             () if fragment.needs_several => Some(ExclusiveCause::CrossShard),
             () if fragment.shards.len() < 2 => None,
             () if revisits => Some(ExclusiveCause::RepeatedSlot),
             () if self.aof.is_always() || cx.gates.notes_reads => Some(ExclusiveCause::Disk),
+            () if plan::hops_cost_more(fragment.hops(), fragment.weight(), cpus) => {
+                Some(ExclusiveCause::Hops)
+            }
             () => {
                 let has_work = !self.completions.is_empty()
                     || self.clients.connections.ready() > 0

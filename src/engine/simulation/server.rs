@@ -97,7 +97,7 @@ impl Server {
                 observatory: observatory.clone(),
                 config: config.clone(),
                 users: users.clone(),
-                is_crowded: false,
+                cpus: shards,
             };
             world.spawn(index, move || Core::new(parts, Ring::simulated()).run());
         }

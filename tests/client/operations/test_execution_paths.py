@@ -11,7 +11,7 @@ from web_kit import Site
 pytestmark = pytest.mark.min_shards(2)
 
 PATHS = ("local", "forward", "split", "exclusive")
-CAUSES = ("cross_shard", "repeated_slot", "disk", "idle")
+CAUSES = ("cross_shard", "repeated_slot", "disk", "hops", "idle")
 FIELDS = [*(f"requests_{path}" for path in PATHS), *(f"exclusive_cause_{cause}" for cause in CAUSES), *(f"requests_{path}_perc" for path in PATHS)]
 # With these, the path of a request does not depend on which cores are asleep or busy.
 STEADY = ("--borrow", "no", "--move-clients", "no")
@@ -176,6 +176,26 @@ def test_a_sequential_pipeline_reports_why_it_is_exclusive(servers, keys, cause,
         fields = execution(client)
         assert fields["requests_exclusive"] == sum(fields[f"exclusive_cause_{one}"] for one in CAUSES)
         assert (fields["exclusive_cause_cross_shard"], listed(fields, "script")) == (0, {})
+
+
+def test_a_sequential_pipeline_that_keeps_changing_shards_is_exclusive(client, keys):
+    tags = (f"{{{tag}}}" for tag in itertools.count())
+    by_shard = [[], []]
+    while min(map(len, by_shard)) < 12:
+        tag = next(tags)
+        shard = binascii.crc_hqx(tag[1:-1].encode(), 0) % 16384 % len(keys)
+        if shard < 2:
+            by_shard[shard].append(tag)
+    requests = [("EVAL", COMPUTED_KEY, 1, tag) for pair in zip(*by_shard) for tag in pair]
+    # A run that the machine has delayed counts as more work.
+    wait_until(lambda: client.pipeline(requests) and execution(client)["exclusive_cause_hops"] > 0, 20, "the cause hops")
+
+
+def test_a_transaction_with_ping_echo_and_time_is_split(client, keys):
+    client.must("CONFIG", "RESETSTAT")
+    replies = client.transaction([("SET", keys[0], 1), ("PING",), ("INCR", keys[1]), ("ECHO", "a"), ("TIME",)])
+    assert (replies[:4], len(replies[4])) == ([b"OK", b"PONG", 1, b"a"], 2)
+    assert execution(client)["requests_exclusive"] == 0
 
 
 def test_resetstat_resets_the_section(client, keys):
