@@ -15,7 +15,7 @@ pub type Slots = SmallVec<[Slot; 16]>;
 /// This many consecutive requests that can run in parallel are worth a batch of their own.
 const PARALLEL_MIN: usize = 24;
 /// The costs of passing a batch to another core and of gathering its shards on one, in key accesses.
-const HOP_COST: usize = 20;
+const HOP_COST: usize = 8;
 const GATHER_COST: usize = 60;
 
 /// How a request can be combined with others, from the least to the most demanding.
@@ -229,10 +229,10 @@ mod tests {
 
     #[test]
     fn only_many_hops_with_little_work_on_few_cpus_cost_more_than_holding_the_shards() {
-        assert!(hops_cost_more(25, 250, 2));
+        assert!(hops_cost_more(25, 100, 2));
         assert!(!hops_cost_more(3, 4, 2));
-        assert!(!hops_cost_more(25, 1250, 2));
-        assert!(!hops_cost_more(44, 250, 8));
+        assert!(!hops_cost_more(25, 250, 2));
+        assert!(!hops_cost_more(44, 100, 8));
     }
 
     #[test]

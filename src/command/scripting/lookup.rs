@@ -158,9 +158,11 @@ fn for_request(mut known: Known, args: &Args<'_>) -> Known {
     known
 }
 
-/// Whether the key has a complete, non-empty hash tag, so that no suffix can change its slot.
+/// Whether the key has a complete, non-empty hash tag, so that no suffix can change its slot. `string.format` may cut a key at a
+/// zero byte, so one with such a byte does not count.
 fn has_hash_tag(key: &[u8]) -> bool {
     memchr::memchr(b'{', key)
+        .filter(|_| !key.contains(&0))
         .and_then(|open| memchr::memchr(b'}', &key[open + 1..]))
         .is_some_and(|length| length > 0)
 }

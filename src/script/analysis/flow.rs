@@ -180,6 +180,9 @@ impl<'a, 'b> Analysis<'a, 'b> {
             (Value::Builtin(Builtin::Module(reader)), Value::Text(name)) if name == reader => {
                 Value::Builtin(Builtin::Reader)
             }
+            (Value::Builtin(Builtin::Strings) | Value::Text(_), Value::Text(b"format")) => {
+                Value::Builtin(Builtin::Format)
+            }
             (Value::Table(_) | Value::Tables(_), _) => return self.element(table, key),
             _ => {
                 self.escaped.push(table);
@@ -218,6 +221,7 @@ impl<'a, 'b> Analysis<'a, 'b> {
             b"unpack" | b"next" | b"rawget" => Value::Builtin(Builtin::Unpack),
             b"type" => Value::Builtin(Builtin::Reader),
             b"table" => Value::Builtin(Builtin::Module(b"concat")),
+            b"string" => Value::Builtin(Builtin::Strings),
             b"cjson" => Value::Builtin(Builtin::Module(b"encode")),
             b"cmsgpack" => Value::Builtin(Builtin::Module(b"pack")),
             b"setmetatable" | b"getmetatable" => {
@@ -363,9 +367,8 @@ impl<'a, 'b> Analysis<'a, 'b> {
             Op::Arithmetic => self.escape([b, c].map(operand)).map(|()| Value::Data)?,
             Op::Concat => {
                 self.escape((b..=c).map(operand))?;
-                // A prefix without an opening brace leaves the hash tag of what follows.
                 let is_neutral =
-                    |it: &Value<'_>| matches!(it, Value::Text(text) if !text.contains(&b'{'));
+                    |it: &Value<'_>| matches!(it, Value::Text(text) if keeps_tag(text));
                 let first = (b..=c).filter_map(operand).find(|it| !is_neutral(it));
                 registers.overwrite(b..=c)?;
                 let key = first.filter(|it| it.is_key());
@@ -466,7 +469,13 @@ impl<'a, 'b> Analysis<'a, 'b> {
                 registers.set(a + 1, table, &mut self.escaped)?;
                 Value::Builtin(Builtin::Iterator)
             }
-            [Value::Builtin(Builtin::Reader), ..] => Value::Data,
+            [
+                Value::Builtin(Builtin::Format),
+                Value::Text(format),
+                key,
+                ..,
+            ] if key.is_key() && begins_with_argument(format) => Value::Tagged(key.arguments()),
+            [Value::Builtin(Builtin::Reader | Builtin::Format), ..] => Value::Data,
             [Value::Builtin(Builtin::Unpack), table, ..] => {
                 let element = self.index(table, Value::Data)?;
                 self.escaped.push(element);
@@ -529,6 +538,17 @@ impl<'a, 'b> Analysis<'a, 'b> {
         }
         Scope::Tagged
     }
+}
+
+/// Whether a prefix leaves the hash tag of what follows. `string.format` may end an argument at a zero byte.
+fn keeps_tag(prefix: &[u8]) -> bool {
+    !prefix.contains(&b'{') && !prefix.contains(&0)
+}
+
+/// Whether the result of `string.format` has the hash tag of its first argument.
+fn begins_with_argument(format: &[u8]) -> bool {
+    memchr::memchr(b'%', format)
+        .is_some_and(|at| format[at..].starts_with(b"%s") && keeps_tag(&format[..at]))
 }
 
 /// The values of `count` registers from A on. With B = 0 they instead end with the first of the multiple results of the

@@ -92,6 +92,13 @@ fn a_script_that_can_reach_another_key_is_not_confined() {
         "local all = KEYS[1] and ARGV or {} all[1] = 'other' redis.call('get', ARGV[1])",
         "local p = ARGV[1] local function set() p = 'other' end set() redis.call('get', p)",
         "redis.call('get', (KEYS[9] or '') .. 'x')",
+        "redis.call('get', string.format('{a}:%s', KEYS[1]))",
+        "redis.call('get', string.format('%.1s:%s', KEYS[1], KEYS[1]))",
+        "redis.call('get', string.format('%s:%s', '{a}', KEYS[1]))",
+        "redis.call('get', string.format('%%s', KEYS[1]))",
+        "redis.call('get', string.format('%s', '\\0' .. KEYS[1]))",
+        "redis.call('get', string.rep('%s', KEYS[1]))",
+        "local string = {format = function() return 'x' end} redis.call('get', string.format('%s', KEYS[1]))",
         "redis.call('get', (KEYS[1] .. 'x'):sub(2))",
         "redis.call('get', KEYS[1] .. setmetatable({}, {__concat = function() return 'other' end}))",
         "local function get(key) redis.call('get', key) end get(KEYS[1]) get('other')",
@@ -186,6 +193,14 @@ fn a_script_may_take_a_key_prefix_from_its_arguments() {
             0b10,
         ),
         ("redis.call('get', ARGV[32])", 1 << 31),
+        (
+            "redis.call('get', string.format('%s:%d', ARGV[2], 7))",
+            0b10,
+        ),
+        (
+            "redis.call('get', ('rate:%s:%s'):format(KEYS[1], ARGV[1]))",
+            0,
+        ),
         ("redis.call('get', ARGV[1] or ARGV[3] or KEYS[1])", 0b101),
         (
             "local function add(p, id) redis.call('set', p .. ':' .. id, ARGV[1]) end add(ARGV[3], 7)",

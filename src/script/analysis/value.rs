@@ -26,6 +26,9 @@ pub(super) enum Builtin {
     Unpack,
     /// It returns no part of a table.
     Reader,
+    /// The module `string`, and its function `format`.
+    Strings,
+    Format,
     /// A module whose function of this name is a `Reader`.
     Module(&'static [u8]),
 }

@@ -16,7 +16,7 @@ FIELDS = [*(f"requests_{path}" for path in PATHS), *(f"exclusive_cause_{cause}" 
 # With these, the path of a request does not depend on which cores are asleep or busy.
 STEADY = ("--borrow", "no", "--move-clients", "no")
 RUNS = 5
-COMPUTED_KEY = "return redis.call('incr', string.format('%s:count', KEYS[1]))"
+COMPUTED_KEY = "return redis.call('incr', table.concat({KEYS[1], 'count'}, ':'))"
 UNDECLARED_KEY = "return redis.call('incr', ARGV[1])"
 TWO_KEYS = "redis.call('incr', KEYS[1]) return redis.call('incr', KEYS[2])"
 LIBRARY = """#!lua name=counting
@@ -178,17 +178,15 @@ def test_a_sequential_pipeline_reports_why_it_is_exclusive(servers, keys, cause,
         assert (fields["exclusive_cause_cross_shard"], listed(fields, "script")) == (0, {})
 
 
-def test_a_sequential_pipeline_that_keeps_changing_shards_is_exclusive(client, keys):
-    tags = (f"{{{tag}}}" for tag in itertools.count())
-    by_shard = [[], []]
-    while min(map(len, by_shard)) < 12:
-        tag = next(tags)
-        shard = binascii.crc_hqx(tag[1:-1].encode(), 0) % 16384 % len(keys)
-        if shard < 2:
-            by_shard[shard].append(tag)
-    requests = [("EVAL", COMPUTED_KEY, 1, tag) for pair in zip(*by_shard) for tag in pair]
-    # A run that the machine has delayed counts as more work.
-    wait_until(lambda: client.pipeline(requests) and execution(client)["exclusive_cause_hops"] > 0, 20, "the cause hops")
+def test_a_sequential_pipeline_of_cheap_commands_that_keeps_changing_shards_is_exclusive(servers):
+    def tags_on(shard):
+        slots = {binascii.crc_hqx(b"%d" % tag, 0) % 16384: f"{{{tag}}}" for tag in range(200)}
+        return [tag for slot, tag in slots.items() if slot % 2 == shard][:15]
+
+    requests = [("LPUSH", tag, 1) for pair in zip(tags_on(0), tags_on(1)) for tag in pair]
+    with servers.slotwise(*STEADY, "--notify-keyspace-events", "El", shards=2) as server, server.client() as client, server.client() as subscriber:
+        subscriber.call("SUBSCRIBE", "__keyevent@0__:lpush")
+        wait_until(lambda: client.pipeline(requests) and execution(client)["exclusive_cause_hops"] > 0, 20, "the cause hops")
 
 
 def test_a_transaction_with_ping_echo_and_time_is_split(client, keys):
@@ -253,6 +251,12 @@ def test_pipelined_scripts_with_a_tagged_prefix_run_in_parallel(client, keys):
     # A run that the machine has delayed counts as slow, and makes the next ones sequential.
     wait_until(lambda: client.pipeline(requests) == [1, 1] and execution(client)["requests_split"] > 0, 10, "a split pipeline")
     assert execution(client)["requests_exclusive"] == 0
+
+
+def test_a_formatted_key_that_loses_its_tag_at_a_zero_byte_still_reaches_its_shard(client, keys):
+    script = "return redis.call('incr', string.format('%s:count', KEYS[1]))"
+    requests = [("EVAL", script, 1, f"a\0{key}") for key in keys] * 2
+    assert [client.must(*request) for request in requests] == list(range(1, len(requests) + 1))
 
 
 def test_a_prefix_with_another_tag_still_reaches_its_shard(client, keys):
