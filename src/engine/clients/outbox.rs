@@ -89,22 +89,30 @@ impl Outbox {
         self.of_script.is_some()
     }
 
-    /// Removes the invalidations that a fragment's client has caused for itself, and appends them to `out`. Those of other writers
-    /// have to follow the whole batch: another fragment may have read the key for a later reply.
+    /// The number of messages that are queued for a core.
+    pub fn queued_for(&self, core: u16) -> usize {
+        self.boxes[usize::from(core)].len()
+    }
+
+    /// Removes the invalidations for a fragment's client, and appends them to `out`. The `earlier` messages were queued before the
+    /// fragment began to run. They have to follow the whole batch, because another fragment may have read their keys for a later reply.
     #[cold]
-    pub fn move_invalidations(&mut self, fragment: &Fragment, out: &mut Vec<u8>) {
-        self.boxes[usize::from(fragment.home)].retain(|push| match push {
+    pub fn move_invalidations(&mut self, fragment: &Fragment, earlier: usize, out: &mut Vec<u8>) {
+        let queue = &mut self.boxes[usize::from(fragment.home)];
+        let mut recent = queue.split_off(earlier.min(queue.len()));
+        recent.retain(|push| match push {
             Push::Invalidation {
                 place,
                 on_behalf_of: None,
                 invalidation,
-                writer,
-            } if *place == fragment.place && *writer == fragment.caller.client => {
+                ..
+            } if *place == fragment.place => {
                 out.extend_from_slice(invalidation.bytes(Form::Push));
                 false
             }
             _ => true,
         });
+        queue.append(&mut recent);
     }
 
     /// Queues a message of a pipelined PUBLISH by `client`.

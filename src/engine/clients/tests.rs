@@ -140,16 +140,16 @@ fn a_writer_gets_its_reply_after_other_cores_have_acknowledged_the_invalidations
 }
 
 #[test]
-fn only_invalidations_of_its_own_writes_go_between_the_replies_of_a_batch() {
+fn only_invalidations_that_a_fragment_has_caused_go_between_its_replies() {
     let (cx, mut clients) = start();
     let (mut fragment, mut out) = (Fragment::default(), Vec::new());
-    (fragment.home, fragment.place, fragment.caller.client) = (1, Place::of_token(0), 9);
+    (fragment.home, fragment.place) = (1, Place::of_token(0));
     let outbox = &mut clients.outbox;
     outbox.enqueue(&cx, invalidation_for_other_core(), 1);
-    outbox.move_invalidations(&fragment, &mut out);
-    assert_eq!(out, b"");
+    let earlier = outbox.queued_for(1);
     outbox.enqueue(&cx, invalidation_for_other_core(), 9);
-    outbox.move_invalidations(&fragment, &mut out);
+    outbox.move_invalidations(&fragment, earlier, &mut out);
+    assert_eq!(outbox.queued_for(1), 1);
     assert_eq!(out, b">2\r\n$10\r\ninvalidate\r\n*1\r\n$3\r\nkey\r\n");
 }
 

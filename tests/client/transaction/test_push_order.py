@@ -105,6 +105,20 @@ def test_an_own_invalidation_follows_earlier_replies_and_precedes_later_ones(ser
                 assert_push_beside_its_cause(client, earlier, WRITES[write](key, unread_key(key)), later, invalidation(key))
 
 
+def test_a_key_that_leaves_a_full_tracking_table_is_invalidated_after_the_reply_that_read_it(servers):
+    commands = [("SET", "{a}1", 2), ("MGET", "{c}0", "{b}0"), ("GET", "{d}0"), ("MGET", "{b}1", "{d}1")]
+    read_at = {key.encode(): index for index, command in enumerate(commands[1:], 1) for key in command[1:]}
+    with servers.slotwise("--tracking-table-max-keys", "4", shards=16) as server, server.client() as writer:
+        for _ in range(10):
+            with tracking_client(server) as client:
+                send_all(client, commands)
+                _, pushes = receive(client, len(commands))
+                writer.must("MSET", *(word for key in read_at for word in (key, 1)))
+                send_all(client, [("PING",)])
+                pushes += [(len(commands), push) for _, push in receive(client, 1)[1]]
+            assert {key for position, (_, keys) in pushes for key in keys if position > read_at[key]} == set(read_at)
+
+
 def test_each_own_write_of_a_pipeline_invalidates_the_read_before_it(server):
     keys = KEYS * 10
     with tracking_client(server) as client:
