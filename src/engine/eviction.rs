@@ -255,7 +255,7 @@ impl Memory {
         let excess = used.saturating_sub(limit);
         self.room = match excess {
             1.. if is_paused => Room::Enough, // as in Redis: a paused server evicts nothing and refuses nothing for it
-            1.. if cx.observatory.sum(|core| core.evictable.get()) == 0 => Room::Nothing,
+            1.. if !may_have_victims(cx) => Room::Nothing,
             _ => self.tolerance.admit(excess),
         };
         let unchecked = limit
@@ -353,6 +353,13 @@ impl Memory {
             clients.wake_up(cx, connection, Awaited::Memory);
         }
     }
+}
+
+/// Whether some shard has keys to evict, or has not yet counted them under the current policy.
+fn may_have_victims(cx: &Context) -> bool {
+    let policy = cx.config.maxmemory_policy as u64;
+    let mut shards = cx.observatory.cores().iter().take(cx.shards);
+    shards.any(|core| core.evictable_policy.get() != policy || core.evictable.get() > 0)
 }
 
 /// How long eviction may take at a time, by `maxmemory-eviction-tenacity`, in nanoseconds.

@@ -333,6 +333,8 @@ core_counters! {
     blocking_keys_gone,
     /// Keys that `maxmemory-policy` may evict, and values still being freed (a gauge).
     evictable,
+    /// The `maxmemory-policy` under which they were counted.
+    evictable_policy,
     /// How suitable for eviction the best known key of this shard is, zero when none is known (a gauge): `shard/evict.rs`.
     evict_score,
     /// Milliseconds for which memory stayed over `maxmemory`, as this core saw it.
@@ -384,6 +386,7 @@ impl CoreCounters {
             &self.blocking_keys,
             &self.blocking_keys_gone,
             &self.evictable,
+            &self.evictable_policy,
             &self.evict_score,
             &self.eviction_exceeding_since_ms,
         ]

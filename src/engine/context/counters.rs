@@ -180,6 +180,8 @@ impl Context {
         counters
             .evictable
             .set((shard.evictable() + freed_later) as u64);
+        let policy = shard.config.maxmemory_policy;
+        counters.evictable_policy.set(policy as u64);
         counters.publish_keyspace(&shard.keyspace);
     }
 }

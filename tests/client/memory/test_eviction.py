@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 import support
+from process_kit import repeating
 from support import ErrorReply
 
 pytestmark = pytest.mark.shards(4, soak=(1,))
@@ -141,6 +142,22 @@ def test_volatile_policies_spare_keys_without_a_ttl_and_then_answer_oom(servers,
         assert write(client, [("SET", f"more:{n}", value) for n in range(30000 // scale)], refusals=True) > 1000 // scale
         assert alive(client, stays) == len(stays), "a lasting key has gone"
         assert alive(client, goes) == 0, "refused with keys left to evict"
+
+
+def test_turning_eviction_on_under_cross_shard_load_refuses_nothing(servers):
+    copies = [("COPY", f"a{n}", f"b{n * 7 % 200}", "REPLACE") for n in range(200)]
+    with servers.slotwise(shards=16) as server, server.client() as client:
+        writers = [server.client() for _ in range(4)]
+        write(client, [("SET", f"a{n}", n) for n in range(200)])
+        with repeating(lambda thread, _: write(writers[thread], copies), len(writers)) as turns:
+            for _ in range(5):
+                client.must("CONFIG", "SET", "maxmemory", 0, "maxmemory-policy", "noeviction")
+                write(client, [("SET", f"volatile:{n}", b"v" * 16_000, "EX", 10000) for n in range(1000)])
+                client.must("CONFIG", "SET", "maxmemory-policy", "volatile-lru", "maxmemory", used(client) - 4 * MIB)
+                support.wait_until(lambda goal=turns() + 2: turns() >= goal, 20, "more copies")
+        assert int(info(client, "evicted_keys")) > 0
+        for writer in writers:
+            writer.close()
 
 
 def test_noeviction_answers_oom_only_to_commands_that_need_memory_also_in_transactions(servers):
