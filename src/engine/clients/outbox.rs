@@ -32,6 +32,8 @@ const BACKLOG_MAX: usize = 64 << 20;
 pub(crate) struct Outbox {
     /// Messages for each core.
     boxes: Vec<Vec<Push>>,
+    /// The lengths of the boxes when the running EXEC began. Empty if no earlier message can leave without those of the EXEC.
+    before_exec: Vec<usize>,
     /// Some message in the boxes goes to several cores.
     spread: bool,
     /// This core's inbox holds messages that it has sent itself.
@@ -87,6 +89,16 @@ impl Outbox {
     /// Whether the messages of a running script or EXEC are being kept.
     pub fn is_buffering(&self) -> bool {
         self.of_script.is_some()
+    }
+
+    /// Notes that the next messages belong to an EXEC.
+    #[inline]
+    pub fn begin_exec(&mut self) {
+        self.before_exec.clear();
+        // Requests for acknowledgements must not overtake the keys that wait to be broadcast.
+        if self.due && self.broadcast.is_empty() {
+            self.before_exec.extend(self.boxes.iter().map(Vec::len));
+        }
     }
 
     /// The number of messages that are queued for a core.
@@ -270,6 +282,34 @@ impl Clients {
         if on_shard | self.outbox.choked || self.has_pushes() {
             self.flush_pushes_due(cx);
         }
+    }
+
+    /// Sends the messages from before the running EXEC, and keeps those of the EXEC itself.
+    #[cold]
+    pub fn flush_pushes_before_exec(&mut self, cx: &mut Context) {
+        let lengths = std::mem::take(&mut self.outbox.before_exec);
+        if lengths.is_empty() {
+            return;
+        }
+        let split =
+            |(queue, length): (&mut Vec<Push>, usize)| queue.split_off(length.min(queue.len()));
+        let kept: Vec<_> = self
+            .outbox
+            .boxes
+            .iter_mut()
+            .zip(lengths)
+            .map(split)
+            .collect();
+        let (broadcast, spread) = (
+            std::mem::take(&mut self.outbox.broadcast),
+            self.outbox.spread,
+        );
+        self.flush_pushes_due(cx);
+        for (queue, kept) in self.outbox.boxes.iter_mut().zip(kept) {
+            queue.extend(kept);
+        }
+        self.outbox.broadcast.extend(broadcast);
+        (self.outbox.spread, self.outbox.due) = (spread, true);
     }
 
     #[cold]

@@ -382,6 +382,7 @@ impl Execution<'_> {
         // The undo log would have to copy what a snapshot is scanning.
         self.needs_all = may_retry && self.held.iter().any(|shard| shard.walk().is_some());
         let has_begun = begin_unit_on(self.held);
+        core.clients.outbox.begin_exec();
         if may_retry {
             core.clients.outbox.begin_attempt(self.held, true);
         }

@@ -277,6 +277,7 @@ impl Core {
         if connection.client.primary {
             replay_held(&mut exec.held, true);
         }
+        self.clients.outbox.begin_exec();
         if !exec.started {
             exec.started = true;
             exec.muted = matches!(

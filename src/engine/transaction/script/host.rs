@@ -108,8 +108,13 @@ impl ScriptHost<'_> {
     fn run_turn(&mut self) {
         self.core.aof.flush_all(&mut self.core.cx, self.held);
         let messages = self.core.clients.outbox.buffer_script(None);
-        if !self.request.caller.deny_blocking {
-            self.core.clients.flush_pushes(&mut self.core.cx); // those of earlier requests, which get their replies now; not those of a half EXEC
+        // Earlier requests get their replies now, so their messages have to leave first.
+        match self.request.caller.deny_blocking {
+            true => self
+                .core
+                .clients
+                .flush_pushes_before_exec(&mut self.core.cx),
+            false => self.core.clients.flush_pushes(&mut self.core.cx),
         }
         self.core.busy_turn(self.held);
         self.core.clients.outbox.buffer_script(messages);
