@@ -12,9 +12,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use crate::mesh::Place;
 use crate::mesh::control_message::ControlMessage;
 use crate::mesh::message::{BusMessage, CoreMessage, Push};
-use crate::mesh::{Fragment, Place};
 use crate::net::Connection;
 use crate::pubsub::{Form, Group, Invalidation, Message, Outgoing, Publication, Topic, Tracker};
 use crate::resp::Reply;
@@ -34,6 +34,8 @@ pub(crate) struct Outbox {
     boxes: Vec<Vec<Push>>,
     /// The lengths of the boxes when the running EXEC began. Empty if no earlier message can leave without those of the EXEC.
     before_exec: Vec<usize>,
+    /// The home core of the running fragment, and the number of messages in its box that are older.
+    before_fragment: (usize, usize),
     /// Some message in the boxes goes to several cores.
     spread: bool,
     /// This core's inbox holds messages that it has sent itself.
@@ -101,24 +103,33 @@ impl Outbox {
         }
     }
 
-    /// The number of messages that are queued for a core.
-    pub fn queued_for(&self, core: u16) -> usize {
-        self.boxes[usize::from(core)].len()
+    /// Notes that the next messages belong to a fragment whose client is served by core `home`.
+    pub fn begin_fragment(&mut self, home: u16) {
+        self.before_fragment = (home.into(), self.boxes[usize::from(home)].len());
     }
 
-    /// Removes the invalidations for a fragment's client, and appends them to `out`. The `earlier` messages were queued before the
-    /// fragment began to run. They have to follow the whole batch, because another fragment may have read their keys for a later reply.
+    /// Takes the messages for a core.
+    fn take_box(&mut self, core: usize) -> Vec<Push> {
+        if self.before_fragment.0 == core {
+            self.before_fragment.1 = 0;
+        }
+        std::mem::take(&mut self.boxes[core])
+    }
+
+    /// Removes the invalidations that the running fragment has caused for its client, and appends them to `out`. Earlier ones have
+    /// to follow the whole batch, because another fragment may have read their keys for a later reply.
     #[cold]
-    pub fn move_invalidations(&mut self, fragment: &Fragment, earlier: usize, out: &mut Vec<u8>) {
-        let queue = &mut self.boxes[usize::from(fragment.home)];
-        let mut recent = queue.split_off(earlier.min(queue.len()));
+    pub fn move_invalidations(&mut self, of: Place, out: &mut Vec<u8>) {
+        let (home, earlier) = self.before_fragment;
+        let queue = &mut self.boxes[home];
+        let mut recent = queue.split_off(earlier);
         recent.retain(|push| match push {
             Push::Invalidation {
                 place,
                 on_behalf_of: None,
                 invalidation,
                 ..
-            } if *place == fragment.place => {
+            } if *place == of => {
                 out.extend_from_slice(invalidation.bytes(Form::Push));
                 false
             }
@@ -339,7 +350,7 @@ impl Clients {
                 if self.outbox.boxes[core].is_empty() {
                     continue;
                 }
-                let pushes = std::mem::take(&mut self.outbox.boxes[core]);
+                let pushes = self.outbox.take_box(core);
                 let bytes = pushes.iter().map(Push::size).sum();
                 let link = links.core(core);
                 let before = link.push_backlog.fetch_add(bytes, Ordering::Relaxed);
@@ -367,7 +378,7 @@ impl Clients {
     /// Delivers this core's messages to its own clients. `current` is the connection that is being served.
     fn deliver_own(&mut self, cx: &mut Context, current: &mut Option<&mut Connection>) {
         let own = cx.index;
-        for push in std::mem::take(&mut self.outbox.boxes[own]) {
+        for push in self.outbox.take_box(own) {
             self.deliver(cx, push, current);
         }
     }

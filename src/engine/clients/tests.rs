@@ -8,7 +8,7 @@ use crate::command::client::Client;
 use crate::command::table::{self, Registered};
 use crate::config::{self, Config};
 use crate::mesh::message::{ClientFilter, CoreMessage};
-use crate::mesh::{Fragment, Links, Place};
+use crate::mesh::{Links, Place};
 use crate::net::{Awaited, Blocking, Connection};
 use crate::observe::Observatory;
 use crate::pubsub::{Outgoing, Topic, Tracker};
@@ -142,14 +142,11 @@ fn a_writer_gets_its_reply_after_other_cores_have_acknowledged_the_invalidations
 #[test]
 fn only_invalidations_that_a_fragment_has_caused_go_between_its_replies() {
     let (cx, mut clients) = start();
-    let (mut fragment, mut out) = (Fragment::default(), Vec::new());
-    (fragment.home, fragment.place) = (1, Place::of_token(0));
-    let outbox = &mut clients.outbox;
+    let (outbox, mut out) = (&mut clients.outbox, Vec::new());
     outbox.enqueue(&cx, invalidation_for_other_core(), 1);
-    let earlier = outbox.queued_for(1);
+    outbox.begin_fragment(1);
     outbox.enqueue(&cx, invalidation_for_other_core(), 9);
-    outbox.move_invalidations(&fragment, earlier, &mut out);
-    assert_eq!(outbox.queued_for(1), 1);
+    outbox.move_invalidations(Place::of_token(0), &mut out);
     assert_eq!(out, b">2\r\n$10\r\ninvalidate\r\n*1\r\n$3\r\nkey\r\n");
 }
 

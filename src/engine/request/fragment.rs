@@ -180,7 +180,9 @@ impl Execution<'_> {
         let limited = limit.map_or(usize::MAX, |_| fragment.shared_time_requests());
         core.cx.clock.restart(ticks());
         let (mut follows_slow_script, mut is_in_unit) = (false, false);
-        let earlier_pushes = core.clients.outbox.queued_for(fragment.home);
+        if fragment.is_tracked {
+            core.clients.outbox.begin_fragment(fragment.home);
+        }
         core.cx.scripting.was_slow(); // discards the result of another client's script
         while let Some(request) = requests[..end].get(self.ends.len()) {
             let index = self.ends.len();
@@ -238,7 +240,7 @@ impl Execution<'_> {
                 self.lent.append(&mut shard.lent);
             }
             if fragment.is_tracked {
-                self.append_invalidations(core, request, earlier_pushes);
+                self.append_invalidations(core, request);
             }
             if self.is_over_budget || self.out.len() + self.lent_bytes > fragment.reply_budget {
                 // The client will be closed. Its writes still run, because those on other shards may have.
@@ -273,12 +275,12 @@ impl Execution<'_> {
 
     /// Puts the invalidations that a request has caused for its own client behind its reply.
     #[cold]
-    fn append_invalidations(&mut self, core: &mut Core, request: &FragmentRequest, earlier: usize) {
+    fn append_invalidations(&mut self, core: &mut Core, request: &FragmentRequest) {
         let (fragment, last) = (self.fragment, self.ends.len() - 1);
         let is_part = |unit: &ExecUnit| !unit.is_whole && unit.requests.contains(&last);
         if !request.is_share() && !fragment.execs.iter().any(is_part) {
             let outbox = &mut core.clients.outbox;
-            outbox.move_invalidations(fragment, earlier, &mut self.out);
+            outbox.move_invalidations(fragment.place, &mut self.out);
             self.ends[last] = self.out.len();
         }
     }
