@@ -154,7 +154,8 @@ def test_turning_eviction_on_under_cross_shard_load_refuses_nothing(servers):
                 client.must("CONFIG", "SET", "maxmemory", 0, "maxmemory-policy", "noeviction")
                 write(client, [("SET", f"volatile:{n}", b"v" * 16_000, "EX", 10000) for n in range(1000)])
                 client.must("CONFIG", "SET", "maxmemory-policy", "volatile-lru", "maxmemory", used(client) - 4 * MIB)
-                support.wait_until(lambda goal=turns() + 2: turns() >= goal, 20, "more copies")
+                goal = turns() + 2
+                support.wait_until(lambda goal=goal: turns() >= goal, 20, "more copies")
         assert int(info(client, "evicted_keys")) > 0
         for writer in writers:
             writer.close()
