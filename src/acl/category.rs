@@ -47,6 +47,18 @@ bits! {
         TRANSACTION = 19, "transaction";
         /// Scripts and functions.
         SCRIPTING = 20, "scripting";
+        /// `BF.*`.
+        BLOOM = 21, "bloom";
+        /// `CF.*`.
+        CUCKOO = 22, "cuckoo";
+        /// `CMS.*`.
+        CMS = 23, "cms";
+        /// `TOPK.*`.
+        TOPK = 24, "topk";
+        /// `TDIGEST.*`.
+        TDIGEST = 25, "tdigest";
+        /// `JSON.*`.
+        JSON = 26, "json";
     }
 }
 

@@ -18,7 +18,7 @@ use crate::base::bytes;
 /// The longest run of literal bytes.
 const LITERALS_MAX: usize = 32;
 /// How far back a copy may reach.
-const DISTANCE_MAX: usize = 1 << 13;
+pub const DISTANCE_MAX: usize = 1 << 13;
 /// The longest copy.
 const COPY_MAX: usize = 264;
 /// The shortest copy that saves anything.
@@ -45,30 +45,40 @@ pub fn decompress(input: &[u8], len: usize) -> Result<Vec<u8>, LzfError> {
         return Err(LzfError::WrongLength);
     }
     let mut out = Vec::with_capacity(len);
+    if decompress_some(input, &mut out, len)? < input.len() {
+        return Err(LzfError::Truncated);
+    }
+    if out.len() == len {
+        Ok(out)
+    } else {
+        Err(LzfError::WrongLength)
+    }
+}
+
+/// Decompresses the complete runs and copies at the start of `input`, and returns the number of bytes consumed. `out` must end
+/// with the last [`DISTANCE_MAX`] bytes of earlier output, and may grow to `len_max`.
+pub fn decompress_some(input: &[u8], out: &mut Vec<u8>, len_max: usize) -> Result<usize, LzfError> {
     let mut rest = input;
     while let Some((&control, after)) = rest.split_first() {
         let control = usize::from(control);
         if control < LITERALS_MAX {
-            let (literals, after) = after
-                .split_at_checked(control + 1)
-                .ok_or(LzfError::Truncated)?;
-            if out.len() + literals.len() > len {
+            let Some((literals, after)) = after.split_at_checked(control + 1) else {
+                break;
+            };
+            if out.len() + literals.len() > len_max {
                 return Err(LzfError::WrongLength);
             }
             out.extend_from_slice(literals);
             rest = after;
             continue;
         }
-        let (count, operands) = match control >> 5 {
-            7 => {
-                let (&more, after) = after.split_first().ok_or(LzfError::Truncated)?;
-                (usize::from(more) + 9, after)
-            }
-            count => (count + 2, after),
+        let (count, low, after) = match (control >> 5, after) {
+            (7, [more, low, after @ ..]) => (usize::from(*more) + 9, *low, after),
+            (count @ ..7, [low, after @ ..]) => (count + 2, *low, after),
+            _ => break,
         };
-        let (&low, after) = operands.split_first().ok_or(LzfError::Truncated)?;
         let distance = ((control & 0x1f) << 8 | usize::from(low)) + 1;
-        if out.len() + count > len {
+        if out.len() + count > len_max {
             return Err(LzfError::WrongLength);
         }
         let from = out
@@ -83,11 +93,7 @@ pub fn decompress(input: &[u8], len: usize) -> Result<Vec<u8>, LzfError> {
         }
         rest = after;
     }
-    if out.len() == len {
-        Ok(out)
-    } else {
-        Err(LzfError::WrongLength)
-    }
+    Ok(input.len() - rest.len())
 }
 
 /// Where each hash of three bytes was last seen.

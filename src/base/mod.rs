@@ -15,6 +15,7 @@
 //! - `long_double.rs`: the 80-bit floating-point number of x86, in software
 //! - `lzf.rs`: LZF, the compression of strings in snapshots and of the inner nodes of lists
 //! - `maps.rs`: when to shrink a hash map
+//! - `module.rs`: the Redis modules that are built in
 //! - `number.rs`: numbers as text, exactly as Redis 7.2 reads and writes them
 //! - `random.rs`: the random numbers of one shard
 //! - `relocate.rs`: moves allocations out of sparsely used slabs, for active defragmentation
@@ -45,6 +46,7 @@ pub mod hash;
 pub mod long_double;
 pub mod lzf;
 pub mod maps;
+pub mod module;
 pub mod number;
 pub mod random;
 pub mod relocate;

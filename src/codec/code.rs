@@ -46,6 +46,7 @@ pub fn byte_of(kind: u8) -> u8 {
 /// The name of a type that other servers have and this one does not.
 pub fn foreign_name(kind: u8) -> Option<&'static str> {
     match kind {
+        value_type::MODULE => Some("pre-release module"),
         28 => Some("array"),
         29..=32 => Some("hash template"),
         _ => None,
@@ -148,6 +149,22 @@ pub mod opcode {
     pub const SELECT: u8 = 254;
     /// The end; the checksum follows.
     pub const EOF: u8 = 255;
+}
+
+/// The tags before the fields of a module's data.
+pub mod module_tag {
+    /// The end of the data.
+    pub const END: u64 = 0;
+    /// A signed integer, as a length. Redis writes these as `UNSIGNED`.
+    pub const SIGNED: u64 = 1;
+    /// An unsigned integer, as a length.
+    pub const UNSIGNED: u64 = 2;
+    /// An f32.
+    pub const FLOAT: u64 = 3;
+    /// An f64.
+    pub const DOUBLE: u64 = 4;
+    /// A string.
+    pub const STRING: u64 = 5;
 }
 
 /// A node of a quicklist that is one element.

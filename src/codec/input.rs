@@ -68,6 +68,11 @@ impl<'a> Input<'a> {
         self.bytes.len() - self.at
     }
 
+    /// The bytes that have not been read.
+    pub fn rest(&self) -> &'a [u8] {
+        &self.bytes[self.at..]
+    }
+
     /// The bytes read since `from`.
     pub fn since(&self, from: usize) -> &'a [u8] {
         &self.bytes[from..self.at]

@@ -40,8 +40,10 @@ pub enum What {
     Row,
     /// A time that is invalid for a field.
     Time,
-    /// A module's value; its type's name and version.
+    /// A value of a module type or encoding version that is not built in.
     Module(String, u16),
+    /// A value of a built-in module type with an invalid field; the reason.
+    ModuleField(&'static str),
     Listpack(ListpackError),
     Intset(IntsetError),
     Ziplist(&'static str),
@@ -81,8 +83,9 @@ impl fmt::Display for What {
             What::Time => f.write_str("invalid expiry time of a hash field"),
             What::Module(name, version) => write!(
                 f,
-                "a value of the module type '{name}' (version {version}); modules are not supported"
+                "a value of the module type '{name}' (version {version}), which is not supported"
             ),
+            What::ModuleField(reason) => write!(f, "corrupt module value: {reason}"),
             What::Listpack(error) => write!(f, "listpack integrity check failed: {error}"),
             What::Intset(error) => write!(f, "intset integrity check failed: {error}"),
             What::Ziplist(error) => write!(f, "ziplist integrity check failed: {error}"),

@@ -5,6 +5,7 @@
 
 use super::input::Input;
 use super::limits::Limits;
+use super::module::ModuleType;
 use super::problem::Halt;
 use super::write::{Dialect, Writer};
 
@@ -14,7 +15,12 @@ pub const BATCH_BYTES: usize = 64 * 1024;
 pub(super) const BATCH_ELEMENTS: usize = 512;
 
 /// The RDB encoding of a value type: a supertrait of `keyspace::ValueType`.
+///
+/// A module type implements [`ModuleCodec`](super::module::ModuleCodec) instead.
 pub trait Codec: Sized {
+    /// The identity of a module type. All of these share one RDB type.
+    const MODULE_TYPE: Option<ModuleType> = None;
+
     /// The position between two batches.
     type Cursor: Send + 'static;
     /// A partly read value.
@@ -67,8 +73,8 @@ pub enum Part {
     Database,
     /// The source of a function library.
     Library,
-    /// A module's name, at the beginning of its value.
-    ModuleValue,
+    /// The ID at the start of a module value: its type name and encoding version.
+    ModuleId,
     /// A module's data up to their end.
     ModuleData,
 }

@@ -42,6 +42,7 @@
 //! - `sorted_set/`: sorted set commands, declarations beside their handlers, a file for each thing one does
 //! - `stream/`: stream commands: entries under ids that rise, and groups of consumers that read them
 //! - `string/`: string commands: values that are bytes, numbers among them
+//! - `json/`, `bloom/`, `cuckoo/`, `cms/`, `topk/`, `tdigest/`: the commands of the built-in modules
 
 pub mod admit;
 pub(crate) mod charge;
@@ -59,7 +60,10 @@ pub mod trace;
 
 mod acl;
 mod bitmap;
+mod bloom;
 mod cluster;
+mod cms;
+mod cuckoo;
 mod deadline;
 mod decimal;
 mod draw;
@@ -68,6 +72,7 @@ mod generic;
 mod geo;
 mod hash;
 mod hyperloglog;
+mod json;
 mod list;
 mod parse;
 mod pubsub;
@@ -79,6 +84,8 @@ mod set;
 mod sorted_set;
 mod stream;
 mod string;
+mod tdigest;
+mod topk;
 pub(crate) mod transactions;
 mod wait;
 

@@ -5,6 +5,7 @@
 
 pub use crate::acl::Category as Acl;
 use crate::base::bits::bits;
+use crate::base::module::Module;
 use crate::command::client::{ClientFn, PlanFn, ShardFn};
 use crate::resp::request::Args;
 
@@ -81,6 +82,8 @@ bits! {
         READONLY = 1, "readonly";
         /// Refused while memory is used up.
         DENYOOM = 2, "denyoom";
+        /// Belongs to a module. Derived from the group.
+        MODULE = 36, "module";
         /// For the operator.
         ADMIN = 3, "admin";
         /// Publish and subscribe.
@@ -147,6 +150,10 @@ bits! {
         EXPANDS = 34, "";
         /// A client command that uses nothing of its client, and whose reply depends on when it runs. In a batch it runs in a fragment.
         IN_FRAGMENT = 35, "";
+        /// Its time does not grow with the size of its key, so a core may run it on a borrowed shard.
+        QUICK = 37, "";
+        /// In a script, the undo log may have to copy much of its value (`ValueType::is_costly_to_walk`).
+        COSTLY_UNDO = 38, "";
         /// Meant for the server's own use and for tests (COMMAND DOCS: `syscmd`).
         SYSTEM = 23, "";
     }
@@ -517,6 +524,18 @@ pub enum Group {
     Stream,
     /// MULTI and its kin.
     Transactions,
+    /// `BF.*`.
+    Bloom,
+    /// `CF.*`.
+    Cuckoo,
+    /// `CMS.*`.
+    Cms,
+    /// `TOPK.*`.
+    TopK,
+    /// `TDIGEST.*`.
+    TDigest,
+    /// `JSON.*`.
+    Json,
 }
 
 impl Group {
@@ -540,6 +559,23 @@ impl Group {
             Group::Server => "server",
             Group::Stream => "stream",
             Group::Transactions => "transactions",
+            Group::Bloom
+            | Group::Cuckoo
+            | Group::Cms
+            | Group::TopK
+            | Group::TDigest
+            | Group::Json => "module",
+        }
+    }
+
+    /// The module that provides these commands in Redis.
+    pub const fn module(self) -> Option<Module> {
+        match self {
+            Group::Bloom | Group::Cuckoo | Group::Cms | Group::TopK | Group::TDigest => {
+                Some(Module::Bloom)
+            }
+            Group::Json => Some(Module::Json),
+            _ => None,
         }
     }
 }

@@ -83,13 +83,17 @@ fn groups() -> &'static [&'static [Command]] {
     &[
         super::acl::COMMANDS,
         super::bitmap::COMMANDS,
+        super::bloom::COMMANDS,
         super::cluster::COMMANDS,
+        super::cms::COMMANDS,
         super::connection::COMMANDS,
+        super::cuckoo::COMMANDS,
         super::flush::COMMANDS,
         super::generic::COMMANDS,
         super::geo::COMMANDS,
         super::hash::COMMANDS,
         super::hyperloglog::COMMANDS,
+        super::json::COMMANDS,
         super::list::COMMANDS,
         super::pubsub::COMMANDS,
         super::replication::COMMANDS,
@@ -100,6 +104,8 @@ fn groups() -> &'static [&'static [Command]] {
         super::sorted_set::COMMANDS,
         super::stream::COMMANDS,
         super::string::COMMANDS,
+        super::tdigest::COMMANDS,
+        super::topk::COMMANDS,
         super::transactions::COMMANDS,
     ]
 }
@@ -199,7 +205,7 @@ impl CommandTable {
             first_key: first_key as u16,
             subcommands,
             parent,
-            quick: spec.docs.complexity.starts_with("O(1)"),
+            quick: spec.flags.has(Flags::QUICK) || spec.docs.complexity.starts_with("O(1)"),
             plain: matches!(spec.run, Run::Shard(_)) && !spec.flags.has(Flags::WAKES),
             reads: Reads::of(spec),
         }));

@@ -17,8 +17,6 @@ use smallvec::SmallVec;
 
 use crate::resp::request::{Caller, OwnedArgs};
 
-use super::value::Value;
-
 /// In shorter queues, waiters that are over are not cleaned up.
 const COMPACT_MIN: usize = 32;
 
@@ -37,16 +35,6 @@ pub enum Awaits {
 }
 
 impl Awaits {
-    /// The kind of clients that a value can serve.
-    pub fn of(value: &Value) -> Option<Awaits> {
-        match value {
-            Value::List(_) => Some(Awaits::List),
-            Value::Zset(_) => Some(Awaits::Zset),
-            Value::Stream(_) => Some(Awaits::Stream),
-            Value::Set(_) | Value::Hash(_) => None,
-        }
-    }
-
     fn bit(self) -> u8 {
         1 << self as u8
     }

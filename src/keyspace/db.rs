@@ -17,7 +17,8 @@ use super::deadlines::{DeadlineIndex, KeyPosition};
 use super::expiry::earliest_field;
 use super::per_slot::{PerSlot, Vacant};
 use super::sizes::{SizeClass, Sizes};
-use super::value::{Remains, Value};
+use super::types::Value;
+use super::value::Remains;
 
 /// A key with its value.
 pub type KeyEntry = Entry<Value>;

@@ -1,7 +1,7 @@
 //! The digest of DEBUG DIGEST, the same as Redis's, so that tests can compare servers.
 
 use super::db::KeyEntry;
-use super::value::with_type;
+use super::types::with_type;
 use super::value_type::ValueType;
 use crate::base::sha1::sha1;
 use crate::structures::entry::Payload;

@@ -9,7 +9,7 @@ use crate::structures::times::NEVER;
 
 use super::db::{Db, KeyEntry, Keyspace};
 use super::deadlines::KeyPosition;
-use super::value::Value;
+use super::types::Value;
 
 /// A time before which no hash field or stream idempotency record of this key expires.
 pub(super) fn earliest_field(entry: &KeyEntry) -> i64 {

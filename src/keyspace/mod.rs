@@ -11,7 +11,7 @@
 //! - `per_slot.rs`: an array by slot that is small while few slots are in use
 //! - `sizes.rs`: histograms of the sizes of values
 //! - `slots.rs`: moves whole slots when the number of shards changes
-//! - `types/`: each value type's implementation of `ValueType`
+//! - `types/`: the list of value types, and their implementations of `ValueType`
 //! - `value.rs`: values other than strings
 //! - `value_type.rs`: what a value type must provide
 //! - `watch.rs`: watched keys: which clients' EXEC must fail because a key changed
@@ -37,6 +37,7 @@ pub use defrag::DefragPass;
 pub use digest::Digest;
 pub use evict::{Among, Candidate, Pool, SmallDatabases, Weights};
 pub use slots::SlotTables;
-pub use value::{Kind, Remains, TEXT_AT_ONCE_MAX, Value};
-pub(crate) use value::{for_each_type, with_type};
-pub use value_type::ValueType;
+pub use types::Value;
+pub(crate) use types::{for_each_type, with_type};
+pub use value::{Kind, Remains, TEXT_AT_ONCE_MAX};
+pub use value_type::{Peer, ValueType};

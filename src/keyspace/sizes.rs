@@ -18,7 +18,7 @@ use super::db::{KeyEntry, Tables};
 /// Buckets in a histogram. Bucket 0 counts empty values, bucket `n` sizes from `2^(n-1)`; the last has no upper bound.
 pub const BUCKETS: usize = 36;
 /// The number of [`Group`]s.
-pub const GROUPS: usize = Group::Streams as usize + 1;
+pub const GROUPS: usize = Group::Other as usize + 1;
 
 /// The values that share a histogram.
 #[derive(Clone, Copy, Debug)]
@@ -35,8 +35,8 @@ pub enum Group {
     Hashes,
     /// Hashes with a field TTL.
     ExpiringHashes,
-    /// Streams, which INFO does not report. All are in bucket 0.
-    Streams,
+    /// Streams and module types, which INFO does not report. All are in bucket 0.
+    Other,
 }
 
 /// A bucket of one group: `group * BUCKETS + bucket`.

@@ -1,84 +1,26 @@
 //! The value of a key, if it is not a string.
 //!
-//! This file lists the value types. What each must provide is in `value_type.rs`.
+//! `types/mod.rs` lists the value types. What each must provide is in `value_type.rs`.
 
 use std::sync::Arc;
 
+use super::blocked::Awaits;
 use super::db::KeyEntry;
 use super::sizes::Group;
-use super::value_type::ValueType;
+use super::types::{Value, with_type};
+use super::value_type::{Peer, ValueType};
 use crate::base::relocate::{Cursor, Relocate, Relocator};
 use crate::base::sys;
 use crate::codec::Limits;
 use crate::structures::entry::{Held, Payload};
-use crate::structures::hash::Hash;
-use crate::structures::list::List;
 use crate::structures::quicklist;
-use crate::structures::set::Set;
-use crate::structures::stream::{Extras, Stream};
+use crate::structures::stream::Extras;
 use crate::structures::thin::{Packed, ThinBytes};
-use crate::structures::unaligned::UnalignedBox;
-use crate::structures::zset::Zset;
 
 /// Elements sampled to estimate the size of a value.
 const SIZE_SAMPLES: usize = 16;
 
-/// A value of a type other than string (strings are stored in the entry itself).
-pub enum Value {
-    /// LPUSH and friends.
-    List(List),
-    /// SADD and friends.
-    Set(Set),
-    /// HSET and friends.
-    Hash(Hash),
-    /// ZADD and friends.
-    Zset(Zset),
-    /// XADD and friends.
-    Stream(UnalignedBox<Stream>),
-}
-
 const _: () = assert!(size_of::<Value>() == 10, "it lies in its key's entry");
-
-/// Evaluates `$body` with `$T` as the type of a value and `$it` as a reference that coerces to it.
-macro_rules! with_type {
-    ($value:expr, $T:ident, $it:ident => $body:expr) => {
-        match $value {
-            $crate::keyspace::Value::List($it) => {
-                type $T = $crate::structures::list::List;
-                $body
-            }
-            $crate::keyspace::Value::Set($it) => {
-                type $T = $crate::structures::set::Set;
-                $body
-            }
-            $crate::keyspace::Value::Hash($it) => {
-                type $T = $crate::structures::hash::Hash;
-                $body
-            }
-            $crate::keyspace::Value::Zset($it) => {
-                type $T = $crate::structures::zset::Zset;
-                $body
-            }
-            $crate::keyspace::Value::Stream($it) => {
-                type $T = $crate::structures::stream::Stream;
-                $body
-            }
-        }
-    };
-}
-
-/// Runs `$body` with `$T` as each value type in turn.
-macro_rules! for_each_type {
-    ($T:ident => $body:expr) => {
-        for_each_type!($T => $body; list::List, set::Set, hash::Hash, zset::Zset, stream::Stream)
-    };
-    ($T:ident => $body:expr; $($module:ident::$type:ident),*) => {$({
-        type $T = $crate::structures::$module::$type;
-        $body
-    })*};
-}
-
-pub(crate) use {for_each_type, with_type};
 
 /// Except for `is_small` and `into_remains`, each method calls its namesake in [`ValueType`], which describes it.
 impl Value {
@@ -115,6 +57,21 @@ impl Value {
     /// A time before which no part of the value expires.
     pub fn earliest_expiry(&self) -> i64 {
         with_type!(self, T, it => T::earliest_expiry(it))
+    }
+
+    /// Removes expired parts, visiting about `budget` of them; true if none is left.
+    pub fn expire_parts(&mut self, now: i64, budget: usize, fields: &mut Vec<Box<[u8]>>) -> bool {
+        with_type!(self, T, it => T::expire_parts(it, now, budget, fields))
+    }
+
+    /// A description of the value, if `peer` cannot store all of it.
+    pub fn unsupported_by(&self, peer: &Peer) -> Option<String> {
+        with_type!(self, T, it => T::unsupported_by(it, peer))
+    }
+
+    /// The blocked clients that the value can serve.
+    pub fn serves(&self) -> Option<Awaits> {
+        with_type!(self, T, _it => T::SERVES)
     }
 
     /// Parts that not every RDB version holds.
@@ -175,7 +132,7 @@ impl Packed for Value {
     /// None for an empty value: it is about to be filled or deleted, so embedding it would be wasted.
     #[inline]
     fn run(&self) -> Option<&ThinBytes> {
-        with_type!(self, T, it => T::run(it).filter(|_| !<T as Kind>::is_empty(it)))
+        with_type!(self, T, it => T::run(it).filter(|_| !<T as ValueType>::is_empty(it)))
     }
 
     #[inline]
@@ -273,43 +230,4 @@ pub trait Kind: Sized {
     fn of_mut(value: &mut Value) -> Option<&mut Self>;
     /// The value around it.
     fn into_value(self) -> Value;
-    /// Whether it has no elements: a key with an empty structure does not exist.
-    fn is_empty(&self) -> bool;
 }
-
-macro_rules! kind {
-    ($type:ident, $is_empty:expr) => {
-        impl Kind for $type {
-            #[inline]
-            fn of(value: &Value) -> Option<&Self> {
-                let Value::$type(inner) = value else {
-                    return None;
-                };
-                Some(inner)
-            }
-
-            #[inline]
-            fn of_mut(value: &mut Value) -> Option<&mut Self> {
-                let Value::$type(inner) = value else {
-                    return None;
-                };
-                Some(inner)
-            }
-
-            fn into_value(self) -> Value {
-                Value::$type(self.into())
-            }
-
-            fn is_empty(&self) -> bool {
-                $is_empty(self)
-            }
-        }
-    };
-}
-
-kind!(List, List::is_empty);
-kind!(Set, Set::is_empty);
-kind!(Hash, Hash::is_empty);
-kind!(Zset, Zset::is_empty);
-// A stream without entries still has its last ID and its groups.
-kind!(Stream, |_| false);

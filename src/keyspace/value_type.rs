@@ -2,16 +2,30 @@
 //!
 //! The trait is never used as `dyn`: `Value` dispatches with a `match`, and command handlers work on the concrete type.
 
+use super::blocked::Awaits;
 use super::digest::Digest;
 use super::sizes::Group;
 use super::value::Kind;
+use crate::base::module::Module;
 use crate::base::relocate::Relocate;
 use crate::codec::{Codec, Limits};
 use crate::structures::stream::Extras;
 use crate::structures::thin::Packed;
 use crate::structures::times::NEVER;
 
-/// A type of value other than string.
+/// Redis's number for all module types.
+const MODULE_DIGEST_TYPE: u32 = 5;
+
+/// What is known about a server that is about to receive values.
+#[derive(Clone, Debug, Default)]
+pub struct Peer {
+    /// It is Valkey.
+    pub is_valkey: bool,
+    /// The modules whose types it can store.
+    pub modules: Vec<Module>,
+}
+
+/// A type of value other than string. The defaults of `NAME`, `DIGEST_TYPE`, `encoding` and `size_group` are for module types.
 ///
 /// | Concern | Provided by |
 /// |---|---|
@@ -23,12 +37,21 @@ use crate::structures::times::NEVER;
 /// | defragmentation | [`Relocate`] |
 pub trait ValueType: Kind + Packed + Codec + Relocate + Send + 'static {
     /// The reply of TYPE.
-    const NAME: &'static str;
+    const NAME: &'static str = Self::MODULE_TYPE.expect("a core type names itself").name;
     /// Redis's number for the type, which DEBUG DIGEST includes.
-    const DIGEST_TYPE: u32;
+    const DIGEST_TYPE: u32 = MODULE_DIGEST_TYPE;
+    /// The blocked clients that a value of this type can serve.
+    const SERVES: Option<Awaits> = None;
 
     /// The reply of OBJECT ENCODING.
-    fn encoding(&self) -> &'static str;
+    fn encoding(&self) -> &'static str {
+        "raw"
+    }
+
+    /// Whether this is a collection without elements, which no key may hold.
+    fn is_empty(&self) -> bool {
+        false
+    }
 
     /// The number of elements, or another measure of what freeing the value costs.
     fn elements(&self) -> usize;
@@ -37,7 +60,9 @@ pub trait ValueType: Kind + Packed + Codec + Relocate + Send + 'static {
     fn allocated(&self, samples: usize) -> usize;
 
     /// The histogram of INFO keysizes that counts the value, and its size there. Called after every write.
-    fn size_group(&self) -> (Group, usize);
+    fn size_group(&self) -> (Group, usize) {
+        (Group::Other, 0)
+    }
 
     /// An independent copy in the same encoding.
     fn copy(&self) -> Self;
@@ -51,6 +76,21 @@ pub trait ValueType: Kind + Packed + Codec + Relocate + Send + 'static {
     /// A time before which no part of the value expires.
     fn earliest_expiry(&self) -> i64 {
         NEVER
+    }
+
+    /// Removes expired parts, visiting about `budget` of them; true if none is left. A hash adds their names to `fields`, so
+    /// that the removal is propagated.
+    fn expire_parts(&mut self, _now: i64, _budget: usize, _fields: &mut Vec<Box<[u8]>>) -> bool {
+        true
+    }
+
+    /// A description of the value, if `peer` cannot store all of it.
+    fn unsupported_by(&self, peer: &Peer) -> Option<String> {
+        let lacking = Self::MODULE_TYPE.filter(|it| !peer.modules.contains(&it.module))?;
+        let (name, module) = (lacking.name, lacking.module.name());
+        Some(format!(
+            "a value of the type {name}, which needs the module {module}"
+        ))
     }
 
     /// Parts that not every RDB version holds.

@@ -4,13 +4,19 @@
 //! client text.
 
 mod acl;
+mod bloom;
 mod cluster;
+mod cms;
+mod cuckoo;
 mod hash;
 mod hotkeys;
+mod json;
 mod migration;
 mod producers;
 mod replconf;
 mod sentinel;
+mod tdigest;
+mod topk;
 
 use std::borrow::Cow;
 

@@ -17,15 +17,15 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::own::Shard;
+use crate::base::module::Module;
 use crate::base::number::format_i64;
 use crate::base::slot::Slot;
 use crate::cluster::migration::transfer::{Cargo, Transfer, Way};
 use crate::keyspace::watch::WatchToken;
-use crate::keyspace::{KeyEntry, Value};
+use crate::keyspace::{KeyEntry, Peer};
 use crate::persistence::rdb::{self, Dialect, Dumping};
 use crate::resp::request::{Key, write_command};
 use crate::structures::entry::Payload;
-use crate::structures::stream::Extras;
 
 /// The one database of a server in cluster mode.
 const DB: usize = 0;
@@ -53,7 +53,7 @@ struct Large {
 /// See the head of the file.
 pub struct Export {
     transfer: Arc<Transfer>,
-    to_valkey: bool,
+    peer: Peer,
     /// This shard's slots that are not complete, ascending.
     slots: VecDeque<Slot>,
     /// The scan of the first of them; `None` when that has ended.
@@ -79,7 +79,10 @@ impl Export {
         };
         Some(Export {
             transfer: transfer.clone(),
-            to_valkey,
+            peer: Peer {
+                is_valkey: to_valkey,
+                modules: vec![Module::Json, Module::Bloom],
+            },
             slots: transfer
                 .slots
                 .iter()
@@ -166,8 +169,8 @@ impl Export {
     pub(super) fn step(&mut self, shard: &mut Shard) {
         let mut out = Output {
             bytes: Vec::with_capacity(STEP_BYTES + STEP_BYTES / 8),
-            to_valkey: self.to_valkey,
-            is_unsupported: false,
+            peer: self.peer.clone(),
+            unsupported: None,
         };
         let mut visits = 0;
         while out.bytes.len() + visits * VISIT_BYTES < STEP_BYTES
@@ -191,10 +194,10 @@ impl Export {
                 self.complete_slot();
             }
         }
-        if out.is_unsupported {
+        if let Some(value) = out.unsupported {
             return self
                 .transfer
-                .fail("Valkey cannot store a stream with idempotent producers or NACKed entries");
+                .fail(format!("The target cannot store {value}"));
         }
         if !out.bytes.is_empty() {
             out.bytes.shrink_to(2 * out.bytes.len());
@@ -321,20 +324,20 @@ fn begin_restore(out: &mut Vec<u8>, entry: &KeyEntry, length: usize) {
 /// The commands of one step. Each replaces its key, so a key may be sent any number of times.
 struct Output {
     bytes: Vec<u8>,
-    to_valkey: bool,
-    /// The target would lose part of a value.
-    is_unsupported: bool,
+    peer: Peer,
+    /// The first value that the target cannot store.
+    unsupported: Option<String>,
 }
 
 impl Output {
     fn dialect_for(&mut self, entry: &KeyEntry) -> Dialect {
-        if !self.to_valkey {
-            return Dialect::Redis;
+        if let (None, Some(value)) = (&self.unsupported, entry.boxed()) {
+            self.unsupported = value.unsupported_by(&self.peer);
         }
-        if let Some(Value::Stream(stream)) = entry.boxed() {
-            self.is_unsupported |= stream.extras() != Extras::default();
+        match self.peer.is_valkey {
+            true => Dialect::Valkey,
+            false => Dialect::Redis,
         }
-        Dialect::Valkey
     }
 
     fn put(&mut self, entry: &KeyEntry) {

@@ -3,10 +3,9 @@
 //! Reads do not find an expired field. It is removed by the first command that would change it, or by the walk that searches
 //! for such fields (`maintenance/fields.rs`). Replicas and logs get HDEL, and remove no field themselves.
 
-use crate::keyspace::Kind;
+use crate::keyspace::{KeyEntry, Kind};
 use crate::resp::request::Key;
 use crate::structures::hash::Hash;
-use crate::structures::stream::Stream;
 
 use super::own::{Class, Shard};
 
@@ -41,14 +40,11 @@ impl Shard {
     /// it is forgotten; true if there is no more. For active expiry.
     pub fn drop_some_due(&mut self, db: usize, key: &Key<'_>, budget: usize) -> bool {
         let now = self.fields_now();
-        if let Some(stream) = self.stream_to_edit(db, key) {
-            return stream.forget_some(now, budget);
-        }
-        let Some(hash) = self.hash_to_edit(db, key) else {
+        let Some(value) = self.edit(db, key).and_then(KeyEntry::boxed_mut) else {
             return true;
         };
         let mut dropped = Vec::new();
-        let is_through = hash.take_due(now, budget, &mut dropped);
+        let is_through = value.expire_parts(now, budget, &mut dropped);
         self.have_dropped(db, key, &dropped);
         is_through
     }
@@ -57,12 +53,6 @@ impl Shard {
     /// when something is forgotten that was added to a stream.
     pub fn expect_fields(&mut self, db: usize, key: &Key<'_>) {
         self.keyspace.expect_fields_of(db, key);
-    }
-
-    fn stream_to_edit(&mut self, db: usize, key: &Key<'_>) -> Option<&mut Stream> {
-        let value = self.keyspace.find(db, key)?.boxed()?;
-        Stream::of(value)?;
-        self.edit(db, key)?.boxed_mut().and_then(Stream::of_mut)
     }
 
     fn hash_to_edit(&mut self, db: usize, key: &Key<'_>) -> Option<&mut Hash> {

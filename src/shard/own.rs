@@ -56,6 +56,7 @@ pub enum Class {
     Hash,
     Zset,
     Stream,
+    Module,
     Expired,
     Evicted,
     New,
@@ -79,6 +80,7 @@ impl Class {
             Class::Evicted => 9,
             Class::Stream => 10,
             Class::Miss => 11,
+            Class::Module => 13,
             Class::New => 14,
             Class::Overwritten => 15,
             Class::TypeChanged => 16,
@@ -510,13 +512,32 @@ impl Shard {
         event: &'static str,
         changes: u64,
     ) {
+        self.report_change(db, key, Some((class, event)), changes);
+    }
+
+    /// Like [`Shard::changed`], for a command that has no keyspace notification.
+    #[inline]
+    pub fn changed_without_event(&mut self, db: usize, key: &Key<'_>) {
+        self.report_change(db, key, None, 1);
+    }
+
+    #[inline]
+    fn report_change(
+        &mut self,
+        db: usize,
+        key: &Key<'_>,
+        event: Option<(Class, &'static str)>,
+        changes: u64,
+    ) {
         self.effects.count(changes);
         // One branch for everything that may depend on the change.
         if (self.watched.len() | self.blocked.len() != 0) | self.news.is_attentive() {
             let (_, mut beside) = self.split();
             beside.heed(db, key);
             beside.news.changed(key.bytes, false);
-            beside.notify(db, key, class, event);
+            if let Some((class, event)) = event {
+                beside.notify(db, key, class, event);
+            }
         }
     }
 

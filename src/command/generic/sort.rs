@@ -531,7 +531,7 @@ fn load(
             let items = set.iter().skip(wanted.start).take(wanted.len());
             items.for_each(|item| elements.push(item));
         }
-        Value::Hash(_) | Value::Stream(_) => unreachable!("refused above"),
+        _ => unreachable!("refused above"),
     }
     Ok(loaded)
 }

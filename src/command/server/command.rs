@@ -202,7 +202,12 @@ fn info_of(reply: &mut Reply<'_>, command: &Registered) {
     reply.array(10);
     reply.bulk(command.name.as_bytes());
     reply.integer(spec.arity.shown());
-    words(reply, spec.flags.names(), "");
+    let derived = spec
+        .docs
+        .group
+        .module()
+        .map_or(Flags::NONE, |_| Flags::MODULE);
+    words(reply, spec.flags.and(derived).names(), "");
     for place in key_range(spec.keys) {
         reply.integer(place);
     }
@@ -347,6 +352,7 @@ fn docs_of(reply: &mut Reply<'_>, command: &Registered) {
     let replaced_by = docs.deprecated.map_or("", |(_, by)| by);
     let pairs = 3
         + usize::from(!docs.complexity.is_empty())
+        + usize::from(docs.group.module().is_some())
         + usize::from(!flags.is_empty())
         + usize::from(docs.deprecated.is_some())
         + usize::from(!replaced_by.is_empty())
@@ -359,6 +365,9 @@ fn docs_of(reply: &mut Reply<'_>, command: &Registered) {
     named(reply, "group", docs.group.name());
     if !docs.complexity.is_empty() {
         named(reply, "complexity", docs.complexity);
+    }
+    if let Some(module) = docs.group.module() {
+        named(reply, "module", module.name());
     }
     if !flags.is_empty() {
         reply.bulk(b"doc_flags");
@@ -440,13 +449,13 @@ fn arguments(reply: &mut Reply<'_>, arguments_of: &[Argument]) {
 fn command_list(_: &mut Context<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     enum Filter<'a> {
         None,
-        Module,
+        Module(&'a [u8]),
         Category(Option<Acl>),
         Pattern(&'a [u8]),
     }
     let filter = match args.len() {
         2 => Filter::None,
-        5 if args.is(2, "FILTERBY") && args.is(3, "MODULE") => Filter::Module,
+        5 if args.is(2, "FILTERBY") && args.is(3, "MODULE") => Filter::Module(args.get(4)),
         5 if args.is(2, "FILTERBY") && args.is(3, "ACLCAT") => {
             let named = Acl::NAMES.iter().find(|(_, name)| args.is(4, name));
             Filter::Category(named.map(|(category, _)| *category))
@@ -456,7 +465,10 @@ fn command_list(_: &mut Context<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> 
     };
     let fits = |command: &&&Registered| match filter {
         Filter::None => true,
-        Filter::Module => false, // no command comes from a module
+        Filter::Module(name) => {
+            let module = command.spec.docs.group.module();
+            module.is_some_and(|module| module.name().as_bytes() == name)
+        }
         Filter::Category(category) => {
             category.is_some_and(|category| command.spec.categories().has(category))
         }

@@ -567,7 +567,7 @@ impl<'a> Source<'a> {
         match entry.boxed()? {
             Value::Zset(zset) => Some(Source::Zset(zset)),
             Value::Set(set) => Some(Source::Set(set)),
-            Value::List(_) | Value::Hash(_) | Value::Stream(_) => None,
+            _ => None,
         }
     }
 

@@ -261,7 +261,7 @@ fn holds(shard: &Shard, db: usize, key: &Key<'_>) -> Holds {
     let entry = shard.keyspace.find(db, key);
     match entry.filter(|entry| !shard.is_due(entry)) {
         None => Holds::Nothing,
-        Some(entry) => match entry.boxed().and_then(Awaits::of) {
+        Some(entry) => match entry.boxed().and_then(|value| value.serves()) {
             Some(awaits) => Holds::Served(awaits),
             None => Holds::Other,
         },

@@ -76,7 +76,10 @@ fn write(value: &mut Value, range: u64, limits: &Limits, random: &mut Random) {
                 group.give_back(id, 1);
             }
         }
-        Value::Stream(stream) => _ = stream.delete([StreamId::new(number, 0)].into_iter()),
+        other => {
+            let stream = Stream::of_mut(other).expect("a core type");
+            _ = stream.delete([StreamId::new(number, 0)].into_iter());
+        }
     }
 }
 
@@ -92,7 +95,7 @@ fn check(value: &Value) {
         Value::Set(set) => set.check(),
         Value::Hash(hash) => hash.check(),
         Value::Zset(zset) => zset.check(),
-        Value::Stream(stream) => stream.check(),
+        other => Stream::of(other).expect("a core type").check(),
     }
 }
 

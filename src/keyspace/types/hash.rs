@@ -15,6 +15,11 @@ impl ValueType for Hash {
     }
 
     #[inline]
+    fn is_empty(&self) -> bool {
+        Hash::is_empty(self)
+    }
+
+    #[inline]
     fn elements(&self) -> usize {
         self.len()
     }
@@ -56,6 +61,10 @@ impl ValueType for Hash {
 
     fn earliest_expiry(&self) -> i64 {
         self.earliest()
+    }
+
+    fn expire_parts(&mut self, now: i64, budget: usize, fields: &mut Vec<Box<[u8]>>) -> bool {
+        self.take_due(now, budget, fields)
     }
 
     #[inline]

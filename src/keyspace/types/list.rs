@@ -1,6 +1,7 @@
 //! The list as a value type.
 
 use crate::codec::Limits;
+use crate::keyspace::blocked::Awaits;
 use crate::keyspace::sizes::Group;
 use crate::keyspace::{Digest, ValueType};
 use crate::structures::list::List;
@@ -9,9 +10,15 @@ use crate::structures::quicklist::End;
 impl ValueType for List {
     const NAME: &'static str = "list";
     const DIGEST_TYPE: u32 = 1;
+    const SERVES: Option<Awaits> = Some(Awaits::List);
 
     fn encoding(&self) -> &'static str {
         self.encoding_name()
+    }
+
+    #[inline]
+    fn is_empty(&self) -> bool {
+        List::is_empty(self)
     }
 
     #[inline]

@@ -1,7 +1,20 @@
-//! The implementations of `ValueType`: `hash.rs`, `list.rs`, `set.rs`, `stream.rs` and `zset.rs`.
+//! The list of value types. docs/contributing.md describes how to add one.
+//!
+//! - `generate.rs`: the macro that derives everything from the list
+//! - `hash.rs`, `list.rs`, `set.rs`, `stream.rs`, `zset.rs`: the implementations of `ValueType` for Redis's core types
 
+mod generate;
 mod hash;
 mod list;
 mod set;
 mod stream;
 mod zset;
+
+// One line per type: its variant of `Value`, and its path below `structures`. A type of more than nine bytes is `in UnalignedBox`.
+generate::value_types! { $
+    Hash(hash::Hash),
+    List(list::List),
+    Set(set::Set),
+    Stream(stream::Stream) in UnalignedBox,
+    Zset(zset::Zset),
+}

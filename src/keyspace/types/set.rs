@@ -15,6 +15,11 @@ impl ValueType for Set {
     }
 
     #[inline]
+    fn is_empty(&self) -> bool {
+        Set::is_empty(self)
+    }
+
+    #[inline]
     fn elements(&self) -> usize {
         self.len()
     }

@@ -1,8 +1,8 @@
 //! The stream as a value type.
 
 use crate::codec::Limits;
-use crate::keyspace::sizes::Group;
-use crate::keyspace::{Digest, ValueType};
+use crate::keyspace::blocked::Awaits;
+use crate::keyspace::{Digest, Peer, ValueType};
 use crate::structures::stream::{Extras, Producers, Stream, StreamId};
 use crate::structures::thin::Packed;
 use crate::structures::times::NEVER;
@@ -12,6 +12,7 @@ impl Packed for Stream {}
 impl ValueType for Stream {
     const NAME: &'static str = "stream";
     const DIGEST_TYPE: u32 = 6;
+    const SERVES: Option<Awaits> = Some(Awaits::Stream);
 
     fn encoding(&self) -> &'static str {
         "stream"
@@ -24,11 +25,6 @@ impl ValueType for Stream {
 
     fn allocated(&self, samples: usize) -> usize {
         Stream::allocated(self, samples)
-    }
-
-    #[inline]
-    fn size_group(&self) -> (Group, usize) {
-        (Group::Streams, 0)
     }
 
     fn copy(&self) -> Self {
@@ -51,6 +47,15 @@ impl ValueType for Stream {
 
     fn earliest_expiry(&self) -> i64 {
         self.producers().map_or(NEVER, Producers::earliest)
+    }
+
+    fn expire_parts(&mut self, now: i64, budget: usize, _: &mut Vec<Box<[u8]>>) -> bool {
+        self.forget_some(now, budget)
+    }
+
+    fn unsupported_by(&self, peer: &Peer) -> Option<String> {
+        (peer.is_valkey && Stream::extras(self) != Extras::default())
+            .then(|| "a stream with idempotent producers or NACKed entries".into())
     }
 
     fn extras(&self) -> Extras {

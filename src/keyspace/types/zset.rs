@@ -2,6 +2,7 @@
 
 use crate::base::number::format_f64_shortest;
 use crate::codec::Limits;
+use crate::keyspace::blocked::Awaits;
 use crate::keyspace::sizes::Group;
 use crate::keyspace::{Digest, ValueType};
 use crate::structures::zset::Zset;
@@ -9,9 +10,15 @@ use crate::structures::zset::Zset;
 impl ValueType for Zset {
     const NAME: &'static str = "zset";
     const DIGEST_TYPE: u32 = 3;
+    const SERVES: Option<Awaits> = Some(Awaits::Zset);
 
     fn encoding(&self) -> &'static str {
         self.encoding_name()
+    }
+
+    #[inline]
+    fn is_empty(&self) -> bool {
+        Zset::is_empty(self)
     }
 
     #[inline]

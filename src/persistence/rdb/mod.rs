@@ -26,7 +26,7 @@ mod value;
 mod tests;
 
 pub use crate::base::lzf::Compressor;
-pub use crate::codec::{Limits, code};
+pub use crate::codec::{Limits, code, module};
 use crate::codec::{input, problem, write};
 pub use dumping::{Dumping, Restoring};
 pub use outline::Outline;

@@ -5,13 +5,14 @@
 //! copy beside the old data would take twice the memory. So this reads only the lengths, and skips the contents. Errors within
 //! a value show when it is loaded.
 
-use super::code::{self, CHECKSUM_SINCE, VERSION_VALKEY, opcode, value_type};
+use super::code::{self, CHECKSUM_SINCE, VERSION_VALKEY, module_tag, opcode};
 use super::input::Input;
 use super::problem::{Halt, Problem, What};
 use super::read::version_of;
-use super::value::{module_name, outline_of};
+use super::value::{is_built_in, outline_of};
 use crate::base::crc64;
 use crate::codec::Part::{self, *};
+use crate::codec::module;
 
 /// The parts being read, the index of the next one, and how often they repeat.
 #[derive(Clone, Copy, Debug)]
@@ -219,13 +220,10 @@ impl Outline {
             byte => {
                 self.keys += 1;
                 let kind = code::type_of(byte, self.version);
-                let value = match kind {
-                    value_type::MODULE | value_type::MODULE_2 => &[ModuleValue],
-                    _ => outline_of(kind).ok_or_else(|| {
-                        let what = code::foreign_name(kind).map_or(What::Type(byte), What::Foreign);
-                        input.bad_at(0, what)
-                    })?,
-                };
+                let value = outline_of(kind).ok_or_else(|| {
+                    let what = code::foreign_name(kind).map_or(What::Type(byte), What::Foreign);
+                    input.bad_at(0, what)
+                })?;
                 self.frames.push(Frame {
                     parts: value,
                     at: 0,
@@ -262,18 +260,20 @@ impl Outline {
                 self.skip = input.string_head()?;
                 self.kept = Some(input.since(0).to_vec());
             }
-            ModuleValue => {
-                let (name, version) = module_name(input.length()?);
-                return Err(input.bad_at(0, What::Module(name, version)));
+            ModuleId => {
+                let id = module::ModuleId(input.length()?);
+                if !is_built_in(id) {
+                    return Err(input.bad_at(0, id.unsupported()));
+                }
             }
             ModuleData => match input.length()? {
-                0 => {}
-                kind => {
-                    let item: &'static [Part] = match kind {
-                        1 | 2 => &[Numbers(1)],
-                        3 => &[Bytes(4)],
-                        4 => &[Bytes(8)],
-                        5 => &[Text],
+                module_tag::END => {}
+                tag => {
+                    let item: &'static [Part] = match tag {
+                        module_tag::SIGNED | module_tag::UNSIGNED => &[Numbers(1)],
+                        module_tag::FLOAT => &[Bytes(4)],
+                        module_tag::DOUBLE => &[Bytes(8)],
+                        module_tag::STRING => &[Text],
                         other => return Err(input.bad_at(0, What::Opcode(other as u8))),
                     };
                     // The module's data continues after the item.

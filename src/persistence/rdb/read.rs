@@ -4,11 +4,12 @@
 //! the largest value, plus a chunk: a big value is built while its bytes arrive.
 
 use super::Limits;
-use super::code::{self, CHECKSUM_SINCE, MAGIC, MAGIC_VALKEY, VERSION_VALKEY, opcode};
+use super::code::{self, CHECKSUM_SINCE, MAGIC, MAGIC_VALKEY, VERSION_VALKEY, module_tag, opcode};
 use super::input::Input;
 use super::problem::{Halt, Problem, What};
-use super::value::{Building, Content, Raw, module_name};
+use super::value::{Building, Content, Raw};
 use crate::base::crc64;
+use crate::codec::module::{ModuleId, skip_field};
 
 /// Digits of the version.
 const VERSION_DIGITS: usize = 4;
@@ -261,7 +262,7 @@ fn step(
             *next = State::Done;
             Ok(Step::Sum(sum))
         }
-        State::Module(name) => match skip_module(input, before) {
+        State::Module(name) => match skip_field(input) {
             Ok(true) => {
                 *next = State::Between;
                 Ok(Step::Event(Event::ModuleAux(name)))
@@ -373,8 +374,8 @@ fn between(
             return Ok(Step::Event(Event::Function(source)));
         }
         opcode::MODULE_AUX => {
-            let (name, _) = module_name(input.length()?);
-            let is_number = input.length()? == MODULE_UNSIGNED;
+            let name = ModuleId(input.length()?).name();
+            let is_number = input.length()? == module_tag::UNSIGNED;
             input.length()?;
             if !is_number {
                 return Err(input.bad_at(at, What::Opcode(kind)));
@@ -421,32 +422,4 @@ fn loaded(db: u64, key: Vec<u8>, content: Content, facts: Facts) -> Loaded {
         idle_seconds: facts.idle_seconds,
         freq: facts.freq,
     }
-}
-
-const MODULE_END: u64 = 0;
-const MODULE_SIGNED: u64 = 1;
-const MODULE_UNSIGNED: u64 = 2;
-const MODULE_FLOAT: u64 = 3;
-const MODULE_DOUBLE: u64 = 4;
-const MODULE_STRING: u64 = 5;
-
-/// Skips one item of a module's data; true at its end.
-fn skip_module(input: &mut Input<'_>, at: usize) -> Result<bool, Halt> {
-    match input.length()? {
-        MODULE_END => return Ok(true),
-        MODULE_SIGNED | MODULE_UNSIGNED => {
-            input.length()?;
-        }
-        MODULE_FLOAT => {
-            input.take(4)?;
-        }
-        MODULE_DOUBLE => {
-            input.take(8)?;
-        }
-        MODULE_STRING => {
-            input.string()?;
-        }
-        other => return Err(input.bad_at(at, What::Opcode(other as u8))),
-    }
-    Ok(false)
 }

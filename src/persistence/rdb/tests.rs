@@ -84,7 +84,7 @@ fn show_value(value: &Value) -> String {
                 .collect();
             format!("zset {}{{{}}}", value.encoding_name(), all.join(" "))
         }
-        Value::Stream(stream) => show_stream(stream),
+        other => show_stream(crate::keyspace::Kind::of(other).expect("a core type")),
     }
 }
 

@@ -10,6 +10,7 @@ use super::input::{Input, Text};
 use super::problem::{Halt, Problem, What};
 use super::write::Writer;
 use crate::base::number::parse_i64;
+use crate::codec::module::{ModuleId, skip_field};
 use crate::codec::{Codec, Limits, Part};
 use crate::keyspace::{Value, ValueType, for_each_type, with_type};
 use crate::structures::entry::{NewValue, Payload};
@@ -91,13 +92,27 @@ impl Raw {
 
 /// The parts of a value with this RDB type, if the type is known.
 pub(super) fn outline_of(kind: u8) -> Option<&'static [Part]> {
-    if kind == value_type::STRING {
-        return Some(&[Part::Text]);
+    match kind {
+        value_type::STRING => return Some(&[Part::Text]),
+        value_type::MODULE_2 => return Some(&[Part::ModuleId, Part::ModuleData]),
+        _ => {}
     }
     for_each_type!(T => if let Some(parts) = T::outline(kind) {
         return Some(parts);
     });
     None
+}
+
+/// Whether a value type reads module values with this ID.
+pub(super) fn is_built_in(id: ModuleId) -> bool {
+    for_each_type!(T => if reads_module::<T>(id) {
+        return true;
+    });
+    false
+}
+
+fn reads_module<T: Codec>(id: ModuleId) -> bool {
+    T::MODULE_TYPE.is_some_and(|module_type| module_type.reads(id))
 }
 
 /// Skips a value that is one piece or one run of elements. Fails for others, such as streams, and for empty values: these are
@@ -126,13 +141,9 @@ fn skip_parts(parts: &[Part], input: &mut Input<'_>) -> Result<bool, Halt> {
                 }
                 return Ok(count > 0);
             }
-            Part::Each(_)
-            | Part::Database
-            | Part::Library
-            | Part::ModuleValue
-            | Part::ModuleData => {
-                return Ok(false);
-            }
+            Part::ModuleId if is_built_in(ModuleId(input.length()?)) => {}
+            Part::ModuleData => while !skip_field(input)? {},
+            Part::Each(_) | Part::Database | Part::Library | Part::ModuleId => return Ok(false),
         }
     }
     Ok(true)
@@ -211,10 +222,14 @@ impl Building {
         for_each_type!(T => if T::outline(kind).is_some() {
             return Building::begin_as::<T>(kind, input, limits);
         });
-        if let value_type::MODULE | value_type::MODULE_2 = kind {
+        if kind == value_type::MODULE_2 {
             let at = input.at;
-            let (name, version) = module_name(input.length()?);
-            return Err(input.bad_at(at, What::Module(name, version)));
+            let id = ModuleId(input.length()?);
+            input.at = at; // the codec reads the version
+            for_each_type!(T => if reads_module::<T>(id) {
+                return Building::begin_as::<T>(kind, input, limits);
+            });
+            return Err(input.bad(id.unsupported()));
         }
         let what = code::foreign_name(kind).map_or(What::Type(kind & 0x7f), What::Foreign);
         Err(input.bad(what))
@@ -294,11 +309,4 @@ impl Writer {
     pub fn walked(&mut self, value: &mut Value, elements: usize, limits: &Limits) -> bool {
         with_type!(value, T, it => T::write_walked(it, self, elements, limits))
     }
-}
-
-/// A module's type: nine letters of six bits each, then ten bits of version.
-pub(super) fn module_name(id: u64) -> (String, u16) {
-    const LETTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
-    let letter = |at: u32| char::from(LETTERS[(id >> (58 - 6 * at) & 0x3f) as usize]);
-    ((0..9).map(letter).collect(), (id & 0x3ff) as u16)
 }

@@ -206,7 +206,9 @@ impl ScriptHost<'_> {
                 })
             };
             let may_move = self.held.len() > 1 && command.spec.name.starts_with("RENAME");
-            let is_costly = (may_move || command.spec.docs.group == Group::Stream)
+            let is_costly = (may_move
+                || command.spec.flags.has(Flags::COSTLY_UNDO)
+                || command.spec.docs.group == Group::Stream)
                 && has_key(&|shard, key| shard.is_costly_to_undo(db, key, may_move));
             if is_full || is_costly {
                 self.left = Some(Leaving::ForGood);

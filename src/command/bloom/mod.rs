@@ -1,0 +1,5 @@
+//! Bloom filter commands: `BF.*`.
+
+use super::spec::Command;
+
+pub(super) const COMMANDS: &[Command] = &[];

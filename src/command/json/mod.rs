@@ -1,0 +1,5 @@
+//! JSON commands: `JSON.*`.
+
+use super::spec::Command;
+
+pub(super) const COMMANDS: &[Command] = &[];

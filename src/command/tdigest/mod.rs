@@ -1,0 +1,5 @@
+//! t-digest commands: `TDIGEST.*`.
+
+use super::spec::Command;
+
+pub(super) const COMMANDS: &[Command] = &[];
