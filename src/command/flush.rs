@@ -15,7 +15,8 @@ pub(super) const DBSIZE: Command = Command {
     arity: Arity::Exactly(1),
     flags: Flags::READONLY
         .and(Flags::FAST)
-        .and(Flags::TOUCHES_ARBITRARY_KEYS),
+        .and(Flags::TOUCHES_ARBITRARY_KEYS)
+        .and(Flags::QUICK),
     acl: Acl::KEYSPACE,
     keys: &[],
     docs: Docs {

@@ -15,7 +15,7 @@ use crate::structures::set::Set;
 use crate::structures::table::{Element, Table};
 use crate::structures::zset::Zset;
 
-use super::spec::{Argument, Command, Group};
+use super::spec::Flags;
 
 /// What a command reads of the collection at its first key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,31 +31,13 @@ pub enum Reads {
 }
 
 impl Reads {
-    /// Derives it from a command's declaration.
-    pub(super) fn of(command: &Command) -> Reads {
-        fn names_element(argument: &Argument) -> bool {
-            matches!(argument.name, "field" | "member")
-        }
-        let arguments = command.docs.arguments;
-        let is_collection = matches!(
-            command.docs.group,
-            Group::Hash | Group::Set | Group::SortedSet
-        );
-        let (true, Some(1), Some(last)) = (is_collection, command.first_key(), arguments.last())
-        else {
-            return Reads::Nothing;
-        };
-        if arguments
-            .get(1)
-            .is_some_and(|second| names_element(second.parts.first().unwrap_or(second)))
-        {
-            Reads::Second
-        } else if names_element(last.parts.last().unwrap_or(last)) {
-            Reads::Last
-        } else if command.docs.complexity == "O(1)" {
-            Reads::Nothing
-        } else {
-            Reads::Elements
+    /// What a command's flags declare.
+    pub(super) fn of(flags: Flags) -> Reads {
+        match () {
+            () if flags.has(Flags::PREFETCH_SECOND) => Reads::Second,
+            () if flags.has(Flags::PREFETCH_LAST) => Reads::Last,
+            () if flags.has(Flags::PREFETCH_ELEMENTS) => Reads::Elements,
+            () => Reads::Nothing,
         }
     }
 }

@@ -230,7 +230,7 @@ const SUBCOMMANDS: &[Command] = &[
     Command {
         name: "HELP",
         arity: Arity::Exactly(2),
-        flags: Flags::LOADING.and(Flags::STALE),
+        flags: Flags::LOADING.and(Flags::STALE).and(Flags::QUICK),
         acl: Acl::NONE,
         keys: &[],
         docs: Docs {
@@ -247,7 +247,10 @@ const SUBCOMMANDS: &[Command] = &[
     Command {
         name: "NUMPAT",
         arity: Arity::Exactly(2),
-        flags: Flags::PUBSUB.and(Flags::LOADING).and(Flags::STALE),
+        flags: Flags::PUBSUB
+            .and(Flags::LOADING)
+            .and(Flags::STALE)
+            .and(Flags::QUICK),
         acl: Acl::NONE,
         keys: &[],
         docs: Docs {

@@ -154,6 +154,14 @@ bits! {
         QUICK = 37, "";
         /// In a script, the undo log may have to copy much of its value (`ValueType::is_costly_to_walk`).
         COSTLY_UNDO = 38, "";
+        /// Moves a value between its keys. If they are on different shards, the undo log of a script has to copy it.
+        MOVES_VALUE = 39, "";
+        /// In a pipeline, the element that argument 2 names is prefetched from the hash, set or sorted set at argument 1.
+        PREFETCH_SECOND = 40, "";
+        /// Likewise, the element that the last argument names.
+        PREFETCH_LAST = 41, "";
+        /// Likewise, a small collection as a whole.
+        PREFETCH_ELEMENTS = 42, "";
         /// Meant for the server's own use and for tests (COMMAND DOCS: `syscmd`).
         SYSTEM = 23, "";
     }

@@ -26,7 +26,7 @@ pub struct Registered {
     pub subcommands: Vec<&'static Registered>,
     /// The container, for a subcommand.
     pub parent: Option<&'static str>,
-    /// Takes constant time: may run on a borrowed shard.
+    /// It has [`Flags::QUICK`].
     pub quick: bool,
     /// For one key, and its effect may come before that of earlier commands of a pipeline on other shards.
     pub plain: bool,
@@ -205,9 +205,9 @@ impl CommandTable {
             first_key: first_key as u16,
             subcommands,
             parent,
-            quick: spec.flags.has(Flags::QUICK) || spec.docs.complexity.starts_with("O(1)"),
+            quick: spec.flags.has(Flags::QUICK),
             plain: matches!(spec.run, Run::Shard(_)) && !spec.flags.has(Flags::WAKES),
-            reads: Reads::of(spec),
+            reads: Reads::of(spec.flags),
         }));
         self.by_id.push(registered);
         registered
@@ -327,6 +327,22 @@ mod tests {
     }
 
     #[test]
+    fn commands_that_serialize_a_whole_value_are_not_quick() {
+        let is_quick = |name: &str| commands().find(name.as_bytes()).unwrap().quick;
+        assert!(["GET", "SET", "EXPIRE", "HGET"].map(is_quick) == [true; 4]);
+        assert!(["DUMP", "RESTORE", "RESTORE-ASKING"].map(is_quick) == [false; 3]);
+    }
+
+    #[test]
+    fn every_stream_write_has_its_undo_cost_checked() {
+        let specs = commands().all().iter().map(|command| command.spec);
+        for spec in specs.filter(|spec| spec.acl.has(crate::acl::Category::STREAM)) {
+            let has = |flag| spec.flags.has(flag);
+            assert_eq!(has(Flags::WRITE), has(Flags::COSTLY_UNDO), "{}", spec.name);
+        }
+    }
+
+    #[test]
     fn names_are_unique_and_declarations_make_sense() {
         let mut names = std::collections::HashSet::new();
         for command in commands().all() {
@@ -354,6 +370,11 @@ mod tests {
             assert!(
                 !(spec.flags.has(Flags::WRITE) && spec.flags.has(Flags::READONLY)),
                 "{}",
+                command.name
+            );
+            assert!(
+                command.reads == Reads::Nothing || command.first_key == 1,
+                "{} is prefetched at argument 1",
                 command.name
             );
             assert!(!matches!(spec.run, Run::Container) || !spec.subcommands.is_empty());

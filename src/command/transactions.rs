@@ -18,7 +18,8 @@ pub(super) const COMMANDS: &[Command] = &[
             .and(Flags::STALE)
             .and(Flags::FAST)
             .and(Flags::ALLOW_BUSY)
-            .and(Flags::IMMEDIATE),
+            .and(Flags::IMMEDIATE)
+            .and(Flags::QUICK),
         acl: Acl::TRANSACTION,
         keys: &[],
         docs: Docs {
@@ -86,7 +87,8 @@ pub(super) const COMMANDS: &[Command] = &[
             .and(Flags::STALE)
             .and(Flags::FAST)
             .and(Flags::ALLOW_BUSY)
-            .and(Flags::IMMEDIATE),
+            .and(Flags::IMMEDIATE)
+            .and(Flags::QUICK),
         acl: Acl::TRANSACTION,
         keys: &[KeySpec::range(1, -1, 1, Access::RO)],
         docs: Docs {
@@ -108,7 +110,8 @@ pub(super) const COMMANDS: &[Command] = &[
             .and(Flags::LOADING)
             .and(Flags::STALE)
             .and(Flags::FAST)
-            .and(Flags::ALLOW_BUSY),
+            .and(Flags::ALLOW_BUSY)
+            .and(Flags::QUICK),
         acl: Acl::TRANSACTION,
         keys: &[],
         docs: Docs {

@@ -16,7 +16,10 @@ use super::{bit_offset, room_for};
 pub(super) const SETBIT: Command = Command {
     name: "SETBIT",
     arity: Arity::Exactly(4),
-    flags: Flags::WRITE.and(Flags::EXPANDS).and(Flags::DENYOOM),
+    flags: Flags::WRITE
+        .and(Flags::EXPANDS)
+        .and(Flags::DENYOOM)
+        .and(Flags::QUICK),
     acl: Acl::BITMAP,
     keys: &[KeySpec::one(
         1,
@@ -41,7 +44,7 @@ pub(super) const SETBIT: Command = Command {
 pub(super) const GETBIT: Command = Command {
     name: "GETBIT",
     arity: Arity::Exactly(3),
-    flags: Flags::READONLY.and(Flags::FAST),
+    flags: Flags::READONLY.and(Flags::FAST).and(Flags::QUICK),
     acl: Acl::BITMAP,
     keys: &[KeySpec::one(1, Access::RO.and(Access::ACCESS))],
     docs: Docs {

@@ -18,7 +18,10 @@ use super::{check_bit_offset, room_for};
 pub(super) const BITFIELD: Command = Command {
     name: "BITFIELD",
     arity: Arity::AtLeast(2),
-    flags: Flags::WRITE.and(Flags::EXPANDS).and(Flags::DENYOOM),
+    flags: Flags::WRITE
+        .and(Flags::EXPANDS)
+        .and(Flags::DENYOOM)
+        .and(Flags::QUICK),
     acl: Acl::BITMAP,
     keys: &[KeySpec {
         notes: "Reads the key; SET and INCRBY also modify it",
@@ -97,7 +100,7 @@ pub(super) const BITFIELD: Command = Command {
 pub(super) const BITFIELD_RO: Command = Command {
     name: "BITFIELD_RO",
     arity: Arity::AtLeast(2),
-    flags: Flags::READONLY.and(Flags::FAST),
+    flags: Flags::READONLY.and(Flags::FAST).and(Flags::QUICK),
     acl: Acl::BITMAP,
     keys: &[KeySpec::one(1, Access::RO.and(Access::ACCESS))],
     docs: Docs {

@@ -113,7 +113,7 @@ pub(super) const CLUSTER: Command = Command {
         Command {
             name: "COUNTKEYSINSLOT",
             arity: Arity::Exactly(3),
-            flags: Flags::STALE,
+            flags: Flags::STALE.and(Flags::QUICK),
             acl: Acl::NONE,
             keys: &[],
             docs: Docs {

@@ -42,7 +42,8 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         flags: Flags::NOSCRIPT
             .and(Flags::BATCHABLE)
             .and(Flags::LOADING)
-            .and(Flags::STALE),
+            .and(Flags::STALE)
+            .and(Flags::QUICK),
         acl: Acl::CONNECTION,
         keys: &[],
         docs: Docs {
@@ -80,7 +81,8 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         flags: Flags::NOSCRIPT
             .and(Flags::BATCHABLE)
             .and(Flags::LOADING)
-            .and(Flags::STALE),
+            .and(Flags::STALE)
+            .and(Flags::QUICK),
         acl: Acl::CONNECTION,
         keys: &[],
         docs: Docs {
@@ -274,7 +276,8 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         flags: Flags::NOSCRIPT
             .and(Flags::BATCHABLE)
             .and(Flags::LOADING)
-            .and(Flags::STALE),
+            .and(Flags::STALE)
+            .and(Flags::QUICK),
         acl: Acl::CONNECTION,
         keys: &[],
         docs: Docs {
@@ -353,7 +356,8 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         flags: Flags::NOSCRIPT
             .and(Flags::BATCHABLE)
             .and(Flags::LOADING)
-            .and(Flags::STALE),
+            .and(Flags::STALE)
+            .and(Flags::QUICK),
         acl: Acl::CONNECTION,
         keys: &[],
         docs: Docs {
@@ -380,7 +384,8 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         flags: Flags::NOSCRIPT
             .and(Flags::BATCHABLE)
             .and(Flags::LOADING)
-            .and(Flags::STALE),
+            .and(Flags::STALE)
+            .and(Flags::QUICK),
         acl: Acl::CONNECTION,
         keys: &[],
         docs: Docs {

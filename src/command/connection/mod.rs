@@ -71,7 +71,8 @@ pub(super) const COMMANDS: &[Command] = &[
         flags: Flags::LOADING
             .and(Flags::BATCHABLE)
             .and(Flags::STALE)
-            .and(Flags::FAST),
+            .and(Flags::FAST)
+            .and(Flags::QUICK),
         acl: Acl::CONNECTION,
         keys: &[],
         docs: Docs {
@@ -130,7 +131,8 @@ pub(super) const COMMANDS: &[Command] = &[
         flags: Flags::FAST
             .and(Flags::BATCHABLE)
             .and(Flags::WHILE_SUBSCRIBED)
-            .and(Flags::TELLS_TROUBLE),
+            .and(Flags::TELLS_TROUBLE)
+            .and(Flags::QUICK),
         acl: Acl::CONNECTION,
         keys: &[],
         docs: Docs {
@@ -200,7 +202,8 @@ pub(super) const COMMANDS: &[Command] = &[
         flags: Flags::LOADING
             .and(Flags::BATCHABLE)
             .and(Flags::STALE)
-            .and(Flags::FAST),
+            .and(Flags::FAST)
+            .and(Flags::QUICK),
         acl: Acl::CONNECTION,
         keys: &[],
         docs: Docs {

@@ -16,7 +16,8 @@ pub(super) const CACHING: Command = Command {
     flags: Flags::NOSCRIPT
         .and(Flags::BATCHABLE)
         .and(Flags::LOADING)
-        .and(Flags::STALE),
+        .and(Flags::STALE)
+        .and(Flags::QUICK),
     acl: Acl::CONNECTION,
     keys: &[],
     docs: Docs {
@@ -40,7 +41,8 @@ pub(super) const GETREDIR: Command = Command {
     flags: Flags::NOSCRIPT
         .and(Flags::BATCHABLE)
         .and(Flags::LOADING)
-        .and(Flags::STALE),
+        .and(Flags::STALE)
+        .and(Flags::QUICK),
     acl: Acl::CONNECTION,
     keys: &[],
     docs: Docs {

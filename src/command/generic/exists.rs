@@ -36,7 +36,7 @@ pub(super) const DEL: Command = Command {
 pub(super) const UNLINK: Command = Command {
     name: "UNLINK",
     arity: Arity::AtLeast(2),
-    flags: Flags::WRITE.and(Flags::FAST),
+    flags: Flags::WRITE.and(Flags::FAST).and(Flags::QUICK),
     acl: Acl::KEYSPACE,
     keys: &[KeySpec::range(1, -1, 1, Access::RM.and(Access::DELETE))],
     docs: Docs {

@@ -24,7 +24,7 @@ const fn setter(
     Command {
         name,
         arity: Arity::AtLeast(3),
-        flags: Flags::WRITE.and(Flags::FAST),
+        flags: Flags::WRITE.and(Flags::FAST).and(Flags::QUICK),
         acl: Acl::KEYSPACE,
         keys: UPDATED,
         docs: Docs {
@@ -92,7 +92,7 @@ pub(super) const PEXPIREAT: Command = setter(
 pub(super) const EXPIRETIME: Command = Command {
     name: "EXPIRETIME",
     arity: Arity::Exactly(2),
-    flags: Flags::READONLY.and(Flags::FAST),
+    flags: Flags::READONLY.and(Flags::FAST).and(Flags::QUICK),
     acl: Acl::KEYSPACE,
     keys: &[KeySpec::one(1, Access::RO.and(Access::ACCESS))],
     docs: Docs {
@@ -110,7 +110,7 @@ pub(super) const EXPIRETIME: Command = Command {
 pub(super) const PEXPIRETIME: Command = Command {
     name: "PEXPIRETIME",
     arity: Arity::Exactly(2),
-    flags: Flags::READONLY.and(Flags::FAST),
+    flags: Flags::READONLY.and(Flags::FAST).and(Flags::QUICK),
     acl: Acl::KEYSPACE,
     keys: &[KeySpec::one(1, Access::RO.and(Access::ACCESS))],
     docs: Docs {
@@ -128,7 +128,7 @@ pub(super) const PEXPIRETIME: Command = Command {
 pub(super) const TTL: Command = Command {
     name: "TTL",
     arity: Arity::Exactly(2),
-    flags: Flags::READONLY.and(Flags::FAST),
+    flags: Flags::READONLY.and(Flags::FAST).and(Flags::QUICK),
     acl: Acl::KEYSPACE,
     keys: &[KeySpec::one(1, Access::RO.and(Access::ACCESS))],
     docs: Docs {
@@ -148,7 +148,7 @@ pub(super) const TTL: Command = Command {
 pub(super) const PTTL: Command = Command {
     name: "PTTL",
     arity: Arity::Exactly(2),
-    flags: Flags::READONLY.and(Flags::FAST),
+    flags: Flags::READONLY.and(Flags::FAST).and(Flags::QUICK),
     acl: Acl::KEYSPACE,
     keys: &[KeySpec::one(1, Access::RO.and(Access::ACCESS))],
     docs: Docs {
@@ -168,7 +168,7 @@ pub(super) const PTTL: Command = Command {
 pub(super) const PERSIST: Command = Command {
     name: "PERSIST",
     arity: Arity::Exactly(2),
-    flags: Flags::WRITE.and(Flags::FAST),
+    flags: Flags::WRITE.and(Flags::FAST).and(Flags::QUICK),
     acl: Acl::KEYSPACE,
     keys: &[KeySpec::one(1, Access::RW.and(Access::UPDATE))],
     docs: Docs {

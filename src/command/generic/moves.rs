@@ -40,7 +40,7 @@ pub(super) const COPY: Command = Command {
 pub(super) const MOVE: Command = Command {
     name: "MOVE",
     arity: Arity::Exactly(3),
-    flags: Flags::WRITE.and(Flags::FAST),
+    flags: Flags::WRITE.and(Flags::FAST).and(Flags::QUICK),
     acl: Acl::KEYSPACE,
     keys: &[KeySpec::one(
         1,
@@ -61,7 +61,7 @@ pub(super) const MOVE: Command = Command {
 pub(super) const RENAME: Command = Command {
     name: "RENAME",
     arity: Arity::Exactly(3),
-    flags: Flags::WRITE,
+    flags: Flags::WRITE.and(Flags::QUICK).and(Flags::MOVES_VALUE),
     acl: Acl::KEYSPACE,
     keys: &[
         KeySpec::one(1, Access::RW.and(Access::ACCESS).and(Access::DELETE)),
@@ -82,7 +82,10 @@ pub(super) const RENAME: Command = Command {
 pub(super) const RENAMENX: Command = Command {
     name: "RENAMENX",
     arity: Arity::Exactly(3),
-    flags: Flags::WRITE.and(Flags::FAST),
+    flags: Flags::WRITE
+        .and(Flags::FAST)
+        .and(Flags::QUICK)
+        .and(Flags::MOVES_VALUE),
     acl: Acl::KEYSPACE,
     keys: &[
         KeySpec::one(1, Access::RW.and(Access::ACCESS).and(Access::DELETE)),

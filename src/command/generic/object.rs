@@ -14,7 +14,7 @@ use crate::command::spec::{
 pub(super) const TYPE: Command = Command {
     name: "TYPE",
     arity: Arity::Exactly(2),
-    flags: Flags::READONLY.and(Flags::FAST),
+    flags: Flags::READONLY.and(Flags::FAST).and(Flags::QUICK),
     acl: Acl::KEYSPACE,
     keys: &[KeySpec::one(1, Access::RO)],
     docs: Docs {
@@ -48,7 +48,7 @@ pub(super) const OBJECT: Command = Command {
         Command {
             name: "ENCODING",
             arity: Arity::Exactly(3),
-            flags: Flags::READONLY,
+            flags: Flags::READONLY.and(Flags::QUICK),
             acl: Acl::KEYSPACE,
             keys: &[KeySpec::one(2, Access::RO)],
             docs: Docs {
@@ -66,7 +66,7 @@ pub(super) const OBJECT: Command = Command {
         Command {
             name: "FREQ",
             arity: Arity::Exactly(3),
-            flags: Flags::READONLY,
+            flags: Flags::READONLY.and(Flags::QUICK),
             acl: Acl::KEYSPACE,
             keys: &[KeySpec::one(2, Access::RO)],
             docs: Docs {
@@ -101,7 +101,7 @@ pub(super) const OBJECT: Command = Command {
         Command {
             name: "IDLETIME",
             arity: Arity::Exactly(3),
-            flags: Flags::READONLY,
+            flags: Flags::READONLY.and(Flags::QUICK),
             acl: Acl::KEYSPACE,
             keys: &[KeySpec::one(2, Access::RO)],
             docs: Docs {
@@ -119,7 +119,7 @@ pub(super) const OBJECT: Command = Command {
         Command {
             name: "REFCOUNT",
             arity: Arity::Exactly(3),
-            flags: Flags::READONLY,
+            flags: Flags::READONLY.and(Flags::QUICK),
             acl: Acl::KEYSPACE,
             keys: &[KeySpec::one(2, Access::RO)],
             docs: Docs {

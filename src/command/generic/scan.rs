@@ -24,7 +24,9 @@ use crate::command::spec::{
 pub(super) const SCAN: Command = Command {
     name: "SCAN",
     arity: Arity::AtLeast(2),
-    flags: Flags::READONLY.and(Flags::TOUCHES_ARBITRARY_KEYS),
+    flags: Flags::READONLY
+        .and(Flags::TOUCHES_ARBITRARY_KEYS)
+        .and(Flags::QUICK),
     acl: Acl::KEYSPACE,
     keys: &[],
     docs: Docs {

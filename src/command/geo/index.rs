@@ -56,7 +56,7 @@ pub(super) const GEOADD: Command = Command {
 pub(super) const GEODIST: Command = Command {
     name: "GEODIST",
     arity: Arity::AtLeast(4),
-    flags: Flags::READONLY,
+    flags: Flags::READONLY.and(Flags::QUICK),
     acl: Acl::GEO,
     keys: &[KeySpec::one(1, Access::RO.and(Access::ACCESS))],
     docs: Docs {
@@ -79,7 +79,7 @@ pub(super) const GEODIST: Command = Command {
 pub(super) const GEOHASH: Command = Command {
     name: "GEOHASH",
     arity: Arity::AtLeast(2),
-    flags: Flags::READONLY,
+    flags: Flags::READONLY.and(Flags::QUICK),
     acl: Acl::GEO,
     keys: &[KeySpec::one(1, Access::RO.and(Access::ACCESS))],
     docs: Docs {
@@ -100,7 +100,7 @@ pub(super) const GEOHASH: Command = Command {
 pub(super) const GEOPOS: Command = Command {
     name: "GEOPOS",
     arity: Arity::AtLeast(2),
-    flags: Flags::READONLY,
+    flags: Flags::READONLY.and(Flags::QUICK),
     acl: Acl::GEO,
     keys: &[KeySpec::one(1, Access::RO.and(Access::ACCESS))],
     docs: Docs {

@@ -49,7 +49,7 @@ const fn setter(
     Command {
         name,
         arity: Arity::AtLeast(6),
-        flags: Flags::WRITE.and(Flags::FAST),
+        flags: Flags::WRITE.and(Flags::FAST).and(Flags::PREFETCH_LAST),
         acl: Acl::HASH,
         keys: UPDATED,
         docs: Docs {
@@ -75,7 +75,7 @@ const fn teller(
     Command {
         name,
         arity: Arity::AtLeast(5),
-        flags: Flags::READONLY.and(Flags::FAST),
+        flags: Flags::READONLY.and(Flags::FAST).and(Flags::PREFETCH_LAST),
         acl: Acl::HASH,
         keys: READ,
         docs: Docs {
@@ -171,7 +171,7 @@ pub(super) const HPEXPIRETIME: Command = teller(
 pub(super) const HPERSIST: Command = Command {
     name: "HPERSIST",
     arity: Arity::AtLeast(5),
-    flags: Flags::WRITE.and(Flags::FAST),
+    flags: Flags::WRITE.and(Flags::FAST).and(Flags::PREFETCH_LAST),
     acl: Acl::HASH,
     keys: UPDATED,
     docs: Docs {
@@ -189,7 +189,7 @@ pub(super) const HPERSIST: Command = Command {
 pub(super) const HGETEX: Command = Command {
     name: "HGETEX",
     arity: Arity::AtLeast(5),
-    flags: Flags::WRITE.and(Flags::FAST),
+    flags: Flags::WRITE.and(Flags::FAST).and(Flags::PREFETCH_LAST),
     acl: Acl::HASH,
     keys: &[KeySpec {
         notes: "RW and UPDATE because it changes the TTL",
@@ -224,7 +224,10 @@ pub(super) const HGETEX: Command = Command {
 pub(super) const HSETEX: Command = Command {
     name: "HSETEX",
     arity: Arity::AtLeast(6),
-    flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::FAST),
+    flags: Flags::WRITE
+        .and(Flags::DENYOOM)
+        .and(Flags::FAST)
+        .and(Flags::PREFETCH_ELEMENTS),
     acl: Acl::HASH,
     keys: UPDATED,
     docs: Docs {
@@ -272,7 +275,7 @@ pub(super) const HSETEX: Command = Command {
 pub(super) const HGETDEL: Command = Command {
     name: "HGETDEL",
     arity: Arity::AtLeast(5),
-    flags: Flags::WRITE.and(Flags::FAST),
+    flags: Flags::WRITE.and(Flags::FAST).and(Flags::PREFETCH_LAST),
     acl: Acl::HASH,
     keys: &[KeySpec::one(
         1,

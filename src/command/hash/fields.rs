@@ -15,7 +15,11 @@ use super::limits;
 pub(super) const HSET: Command = Command {
     name: "HSET",
     arity: Arity::AtLeast(4),
-    flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::FAST),
+    flags: Flags::WRITE
+        .and(Flags::DENYOOM)
+        .and(Flags::FAST)
+        .and(Flags::QUICK)
+        .and(Flags::PREFETCH_SECOND),
     acl: Acl::HASH,
     keys: &[KeySpec::one(1, Access::RW.and(Access::UPDATE))],
     docs: Docs {
@@ -47,7 +51,10 @@ fn hset(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(),
 pub(super) const HMSET: Command = Command {
     name: "HMSET",
     arity: Arity::AtLeast(4),
-    flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::FAST),
+    flags: Flags::WRITE
+        .and(Flags::DENYOOM)
+        .and(Flags::FAST)
+        .and(Flags::PREFETCH_SECOND),
     acl: Acl::HASH,
     keys: &[KeySpec::one(1, Access::RW.and(Access::UPDATE))],
     docs: Docs {
@@ -100,7 +107,11 @@ fn set_pairs(shard: &mut Shard, args: &Args<'_>, name: &str) -> Result<usize, Er
 pub(super) const HSETNX: Command = Command {
     name: "HSETNX",
     arity: Arity::Exactly(4),
-    flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::FAST),
+    flags: Flags::WRITE
+        .and(Flags::DENYOOM)
+        .and(Flags::FAST)
+        .and(Flags::QUICK)
+        .and(Flags::PREFETCH_SECOND),
     acl: Acl::HASH,
     keys: &[KeySpec::one(1, Access::RW.and(Access::INSERT))],
     docs: Docs {
@@ -138,7 +149,10 @@ fn hsetnx(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(
 pub(super) const HGET: Command = Command {
     name: "HGET",
     arity: Arity::Exactly(3),
-    flags: Flags::READONLY.and(Flags::FAST),
+    flags: Flags::READONLY
+        .and(Flags::FAST)
+        .and(Flags::QUICK)
+        .and(Flags::PREFETCH_SECOND),
     acl: Acl::HASH,
     keys: &[KeySpec::one(1, Access::RO.and(Access::ACCESS))],
     docs: Docs {
@@ -166,7 +180,7 @@ fn hget(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(),
 pub(super) const HMGET: Command = Command {
     name: "HMGET",
     arity: Arity::AtLeast(3),
-    flags: Flags::READONLY.and(Flags::FAST),
+    flags: Flags::READONLY.and(Flags::FAST).and(Flags::PREFETCH_SECOND),
     acl: Acl::HASH,
     keys: &[KeySpec::one(1, Access::RO.and(Access::ACCESS))],
     docs: Docs {
@@ -198,7 +212,7 @@ fn hmget(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<()
 pub(super) const HDEL: Command = Command {
     name: "HDEL",
     arity: Arity::AtLeast(3),
-    flags: Flags::WRITE.and(Flags::FAST),
+    flags: Flags::WRITE.and(Flags::FAST).and(Flags::PREFETCH_SECOND),
     acl: Acl::HASH,
     keys: &[KeySpec::one(1, Access::RW.and(Access::DELETE))],
     docs: Docs {
@@ -240,7 +254,7 @@ fn hdel(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(),
 pub(super) const HLEN: Command = Command {
     name: "HLEN",
     arity: Arity::Exactly(2),
-    flags: Flags::READONLY.and(Flags::FAST),
+    flags: Flags::READONLY.and(Flags::FAST).and(Flags::QUICK),
     acl: Acl::HASH,
     keys: &[KeySpec::one(1, Access::RO)],
     docs: Docs {
@@ -264,7 +278,10 @@ fn hlen(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(),
 pub(super) const HEXISTS: Command = Command {
     name: "HEXISTS",
     arity: Arity::Exactly(3),
-    flags: Flags::READONLY.and(Flags::FAST),
+    flags: Flags::READONLY
+        .and(Flags::FAST)
+        .and(Flags::QUICK)
+        .and(Flags::PREFETCH_SECOND),
     acl: Acl::HASH,
     keys: &[KeySpec::one(1, Access::RO)],
     docs: Docs {
@@ -290,7 +307,10 @@ fn hexists(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<
 pub(super) const HSTRLEN: Command = Command {
     name: "HSTRLEN",
     arity: Arity::Exactly(3),
-    flags: Flags::READONLY.and(Flags::FAST),
+    flags: Flags::READONLY
+        .and(Flags::FAST)
+        .and(Flags::QUICK)
+        .and(Flags::PREFETCH_SECOND),
     acl: Acl::HASH,
     keys: &[KeySpec::one(1, Access::RO)],
     docs: Docs {
@@ -315,7 +335,11 @@ fn hstrlen(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<
 pub(super) const HINCRBY: Command = Command {
     name: "HINCRBY",
     arity: Arity::Exactly(4),
-    flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::FAST),
+    flags: Flags::WRITE
+        .and(Flags::DENYOOM)
+        .and(Flags::FAST)
+        .and(Flags::QUICK)
+        .and(Flags::PREFETCH_SECOND),
     acl: Acl::HASH,
     keys: &[KeySpec::one(
         1,
@@ -365,7 +389,11 @@ fn hincrby(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<
 pub(super) const HINCRBYFLOAT: Command = Command {
     name: "HINCRBYFLOAT",
     arity: Arity::Exactly(4),
-    flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::FAST),
+    flags: Flags::WRITE
+        .and(Flags::DENYOOM)
+        .and(Flags::FAST)
+        .and(Flags::QUICK)
+        .and(Flags::PREFETCH_SECOND),
     acl: Acl::HASH,
     keys: &[KeySpec::one(
         1,

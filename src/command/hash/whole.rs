@@ -19,7 +19,7 @@ const AT_ONCE_MAX: usize = 4096;
 pub(super) const HGETALL: Command = Command {
     name: "HGETALL",
     arity: Arity::Exactly(2),
-    flags: Flags::READONLY,
+    flags: Flags::READONLY.and(Flags::PREFETCH_ELEMENTS),
     acl: Acl::HASH,
     keys: &[KeySpec::one(1, Access::RO.and(Access::ACCESS))],
     docs: Docs {
@@ -118,7 +118,7 @@ impl Elements for Fields {
 pub(super) const HKEYS: Command = Command {
     name: "HKEYS",
     arity: Arity::Exactly(2),
-    flags: Flags::READONLY,
+    flags: Flags::READONLY.and(Flags::PREFETCH_ELEMENTS),
     acl: Acl::HASH,
     keys: &[KeySpec::one(1, Access::RO.and(Access::ACCESS))],
     docs: Docs {
@@ -141,7 +141,7 @@ fn hkeys(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<()
 pub(super) const HVALS: Command = Command {
     name: "HVALS",
     arity: Arity::Exactly(2),
-    flags: Flags::READONLY,
+    flags: Flags::READONLY.and(Flags::PREFETCH_ELEMENTS),
     acl: Acl::HASH,
     keys: &[KeySpec::one(1, Access::RO.and(Access::ACCESS))],
     docs: Docs {
@@ -164,7 +164,9 @@ fn hvals(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<()
 pub(super) const HSCAN: Command = Command {
     name: "HSCAN",
     arity: Arity::AtLeast(3),
-    flags: Flags::READONLY,
+    flags: Flags::READONLY
+        .and(Flags::QUICK)
+        .and(Flags::PREFETCH_ELEMENTS),
     acl: Acl::HASH,
     keys: &[KeySpec::one(1, Access::RO.and(Access::ACCESS))],
     docs: Docs {
@@ -220,7 +222,7 @@ fn hscan(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<()
 pub(super) const HRANDFIELD: Command = Command {
     name: "HRANDFIELD",
     arity: Arity::AtLeast(2),
-    flags: Flags::READONLY,
+    flags: Flags::READONLY.and(Flags::PREFETCH_ELEMENTS),
     acl: Acl::HASH,
     keys: &[KeySpec::one(1, Access::RO.and(Access::ACCESS))],
     docs: Docs {

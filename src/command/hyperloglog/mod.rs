@@ -21,7 +21,10 @@ pub(super) const COMMANDS: &[Command] = &[PFADD, PFCOUNT, PFDEBUG, PFMERGE, PFSE
 pub(super) const PFADD: Command = Command {
     name: "PFADD",
     arity: Arity::AtLeast(2),
-    flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::FAST),
+    flags: Flags::WRITE
+        .and(Flags::DENYOOM)
+        .and(Flags::FAST)
+        .and(Flags::QUICK),
     acl: Acl::HYPERLOGLOG,
     keys: &[KeySpec::one(1, Access::RW.and(Access::INSERT))],
     docs: Docs {
@@ -42,7 +45,7 @@ pub(super) const PFADD: Command = Command {
 pub(super) const PFCOUNT: Command = Command {
     name: "PFCOUNT",
     arity: Arity::AtLeast(2),
-    flags: Flags::READONLY.and(Flags::MAY_REPLICATE),
+    flags: Flags::READONLY.and(Flags::MAY_REPLICATE).and(Flags::QUICK),
     acl: Acl::HYPERLOGLOG,
     keys: &[KeySpec {
         notes: "RW because the estimate is cached in the value, and that change is replicated",

@@ -143,7 +143,10 @@ fn blmpop(
 pub(super) const BLMOVE: Command = Command {
     name: "BLMOVE",
     arity: Arity::Exactly(6),
-    flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::BLOCKING),
+    flags: Flags::WRITE
+        .and(Flags::DENYOOM)
+        .and(Flags::BLOCKING)
+        .and(Flags::QUICK),
     acl: Acl::LIST,
     keys: &[
         KeySpec::one(1, TAKES),
@@ -187,7 +190,10 @@ fn blmove(
 pub(super) const BRPOPLPUSH: Command = Command {
     name: "BRPOPLPUSH",
     arity: Arity::Exactly(4),
-    flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::BLOCKING),
+    flags: Flags::WRITE
+        .and(Flags::DENYOOM)
+        .and(Flags::BLOCKING)
+        .and(Flags::QUICK),
     acl: Acl::LIST,
     keys: &[
         KeySpec::one(1, TAKES),

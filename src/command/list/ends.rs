@@ -62,7 +62,8 @@ pub(super) const LPUSH: Command = Command {
     flags: Flags::WRITE
         .and(Flags::DENYOOM)
         .and(Flags::FAST)
-        .and(Flags::WAKES),
+        .and(Flags::WAKES)
+        .and(Flags::QUICK),
     acl: Acl::LIST,
     keys: &[KeySpec::one(1, Access::RW.and(Access::INSERT))],
     docs: Docs {
@@ -88,7 +89,8 @@ pub(super) const RPUSH: Command = Command {
     flags: Flags::WRITE
         .and(Flags::DENYOOM)
         .and(Flags::FAST)
-        .and(Flags::WAKES),
+        .and(Flags::WAKES)
+        .and(Flags::QUICK),
     acl: Acl::LIST,
     keys: &[KeySpec::one(1, Access::RW.and(Access::INSERT))],
     docs: Docs {
@@ -114,7 +116,8 @@ pub(super) const LPUSHX: Command = Command {
     flags: Flags::WRITE
         .and(Flags::DENYOOM)
         .and(Flags::FAST)
-        .and(Flags::WAKES),
+        .and(Flags::WAKES)
+        .and(Flags::QUICK),
     acl: Acl::LIST,
     keys: &[KeySpec::one(1, Access::RW.and(Access::INSERT))],
     docs: Docs {
@@ -140,7 +143,8 @@ pub(super) const RPUSHX: Command = Command {
     flags: Flags::WRITE
         .and(Flags::DENYOOM)
         .and(Flags::FAST)
-        .and(Flags::WAKES),
+        .and(Flags::WAKES)
+        .and(Flags::QUICK),
     acl: Acl::LIST,
     keys: &[KeySpec::one(1, Access::RW.and(Access::INSERT))],
     docs: Docs {
@@ -333,7 +337,7 @@ pub(super) fn popped(
 pub(super) const LMOVE: Command = Command {
     name: "LMOVE",
     arity: Arity::Exactly(5),
-    flags: Flags::WRITE.and(Flags::DENYOOM),
+    flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::QUICK),
     acl: Acl::LIST,
     keys: &[
         KeySpec::one(1, Access::RW.and(Access::ACCESS).and(Access::DELETE)),
@@ -380,7 +384,7 @@ fn lmove(
 pub(super) const RPOPLPUSH: Command = Command {
     name: "RPOPLPUSH",
     arity: Arity::Exactly(3),
-    flags: Flags::WRITE.and(Flags::DENYOOM),
+    flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::QUICK),
     acl: Acl::LIST,
     keys: &[
         KeySpec::one(1, Access::RW.and(Access::ACCESS).and(Access::DELETE)),

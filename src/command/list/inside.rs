@@ -24,7 +24,7 @@ fn between(start: i64, stop: i64, len: usize) -> Option<(usize, usize)> {
 pub(super) const LLEN: Command = Command {
     name: "LLEN",
     arity: Arity::Exactly(2),
-    flags: Flags::READONLY.and(Flags::FAST),
+    flags: Flags::READONLY.and(Flags::FAST).and(Flags::QUICK),
     acl: Acl::LIST,
     keys: &[KeySpec::one(1, Access::RO)],
     docs: Docs {

@@ -237,7 +237,8 @@ pub(super) const COMMANDS: &[Command] = &[
         flags: Flags::LOADING
             .and(Flags::IN_FRAGMENT)
             .and(Flags::STALE)
-            .and(Flags::FAST),
+            .and(Flags::FAST)
+            .and(Flags::QUICK),
         acl: Acl::NONE,
         keys: &[],
         docs: Docs {

@@ -286,7 +286,7 @@ fn store(
 pub(super) const SINTER: Command = Command {
     name: "SINTER",
     arity: Arity::AtLeast(2),
-    flags: Flags::READONLY,
+    flags: Flags::READONLY.and(Flags::PREFETCH_ELEMENTS),
     acl: Acl::SET,
     keys: &[KeySpec::range(1, -1, 1, Access::RO.and(Access::ACCESS))],
     docs: Docs {
@@ -376,7 +376,9 @@ fn sintercard(
 pub(super) const SINTERSTORE: Command = Command {
     name: "SINTERSTORE",
     arity: Arity::AtLeast(3),
-    flags: Flags::WRITE.and(Flags::DENYOOM),
+    flags: Flags::WRITE
+        .and(Flags::DENYOOM)
+        .and(Flags::PREFETCH_ELEMENTS),
     acl: Acl::SET,
     keys: &[
         KeySpec::one(1, Access::RW.and(Access::UPDATE)),
@@ -415,7 +417,7 @@ fn sinterstore(
 pub(super) const SUNION: Command = Command {
     name: "SUNION",
     arity: Arity::AtLeast(2),
-    flags: Flags::READONLY,
+    flags: Flags::READONLY.and(Flags::PREFETCH_ELEMENTS),
     acl: Acl::SET,
     keys: &[KeySpec::range(1, -1, 1, Access::RO.and(Access::ACCESS))],
     docs: Docs {
@@ -457,7 +459,9 @@ fn sunion(
 pub(super) const SUNIONSTORE: Command = Command {
     name: "SUNIONSTORE",
     arity: Arity::AtLeast(3),
-    flags: Flags::WRITE.and(Flags::DENYOOM),
+    flags: Flags::WRITE
+        .and(Flags::DENYOOM)
+        .and(Flags::PREFETCH_ELEMENTS),
     acl: Acl::SET,
     keys: &[
         KeySpec::one(1, Access::OW.and(Access::UPDATE)),
@@ -493,7 +497,7 @@ fn sunionstore(
 pub(super) const SDIFF: Command = Command {
     name: "SDIFF",
     arity: Arity::AtLeast(2),
-    flags: Flags::READONLY,
+    flags: Flags::READONLY.and(Flags::PREFETCH_ELEMENTS),
     acl: Acl::SET,
     keys: &[KeySpec::range(1, -1, 1, Access::RO.and(Access::ACCESS))],
     docs: Docs {
@@ -529,7 +533,9 @@ fn sdiff(
 pub(super) const SDIFFSTORE: Command = Command {
     name: "SDIFFSTORE",
     arity: Arity::AtLeast(3),
-    flags: Flags::WRITE.and(Flags::DENYOOM),
+    flags: Flags::WRITE
+        .and(Flags::DENYOOM)
+        .and(Flags::PREFETCH_ELEMENTS),
     acl: Acl::SET,
     keys: &[
         KeySpec::one(1, Access::OW.and(Access::UPDATE)),

@@ -17,7 +17,11 @@ const AT_ONCE_MAX: usize = 4096;
 pub(super) const SADD: Command = Command {
     name: "SADD",
     arity: Arity::AtLeast(3),
-    flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::FAST),
+    flags: Flags::WRITE
+        .and(Flags::DENYOOM)
+        .and(Flags::FAST)
+        .and(Flags::QUICK)
+        .and(Flags::PREFETCH_SECOND),
     acl: Acl::SET,
     keys: &[KeySpec::one(1, Access::RW.and(Access::INSERT))],
     docs: Docs {
@@ -54,7 +58,7 @@ fn sadd(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(),
 pub(super) const SREM: Command = Command {
     name: "SREM",
     arity: Arity::AtLeast(3),
-    flags: Flags::WRITE.and(Flags::FAST),
+    flags: Flags::WRITE.and(Flags::FAST).and(Flags::PREFETCH_SECOND),
     acl: Acl::SET,
     keys: &[KeySpec::one(1, Access::RW.and(Access::DELETE))],
     docs: Docs {
@@ -94,7 +98,7 @@ fn srem(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(),
 pub(super) const SCARD: Command = Command {
     name: "SCARD",
     arity: Arity::Exactly(2),
-    flags: Flags::READONLY.and(Flags::FAST),
+    flags: Flags::READONLY.and(Flags::FAST).and(Flags::QUICK),
     acl: Acl::SET,
     keys: &[KeySpec::one(1, Access::RO)],
     docs: Docs {
@@ -118,7 +122,10 @@ fn scard(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<()
 pub(super) const SISMEMBER: Command = Command {
     name: "SISMEMBER",
     arity: Arity::Exactly(3),
-    flags: Flags::READONLY.and(Flags::FAST),
+    flags: Flags::READONLY
+        .and(Flags::FAST)
+        .and(Flags::QUICK)
+        .and(Flags::PREFETCH_SECOND),
     acl: Acl::SET,
     keys: &[KeySpec::one(1, Access::RO)],
     docs: Docs {
@@ -142,7 +149,7 @@ fn sismember(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Resul
 pub(super) const SMISMEMBER: Command = Command {
     name: "SMISMEMBER",
     arity: Arity::AtLeast(3),
-    flags: Flags::READONLY.and(Flags::FAST),
+    flags: Flags::READONLY.and(Flags::FAST).and(Flags::PREFETCH_SECOND),
     acl: Acl::SET,
     keys: &[KeySpec::one(1, Access::RO.and(Access::ACCESS))],
     docs: Docs {
@@ -170,7 +177,7 @@ fn smismember(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Resu
 pub(super) const SMEMBERS: Command = Command {
     name: "SMEMBERS",
     arity: Arity::Exactly(2),
-    flags: Flags::READONLY,
+    flags: Flags::READONLY.and(Flags::PREFETCH_ELEMENTS),
     acl: Acl::SET,
     keys: &[KeySpec::one(1, Access::RO.and(Access::ACCESS))],
     docs: Docs {
@@ -233,7 +240,9 @@ pub(super) fn reply_all(set: &Set, reply: &mut Reply<'_>) {
 pub(super) const SSCAN: Command = Command {
     name: "SSCAN",
     arity: Arity::AtLeast(3),
-    flags: Flags::READONLY,
+    flags: Flags::READONLY
+        .and(Flags::QUICK)
+        .and(Flags::PREFETCH_ELEMENTS),
     acl: Acl::SET,
     keys: &[KeySpec::one(1, Access::RO.and(Access::ACCESS))],
     docs: Docs {
@@ -283,7 +292,10 @@ fn sscan(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<()
 pub(super) const SMOVE: Command = Command {
     name: "SMOVE",
     arity: Arity::Exactly(4),
-    flags: Flags::WRITE.and(Flags::FAST),
+    flags: Flags::WRITE
+        .and(Flags::FAST)
+        .and(Flags::QUICK)
+        .and(Flags::PREFETCH_LAST),
     acl: Acl::SET,
     keys: &[
         KeySpec::one(1, Access::RW.and(Access::ACCESS).and(Access::DELETE)),

@@ -21,7 +21,9 @@ const MEMBERS_PER_EFFECT: usize = 1024;
 pub(super) const SRANDMEMBER: Command = Command {
     name: "SRANDMEMBER",
     arity: Arity::AtLeast(2),
-    flags: Flags::READONLY,
+    flags: Flags::READONLY
+        .and(Flags::QUICK)
+        .and(Flags::PREFETCH_ELEMENTS),
     acl: Acl::SET,
     keys: &[KeySpec::one(1, Access::RO.and(Access::ACCESS))],
     docs: Docs {
@@ -90,7 +92,10 @@ fn srandmember(
 pub(super) const SPOP: Command = Command {
     name: "SPOP",
     arity: Arity::AtLeast(2),
-    flags: Flags::WRITE.and(Flags::FAST),
+    flags: Flags::WRITE
+        .and(Flags::FAST)
+        .and(Flags::QUICK)
+        .and(Flags::PREFETCH_ELEMENTS),
     acl: Acl::SET,
     keys: &[KeySpec::one(
         1,

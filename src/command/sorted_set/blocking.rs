@@ -14,7 +14,10 @@ use super::pop::{End, take, taken, zmpop_arguments, zmpop_from};
 pub(super) const BZPOPMIN: Command = Command {
     name: "BZPOPMIN",
     arity: Arity::AtLeast(3),
-    flags: Flags::WRITE.and(Flags::BLOCKING).and(Flags::FAST),
+    flags: Flags::WRITE
+        .and(Flags::BLOCKING)
+        .and(Flags::FAST)
+        .and(Flags::PREFETCH_ELEMENTS),
     acl: Acl::SORTEDSET,
     keys: &[KeySpec::range(1, -2, 1, TAKES)],
     docs: Docs {
@@ -33,7 +36,10 @@ pub(super) const BZPOPMIN: Command = Command {
 pub(super) const BZPOPMAX: Command = Command {
     name: "BZPOPMAX",
     arity: Arity::AtLeast(3),
-    flags: Flags::WRITE.and(Flags::BLOCKING).and(Flags::FAST),
+    flags: Flags::WRITE
+        .and(Flags::BLOCKING)
+        .and(Flags::FAST)
+        .and(Flags::PREFETCH_ELEMENTS),
     acl: Acl::SORTEDSET,
     keys: &[KeySpec::range(1, -2, 1, TAKES)],
     docs: Docs {

@@ -143,7 +143,10 @@ pub(super) const ZINTERCARD: Command = Command {
 pub(super) const ZUNIONSTORE: Command = Command {
     name: "ZUNIONSTORE",
     arity: Arity::AtLeast(4),
-    flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::MOVABLE_KEYS),
+    flags: Flags::WRITE
+        .and(Flags::DENYOOM)
+        .and(Flags::MOVABLE_KEYS)
+        .and(Flags::PREFETCH_ELEMENTS),
     acl: Acl::SORTEDSET,
     keys: &[
         KeySpec::one(1, Access::OW.and(Access::UPDATE)),
@@ -183,7 +186,10 @@ pub(super) const ZUNIONSTORE: Command = Command {
 pub(super) const ZINTERSTORE: Command = Command {
     name: "ZINTERSTORE",
     arity: Arity::AtLeast(4),
-    flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::MOVABLE_KEYS),
+    flags: Flags::WRITE
+        .and(Flags::DENYOOM)
+        .and(Flags::MOVABLE_KEYS)
+        .and(Flags::PREFETCH_ELEMENTS),
     acl: Acl::SORTEDSET,
     keys: &[
         KeySpec::one(1, Access::OW.and(Access::UPDATE)),
@@ -223,7 +229,10 @@ pub(super) const ZINTERSTORE: Command = Command {
 pub(super) const ZDIFFSTORE: Command = Command {
     name: "ZDIFFSTORE",
     arity: Arity::AtLeast(4),
-    flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::MOVABLE_KEYS),
+    flags: Flags::WRITE
+        .and(Flags::DENYOOM)
+        .and(Flags::MOVABLE_KEYS)
+        .and(Flags::PREFETCH_ELEMENTS),
     acl: Acl::SORTEDSET,
     keys: &[
         KeySpec::one(1, Access::OW.and(Access::UPDATE)),

@@ -15,7 +15,7 @@ use crate::structures::zset::{Pair, Zset};
 pub(super) const ZPOPMIN: Command = Command {
     name: "ZPOPMIN",
     arity: Arity::AtLeast(2),
-    flags: Flags::WRITE.and(Flags::FAST),
+    flags: Flags::WRITE.and(Flags::FAST).and(Flags::PREFETCH_ELEMENTS),
     acl: Acl::SORTEDSET,
     keys: &[KeySpec::one(
         1,
@@ -36,7 +36,7 @@ pub(super) const ZPOPMIN: Command = Command {
 pub(super) const ZPOPMAX: Command = Command {
     name: "ZPOPMAX",
     arity: Arity::AtLeast(2),
-    flags: Flags::WRITE.and(Flags::FAST),
+    flags: Flags::WRITE.and(Flags::FAST).and(Flags::PREFETCH_ELEMENTS),
     acl: Acl::SORTEDSET,
     keys: &[KeySpec::one(
         1,

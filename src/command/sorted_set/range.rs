@@ -20,7 +20,7 @@ use super::store::store;
 pub(super) const ZRANGE: Command = Command {
     name: "ZRANGE",
     arity: Arity::AtLeast(4),
-    flags: Flags::READONLY,
+    flags: Flags::READONLY.and(Flags::PREFETCH_ELEMENTS),
     acl: Acl::SORTEDSET,
     keys: &[KeySpec::one(1, Access::RO.and(Access::ACCESS))],
     docs: Docs {
@@ -64,7 +64,7 @@ pub(super) const ZRANGE: Command = Command {
 pub(super) const ZREVRANGE: Command = Command {
     name: "ZREVRANGE",
     arity: Arity::AtLeast(4),
-    flags: Flags::READONLY,
+    flags: Flags::READONLY.and(Flags::PREFETCH_ELEMENTS),
     acl: Acl::SORTEDSET,
     keys: &[KeySpec::one(1, Access::RO.and(Access::ACCESS))],
     docs: Docs {
@@ -88,7 +88,7 @@ pub(super) const ZREVRANGE: Command = Command {
 pub(super) const ZRANGEBYSCORE: Command = Command {
     name: "ZRANGEBYSCORE",
     arity: Arity::AtLeast(4),
-    flags: Flags::READONLY,
+    flags: Flags::READONLY.and(Flags::PREFETCH_ELEMENTS),
     acl: Acl::SORTEDSET,
     keys: &[KeySpec::one(1, Access::RO.and(Access::ACCESS))],
     docs: Docs {
@@ -121,7 +121,7 @@ pub(super) const ZRANGEBYSCORE: Command = Command {
 pub(super) const ZREVRANGEBYSCORE: Command = Command {
     name: "ZREVRANGEBYSCORE",
     arity: Arity::AtLeast(4),
-    flags: Flags::READONLY,
+    flags: Flags::READONLY.and(Flags::PREFETCH_ELEMENTS),
     acl: Acl::SORTEDSET,
     keys: &[KeySpec::one(1, Access::RO.and(Access::ACCESS))],
     docs: Docs {
@@ -152,7 +152,7 @@ pub(super) const ZREVRANGEBYSCORE: Command = Command {
 pub(super) const ZRANGEBYLEX: Command = Command {
     name: "ZRANGEBYLEX",
     arity: Arity::AtLeast(4),
-    flags: Flags::READONLY,
+    flags: Flags::READONLY.and(Flags::PREFETCH_ELEMENTS),
     acl: Acl::SORTEDSET,
     keys: &[KeySpec::one(1, Access::RO.and(Access::ACCESS))],
     docs: Docs {
@@ -181,7 +181,7 @@ pub(super) const ZRANGEBYLEX: Command = Command {
 pub(super) const ZREVRANGEBYLEX: Command = Command {
     name: "ZREVRANGEBYLEX",
     arity: Arity::AtLeast(4),
-    flags: Flags::READONLY,
+    flags: Flags::READONLY.and(Flags::PREFETCH_ELEMENTS),
     acl: Acl::SORTEDSET,
     keys: &[KeySpec::one(1, Access::RO.and(Access::ACCESS))],
     docs: Docs {
@@ -210,7 +210,9 @@ pub(super) const ZREVRANGEBYLEX: Command = Command {
 pub(super) const ZRANGESTORE: Command = Command {
     name: "ZRANGESTORE",
     arity: Arity::AtLeast(5),
-    flags: Flags::WRITE.and(Flags::DENYOOM),
+    flags: Flags::WRITE
+        .and(Flags::DENYOOM)
+        .and(Flags::PREFETCH_ELEMENTS),
     acl: Acl::SORTEDSET,
     keys: &[
         KeySpec::one(1, Access::OW.and(Access::UPDATE)),

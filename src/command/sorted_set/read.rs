@@ -13,7 +13,7 @@ use super::bounds::{lex_bounds, score_bounds};
 pub(super) const ZCARD: Command = Command {
     name: "ZCARD",
     arity: Arity::Exactly(2),
-    flags: Flags::READONLY.and(Flags::FAST),
+    flags: Flags::READONLY.and(Flags::FAST).and(Flags::QUICK),
     acl: Acl::SORTEDSET,
     keys: &[KeySpec::one(1, Access::RO)],
     docs: Docs {
@@ -31,7 +31,10 @@ pub(super) const ZCARD: Command = Command {
 pub(super) const ZSCORE: Command = Command {
     name: "ZSCORE",
     arity: Arity::Exactly(3),
-    flags: Flags::READONLY.and(Flags::FAST),
+    flags: Flags::READONLY
+        .and(Flags::FAST)
+        .and(Flags::QUICK)
+        .and(Flags::PREFETCH_SECOND),
     acl: Acl::SORTEDSET,
     keys: &[KeySpec::one(1, Access::RO.and(Access::ACCESS))],
     docs: Docs {
@@ -49,7 +52,7 @@ pub(super) const ZSCORE: Command = Command {
 pub(super) const ZMSCORE: Command = Command {
     name: "ZMSCORE",
     arity: Arity::AtLeast(3),
-    flags: Flags::READONLY.and(Flags::FAST),
+    flags: Flags::READONLY.and(Flags::FAST).and(Flags::PREFETCH_SECOND),
     acl: Acl::SORTEDSET,
     keys: &[KeySpec::one(1, Access::RO.and(Access::ACCESS))],
     docs: Docs {
@@ -67,7 +70,7 @@ pub(super) const ZMSCORE: Command = Command {
 pub(super) const ZRANK: Command = Command {
     name: "ZRANK",
     arity: Arity::AtLeast(3),
-    flags: Flags::READONLY.and(Flags::FAST),
+    flags: Flags::READONLY.and(Flags::FAST).and(Flags::PREFETCH_SECOND),
     acl: Acl::SORTEDSET,
     keys: &[KeySpec::one(1, Access::RO.and(Access::ACCESS))],
     docs: Docs {
@@ -90,7 +93,7 @@ pub(super) const ZRANK: Command = Command {
 pub(super) const ZREVRANK: Command = Command {
     name: "ZREVRANK",
     arity: Arity::AtLeast(3),
-    flags: Flags::READONLY.and(Flags::FAST),
+    flags: Flags::READONLY.and(Flags::FAST).and(Flags::PREFETCH_SECOND),
     acl: Acl::SORTEDSET,
     keys: &[KeySpec::one(1, Access::RO.and(Access::ACCESS))],
     docs: Docs {
@@ -113,7 +116,9 @@ pub(super) const ZREVRANK: Command = Command {
 pub(super) const ZCOUNT: Command = Command {
     name: "ZCOUNT",
     arity: Arity::Exactly(4),
-    flags: Flags::READONLY.and(Flags::FAST),
+    flags: Flags::READONLY
+        .and(Flags::FAST)
+        .and(Flags::PREFETCH_ELEMENTS),
     acl: Acl::SORTEDSET,
     keys: &[KeySpec::one(1, Access::RO.and(Access::ACCESS))],
     docs: Docs {
@@ -135,7 +140,9 @@ pub(super) const ZCOUNT: Command = Command {
 pub(super) const ZLEXCOUNT: Command = Command {
     name: "ZLEXCOUNT",
     arity: Arity::Exactly(4),
-    flags: Flags::READONLY.and(Flags::FAST),
+    flags: Flags::READONLY
+        .and(Flags::FAST)
+        .and(Flags::PREFETCH_ELEMENTS),
     acl: Acl::SORTEDSET,
     keys: &[KeySpec::one(1, Access::RO.and(Access::ACCESS))],
     docs: Docs {

@@ -18,7 +18,9 @@ use super::bounds::{open_members, write_member};
 pub(super) const ZSCAN: Command = Command {
     name: "ZSCAN",
     arity: Arity::AtLeast(3),
-    flags: Flags::READONLY,
+    flags: Flags::READONLY
+        .and(Flags::QUICK)
+        .and(Flags::PREFETCH_ELEMENTS),
     acl: Acl::SORTEDSET,
     keys: &[KeySpec::one(1, Access::RO.and(Access::ACCESS))],
     docs: Docs {
@@ -44,7 +46,7 @@ pub(super) const ZSCAN: Command = Command {
 pub(super) const ZRANDMEMBER: Command = Command {
     name: "ZRANDMEMBER",
     arity: Arity::AtLeast(2),
-    flags: Flags::READONLY,
+    flags: Flags::READONLY.and(Flags::PREFETCH_ELEMENTS),
     acl: Acl::SORTEDSET,
     keys: &[KeySpec::one(1, Access::RO.and(Access::ACCESS))],
     docs: Docs {

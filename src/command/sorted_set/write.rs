@@ -21,7 +21,8 @@ pub(super) const ZADD: Command = Command {
     flags: Flags::WRITE
         .and(Flags::DENYOOM)
         .and(Flags::FAST)
-        .and(Flags::WAKES),
+        .and(Flags::WAKES)
+        .and(Flags::PREFETCH_LAST),
     acl: Acl::SORTEDSET,
     keys: &[KeySpec::one(1, Access::RW.and(Access::UPDATE))],
     docs: Docs {
@@ -70,7 +71,8 @@ pub(super) const ZINCRBY: Command = Command {
     flags: Flags::WRITE
         .and(Flags::DENYOOM)
         .and(Flags::FAST)
-        .and(Flags::WAKES),
+        .and(Flags::WAKES)
+        .and(Flags::PREFETCH_LAST),
     acl: Acl::SORTEDSET,
     keys: &[KeySpec::one(
         1,
@@ -95,7 +97,7 @@ pub(super) const ZINCRBY: Command = Command {
 pub(super) const ZREM: Command = Command {
     name: "ZREM",
     arity: Arity::AtLeast(3),
-    flags: Flags::WRITE.and(Flags::FAST),
+    flags: Flags::WRITE.and(Flags::FAST).and(Flags::PREFETCH_SECOND),
     acl: Acl::SORTEDSET,
     keys: &[KeySpec::one(1, Access::RW.and(Access::DELETE))],
     docs: Docs {
@@ -114,7 +116,7 @@ pub(super) const ZREM: Command = Command {
 pub(super) const ZREMRANGEBYRANK: Command = Command {
     name: "ZREMRANGEBYRANK",
     arity: Arity::Exactly(4),
-    flags: Flags::WRITE,
+    flags: Flags::WRITE.and(Flags::PREFETCH_ELEMENTS),
     acl: Acl::SORTEDSET,
     keys: &[KeySpec::one(1, Access::RW.and(Access::DELETE))],
     docs: Docs {
@@ -136,7 +138,7 @@ pub(super) const ZREMRANGEBYRANK: Command = Command {
 pub(super) const ZREMRANGEBYSCORE: Command = Command {
     name: "ZREMRANGEBYSCORE",
     arity: Arity::Exactly(4),
-    flags: Flags::WRITE,
+    flags: Flags::WRITE.and(Flags::PREFETCH_ELEMENTS),
     acl: Acl::SORTEDSET,
     keys: &[KeySpec::one(1, Access::RW.and(Access::DELETE))],
     docs: Docs {
@@ -158,7 +160,7 @@ pub(super) const ZREMRANGEBYSCORE: Command = Command {
 pub(super) const ZREMRANGEBYLEX: Command = Command {
     name: "ZREMRANGEBYLEX",
     arity: Arity::Exactly(4),
-    flags: Flags::WRITE,
+    flags: Flags::WRITE.and(Flags::PREFETCH_ELEMENTS),
     acl: Acl::SORTEDSET,
     keys: &[KeySpec::one(1, Access::RW.and(Access::DELETE))],
     docs: Docs {

@@ -20,7 +20,9 @@ pub(super) const XADD: Command = Command {
     flags: Flags::WRITE
         .and(Flags::DENYOOM)
         .and(Flags::FAST)
-        .and(Flags::WAKES),
+        .and(Flags::WAKES)
+        .and(Flags::QUICK)
+        .and(Flags::COSTLY_UNDO),
     acl: Acl::STREAM,
     keys: &[KeySpec {
         notes: "UPDATE because it may trim existing entries",
@@ -173,7 +175,11 @@ fn xadd(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(),
 pub(super) const XSETID: Command = Command {
     name: "XSETID",
     arity: Arity::AtLeast(3),
-    flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::FAST),
+    flags: Flags::WRITE
+        .and(Flags::DENYOOM)
+        .and(Flags::FAST)
+        .and(Flags::QUICK)
+        .and(Flags::COSTLY_UNDO),
     acl: Acl::STREAM,
     keys: &[KeySpec::one(1, Access::RW.and(Access::UPDATE))],
     docs: Docs {

@@ -159,7 +159,7 @@ impl<'a> Claims<'a> {
 pub(super) const XCLAIM: Command = Command {
     name: "XCLAIM",
     arity: Arity::AtLeast(6),
-    flags: Flags::WRITE.and(Flags::FAST),
+    flags: Flags::WRITE.and(Flags::FAST).and(Flags::COSTLY_UNDO),
     acl: Acl::STREAM,
     keys: &[KeySpec::one(1, Access::RW.and(Access::UPDATE))],
     docs: Docs {
@@ -328,7 +328,10 @@ fn xclaim(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(
 pub(super) const XAUTOCLAIM: Command = Command {
     name: "XAUTOCLAIM",
     arity: Arity::AtLeast(6),
-    flags: Flags::WRITE.and(Flags::FAST),
+    flags: Flags::WRITE
+        .and(Flags::FAST)
+        .and(Flags::QUICK)
+        .and(Flags::COSTLY_UNDO),
     acl: Acl::STREAM,
     keys: &[KeySpec::one(1, Access::RW.and(Access::DELETE))],
     docs: Docs {

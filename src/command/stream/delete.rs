@@ -193,7 +193,10 @@ fn record_ids(shard: &mut Shard, db: usize, head: &[&[u8]], ids: &[StreamId]) {
 pub(super) const XDEL: Command = Command {
     name: "XDEL",
     arity: Arity::AtLeast(3),
-    flags: Flags::WRITE.and(Flags::FAST),
+    flags: Flags::WRITE
+        .and(Flags::FAST)
+        .and(Flags::QUICK)
+        .and(Flags::COSTLY_UNDO),
     acl: Acl::STREAM,
     keys: &[KeySpec::one(1, Access::RW.and(Access::DELETE))],
     docs: Docs {
@@ -270,7 +273,10 @@ fn parse_ids(ids: &[&[u8]]) -> Result<SmallVec<[StreamId; 8]>, ErrorReply> {
 pub(super) const XDELEX: Command = Command {
     name: "XDELEX",
     arity: Arity::AtLeast(5),
-    flags: Flags::WRITE.and(Flags::FAST),
+    flags: Flags::WRITE
+        .and(Flags::FAST)
+        .and(Flags::QUICK)
+        .and(Flags::COSTLY_UNDO),
     acl: Acl::STREAM,
     keys: &[KeySpec::one(1, Access::RW.and(Access::DELETE))],
     docs: Docs {
@@ -313,7 +319,10 @@ fn xdelex(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(
 pub(super) const XACKDEL: Command = Command {
     name: "XACKDEL",
     arity: Arity::AtLeast(6),
-    flags: Flags::WRITE.and(Flags::FAST),
+    flags: Flags::WRITE
+        .and(Flags::FAST)
+        .and(Flags::QUICK)
+        .and(Flags::COSTLY_UNDO),
     acl: Acl::STREAM,
     keys: &[KeySpec::one(
         1,

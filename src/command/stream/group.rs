@@ -30,7 +30,10 @@ pub(super) const XGROUP: Command = Command {
         Command {
             name: "CREATE",
             arity: Arity::AtLeast(5),
-            flags: Flags::WRITE.and(Flags::DENYOOM),
+            flags: Flags::WRITE
+                .and(Flags::DENYOOM)
+                .and(Flags::QUICK)
+                .and(Flags::COSTLY_UNDO),
             acl: Acl::STREAM,
             keys: &[KeySpec::one(2, Access::RW.and(Access::INSERT))],
             docs: Docs {
@@ -59,7 +62,10 @@ pub(super) const XGROUP: Command = Command {
         Command {
             name: "CREATECONSUMER",
             arity: Arity::Exactly(5),
-            flags: Flags::WRITE.and(Flags::DENYOOM),
+            flags: Flags::WRITE
+                .and(Flags::DENYOOM)
+                .and(Flags::QUICK)
+                .and(Flags::COSTLY_UNDO),
             acl: Acl::STREAM,
             keys: &[KeySpec::one(2, Access::RW.and(Access::INSERT))],
             docs: Docs {
@@ -80,7 +86,7 @@ pub(super) const XGROUP: Command = Command {
         Command {
             name: "DELCONSUMER",
             arity: Arity::Exactly(5),
-            flags: Flags::WRITE,
+            flags: Flags::WRITE.and(Flags::QUICK).and(Flags::COSTLY_UNDO),
             acl: Acl::STREAM,
             keys: &[KeySpec::one(2, Access::RW.and(Access::DELETE))],
             docs: Docs {
@@ -101,7 +107,7 @@ pub(super) const XGROUP: Command = Command {
         Command {
             name: "DESTROY",
             arity: Arity::Exactly(4),
-            flags: Flags::WRITE.and(Flags::WAKES),
+            flags: Flags::WRITE.and(Flags::WAKES).and(Flags::COSTLY_UNDO),
             acl: Acl::STREAM,
             keys: &[KeySpec::one(2, Access::RW.and(Access::DELETE))],
             docs: Docs {
@@ -135,7 +141,7 @@ pub(super) const XGROUP: Command = Command {
         Command {
             name: "SETID",
             arity: Arity::AtLeast(5),
-            flags: Flags::WRITE,
+            flags: Flags::WRITE.and(Flags::QUICK).and(Flags::COSTLY_UNDO),
             acl: Acl::STREAM,
             keys: &[KeySpec::one(2, Access::RW.and(Access::UPDATE))],
             docs: Docs {

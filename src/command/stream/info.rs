@@ -36,7 +36,7 @@ pub(super) const XINFO: Command = Command {
         Command {
             name: "CONSUMERS",
             arity: Arity::Exactly(4),
-            flags: Flags::READONLY,
+            flags: Flags::READONLY.and(Flags::QUICK),
             acl: Acl::STREAM,
             keys: &[KeySpec::one(2, Access::RO.and(Access::ACCESS))],
             docs: Docs {
@@ -55,7 +55,7 @@ pub(super) const XINFO: Command = Command {
         Command {
             name: "GROUPS",
             arity: Arity::Exactly(3),
-            flags: Flags::READONLY,
+            flags: Flags::READONLY.and(Flags::QUICK),
             acl: Acl::STREAM,
             keys: &[KeySpec::one(2, Access::RO.and(Access::ACCESS))],
             docs: Docs {

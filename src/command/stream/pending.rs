@@ -17,7 +17,10 @@ use super::id;
 pub(super) const XACK: Command = Command {
     name: "XACK",
     arity: Arity::AtLeast(4),
-    flags: Flags::WRITE.and(Flags::FAST),
+    flags: Flags::WRITE
+        .and(Flags::FAST)
+        .and(Flags::QUICK)
+        .and(Flags::COSTLY_UNDO),
     acl: Acl::STREAM,
     keys: &[KeySpec::one(1, Access::RW.and(Access::UPDATE))],
     docs: Docs {
@@ -57,7 +60,10 @@ fn xack(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(),
 pub(super) const XNACK: Command = Command {
     name: "XNACK",
     arity: Arity::AtLeast(7),
-    flags: Flags::WRITE.and(Flags::FAST),
+    flags: Flags::WRITE
+        .and(Flags::FAST)
+        .and(Flags::QUICK)
+        .and(Flags::COSTLY_UNDO),
     acl: Acl::STREAM,
     keys: &[KeySpec::one(1, Access::RW.and(Access::UPDATE))],
     docs: Docs {

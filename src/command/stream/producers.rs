@@ -212,7 +212,10 @@ pub(super) const SENDER: Argument = Argument::one_of(
 pub(super) const XCFGSET: Command = Command {
     name: "XCFGSET",
     arity: Arity::AtLeast(2),
-    flags: Flags::WRITE.and(Flags::FAST),
+    flags: Flags::WRITE
+        .and(Flags::FAST)
+        .and(Flags::QUICK)
+        .and(Flags::COSTLY_UNDO),
     acl: Acl::STREAM,
     keys: &[KeySpec::one(1, Access::RW.and(Access::UPDATE))],
     docs: Docs {
@@ -286,7 +289,11 @@ fn xcfgset(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<
 pub(super) const XIDMPRECORD: Command = Command {
     name: "XIDMPRECORD",
     arity: Arity::Exactly(5),
-    flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::FAST),
+    flags: Flags::WRITE
+        .and(Flags::DENYOOM)
+        .and(Flags::FAST)
+        .and(Flags::QUICK)
+        .and(Flags::COSTLY_UNDO),
     acl: Acl::STREAM,
     keys: &[KeySpec::one(1, Access::RW.and(Access::UPDATE))],
     docs: Docs {

@@ -12,7 +12,7 @@ use super::{id, write_entry};
 pub(super) const XLEN: Command = Command {
     name: "XLEN",
     arity: Arity::Exactly(2),
-    flags: Flags::READONLY.and(Flags::FAST),
+    flags: Flags::READONLY.and(Flags::FAST).and(Flags::QUICK),
     acl: Acl::STREAM,
     keys: &[KeySpec::one(1, Access::RO)],
     docs: Docs {

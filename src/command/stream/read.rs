@@ -72,7 +72,10 @@ pub(super) const XREAD: Command = Command {
 pub(super) const XREADGROUP: Command = Command {
     name: "XREADGROUP",
     arity: Arity::AtLeast(7),
-    flags: Flags::WRITE.and(Flags::BLOCKING).and(Flags::MOVABLE_KEYS),
+    flags: Flags::WRITE
+        .and(Flags::BLOCKING)
+        .and(Flags::MOVABLE_KEYS)
+        .and(Flags::COSTLY_UNDO),
     acl: Acl::STREAM,
     keys: &[KeySpec {
         begin: Begin::Keyword {

@@ -251,7 +251,7 @@ pub(super) const TRIM: Argument = Argument::block(
 pub(super) const XTRIM: Command = Command {
     name: "XTRIM",
     arity: Arity::AtLeast(4),
-    flags: Flags::WRITE,
+    flags: Flags::WRITE.and(Flags::COSTLY_UNDO),
     acl: Acl::STREAM,
     keys: &[KeySpec::one(1, Access::RW.and(Access::DELETE))],
     docs: Docs {

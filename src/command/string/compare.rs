@@ -28,7 +28,7 @@ pub(super) const CONDITIONS: [Argument; 4] = [
 pub(super) const DELEX: Command = Command {
     name: "DELEX",
     arity: Arity::AtLeast(2),
-    flags: Flags::WRITE.and(Flags::FAST),
+    flags: Flags::WRITE.and(Flags::FAST).and(Flags::QUICK),
     acl: Acl::STRING,
     keys: &[KeySpec::one(
         1,
@@ -52,7 +52,7 @@ pub(super) const DELEX: Command = Command {
 pub(super) const DELIFEQ: Command = Command {
     name: "DELIFEQ",
     arity: Arity::Exactly(3),
-    flags: Flags::WRITE.and(Flags::FAST),
+    flags: Flags::WRITE.and(Flags::FAST).and(Flags::QUICK),
     acl: Acl::STRING,
     keys: &[KeySpec::one(1, Access::RM.and(Access::DELETE))],
     docs: Docs {

@@ -14,7 +14,7 @@ use crate::command::spec::{
 pub(super) const GET: Command = Command {
     name: "GET",
     arity: Arity::Exactly(2),
-    flags: Flags::READONLY.and(Flags::FAST),
+    flags: Flags::READONLY.and(Flags::FAST).and(Flags::QUICK),
     acl: Acl::STRING,
     keys: &[KeySpec::one(1, Access::RO.and(Access::ACCESS))],
     docs: Docs {
@@ -32,7 +32,7 @@ pub(super) const GET: Command = Command {
 pub(super) const GETDEL: Command = Command {
     name: "GETDEL",
     arity: Arity::Exactly(2),
-    flags: Flags::WRITE.and(Flags::FAST),
+    flags: Flags::WRITE.and(Flags::FAST).and(Flags::QUICK),
     acl: Acl::STRING,
     keys: &[KeySpec::one(
         1,
@@ -53,7 +53,7 @@ pub(super) const GETDEL: Command = Command {
 pub(super) const GETEX: Command = Command {
     name: "GETEX",
     arity: Arity::AtLeast(2),
-    flags: Flags::WRITE.and(Flags::FAST),
+    flags: Flags::WRITE.and(Flags::FAST).and(Flags::QUICK),
     acl: Acl::STRING,
     keys: &[KeySpec {
         notes: "RW and UPDATE because it changes the TTL",

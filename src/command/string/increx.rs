@@ -20,7 +20,10 @@ use super::set::Expiry;
 pub(super) const INCREX: Command = Command {
     name: "INCREX",
     arity: Arity::AtLeast(2),
-    flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::FAST),
+    flags: Flags::WRITE
+        .and(Flags::DENYOOM)
+        .and(Flags::FAST)
+        .and(Flags::QUICK),
     acl: Acl::STRING,
     keys: &[KeySpec::one(
         1,

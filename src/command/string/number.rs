@@ -14,7 +14,10 @@ use crate::command::spec::{
 pub(super) const DECR: Command = Command {
     name: "DECR",
     arity: Arity::Exactly(2),
-    flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::FAST),
+    flags: Flags::WRITE
+        .and(Flags::DENYOOM)
+        .and(Flags::FAST)
+        .and(Flags::QUICK),
     acl: Acl::STRING,
     keys: &[KeySpec::one(
         1,
@@ -35,7 +38,10 @@ pub(super) const DECR: Command = Command {
 pub(super) const DECRBY: Command = Command {
     name: "DECRBY",
     arity: Arity::Exactly(3),
-    flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::FAST),
+    flags: Flags::WRITE
+        .and(Flags::DENYOOM)
+        .and(Flags::FAST)
+        .and(Flags::QUICK),
     acl: Acl::STRING,
     keys: &[KeySpec::one(
         1,
@@ -56,7 +62,10 @@ pub(super) const DECRBY: Command = Command {
 pub(super) const INCR: Command = Command {
     name: "INCR",
     arity: Arity::Exactly(2),
-    flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::FAST),
+    flags: Flags::WRITE
+        .and(Flags::DENYOOM)
+        .and(Flags::FAST)
+        .and(Flags::QUICK),
     acl: Acl::STRING,
     keys: &[KeySpec::one(
         1,
@@ -77,7 +86,10 @@ pub(super) const INCR: Command = Command {
 pub(super) const INCRBY: Command = Command {
     name: "INCRBY",
     arity: Arity::Exactly(3),
-    flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::FAST),
+    flags: Flags::WRITE
+        .and(Flags::DENYOOM)
+        .and(Flags::FAST)
+        .and(Flags::QUICK),
     acl: Acl::STRING,
     keys: &[KeySpec::one(
         1,
@@ -98,7 +110,10 @@ pub(super) const INCRBY: Command = Command {
 pub(super) const INCRBYFLOAT: Command = Command {
     name: "INCRBYFLOAT",
     arity: Arity::Exactly(3),
-    flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::FAST),
+    flags: Flags::WRITE
+        .and(Flags::DENYOOM)
+        .and(Flags::FAST)
+        .and(Flags::QUICK),
     acl: Acl::STRING,
     keys: &[KeySpec::one(
         1,

@@ -58,7 +58,10 @@ pub(super) const GETRANGE: Command = Command {
 pub(super) const SETRANGE: Command = Command {
     name: "SETRANGE",
     arity: Arity::Exactly(4),
-    flags: Flags::WRITE.and(Flags::EXPANDS).and(Flags::DENYOOM),
+    flags: Flags::WRITE
+        .and(Flags::EXPANDS)
+        .and(Flags::DENYOOM)
+        .and(Flags::QUICK),
     acl: Acl::STRING,
     keys: &[KeySpec::one(1, Access::RW.and(Access::UPDATE))],
     docs: Docs {
@@ -80,7 +83,7 @@ pub(super) const SETRANGE: Command = Command {
 pub(super) const STRLEN: Command = Command {
     name: "STRLEN",
     arity: Arity::Exactly(2),
-    flags: Flags::READONLY.and(Flags::FAST),
+    flags: Flags::READONLY.and(Flags::FAST).and(Flags::QUICK),
     acl: Acl::STRING,
     keys: &[KeySpec::one(1, Access::RO)],
     docs: Docs {

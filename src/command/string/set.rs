@@ -18,7 +18,7 @@ use crate::command::spec::{
 pub(super) const SET: Command = Command {
     name: "SET",
     arity: Arity::AtLeast(3),
-    flags: Flags::WRITE.and(Flags::DENYOOM),
+    flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::QUICK),
     acl: Acl::STRING,
     keys: &[KeySpec {
         notes: "RW and ACCESS due to the optional `GET` argument",
@@ -92,7 +92,10 @@ pub(super) const SET: Command = Command {
 pub(super) const GETSET: Command = Command {
     name: "GETSET",
     arity: Arity::Exactly(3),
-    flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::FAST),
+    flags: Flags::WRITE
+        .and(Flags::DENYOOM)
+        .and(Flags::FAST)
+        .and(Flags::QUICK),
     acl: Acl::STRING,
     keys: &[KeySpec::one(
         1,
@@ -114,7 +117,10 @@ pub(super) const GETSET: Command = Command {
 pub(super) const SETNX: Command = Command {
     name: "SETNX",
     arity: Arity::Exactly(3),
-    flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::FAST),
+    flags: Flags::WRITE
+        .and(Flags::DENYOOM)
+        .and(Flags::FAST)
+        .and(Flags::QUICK),
     acl: Acl::STRING,
     keys: &[KeySpec::one(1, Access::OW.and(Access::INSERT))],
     docs: Docs {
@@ -133,7 +139,7 @@ pub(super) const SETNX: Command = Command {
 pub(super) const SETEX: Command = Command {
     name: "SETEX",
     arity: Arity::Exactly(4),
-    flags: Flags::WRITE.and(Flags::DENYOOM),
+    flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::QUICK),
     acl: Acl::STRING,
     keys: &[KeySpec::one(1, Access::OW.and(Access::UPDATE))],
     docs: Docs {
@@ -156,7 +162,7 @@ pub(super) const SETEX: Command = Command {
 pub(super) const PSETEX: Command = Command {
     name: "PSETEX",
     arity: Arity::Exactly(4),
-    flags: Flags::WRITE.and(Flags::DENYOOM),
+    flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::QUICK),
     acl: Acl::STRING,
     keys: &[KeySpec::one(1, Access::OW.and(Access::UPDATE))],
     docs: Docs {

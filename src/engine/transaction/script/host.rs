@@ -8,7 +8,7 @@ use crate::command::connection::ConnectionFacts;
 use crate::command::keys::{key_places, routed_places};
 use crate::command::permit::{self};
 use crate::command::scripting::{CROSSED, Rights, called_command, cluster_refusal};
-use crate::command::spec::{Flags, Group, Run, Source};
+use crate::command::spec::{Flags, Run, Source};
 use crate::command::table::Registered;
 use crate::command::trace;
 use crate::effect::Audience;
@@ -205,10 +205,8 @@ impl ScriptHost<'_> {
                     held.any(|shard| shard.index == owner && test(shard, key))
                 })
             };
-            let may_move = self.held.len() > 1 && command.spec.name.starts_with("RENAME");
-            let is_costly = (may_move
-                || command.spec.flags.has(Flags::COSTLY_UNDO)
-                || command.spec.docs.group == Group::Stream)
+            let may_move = self.held.len() > 1 && command.spec.flags.has(Flags::MOVES_VALUE);
+            let is_costly = (may_move || command.spec.flags.has(Flags::COSTLY_UNDO))
                 && has_key(&|shard, key| shard.is_costly_to_undo(db, key, may_move));
             if is_full || is_costly {
                 self.left = Some(Leaving::ForGood);
