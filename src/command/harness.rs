@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use crate::base::number::parse_i64;
 use crate::config::Config;
 use crate::resp::parser::{Limits, Parsed, Parser};
 use crate::resp::request::{Args, Caller, Key, OwnedArgs};
@@ -22,27 +21,11 @@ fn every(
     args: &Args<'_>,
     reply: &mut Reply<'_>,
 ) -> Result<(), ErrorReply> {
-    let (mut sum, mut elements) = (0, Vec::new());
-    for shard in shards {
-        let mut out = Vec::new();
-        part(shard, args, &mut Reply::new(&mut out, args.caller.resp3))?;
-        let header = out
-            .iter()
-            .position(|byte| *byte == b'\r')
-            .expect("a reply has a line");
-        if merge != Merge::Ok {
-            sum += parse_i64(&out[1..header]).expect("the line is a number");
-        }
-        elements.extend_from_slice(&out[header + 2..]);
+    let mut parts = vec![Vec::new(); shards.len()];
+    for (shard, out) in shards.iter_mut().zip(&mut parts) {
+        part(shard, args, &mut Reply::new(out, args.caller.resp3))?;
     }
-    match merge {
-        Merge::Sum => reply.integer(sum),
-        Merge::Ok => reply.ok(),
-        Merge::Interleave | Merge::Concat => {
-            reply.array(sum as usize);
-            reply.buffer().extend_from_slice(&elements);
-        }
-    }
+    super::merge::merge(merge, args, &parts, reply);
     Ok(())
 }
 

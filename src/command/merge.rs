@@ -1,16 +1,18 @@
 //! Replies of parts made into the reply of the whole.
 
 use crate::base::number::parse_i64;
-use crate::command::spec::Merge;
+use crate::command::spec::{Merge, MergeFn};
 use crate::resp::Reply;
+use crate::resp::request::Args;
 
 /// Merges the parts' replies, in the order of the shards. The first error is the reply.
-pub fn merge(how: Merge, parts: &[Vec<u8>], reply: &mut Reply<'_>) {
+pub fn merge(how: Merge, args: &Args<'_>, parts: &[Vec<u8>], reply: &mut Reply<'_>) {
     if let Some(error) = parts.iter().find(|part| part.first() == Some(&b'-')) {
         reply.buffer().extend_from_slice(error);
         return;
     }
     match how {
+        Merge::With(function) => merge_with(function, args, parts.iter().map(Vec::as_slice), reply),
         Merge::Ok => match parts.first() {
             Some(first) => reply.buffer().extend_from_slice(first),
             None => reply.ok(),
@@ -38,16 +40,35 @@ pub fn merge(how: Merge, parts: &[Vec<u8>], reply: &mut Reply<'_>) {
     }
 }
 
+#[cold]
+fn merge_with<'a>(
+    function: MergeFn,
+    args: &Args<'_>,
+    parts: impl Iterator<Item = &'a [u8]>,
+    reply: &mut Reply<'_>,
+) {
+    let parts: Vec<&[u8]> = parts.collect();
+    match parts.iter().find(|part| part.starts_with(b"-")) {
+        Some(error) => reply.buffer().extend_from_slice(error),
+        None => function(args, &parts, reply),
+    }
+}
+
 /// Merges the shards' replies to their shares of one request. `owners` has, for each key in order, the index of its shard in
 /// `shares`, which is scratch space and all `None` between calls. `reply_of` is called once for each of these shards.
 #[inline]
 pub fn merge_by_key<'a>(
     how: Merge,
+    args: &Args<'_>,
     owners: &[u16],
     shares: &mut [Option<&'a [u8]>],
     mut reply_of: impl FnMut(usize) -> &'a [u8],
     reply: &mut Reply<'_>,
 ) {
+    if let Merge::With(function) = how {
+        let parts = owners.iter().map(|owner| reply_of(usize::from(*owner)));
+        return merge_with(function, args, parts, reply);
+    }
     let start = reply.written();
     let (mut sum, mut error) = (0, None);
     if how == Merge::Interleave {
@@ -87,7 +108,7 @@ pub fn merge_by_key<'a>(
         }
         (None, Merge::Sum) => reply.integer(sum),
         (None, Merge::Ok) => reply.ok(),
-        (None, Merge::Interleave | Merge::Concat) => {}
+        (None, Merge::Interleave | Merge::Concat | Merge::With(_)) => {}
     }
 }
 
@@ -117,11 +138,16 @@ fn header(part: &[u8]) -> Option<(i64, usize)> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::resp::request::Caller;
+
+    fn no_args() -> Args<'static> {
+        Args::new(b"", &[], Caller::default())
+    }
 
     fn merged(how: Merge, parts: &[&str]) -> String {
         let parts: Vec<Vec<u8>> = parts.iter().map(|part| part.as_bytes().to_vec()).collect();
         let mut out = Vec::new();
-        merge(how, &parts, &mut Reply::new(&mut out, false));
+        merge(how, &no_args(), &parts, &mut Reply::new(&mut out, false));
         String::from_utf8(out).unwrap()
     }
 
@@ -131,7 +157,7 @@ mod tests {
             let (mut out, mut shares) = (b"before".to_vec(), [None; 2]);
             let reply_of = |owner: usize| replies[owner].as_bytes();
             let mut reply = Reply::new(&mut out, false);
-            merge_by_key(how, owners, &mut shares, reply_of, &mut reply);
+            merge_by_key(how, &no_args(), owners, &mut shares, reply_of, &mut reply);
             assert_eq!(shares, [None; 2]);
             String::from_utf8(out.split_off(6)).unwrap()
         };
@@ -146,6 +172,17 @@ mod tests {
         );
         let failed = ["*1\r\n_\r\n", "-ERR x\r\n"];
         assert_eq!(merged(Merge::Interleave, &[0, 1], failed), "-ERR x\r\n");
+        assert_eq!(merged(LAST, &[0, 1], failed), "-ERR x\r\n");
+        assert_eq!(merged(LAST, &[1, 0], [":1\r\n", ":2\r\n"]), ":1\r\n");
+    }
+
+    const LAST: Merge =
+        Merge::With(|_, parts, reply| reply.buffer().extend_from_slice(parts[parts.len() - 1]));
+
+    #[test]
+    fn a_function_merges_the_parts_unless_one_is_an_error() {
+        assert_eq!(merged(LAST, &[":1\r\n", ":2\r\n"]), ":2\r\n");
+        assert_eq!(merged(LAST, &["-ERR x\r\n", ":2\r\n"]), "-ERR x\r\n");
     }
 
     #[test]

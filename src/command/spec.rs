@@ -7,6 +7,7 @@ pub use crate::acl::Category as Acl;
 use crate::base::bits::bits;
 use crate::base::module::Module;
 use crate::command::client::{ClientFn, PlanFn, ShardFn};
+use crate::resp::Reply;
 use crate::resp::request::Args;
 
 /// A command or, within a container, a subcommand.
@@ -448,7 +449,7 @@ impl std::fmt::Debug for Run {
 }
 
 /// How replies of parts become the reply of the whole. The first error wins in all of them.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Eq)]
 pub enum Merge {
     /// The sum of integers: DEL, EXISTS, DBSIZE.
     Sum,
@@ -458,6 +459,21 @@ pub enum Merge {
     Interleave,
     /// Array elements one after another: KEYS.
     Concat,
+    /// A function of the request and the parts, for `Run::Every` only: CLUSTER GETKEYSINSLOT. A part cannot yield, so its work
+    /// must be bounded.
+    With(MergeFn),
+}
+
+/// Writes the reply from the request and the replies of all shards, in the order of the shards. None of them is an error.
+pub type MergeFn = fn(&Args<'_>, &[&[u8]], &mut Reply<'_>);
+
+impl PartialEq for Merge {
+    fn eq(&self, other: &Merge) -> bool {
+        match (*self, *other) {
+            (Merge::With(a), Merge::With(b)) => std::ptr::fn_addr_eq(a, b),
+            _ => std::mem::discriminant(self) == std::mem::discriminant(other),
+        }
+    }
 }
 
 /// What COMMAND DOCS says of a command.

@@ -457,9 +457,9 @@ impl Batch {
                     };
                     let start = out.len();
                     let mut reply = Reply::new(out, self.origin.caller.resp3);
-                    merge_by_key(merge, owners, &mut shares, next_reply, &mut reply);
                     let request = shared.next().expect("each divided request is kept");
                     let args = self.shared.args(request);
+                    merge_by_key(merge, &args, owners, &mut shares, next_reply, &mut reply);
                     let ticks = key_ticks * u64::from(keys);
                     count(request.command, &args, ticks, out.len() - start);
                 }

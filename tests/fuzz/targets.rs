@@ -20,7 +20,7 @@ use slotwise::persistence::rdb::{self, Content, Event, Problem, Reader};
 use slotwise::recovery::executor::Executor;
 use slotwise::resp::Reply;
 use slotwise::resp::parser::{Limits, Parsed, Parser, needs_unquoting, unquoted};
-use slotwise::resp::request::OwnedArgs;
+use slotwise::resp::request::{Args, Caller, OwnedArgs};
 use slotwise::script::{Call, Host, Interpreter, Kind, Pulse};
 use slotwise::sentinel::{Sentinel, Value as ServerReply, rewrite as rewrite_sentinel};
 use slotwise::structures::listpack::Listpack;
@@ -124,7 +124,13 @@ pub fn replies(data: &[u8]) {
         })
         .collect();
     let (mut merged, mut expected) = (Vec::new(), Vec::new());
-    merge(Merge::Concat, &parts, &mut Reply::new(&mut merged, false));
+    let args = Args::new(b"", &[], Caller::default());
+    merge(
+        Merge::Concat,
+        &args,
+        &parts,
+        &mut Reply::new(&mut merged, false),
+    );
     let mut reply = Reply::new(&mut expected, false);
     reply.array(elements.len());
     elements

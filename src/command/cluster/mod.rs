@@ -154,6 +154,14 @@ fn get_keys_in_slot(
     Ok(())
 }
 
+/// Picks the reply of the shard that owns the slot in argument 2.
+fn reply_of_slot_owner(args: &Args<'_>, parts: &[&[u8]], reply: &mut Reply<'_>) {
+    let slot = parse::integer(args, 2).expect("the parts have accepted it");
+    reply
+        .buffer()
+        .extend_from_slice(parts[slot as usize % parts.len()]);
+}
+
 /// Subcommands, and what they do.
 const HELP: &[(&str, &[&str])] = &[
     (

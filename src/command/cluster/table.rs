@@ -240,7 +240,7 @@ pub(super) const CLUSTER: Command = Command {
             },
             run: Run::Every {
                 part: get_keys_in_slot,
-                merge: Merge::Concat,
+                merge: Merge::With(super::reply_of_slot_owner),
             },
             ..Command::PLAIN
         },

@@ -7,7 +7,7 @@ use crate::command::client::{PlanFn, ShardFn};
 use crate::command::cursor_begins;
 use crate::command::keys::key_places;
 use crate::command::merge::merge;
-use crate::command::spec::{Flags, Run};
+use crate::command::spec::{Flags, Merge, Run};
 use crate::command::table::Registered;
 use crate::keyspace::blocked::Wait;
 use crate::resp::Reply;
@@ -190,6 +190,16 @@ impl Core {
         out: &mut Vec<u8>,
     ) -> Option<Wait> {
         match command.spec.run {
+            // The part of the only shard is not yet the reply.
+            Run::Every {
+                part,
+                merge: how @ Merge::With(_),
+            } => {
+                let mut reply = Vec::new();
+                self.execute(shard, command, part, args, &mut reply);
+                merge(how, args, &[reply], &mut Reply::new(out, args.caller.resp3));
+                None
+            }
             Run::Shard(handler)
             | Run::Cursor { part: handler, .. }
             | Run::Any(handler)
@@ -245,7 +255,7 @@ impl Core {
                         break;
                     }
                 }
-                merge(how, &replies, &mut Reply::new(out, args.caller.resp3));
+                merge(how, args, &replies, &mut Reply::new(out, args.caller.resp3));
                 self.command_log
                     .ran(&mut self.cx, command, args, out.len() - start);
             }
