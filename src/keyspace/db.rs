@@ -13,6 +13,7 @@ use crate::structures::stream::Extras;
 use crate::structures::table::{self, Found, Table};
 use crate::structures::times::NEVER;
 
+use super::changes::Changes;
 use super::deadlines::{DeadlineIndex, KeyPosition};
 use super::expiry::earliest_field;
 use super::per_slot::{PerSlot, Vacant};
@@ -75,6 +76,7 @@ pub(super) struct Counts {
     /// Parts of streams, present or past, that not every format of snapshots holds.
     pub(super) streams: Extras,
     pub(super) sizes: Sizes,
+    pub(super) changes: Changes,
 }
 
 /// The lower bounds of a table's deadlines: those of its keys, and those within its values.
@@ -214,6 +216,7 @@ impl<'a> FoundKey<'a> {
     #[inline]
     pub fn into_mut(self) -> &'a mut KeyEntry {
         let entry = self.found.into_mut();
+        self.counts.changes.record(|| entry.key());
         self.counts.sizes.begin_edit(self.place, self.hash, entry);
         entry
     }
@@ -222,6 +225,7 @@ impl<'a> FoundKey<'a> {
     #[inline]
     pub fn update<T>(&mut self, edit: impl FnOnce(&mut KeyEntry) -> T) -> T {
         let entry = self.found.get_mut();
+        self.counts.changes.record(|| entry.key());
         let before = SizeClass::of(entry);
         let result = edit(entry);
         self.counts.sizes.reclassify(before, entry);
@@ -233,6 +237,7 @@ impl<'a> FoundKey<'a> {
     pub fn set_expire_at(&mut self, expire_at: Option<i64>) {
         let old = self.get().expire_at();
         if old.or(expire_at).is_some() {
+            self.counts.changes.record(|| self.found.get().key());
             self.counts.change_expiry(self.position(), old, expire_at);
             self.found.get_mut().set_expire_at(expire_at);
         }
@@ -259,6 +264,7 @@ impl<'a> FoundKey<'a> {
 
     /// Removes the key.
     pub fn remove(self) -> KeyEntry {
+        self.counts.changes.record(|| self.found.get().key());
         self.counts.keys -= 1;
         self.counts.sizes.add(SizeClass::of(self.get()), -1);
         let (position, old) = (self.position(), self.get().expire_at());
@@ -393,6 +399,7 @@ impl<'a> VacantKey<'a> {
         entry.set_stamp(self.stamp);
         self.counts
             .change_expiry(self.position(), None, entry.expire_at());
+        self.counts.changes.record(|| entry.key());
         self.counts.keys += 1;
         self.counts.sizes.add(SizeClass::of(&entry), 1);
         self.counts.fullest = self.counts.fullest.max(self.table.len() + 1);
@@ -765,6 +772,7 @@ impl Keyspace {
         self.dbs.swap(a, b);
         for db in [a, b] {
             self.dbs[db].counts.sizes.invalidate_report();
+            self.dbs[db].counts.changes = Changes::default();
         }
     }
 

@@ -1,6 +1,7 @@
 //! The databases of one shard, by slot: where each key is, its value, and when it expires.
 //!
 //! - `blocked.rs`: blocked keys
+//! - `changes.rs`: the names of changed keys, for derived data
 //! - `db.rs`: one shard's databases
 //! - `deadlines.rs`: the index by which due keys are found
 //! - `defrag.rs`: one pass of active defragmentation over all keys
@@ -17,6 +18,7 @@
 //! - `watch.rs`: watched keys: which clients' EXEC must fail because a key changed
 
 pub mod blocked;
+mod changes;
 mod db;
 mod deadlines;
 mod defrag;
@@ -32,6 +34,7 @@ mod value;
 mod value_type;
 pub mod watch;
 
+pub use changes::KeyNames;
 pub use db::{Db, FoundKey, Hint, KeyEntry, KeyPlace, Keyspace};
 pub use defrag::DefragPass;
 pub use digest::Digest;

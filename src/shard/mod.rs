@@ -27,6 +27,8 @@
 
 mod access;
 mod arrival;
+#[cfg(test)]
+mod change_tests;
 mod evict;
 mod export;
 mod fields;
