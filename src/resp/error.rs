@@ -1,20 +1,41 @@
 //! Every error text a client can read, in one place, because clients match on them byte for byte.
 //!
-//! The texts are Redis 7.2's (7.0's where both agree). Other rooms hand back an `ErrorReply`; none of them formats
-//! client text.
+//! The texts are Redis's. This file has the general ones, and `error/` has a file for each command group. Other modules return
+//! an `ErrorReply` and never format client text.
+
+/// Declares the fixed texts of a file, with a test of their form.
+macro_rules! texts {
+    ($($(#[$doc:meta])* $name:ident = $text:literal;)*) => {
+        impl ErrorReply {
+            $($(#[$doc])* pub const $name: ErrorReply = ErrorReply(std::borrow::Cow::Borrowed($text.as_bytes()));)*
+        }
+
+        #[test]
+        fn every_fixed_text_is_one_line_that_opens_with_a_code() {
+            $(crate::resp::error::tests::assert_well_formed(&ErrorReply::$name);)*
+        }
+    };
+}
 
 mod acl;
+mod bitmap;
 mod bloom;
 mod cluster;
 mod cms;
 mod cuckoo;
+mod geo;
 mod hash;
 mod hotkeys;
+mod hyperloglog;
 mod json;
 mod migration;
 mod producers;
 mod replconf;
+mod replication;
+mod scripting;
 mod sentinel;
+mod sorted_set;
+mod stream;
 mod tdigest;
 mod topk;
 
@@ -23,18 +44,6 @@ use std::borrow::Cow;
 /// An error for the client: the line after `-`, without line ends.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ErrorReply(Cow<'static, [u8]>);
-
-/// Declares the fixed texts and lists them for the test that pins them.
-macro_rules! texts {
-    ($($(#[$doc:meta])* $name:ident = $text:literal;)*) => {
-        impl ErrorReply {
-            $($(#[$doc])* pub const $name: ErrorReply = ErrorReply(Cow::Borrowed($text.as_bytes()));)*
-            /// All fixed texts with their names.
-            #[cfg(test)]
-            const ALL: &'static [(&'static str, ErrorReply)] = &[$((stringify!($name), ErrorReply::$name)),*];
-        }
-    };
-}
 
 texts! {
     /// An option is misplaced or unknown.
@@ -137,100 +146,6 @@ texts! {
     APPLIED_INFINITE = "ERR applied increment would be Infinity";
     /// ... or with ENX and no expiry.
     ENX_NEEDS_EXPIRY = "ERR ENX flag requires an expiration";
-    /// ZADD with NX and XX.
-    ZADD_XX_NX = "ERR XX and NX options at the same time are not compatible";
-    /// ZADD with GT, LT, NX together.
-    ZADD_GT_LT_NX = "ERR GT, LT, and/or NX options at the same time are not compatible";
-    /// ZADD INCR with several pairs.
-    ZADD_INCR_PAIRS = "ERR INCR option supports a single increment-element pair";
-    /// ZADD INCR and ZINCRBY to NaN.
-    SCORE_NAN = "ERR resulting score is not a number (NaN)";
-    /// Score bounds that do not parse.
-    MIN_MAX_NOT_FLOAT = "ERR min or max is not a float";
-    /// Lexical bounds that do not parse.
-    MIN_MAX_NOT_LEX = "ERR min or max not valid string range item";
-    /// ZRANGE LIMIT without BYSCORE or BYLEX.
-    LIMIT_NEEDS_BY = "ERR syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX";
-    /// ZRANGE WITHSCORES with BYLEX.
-    WITHSCORES_BYLEX = "ERR syntax error, WITHSCORES not supported in combination with BYLEX";
-    /// ZUNION and friends, WEIGHTS.
-    WEIGHT_NOT_FLOAT = "ERR weight value is not a float";
-    /// A stream id that cannot be read.
-    INVALID_STREAM_ID = "ERR Invalid stream ID specified as stream command argument";
-    /// `(` before the highest id.
-    INVALID_START_ID = "ERR invalid start ID for the interval";
-    /// `(` before the lowest id.
-    INVALID_END_ID = "ERR invalid end ID for the interval";
-    /// XADD and XTRIM with two strategies.
-    MAXLEN_AND_MINID = "ERR syntax error, MAXLEN and MINID options at the same time are not compatible";
-    /// XADD and XTRIM.
-    TRIM_MAXLEN_NEGATIVE = "ERR The MAXLEN argument must be >= 0.";
-    /// XADD and XTRIM.
-    TRIM_LIMIT_NEGATIVE = "ERR The LIMIT argument must be >= 0.";
-    /// XADD with LIMIT but nothing to trim.
-    TRIM_LIMIT_ALONE = "ERR syntax error, LIMIT cannot be used without specifying a trimming strategy";
-    /// LIMIT with an exact threshold.
-    TRIM_LIMIT_EXACT = "ERR syntax error, LIMIT cannot be used without the special ~ option";
-    /// XTRIM without MAXLEN and MINID.
-    TRIM_STRATEGY_MISSING = "ERR syntax error, XTRIM must be called with a trimming strategy";
-    /// The number behind IDS is none that ids can have: XDELEX, XACKDEL ...
-    IDS_NUMBER_POSITIVE = "ERR Number of IDs must be a positive integer";
-    /// ... or there are fewer.
-    IDS_NUMBER = "ERR The `numids` parameter must match the number of arguments";
-    /// XNACK without a mode.
-    XNACK_MODE = "ERR mode must be SILENT, FAIL, or FATAL";
-    /// The same two of XNACK.
-    XNACK_NUMBER = "ERR numids must be a positive integer";
-    /// See [`ErrorReply::XNACK_NUMBER`].
-    XNACK_IDS = "ERR number of IDs doesn't match numids";
-    /// XNACK without IDS.
-    XNACK_IDS_MISSING = "ERR syntax error, expected IDS keyword";
-    /// XNACK with a number of deliveries below 0.
-    XNACK_RETRYCOUNT = "ERR Invalid RETRYCOUNT value, must be >= 0";
-    /// XADD 0-0.
-    STREAM_ID_ZERO = "ERR The ID specified in XADD must be greater than 0-0";
-    /// XADD with an id that is not above the last one.
-    STREAM_ID_SMALL = "ERR The ID specified in XADD is equal or smaller than the target stream top item";
-    /// XADD after the highest id.
-    STREAM_EXHAUSTED = "ERR The stream has exhausted the last possible ID, unable to add more items";
-    /// XADD of more than 1 GiB.
-    ELEMENTS_TOO_LARGE = "ERR Elements are too large to be stored";
-    /// XSETID ENTRIESADDED.
-    ENTRIES_ADDED_NEGATIVE = "ERR entries_added must be positive";
-    /// XSETID MAXDELETEDID.
-    SETID_BELOW_GIVEN_DELETED = "ERR The ID specified in XSETID is smaller than the provided max_deleted_entry_id";
-    /// XSETID.
-    SETID_BELOW_DELETED = "ERR The ID specified in XSETID is smaller than current max_deleted_entry_id";
-    /// XSETID.
-    SETID_BELOW_TOP = "ERR The ID specified in XSETID is smaller than the target stream top item";
-    /// XSETID ENTRIESADDED.
-    SETID_FEWER_THAN_LENGTH = "ERR The entries_added specified in XSETID is smaller than the target stream length";
-    /// XREAD GROUP.
-    GROUP_IN_XREAD = "ERR The GROUP option is only supported by XREADGROUP. You called XREAD instead.";
-    /// XREAD NOACK.
-    NOACK_IN_XREAD = "ERR The NOACK option is only supported by XREADGROUP. You called XREAD instead.";
-    /// XREAD CLAIM.
-    CLAIM_IN_XREAD = "ERR The CLAIM option is only supported by XREADGROUP. You called XREAD instead.";
-    /// XREADGROUP CLAIM.
-    CLAIM_NOT_INTEGER = "ERR min-idle-time is not an integer";
-    /// XREADGROUP CLAIM.
-    CLAIM_NEGATIVE = "ERR min-idle-time must be a positive integer";
-    /// XREADGROUP without GROUP.
-    XREADGROUP_NEEDS_GROUP = "ERR Missing GROUP option for XREADGROUP";
-    /// XREADGROUP with `$`.
-    LAST_ID_IN_XREADGROUP = "ERR The $ ID is meaningless in the context of XREADGROUP: you want to read the history of this consumer by specifying a proper ID, or use the > ID to get new messages. The $ ID would just return an empty result set.";
-    /// XREADGROUP with `+`.
-    LAST_ENTRY_IN_XREADGROUP = "ERR The + ID is meaningless in the context of XREADGROUP: you want to read the history of this consumer by specifying a proper ID, or use the > ID to get new messages. The + ID would just return an empty result set.";
-    /// XREAD with `>`.
-    NEW_ID_IN_XREAD = "ERR The > ID can be specified only when calling XREADGROUP using the GROUP <group> <consumer> option.";
-    /// XGROUP on a missing key.
-    XGROUP_NEEDS_KEY = "ERR The XGROUP subcommand requires the key to exist. Note that for CREATE you may want to use the MKSTREAM option to create an empty stream automatically.";
-    /// XGROUP CREATE and SETID.
-    ENTRIES_READ_NEGATIVE = "ERR value for ENTRIESREAD must be positive or -1";
-    /// XGROUP CREATE with a name that is taken.
-    BUSY_GROUP = "BUSYGROUP Consumer Group name already exists";
-    /// XAUTOCLAIM COUNT.
-    XAUTOCLAIM_COUNT = "ERR COUNT must be > 0";
     /// SINTERCARD and friends.
     LIMIT_NEGATIVE = "ERR LIMIT can't be negative";
     /// SINTERCARD, ZUNION, LMPOP: numkeys.
@@ -330,46 +245,6 @@ texts! {
     MIGRATE_WRITE = "IOERR error or timeout writing to target instance";
     /// MIGRATE is not answered.
     MIGRATE_READ = "IOERR error or timeout reading to target instance";
-    /// WAITAOF for the own log, of which there is none.
-    WAITAOF_NO_LOG = "ERR WAITAOF cannot be used when numlocal is set but appendonly is disabled.";
-    /// WAITAOF on a replica.
-    WAITAOF_ON_REPLICA = "ERR WAITAOF cannot be used with replica instances. Please also note that writes to replicas are just local and are not propagated.";
-    /// WAIT on a replica.
-    WAIT_ON_REPLICA = "ERR WAIT cannot be used with replica instances. Please also note that since Redis 4.0 if a replica is configured to be writable (which is not the default) writes to replicas are just local and are not propagated.";
-    /// A write while too few replicas are well.
-    NO_REPLICAS = "NOREPLICAS Not enough good replicas to write.";
-    /// PSYNC or SYNC behind commands whose replies have not left.
-    SYNC_WITH_OUTPUT = "ERR SYNC and PSYNC are invalid with pending output";
-    /// PSYNC while this primary hands over.
-    SYNC_WHILE_FAILING_OVER = "NOMASTERLINK Can't SYNC while failing over";
-    /// PSYNC to a replica that has lost its primary.
-    SYNC_WITHOUT_PRIMARY = "NOMASTERLINK Can't SYNC while not connected with my master";
-    /// PSYNC ... FAILOVER to a primary.
-    FAILOVER_OF_PRIMARY = "ERR PSYNC FAILOVER can't be sent to a master.";
-    /// PSYNC ... FAILOVER of another history.
-    FAILOVER_OF_OTHERS = "ERR PSYNC FAILOVER replid must match my replid.";
-    /// A copy of some things for a replica that must know its length.
-    FILTER_WITHOUT_MARK = "ERR Filtered replica requires EOF capability";
-    /// REPLCONF rdb-filter-only with a quote left open.
-    MISSING_FILTER = "ERR Missing rdb-filter-only values";
-    /// A full copy that could not be begun.
-    SYNC_FAILED = "ERR BGSAVE failed, replication can't continue";
-    /// FAILOVER TIMEOUT of zero or less.
-    FAILOVER_TIMEOUT = "ERR FAILOVER timeout must be greater than 0";
-    /// FAILOVER ABORT without one.
-    NO_FAILOVER = "ERR No failover in progress.";
-    /// A second FAILOVER.
-    FAILOVER_UNDER_WAY = "ERR FAILOVER already in progress.";
-    /// FAILOVER on a replica.
-    FAILOVER_OF_REPLICA = "ERR FAILOVER is not valid when server is a replica.";
-    /// FAILOVER without replicas.
-    FAILOVER_WITHOUT_REPLICAS = "ERR FAILOVER requires connected replicas.";
-    /// FAILOVER FORCE without saying when and to whom.
-    FAILOVER_FORCE = "ERR FAILOVER with force option requires both a timeout and target HOST and IP.";
-    /// FAILOVER TO somebody else.
-    FAILOVER_TO_STRANGER = "ERR FAILOVER target HOST and PORT is not a replica.";
-    /// FAILOVER TO a replica that has not got all data.
-    FAILOVER_TO_NEWCOMER = "ERR FAILOVER target replica is not online.";
     /// Loading the dataset.
     LOADING = "LOADING Redis is loading the dataset in memory";
     /// A write on a replica.
@@ -396,30 +271,6 @@ texts! {
     LCS_NO_MEMORY = "ERR Insufficient memory, transient memory for LCS exceeds proto-max-bulk-len";
     /// EVAL and friends with a negative number of keys.
     NUMKEYS_NEGATIVE = "ERR Number of keys can't be negative";
-    /// EVALSHA of a script that is not cached.
-    NO_SCRIPT = "NOSCRIPT No matching script. Please use EVAL.";
-    /// A script or function runs too long.
-    BUSY_SCRIPT = "BUSY Redis is busy running a script. You can only call SCRIPT KILL or SHUTDOWN NOSAVE.";
-    /// SCRIPT KILL while a function runs too long.
-    BUSY_FUNCTION = "BUSY Redis is busy running a script. You can only call FUNCTION KILL or SHUTDOWN NOSAVE.";
-    /// SCRIPT KILL with nothing to kill.
-    NOT_BUSY = "NOTBUSY No scripts in execution right now.";
-    /// SCRIPT KILL of a script that has written.
-    UNKILLABLE = "UNKILLABLE Sorry the script already executed write commands against the dataset. You can either wait the script termination or kill the server in a hard way using the SHUTDOWN NOSAVE command.";
-    /// FCALL of a function that no library has.
-    FUNCTION_NOT_FOUND = "ERR Function not found";
-    /// FCALL with a number of keys that is none.
-    BAD_NUMBER_OF_KEYS = "ERR Bad number of keys provided";
-    /// SCRIPT FLUSH with an option it does not know.
-    SCRIPT_FLUSH_OPTION = "ERR SCRIPT FLUSH only support SYNC|ASYNC option";
-    /// SCRIPT DEBUG with a mode it does not know.
-    SCRIPT_DEBUG_MODE = "ERR Use SCRIPT DEBUG YES/SYNC/NO";
-    /// SCRIPT DEBUG YES.
-    NO_SCRIPT_DEBUGGER = "ERR the Lua debugger is not available in Slotwise, see docs/compatibility.md";
-    /// EVAL_RO of a script that declares itself without the flag `no-writes`.
-    SCRIPT_MAY_WRITE = "ERR Can not execute a script with write flag using *_ro command.";
-    /// A script with declared flags while memory is used up.
-    SCRIPT_OUT_OF_MEMORY = "OOM allow-oom flag is not set on the script, can not run it when used memory > 'maxmemory'";
     /// LPOS with RANK 0.
     LPOS_RANK_ZERO = "ERR RANK can't be zero: use 1 to start from the first match, 2 from the second ... or use negative to start from the end of the list";
     /// LPOS with a negative COUNT.
@@ -476,133 +327,8 @@ texts! {
     DEBUG_NO_LISTPACK = "ERR Not a listpack encoded object.";
     /// DEBUG QUICKLIST-PACKED-THRESHOLD with a bad size.
     DEBUG_PACKED_THRESHOLD = "ERR argument must be a memory value bigger than 1 and smaller than 4gb";
-    /// SETBIT, GETBIT and BITFIELD past `proto-max-bulk-len`.
-    BIT_OFFSET = "ERR bit offset is not an integer or out of range";
-    /// SETBIT with a value other than 0 and 1.
-    BIT_VALUE = "ERR bit is not an integer or out of range";
-    /// BITPOS with a bit other than 0 and 1.
-    BIT_ARGUMENT = "ERR The bit argument must be 1 or 0.";
-    /// BITOP NOT of several keys.
-    BITOP_NOT = "ERR BITOP NOT must be called with a single source key.";
-    /// BITFIELD with a type it does not know.
-    BITFIELD_TYPE = "ERR Invalid bitfield type. Use something like i16 u8. Note that u64 is not supported but i64 is.";
-    /// BITFIELD OVERFLOW with a word it does not know.
-    BITFIELD_OVERFLOW = "ERR Invalid OVERFLOW type specified";
-    /// BITFIELD_RO with something else than GET.
-    BITFIELD_READS = "ERR BITFIELD_RO only supports the GET subcommand";
-    /// A HyperLogLog command on another string.
-    HLL_WRONG_TYPE = "WRONGTYPE Key is not a valid HyperLogLog string value.";
-    /// A HyperLogLog command on one whose registers do not add up.
-    HLL_CORRUPTED = "INVALIDOBJ Corrupted HLL object detected";
-    /// PFDEBUG DECODE of a dense HyperLogLog.
-    HLL_NOT_SPARSE = "ERR HLL encoding is not sparse";
-    /// PFDEBUG on a missing key.
-    PFDEBUG_NO_KEY = "ERR The specified key does not exist";
-    /// A unit of length that is none.
-    GEO_UNIT = "ERR unsupported unit provided. please use M, KM, FT, MI";
-    /// A radius that is no number.
-    GEO_RADIUS = "ERR need numeric radius";
-    /// A radius below zero.
-    GEO_RADIUS_NEGATIVE = "ERR radius cannot be negative";
-    /// BYBOX with a width that is no number.
-    GEO_WIDTH = "ERR need numeric width";
-    /// BYBOX with a height that is no number.
-    GEO_HEIGHT = "ERR need numeric height";
-    /// BYBOX with a side below zero.
-    GEO_BOX_NEGATIVE = "ERR height or width cannot be negative";
-    /// A search around a member that the index does not have.
-    GEO_NO_MEMBER = "ERR could not decode requested zset member";
-    /// A search for no results.
-    GEO_COUNT = "ERR COUNT must be > 0";
-    /// ANY without COUNT.
-    GEO_ANY = "ERR the ANY argument requires COUNT argument";
-    /// GEOSEARCHSTORE with an option that shows something.
-    GEOSEARCHSTORE_WITH =
-        "ERR GEOSEARCHSTORE is not compatible with WITHDIST, WITHHASH and WITHCOORD options";
-    /// GEORADIUS and GEORADIUSBYMEMBER that store and show something.
-    GEORADIUS_STORE_WITH = "ERR STORE option in GEORADIUS is not compatible with WITHDIST, WITHHASH and WITHCOORD options";
     /// SORT of texts as numbers.
     SORT_SCORES = "ERR One or more scores can't be converted into double";
-    /// A key of a slot that no node owns.
-    SLOT_NOT_SERVED = "CLUSTERDOWN Hash slot not served";
-    /// Keys of several slots in one request.
-    CROSS_SLOT = "CROSSSLOT Keys in request don't hash to the same slot";
-    /// Several keys of a slot under way, not all of them here.
-    TRY_AGAIN = "TRYAGAIN Multiple keys request during rehashing of slot";
-    /// The cluster is down.
-    CLUSTER_DOWN = "CLUSTERDOWN The cluster is down";
-    /// The cluster is down, and cluster-allow-reads-when-down lets reads pass.
-    CLUSTER_DOWN_READ_ONLY = "CLUSTERDOWN The cluster is down and only accepts read commands";
-    /// CLUSTER and its kin without cluster-enabled.
-    CLUSTER_DISABLED = "ERR This instance has cluster support disabled";
-    /// SELECT of another database than the first, in cluster mode.
-    CLUSTER_SELECT = "ERR SELECT is not allowed in cluster mode";
-    /// SWAPDB in cluster mode.
-    CLUSTER_SWAPDB = "ERR SWAPDB is not allowed in cluster mode";
-    /// MOVE in cluster mode.
-    CLUSTER_MOVE = "ERR MOVE is not allowed in cluster mode";
-    /// COPY to another database than the first, in cluster mode.
-    CLUSTER_COPY = "ERR Copying to another database is not allowed in cluster mode";
-    /// REPLICAOF in cluster mode.
-    CLUSTER_REPLICAOF = "ERR REPLICAOF not allowed in cluster mode.";
-    /// FAILOVER in cluster mode.
-    CLUSTER_FAILOVER = "ERR FAILOVER not allowed in cluster mode. Use CLUSTER FAILOVER command instead.";
-    /// A script that has said that it does not run in cluster mode.
-    SCRIPT_NO_CLUSTER = "ERR Can not run script on cluster, 'no-cluster' flag is set.";
-    /// SORT with BY in cluster mode.
-    CLUSTER_SORT_BY = "ERR BY option of SORT denied in Cluster mode.";
-    /// SORT with GET in cluster mode.
-    CLUSTER_SORT_GET = "ERR GET option of SORT denied in Cluster mode.";
-    /// A slot that is no number from 0 to 16383.
-    INVALID_SLOT = "ERR Invalid or out of range slot";
-    /// CLUSTER SLOT-STATS ORDERBY without a metric that there is (Valkey 8.0).
-    STATS_METRIC = "ERR Unrecognized sort metric for ORDERBY.";
-    /// CLUSTER SLOT-STATS with a LIMIT out of range (Valkey 8.0).
-    STATS_LIMIT = "ERR Limit has to lie in between 1 and 16384 (maximum number of slots).";
-    /// CLUSTER SLOT-STATS with two limits or two orders (Valkey 8.0).
-    STATS_REPEATED = "ERR Multiple filters of the same type are disallowed.";
-    /// CLUSTER COUNTKEYSINSLOT past the last slot.
-    INVALID_SLOT_TO_COUNT = "ERR Invalid slot";
-    /// CLUSTER GETKEYSINSLOT past the last slot or of a negative number of keys.
-    INVALID_SLOT_OR_KEYS = "ERR Invalid slot or number of keys";
-    /// CLUSTER FLUSHSLOTS with keys.
-    FLUSHSLOTS_NOT_EMPTY = "ERR DB must be empty to perform CLUSTER FLUSHSLOTS.";
-    /// CLUSTER SET-CONFIG-EPOCH in company.
-    CONFIG_EPOCH_NOT_ALONE = "ERR The user can assign a config epoch only when the node does not know any other node.";
-    /// CLUSTER SET-CONFIG-EPOCH for the second time.
-    CONFIG_EPOCH_IS_SET = "ERR Node config epoch is already non-zero";
-    /// CLUSTER FORGET of this node.
-    FORGET_MYSELF = "ERR I tried hard but I can't forget myself...";
-    /// CLUSTER FORGET of a replica's primary.
-    FORGET_PRIMARY = "ERR Can't forget my master!";
-    /// CLUSTER REPLICATE of this node.
-    REPLICATE_MYSELF = "ERR Can't replicate myself";
-    /// CLUSTER REPLICATE of a replica.
-    REPLICATE_REPLICA = "ERR I can only replicate a master, not a replica.";
-    /// CLUSTER REPLICATE by a primary with slots or keys.
-    REPLICATE_NOT_EMPTY = "ERR To set a master the node must be empty and without assigned slots.";
-    /// CLUSTER REPLICAS of a replica.
-    NOT_A_PRIMARY = "ERR The specified node is not a master";
-    /// CLUSTER FAILOVER on a primary.
-    CLUSTER_FAILOVER_OF_PRIMARY = "ERR You should send CLUSTER FAILOVER to a replica";
-    /// CLUSTER FAILOVER of an unknown primary.
-    FAILOVER_UNKNOWN_PRIMARY = "ERR I'm a replica but my master is unknown to me";
-    /// CLUSTER FAILOVER of a primary that cannot be asked.
-    FAILOVER_PRIMARY_DOWN = "ERR Master is down or failed, please use CLUSTER FAILOVER FORCE";
-    /// CLUSTER RESET of a primary with keys.
-    RESET_NOT_EMPTY = "ERR CLUSTER RESET can't be called with master nodes containing keys";
-    /// CLUSTER SETSLOT on a replica. redis-cli compares it whole.
-    SETSLOT_ON_REPLICA = "ERR Please use SETSLOT only with masters.";
-    /// CLUSTER SETSLOT with a node that is a replica.
-    SETSLOT_TARGET_REPLICA = "ERR Target node is not a master";
-    /// CLUSTER SETSLOT that ends with TIMEOUT.
-    SETSLOT_TIMEOUT_MISSING = "ERR Missing timeout value";
-    /// CLUSTERSCAN with a malformed cursor.
-    INVALID_CLUSTER_CURSOR = "ERR Invalid cursor";
-    /// CLUSTERSCAN with a cursor of another slot than SLOT names.
-    CURSOR_SLOT_MISMATCH = "ERR Cursor slot mismatch with SLOT argument";
-    /// CLUSTER SETSLOT with other words.
-    SETSLOT_ACTION = "ERR Invalid CLUSTER SETSLOT action or number of arguments. Try CLUSTER HELP";
     /// SCRIPT, EVAL etc. on a lent shard: reserved for commands this build lacks.
     NOT_FROM_HERE = "ERR this command cannot run in this context";
 }

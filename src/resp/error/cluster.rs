@@ -2,6 +2,89 @@
 
 use super::{ErrorReply, printed};
 
+texts! {
+    /// A key of a slot that no node owns.
+    SLOT_NOT_SERVED = "CLUSTERDOWN Hash slot not served";
+    /// Keys of several slots in one request.
+    CROSS_SLOT = "CROSSSLOT Keys in request don't hash to the same slot";
+    /// Several keys of a slot under way, not all of them here.
+    TRY_AGAIN = "TRYAGAIN Multiple keys request during rehashing of slot";
+    /// The cluster is down.
+    CLUSTER_DOWN = "CLUSTERDOWN The cluster is down";
+    /// The cluster is down, and cluster-allow-reads-when-down lets reads pass.
+    CLUSTER_DOWN_READ_ONLY = "CLUSTERDOWN The cluster is down and only accepts read commands";
+    /// CLUSTER and its kin without cluster-enabled.
+    CLUSTER_DISABLED = "ERR This instance has cluster support disabled";
+    /// SELECT of another database than the first, in cluster mode.
+    CLUSTER_SELECT = "ERR SELECT is not allowed in cluster mode";
+    /// SWAPDB in cluster mode.
+    CLUSTER_SWAPDB = "ERR SWAPDB is not allowed in cluster mode";
+    /// MOVE in cluster mode.
+    CLUSTER_MOVE = "ERR MOVE is not allowed in cluster mode";
+    /// COPY to another database than the first, in cluster mode.
+    CLUSTER_COPY = "ERR Copying to another database is not allowed in cluster mode";
+    /// REPLICAOF in cluster mode.
+    CLUSTER_REPLICAOF = "ERR REPLICAOF not allowed in cluster mode.";
+    /// FAILOVER in cluster mode.
+    CLUSTER_FAILOVER = "ERR FAILOVER not allowed in cluster mode. Use CLUSTER FAILOVER command instead.";
+    /// A script that has said that it does not run in cluster mode.
+    SCRIPT_NO_CLUSTER = "ERR Can not run script on cluster, 'no-cluster' flag is set.";
+    /// SORT with BY in cluster mode.
+    CLUSTER_SORT_BY = "ERR BY option of SORT denied in Cluster mode.";
+    /// SORT with GET in cluster mode.
+    CLUSTER_SORT_GET = "ERR GET option of SORT denied in Cluster mode.";
+    /// A slot that is no number from 0 to 16383.
+    INVALID_SLOT = "ERR Invalid or out of range slot";
+    /// CLUSTER SLOT-STATS ORDERBY without a metric that there is (Valkey 8.0).
+    STATS_METRIC = "ERR Unrecognized sort metric for ORDERBY.";
+    /// CLUSTER SLOT-STATS with a LIMIT out of range (Valkey 8.0).
+    STATS_LIMIT = "ERR Limit has to lie in between 1 and 16384 (maximum number of slots).";
+    /// CLUSTER SLOT-STATS with two limits or two orders (Valkey 8.0).
+    STATS_REPEATED = "ERR Multiple filters of the same type are disallowed.";
+    /// CLUSTER COUNTKEYSINSLOT past the last slot.
+    INVALID_SLOT_TO_COUNT = "ERR Invalid slot";
+    /// CLUSTER GETKEYSINSLOT past the last slot or of a negative number of keys.
+    INVALID_SLOT_OR_KEYS = "ERR Invalid slot or number of keys";
+    /// CLUSTER FLUSHSLOTS with keys.
+    FLUSHSLOTS_NOT_EMPTY = "ERR DB must be empty to perform CLUSTER FLUSHSLOTS.";
+    /// CLUSTER SET-CONFIG-EPOCH in company.
+    CONFIG_EPOCH_NOT_ALONE = "ERR The user can assign a config epoch only when the node does not know any other node.";
+    /// CLUSTER SET-CONFIG-EPOCH for the second time.
+    CONFIG_EPOCH_IS_SET = "ERR Node config epoch is already non-zero";
+    /// CLUSTER FORGET of this node.
+    FORGET_MYSELF = "ERR I tried hard but I can't forget myself...";
+    /// CLUSTER FORGET of a replica's primary.
+    FORGET_PRIMARY = "ERR Can't forget my master!";
+    /// CLUSTER REPLICATE of this node.
+    REPLICATE_MYSELF = "ERR Can't replicate myself";
+    /// CLUSTER REPLICATE of a replica.
+    REPLICATE_REPLICA = "ERR I can only replicate a master, not a replica.";
+    /// CLUSTER REPLICATE by a primary with slots or keys.
+    REPLICATE_NOT_EMPTY = "ERR To set a master the node must be empty and without assigned slots.";
+    /// CLUSTER REPLICAS of a replica.
+    NOT_A_PRIMARY = "ERR The specified node is not a master";
+    /// CLUSTER FAILOVER on a primary.
+    CLUSTER_FAILOVER_OF_PRIMARY = "ERR You should send CLUSTER FAILOVER to a replica";
+    /// CLUSTER FAILOVER of an unknown primary.
+    FAILOVER_UNKNOWN_PRIMARY = "ERR I'm a replica but my master is unknown to me";
+    /// CLUSTER FAILOVER of a primary that cannot be asked.
+    FAILOVER_PRIMARY_DOWN = "ERR Master is down or failed, please use CLUSTER FAILOVER FORCE";
+    /// CLUSTER RESET of a primary with keys.
+    RESET_NOT_EMPTY = "ERR CLUSTER RESET can't be called with master nodes containing keys";
+    /// CLUSTER SETSLOT on a replica. redis-cli compares it whole.
+    SETSLOT_ON_REPLICA = "ERR Please use SETSLOT only with masters.";
+    /// CLUSTER SETSLOT with a node that is a replica.
+    SETSLOT_TARGET_REPLICA = "ERR Target node is not a master";
+    /// CLUSTER SETSLOT that ends with TIMEOUT.
+    SETSLOT_TIMEOUT_MISSING = "ERR Missing timeout value";
+    /// CLUSTERSCAN with a malformed cursor.
+    INVALID_CLUSTER_CURSOR = "ERR Invalid cursor";
+    /// CLUSTERSCAN with a cursor of another slot than SLOT names.
+    CURSOR_SLOT_MISMATCH = "ERR Cursor slot mismatch with SLOT argument";
+    /// CLUSTER SETSLOT with other words.
+    SETSLOT_ACTION = "ERR Invalid CLUSTER SETSLOT action or number of arguments. Try CLUSTER HELP";
+}
+
 impl ErrorReply {
     /// CLUSTER subcommands with a node that is not known.
     pub fn unknown_node(id: &[u8]) -> Self {

@@ -2,17 +2,10 @@
 
 use super::*;
 
-#[test]
-fn every_fixed_text_is_one_line_that_opens_with_a_code() {
-    for (name, error) in ErrorReply::ALL {
-        let text = error.as_bytes();
-        assert!(!text.contains(&b'\r') && !text.contains(&b'\n'), "{name}");
-        assert!(
-            error.code().iter().all(u8::is_ascii_uppercase),
-            "{name} opens with {:?}",
-            String::from_utf8_lossy(error.code())
-        );
-    }
+pub(super) fn assert_well_formed(error: &ErrorReply) {
+    let (text, shown) = (error.as_bytes(), error.as_bytes().escape_ascii());
+    assert!(!text.contains(&b'\r') && !text.contains(&b'\n'), "{shown}");
+    assert!(error.code().iter().all(u8::is_ascii_uppercase), "{shown}");
 }
 
 #[test]
