@@ -10,11 +10,58 @@ pub enum Module {
 }
 
 impl Module {
+    /// All of them.
+    pub const ALL: [Module; 2] = [Module::Bloom, Module::Json];
+
     /// The name in MODULE LIST, by which clients detect it.
     pub const fn name(self) -> &'static str {
         match self {
             Module::Json => "ReJSON",
             Module::Bloom => "bf",
+        }
+    }
+
+    /// The release that is reported: 80211 is 8.2.11. Its major and minor version match the reported Redis version.
+    pub const fn version(self) -> u32 {
+        match self {
+            Module::Json => 80211,
+            Module::Bloom => 80212,
+        }
+    }
+
+    /// The module in a shared library, judged by its file name. valkey-json has the type and the commands of Redis's module.
+    /// valkey-bloom has another type, so it does not count.
+    pub fn of_library(path: &[u8]) -> Option<Module> {
+        let file = path
+            .rsplit(|byte| *byte == b'/')
+            .next()?
+            .to_ascii_lowercase();
+        let name = file.strip_prefix(b"lib").unwrap_or(&file);
+        match name.split(|byte| b".-".contains(byte)).next()? {
+            b"rejson" | b"redisjson" | b"json" => Some(Module::Json),
+            b"redisbloom" | b"rebloom" => Some(Module::Bloom),
+            _ => None,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn libraries_are_recognized_by_their_file_name() {
+        for (path, module) in [
+            ("/usr/local/lib/redis/modules/rejson.so", Some(Module::Json)),
+            ("target/release/librejson.dylib", Some(Module::Json)),
+            ("/usr/lib/valkey/libjson.so", Some(Module::Json)),
+            ("./RedisBloom.Linux-x86_64.so", Some(Module::Bloom)),
+            ("/opt/rejson.so/redisearch.so", None),
+            ("libvalkey_bloom.so", None),
+            ("jsonpath.so", None),
+            ("", None),
+        ] {
+            assert_eq!(Module::of_library(path.as_bytes()), module, "{path}");
         }
     }
 }

@@ -7,6 +7,7 @@
 
 use std::fmt;
 
+use crate::base::module::Module;
 use crate::base::words;
 
 use super::directive::{self, Role, refusal_text};
@@ -280,6 +281,16 @@ impl Loader<'_> {
             ("user", [_, ..]) => {
                 self.users.push(rest.to_vec());
                 self.surroundings.check_user(&self.users)?;
+            }
+            ("loadmodule", [path, arguments @ ..]) if Module::of_library(path).is_some() => {
+                let ignored = match arguments {
+                    [] => "",
+                    _ => " The arguments of this line are ignored.",
+                };
+                self.warnings.push(format!(
+                    "Not loading the module '{}': its types and commands are built in.{ignored}",
+                    String::from_utf8_lossy(path)
+                ));
             }
             ("sentinel", []) => {}
             ("sentinel", _) => {

@@ -445,13 +445,22 @@ fn each_bad_line_is_refused_with_its_reason() {
 }
 
 #[test]
+fn loadmodule_of_a_built_in_module_is_accepted_with_a_message() {
+    let text = b"loadmodule /opt/rejson.so\nloadmodule redisbloom.so INITIAL_SIZE 400\n";
+    let warnings = load_with(text, Around::default()).unwrap().warnings;
+    assert_eq!(warnings.len(), 2, "{warnings:?}");
+    assert!(warnings[0].ends_with("'/opt/rejson.so': its types and commands are built in."));
+    assert!(warnings[1].ends_with("The arguments of this line are ignored."));
+}
+
+#[test]
 fn what_this_build_cannot_promise_is_refused() {
     let text = |feature: &str, instead: &str| {
         format!("this build of Slotwise does not support {feature}; remove the line{instead}")
     };
     for (line, feature, instead) in [
         ("rdma-port 6380", "RDMA", " or set it to 0"),
-        ("loadmodule a.so 1", "modules", ""),
+        ("loadmodule a.so 1", "modules other than JSON and Bloom", ""),
         ("search.maxresults 1", "modules", ""),
     ] {
         assert_eq!(reason(line), text(feature, instead), "{line}");

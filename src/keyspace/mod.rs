@@ -42,5 +42,5 @@ pub use evict::{Among, Candidate, Pool, SmallDatabases, Weights};
 pub use slots::SlotTables;
 pub use types::Value;
 pub(crate) use types::{for_each_type, with_type};
-pub use value::{Kind, Remains, TEXT_AT_ONCE_MAX};
+pub use value::{Kind, Remains, TEXT_AT_ONCE_MAX, built_in_modules};
 pub use value_type::{Peer, ValueType};

@@ -7,11 +7,12 @@ use std::sync::Arc;
 use super::blocked::Awaits;
 use super::db::KeyEntry;
 use super::sizes::Group;
-use super::types::{Value, with_type};
+use super::types::{Value, for_each_type, with_type};
 use super::value_type::{Peer, ValueType};
+use crate::base::module::Module;
 use crate::base::relocate::{Cursor, Relocate, Relocator};
 use crate::base::sys;
-use crate::codec::Limits;
+use crate::codec::{Codec, Limits};
 use crate::structures::entry::{Held, Payload};
 use crate::structures::quicklist;
 use crate::structures::stream::Extras;
@@ -22,11 +23,24 @@ const SIZE_SAMPLES: usize = 16;
 
 const _: () = assert!(size_of::<Value>() == 10, "it lies in its key's entry");
 
+/// The modules that have a value type in this build.
+pub fn built_in_modules() -> Vec<Module> {
+    let mut with_type = Vec::new();
+    for_each_type!(T => with_type.extend(T::MODULE_TYPE.map(|it| it.module)));
+    let all = Module::ALL.into_iter();
+    all.filter(|module| with_type.contains(module)).collect()
+}
+
 /// Except for `is_small` and `into_remains`, each method calls its namesake in [`ValueType`], which describes it.
 impl Value {
     /// The reply of TYPE.
     pub fn type_name(&self) -> &'static str {
         with_type!(self, T, _it => T::NAME)
+    }
+
+    /// The module that defines its type in Redis.
+    pub fn module(&self) -> Option<Module> {
+        with_type!(self, T, _it => T::MODULE_TYPE.map(|it| it.module))
     }
 
     /// The reply of OBJECT ENCODING.

@@ -1,7 +1,7 @@
 //! The text of INFO, section by section: a pure function of counters and facts.
 //!
 //! Names and order of the fields are Redis 8.2's, because tools read them. Fields for parts that this build does not
-//! have (forks, modules) stand with the value they have in a Redis that does not use them. `shards` and `execution` are ours.
+//! have (forks) stand with the value they have in a Redis that does not use them. `shards` and `execution` are ours.
 
 use std::cell::OnceCell;
 use std::collections::BTreeMap;
@@ -177,7 +177,7 @@ pub fn render(sections: &[Section], facts: &Facts<'_>) -> String {
             Stats => ("Stats", stats),
             Replication => ("Replication", replication),
             Cpu => ("CPU", cpu),
-            Modules => ("Modules", |_, _| ()),
+            Modules => ("Modules", modules),
             Commandstats => ("Commandstats", command_stats),
             Errorstats => ("Errorstats", error_stats),
             Latencystats => ("Latencystats", latencies::latency_stats),
@@ -195,6 +195,14 @@ pub fn render(sections: &[Section], facts: &Facts<'_>) -> String {
         write(&mut lines, facts);
     }
     lines.into_text()
+}
+
+fn modules(lines: &mut Lines, _: &Facts<'_>) {
+    for module in crate::keyspace::built_in_modules() {
+        let (name, version) = (module.name(), module.version());
+        let rest = "api=1,filters=0,usedby=[],using=[],options=[]";
+        lines.put("module", format_args!("name={name},ver={version},{rest}"));
+    }
 }
 
 /// Bytes with a unit, as Redis writes them for people.

@@ -190,6 +190,8 @@ texts! {
     SORT_GET_DENIED = "ERR GET option of SORT denied due to insufficient ACL permissions.";
     /// MODULE LOAD and its kin while `enable-module-command` does not let this client.
     MODULE_NOT_ALLOWED = "ERR MODULE command not allowed. If the enable-module-command option is set to \"local\", you can run it from a local connection, otherwise you need to set this option in the configuration file, and then restart the server.";
+    /// MODULE UNLOAD of a built-in module.
+    MODULE_HAS_TYPES = "ERR Error unloading module: the module exports one or more module-side data types, can't unload";
     /// MODULE UNLOAD.
     NO_SUCH_MODULE = "ERR Error unloading module: no such module with that name";
     /// HELLO before AUTH.

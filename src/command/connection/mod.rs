@@ -373,7 +373,10 @@ fn hello_reply(client: &Client, config: &Config, role: Option<&str>, reply: &mut
         reply.bulk(role.as_bytes());
     }
     reply.bulk(b"modules");
-    reply.array(0);
+    match role {
+        Some(_) => super::server::module::write_list(reply),
+        None => reply.array(0),
+    }
 }
 
 fn quit(_: &mut Context<'_>, _: &Args<'_>, reply: &mut Reply<'_>) -> Result<Step, ErrorReply> {

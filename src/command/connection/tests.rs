@@ -27,7 +27,8 @@ fn hello_answers_in_the_version_it_agrees_on() {
     assert!(
         reply.starts_with("%7\r\n$6\r\nserver\r\n$5\r\nredis\r\n$7\r\nversion\r\n$5\r\n8.2.3\r\n")
     );
-    assert!(reply.ends_with("$7\r\nmodules\r\n*0\r\n"));
+    let modules = desk.line("MODULE LIST");
+    assert!(reply.ends_with(&format!("$7\r\nmodules\r\n{modules}")));
     assert!(reply.contains("$5\r\nproto\r\n:3\r\n$2\r\nid\r\n:7\r\n"));
     assert_eq!(desk.client.name, b"me");
     assert!(desk.line("HELLO 2").starts_with("*14\r\n"));

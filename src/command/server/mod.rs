@@ -11,7 +11,7 @@
 //! - `latency.rs`: LATENCY: slow events over time, and how long commands take
 //! - `lolwut.rs`: LOLWUT: a drawing, another one each time, and the version below it
 //! - `memory.rs`: MEMORY: what memory is used for
-//! - `module.rs`: MODULE: there are no modules, and each subcommand says so in its way
+//! - `module.rs`: MODULE, which lists the built-in modules
 //! - `slowlog.rs`: SLOWLOG: the commands that took longest; and COMMANDLOG, which shows those with large requests and replies as well
 //! - `snapshot.rs`: SAVE and BGSAVE, LASTSAVE, DEBUG RELOAD: `shard/saving.rs` does the work
 //! - `hotkeys.rs`: HOTKEYS (Redis 8.6)
@@ -27,7 +27,7 @@ mod info;
 mod latency;
 mod lolwut;
 mod memory;
-mod module;
+pub(super) mod module;
 mod slowlog;
 mod snapshot;
 
@@ -153,7 +153,7 @@ pub(super) const COMMANDS: &[Command] = &[
             group: Group::Server,
             since: "4.0.0",
             complexity: "Varies by subcommand",
-            summary: "Groups the module subcommands. Modules are not supported.",
+            summary: "Groups the module subcommands. Modules cannot be loaded.",
             arguments: &[],
             ..Docs::PLAIN
         },

@@ -1,7 +1,8 @@
-//! MODULE: there are no modules, and each subcommand says so in its way.
+//! MODULE: lists the built-in modules. Nothing can be loaded or unloaded.
 
 use crate::command::client::{Context, Step};
 use crate::command::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group, Run};
+use crate::keyspace::built_in_modules;
 use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
 
@@ -35,7 +36,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
             group: Group::Server,
             since: "4.0.0",
             complexity: "O(N) in the number of modules",
-            summary: "Lists the modules that are loaded.",
+            summary: "Lists the built-in modules.",
             arguments: &[],
             tips: &["nondeterministic_output_order"],
             ..Docs::PLAIN
@@ -117,8 +118,25 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
 ];
 
 fn module_list(_: &mut Context<'_>, _: &Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    reply.array(0);
+    write_list(reply);
     Ok(Step::Done)
+}
+
+/// The reply of MODULE LIST, which HELLO includes. A built-in module has no path, like Redis's own `vectorset`.
+pub(in crate::command) fn write_list(reply: &mut Reply<'_>) {
+    let modules = built_in_modules();
+    reply.array(modules.len());
+    for module in modules {
+        reply.map(4);
+        reply.bulk(b"name");
+        reply.bulk(module.name().as_bytes());
+        reply.bulk(b"ver");
+        reply.integer(module.version().into());
+        reply.bulk(b"path");
+        reply.bulk(b"");
+        reply.bulk(b"args");
+        reply.array(0);
+    }
 }
 
 /// Who may not change modules learns that first, as in Redis.
@@ -140,16 +158,20 @@ fn module_loadex(context: &mut Context<'_>, _: &Args<'_>, _: &mut Reply<'_>) -> 
     Err(ErrorReply::not_in_this_build("MODULE LOADEX"))
 }
 
-fn module_unload(context: &mut Context<'_>, _: &Args<'_>, _: &mut Reply<'_>) -> Outcome {
+fn module_unload(context: &mut Context<'_>, args: &Args<'_>, _: &mut Reply<'_>) -> Outcome {
     check_allowed(context)?;
-    Err(ErrorReply::NO_SUCH_MODULE)
+    let mut names = built_in_modules().into_iter().map(|module| module.name());
+    match names.any(|name| name.as_bytes() == args.get(2)) {
+        true => Err(ErrorReply::MODULE_HAS_TYPES),
+        false => Err(ErrorReply::NO_SUCH_MODULE),
+    }
 }
 
 fn module_help(_: &mut Context<'_>, _: &Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     reply.help(
         "MODULE",
         &[
-            ("LIST", &["Lists the loaded modules (always none)."]),
+            ("LIST", &["Lists the built-in modules."]),
             (
                 "LOAD <path> [<arg> ...]",
                 &["Loads a module. Not supported."],
@@ -162,4 +184,24 @@ fn module_help(_: &mut Context<'_>, _: &Args<'_>, reply: &mut Reply<'_>) -> Outc
         ],
     );
     Ok(Step::Done)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::module::Module;
+    use crate::command::desk::Desk;
+    use crate::command::table::commands;
+
+    #[test]
+    fn a_module_is_listed_exactly_if_it_has_commands() {
+        let list = Desk::new().line("MODULE LIST");
+        for module in Module::ALL {
+            let mut groups = commands().all().iter().map(|it| it.spec.docs.group);
+            let has_commands = groups.any(|group| group.module() == Some(module));
+            assert_eq!(built_in_modules().contains(&module), has_commands);
+            let name = format!("\r\n{}\r\n$3\r\nver\r\n:8", module.name());
+            assert_eq!(list.contains(&name), has_commands, "{list}");
+        }
+    }
 }

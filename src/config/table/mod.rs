@@ -49,7 +49,7 @@ pub(super) const FILE_ONLY: &[FileDirective] = &[
     },
     FileDirective {
         name: "loadmodule",
-        lacks: Some("modules"),
+        lacks: Some("modules other than JSON and Bloom"),
     },
 ];
 
