@@ -201,11 +201,7 @@ pub fn load_from(
             Event::Aux(name, task) if name == AUX_SLOT_MIGRATION => report.migrations.push(task),
             Event::Aux(name, value) => aux(&name, &value, plan, status, &mut report.stream),
             Event::Function(source) => report.functions.push(source),
-            Event::ModuleAux(name) => {
-                log::warn!(
-                    "Skipping auxiliary data of the module type '{name}' in the snapshot: modules are not supported"
-                );
-            }
+            Event::ModuleAux(skipped) => log::warn!("{skipped}"),
             Event::Sizes(..) => {}
             Event::Key(loaded) => {
                 if loaded.db >= plan.databases as u64 {

@@ -178,9 +178,7 @@ impl<'a> Feed<'a> {
                 Event::Function(source) => {
                     self.executor.functions.push(FunctionChange::Source(source));
                 }
-                Event::ModuleAux(name) => log::warn!(
-                    "Skipping auxiliary data of the module type '{name}' in the snapshot: modules are not supported"
-                ),
+                Event::ModuleAux(skipped) => log::warn!("{skipped}"),
                 Event::Sizes(..) => {}
                 Event::Key(loaded) => {
                     if loaded.db >= databases {

@@ -175,7 +175,7 @@ fn look_at_snapshot(
                 *count += 1;
                 *volatile += u64::from(loaded.expire_at.is_some());
             }
-            Ok(Event::ModuleAux(name)) => facts.push(format!("data of module {name}")),
+            Ok(Event::ModuleAux(skipped)) => facts.push(format!("data of module {}", skipped.0)),
             Ok(Event::Sizes(..)) => {}
             Ok(Event::End) => break Ok(()),
             Err(problem) => break Err(problem),

@@ -40,14 +40,34 @@ pub enum Event {
     Aux(Vec<u8>, Vec<u8>),
     /// The source of a function library.
     Function(Vec<u8>),
-    /// A module's data was skipped; its type's name.
-    ModuleAux(String),
+    /// Auxiliary data of a module was skipped. Empty data is not reported.
+    ModuleAux(SkippedAux),
     /// Hints about the following keys: their database, their number, and how many have an expiry.
     Sizes(u64, u64, u64),
     /// A key.
     Key(Box<Loaded>),
     /// The end. Bytes fed after it are in [`Reader::rest`].
     End,
+}
+
+/// The type name of skipped auxiliary data. Displayed as the warning for the log.
+#[derive(Debug)]
+pub struct SkippedAux(pub String);
+
+impl std::fmt::Display for SkippedAux {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let name = &self.0;
+        let what = match name.as_str() {
+            "ft_index0" => "the definitions of search indexes",
+            "scdtype00" => "the spelling dictionaries of search",
+            _ => "auxiliary data",
+        };
+        write!(
+            f,
+            "Skipping {what} in the snapshot (module type '{name}'): the module is not supported. Later snapshots will not \
+             contain this data"
+        )
+    }
 }
 
 /// The longest value that is passed on undecoded (see [`Reader::leave_raw`]). A longer one is decoded as its bytes arrive, so
@@ -71,8 +91,8 @@ enum State {
     Header,
     Between,
     Value(Box<Opened>),
-    /// Within a module's data; its type.
-    Module(String),
+    /// Within a module's auxiliary data, and whether a field so far was more than a count of zero.
+    Module(ModuleId, bool),
     Sum,
     Done,
 }
@@ -262,18 +282,22 @@ fn step(
             *next = State::Done;
             Ok(Step::Sum(sum))
         }
-        State::Module(name) => match skip_field(input) {
+        State::Module(id, has_data) => match skip_field(input) {
             Ok(true) => {
                 *next = State::Between;
-                Ok(Step::Event(Event::ModuleAux(name)))
+                Ok(match has_data {
+                    true => Step::Event(Event::ModuleAux(SkippedAux(id.name()))),
+                    false => Step::On,
+                })
             }
             Ok(false) => {
-                *next = State::Module(name);
+                let is_zero = input.since(before) == [module_tag::UNSIGNED as u8, 0];
+                *next = State::Module(id, has_data || !is_zero);
                 Ok(Step::On)
             }
             Err(halt) => {
                 input.at = before;
-                *next = State::Module(name);
+                *next = State::Module(id, has_data);
                 Err(halt)
             }
         },
@@ -374,13 +398,13 @@ fn between(
             return Ok(Step::Event(Event::Function(source)));
         }
         opcode::MODULE_AUX => {
-            let name = ModuleId(input.length()?).name();
+            let id = ModuleId(input.length()?);
             let is_number = input.length()? == module_tag::UNSIGNED;
             input.length()?;
             if !is_number {
                 return Err(input.bad_at(at, What::Opcode(kind)));
             }
-            *next = State::Module(name);
+            *next = State::Module(id, false);
         }
         opcode::EOF => return Ok(Step::Event(Event::End)),
         opcode::TEMPLATE if version < VERSION_VALKEY => {

@@ -713,7 +713,7 @@ fn read_in_pieces(file: &[u8], mut piece: impl FnMut() -> usize) -> Result<Vec<S
             Event::Function(source) => {
                 all.push(format!("function {}", String::from_utf8_lossy(&source)))
             }
-            Event::ModuleAux(name) => all.push(format!("module {name}")),
+            Event::ModuleAux(skipped) => all.push(format!("module {}", skipped.0)),
             Event::Sizes(db, keys, expires) => all.push(format!("sizes {db} {keys} {expires}")),
             Event::Key(loaded) => all.push(format!(
                 "{} {} {:?} {:?} {:?}",
@@ -856,6 +856,17 @@ fn module_data_beside_the_keys_is_passed_over() {
         read_in_pieces(&file, || 2).unwrap(),
         ["module AAAAAAAAB", "a bytes b None None None"]
     );
+}
+
+#[test]
+fn empty_auxiliary_module_data_is_not_reported() {
+    let mut file = hex(
+        "5245444953 30303130 f7 81 0000000000000401 02 01 00 f7 81 0000000000000801 02 01 02 00 00 000161 0162 \
+         f7 81 0000000000000401 02 02 02 00 00 ff",
+    );
+    file.extend_from_slice(&[0; 8]);
+    let events = read_in_pieces(&file, || 1).unwrap();
+    assert_eq!(events, ["a bytes b None None None"]);
 }
 
 #[test]
