@@ -504,6 +504,8 @@ fn describe(written: &Written) -> String {
             written.readers()
         ),
     ];
+    let modules = written.modules.iter();
+    lines.extend(modules.map(|name| format!("Some keys need the module {name}.")));
     lines.extend(check::databases_note(written.databases));
     lines.join("\n")
 }

@@ -37,6 +37,8 @@ pub struct Written {
     pub version: u16,
     /// The highest number of a database with keys, plus one.
     pub databases: usize,
+    /// The names of the modules that a reader needs.
+    pub modules: BTreeSet<&'static str>,
 }
 
 impl Written {
@@ -254,6 +256,10 @@ pub(super) fn write_loaded(
         keys,
         version: version.expect("a snapshot begins with its version"),
         databases: source::databases_used(keyspace),
+        modules: (0..keyspace.databases())
+            .flat_map(|db| keyspace.entries(db))
+            .filter_map(|entry| Some(entry.boxed()?.module()?.name()))
+            .collect(),
     })
 }
 

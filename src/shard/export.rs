@@ -13,16 +13,15 @@
 //! incrementally and starts over if it changes. After [`SETBACKS_MAX`] setbacks the slot's writers wait until it is complete.
 
 use std::collections::{BTreeSet, VecDeque};
-use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, OnceLock};
 
 use super::own::Shard;
-use crate::base::module::Module;
 use crate::base::number::format_i64;
 use crate::base::slot::Slot;
 use crate::cluster::migration::transfer::{Cargo, Transfer, Way};
 use crate::keyspace::watch::WatchToken;
-use crate::keyspace::{KeyEntry, Peer};
+use crate::keyspace::{KeyEntry, Keyspace, Peer, built_in_modules};
 use crate::persistence::rdb::{self, Dialect, Dumping};
 use crate::resp::request::{Key, write_command};
 use crate::structures::entry::Payload;
@@ -53,7 +52,9 @@ struct Large {
 /// See the head of the file.
 pub struct Export {
     transfer: Arc<Transfer>,
-    peer: Peer,
+    peer: Arc<OnceLock<Peer>>,
+    /// Some values may not fit the target, so forwarded writes are checked too.
+    is_peer_limited: bool,
     /// This shard's slots that are not complete, ascending.
     slots: VecDeque<Slot>,
     /// The scan of the first of them; `None` when that has ended.
@@ -74,15 +75,13 @@ pub struct Export {
 impl Export {
     /// The part of `shard` in a transfer; `None` for an import.
     pub(super) fn begin(transfer: &Arc<Transfer>, shard: &Shard) -> Option<Export> {
-        let Way::Export { to_valkey, .. } = transfer.way else {
+        let Way::Export { peer, .. } = &transfer.way else {
             return None;
         };
         Some(Export {
             transfer: transfer.clone(),
-            peer: Peer {
-                is_valkey: to_valkey,
-                modules: vec![Module::Json, Module::Bloom],
-            },
+            peer: peer.clone(),
+            is_peer_limited: false,
             slots: transfer
                 .slots
                 .iter()
@@ -105,8 +104,8 @@ impl Export {
         &self.transfer
     }
 
-    /// Handles a write to an exported slot. `command` is its RESP form.
-    pub fn on_write(&mut self, slot: Slot, keys: &[&[u8]], command: &[u8]) {
+    /// Handles a write to an exported slot. `command` is its RESP form, and `keyspace` has its result.
+    pub fn on_write(&mut self, keyspace: &Keyspace, slot: Slot, keys: &[&[u8]], command: &[u8]) {
         let is_forwarded = match self.slots.front() {
             Some(&first) if slot > first || slot == first && !self.has_begun => return,
             Some(&first) if slot == first => {
@@ -115,6 +114,9 @@ impl Export {
             _ => true,
         };
         if is_forwarded {
+            if self.is_peer_limited {
+                self.check_values(keyspace, keys);
+            }
             return self.writes.extend_from_slice(command);
         }
         for key in keys {
@@ -125,6 +127,22 @@ impl Export {
                 self.changed.insert((*key).into());
             }
         }
+    }
+
+    /// Fails the transfer if one of these keys has a value that the target cannot store.
+    fn check_values(&self, keyspace: &Keyspace, keys: &[&[u8]]) {
+        let unsupported = keys.iter().find_map(|key| {
+            let value = keyspace.find(DB, &Key::new(key))?.boxed()?;
+            value.unsupported_by(self.peer.get()?)
+        });
+        if let Some(value) = unsupported {
+            self.fail_for(&value);
+        }
+    }
+
+    fn fail_for(&self, unsupported: &str) {
+        self.transfer
+            .fail(format!("The target cannot store {unsupported}"));
     }
 
     /// Queues the writes that were forwarded since the last call.
@@ -162,14 +180,16 @@ impl Export {
 
     /// Whether a step would do something.
     pub(super) fn is_ready(&self) -> bool {
-        !self.is_reported && self.transfer.has_room()
+        !self.is_reported && self.peer.get().is_some() && self.transfer.has_room()
     }
 
     /// Copies some keys. All writes so far must have been passed to [`Export::on_write`] and flushed.
     pub(super) fn step(&mut self, shard: &mut Shard) {
+        let peer = self.peer.get().expect("the export is ready");
+        self.is_peer_limited = peer.is_valkey || peer.modules != built_in_modules();
         let mut out = Output {
             bytes: Vec::with_capacity(STEP_BYTES + STEP_BYTES / 8),
-            peer: self.peer.clone(),
+            peer: peer.clone(),
             unsupported: None,
         };
         let mut visits = 0;
@@ -195,9 +215,7 @@ impl Export {
             }
         }
         if let Some(value) = out.unsupported {
-            return self
-                .transfer
-                .fail(format!("The target cannot store {value}"));
+            return self.fail_for(&value);
         }
         if !out.bytes.is_empty() {
             out.bytes.shrink_to(2 * out.bytes.len());

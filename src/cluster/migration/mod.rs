@@ -17,5 +17,5 @@ pub(crate) mod transfer;
 pub mod wire;
 
 pub use job::{Dialect, Direction, Job, JobId, Limits, Outcome, Stage};
-pub use step::{BACKLOG_HIGH, ChannelId, Event, Progress, Secret, Step, Ticket};
+pub use step::{BACKLOG_HIGH, ChannelId, Event, ForeignTarget, Progress, Secret, Step, Ticket};
 pub use wire::{Message, Task};

@@ -37,6 +37,19 @@ impl std::fmt::Debug for Secret {
     }
 }
 
+/// A target that is Redis or Valkey, and how to ask it which types it can store.
+#[derive(Clone, Debug)]
+pub struct ForeignTarget {
+    /// It reads only Valkey's value formats.
+    pub is_valkey: bool,
+    /// Its address.
+    pub ip: IpText,
+    /// Its port for clients.
+    pub port: u16,
+    /// Its internal secret. Without one, the replication credentials are used.
+    pub secret: Option<Secret>,
+}
+
 /// Work for the driver. Steps run in order, after the turn's slot map has been published.
 #[derive(Clone, Debug)]
 pub enum Step {
@@ -63,8 +76,8 @@ pub enum Step {
         slots: SlotSet,
         /// Where the data goes.
         channel: ChannelId,
-        /// The target reads only Valkey's value formats.
-        to_valkey: bool,
+        /// The target, unless it is Slotwise.
+        foreign: Option<ForeignTarget>,
         /// Function libraries are sent first.
         with_functions: bool,
     },

@@ -7,10 +7,11 @@
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use crate::cluster::SlotSet;
 use crate::cluster::migration::{BACKLOG_HIGH, ChannelId, Event, Message, Progress, Ticket};
+use crate::keyspace::Peer;
 use crate::persistence::aof::log::LogPosition;
 use crate::persistence::rdb::Restoring;
 
@@ -197,8 +198,8 @@ pub enum Way {
     Export {
         /// Where its data goes now.
         outbox: Mutex<Arc<Outbox>>,
-        /// The target reads only Valkey's value formats.
-        to_valkey: bool,
+        /// What the target can store. The copy waits until that is known.
+        peer: Arc<OnceLock<Peer>>,
     },
     /// From another node.
     Import,

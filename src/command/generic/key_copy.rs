@@ -16,6 +16,7 @@ use std::sync::Arc;
 use crate::command::client::Migration;
 use crate::config::Config;
 use crate::keyspace::watch::WatchToken;
+use crate::keyspace::{KeyEntry, Peer, Value};
 use crate::persistence::rdb::{self, Dialect, Dumping};
 use crate::resp::request::{Caller, Key, write_parts};
 use crate::resp::{ErrorReply, write_command};
@@ -29,6 +30,8 @@ const TRIES_UNLOCKED: u32 = 2;
 
 /// How a server begins that does not know the version of a payload.
 const UNREAD: &[u8] = b"-ERR DUMP payload version";
+/// The reply of a server that cannot decode a value, for example because it lacks its type.
+const UNDECODED: &[u8] = b"-ERR Bad data format";
 
 /// The keys of a running MIGRATE.
 pub struct KeyCopy {
@@ -272,7 +275,8 @@ impl KeyCopy {
                     self.what.keys.push_back(name);
                 }
                 Some(line) if line.first() == Some(&b'-') => {
-                    first_error.get_or_insert_with(|| line.clone());
+                    let value = shard.keyspace.find(db, &key).and_then(KeyEntry::boxed);
+                    first_error.get_or_insert_with(|| explained(line, value));
                 }
                 Some(_) if refusal.is_some() || self.what.copy => {}
                 Some(_) if token.is_broken() => self.what.keys.push_back(name),
@@ -305,6 +309,15 @@ impl KeyCopy {
     /// Number of requests that are answered before those for keys: AUTH, SELECT.
     fn lines_before(&self) -> usize {
         1 + usize::from(!self.what.auth.is_empty())
+    }
+}
+
+/// The target's error, with its likely cause if it could not decode a module type.
+fn explained(line: &[u8], value: Option<&Value>) -> Vec<u8> {
+    let value = value.filter(|_| line.starts_with(UNDECODED));
+    match value.and_then(|value| value.unsupported_by(&Peer::default())) {
+        Some(needs) => [line.trim_ascii_end(), b" (", needs.as_bytes(), b")"].concat(),
+        None => line.to_vec(),
     }
 }
 

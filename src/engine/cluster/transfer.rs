@@ -202,7 +202,7 @@ pub fn forward(shard: &mut Shard) {
                     .iter_mut()
                     .find(|it| it.transfer().slots.contains(slot))
             {
-                export.on_write(slot, &keys, bytes);
+                export.on_write(&shard.keyspace, slot, &keys, bytes);
             }
             Ok(())
         },

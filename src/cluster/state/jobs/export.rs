@@ -3,7 +3,8 @@
 use super::common::{Handled, SECOND_MS, unexpected};
 use crate::cluster::migration::wire::{ESTABLISHED, SNAPSHOT_FOLLOWS, SYNC_ACCEPTED};
 use crate::cluster::migration::{
-    BACKLOG_HIGH, ChannelId, Dialect, Direction, Event, JobId, Message, Outcome, Stage, Step,
+    BACKLOG_HIGH, ChannelId, Dialect, Direction, Event, ForeignTarget, JobId, Message, Outcome,
+    Stage, Step,
 };
 use crate::cluster::packet::Kind;
 use crate::cluster::{Cluster, NodeId, SlotSet};
@@ -116,11 +117,19 @@ impl Cluster {
 
     fn begin_snapshot(&mut self, at: usize, channel: ChannelId, to_valkey: bool) {
         let job = &self.jobs.active[at];
+        let target = self.nodes.find(&job.target).map(|key| &self.nodes[key]);
+        let foreign = target.filter(|_| to_valkey || self.is_redis(job.target));
+        let foreign = foreign.map(|node| ForeignTarget {
+            is_valkey: to_valkey,
+            ip: node.address.ip,
+            port: node.address.client_port(self.jobs.limits.tls),
+            secret: node.secret,
+        });
         self.step(Step::Export {
             ticket: self.ticket_of(at),
             slots: job.slots.clone(),
             channel,
-            to_valkey,
+            foreign,
             with_functions: job.dialect == Dialect::Redis,
         });
         self.announce(at);

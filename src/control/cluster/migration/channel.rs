@@ -201,7 +201,12 @@ impl Channel {
     }
 }
 
-fn connect(ip: &str, port: u16, around: &Surroundings, timeout: Duration) -> io::Result<Stream> {
+pub(super) fn connect(
+    ip: &str,
+    port: u16,
+    around: &Surroundings,
+    timeout: Duration,
+) -> io::Result<Stream> {
     let address: IpAddr = ip.parse().map_err(io::Error::other)?;
     dial(
         SocketAddr::new(address, port),
@@ -213,7 +218,7 @@ fn connect(ip: &str, port: u16, around: &Surroundings, timeout: Duration) -> io:
 }
 
 /// The AUTH for a peer: its internal secret, or else the credentials that a replica would use.
-fn auth_request(secret: Option<Secret>, config: &Config) -> Option<Vec<u8>> {
+pub(super) fn auth_request(secret: Option<Secret>, config: &Config) -> Option<Vec<u8>> {
     let (user, password): (&[u8], &[u8]) = (config.masteruser.as_ref(), config.masterauth.as_ref());
     let mut request = Vec::new();
     match secret {
@@ -225,7 +230,7 @@ fn auth_request(secret: Option<Secret>, config: &Config) -> Option<Vec<u8>> {
     Some(request)
 }
 
-fn send_all(stream: &Stream, mut bytes: Vec<u8>) -> io::Result<()> {
+pub(super) fn send_all(stream: &Stream, mut bytes: Vec<u8>) -> io::Result<()> {
     stream.seal(&mut bytes);
     let mut rest = &bytes[..];
     while !rest.is_empty() {

@@ -100,7 +100,7 @@ impl Control {
                 ticket,
                 slots,
                 channel,
-                to_valkey,
+                foreign,
                 with_functions,
             } => {
                 let outbox = driver
@@ -113,7 +113,8 @@ impl Control {
                     self.functions_command().filter(|_| with_functions),
                 );
                 let outbox = Mutex::new(outbox);
-                self.begin_transfer(driver, ticket, slots, Way::Export { outbox, to_valkey });
+                let peer = super::probe::describe(foreign, self.channel_surroundings());
+                self.begin_transfer(driver, ticket, slots, Way::Export { outbox, peer });
             }
             Step::Import(ticket, slots) => self.begin_transfer(driver, ticket, slots, Way::Import),
             Step::Redirect(ticket, channel) => {
@@ -205,12 +206,15 @@ impl Control {
     }
 
     fn open_channel(&self, id: ChannelId, origin: Origin) -> Arc<Channel> {
-        let around = Surroundings {
+        Channel::open(id, origin, self.channel_surroundings())
+    }
+
+    fn channel_surroundings(&self) -> Surroundings {
+        Surroundings {
             links: self.links.clone(),
             observatory: self.observatory.clone(),
             config: self.config.clone(),
-        };
-        Channel::open(id, origin, around)
+        }
     }
 
     /// Takes over a client connection that another node has opened for a migration.

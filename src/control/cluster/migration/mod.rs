@@ -3,11 +3,13 @@
 //! - `channel.rs`: a connection to the other node, and the thread that writes to it
 //! - `commands.rs`: the subcommands of CLUSTER that start, show and cancel migrations
 //! - `driver.rs`: performs the steps of the state machine, and reports what happens
+//! - `probe.rs`: asks a Redis or Valkey target which modules it has
 //! - `reader.rs`: the thread that reads a connection
 
 mod channel;
 mod commands;
 mod driver;
+mod probe;
 mod reader;
 
 pub(super) use commands::run_subcommand;

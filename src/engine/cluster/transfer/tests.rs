@@ -9,6 +9,7 @@ use crate::cluster::SlotSet;
 use crate::cluster::migration::transfer::{Outbox, Recorder, Report, Signals, Way, lock};
 use crate::cluster::migration::{Event, Ticket};
 use crate::command::harness::Harness;
+use crate::keyspace::{Peer, built_in_modules};
 
 struct Pair {
     source: Harness,
@@ -28,9 +29,13 @@ impl Pair {
         let (recorder, outbox) = (Arc::new(Recorder::default()), Arc::new(Outbox::default()));
         let signals: Arc<dyn Signals> = recorder.clone();
         let transfer = |way| Arc::new(Transfer::new(Ticket(1), slots.clone(), way, 1, &signals));
+        let peer = Peer {
+            is_valkey: to_valkey,
+            modules: built_in_modules(),
+        };
         let export = transfer(Way::Export {
             outbox: Mutex::new(outbox.clone()),
-            to_valkey,
+            peer: Arc::new(peer.into()),
         });
         source.shards[0].begin_transfer(export.clone());
         Pair {
@@ -191,6 +196,20 @@ fn a_value_that_valkey_would_truncate_fails_the_export() {
     let events = pair.events();
     assert!(
         matches!(&events[..], [Event::Failed(reason)] if reason.contains("idempotent")),
+        "{events:?}"
+    );
+}
+
+#[test]
+fn a_forwarded_write_that_the_target_cannot_store_fails_the_export() {
+    let mut pair = Pair::begin(Harness::new(1), true);
+    (0..3).for_each(|_| pair.step());
+    pair.source.caller.client = 1; // client 0 replays a log
+    pair.source.line("XADD {a}s IDMP producer 1 * field value");
+    forward(&mut pair.source.shards[0]);
+    let events = pair.events();
+    assert!(
+        matches!(events.last(), Some(Event::Failed(reason)) if reason.contains("idempotent")),
         "{events:?}"
     );
 }
