@@ -31,7 +31,10 @@ redis-cli COMMAND DOCS GETEX
 """
 
 # Headings for the groups whose capitalized name does not read well.
-HEADINGS = {"geo": "Geospatial", "hyperloglog": "HyperLogLog", "pubsub": "Pub/sub", "sorted-set": "Sorted set"}
+HEADINGS = {
+    "geo": "Geospatial", "hyperloglog": "HyperLogLog", "pubsub": "Pub/sub", "sorted-set": "Sorted set",
+    "bf": "Bloom filter", "cf": "Cuckoo filter", "cms": "Count-min sketch", "json": "JSON", "tdigest": "T-digest", "topk": "Top-K",
+}
 
 
 def entry(name: bytes, docs: dict[bytes, Any]) -> str:
@@ -45,7 +48,8 @@ def page(commands: dict[bytes, dict[bytes, Any]]) -> str:
     """Renders the page from a RESP3 reply to COMMAND DOCS."""
     groups: dict[str, list[str]] = defaultdict(list)
     for name, docs in sorted(commands.items()):
-        group = docs[b"group"].decode()
+        # All module commands have one group, so they are sorted by their prefix.
+        group = (name.partition(b".")[0] if b"module" in docs else docs[b"group"]).decode()
         groups[HEADINGS.get(group, group.capitalize())].append(entry(name, docs))
     sections = [
         f"## {heading}\n\n{textwrap.fill(', '.join(entries), LINE_WIDTH, break_on_hyphens=False)}\n"

@@ -39,6 +39,8 @@ def differences(ours, theirs, known, used):
             found.append(f"{name}: missing here")
     for answer, commands in ours.items():
         for name, parts in commands.items():
+            if ours["COMMAND DOCS"][name]["group"] == "module":
+                continue  # the reference has no modules
             reference = theirs[answer].get(name)
             if reference is None:
                 used.add((name, "command"))

@@ -15,6 +15,7 @@ import hashlib
 import itertools
 import os
 import random
+import re
 import time
 
 import grammar
@@ -599,8 +600,9 @@ def raw_twins(data, a, b):
     """Replies that hold a number of the server's own: a size, a client id, a time."""
     if not data.startswith((b"slowlog", b"memory usage", b"client list", b"hello", b"multi\r\nhello")):
         return False
-    digits = bytes.maketrans(b"123456789", b"0" * 9)
-    return a[1] == b[1] and a[0].translate(digits, b"0123456789") == b[0].translate(digits, b"0123456789")
+    # HELLO also lists the built-in modules, which Redis 7 does not have.
+    own = re.compile(rb"[*%]\d\r\n\$4\r\nname\r\n\$\d+\r\n\w+\r\n\$3\r\nver\r\n.*?args\r\n\*0\r\n|\d", re.S)
+    return a[1] == b[1] and own.sub(b"", a[0]) == own.sub(b"", b[0])
 
 
 def report(pair, mode, steps, failed):

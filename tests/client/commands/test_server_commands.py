@@ -274,7 +274,10 @@ def test_replies_about_the_server_itself_have_the_shape_of_those_of_redis(both):
     ours.call("SET", "k", "v"), theirs.call("SET", "k", "v")
     for line in ALIKE.strip().splitlines():
         mine, reference = ask(ours, line), ask(theirs, line)
-        if shape(mine[0]) != shape(reference[0]):
+        expected, actual = shape(reference[0]), shape(mine[0])
+        if line == "HELLO":  # its last field lists the built-in modules, which Redis 7 does not have
+            expected[2].pop(), actual[2].pop()
+        if actual != expected:
             found.append(f"{line}:\n  ours   {mine[1][:500]!r}\n  theirs {reference[1][:500]!r}")
     assert not found, "\n".join(found)
 

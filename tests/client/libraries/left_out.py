@@ -6,7 +6,7 @@ TYPES = {
     "vector sets": r"V(ADD|CARD|DIM|EMB|GETATTR|INFO|ISMEMBER|LINKS|RANDMEMBER|RANGE|REM|SETATTR|SIM)",
     "arrays": r"AR[A-Z]+",
     "hash templates": r"HIMPORT",
-    "modules": r"(JSON|FT|TS|BF|CF|CMS|TOPK|TDIGEST)\.[A-Z]+",
+    "modules": r"(FT|TS)\.[A-Z]+",
 }
 UNKNOWN = r"unknown command '?{0}\b|\b{0} command doesn't exist"
 
