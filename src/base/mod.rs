@@ -16,6 +16,7 @@
 //! - `lzf.rs`: LZF, the compression of strings in snapshots and of the inner nodes of lists
 //! - `maps.rs`: when to shrink a hash map
 //! - `module.rs`: the Redis modules that are built in
+//! - `murmur.rs`: MurmurHash2, the hash of HyperLogLogs and the probabilistic types
 //! - `number.rs`: numbers as text, exactly as Redis 7.2 reads and writes them
 //! - `random.rs`: the random numbers of one shard
 //! - `relocate.rs`: moves allocations out of sparsely used slabs, for active defragmentation
@@ -47,6 +48,7 @@ pub mod long_double;
 pub mod lzf;
 pub mod maps;
 pub mod module;
+pub mod murmur;
 pub mod number;
 pub mod random;
 pub mod relocate;

@@ -24,7 +24,7 @@ mod dense;
 
 use smallvec::SmallVec;
 
-use crate::base::bytes::first_word;
+use crate::base::murmur;
 
 /// How many registers there are.
 pub const REGISTERS: usize = 1 << INDEX_BITS;
@@ -168,27 +168,9 @@ pub fn drop_estimate(bytes: &mut [u8]) {
     bytes[HEADER - 1] |= 0x80;
 }
 
-/// 64-bit MurmurHash2 (variant A).
-fn murmur(bytes: &[u8]) -> u64 {
-    const FACTOR: u64 = 0xc6a4_a793_5bd1_e995;
-    const SHIFT: u32 = 47;
-    let mut hash = SEED ^ (bytes.len() as u64).wrapping_mul(FACTOR);
-    let (words, rest) = bytes.as_chunks::<8>();
-    for word in words {
-        let mut word = u64::from_le_bytes(*word).wrapping_mul(FACTOR);
-        word = (word ^ word >> SHIFT).wrapping_mul(FACTOR);
-        hash = (hash ^ word).wrapping_mul(FACTOR);
-    }
-    if !rest.is_empty() {
-        hash = (hash ^ first_word(rest)).wrapping_mul(FACTOR);
-    }
-    hash = (hash ^ hash >> SHIFT).wrapping_mul(FACTOR);
-    hash ^ hash >> SHIFT
-}
-
 /// The register that an element concerns, and the value it asks for.
 pub fn place(element: &[u8]) -> (usize, u8) {
-    let hash = murmur(element);
+    let hash = murmur::hash64(element, SEED);
     let index = hash as usize & (REGISTERS - 1);
     let rest = hash >> INDEX_BITS | 1 << COUNTED_BITS;
     (index, rest.trailing_zeros() as u8 + 1)
