@@ -239,6 +239,19 @@ pub unsafe fn dealloc_apart(at: *mut u8, layout: Layout) {
     }
 }
 
+/// Like `vec![0; len]`, which leaves fresh pages untouched, but returns `None` if the allocation fails.
+pub fn try_zeroed(len: usize) -> Option<Vec<u8>> {
+    if len == 0 {
+        return Some(Vec::new());
+    }
+    let layout = Layout::array::<u8>(len).ok()?;
+    // SAFETY: the layout has a size, and is that of a vector with this capacity. All bytes are initialized.
+    unsafe {
+        let bytes = std::alloc::alloc_zeroed(layout);
+        (!bytes.is_null()).then(|| Vec::from_raw_parts(bytes, len, len))
+    }
+}
+
 /// Whether the allocator's own threads return empty pages. Otherwise threads do so when they allocate, and an idle one keeps
 /// what it has freed.
 pub fn free_in_background(on: bool) {

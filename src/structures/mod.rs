@@ -16,6 +16,7 @@
 //! - `ordered_walk.rs`: a walk over an ordered set that other commands may interrupt
 //! - `quicklist.rs`: the quicklist
 //! - `set.rs`: the set as a value: a sorted row of integers, a packed row of anything short, or a table
+//! - `sketch/`: Bloom and cuckoo filters, the count-min sketch, Top-K and the t-digest
 //! - `stream.rs`: the stream: entries in the order of their ids, and the groups that read it
 //! - `table.rs`: the hash table that carries the keyspace, one per hash slot and database, and the big hashes
 //! - `thin.rs`: an owned run of bytes behind an 8-byte handle
@@ -40,6 +41,7 @@ pub mod ordered;
 pub mod ordered_walk;
 pub mod quicklist;
 pub mod set;
+pub mod sketch;
 pub mod stream;
 pub mod table;
 pub mod thin;
