@@ -194,6 +194,41 @@ fn listpacks() {
 }
 
 #[test]
+fn probabilistic_values_and_headers() {
+    use slotwise::keyspace::Kind;
+    use slotwise::persistence::rdb::dump;
+    use slotwise::structures::entry::Payload;
+    use slotwise::structures::sketch::{Bloom, CountMin, Cuckoo, TDigest, TopK};
+
+    let mut bloom = Bloom::new(4, 0.1, 2, true).unwrap();
+    let mut cuckoo = Cuckoo::new(4, 2, 5, 2).unwrap();
+    let mut count_min = CountMin::new(3, 2).unwrap();
+    let mut top_k = TopK::new(3, 2, 2, 0.9).unwrap();
+    let mut digest = TDigest::new(10).unwrap();
+    for number in 0..9 {
+        bloom.add(&[number]).unwrap();
+        cuckoo.insert(&[number]).unwrap();
+        count_min.increment(&[number], 3);
+        top_k.add(&[number], 2);
+        digest.add(&[number.into()], false).unwrap();
+    }
+    let mut seeds = vec![bloom.header(), cuckoo.header()];
+    let values = [
+        bloom.into_value(),
+        cuckoo.into_value(),
+        count_min.into_value(),
+        top_k.into_value(),
+        digest.into_value(),
+    ];
+    for value in &values {
+        let payload = dump(&Payload::Boxed(value), true);
+        seeds.push(payload[..payload.len() - 10].to_vec());
+    }
+    let seeds: Vec<&[u8]> = seeds.iter().map(Vec::as_slice).collect();
+    smoke(targets::sketch, 10_000, &seeds);
+}
+
+#[test]
 fn snapshot_values() {
     smoke(
         targets::rdb_payload,

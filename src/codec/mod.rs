@@ -10,6 +10,7 @@
 //! - `value.rs`: [`Codec`], what a value type provides to be written and read
 //! - `write.rs`: the writer of records, lengths and strings
 //! - `hash.rs`, `list.rs`, `set.rs`, `stream.rs`, `zset.rs`: all RDB code of one type each
+//! - `sketch/`: the encodings of the probabilistic types
 
 pub mod code;
 mod hash;
@@ -20,6 +21,7 @@ pub mod module;
 mod old;
 pub mod problem;
 mod set;
+mod sketch;
 mod stream;
 mod string_reader;
 mod value;

@@ -11,7 +11,7 @@ use slotwise::command::merge::merge;
 use slotwise::command::spec::Merge;
 use slotwise::config::Config;
 use slotwise::config::{Invocation, Origin, Source, Surroundings, load, rewrite};
-use slotwise::keyspace::{Keyspace, Value};
+use slotwise::keyspace::{Keyspace, Kind as _, Value};
 use slotwise::persistence::aof::manifest::Manifest;
 use slotwise::persistence::aof::reader::{Item, LogReader};
 use slotwise::persistence::aof::recovery::Survey;
@@ -23,7 +23,9 @@ use slotwise::resp::parser::{Limits, Parsed, Parser, needs_unquoting, unquoted};
 use slotwise::resp::request::{Args, Caller, OwnedArgs};
 use slotwise::script::{Call, Host, Interpreter, Kind, Pulse};
 use slotwise::sentinel::{Sentinel, Value as ServerReply, rewrite as rewrite_sentinel};
+use slotwise::structures::entry::Payload;
 use slotwise::structures::listpack::Listpack;
+use slotwise::structures::sketch::{Bloom, CountMin, Cuckoo, Sketch, State, TDigest};
 use slotwise::structures::table::{Element, Table, walked};
 use slotwise::tls::{Channel, Ending, Handshake, Progress};
 
@@ -430,6 +432,71 @@ fn check_content(content: &Content) {
         Value::Hash(hash) => hash.check(),
         Value::Zset(zset) => zset.check(),
         Value::Stream(stream) => stream.check(),
+        _ => {} // other types have targets of their own
+    }
+}
+
+/// A DUMP payload without its footer, or a SCANDUMP header. What is accepted can be used, and then saved and loaded again.
+pub fn sketch(data: &[u8]) {
+    fn small<S: State>(value: Sketch<S>) -> Option<Sketch<S>> {
+        (value.array_bytes() < 1 << 16).then_some(value)
+    }
+    let limits = rdb::Limits::of(&Config::default());
+    let restored = match rdb::restore(&rdb::seal(data.to_vec()), &limits, true) {
+        Ok(Content::Value(value)) => Some(*value),
+        _ => None,
+    };
+    let bloom = Bloom::from_header(data)
+        .and_then(small)
+        .map(Bloom::into_value);
+    let cuckoo = Cuckoo::from_header(data)
+        .and_then(small)
+        .map(Cuckoo::into_value);
+    for mut value in [restored, bloom, cuckoo].into_iter().flatten() {
+        for item in data.chunks(7).take(20) {
+            if value.allocated(0) < 1 << 16 {
+                use_sketch(&mut value, item);
+            }
+        }
+        if value.allocated(0) < 1 << 20 {
+            let written = rdb::dump(&Payload::Boxed(&value), true);
+            let restored = rdb::restore(&written, &limits, true);
+            assert!(restored.is_ok(), "what is written reads back: {restored:?}");
+        }
+    }
+}
+
+fn use_sketch(value: &mut Value, item: &[u8]) {
+    match value {
+        Value::Bloom(filter) => assert!(filter.add(item).is_err() || filter.contains(item)),
+        Value::Cuckoo(filter) => {
+            assert!(filter.insert(item).is_err() || filter.count(item) > 0);
+            filter.delete(&item[1..]);
+        }
+        Value::CountMin(sketch) => {
+            assert_eq!(sketch.increment(item, 1 << 30), sketch.estimate(item));
+            if let Ok(sum) = CountMin::weighted_sum(&[(sketch, 2), (sketch, -1)]) {
+                sketch.assign(sum);
+            }
+        }
+        Value::TopK(sketch) => {
+            sketch.add(item, item[0].into());
+            assert!(sketch.list().len() <= sketch.state().heap.len());
+            sketch.estimate(item);
+        }
+        Value::TDigest(digest) => {
+            let number = f64::from(item[0]);
+            if let Some(distribution) = digest.distribution() {
+                distribution.quantile(number / 255.0);
+                distribution.rank(number);
+                distribution.trimmed_mean(0.1, 0.9);
+            }
+            let copy = TDigest::duplicate(digest);
+            _ = digest
+                .add(&[number], true)
+                .and_then(|()| digest.merge(&copy));
+        }
+        _ => {}
     }
 }
 

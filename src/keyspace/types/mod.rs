@@ -2,19 +2,26 @@
 //!
 //! - `generate.rs`: the macro that derives everything from the list
 //! - `hash.rs`, `list.rs`, `set.rs`, `stream.rs`, `zset.rs`: the implementations of `ValueType` for Redis's core types
+//! - `sketch.rs`: the same for the probabilistic types
 
 mod generate;
 mod hash;
 mod list;
 mod set;
+mod sketch;
 mod stream;
 mod zset;
 
 // One line per type: its variant of `Value`, and its path below `structures`. A type of more than nine bytes is `in UnalignedBox`.
 generate::value_types! { $
+    Bloom(sketch::Bloom) in UnalignedBox,
+    CountMin(sketch::CountMin) in UnalignedBox,
+    Cuckoo(sketch::Cuckoo) in UnalignedBox,
     Hash(hash::Hash),
     List(list::List),
     Set(set::Set),
     Stream(stream::Stream) in UnalignedBox,
+    TDigest(sketch::TDigest) in UnalignedBox,
+    TopK(sketch::TopK) in UnalignedBox,
     Zset(zset::Zset),
 }

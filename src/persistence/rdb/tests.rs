@@ -646,6 +646,7 @@ fn no_damage_to_a_payload_makes_it_panic() {
                 Value::Hash(hash) => hash.check(),
                 Value::Zset(zset) => zset.check(),
                 Value::Stream(stream) => stream.check(),
+                _ => {}
             }
         }
     }
