@@ -124,6 +124,7 @@ macro_rules! variants {
     )*};
 }
 variants! {
+    f64: Value::Text(text) => crate::base::number::parse_f64(text)?,
     SlotMetrics: Value::Choice(flags) => SlotMetrics { cpu: flags & SLOT_STATS_CPU != 0, net: flags & SLOT_STATS_NET != 0 },
     Vec<u8>: Value::Text(text) => text.clone(),
     String: Value::Text(text) => String::from_utf8_lossy(text).into_owned(),
@@ -333,6 +334,23 @@ fields! {
     stream_idmp_duration: u32 = "stream-idmp-duration";
     /// How much of each producer it remembers.
     stream_idmp_maxsize: u32 = "stream-idmp-maxsize";
+
+    /// The default error rate of a Bloom filter.
+    bf_error_rate: f64 = "bf-error-rate";
+    /// Its default capacity.
+    bf_initial_size: u32 = "bf-initial-size";
+    /// Its default expansion; 0 means that it does not scale.
+    bf_expansion_factor: u16 = "bf-expansion-factor";
+    /// The default bucket size of a cuckoo filter.
+    cf_bucket_size: u8 = "cf-bucket-size";
+    /// Its default capacity.
+    cf_initial_size: u32 = "cf-initial-size";
+    /// Its default limit of evictions per insertion.
+    cf_max_iterations: u16 = "cf-max-iterations";
+    /// Its default expansion; 0 means that it does not scale.
+    cf_expansion_factor: u16 = "cf-expansion-factor";
+    /// The number of sub-filters from which a cuckoo filter refuses insertions.
+    cf_max_expansions: usize = "cf-max-expansions";
 
     /// The version of Redis that clients are told.
     compat_version: CompatVersion = "compat-version";

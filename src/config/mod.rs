@@ -39,4 +39,5 @@ pub use file::{LoadError, Loaded, Origin, Source, Surroundings, load};
 pub use rewrite::rewrite;
 pub use set::{Changed, SetContext, SetError};
 pub use special::BufferLimits;
+pub use table::probabilistic;
 pub use value::{Kind, Value, memory};

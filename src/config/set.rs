@@ -163,8 +163,13 @@ impl Config {
                 names.push(one.name);
             }
         }
+        let config = Config::from_values(values, self.renamed_commands.clone());
+        for name in &names {
+            let checked = config.check_dependent_range(name);
+            checked.map_err(|reason| SetError::failed(name, reason))?;
+        }
         Ok(Changed {
-            config: Config::from_values(values, self.renamed_commands.clone()),
+            config,
             names,
             warnings,
         })

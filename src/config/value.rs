@@ -53,6 +53,8 @@ pub enum Kind {
     Primary,
     /// Percentiles from 0 to 100.
     Percentiles,
+    /// One word with a parser of its own, which returns a number or text.
+    Custom(fn(&[u8]) -> Result<Value, String>),
 }
 
 impl Kind {
@@ -153,6 +155,7 @@ impl Value {
             Kind::Text { check, .. } => check(word)
                 .map(|()| Value::Text(word.clone()))
                 .map_err(str::to_string),
+            Kind::Custom(parse) => parse(word),
             Kind::Directory => Ok(Value::Text(special::join_directory(old, word))),
             _ => special::parse(kind, words, old),
         }

@@ -6,6 +6,7 @@
 //! - `cluster.rs`: the cluster, and TLS
 //! - `durability.rs`: snapshots, the append-only files and replication
 //! - `keyspace.rs`: databases, memory and eviction, and the sizes at which values change their encoding
+//! - `probabilistic.rs`: the defaults and limits of Bloom and cuckoo filters
 //! - `process.rs`: the process, its log, what it measures about itself, and who may do what
 //! - `redis8.rs`: the directives that Redis 7.4 to 8.8 added to those of 7.2
 //! - `serving.rs`: where clients connect, how the shards are laid out, and how much one client may take
@@ -14,6 +15,7 @@
 mod cluster;
 mod durability;
 mod keyspace;
+pub mod probabilistic;
 mod process;
 mod redis8;
 mod serving;
@@ -23,13 +25,14 @@ use super::directive::{Directive, FileDirective, Role};
 use super::value::{Kind, Value};
 
 /// The directives by topic.
-pub(super) const TOPICS: [&[Directive]; 7] = [
+pub(super) const TOPICS: [&[Directive]; 8] = [
     serving::DIRECTIVES,
     keyspace::DIRECTIVES,
     process::DIRECTIVES,
     durability::DIRECTIVES,
     cluster::DIRECTIVES,
     redis8::DIRECTIVES,
+    probabilistic::DIRECTIVES,
     valkey::DIRECTIVES,
 ];
 
