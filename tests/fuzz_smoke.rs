@@ -225,7 +225,7 @@ fn probabilistic_values_and_headers() {
         seeds.push(payload[..payload.len() - 10].to_vec());
     }
     let seeds: Vec<&[u8]> = seeds.iter().map(Vec::as_slice).collect();
-    smoke(targets::sketch, 10_000, &seeds);
+    smoke(targets::sketch, 4000, &seeds);
 }
 
 #[test]

@@ -39,6 +39,7 @@
 //! - `scripting/`: scripts and functions: EVAL and its kin, SCRIPT, FCALL, FUNCTION
 //! - `server/`: server commands: what the server is, how it is set up, what it has counted, and how it stops
 //! - `set/`: set commands: different members without an order
+//! - `sketch.rs`: what the commands of the probabilistic types share
 //! - `sorted_set/`: sorted set commands, declarations beside their handlers, a file for each thing one does
 //! - `stream/`: stream commands: entries under ids that rise, and groups of consumers that read them
 //! - `string/`: string commands: values that are bytes, numbers among them
@@ -81,6 +82,7 @@ mod scan;
 pub(crate) mod scripting;
 mod sentinel;
 mod set;
+mod sketch;
 mod sorted_set;
 mod stream;
 mod string;

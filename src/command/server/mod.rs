@@ -32,6 +32,8 @@ mod slowlog;
 mod snapshot;
 
 #[cfg(test)]
+mod sketch_tests;
+#[cfg(test)]
 mod tests;
 #[cfg(test)]
 mod undo_tests;

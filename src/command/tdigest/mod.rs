@@ -1,5 +1,26 @@
 //! t-digest commands: `TDIGEST.*`.
+//!
+//! - `write.rs`: creating a digest, adding observations, and merging digests
+//! - `read.rs`: estimates and statistics
 
 use super::spec::Command;
 
-pub(super) const COMMANDS: &[Command] = &[];
+mod read;
+mod write;
+
+pub(super) const COMMANDS: &[Command] = &[
+    write::CREATE,
+    write::ADD,
+    write::RESET,
+    write::MERGE,
+    read::MIN,
+    read::MAX,
+    read::QUANTILE,
+    read::CDF,
+    read::RANK,
+    read::REVRANK,
+    read::BYRANK,
+    read::BYREVRANK,
+    read::TRIMMED_MEAN,
+    read::INFO,
+];

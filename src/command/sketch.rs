@@ -1,0 +1,127 @@
+//! What the commands of the probabilistic types share. As in Redis, none of them has a keyspace event of its own.
+
+use std::ops::RangeInclusive;
+
+use super::spec::{Access, KeySpec};
+use crate::base::number::parse_i64;
+use crate::keyspace::ValueType;
+use crate::resp::request::Args;
+use crate::resp::{ErrorReply, Reply};
+use crate::shard::Shard;
+use crate::structures::entry::NewValue;
+
+#[cfg(test)]
+pub(super) mod tests;
+
+/// The key of a command that reads it.
+pub(super) const READS: &[KeySpec] = &[KeySpec::one(1, Access::RO.and(Access::ACCESS))];
+/// The key of a command that creates it or adds to it.
+pub(super) const INSERTS: &[KeySpec] = &[KeySpec::one(1, Access::RW.and(Access::INSERT))];
+/// The key of a command that changes what it holds.
+pub(super) const UPDATES: &[KeySpec] = &[KeySpec::one(1, Access::RW.and(Access::UPDATE))];
+/// The key of a command that changes it, and replies with some of its content.
+pub(super) const READS_AND_UPDATES: &[KeySpec] = &[KeySpec::one(
+    1,
+    Access::RW.and(Access::ACCESS).and(Access::UPDATE),
+)];
+/// The key of a command that removes from it.
+pub(super) const DELETES: &[KeySpec] = &[KeySpec::one(1, Access::RW.and(Access::DELETE))];
+/// The destination and the sources of a merge.
+pub(super) const MERGES: &[KeySpec] = &[
+    KeySpec::one(1, Access::RW.and(Access::UPDATE)),
+    KeySpec::counted(2, Access::RO.and(Access::ACCESS)),
+];
+
+/// An argument as an integer within `range`.
+pub(super) fn integer_in(argument: &[u8], range: RangeInclusive<i64>) -> Option<i64> {
+    parse_i64(argument).filter(|number| range.contains(number))
+}
+
+/// The index of the first argument from `from` on that is `option`.
+pub(super) fn find_option(args: &Args<'_>, from: usize, option: &str) -> Option<usize> {
+    (from..args.len()).find(|at| args.is(*at, option))
+}
+
+/// The value of the command's key, to read. A missing key is the error `missing`.
+pub(super) fn existing<'a, T: ValueType>(
+    shard: &'a mut Shard,
+    args: &Args<'_>,
+    missing: ErrorReply,
+) -> Result<&'a T, ErrorReply> {
+    shard.read_as(&args.caller, &args.key(1))?.ok_or(missing)
+}
+
+/// Runs `edit` on the value of the command's key, if that exists. The caller reports a change with [`changed`].
+#[inline]
+pub(super) fn update<T: ValueType, R>(
+    shard: &mut Shard,
+    args: &Args<'_>,
+    edit: impl FnOnce(&mut T) -> Result<R, ErrorReply>,
+) -> Result<Option<R>, ErrorReply> {
+    let result = shard.update(&args.caller, &args.key(1), |entry| {
+        edit(
+            entry
+                .boxed_mut()
+                .and_then(T::of_mut)
+                .ok_or(ErrorReply::WRONG_TYPE)?,
+        )
+    });
+    result.transpose()
+}
+
+/// Reports that the command's key has changed.
+#[inline]
+pub(super) fn changed(shard: &mut Shard, args: &Args<'_>) {
+    shard.changed_without_event(args.db(), &args.key(1));
+}
+
+/// Fails if the command's key exists: with `exists` if it has the type `T`.
+pub(super) fn check_absent<T: ValueType>(
+    shard: &mut Shard,
+    args: &Args<'_>,
+    exists: ErrorReply,
+) -> Result<(), ErrorReply> {
+    match shard.peek(args.db(), &args.key(1)) {
+        None => Ok(()),
+        Some(entry) if entry.boxed().and_then(T::of).is_some() => Err(exists),
+        Some(_) => Err(ErrorReply::WRONG_TYPE),
+    }
+}
+
+/// Whether a new value may be stored. One that alone exceeds `maxmemory` would evict every other key, and then itself.
+pub(super) fn fits_maxmemory(shard: &Shard, value: &impl ValueType) -> bool {
+    let limit = shard.config.maxmemory;
+    limit == 0 || shard.replaying || value.allocated(1) as u64 <= limit
+}
+
+/// Stores a new value under the command's key, and reports the change.
+pub(super) fn store(shard: &mut Shard, args: &Args<'_>, value: impl ValueType) {
+    let value = NewValue::Boxed(Box::new(value.into_value()));
+    shard.put(&args.caller, &args.key(1), value, false);
+    changed(shard, args);
+}
+
+/// Propagates the creation of a filter as the LOADCHUNK command for its header. The header has every parameter, whereas the
+/// request may rely on defaults that differ on a replica, or by the time that the AOF is replayed.
+pub(super) fn record_creation(shard: &mut Shard, args: &Args<'_>, loadchunk: &[u8], header: &[u8]) {
+    shard
+        .effects
+        .record(args.db(), &[loadchunk, args.get(1), b"1", header]);
+}
+
+/// Propagates the request itself, after other effects.
+pub(super) fn record_request(shard: &mut Shard, args: &Args<'_>) {
+    if shard.effects.wanted() {
+        let parts: Vec<&[u8]> = args.iter_from(0).collect();
+        shard.effects.record(args.db(), &parts);
+    }
+}
+
+/// Replies with a map of counters.
+pub(super) fn reply_counters(reply: &mut Reply<'_>, counters: &[(&str, u64)]) {
+    reply.map(counters.len());
+    for (name, counter) in counters {
+        reply.simple(name);
+        reply.integer(*counter as i64);
+    }
+}
