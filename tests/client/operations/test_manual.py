@@ -230,6 +230,13 @@ def test_the_quick_start_stores_and_reads_a_key(machine):
     assert stored and set(stored) <= set(output)
 
 
+def test_the_example_of_the_probabilistic_types_prints_what_it_shows(machine):
+    machine.run_line("slotwise")
+    lines = commands("docs/probabilistic.md")
+    for line, output in zip(lines, machine.run(lines)):
+        assert "#" not in line or output == line.split("# ")[1], line
+
+
 @pytest.mark.parametrize("appendonly", ["no", "yes"])
 def test_the_offline_migration_and_the_way_back_keep_the_data(machine, appendonly):
     machine.configure("redis", appendonly)
