@@ -1,5 +1,5 @@
-//! Prefetches what the requests of a pipeline will read within their hashes, sets and sorted sets, after their keys have been
-//! prefetched. Like that it goes stage by stage, so that the cache misses of all requests overlap. It is only a hint: nothing is
+//! Prefetches what the requests of a pipeline will read within their hashes, sets, sorted sets and Bloom filters, after their keys
+//! have been prefetched. It too works in stages, so that the cache misses of all requests overlap. It is only a hint: nothing is
 //! changed or counted, and a wrong guess costs only time.
 
 use smallvec::SmallVec;
@@ -12,6 +12,7 @@ use crate::structures::hash::{Hash, Small};
 use crate::structures::listpack::Listpack;
 use crate::structures::member::Member;
 use crate::structures::set::Set;
+use crate::structures::sketch::Bloom;
 use crate::structures::table::{Element, Table};
 use crate::structures::zset::Zset;
 
@@ -75,6 +76,7 @@ pub fn prefetch_elements<'a>(
 ) {
     let mut in_tables = Lookups::<Blob>(SmallVec::new());
     let mut in_sorted_sets = Lookups::<Member>(SmallVec::new());
+    let mut filters = SmallVec::<[&Bloom; 32]>::new();
     for (reads, args) in requests {
         let Some(value) = keyspace
             .find(args.db(), &args.key(1))
@@ -98,9 +100,10 @@ pub fn prefetch_elements<'a>(
                 Some(table) => in_sorted_sets.begin(table, name),
                 None => zset.as_listpack().into_iter().for_each(Listpack::prefetch),
             },
-            _ => {}
+            _ => filters.extend(Bloom::of(value).inspect(|filter| filter.prefetch_header())),
         }
     }
+    filters.iter().for_each(|filter| filter.prefetch_array());
     in_tables.finish();
     in_sorted_sets.finish();
 }
@@ -118,7 +121,7 @@ mod tests {
                 Reads::Second,
             ),
             ("ZADD ZINCRBY HEXPIRE HTTL", Reads::Last),
-            ("HGETALL SMEMBERS ZRANGE SINTER", Reads::Elements),
+            ("HGETALL SMEMBERS ZRANGE SINTER BF.ADD", Reads::Elements),
             (
                 "GET SET LPUSH HLEN SCARD ZCARD SINTERCARD PING",
                 Reads::Nothing,

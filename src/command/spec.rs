@@ -161,7 +161,7 @@ bits! {
         PREFETCH_SECOND = 40, "";
         /// Likewise, the element that the last argument names.
         PREFETCH_LAST = 41, "";
-        /// Likewise, a small collection as a whole.
+        /// Likewise, a small collection or Bloom filter as a whole.
         PREFETCH_ELEMENTS = 42, "";
         /// Meant for the server's own use and for tests (COMMAND DOCS: `syscmd`).
         SYSTEM = 23, "";

@@ -14,7 +14,10 @@ const REPORTED_SUB_FILTER_BYTES: usize = 64;
 pub(super) const EXISTS: Command = Command {
     name: "BF.EXISTS",
     arity: Arity::Exactly(3),
-    flags: Flags::READONLY.and(Flags::FAST).and(Flags::QUICK),
+    flags: Flags::READONLY
+        .and(Flags::FAST)
+        .and(Flags::QUICK)
+        .and(Flags::PREFETCH_ELEMENTS),
     acl: Acl::BLOOM,
     keys: READS,
     docs: Docs {
@@ -32,7 +35,10 @@ pub(super) const EXISTS: Command = Command {
 pub(super) const MEXISTS: Command = Command {
     name: "BF.MEXISTS",
     arity: Arity::AtLeast(3),
-    flags: Flags::READONLY.and(Flags::FAST).and(Flags::QUICK),
+    flags: Flags::READONLY
+        .and(Flags::FAST)
+        .and(Flags::QUICK)
+        .and(Flags::PREFETCH_ELEMENTS),
     acl: Acl::BLOOM,
     keys: READS,
     docs: Docs {

@@ -38,7 +38,10 @@ pub(super) const RESERVE: Command = Command {
 pub(super) const ADD: Command = Command {
     name: "BF.ADD",
     arity: Arity::Exactly(3),
-    flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::QUICK),
+    flags: Flags::WRITE
+        .and(Flags::DENYOOM)
+        .and(Flags::QUICK)
+        .and(Flags::PREFETCH_ELEMENTS),
     acl: Acl::BLOOM,
     keys: INSERTS,
     docs: Docs {
@@ -56,7 +59,10 @@ pub(super) const ADD: Command = Command {
 pub(super) const MADD: Command = Command {
     name: "BF.MADD",
     arity: Arity::AtLeast(3),
-    flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::QUICK),
+    flags: Flags::WRITE
+        .and(Flags::DENYOOM)
+        .and(Flags::QUICK)
+        .and(Flags::PREFETCH_ELEMENTS),
     acl: Acl::BLOOM,
     keys: INSERTS,
     docs: Docs {

@@ -10,6 +10,7 @@ use smallvec::{SmallVec, smallvec};
 
 use super::array::{Array, TooLarge};
 use crate::base::relocate::{Cursor, Relocate, Relocator};
+use crate::structures::table::prefetch;
 
 /// The largest total size of a value's arrays.
 const TOTAL_BYTES_MAX: u64 = 16 << 30;
@@ -17,6 +18,8 @@ const TOTAL_BYTES_MAX: u64 = 16 << 30;
 const CHUNK_BYTES_MAX: usize = 16 << 20;
 /// Freeing this many bytes costs about as much as freeing one small allocation.
 const BYTES_PER_ELEMENT: usize = 4096;
+/// The largest array that is prefetched whole. A default Bloom filter has 144 bytes.
+const PREFETCH_BYTES_MAX: usize = 256;
 
 /// Everything in a value except its arrays.
 pub trait State: Clone + Send + 'static {
@@ -150,6 +153,21 @@ impl<S: State> Sketch<S> {
     /// The arrays.
     pub fn arrays(&self) -> &[Array] {
         &self.arrays
+    }
+
+    /// Prefetches the state and the handles of the arrays, without reading them.
+    #[inline]
+    pub fn prefetch_header(&self) {
+        prefetch_range(std::ptr::from_ref(self).cast(), size_of::<Self>());
+    }
+
+    /// Prefetches the newest array, if it is small. This reads the header.
+    #[inline]
+    pub fn prefetch_array(&self) {
+        let newest = self.arrays.last().map(Array::bytes);
+        if let Some(bytes) = newest.filter(|it| it.len() <= PREFETCH_BYTES_MAX) {
+            prefetch_range(bytes.as_ptr(), bytes.len());
+        }
     }
 
     /// The total length of the arrays.
@@ -322,6 +340,14 @@ impl<S: State> Sketch<S> {
         self.arrays.extend(walk.removed.into_iter().rev());
         self.arrays.iter_mut().for_each(Array::roll_back);
     }
+}
+
+#[inline]
+fn prefetch_range(start: *const u8, len: usize) {
+    for offset in (0..len).step_by(64) {
+        prefetch(start.wrapping_add(offset));
+    }
+    prefetch(start.wrapping_add(len.saturating_sub(1)));
 }
 
 /// Offers the buffer of a small vector, if it is on the heap.
