@@ -187,24 +187,29 @@ impl Relocator {
         }
     }
 
-    /// Offers both allocations of a byte string, unless it is shared: a reply may be sent from it.
-    pub fn unshared(&mut self, text: &mut Arc<Vec<u8>>) {
+    /// Offers the allocation of an `Arc`, and returns its content. `None` if it is shared, and therefore stays.
+    pub fn arc<'a, T>(&mut self, arc: &'a mut Arc<T>) -> Option<&'a mut T> {
         /// The allocation of an `Arc`, which std declares in the same way. A test checks the offset and the size.
         #[repr(C)]
-        struct ArcInner {
+        struct ArcInner<T> {
             counts: [usize; 2],
-            data: Vec<u8>,
+            data: T,
         }
-        const DATA: usize = std::mem::offset_of!(ArcInner, data);
-        let Some(bytes) = Arc::get_mut(text) else {
-            return;
-        };
-        self.vec(bytes);
+        let offset = std::mem::offset_of!(ArcInner<T>, data);
+        Arc::get_mut(arc)?;
         // SAFETY: no other handle exists, strong or weak, and this one is written back before anything can panic.
         unsafe {
-            let data = NonNull::new_unchecked(Arc::into_raw(ptr::read(text)).cast_mut());
-            let inner = self.raw(data.byte_sub(DATA), Layout::new::<ArcInner>());
-            ptr::write(text, Arc::from_raw(inner.byte_add(DATA).as_ptr()));
+            let data = NonNull::new_unchecked(Arc::into_raw(ptr::read(arc)).cast_mut());
+            let inner = self.raw(data.byte_sub(offset), Layout::new::<ArcInner<T>>());
+            ptr::write(arc, Arc::from_raw(inner.byte_add(offset).as_ptr()));
+        }
+        Arc::get_mut(arc)
+    }
+
+    /// Offers both allocations of a byte string, unless it is shared: a reply may be sent from it.
+    pub fn unshared(&mut self, text: &mut Arc<Vec<u8>>) {
+        if let Some(bytes) = self.arc(text) {
+            self.vec(bytes);
         }
     }
 }
