@@ -8,6 +8,7 @@
 //! - `hyperloglog.rs`: HyperLogLog: how many different elements were seen, within 0.81 %, in at most 12 KiB
 //! - `intset.rs`: the intset: a sorted row of integers in one run of bytes, byte for byte Redis's
 //! - `item_map.rs`: a temporary map from elements of collections to values
+//! - `json/`: JSON documents and JSONPath
 //! - `list.rs`: the value of a list key: a listpack while it is small, a quicklist above
 //! - `listpack.rs`: the listpack
 //! - `member.rs`: one member of a big sorted set: score and bytes in one allocation, behind a handle of one pointer
@@ -33,6 +34,7 @@ pub mod hash;
 pub mod hyperloglog;
 pub mod intset;
 pub mod item_map;
+pub mod json;
 pub mod list;
 pub mod listpack;
 pub mod member;

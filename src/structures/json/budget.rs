@@ -1,0 +1,74 @@
+//! Limits the work of one request on one document, so that no path can block a core.
+//!
+//! A unit is about 40 ns: visiting a value, or scanning a few bytes. The limit grows with the document, so a path that visits
+//! each value a few times always fits.
+
+use super::error::JsonError;
+use super::view::Json;
+
+/// Units for any document.
+const UNITS_BASE: usize = 1 << 22;
+/// Further units for each byte of the document.
+const UNITS_PER_BYTE: usize = 8;
+/// Units for the largest documents.
+const UNITS_MAX: usize = 1 << 28;
+/// Bytes that are scanned or compared for one unit.
+const SCANNED_BYTES_PER_UNIT: usize = 32;
+/// Bytes whose values are decoded one by one for one unit.
+const READ_BYTES_PER_UNIT: usize = 8;
+
+/// The work that a request may still do.
+#[derive(Debug)]
+pub struct Budget {
+    units: usize,
+}
+
+impl Budget {
+    /// The budget for a request on this document.
+    #[inline]
+    pub fn of(root: Json<'_>) -> Budget {
+        let mut budget = Budget::for_several();
+        budget.add(root);
+        budget
+    }
+
+    /// The budget for a request on several documents, before any is added.
+    pub fn for_several() -> Budget {
+        Budget { units: UNITS_BASE }
+    }
+
+    /// Adds the share of one document.
+    #[inline]
+    pub fn add(&mut self, root: Json<'_>) {
+        self.units = (self.units + UNITS_PER_BYTE * root.text_len()).min(UNITS_MAX);
+    }
+
+    /// Charges for reading these values completely. They may overlap, and so be much larger than their document.
+    pub fn charge_reading<'v, 'a: 'v>(
+        &mut self,
+        values: impl IntoIterator<Item = &'v Json<'a>>,
+    ) -> Result<(), JsonError> {
+        let bytes: usize = values.into_iter().map(|value| value.text_len()).sum();
+        self.charge(bytes / READ_BYTES_PER_UNIT)
+    }
+
+    /// For a write from the AOF or a primary, which has been accepted before and must not fail now.
+    pub fn unlimited() -> Budget {
+        Budget { units: usize::MAX }
+    }
+
+    #[inline]
+    pub(super) fn charge(&mut self, units: usize) -> Result<(), JsonError> {
+        match self.units.checked_sub(units) {
+            Some(left) => self.units = left,
+            None => return Err(JsonError::PathTooComplex),
+        }
+        Ok(())
+    }
+
+    /// Charges one visit that scans this many bytes.
+    #[inline]
+    pub(super) fn charge_scan(&mut self, bytes: usize) -> Result<(), JsonError> {
+        self.charge(1 + bytes / SCANNED_BYTES_PER_UNIT)
+    }
+}
