@@ -280,6 +280,49 @@ fn migration_messages() {
 }
 
 #[test]
+fn json_paths() {
+    smoke(
+        targets::json_path,
+        3000,
+        &[
+            b"$.a[3].b[0,-1]",
+            b"..a",
+            b"$..*[1:-1:2]",
+            b"$['a', \"b\\\"\"].*",
+            b"$..[?(@.a == -3 || (@ >= 2.5 && $.b.c))]",
+            b"$.a[?@.b[?(@ =~ '^a[b-c]+') ] != null]",
+        ],
+    );
+}
+
+#[test]
+fn json_texts() {
+    smoke(
+        targets::json_text,
+        3000,
+        &[
+            br#"{"a": [1, -0.5, 1e30], "b":{"a":null,"a":true},"c":""}"#,
+            br#"["\"\\\n\u00e9\ud83d\ude00",18446744073709551615,0.000001,[[],{}]]"#,
+            b"123456789.125",
+        ],
+    );
+}
+
+#[test]
+fn json_values_in_snapshots() {
+    smoke(
+        targets::rdb_payload,
+        5000,
+        &[
+            b"\x07\x81E\xe2R8\xdf\x91,\x02\x05\x03[1]\x02\x01\x05\x01a\x05\x01b\x00",
+            b"\x07\x81E\xe2R8\xdf\x91,\x03\x05\x0d{\"a\":[1,2.5]}\x00",
+            b"\x07\x81E\xe2R8\xdf\x91,\x04\x05\x14\xa3aa\x83\x01\x02\xa1abbx1an\xf6asba1\x00",
+            b"\x07\x81E\xe2R8\xdf\x91,\x04\x05\x10\x83\xd8\x54\x44\x66\x2e\x00\x3c\xd8\x48\x42\x01\xff\xf9\x3e\x00\x00",
+        ],
+    );
+}
+
+#[test]
 fn glob_patterns() {
     smoke(
         targets::glob,

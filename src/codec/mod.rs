@@ -1,5 +1,6 @@
 //! The RDB encoding of strings and of each value type. `persistence/rdb/` builds files and DUMP payloads from it.
 //!
+//! - `cbor.rs`: converts the CBOR in which Redis 8.8 stores JSON to text
 //! - `code.rs`: the numbers of the format
 //! - `input.rs`: the input of all decoders
 //! - `limits.rs`: the configured limits of the compact encodings
@@ -9,12 +10,14 @@
 //! - `string_reader.rs`: decodes one long string incrementally
 //! - `value.rs`: [`Codec`], what a value type provides to be written and read
 //! - `write.rs`: the writer of records, lengths and strings
-//! - `hash.rs`, `list.rs`, `set.rs`, `stream.rs`, `zset.rs`: all RDB code of one type each
 //! - `sketch/`: the encodings of the probabilistic types
+//! - `hash.rs`, `json.rs`, `list.rs`, `set.rs`, `stream.rs`, `zset.rs`: all RDB code of one type each
 
+mod cbor;
 pub mod code;
 mod hash;
 pub mod input;
+mod json;
 mod limits;
 mod list;
 pub mod module;

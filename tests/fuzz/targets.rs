@@ -24,6 +24,7 @@ use slotwise::resp::request::{Args, Caller, OwnedArgs};
 use slotwise::script::{Call, Host, Interpreter, Kind, Pulse};
 use slotwise::sentinel::{Sentinel, Value as ServerReply, rewrite as rewrite_sentinel};
 use slotwise::structures::entry::Payload;
+use slotwise::structures::json;
 use slotwise::structures::listpack::Listpack;
 use slotwise::structures::sketch::{Bloom, CountMin, Cuckoo, Sketch, State, TDigest};
 use slotwise::structures::table::{Element, Table, walked};
@@ -31,6 +32,71 @@ use slotwise::tls::{Channel, Ending, Handshake, Progress};
 
 /// Requests with their arguments, and the error that ended the reading.
 type Requests = (Vec<Vec<Vec<u8>>>, Option<Vec<u8>>);
+
+/// A path is refused, or matches the same values in one text and in a tree, and can delete them from both.
+pub fn json_path(data: &[u8]) {
+    let Some(path) = str::from_utf8(data)
+        .ok()
+        .and_then(|text| json::Path::parse(text).ok())
+    else {
+        return;
+    };
+    let limits = json::UpdateLimits {
+        bytes_max: json::BYTES_MAX,
+        is_replayed: false,
+    };
+    let outcomes = [1, 3000].map(|padding| {
+        let long = "~".repeat(padding);
+        let text = format!(
+            r#"{{"a":[1,2.5,"{long}",{{"a":null,"b":[true,"ab"]}}],"b":{{"c":"{long}","a":-3}}}}"#
+        );
+        let mut document = json::Document::new(&json::Parsed::new(&text).ok()?);
+        let root = document.root();
+        let matches = path.select(root, &mut json::Budget::of(root)).ok()?.len();
+        if !path.is_root() {
+            let deleted = document
+                .update(limits, |editor| editor.delete(&path))
+                .result
+                .ok()?;
+            assert!(deleted <= matches && (deleted == 0) == (matches == 0));
+            document.check();
+        }
+        Some(format!("{:?}", document.root()).replace(&long, "~"))
+    });
+    // Only a filter can tell the strings apart.
+    if let [Some(text), Some(tree)] = outcomes
+        && !data.contains(&b'?')
+    {
+        assert_eq!(text, tree);
+    }
+}
+
+/// JSON is accepted exactly if serde_json accepts it, and keeps its value. So it is within a large document that is loaded.
+pub fn json_text(data: &[u8]) {
+    let value_of = |text: &[u8]| serde_json::from_slice::<serde_json::Value>(text).ok();
+    let stored = |document: json::Document| {
+        document.check();
+        value_of(&document.root().text())
+    };
+    let parsed = str::from_utf8(data)
+        .ok()
+        .and_then(|text| json::Parsed::new(text).ok());
+    assert_eq!(
+        parsed.and_then(|it| stored(json::Document::new(&it))),
+        value_of(data)
+    );
+
+    let large = [b"[\"", &[b'x'; 5000][..], b"\",", data, b"]"].concat();
+    let mut loader = json::Loader::default();
+    for piece in large.chunks(1 + data.len() % 500) {
+        loader.text.extend_from_slice(piece);
+        assert!(matches!(loader.advance(false), Ok(None)));
+    }
+    assert_eq!(
+        loader.advance(true).ok().flatten().and_then(stored),
+        value_of(&large)
+    );
+}
 
 /// The first byte says how the rest is cut into pieces; the requests are the same as in one piece.
 pub fn parser(data: &[u8]) {
@@ -430,6 +496,7 @@ fn check_content(content: &Content) {
         Value::List(list) => list.check(),
         Value::Set(set) => set.check(),
         Value::Hash(hash) => hash.check(),
+        Value::Json(document) => document.check(),
         Value::Zset(zset) => zset.check(),
         Value::Stream(stream) => stream.check(),
         _ => {} // other types have targets of their own

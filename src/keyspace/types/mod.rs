@@ -3,9 +3,11 @@
 //! - `generate.rs`: the macro that derives everything from the list
 //! - `hash.rs`, `list.rs`, `set.rs`, `stream.rs`, `zset.rs`: the implementations of `ValueType` for Redis's core types
 //! - `sketch.rs`: the same for the probabilistic types
+//! - `json.rs`: the same for JSON documents
 
 mod generate;
 mod hash;
+mod json;
 mod list;
 mod set;
 mod sketch;
@@ -18,6 +20,7 @@ generate::value_types! { $
     CountMin(sketch::CountMin) in UnalignedBox,
     Cuckoo(sketch::Cuckoo) in UnalignedBox,
     Hash(hash::Hash),
+    Json(json::Document),
     List(list::List),
     Set(set::Set),
     Stream(stream::Stream) in UnalignedBox,

@@ -641,6 +641,7 @@ fn no_damage_to_a_payload_makes_it_panic() {
         }
         if let Ok(Content::Value(value)) = restore(&seal(bytes), &limits(), true) {
             match &*value {
+                Value::Json(document) => document.check(),
                 Value::List(list) => list.check(),
                 Value::Set(set) => set.check(),
                 Value::Hash(hash) => hash.check(),
