@@ -153,6 +153,8 @@ bits! {
         IN_FRAGMENT = 35, "";
         /// Its time does not grow with the size of its key, so a core may run it on a borrowed shard.
         QUICK = 37, "";
+        /// The same, as long as its request and the value at argument 1 are small.
+        QUICK_IF_SMALL = 47, "";
         /// In a script, the undo log may have to copy much of its value (`ValueType::is_costly_to_walk`).
         COSTLY_UNDO = 38, "";
         /// Moves a value between its keys. If they are on different shards, the undo log of a script has to copy it.

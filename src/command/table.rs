@@ -26,7 +26,7 @@ pub struct Registered {
     pub subcommands: Vec<&'static Registered>,
     /// The container, for a subcommand.
     pub parent: Option<&'static str>,
-    /// It has [`Flags::QUICK`].
+    /// It has [`Flags::QUICK`] or [`Flags::QUICK_IF_SMALL`].
     pub quick: bool,
     /// For one key, and its effect may come before that of earlier commands of a pipeline on other shards.
     pub plain: bool,
@@ -205,7 +205,7 @@ impl CommandTable {
             first_key: first_key as u16,
             subcommands,
             parent,
-            quick: spec.flags.has(Flags::QUICK),
+            quick: spec.flags.any(Flags::QUICK.and(Flags::QUICK_IF_SMALL)),
             plain: matches!(spec.run, Run::Shard(_)) && !spec.flags.has(Flags::WAKES),
             reads: Reads::of(spec.flags),
         }));

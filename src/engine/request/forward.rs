@@ -22,6 +22,10 @@ use crate::engine::request::parse::Reading;
 /// cores together as much as about a hundred quick commands; above that, the sleeping core should share the work.
 pub(crate) const BORROW_MAX: usize = 128;
 
+/// The largest request, and the largest value, with which a command that is `QUICK_IF_SMALL` runs on a borrowed shard.
+const SMALL_BYTES_MAX: usize = 8 * 1024;
+const SMALL_ELEMENTS_MAX: usize = 8;
+
 /// Fragments that are prefetched together.
 const FRAGMENTS_AHEAD: usize = 16;
 
@@ -200,6 +204,9 @@ impl Core {
                 prefetched = self.reading.prefetch_fragments(&held[0], fragments.iter());
             }
             prefetched -= 1;
+            if has_large_value(&self.cx, &held[0], &fragments[0]) {
+                break;
+            }
             let before = fragments[0].remaining().len();
             let progress = self.run_fragment(&mut held, &mut fragments[0], false);
             let ran = before - fragments[0].remaining().len();
@@ -244,6 +251,23 @@ impl Core {
             self.serve_queue(false);
         }
     }
+}
+
+/// Whether a command that is only quick on small values has a large one, in its request or in this shard.
+fn has_large_value(cx: &Context, shard: &Shard, fragment: &Fragment) -> bool {
+    let first = fragment.ends.len();
+    let requests = &fragment.requests[first..fragment.end_of_run_from(first, shard.index)];
+    let depends_on_size = |request: &&FragmentRequest| {
+        let flags = cx.table.by_id(request.command).spec.flags;
+        flags.has(Flags::QUICK_IF_SMALL)
+    };
+    requests.iter().filter(depends_on_size).any(|request| {
+        let args = fragment.args(request);
+        let entry = shard.keyspace.find(args.db(), &args.key(1));
+        let value = entry.and_then(|entry| entry.boxed());
+        args.wire_bytes() > SMALL_BYTES_MAX
+            || value.is_some_and(|value| value.elements() > SMALL_ELEMENTS_MAX)
+    })
 }
 
 /// Whether a fragment cannot hold up this core's clients for long.
