@@ -221,6 +221,28 @@ impl World {
         self.h.run(&words);
     }
 
+    /// Edits a JSON document, which is stored first unless the key has one.
+    fn json(&mut self, key: &str) {
+        if !self.h.run(&["JSON.OBJLEN", key]).starts_with(':') {
+            let items =
+                vec![r#"{"n":1,"text":"some text"}"#; [2, 200, 4000][self.below(3) as usize]];
+            let document = format!(r#"{{"n":0,"items":[{}]}}"#, items.join(","));
+            self.h.run(&["DEL", key]);
+            self.h.run(&["JSON.SET", key, "$", &document]);
+        }
+        let item = format!("$.items[{}]", self.below(250));
+        match self.below(8) {
+            0 => self.h.run(&["JSON.SET", key, "$", r#"{"items":[]}"#]),
+            1 => self.h.run(&["JSON.DEL", key, &item]),
+            2 => self.h.run(&["JSON.ARRTRIM", key, "$.items", "5", "-5"]),
+            3 => self.h.run(&["JSON.ARRINSERT", key, "$.items", "0", "null"]),
+            4 => self.h.run(&["JSON.MERGE", key, &item, r#"{"text":null}"#]),
+            _ => self
+                .h
+                .run(&["JSON.NUMINCRBY", key, &format!("{item}.n"), "99"]),
+        };
+    }
+
     /// A random command.
     pub(super) fn write(&mut self, wild: bool) {
         let (key, other) = (self.key(), self.key());
@@ -231,6 +253,7 @@ impl World {
                 let text = self.text();
                 self.h.run(&["SET", &key, &text]);
             }
+            4..8 if n.is_multiple_of(2) => self.json(&format!("key:{}", n % 4 * 3)),
             4 => drop(self.h.run(&["APPEND", &key, "tail"])),
             5 => drop(self.h.run(&["SETRANGE", &key, "7", "mid"])),
             6 => drop(self.h.run(&["INCR", &key])),

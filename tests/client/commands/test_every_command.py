@@ -235,6 +235,31 @@ ZREMRANGEBYLEX z3 - +
 BZPOPMIN z 1
 BZPOPMAX z 1
 BZMPOP 1 1 z MIN
+JSON.SET doc $ '{"n":1,"s":"a","t":true,"a":[1]}'
+JSON.MSET doc $.n 2 doc2 $ []
+JSON.MERGE doc $ '{"m":1}'
+JSON.GET doc $.n
+JSON.MGET doc doc2 $
+JSON.RESP doc
+JSON.TYPE doc
+JSON.DEBUG MEMORY doc
+JSON.NUMINCRBY doc $.n 1
+JSON.NUMMULTBY doc $.n 2
+JSON.NUMPOWBY doc $.n 2
+JSON.TOGGLE doc $.t
+JSON.STRAPPEND doc $.s '"b"'
+JSON.STRLEN doc $.s
+JSON.ARRAPPEND doc $.a 2
+JSON.ARRINSERT doc $.a 0 3
+JSON.ARRINDEX doc $.a 2
+JSON.ARRLEN doc $.a
+JSON.ARRPOP doc $.a
+JSON.ARRTRIM doc $.a 0 0
+JSON.OBJKEYS doc
+JSON.OBJLEN doc
+JSON.CLEAR doc $.a
+JSON.DEL doc $.a
+JSON.FORGET doc2
 GEOADD geo 13.361389 38.115556 Palermo 15.087269 37.502669 Catania
 GEODIST geo Palermo Catania
 GEOHASH geo Palermo

@@ -19,6 +19,7 @@ SHAPES = {
     "embedded hashes": ("c('hset','h'..i,'a',pad:sub(1,60),'b',pad:sub(1,60),'c',i)", "c('del','h'..i)"),
     "listpacks": ("c('rpush','p'..i,pad,pad)", "c('del','p'..i)"),
     "small streams": ("c('xadd','x'..i,'1-1','f',pad)", "c('del','x'..i)"),
+    "JSON documents": ("c('json.set','j'..i,'$',cjson.encode({pad,pad}))", "c('del','j'..i)"),
     "a large hash": ("c('hset','hash',i,pad)", "c('hdel','hash',i)"),
     "a large set": ("c('sadd','set',i..pad)", "c('srem','set',i..pad)"),
     "a large sorted set": ("c('zadd','zset',i%50,i..pad)", "c('zrem','zset',i..pad)"),

@@ -237,6 +237,12 @@ def test_the_example_of_the_probabilistic_types_prints_what_it_shows(machine):
         assert "#" not in line or output == line.split("# ")[1], line
 
 
+def test_the_json_example_gives_the_replies_in_its_comments(machine):
+    machine.configure("slotwise", "no")
+    lines = commands("docs/json.md")
+    assert machine.run(lines) == [line.rpartition(" # ")[2] for line in lines]
+
+
 @pytest.mark.parametrize("appendonly", ["no", "yes"])
 def test_the_offline_migration_and_the_way_back_keep_the_data(machine, appendonly):
     machine.configure("redis", appendonly)

@@ -1,0 +1,197 @@
+//! What all JSON commands share: parts of their declarations, their arguments, and access to the key.
+
+use crate::base::number::parse_i64;
+use crate::command::spec::{Access, Argument, KeySpec};
+use crate::keyspace::Kind;
+use crate::resp::ErrorReply;
+use crate::resp::request::{Args, Key};
+use crate::shard::{Class, Shard};
+use crate::structures::json::{
+    Budget, Document, Editor, Json, JsonError, Matches, Path, UpdateLimits, Updated,
+};
+
+pub(super) type Outcome = Result<(), ErrorReply>;
+
+pub(super) const READS: &[KeySpec] = &[KeySpec::one(1, Access::RO.and(Access::ACCESS))];
+pub(super) const UPDATES: &[KeySpec] = &[KeySpec::one(1, Access::RW.and(Access::UPDATE))];
+pub(super) const READS_AND_UPDATES: &[KeySpec] = &[KeySpec::one(
+    1,
+    Access::RW.and(Access::ACCESS).and(Access::UPDATE),
+)];
+
+pub(super) const KEY: Argument = Argument::key("key");
+pub(super) const PATH: Argument = Argument::string("path");
+pub(super) const VALUE: Argument = Argument::string("json");
+
+/// The complexity of a command whose work for each match is small.
+pub(super) const BY_PATH: &str =
+    "O(log N) for a path of names and indexes, otherwise O(N), where N is the size of the document";
+/// The complexity of a command that also reads or writes whole values.
+pub(super) const BY_PATH_AND_VALUE: &str = "O(M+log N) for a path of names and indexes, otherwise O(M+N), where M is the size of the values and N that of the document";
+
+/// The error for missing or surplus arguments that the declared arity allows.
+pub(super) fn wrong_arity(args: &Args<'_>) -> ErrorReply {
+    ErrorReply::wrong_arity(&String::from_utf8_lossy(args.get(0)).to_ascii_lowercase())
+}
+
+/// An argument that must be present, and UTF-8.
+#[inline]
+pub(super) fn text<'a>(args: &Args<'a>, at: usize) -> Result<&'a str, ErrorReply> {
+    let bytes = args.opt(at).ok_or_else(|| wrong_arity(args))?;
+    str::from_utf8(bytes).map_err(|_| ErrorReply::JSON_NOT_UTF8)
+}
+
+pub(super) fn integer(args: &Args<'_>, at: usize) -> Result<i64, ErrorReply> {
+    parse_i64(args.get(at)).ok_or(ErrorReply::JSON_NOT_INTEGER)
+}
+
+/// A path argument. An invalid path is only reported when there is a document to apply it to.
+pub(super) struct PathArgument {
+    pub is_legacy: bool,
+    parsed: Result<Path, JsonError>,
+}
+
+impl PathArgument {
+    #[inline]
+    pub fn new(text: &str) -> Self {
+        PathArgument {
+            is_legacy: Path::is_legacy_text(text),
+            parsed: Path::parse(text),
+        }
+    }
+
+    #[inline]
+    pub fn at(args: &Args<'_>, at: usize) -> Result<Self, ErrorReply> {
+        text(args, at).map(PathArgument::new)
+    }
+
+    /// The legacy root if the argument is missing.
+    pub fn optional(args: &Args<'_>, at: usize) -> Result<Self, ErrorReply> {
+        match at < args.len() {
+            true => PathArgument::at(args, at),
+            false => Ok(PathArgument::new(".")),
+        }
+    }
+
+    /// The same also if it is not UTF-8, as most read commands of Redis have it.
+    pub fn lenient(args: &Args<'_>, at: usize) -> Self {
+        let text = args.opt(at).and_then(|bytes| str::from_utf8(bytes).ok());
+        PathArgument::new(text.unwrap_or("."))
+    }
+
+    #[inline]
+    pub fn get(&self) -> Result<&Path, JsonError> {
+        self.parsed.as_ref().map_err(JsonError::clone)
+    }
+
+    #[inline]
+    pub fn is_root(&self) -> bool {
+        self.parsed.as_ref().is_ok_and(Path::is_root)
+    }
+
+    #[inline]
+    pub fn select<'a>(&self, root: Json<'a>) -> Result<Matches<'a>, JsonError> {
+        self.get()?.select(root, &mut Budget::of(root))
+    }
+
+    /// The same for the replies in which Redis takes an invalid path to match nothing.
+    pub fn select_or_none<'a>(
+        &self,
+        root: Json<'a>,
+        budget: &mut Budget,
+    ) -> Result<Option<Matches<'a>>, JsonError> {
+        match self.get() {
+            Err(JsonError::Path { .. }) => Ok(None),
+            path => path?.select(root, budget).map(Some),
+        }
+    }
+}
+
+/// The root of a key's document, for a read command.
+#[inline]
+pub(super) fn read<'s>(
+    shard: &'s mut Shard,
+    args: &Args<'_>,
+    key: &Key<'_>,
+) -> Result<Option<Json<'s>>, ErrorReply> {
+    match shard.read_as::<Document>(&args.caller, key) {
+        Ok(document) => Ok(document.map(Document::root)),
+        Err(_) => Err(ErrorReply::JSON_WRONG_TYPE),
+    }
+}
+
+/// A key's document, for the checks of a write command. It does not count as an access.
+pub(super) fn peek<'s>(
+    shard: &'s mut Shard,
+    args: &Args<'_>,
+    key: &Key<'_>,
+) -> Result<Option<&'s Document>, ErrorReply> {
+    let document = shard.peek(args.db(), key).map(|entry| {
+        let document = entry.boxed().and_then(Document::of);
+        document.ok_or(ErrorReply::JSON_WRONG_TYPE)
+    });
+    document.transpose()
+}
+
+#[inline]
+pub(super) fn limits(shard: &Shard) -> UpdateLimits {
+    UpdateLimits {
+        bytes_max: shard.string_bytes_max() as usize,
+        is_replayed: shard.replaying,
+    }
+}
+
+/// Runs an operation on a key's document, and reports a change as `event`. Returns the result and whether there was a change;
+/// `None` if there is no such key.
+#[inline]
+pub(super) fn try_update<T>(
+    shard: &mut Shard,
+    args: &Args<'_>,
+    key: &Key<'_>,
+    event: &'static str,
+    operation: impl FnOnce(&mut Editor<'_>) -> Result<T, ErrorReply>,
+) -> Result<Option<(T, bool)>, ErrorReply> {
+    let limits = limits(shard);
+    let document = shard.write_as::<Document>(&args.caller, key);
+    let Some(document) = document.map_err(|_| ErrorReply::JSON_WRONG_TYPE)? else {
+        return Ok(None);
+    };
+    let updated = document.update(limits, operation);
+    let is_changed = updated.is_changed;
+    Ok(Some((
+        finish(shard, args, key, event, updated)?,
+        is_changed,
+    )))
+}
+
+/// The same for the first argument, which must be an existing key.
+#[inline]
+pub(super) fn update<T>(
+    shard: &mut Shard,
+    args: &Args<'_>,
+    event: &'static str,
+    operation: impl FnOnce(&mut Editor<'_>) -> Result<T, ErrorReply>,
+) -> Result<T, ErrorReply> {
+    let updated = try_update(shard, args, &args.key(1), event, operation)?;
+    updated
+        .map(|(result, _)| result)
+        .ok_or(ErrorReply::JSON_NO_KEY)
+}
+
+/// Frees what an update has removed, and reports its change.
+#[inline]
+pub(super) fn finish<T>(
+    shard: &mut Shard,
+    args: &Args<'_>,
+    key: &Key<'_>,
+    event: &'static str,
+    updated: Updated<T>,
+) -> T {
+    if let Some(removed) = updated.removed {
+        shard.discard(Box::new(removed.into_value()));
+    }
+    if updated.is_changed {
+        shard.changed(args.db(), key, Class::Module, event);
+    }
+    updated.result
+}

@@ -1,0 +1,273 @@
+//! The commands that return values: JSON.GET, JSON.MGET and JSON.RESP.
+
+use hashbrown::HashSet;
+use smallvec::SmallVec;
+
+use super::access::{self, BY_PATH_AND_VALUE, KEY, Outcome, PATH, PathArgument, READS, text};
+use super::output::{self, Format, Output};
+use crate::command::spec::{
+    Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run,
+};
+use crate::resp::request::Args;
+use crate::resp::{ErrorReply, Reply};
+use crate::shard::{Shard, Shards};
+use crate::structures::json::{Budget, Content, Json, Path, Style};
+
+pub(super) const GET: Command = Command {
+    name: "JSON.GET",
+    arity: Arity::AtLeast(2),
+    flags: Flags::READONLY.and(Flags::QUICK_IF_SMALL),
+    acl: Acl::JSON,
+    keys: READS,
+    docs: Docs {
+        group: Group::Json,
+        since: "1.0.0",
+        complexity: BY_PATH_AND_VALUE,
+        summary: "Returns the values at one or more paths as JSON text.",
+        arguments: &[
+            KEY,
+            Argument::string("indent").token("INDENT").optional(),
+            Argument::string("newline").token("NEWLINE").optional(),
+            Argument::string("space").token("SPACE").optional(),
+            Argument::one_of(
+                "format",
+                &[
+                    Argument::word("string", "STRING"),
+                    Argument::word("expand1", "EXPAND1"),
+                    Argument::word("expand", "EXPAND"),
+                ],
+            )
+            .token("FORMAT")
+            .optional(),
+            PATH.optional().multiple(),
+        ],
+        ..Docs::PLAIN
+    },
+    run: Run::Shard(get),
+    ..Command::PLAIN
+};
+
+pub(super) const MGET: Command = Command {
+    name: "JSON.MGET",
+    arity: Arity::AtLeast(3),
+    flags: Flags::READONLY,
+    acl: Acl::JSON,
+    keys: &[KeySpec::range(1, -2, 1, Access::RO.and(Access::ACCESS))],
+    docs: Docs {
+        group: Group::Json,
+        since: "1.0.0",
+        complexity: "That of JSON.GET for each key",
+        summary: "Returns the values at a path from several keys.",
+        arguments: &[KEY.multiple(), PATH],
+        ..Docs::PLAIN
+    },
+    run: Run::Plan(mget),
+    ..Command::PLAIN
+};
+
+pub(super) const RESP: Command = Command {
+    name: "JSON.RESP",
+    arity: Arity::AtLeast(2),
+    flags: Flags::READONLY.and(Flags::QUICK_IF_SMALL),
+    acl: Acl::JSON,
+    keys: READS,
+    docs: Docs {
+        group: Group::Json,
+        since: "1.0.0",
+        complexity: BY_PATH_AND_VALUE,
+        summary: "Returns the values at a path as nested RESP arrays.",
+        arguments: &[KEY, PATH.optional()],
+        ..Docs::PLAIN
+    },
+    run: Run::Shard(resp),
+    ..Command::PLAIN
+};
+
+/// The arguments of JSON.GET.
+struct GetOptions<'a> {
+    paths: SmallVec<[&'a str; 2]>,
+    style: Style<'a>,
+    format: Format,
+}
+
+impl<'a> GetOptions<'a> {
+    #[inline]
+    fn parse(args: &Args<'a>, is_resp3: bool) -> Result<Self, ErrorReply> {
+        let (mut paths, mut style, mut format) = (SmallVec::new(), Style::default(), Format::Text);
+        let mut at = 2;
+        // Redis ignores an argument that is not UTF-8, and all that follow it.
+        while let Some(argument) = args.opt(at).and_then(|bytes| str::from_utf8(bytes).ok()) {
+            let is = |name: &str| argument.eq_ignore_ascii_case(name);
+            let value = || text(args, at + 1).map(str::as_bytes);
+            let mut len = 2;
+            if is("INDENT") {
+                style.indent = value()?;
+            } else if is("NEWLINE") {
+                style.newline = value()?;
+            } else if is("SPACE") {
+                style.space = value()?;
+            } else if is("FORMAT") {
+                if !is_resp3 && paths.is_empty() {
+                    return Err(ErrorReply::JSON_FORMAT_RESP2);
+                }
+                let wanted = Format::parse(args, at + 1, "STRING")?;
+                format = if is_resp3 { wanted } else { Format::Text };
+            } else {
+                if !is("NOESCAPE") {
+                    paths.push(argument);
+                }
+                len = 1;
+            }
+            at += len;
+        }
+        if paths.is_empty() {
+            paths.push(".");
+        }
+        Ok(GetOptions {
+            paths,
+            style,
+            format,
+        })
+    }
+}
+
+fn get(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    let GetOptions {
+        paths,
+        style,
+        format,
+    } = GetOptions::parse(args, reply.is_resp3())?;
+    let Some(root) = access::read(shard, args, &args.key(1))? else {
+        reply.null();
+        return Ok(());
+    };
+    Output::write(reply, root, style, |out| match (format, &paths[..]) {
+        (Format::Text, ["."]) => out.text(root),
+        (Format::Text, ["$"]) => out.array_text(&[root]),
+        (Format::Text, [path]) => {
+            let path = PathArgument::new(path);
+            get_one(out, &path.select(root)?, path.is_legacy)
+        }
+        (Format::Text, _) => get_several(out, root, &paths),
+        _ => get_expanded(out, root, &paths, format),
+    })
+}
+
+fn get_one(out: &mut Output<'_, '_, '_>, matches: &[Json<'_>], is_legacy: bool) -> Outcome {
+    match is_legacy {
+        true => out.text(*matches.first().ok_or(ErrorReply::JSON_NO_PATH)?),
+        false => out.array_text(matches),
+    }
+}
+
+/// An object with a member for each valid path. Unless all paths are legacy paths, each value is an array of matches.
+fn get_several(out: &mut Output<'_, '_, '_>, root: Json<'_>, paths: &[&str]) -> Outcome {
+    let is_legacy = paths.iter().all(|path| Path::is_legacy_text(path));
+    let (mut budget, mut seen, mut members) = (Budget::of(root), HashSet::new(), Vec::new());
+    for path in paths.iter().filter(|path| seen.insert(**path)) {
+        match PathArgument::new(path).select_or_none(root, &mut budget)? {
+            Some(matches) if is_legacy && matches.is_empty() => {
+                return Err(ErrorReply::JSON_NO_PATH);
+            }
+            Some(matches) => members.push((path.as_bytes(), matches)),
+            None => {}
+        }
+    }
+    out.formatted(|formatter| {
+        formatter.object(&members, |formatter, matches| match is_legacy {
+            true => formatter.value(matches[0]),
+            false => formatter.array(matches),
+        })
+    })
+}
+
+/// An array of matches for each path.
+fn get_expanded(
+    out: &mut Output<'_, '_, '_>,
+    root: Json<'_>,
+    paths: &[&str],
+    format: Format,
+) -> Outcome {
+    let mut budget = Budget::of(root);
+    out.reply.array(paths.len());
+    for path in paths {
+        let matches = PathArgument::new(path).select_or_none(root, &mut budget)?;
+        let matches = matches.unwrap_or_default();
+        budget.charge_reading(&matches)?;
+        out.reply.array(matches.len());
+        for value in matches {
+            out.value(value, format)?;
+        }
+    }
+    Ok(())
+}
+
+/// A missing key, another type, an invalid path and a legacy path without a match all give null.
+fn mget(shards: &mut Shards<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    let path = PathArgument::at(args, args.len() - 1)?;
+    let (start, mut budget) = (reply.deferred(), Budget::for_several());
+    reply.array(args.len() - 2);
+    let written = (1..args.len() - 1).try_for_each(|at| {
+        let key = args.key(at);
+        let Ok(Some(root)) = access::read(shards.of(&key), args, &key) else {
+            reply.null();
+            return Ok(());
+        };
+        budget.add(root);
+        match path.select_or_none(root, &mut budget)? {
+            Some(matches) if !(path.is_legacy && matches.is_empty()) => {
+                return Output::write(reply, root, Style::default(), |out| {
+                    get_one(out, &matches, path.is_legacy)
+                });
+            }
+            _ => reply.null(),
+        }
+        Ok(())
+    });
+    written.inspect_err(|_| reply.rewind(start))
+}
+
+fn resp(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    let path = PathArgument::optional(args, 2)?;
+    let Some(root) = access::read(shard, args, &args.key(1))? else {
+        reply.null();
+        return Ok(());
+    };
+    let mut budget = Budget::of(root);
+    let matches = path.get()?.select(root, &mut budget)?;
+    if path.is_legacy {
+        resp_value(reply, *matches.first().ok_or(ErrorReply::JSON_NO_PATH)?);
+        return Ok(());
+    }
+    budget.charge_reading(&matches)?;
+    reply.array(matches.len());
+    for value in matches {
+        resp_value(reply, value);
+    }
+    Ok(())
+}
+
+/// A container is an array that starts with its opening bracket.
+fn resp_value(reply: &mut Reply<'_>, value: Json<'_>) {
+    match value.content() {
+        Content::Null => reply.null(),
+        Content::Bool(value) => reply.simple(if value { "true" } else { "false" }),
+        Content::Number(number) => output::number(reply, number),
+        Content::String(string) => reply.bulk(&string.decode()),
+        Content::Array => {
+            reply.array(1 + value.len());
+            reply.simple("[");
+            value
+                .children()
+                .for_each(|(_, element)| resp_value(reply, element));
+        }
+        Content::Object => {
+            reply.array(1 + 2 * value.len());
+            reply.simple("{");
+            for (name, member) in value.children() {
+                reply.bulk(&name.decode());
+                resp_value(reply, member);
+            }
+        }
+    }
+}

@@ -1,0 +1,199 @@
+//! The writes to numbers, booleans and strings: JSON.NUMINCRBY, JSON.NUMMULTBY, JSON.NUMPOWBY, JSON.TOGGLE and JSON.STRAPPEND.
+
+use smallvec::SmallVec;
+
+use super::access::{
+    self, BY_PATH, BY_PATH_AND_VALUE, KEY, Outcome, PATH, PathArgument, READS_AND_UPDATES, UPDATES,
+    text,
+};
+use super::output;
+use crate::command::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group, Run};
+use crate::resp::request::Args;
+use crate::resp::{ErrorReply, Reply};
+use crate::shard::Shard;
+use crate::structures::json::{Arithmetic, Content, Number, Parsed};
+
+pub(super) const NUMINCRBY: Command = Command {
+    name: "JSON.NUMINCRBY",
+    arity: Arity::Exactly(4),
+    flags: Flags::WRITE.and(Flags::QUICK_IF_SMALL),
+    acl: Acl::JSON,
+    keys: READS_AND_UPDATES,
+    docs: Docs {
+        group: Group::Json,
+        since: "1.0.0",
+        complexity: BY_PATH,
+        summary: "Adds to the numbers at a path.",
+        arguments: &[KEY, PATH, Argument::double("number")],
+        ..Docs::PLAIN
+    },
+    run: Run::Shard(numincrby),
+    ..Command::PLAIN
+};
+
+pub(super) const NUMMULTBY: Command = Command {
+    name: "JSON.NUMMULTBY",
+    arity: Arity::Exactly(4),
+    flags: Flags::WRITE.and(Flags::QUICK_IF_SMALL),
+    acl: Acl::JSON,
+    keys: READS_AND_UPDATES,
+    docs: Docs {
+        group: Group::Json,
+        since: "1.0.0",
+        complexity: BY_PATH,
+        summary: "Multiplies the numbers at a path.",
+        arguments: &[KEY, PATH, Argument::double("number")],
+        ..Docs::PLAIN
+    },
+    run: Run::Shard(nummultby),
+    ..Command::PLAIN
+};
+
+pub(super) const NUMPOWBY: Command = Command {
+    name: "JSON.NUMPOWBY",
+    arity: Arity::Exactly(4),
+    flags: Flags::WRITE.and(Flags::QUICK_IF_SMALL),
+    acl: Acl::JSON,
+    keys: READS_AND_UPDATES,
+    docs: Docs {
+        group: Group::Json,
+        since: "1.0.0",
+        complexity: BY_PATH,
+        summary: "Raises the numbers at a path to a power.",
+        arguments: &[KEY, PATH, Argument::double("number")],
+        ..Docs::PLAIN
+    },
+    run: Run::Shard(numpowby),
+    ..Command::PLAIN
+};
+
+pub(super) const TOGGLE: Command = Command {
+    name: "JSON.TOGGLE",
+    arity: Arity::Exactly(3),
+    flags: Flags::WRITE.and(Flags::QUICK_IF_SMALL),
+    acl: Acl::JSON,
+    keys: READS_AND_UPDATES,
+    docs: Docs {
+        group: Group::Json,
+        since: "2.0.0",
+        complexity: BY_PATH,
+        summary: "Inverts the booleans at a path.",
+        arguments: &[KEY, PATH],
+        ..Docs::PLAIN
+    },
+    run: Run::Shard(toggle),
+    ..Command::PLAIN
+};
+
+pub(super) const STRAPPEND: Command = Command {
+    name: "JSON.STRAPPEND",
+    arity: Arity::AtLeast(3),
+    flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::QUICK_IF_SMALL),
+    acl: Acl::JSON,
+    keys: UPDATES,
+    docs: Docs {
+        group: Group::Json,
+        since: "1.0.0",
+        complexity: BY_PATH_AND_VALUE,
+        summary: "Appends to the strings at a path.",
+        arguments: &[KEY, PATH.optional(), Argument::string("json-string")],
+        ..Docs::PLAIN
+    },
+    run: Run::Shard(strappend),
+    ..Command::PLAIN
+};
+
+fn numincrby(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    calculate(shard, args, reply, Arithmetic::Add, "json.numincrby")
+}
+
+fn nummultby(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    calculate(shard, args, reply, Arithmetic::Multiply, "json.nummultby")
+}
+
+fn numpowby(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    calculate(shard, args, reply, Arithmetic::Power, "json.numpowby")
+}
+
+/// RESP2 replies with JSON text. RESP3 replies with an array of numbers, also for a legacy path.
+fn calculate(
+    shard: &mut Shard,
+    args: &Args<'_>,
+    reply: &mut Reply<'_>,
+    operation: Arithmetic,
+    event: &'static str,
+) -> Outcome {
+    let path = PathArgument::at(args, 2)?;
+    let operand = Parsed::new(text(args, 3)?).map_err(ErrorReply::json_operand);
+    let operand = operand.and_then(|operand| match operand.value().content() {
+        Content::Number(number) => Ok(number),
+        _ => Err(ErrorReply::JSON_BAD_OPERAND),
+    });
+    let outcomes = access::update(shard, args, event, |editor| match operand {
+        Ok(operand) => Ok(editor.calculate(path.get()?, operation, operand)?),
+        Err(error) => editor
+            .unless_any(path.get()?, |value| value.is_number())?
+            .ok_or(error),
+    })?;
+    if reply.is_resp3() {
+        output::each(reply, &outcomes, |reply, number| {
+            output::number(reply, *number)
+        });
+    } else if path.is_legacy {
+        let number = outcomes.last().ok_or(ErrorReply::JSON_NO_NUMBER)?;
+        number.with_text(|text| reply.bulk(text));
+    } else {
+        reply.bulk(&array_text(&outcomes.results));
+    }
+    Ok(())
+}
+
+fn array_text(numbers: &[Option<Number>]) -> SmallVec<[u8; 32]> {
+    let mut text = SmallVec::from_slice(b"[");
+    for (index, number) in numbers.iter().enumerate() {
+        if index > 0 {
+            text.push(b',');
+        }
+        match number {
+            Some(number) => number.with_text(|number| text.extend_from_slice(number)),
+            None => text.extend_from_slice(b"null"),
+        }
+    }
+    text.push(b']');
+    text
+}
+
+fn toggle(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    let path = PathArgument::at(args, 2)?;
+    let outcomes = access::update(shard, args, "json.toggle", |editor| {
+        Ok(editor.toggle(path.get()?)?)
+    })?;
+    if path.is_legacy {
+        let value = outcomes.last().ok_or(ErrorReply::JSON_NO_BOOL)?;
+        reply.bulk(if *value { b"true" } else { b"false" });
+    } else {
+        output::each(reply, &outcomes, |reply, value| {
+            reply.integer((*value).into())
+        });
+    }
+    Ok(())
+}
+
+fn strappend(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    let (path, source) = match args.len() {
+        3 => (PathArgument::new("."), text(args, 2)?),
+        _ => (PathArgument::at(args, 2)?, text(args, 3)?),
+    };
+    let suffix = Parsed::new(source).map_err(ErrorReply::json_operand);
+    let outcomes = access::update(shard, args, "json.strappend", |editor| {
+        let error = match suffix.as_ref().map(|suffix| suffix.value().content()) {
+            Ok(Content::String(suffix)) => return Ok(editor.append_string(path.get()?, suffix)?),
+            Ok(_) => ErrorReply::JSON_EXPECTED_STRING,
+            Err(error) => error.clone(),
+        };
+        editor
+            .unless_any(path.get()?, |value| value.is_string())?
+            .ok_or(error)
+    })?;
+    output::lengths(reply, &outcomes, path.is_legacy, ErrorReply::JSON_NO_STRING)
+}
