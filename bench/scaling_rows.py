@@ -18,6 +18,7 @@ import support
 Command = tuple[str | int, ...]
 
 VALUE = "0123456789abcdef"
+DOCUMENT = '{"name":"Ada","visits":1,"tags":["a","b"]}'
 KEYS_PER_TAG = 20
 KEYS_PER_COLLECTION = 100  # one list, one hash and one sorted set for this many string keys
 MEMBERS = 50  # of each hash and sorted set
@@ -118,6 +119,15 @@ def zadd(draw: Draw) -> list[Command]:
     return [("ZADD", draw.collection("zset"), draw.random.randrange(1_000_000), draw.member())]
 
 
+def json_set(draw: Draw) -> list[Command]:
+    return [("JSON.SET", f"{draw.key()}:json", "$", DOCUMENT)]
+
+
+def json_update(draw: Draw) -> list[Command]:
+    key = f"{draw.key()}:json"
+    return [("JSON.SET", key, "$", DOCUMENT), ("JSON.NUMMULTBY", key, "$.visits", 1), ("JSON.GET", key, "$")]
+
+
 def mixed(draw: Draw) -> list[Command]:
     """Four GETs, two SETs, an MGET of three keys, an HSET, a ZADD and an EVAL, in random order."""
     commands = [command for make in (get, get, get, get, set_one, set_one, zadd) for command in make(draw)]
@@ -136,6 +146,8 @@ ROWS = {
     "exec2": Row("EXEC, two keys", exec_two_keys),
     "list": Row("RPUSH + LPOP", push_pop, requests=2),
     "zadd": Row("ZADD", zadd),
+    "json-set": Row("JSON.SET", json_set),
+    "json-mix": Row("JSON.SET + NUMMULTBY + GET", json_update, requests=3),
     "mixed": Row("mixed", mixed, requests=10),
 }
 SCRIPT_ROW = Row(f"EVAL, {SCRIPT_US} us", lambda draw: [("EVAL", BUSY_SCRIPT, 1, draw.key(), draw.script_loops)])
