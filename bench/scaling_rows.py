@@ -128,6 +128,15 @@ def json_update(draw: Draw) -> list[Command]:
     return [("JSON.SET", key, "$", DOCUMENT), ("JSON.NUMMULTBY", key, "$.visits", 1), ("JSON.GET", key, "$")]
 
 
+def bloom_add(draw: Draw) -> list[Command]:
+    return [("BF.ADD", f"{draw.key()}:bloom", draw.member())]
+
+
+def bloom_exists(draw: Draw) -> list[Command]:
+    """The lookups find the filters of the BF.ADD row if that has run before."""
+    return [("BF.EXISTS", f"{draw.key()}:bloom", draw.member())]
+
+
 def mixed(draw: Draw) -> list[Command]:
     """Four GETs, two SETs, an MGET of three keys, an HSET, a ZADD and an EVAL, in random order."""
     commands = [command for make in (get, get, get, get, set_one, set_one, zadd) for command in make(draw)]
@@ -148,6 +157,8 @@ ROWS = {
     "zadd": Row("ZADD", zadd),
     "json-set": Row("JSON.SET", json_set),
     "json-mix": Row("JSON.SET + NUMMULTBY + GET", json_update, requests=3),
+    "bf-add": Row("BF.ADD", bloom_add),
+    "bf-exists": Row("BF.EXISTS", bloom_exists),
     "mixed": Row("mixed", mixed, requests=10),
 }
 SCRIPT_ROW = Row(f"EVAL, {SCRIPT_US} us", lambda draw: [("EVAL", BUSY_SCRIPT, 1, draw.key(), draw.script_loops)])
