@@ -1,12 +1,11 @@
 //! Blocked keys: the clients that wait for data in a key, in the order of blocking, and which of these keys have changed.
 //!
-//! A blocked client is one `Waiter`, registered with every key that it waits for, on any number of shards. Its token decides
-//! who serves it: whatever has an outcome for the client (a shard with data, the time-out, CLIENT UNBLOCK, the end of its
-//! connection) wins or loses by one compare-and-swap, before anything is popped. The winner removes the waiter from the keys;
-//! until that has happened everywhere, a waiter that is over is skipped.
+//! A blocked client is one `Waiter`, registered with every key that it waits for, on any number of shards. Whatever has an outcome
+//! for the client (a shard with data, the timeout, CLIENT UNBLOCK, a disconnect) first claims it with one compare-and-swap, before
+//! anything is popped. The winner removes the waiter from its keys; until then, a claimed waiter is skipped.
 //!
-//! Nothing here sends replies. A changed key is noted as ready; after the unit that changed it (a command, EXEC, a script) the
-//! engine runs the requests of its waiters again (`engine/clients/blocked.rs`).
+//! Nothing here sends replies. A changed key is marked as ready. After the command, transaction or script that changed it, the
+//! engine retries the requests of its waiters (`engine/clients/blocked.rs`).
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -17,7 +16,7 @@ use smallvec::SmallVec;
 
 use crate::resp::request::{Caller, OwnedArgs};
 
-/// In shorter queues, waiters that are over are not cleaned up.
+/// Shorter queues are not purged of claimed waiters.
 const COMPACT_MIN: usize = 32;
 
 /// Keys become ready, and are served, in one order over all shards. Counted only while clients are blocked.
@@ -26,9 +25,9 @@ static READY_ORDER: AtomicU64 = AtomicU64::new(0);
 /// What a blocked client waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Awaits {
-    /// BLPOP and its kin.
+    /// BLPOP, BRPOP, BLMPOP, BLMOVE and BRPOPLPUSH.
     List,
-    /// BZPOPMIN and its kin.
+    /// BZPOPMIN, BZPOPMAX and BZMPOP.
     Zset,
     /// XREAD and XREADGROUP.
     Stream,
@@ -58,16 +57,16 @@ pub struct Wait {
     pub awaits: Awaits,
     /// Indexes of the arguments that are the keys it waits for.
     pub keys: SmallVec<[u32; 4]>,
-    /// Index of the argument that is the target key of BLMOVE. The target's shard must be at hand too when the client is
+    /// Index of the argument that is the target key of BLMOVE. The target's shard must be held too when the client is
     /// served.
     pub target: Option<u32>,
-    /// The time-out, in milliseconds on the steady clock; `None` to wait for ever.
+    /// The timeout, in milliseconds on the monotonic clock; `None` to wait forever.
     pub until: Option<i64>,
     /// Also wake the client when a key is deleted, or replaced by another type: for XREADGROUP, whose group no longer exists
     /// then.
     pub when_gone: bool,
-    /// When to run the request again although no key has changed, in Unix milliseconds: for XREADGROUP with CLAIM, which takes
-    /// over entries once they have been pending for long.
+    /// When to retry the request even if no key has changed, in Unix milliseconds: for XREADGROUP with CLAIM, which claims entries
+    /// once they have been idle long enough.
     pub again_at: Option<i64>,
     /// The request that is run when a key is ready, if it differs from the original: XREAD with the IDs that `$` stands for.
     /// The keys have the same argument indexes.
@@ -79,7 +78,7 @@ pub struct Wait {
 pub struct Waiter {
     over: AtomicBool,
     /// For each key, if there are several: whether it holds a value of another type than the client waits for. The key's own
-    /// shard sets this, since the shard that serves the client may not have that key at hand.
+    /// shard sets this, since the shard that serves the client may not have that key held.
     mistyped: Box<[AtomicBool]>,
     /// The core that serves its connection.
     pub home: u16,
@@ -186,9 +185,9 @@ pub struct Ready {
 #[derive(Debug, Default)]
 struct Queue {
     waiters: VecDeque<Arc<Waiter>>,
-    /// Number of waiters that are not over, as far as the shard knows.
+    /// The number of unclaimed waiters, as far as this shard knows.
     live: usize,
-    /// Number of these that have to hear of a deletion.
+    /// How many of them must wake when the key is deleted (XREADGROUP).
     when_gone: usize,
     /// The key is among the ready ones.
     ready: bool,
@@ -217,7 +216,7 @@ pub struct Blocked {
     ready: VecDeque<Ready>,
     /// Keys that become ready without a change, by the time of that.
     timed: BTreeSet<(i64, u32, Box<[u8]>)>,
-    /// Number of keys with a waiter that has to hear of a deletion.
+    /// The number of keys with a waiter that must wake on deletion.
     when_gone: usize,
 }
 
@@ -234,12 +233,12 @@ impl Blocked {
         self.by_key.len()
     }
 
-    /// Number of keys with a waiter that has to hear of a deletion.
+    /// The number of keys with a waiter that must wake on deletion.
     pub fn when_gone(&self) -> usize {
         self.when_gone
     }
 
-    /// Whether keys have changed whose waiters have not been served: every unit checks this at its end.
+    /// Whether changed keys have unserved waiters. Checked after every command, transaction and script.
     #[inline]
     pub fn has_ready(&self) -> bool {
         !self.ready.is_empty()
@@ -266,9 +265,9 @@ impl Blocked {
         }
     }
 
-    /// Removes a waiter that is over from a key. Its winner calls this once for each of its keys.
+    /// Removes a claimed waiter from a key. Whoever claimed it calls this once for each of its keys.
     pub fn remove(&mut self, db: u32, key: &[u8], waiter: &Waiter) {
-        assert!(waiter.is_over(), "somebody has won before a waiter leaves");
+        assert!(waiter.is_over(), "a waiter is claimed before its removal");
         let Some(queue) = self.by_key.get_mut(&Name(db, key)) else {
             return;
         };
@@ -352,7 +351,7 @@ impl Blocked {
         }
     }
 
-    /// Forgets the ready keys, because the changes that have made them ready are undone.
+    /// Clears the ready keys, after a rollback of the changes that made them ready.
     pub fn forget_ready(&mut self) {
         while self.take_ready().is_some() {}
     }
@@ -371,7 +370,7 @@ impl Blocked {
         Some(ready)
     }
 
-    /// Returns a key that could not be served with the shards at hand: it stays ready, before all others.
+    /// Returns a key that could not be served with the held shards to the front of the ready queue.
     pub fn put_back(&mut self, ready: Ready) {
         let Some(queue) = self.by_key.get_mut(&Name(ready.db, &ready.key)) else {
             return; // all waiters have gone since
@@ -383,13 +382,12 @@ impl Blocked {
         self.ready.push_front(ready);
     }
 
-    /// The shards that the ready keys need beside this one.
+    /// The other shards that are needed to serve the ready keys.
     pub fn needs(&self) -> impl Iterator<Item = u16> {
         self.ready.iter().filter_map(|ready| ready.needs)
     }
 
-    /// Begins to serve a key: removes some of the waiters that are over, and tells the others if the key now holds another type
-    /// than they wait for, or no longer does.
+    /// Begins to serve a key: drops the claimed waiters at the front, and tells the others whether the key has the wrong type.
     pub fn begin(&mut self, ready: &Ready, holds: Holds) {
         let Some(queue) = self.by_key.get_mut(&Name(ready.db, &ready.key)) else {
             return;
@@ -408,7 +406,7 @@ impl Blocked {
         }
     }
 
-    /// The first waiter of a key that is not over, from index `place` on in its queue, with its index.
+    /// The first unclaimed waiter of a key from queue position `index` on, with its position.
     pub fn waiter(&self, ready: &Ready, mut place: usize) -> Option<(usize, Arc<Waiter>)> {
         let queue = self.by_key.get(&Name(ready.db, &ready.key))?;
         while let Some(waiter) = queue.waiters.get(place) {
@@ -420,7 +418,7 @@ impl Blocked {
         None
     }
 
-    /// Whether the key has a waiter that has to hear of its deletion.
+    /// Whether the key has a waiter that must wake on deletion.
     pub fn wants_gone(&self, ready: &Ready) -> bool {
         self.by_key
             .get(&Name(ready.db, &ready.key))

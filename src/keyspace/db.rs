@@ -1,7 +1,7 @@
 //! One shard's databases: each has a table for every slot of the shard that is in use.
 //!
-//! Slot `s` is on shard `s % shards`, as table `s / shards`. With a table for each slot it is simple to count, list, move and
-//! flush a slot; a bitmap of used slots lets walks skip the empty ones.
+//! Slot `s` is on shard `s % shards`, as table `s / shards`. With a table for each slot it is simple to count, list, move and flush
+//! a slot; a bitmap of used slots lets scans skip the empty ones.
 
 use std::cell::Cell;
 
@@ -57,7 +57,7 @@ pub struct Db {
     pub(super) counts: Counts,
 }
 
-/// What a database knows about its tables without reading them.
+/// A database's counters and indexes over its tables.
 #[derive(Default)]
 pub(super) struct Counts {
     /// Keys with an expiry, per slot.
@@ -73,7 +73,7 @@ pub(super) struct Counts {
     pub(super) key_deadlines: DeadlineIndex,
     /// Deadlines of hash fields and of stream idempotency records.
     pub(super) field_deadlines: DeadlineIndex,
-    /// Parts of streams, present or past, that not every format of snapshots holds.
+    /// Stream features that some RDB versions lack. A flag may outlive the stream that set it.
     pub(super) streams: Extras,
     pub(super) sizes: Sizes,
     pub(super) changes: Changes,
@@ -83,7 +83,7 @@ pub(super) struct Counts {
 pub(super) type TableDeadlines = (i64, i64);
 
 impl Counts {
-    /// Notes what a value from elsewhere contains that has to be found again.
+    /// Indexes the field deadlines and stream features of a value that was loaded, restored or moved here.
     fn take_note(&mut self, key: KeyPosition, entry: &KeyEntry) {
         if let Some(value) = entry.boxed() {
             self.streams = self.streams.and(value.extras());
@@ -112,7 +112,7 @@ impl Counts {
         }
     }
 
-    /// Notes that `table` was removed.
+    /// Updates the counters after `table` was removed.
     pub(super) fn take_slot(&mut self, place: usize, table: &Table<KeyEntry>) -> TableDeadlines {
         self.keys -= table.len();
         let volatile = self.volatile.get_mut(place).map_or(0, std::mem::take);
@@ -127,7 +127,7 @@ impl Counts {
         )
     }
 
-    /// Notes that `table` was inserted at an empty place, out of `slots`.
+    /// Updates the counters after `table` was inserted at an unused index, out of `slots`.
     pub(super) fn put_slot(
         &mut self,
         place: usize,
@@ -150,7 +150,7 @@ impl Counts {
         self.used[place / 64] |= 1 << (place % 64);
     }
 
-    /// The places of the tables that are not empty, ascending.
+    /// The indexes of the non-empty tables, ascending.
     fn used_places(&self) -> impl Iterator<Item = usize> {
         let words = self.used.iter().enumerate();
         words.flat_map(|(word, &bits)| {
@@ -160,7 +160,7 @@ impl Counts {
         })
     }
 
-    /// The place of the used table with index `rank` among the used ones.
+    /// The index of the `rank`th non-empty table.
     fn used_place(&self, mut rank: u64) -> Option<usize> {
         let mut words = self.used.iter().enumerate();
         let (word, mut bits) = words.find_map(|(word, &bits)| {
@@ -183,7 +183,7 @@ fn deadlines(table: &Table<KeyEntry>) -> impl Iterator<Item = i128> {
     table.iter().filter_map(Entry::expire_at).map(i128::from)
 }
 
-/// A key that was found, with its place: it can be read, changed, replaced and removed without another search.
+/// A key that was found. It can be read, changed, replaced and removed without another lookup.
 pub struct FoundKey<'a> {
     found: Found<'a, KeyEntry>,
     counts: &'a mut Counts,
@@ -361,7 +361,7 @@ impl Db {
     }
 }
 
-/// A missing key, with the place where it would be.
+/// A missing key, with the table that it belongs in.
 pub struct VacantKey<'a> {
     table: &'a mut Table<KeyEntry>,
     counts: &'a mut Counts,
@@ -372,7 +372,7 @@ pub struct VacantKey<'a> {
 }
 
 impl<'a> VacantKey<'a> {
-    /// Adds `entry` with a value from elsewhere, which may be a hash with fields that expire.
+    /// Adds a loaded, restored or moved entry, whose value may contain deadlines.
     pub fn take_in(self, entry: KeyEntry) -> &'a mut KeyEntry {
         self.counts.take_note(self.position(), &entry);
         self.insert(entry)
@@ -408,7 +408,7 @@ impl<'a> VacantKey<'a> {
     }
 }
 
-/// The parts of a stream that not every format of snapshots holds. Other values have none.
+/// The features of a stream that some RDB versions lack. Other values have none.
 fn stream_extras(entry: &KeyEntry) -> Extras {
     entry.boxed().map(Value::extras).unwrap_or_default()
 }
@@ -428,8 +428,8 @@ pub struct Keyspace {
     shards: usize,
     /// `floor(2^32 / shards) + 1`: turns the division by `shards` on every request into a multiplication.
     reciprocal: u64,
-    /// The stamp for new entries: the number of the last walk over this keyspace, modulo the number of stamps. An entry with
-    /// another stamp existed when that walk began, and has not been dealt with.
+    /// The stamp for new entries: the number of the last snapshot scan, modulo the number of stamps. An entry with another stamp
+    /// existed when that scan began, and has not been written.
     stamp: u8,
     /// Bit per table: it is hidden (`hidden.rs`). Nearly always empty.
     pub(super) hidden: Vec<u64>,
@@ -457,8 +457,8 @@ impl Keyspace {
         self.dbs.len()
     }
 
-    /// Checks whether there is still something in the values that older servers do not know, until it is found or some
-    /// `budget` keys have been visited: it stays noted when it goes.
+    /// Clears the flags for features of newer RDB versions that no value uses any more, visiting about `budget` keys. Deleting a
+    /// value does not clear them.
     pub fn forget_newer(&mut self, budget: usize) {
         self.forget_stream_extras(budget);
         self.forget_field_times(budget);
@@ -480,13 +480,13 @@ impl Keyspace {
         }
     }
 
-    /// Parts that streams may have and that not every format of snapshots holds.
+    /// Features that streams may use and that some RDB versions lack.
     pub fn stream_extras(&self) -> Extras {
         let databases = self.dbs.iter().map(|db| db.counts.streams);
         databases.fold(Extras::default(), Extras::and)
     }
 
-    /// Notes that a stream of this database contains `extras` now.
+    /// Records that a stream of this database now uses `extras`.
     pub fn expect_stream_extras(&mut self, db: usize, extras: Extras) {
         let known = &mut self.dbs[db].counts.streams;
         *known = known.and(extras);
@@ -513,12 +513,12 @@ impl Keyspace {
         (SLOTS - self.index).div_ceil(self.shards)
     }
 
-    /// The slot of table `place`.
+    /// The slot of a table.
     pub fn slot_at(&self, place: usize) -> Slot {
         (place * self.shards + self.index) as Slot
     }
 
-    /// The table of a slot that this shard owns.
+    /// The index of the table for a slot that this shard owns.
     #[inline]
     pub fn place(&self, slot: Slot) -> usize {
         let place = ((u64::from(slot) * self.reciprocal) >> 32) as usize;
@@ -536,7 +536,7 @@ impl Keyspace {
         self.dbs[db].tables.get(self.place(slot))
     }
 
-    /// Prepares the look-up of a key of this shard: prefetches its table's header. For the rest see [`Keyspace::prefetch`].
+    /// Prepares the lookup of a key of this shard: prefetches its table's header. For the rest see [`Keyspace::prefetch`].
     #[inline]
     pub fn hint(&self, db: u32, slot: Slot, hash: u64) -> Hint {
         if let Some(table) = self.table(db as usize, slot) {
@@ -589,7 +589,7 @@ impl Keyspace {
         self.vacant(db, key).take_in(entry)
     }
 
-    /// The entry of a key, or the place to add it, for commands that create missing keys: one search for both.
+    /// The entry of a key, or a handle to insert it, for commands that create missing keys. One lookup serves both.
     #[inline]
     pub fn entry(&mut self, db: usize, key: &Key<'_>) -> KeyPlace<'_> {
         let VacantKey {
@@ -620,8 +620,7 @@ impl Keyspace {
         }
     }
 
-    /// The place to add a key, with its table, which is created if the database has none yet. The caller makes sure that the
-    /// key does not exist.
+    /// A handle to insert a key. Its table is created if needed. The caller ensures that the key does not exist.
     #[inline]
     fn vacant(&mut self, db: usize, key: &Key<'_>) -> VacantKey<'_> {
         let (place, slots, stamp) = (self.place(key.slot), self.slots(), self.stamp);
@@ -638,7 +637,7 @@ impl Keyspace {
         }
     }
 
-    /// The entry of a key with its place, so that it can be changed and removed without another search.
+    /// The entry of a key, as a handle that can change or remove it without another lookup.
     #[inline]
     pub fn found(&mut self, db: usize, key: &Key<'_>) -> Option<FoundKey<'_>> {
         let (place, slots, stamp) = (self.place(key.slot), self.slots(), self.stamp);
@@ -671,7 +670,7 @@ impl Keyspace {
         }
     }
 
-    /// The first place at or after `from` whose table is not empty.
+    /// The first non-empty table at or after `from`.
     pub fn next_used(&self, db: usize, from: usize) -> Option<usize> {
         let used = &self.dbs[db].counts.used;
         let mut word = from / 64;
@@ -685,13 +684,13 @@ impl Keyspace {
         }
     }
 
-    /// The first place at or after `from` that holds a key with an expiry, and is not hidden.
+    /// The first table at or after `from` that has a key with a TTL and is not hidden.
     pub fn next_volatile(&self, db: usize, from: usize) -> Option<usize> {
         let mut volatile = self.dbs[db].counts.volatile.indexed_from(from);
         volatile.find_map(|(place, keys)| (*keys > 0 && !self.is_hidden(place)).then_some(place))
     }
 
-    /// Visits one bucket of the table at `place`; returns the next cursor, which is zero at the end.
+    /// Visits one bucket of a table; returns the next cursor, which is zero at the end.
     pub fn scan(&self, db: usize, place: usize, cursor: u64, visit: impl FnMut(&KeyEntry)) -> u64 {
         match self.dbs[db].tables.get(place) {
             Some(table) => table.scan(cursor, visit),
@@ -713,17 +712,17 @@ impl Keyspace {
         }
     }
 
-    /// The present stamp, see the field.
+    /// The current stamp, see the field.
     pub fn stamp(&self) -> u8 {
         self.stamp
     }
 
-    /// Begins a walk: existing entries have another stamp than this one, and new ones get it.
+    /// Begins a snapshot scan: new entries get this stamp, which no existing entry has.
     pub fn set_stamp(&mut self, stamp: u8) {
         self.stamp = stamp;
     }
 
-    /// Gives all existing entries the present stamp. This takes time in proportion to the number of keys.
+    /// Gives all existing entries the current stamp. This takes time in proportion to the number of keys.
     pub fn stamp_all(&mut self) {
         let stamp = self.stamp;
         for (_, table) in self.dbs.iter_mut().flat_map(|db| db.tables.indexed_mut()) {
@@ -815,9 +814,8 @@ impl Keyspace {
 const TABLES_PER_ELEMENT: usize = 16;
 
 impl Db {
-    /// Frees entries with up to `budget` elements in all; true if nothing is left. A value with more than `at_once_max`
-    /// elements is passed to `keep` instead, whose owner frees it in steps: a database with a single set of five million
-    /// members takes as long as that set.
+    /// Frees entries with up to `budget` elements in total; true if nothing is left. A value with more than `at_once_max` elements
+    /// is passed to `keep` instead, to be freed incrementally, because a database may consist of one huge set.
     pub fn drain_some(
         &mut self,
         budget: usize,

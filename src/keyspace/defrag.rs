@@ -1,6 +1,6 @@
 //! One pass of active defragmentation over all keys of a shard.
 //!
-//! The pass keeps only cursors and key names between steps, so anything may happen to the keyspace meanwhile. It changes no
+//! The pass keeps only cursors and key names between batches, so anything may happen to the keyspace meanwhile. It changes no
 //! content, so it needs no notice to snapshots, undo logs, watches or replicas. Memory that they or a reply refer to stays where
 //! it is: values during their walk, and shared strings.
 

@@ -88,8 +88,8 @@ impl Keyspace {
         }
     }
 
-    /// Visits up to `count` keys that may be evicted, which are neighbours in the table at `place`, and returns their number.
-    /// If few keys have an expiry, there may be none: the next sample continues the search.
+    /// Visits up to `count` adjacent evictable keys of a table, and returns their number. If few keys have a TTL, there may be
+    /// none, and the next sample continues the search.
     pub fn sample(
         &self,
         db: usize,
@@ -104,7 +104,7 @@ impl Keyspace {
         };
         let volatile = self.weight(db, place, Among::Volatile) as usize;
         if among == Among::All || volatile == table.len() {
-            // A bucket is always read from its first place: skipping some keys gives those after them a chance.
+            // A bucket is always read from its first cell, so skipping some keys gives the later ones a chance.
             let others = table.len().saturating_sub(count);
             let mut skip = random.below(others.min(BUCKET_KEYS - 1) as u64 + 1) as usize;
             let skipped = skip;
@@ -135,7 +135,7 @@ impl Keyspace {
 /// Cumulative sums of keys over groups of slots, by which a draw finds its slot.
 #[derive(Debug, Default)]
 pub struct Weights {
-    /// Database, place of the first slot, and the sum up to the end of this group.
+    /// The database, the index of the first table, and the cumulative sum at the end of this group.
     groups: Vec<(u32, u32, u64)>,
     of: Option<Among>,
     population: usize,
@@ -145,8 +145,7 @@ pub struct Weights {
 }
 
 impl Weights {
-    /// Draws a database and a place in it, with a probability in proportion to the keys that may be evicted. `None` if there
-    /// are none.
+    /// Draws a database and a table in it, with a probability proportional to its evictable keys. `None` if there are none.
     pub fn draw(
         &mut self,
         keyspace: &Keyspace,

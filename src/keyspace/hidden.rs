@@ -24,7 +24,7 @@ impl Keyspace {
         }
     }
 
-    /// Whether the table at `place` is hidden.
+    /// Whether a table is hidden.
     #[inline]
     pub fn is_hidden(&self, place: usize) -> bool {
         has_bit(&self.hidden, place)
@@ -55,7 +55,7 @@ impl Keyspace {
         self.dbs[db].keys() - hidden.sum::<usize>()
     }
 
-    /// The first place at or after `from` whose table has keys and is not hidden.
+    /// The first non-empty table at or after `from` that is not hidden.
     pub fn next_visible(&self, db: usize, from: usize) -> Option<usize> {
         let next = |place: &usize| self.next_used(db, place + 1);
         std::iter::successors(self.next_used(db, from), next).find(|place| !self.is_hidden(*place))

@@ -110,7 +110,7 @@ impl Sizes {
         self.reported.set(reported);
     }
 
-    /// Moves a key to the bucket of its present value.
+    /// Moves a key to the bucket of its current value.
     #[inline]
     pub(super) fn reclassify(&self, counted_as: SizeClass, entry: &KeyEntry) {
         let class = SizeClass::of(entry);

@@ -64,7 +64,7 @@ impl Keyspace {
 
     /// The same keys, divided among `shards` shards.
     ///
-    /// `from` has one part for each present shard, in order.
+    /// `from` has one part for each current shard, in order.
     pub fn redistribute(mut from: Vec<Keyspace>, shards: usize) -> Vec<Keyspace> {
         let before = from.len();
         if before == shards {
@@ -142,7 +142,7 @@ mod tests {
             assert_eq!(content(&shares), before, "{shards} shards");
             assert_eq!(sizes(&shares), sizes_before);
         }
-        // The keys are found in their new places, and can be changed.
+        // The keys are found on their new shards, and can be changed.
         shares = Keyspace::redistribute(shares, 3);
         for (db, name, expire_at) in &before {
             let key = Key::new(name);

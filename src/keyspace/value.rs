@@ -21,7 +21,7 @@ use crate::structures::thin::{Packed, ThinBytes};
 /// Elements sampled to estimate the size of a value.
 const SIZE_SAMPLES: usize = 16;
 
-const _: () = assert!(size_of::<Value>() == 10, "it lies in its key's entry");
+const _: () = assert!(size_of::<Value>() == 10, "it is stored in its key's entry");
 
 /// The modules that have a value type in this build.
 pub fn built_in_modules() -> Vec<Module> {
@@ -136,7 +136,7 @@ impl Value {
         with_type!(self, T, it => T::is_costly_to_walk(it, elements_max))
     }
 
-    /// Converts the value to something that can be freed in steps.
+    /// Converts the value to a lazy-free job.
     pub fn into_remains(self) -> Remains {
         Remains::Value(self)
     }
@@ -178,13 +178,13 @@ impl std::fmt::Debug for Value {
     }
 }
 
-/// Bytes of a string that are freed at once. The kernel takes some 0.1 ms for each megabyte.
+/// Longer strings are freed lazily. The kernel takes about 0.1 ms per megabyte.
 pub const TEXT_AT_ONCE_MAX: usize = 2 * 1024 * 1024;
 
 /// Bytes of a string that count as one element of a budget.
 const TEXT_BYTES_PER_ELEMENT: usize = 4096;
 
-/// The rest of a big value that is no longer in use and is freed in steps.
+/// A lazy-free job: what is left of a large value that is freed incrementally.
 pub enum Remains {
     /// A string, from its end.
     Text(Vec<u8>),
@@ -195,8 +195,7 @@ pub enum Remains {
 }
 
 impl Remains {
-    /// Takes what has to be freed in steps from an entry that is about to be dropped: a value with more than `elements_max`
-    /// elements, or a long string.
+    /// Takes the value of an entry that is about to be dropped, if it has more than `elements_max` elements or is a long string.
     #[inline]
     pub fn of(entry: &mut KeyEntry, elements_max: usize) -> Option<Remains> {
         match entry.lies_apart() {
@@ -236,12 +235,12 @@ impl Remains {
     }
 }
 
-/// A structure that a `Value` can hold: lets a handler ask for the type it works on.
+/// Converts between `Value` and one of its types.
 pub trait Kind: Sized {
-    /// The structure in the value, if it is of this kind.
+    /// The structure in the value, if it has this type.
     fn of(value: &Value) -> Option<&Self>;
-    /// The same, to change.
+    /// The same, mutably.
     fn of_mut(value: &mut Value) -> Option<&mut Self>;
-    /// The value around it.
+    /// Wraps the structure in a value.
     fn into_value(self) -> Value;
 }

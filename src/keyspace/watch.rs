@@ -9,12 +9,12 @@ use hashbrown::HashMap;
 #[derive(Debug, Default)]
 pub struct WatchToken {
     broken: AtomicBool,
-    /// It is the watch of a copy, which every change makes old, even those that WATCH does not see.
+    /// Every change breaks it, even those that WATCH ignores.
     of_copy: bool,
 }
 
 impl WatchToken {
-    /// A watch that MIGRATE keeps on a key while its value travels.
+    /// A watch for MIGRATE and slot migration, on a key whose value is being transferred.
     pub fn of_copy() -> Self {
         WatchToken {
             of_copy: true,
@@ -43,7 +43,7 @@ struct Watch {
     was_due: bool,
 }
 
-/// A change of a watch that is made when the running script has ended.
+/// A change to a watch that is deferred until the running script ends.
 #[derive(Debug)]
 enum Change {
     /// It is broken.
@@ -56,7 +56,7 @@ enum Change {
 #[derive(Debug, Default)]
 pub struct Watched {
     by_key: HashMap<(u32, Box<[u8]>), Vec<Watch>>,
-    /// Changes of watches by the running script, if it may be undone.
+    /// The deferred changes, while a script runs that may be rolled back.
     held_back: Option<Vec<Change>>,
 }
 
@@ -111,8 +111,7 @@ impl Watched {
         self.touch_those(db, key, |_| true);
     }
 
-    /// The same for a change that WATCH does not see: what a group of a stream has read or acknowledged. Only watches of copies
-    /// break.
+    /// The same for a change that WATCH ignores: deliveries and acknowledgments in a consumer group. Only strict watches break.
     pub fn touch_copies(&mut self, db: usize, key: &[u8]) {
         self.touch_those(db, key, |token| token.of_copy);
     }
@@ -153,12 +152,12 @@ impl Watched {
         }
     }
 
-    /// Called before a script that may be undone: changes of watches are held back until `let_out`.
+    /// Defers changes to watches until `let_out`, during a script that may be rolled back.
     pub fn hold_back(&mut self) {
         self.held_back = Some(Vec::new());
     }
 
-    /// Makes the changes that were held back if the script `stays`, and drops them otherwise.
+    /// Applies the deferred changes if the script `stays`, and discards them otherwise.
     pub fn let_out(&mut self, stays: bool) {
         let held_back = self.held_back.take().unwrap_or_default();
         for change in held_back.into_iter().filter(|_| stays) {

@@ -1,4 +1,4 @@
-//! How handlers reach keys; this takes care of expiry, access clocks and hit counts.
+//! Key lookup for handlers, with expiry, access clocks and hit counts.
 
 use std::collections::HashSet;
 use std::ops::Range;
@@ -33,7 +33,7 @@ enum Write {
     Increment,
 }
 
-/// What a command does to a key's expiry, after it has seen the present one.
+/// What a command does to a key's expiry, after it has seen the current one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ExpiryChange {
     /// Nothing.
@@ -44,7 +44,7 @@ pub enum ExpiryChange {
     Delete,
 }
 
-/// A key whose last use lies in the future by up to this many seconds was used recently, before the system's clock was set
+/// A key whose last use lies in the future by up to this many seconds was used recently, before the system clock was set
 /// back. Both access clocks wrap around (after 194 and 45 days), so a key that has really been idle for that long counts as
 /// used, too.
 pub(super) const CLOCK_BACK_S: u32 = 24 * 3600;
@@ -64,7 +64,7 @@ fn lfu_minutes(now: i64) -> u32 {
 #[inline]
 pub(super) fn idle_seconds(clock: u32, now: i64) -> u32 {
     let idle = lru_seconds(now).wrapping_sub(clock) & 0x00ff_ffff;
-    // Used in the future: the system's clock has been set back since.
+    // Used in the future: the system clock has been set back since.
     if idle > 0x00ff_ffff - CLOCK_BACK_S {
         0
     } else {
@@ -101,7 +101,7 @@ fn fresh_clock(config: &Config, now: i64) -> u32 {
     }
 }
 
-/// What a snapshot notes about a key's use under the present policy.
+/// The idle time or LFU counter that a snapshot stores for a key, depending on the eviction policy.
 pub fn usage(entry: &KeyEntry, config: &Config, now: i64) -> Usage {
     let policy = config.maxmemory_policy;
     if policy.is_lfu() {
@@ -201,8 +201,7 @@ impl Shard {
         fresh_clock(&self.config, self.now)
     }
 
-    /// The clock for a key that comes with another server's data about its use: seconds without access, or an access counter.
-    /// The present policy takes the one that it uses (RESTORE, snapshots).
+    /// The access clock for a key with a stored idle time or LFU counter (RESTORE, snapshots). The eviction policy selects which.
     pub fn clock_of_usage(&self, idle_seconds: Option<u64>, freq: Option<u8>) -> u32 {
         match (self.config.maxmemory_policy.is_lfu(), freq, idle_seconds) {
             (true, Some(counter), _) => lfu_minutes(self.now) << 8 | u32::from(counter),
@@ -248,8 +247,8 @@ impl Shard {
         is_due(entry, self.now) && !self.replaying
     }
 
-    /// Whether a key with this expiry, in Unix milliseconds, has to be deleted at once. Not while a log is replayed, as the log
-    /// contains the deletion, and not on a replica, as its primary sends it.
+    /// Whether a key with this expiry, in Unix milliseconds, must be deleted immediately. Not during replay or on a replica, where
+    /// the AOF or the primary supplies the deletion.
     #[inline]
     pub fn is_past(&self, at: i64) -> bool {
         at <= self.now && !self.replaying && !self.follows
@@ -527,7 +526,7 @@ impl Shard {
         }
     }
 
-    /// Takes one search, and usually no allocation, since the new value replaces the old one in place.
+    /// Needs one lookup, and usually no allocation, because the value is overwritten in place.
     #[inline]
     fn replace(
         &mut self,
@@ -595,7 +594,7 @@ impl Shard {
         }
     }
 
-    /// Changes the expiry of a key as `decide` says, which gets the present one. Returns its answer, or `None` if there is no
+    /// Changes the expiry of a key as `decide` says, which gets the current one. Returns its answer, or `None` if there is no
     /// such key.
     pub fn change_expiry(
         &mut self,
@@ -624,7 +623,7 @@ impl Shard {
         Some(change)
     }
 
-    /// On a replica: notes that a key has got an expiry, and whether from a client or from the stream.
+    /// On a replica: records that a client, rather than the primary, has set a key's TTL.
     #[cold]
     fn note_own_expiry(&mut self, db: usize, key: &Key<'_>) {
         if !self.replaying {
@@ -632,7 +631,7 @@ impl Shard {
         }
     }
 
-    /// On a replica: deletes the expired keys among those that got their expiry from its clients.
+    /// On a replica: deletes the expired keys whose TTL a client has set.
     pub fn expire_own(&mut self) {
         if !self.follows {
             self.own_expiries = HashSet::new();
@@ -701,8 +700,7 @@ impl Shard {
         Some(found.into_mut())
     }
 
-    /// Returns a key that a read command has found, but has to change all the same: PFCOUNT stores its result in the key.
-    /// Updates no clock.
+    /// Returns a key that a read command has found and must modify, as PFCOUNT does with its cached result. Updates no clock.
     pub fn edit(&mut self, db: usize, key: &Key<'_>) -> Option<&mut KeyEntry> {
         let (keyspace, mut beside) = self.split();
         let mut found = keyspace.found(db, key)?;

@@ -1,5 +1,5 @@
-//! Values from elsewhere: from other shards, recorded so that this shard's stream alone reproduces its keys; and from files, as
-//! they are loaded.
+//! Values from other shards and from files. The former are propagated by value, so that this shard's effects alone reproduce its
+//! keys.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +19,7 @@ use crate::structures::stream::Extras;
 const FIELDS_MAX: usize = 1024;
 
 impl Shard {
-    /// Records that a key has come here from another shard, with its present value. The only place that does so.
+    /// Propagates the current value of a key that came from another shard, or was computed from keys on other shards.
     ///
     /// A string is recorded as SET, anything else as RESTORE in the format of Redis 7.0, the newest that all supported
     /// replicas read. What that format cannot hold follows in further commands.
@@ -79,12 +79,12 @@ impl Shard {
         self.record_arrival(db, key);
     }
 
-    /// Stores a key of a full copy, beside the present data.
+    /// Stores a key of a full sync in the staging keyspace, leaving the live data unchanged.
     pub fn take_in_apart(&mut self, loaded: Loaded) -> Result<(), LoadError> {
         let clock = self.clock_of_usage(loaded.idle_seconds, loaded.freq);
         let (db, expire_at) = (loaded.db as usize, loaded.expire_at);
         let Some(incoming) = &mut self.incoming else {
-            return Err(LoadError::Stopped); // the copy was aborted
+            return Err(LoadError::Stopped); // the full sync was aborted
         };
         let key = Key::new(&loaded.key);
         let entry = loaded
@@ -99,7 +99,7 @@ impl Shard {
         }
     }
 
-    /// Stores a key from a file. If the key exists already, it is replaced if `replace` is set, or else refused.
+    /// Stores a key from a file. An existing key is replaced if `replace` is set, and is an error otherwise.
     pub fn take_in(&mut self, loaded: Loaded, replace: bool) -> Result<(), LoadError> {
         let clock = self.clock_of_usage(loaded.idle_seconds, loaded.freq);
         let (db, expire_at) = (loaded.db as usize, loaded.expire_at);

@@ -1,4 +1,4 @@
-//! Eviction on one shard: scores its keys under the present policy, and evicts the one with the highest score.
+//! Eviction on one shard: scores its keys under the current policy, and evicts the one with the highest score.
 //!
 //! Scores are absolute: they mean the same on every shard and do not change with time alone, so a core can compare its best
 //! candidate with what another core published a while ago. The engine decides when and where to evict; see
@@ -130,7 +130,7 @@ fn lfu_idle_minutes(clock: u32, now: i64) -> i64 {
 }
 
 impl Shard {
-    /// How many keys may be evicted here under the present policy.
+    /// How many keys may be evicted here under the current policy.
     pub fn evictable(&self) -> usize {
         among(self.config.maxmemory_policy).map_or(0, |among| self.keyspace.population(among))
     }

@@ -28,14 +28,14 @@ use crate::structures::entry::Payload;
 
 /// The one database of a server in cluster mode.
 const DB: usize = 0;
-/// Bytes that one step copies, about.
+/// The approximate number of bytes in one batch.
 const STEP_BYTES: usize = 128 * 1024;
-/// What an empty bucket or slot counts for in a step.
+/// The cost of visiting an empty bucket or slot, in bytes of a batch.
 const VISIT_BYTES: usize = 16;
 /// Values with more elements or bytes are serialized incrementally.
 const ELEMENTS_AT_ONCE: usize = 512;
 const BYTES_AT_ONCE: usize = 256 * 1024;
-/// Memory of a name in a set, beside its bytes.
+/// The memory overhead of a name in a set.
 const NAME_OVERHEAD: usize = 32;
 /// How often writes may undo progress on a scanned slot before they have to wait.
 const SETBACKS_MAX: u32 = 3;
@@ -49,7 +49,7 @@ struct Large {
     pieces: Vec<Vec<u8>>,
 }
 
-/// See the head of the file.
+/// See the module documentation.
 pub struct Export {
     transfer: Arc<Transfer>,
     peer: Arc<OnceLock<Peer>>,
@@ -178,7 +178,7 @@ impl Export {
         }
     }
 
-    /// Whether a step would do something.
+    /// Whether a batch can be copied now.
     pub(super) fn is_ready(&self) -> bool {
         !self.is_reported && self.peer.get().is_some() && self.transfer.has_room()
     }
@@ -339,7 +339,7 @@ fn begin_restore(out: &mut Vec<u8>, entry: &KeyEntry, length: usize) {
     out.extend_from_slice(b"\r\n");
 }
 
-/// The commands of one step. Each replaces its key, so a key may be sent any number of times.
+/// The commands of one batch. Each replaces its key, so sending a key is idempotent.
 struct Output {
     bytes: Vec<u8>,
     peer: Peer,

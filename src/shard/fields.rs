@@ -1,7 +1,7 @@
-//! Expired fields of hashes: what has to happen around the hash itself.
+//! Expiry of hash fields: deletion, propagation and notifications.
 //!
-//! Reads do not find an expired field. It is removed by the first command that would change it, or by the walk that searches
-//! for such fields (`maintenance/fields.rs`). Replicas and logs get HDEL, and remove no field themselves.
+//! Reads skip an expired field. It is deleted by the first command that would change it, or by active expiry
+//! (`maintenance/fields.rs`). Replicas and the AOF get HDEL, and expire no field themselves.
 
 use crate::keyspace::{KeyEntry, Kind};
 use crate::resp::request::Key;
@@ -10,14 +10,14 @@ use crate::structures::hash::Hash;
 use super::own::{Class, Shard};
 
 impl Shard {
-    /// The time by which fields expire, in Unix milliseconds. While a log or a primary's stream is replayed none does, since
-    /// the log or stream contains the deletions.
+    /// The time against which field TTLs are compared, in Unix milliseconds. No field expires while the AOF or a replication stream
+    /// is replayed, because it contains the deletions.
     #[inline]
     pub fn fields_now(&self) -> i64 {
         if self.replaying { i64::MIN } else { self.now }
     }
 
-    /// Removes the expired ones of these fields, before the running command does anything.
+    /// Deletes those of `fields` that have expired, before the running command does anything.
     #[cold]
     pub fn drop_due<'a>(
         &mut self,
@@ -36,8 +36,7 @@ impl Shard {
         self.have_dropped(db, key, &dropped);
     }
 
-    /// Removes expired fields of a hash, visiting about `budget` fields, or what producers have added to a stream so long ago that
-    /// it is forgotten; true if there is no more. For active expiry.
+    /// Active expiry of hash fields or stream idempotency records. Visits about `budget` of them; true if no expired one is left.
     pub fn drop_some_due(&mut self, db: usize, key: &Key<'_>, budget: usize) -> bool {
         let now = self.fields_now();
         let Some(value) = self.edit(db, key).and_then(KeyEntry::boxed_mut) else {
@@ -49,8 +48,8 @@ impl Shard {
         is_through
     }
 
-    /// Notes in the keyspace when the fields of a hash expire, after some have got an expiry or the first ones were removed, or
-    /// when something is forgotten that was added to a stream.
+    /// Schedules active expiry for the earliest hash field TTL or stream idempotency record. Call it whenever that may have
+    /// changed.
     pub fn expect_fields(&mut self, db: usize, key: &Key<'_>) {
         self.keyspace.expect_fields_of(db, key);
     }
@@ -59,7 +58,7 @@ impl Shard {
         self.edit(db, key)?.boxed_mut().and_then(Hash::of_mut)
     }
 
-    /// Fields have been removed because they had expired: tells who has to know, and removes the key if none is left.
+    /// Propagates and notifies the expiry of fields, and deletes the key if it is empty.
     fn have_dropped(&mut self, db: usize, key: &Key<'_>, fields: &[impl AsRef<[u8]>]) {
         if fields.is_empty() {
             return;

@@ -30,7 +30,7 @@ pub fn shard_for<'a>(
     find_shard(held, shard_of(key_slot(key), shards))
 }
 
-/// Makes the next commands, or one command over several shards, one unit in the log. False if a unit has begun already.
+/// Begins an atomic group of effects on these shards, for a transaction or a cross-shard command. False if one has begun already.
 pub fn begin_unit_on(shards: &mut [impl DerefMut<Target = Shard>]) -> bool {
     let mut begun = false;
     for shard in shards {

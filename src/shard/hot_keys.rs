@@ -1,4 +1,4 @@
-//! What the commands for each key cost during a session of HOTKEYS (Redis 8.6): this shard's part of the session.
+//! One shard's part of a HOTKEYS session (Redis 8.6): the cost of the commands for each key.
 //!
 //! The core that has run a command on the shard adds the cost, as for `slot_costs.rs`. The keys of a command share its cost
 //! equally.
@@ -29,9 +29,9 @@ pub struct HotKeysWanted {
     pub slots: Vec<Slot>,
     /// When the session began, Unix milliseconds.
     pub begun_ms: i64,
-    /// The same on the steady clock.
+    /// The same on the monotonic clock.
     pub begun: i64,
-    /// When the session ends by itself, on the steady clock.
+    /// When the session ends by itself, on the monotonic clock.
     pub until: Option<i64>,
     /// CPU time that the process had used by then, in user mode and in the kernel, milliseconds.
     pub cpu_ms: (u64, u64),
@@ -68,7 +68,7 @@ impl Cost {
 pub struct HotKeys {
     /// The options.
     pub wanted: Arc<HotKeysWanted>,
-    /// When HOTKEYS STOP ended it, on the steady clock.
+    /// When HOTKEYS STOP ended it, on the monotonic clock.
     stopped: Option<i64>,
     /// The cost of all commands with keys.
     pub all: Cost,
@@ -97,7 +97,7 @@ impl HotKeys {
         }
     }
 
-    /// When it ended, on the steady clock; none while it goes on.
+    /// When it ended, on the monotonic clock; `None` while it is running.
     pub fn ended(&self, now: i64) -> Option<i64> {
         self.stopped
             .or(self.wanted.until.filter(|until| now >= *until))
@@ -142,19 +142,19 @@ impl Shard {
         self.is_charging
     }
 
-    /// Sets `is_charging` anew.
+    /// Recomputes `is_charging`.
     pub(super) fn update_charging(&mut self) {
         let session = self.hot_keys.as_ref();
         let is_open = session.is_some_and(|session| session.ended(self.steady_ms).is_none());
         self.is_charging = self.slot_costs.is_some() || is_open;
     }
 
-    /// This shard's part of the last session of HOTKEYS.
+    /// This shard's part of the last HOTKEYS session.
     pub fn hot_keys(&self) -> Option<&HotKeys> {
         self.hot_keys.as_deref()
     }
 
-    /// Begins a session of HOTKEYS, or deletes the last one.
+    /// Begins a HOTKEYS session, or deletes the last one.
     pub fn set_hot_keys(&mut self, session: Option<HotKeys>) {
         self.hot_keys = session.map(Box::new);
         self.update_charging();
@@ -176,7 +176,7 @@ impl Shard {
                 session.count(slot, cost, |bound| random.below(bound))
             }
             Some(_) => {
-                self.update_charging(); // it has ended by itself
+                self.update_charging(); // its duration has elapsed
                 false
             }
             None => false,

@@ -1,4 +1,4 @@
-//! The keys that clients ask for most, as each core publishes them once a second.
+//! The most requested keys, which each core publishes once a second.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError, RwLock};
@@ -6,8 +6,8 @@ use std::sync::{Arc, PoisonError, RwLock};
 /// A key and its requests per second.
 pub type Hot = (Vec<u8>, f64);
 
-/// One list for each core. A lock is held only while a pointer is copied or replaced, and cores with keys never wait for it:
-/// they pass over a list that is in use.
+/// One list for each core. A lock is held only while a pointer is copied or replaced, and cores with shards never wait for it: they
+/// skip a list that is locked.
 #[derive(Debug, Default)]
 pub struct Hottest {
     lists: Vec<RwLock<Arc<Vec<Hot>>>>,

@@ -1,8 +1,8 @@
-//! Keeps the old state of entries for the walk of a snapshot and for the undo log of a script.
+//! Copy-on-write hooks: preserves the old state of entries for the snapshot scan and for a script's undo log.
 //!
-//! Every change of an entry is announced here first. Both keepers are behind one pointer, which is nearly always empty, so that
-//! a write pays one branch for the two. The walk goes first: it handles each entry once, and the undo log then copies entries
-//! that are marked as handled.
+//! Every change of an entry is announced here first. Both consumers are behind one pointer, which is nearly always null, so a write
+//! pays one branch for the two. The scan goes first: it handles each entry once, and the undo log then copies entries that are
+//! already stamped.
 
 use std::ops::Range;
 
@@ -12,7 +12,7 @@ use crate::keyspace::KeyEntry;
 use super::undo::Undo;
 use super::walk::Walk;
 
-/// See the head of the file.
+/// See the module documentation.
 #[derive(Default)]
 pub(super) struct Keepers {
     pub(super) walk: Option<Box<Walk>>,
@@ -20,7 +20,7 @@ pub(super) struct Keepers {
 }
 
 impl Keepers {
-    /// Called before an entry changes, a string perhaps only in `bytes` or at its end.
+    /// Called before an entry changes. For a string, `bytes` may limit the change to that range and to appending.
     #[cold]
     pub(super) fn before_change(
         &mut self,
@@ -59,7 +59,7 @@ impl Keepers {
         }
     }
 
-    /// Called before a string is overwritten. False if it must be replaced instead, because a keeper needs all of it.
+    /// Called before a string is overwritten in place. False if it must be replaced instead, because all of it must be preserved.
     #[cold]
     pub(super) fn before_overwrite(
         &mut self,
@@ -80,7 +80,7 @@ impl Keepers {
         true
     }
 
-    /// Keeps a removed entry, or returns it if neither keeper needs it.
+    /// Retains a removed entry, or returns it if neither the scan nor the undo log needs it.
     #[cold]
     pub(super) fn release(
         &mut self,

@@ -1,29 +1,29 @@
-//! Everything that one core owns, as one value: keyspace, effects, watched keys, time and random numbers. Every handler gets it
-//! as its argument.
+//! All state that one core owns, as one value: keyspace, effects, watched keys, time and random numbers. Every handler gets it as
+//! its argument.
 //!
-//! A `Shard` is `Send` and only reached through its present holder: its own core, a core that has borrowed it during its sleep,
-//! or a transaction to which it was lent. None of it is in thread-local state.
+//! A `Shard` is `Send`, and is only accessed by its current holder: its own core, a core that has borrowed it while it is parked,
+//! or a transaction to which it was lent. None of it is thread-local.
 //!
-//! - `access.rs`: how handlers reach keys, with expiry, access clocks and hit counts
-//! - `arrival.rs`: adds values from elsewhere
+//! - `access.rs`: key lookup for handlers, with expiry, access clocks and hit counts
+//! - `arrival.rs`: values from other shards and from files
 //! - `evict.rs`: eviction on one shard
 //! - `export.rs`: copies migrating slots while commands change them
-//! - `fields.rs`: expired fields of hashes
-//! - `keepers.rs`: keeps the old state of entries for the walk of a snapshot and for the undo log of a script
-//! - `own.rs`: the shard itself and what happens around a change: watches, effects, freeing
+//! - `fields.rs`: expiry of hash fields
+//! - `keepers.rs`: copy-on-write hooks for snapshots and the undo log
+//! - `own.rs`: the `Shard` type and the side effects of a change: watches, propagation, lazy free
 //! - `saving.rs`: snapshots of all shards
 //! - `shards.rs`: access to several shards at once, for commands with keys on more than one
-//! - `slot_costs.rs`: what each slot of a shard costs: CLUSTER SLOT-STATS beyond the number of keys (Valkey 8.0)
+//! - `slot_costs.rs`: CPU and network use per slot, for CLUSTER SLOT-STATS
 //! - `slots.rs`: the keys of one hash slot, for a cluster
-//! - `snapshot.rs`: what a shard does while a snapshot walks it
-//! - `steps.rs`: long replies, written in steps
+//! - `snapshot.rs`: a shard's interface to its snapshot scan
+//! - `steps.rs`: long replies, written incrementally
 //! - `transfers.rs`: the atomic slot migrations that a shard takes part in
-//! - `undo.rs`: the undo log of a shard: undoes what a script has changed
-//! - `walk.rs`: walks a shard as it was at a cut
-//! - `weight.rs`: estimates how much memory the keys of a shard take, from a sample
+//! - `undo.rs`: the undo log, which rolls back a script
+//! - `walk.rs`: the snapshot scan, which serializes a shard as of the snapshot point
+//! - `weight.rs`: the mean size of a key, estimated from a sample
 //! - `held.rs`: shards that one core holds together
-//! - `hot_keys.rs`: what the commands for each key cost during a session of HOTKEYS
-//! - `hottest.rs`: the keys that clients ask for most, as each core publishes them once a second
+//! - `hot_keys.rs`: the cost of each key during a HOTKEYS session
+//! - `hottest.rs`: the most requested keys, which each core publishes once a second
 
 mod access;
 mod arrival;

@@ -1,4 +1,4 @@
-//! The shard itself, and what happens around a change: watches, effects, freeing.
+//! The `Shard` type, and the side effects of a change: watches, propagation, notifications and lazy free.
 
 use std::collections::HashSet;
 use std::ops::Range;
@@ -31,7 +31,7 @@ use super::steps::Steps;
 use super::transfers::Transfers;
 use super::weight::Weight;
 
-/// Values with at most this many elements are freed at once; larger ones in steps between requests.
+/// Values with more elements are freed lazily, between requests.
 pub const FREE_AT_ONCE_MAX: usize = 64;
 /// The same for the nodes of a list, each of which is an allocation for many elements.
 const NODES_AT_ONCE_MAX: usize = 16;
@@ -42,7 +42,7 @@ const FREE_STEP: usize = 256;
 const WAITING_PER_FREE_STEP: usize = 4;
 const FREE_STEPS_MAX: usize = 256;
 
-/// Most remembered keys of tracking clients that are dropped at a time when there are too many.
+/// Tracked keys that are evicted at a time when `tracking-table-max-keys` is exceeded.
 pub const FORGET_STEP: usize = 1024;
 
 /// Event classes of keyspace notifications (`notify-keyspace-events`).
@@ -88,7 +88,7 @@ impl Class {
     }
 }
 
-/// What a shard counts about itself.
+/// A shard's counters.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ShardStats {
     /// Reads that found their key.
@@ -97,11 +97,11 @@ pub struct ShardStats {
     pub misses: u64,
     /// Keys deleted because they had expired.
     pub expired: u64,
-    /// Fields of hashes removed because they had expired.
+    /// Expired hash fields.
     pub expired_fields: u64,
     /// Keys deleted to free memory.
     pub evicted: u64,
-    /// Values freed in steps.
+    /// Values freed lazily.
     pub lazy_freed: u64,
 }
 
@@ -111,7 +111,7 @@ pub struct Shard {
     pub index: usize,
     /// The databases.
     pub keyspace: Keyspace,
-    /// Records what was done, for logs and replicas.
+    /// Records writes for the AOF and replicas.
     pub effects: Effects,
     /// The append-only file, if there is one.
     pub log: Option<Box<Log>>,
@@ -121,21 +121,21 @@ pub struct Shard {
     pub watched: Watched,
     /// Keys that blocked clients wait for.
     pub blocked: Blocked,
-    /// The sequence number of the last split transaction that its log depends on, until that is known to be committed
+    /// The sequence number of the last split transaction that its AOF depends on, until that is known to be committed
     /// (`mesh/commits.rs`); zero for none.
     pub uncommitted: u64,
-    /// Messages and events for clients.
+    /// Pending pushes: pub/sub messages, keyspace events and invalidations.
     pub news: News,
-    /// Long strings that belong into the reply of the running command. The reply refers to them instead of copying them.
+    /// Long strings that the running command's reply refers to instead of copying them.
     pub lent: Vec<Lent>,
-    /// The rest of that reply, if it was too long to be written at once.
+    /// The rest of that reply, if it is written incrementally.
     pub unfinished: Option<Box<dyn Steps>>,
-    /// The new value of the string that the next command changes, if it was prepared in steps.
+    /// The new value of the string that the next command changes, if it was built incrementally.
     pub made: Option<Vec<u8>>,
-    /// Unix milliseconds of the running batch or transaction, used for expiry. It only goes back if the system's clock is set
+    /// Unix milliseconds of the running batch or transaction, used for expiry. It only goes back if the system clock is set
     /// back.
     pub now: i64,
-    /// The same time on the steady clock, which never goes back: for time-outs.
+    /// The same time on the monotonic clock, for timeouts.
     pub steady_ms: i64,
     /// Random numbers.
     pub random: Random,
@@ -145,50 +145,49 @@ pub struct Shard {
     pub stats: ShardStats,
     /// The state of snapshots, shared by all threads that write or load them.
     pub snapshots: Arc<Status>,
-    /// The keys that clients ask for most, on all shards.
+    /// The most requested keys of all shards.
     pub hottest: Arc<Hottest>,
     /// The function libraries, which all shards share.
     pub scripts: Arc<Scripts>,
     /// Reads leave access clocks unchanged and expired keys stay (a paused server, an import).
     pub expiry_paused: bool,
-    /// A log or a primary's stream is replayed: no key counts as expired, since the log or stream contains the deletions.
+    /// The AOF or a replication stream is being replayed. No key counts as expired, because the deletions are replayed too.
     pub replaying: bool,
     /// The server is a replica: reads do not find expired keys, but the primary deletes them.
     pub follows: bool,
-    /// On a replica that accepts writes from clients: keys that got their expiry from these. The primary does not know them, so
-    /// they are deleted here when they expire.
+    /// On a writable replica: keys whose TTL a client has set. The primary does not know them, so they expire here.
     pub own_expiries: HashSet<(u32, Box<[u8]>)>,
-    /// In cluster mode: which node owns which slot, as this shard was last told.
+    /// In cluster mode: this shard's copy of the slot map.
     pub slot_map: Option<Arc<SlotMap>>,
     /// The atomic slot migrations that it takes part in.
     pub transfers: Transfers,
     /// The cost of each slot, if it is measured (cluster-slot-stats-enabled).
     pub slot_costs: Option<Box<SlotCosts>>,
-    /// This shard's part of the last session of HOTKEYS.
+    /// This shard's part of the last HOTKEYS session.
     pub(super) hot_keys: Option<Box<HotKeys>>,
     /// The cost of commands is measured, for their slots or for their keys.
     pub(super) is_charging: bool,
-    /// A full copy that is being received.
+    /// The staging keyspace of a full sync.
     pub incoming: Option<Box<Keyspace>>,
     /// The value for the RESTORE that runs next, if it was decoded in advance because of its size.
     pub decoded: Option<Box<Restoring>>,
-    /// The core sleeps for longer because no key here has an expiry: a core that sets one must wake it.
+    /// The core sleeps longer because no key here has a TTL. Another core that sets one must wake it.
     pub core_rests: bool,
-    /// When its own core last did background work on it, in milliseconds on the steady clock.
+    /// When its own core last did background work on it, in milliseconds on the monotonic clock.
     pub maintained_ms: i64,
-    /// Keys also expire in the background (DEBUG SET-ACTIVE-EXPIRE), not only when a command finds them.
+    /// Active expiry is on (DEBUG SET-ACTIVE-EXPIRE).
     pub expires_actively: bool,
-    /// Values to be freed in steps.
+    /// The lazy-free queue.
     garbage: Vec<Garbage>,
     /// The state of eviction.
     pub(super) evictor: Evictor,
     /// The estimated size of its keys.
     pub(super) weight: Weight,
-    /// The walk of the running snapshot and the undo log of the running script, if there is one of them.
+    /// The running snapshot scan and the running script's undo log, if either exists.
     pub(super) keepers: Option<Box<Keepers>>,
-    /// The box of `keepers` while there is neither, to be used again.
+    /// The allocation of `keepers`, kept for reuse while neither exists.
     pub(super) resting_keepers: Option<Box<Keepers>>,
-    /// Number of consecutive walks that were aborted.
+    /// Number of consecutive scans that were aborted.
     pub(super) unfinished_walks: u8,
 }
 
@@ -197,8 +196,8 @@ enum Garbage {
     Db(Box<Db>),
 }
 
-/// A shard without its keyspace, for what happens around a key while a reference into the keyspace is held. With it, a look-up
-/// can delete an expired key at once, or use what it has found, with a single search.
+/// A shard without its keyspace, for side effects while a reference into the keyspace is held. With it, a single lookup can either
+/// delete an expired key or use the entry.
 pub(super) struct Beside<'a> {
     pub(super) now: i64,
     pub(super) expiry_paused: bool,
@@ -215,13 +214,13 @@ pub(super) struct Beside<'a> {
     keepers: &'a mut Option<Box<Keepers>>,
 }
 
-/// The command that logs and replicas get when the server itself deletes a key.
+/// The command that is propagated when the server itself deletes a key.
 pub(super) fn gone(lazily: bool) -> &'static [u8] {
     if lazily { b"UNLINK" } else { b"DEL" }
 }
 
 impl Beside<'_> {
-    /// Handles an expired entry that was taken out of the keyspace, which is no effect of the running command.
+    /// Handles an expired entry that was removed from the keyspace. Its deletion is propagated apart from the running command.
     #[cold]
     pub(super) fn on_expired(&mut self, db: usize, key: &Key<'_>, entry: KeyEntry) {
         self.release(db, entry);
@@ -243,12 +242,12 @@ impl Beside<'_> {
         self.notify(db, key, Class::Miss, "keymiss");
     }
 
-    /// Tells clients that cache this key that something other than a command has changed it.
+    /// Invalidates the key for client-side caching, after a change that no command made.
     pub(super) fn news_changed(&mut self, key: &Key<'_>) {
         self.news.changed(key.bytes, true);
     }
 
-    /// Handles an entry that was evicted, which is no effect of any command.
+    /// Handles an evicted entry. Its deletion is propagated apart from any command.
     #[cold]
     pub(super) fn on_evicted(&mut self, db: usize, key: &Key<'_>, entry: KeyEntry) {
         self.release(db, entry);
@@ -260,8 +259,8 @@ impl Beside<'_> {
         self.notify(db, key, Class::Evicted, "evicted");
     }
 
-    /// Handles a changed key: breaks the watches on it, and marks it as ready, so that clients blocked on it are served when
-    /// the running unit ends.
+    /// Breaks the watches on a changed key and marks it as ready. Clients blocked on it are served after the running command,
+    /// transaction or script.
     #[cold]
     pub(super) fn heed(&mut self, db: usize, key: &Key<'_>) {
         if !self.watched.is_empty() {
@@ -272,8 +271,8 @@ impl Beside<'_> {
         }
     }
 
-    /// Called before an entry changes, a string perhaps only in `bytes` or at its end: a walk may have to write it first, and an
-    /// undo log to note it.
+    /// Called before an entry changes, so that a snapshot or the undo log can preserve it. For a string, `bytes` may limit the
+    /// change to that range and to appending.
     #[inline]
     pub(super) fn before_change(
         &mut self,
@@ -294,7 +293,7 @@ impl Beside<'_> {
         }
     }
 
-    /// Called before a string is overwritten. False if it must not be, because a walk or an undo log still needs all of it.
+    /// Called before a string is overwritten in place. False if a snapshot or the undo log still needs all of it.
     #[inline]
     pub(super) fn before_overwrite(&mut self, db: usize, entry: &mut KeyEntry) -> bool {
         match self.keepers {
@@ -311,7 +310,7 @@ impl Beside<'_> {
         }
     }
 
-    /// Frees an entry that was taken out of `db`, unless a walk or an undo log still needs it. A big value is freed in steps.
+    /// Frees an entry that was removed from `db`, unless a snapshot or the undo log still needs it. A large value is freed lazily.
     pub(super) fn release(&mut self, db: usize, mut entry: KeyEntry) {
         if let Some(keepers) = self.keepers {
             match keepers.release(db, entry, self.config, self.now) {
@@ -322,7 +321,7 @@ impl Beside<'_> {
         self.free_value(&mut entry);
     }
 
-    /// Frees the value of an entry that is about to be replaced, if it is big: in steps.
+    /// Queues a large value for lazy free, before its entry is overwritten.
     #[inline]
     pub(super) fn free_value(&mut self, entry: &mut KeyEntry) {
         if let Some(remains) = Remains::of(entry, FREE_AT_ONCE_MAX) {
@@ -389,13 +388,13 @@ impl Shard {
         shard
     }
 
-    /// Records the effect of the running command as the deletion of this key, because it has expired.
+    /// Propagates the running command as the deletion of this key, because its TTL is in the past.
     pub fn record_end(&mut self, db: usize, key: &Key<'_>) {
         let word = gone(self.config.lazyfree_lazy_expire);
         self.effects.record(db, &[word, key.bytes]);
     }
 
-    /// Records the effect of the running command, which is not DEL, as the deletion of this key.
+    /// Propagates the running command, which is not DEL, as the deletion of this key.
     pub fn record_removal(&mut self, db: usize, key: &Key<'_>) {
         let word = gone(self.config.lazyfree_lazy_server_del);
         self.effects.record(db, &[word, key.bytes]);
@@ -429,8 +428,7 @@ impl Shard {
         }
     }
 
-    /// Remembers that a tracking client has read this key, so that it is told when the key changes. If more keys are remembered
-    /// than `tracking-table-max-keys` allows, others are dropped, as if they had changed.
+    /// Tracks a key that a client has read, for client-side caching. Beyond `tracking-table-max-keys`, other keys are invalidated.
     pub fn remember_read(&mut self, client: u64, key: &[u8]) {
         self.news.tracking.remember(client, key);
         self.limit_tracking(2);
@@ -459,12 +457,12 @@ impl Shard {
         self.news.publish(topic, channel, payload)
     }
 
-    /// Whether its own core has background work on it, and has not had it for more than a millisecond.
+    /// Whether the shard's background work has waited for its own core for more than a millisecond.
     pub fn is_overdue_at_home(&self, steady_ms: i64) -> bool {
         self.wants_its_core() && steady_ms > self.maintained_ms + 1
     }
 
-    /// Whether the shard's own core has work to do on it. Another core checks this when it returns the shard.
+    /// Whether the shard has background work for its own core. Another core checks this when it returns the shard.
     pub fn wants_its_core(&self) -> bool {
         self.has_garbage()
             || self.blocked.has_ready()
@@ -481,8 +479,8 @@ impl Shard {
         }
     }
 
-    /// Sets the time for what runs next. An earlier time changes nothing: the turn of a core may have begun before that of the
-    /// last holder, but time must not go back.
+    /// Sets the time for what runs next. An earlier time is ignored: this core's event-loop iteration may have begun before the
+    /// previous holder's.
     #[inline]
     pub fn set_clock(&mut self, now: Moment) {
         if now.steady_ms >= self.steady_ms {
@@ -541,14 +539,14 @@ impl Shard {
         }
     }
 
-    /// Makes a key ready for the clients blocked on it, although only a part of it was removed: a group of a stream.
+    /// Marks a key as ready for its blocked clients, after a consumer group was deleted.
     pub fn wake(&mut self, db: usize, key: &Key<'_>) {
         if !self.blocked.is_empty() {
             self.blocked.signal(db, key.bytes);
         }
     }
 
-    /// Handles a change that does not break watches: what a stream's groups have read and acknowledged.
+    /// Like [`Shard::changed`], for a change that WATCH ignores: deliveries and acknowledgments in a consumer group.
     pub fn changed_aside(
         &mut self,
         db: usize,
@@ -561,7 +559,7 @@ impl Shard {
         self.notify(db, key, class, event);
     }
 
-    /// The same for one without a notification.
+    /// The same without a notification.
     pub fn count_aside(&mut self, db: usize, key: &Key<'_>, changes: u64) {
         self.effects.count(changes);
         if changes > 0 {
@@ -614,8 +612,8 @@ impl Shard {
         }
     }
 
-    /// Frees an entry that was taken out of `db`, and no other: snapshots and the undo log take it for the old value of its key.
-    /// A big value is freed incrementally.
+    /// Frees an entry that was removed from `db`. Snapshots and the undo log treat it as its key's old value, so pass no other
+    /// entry. A large value is freed lazily.
     pub fn release(&mut self, db: usize, entry: KeyEntry) {
         self.split().1.release(db, entry);
     }
@@ -639,14 +637,14 @@ impl Shard {
         token.is_broken()
     }
 
-    /// Whether a key has expired but must stay: during a pause, and on a replica until its primary deletes it. Otherwise an
-    /// expired key is deleted by this call.
+    /// Whether a key has expired but cannot be deleted: during a pause, or on a replica. Otherwise this call deletes an expired
+    /// key.
     fn is_overdue(&mut self, db: usize, bytes: &[u8]) -> bool {
         let key = Key::new(bytes);
         self.peek(db, &key).is_none() && self.keyspace.find(db, &key).is_some()
     }
 
-    /// Frees a value: a small one at once, others in steps.
+    /// Frees a value, lazily if it is large.
     pub fn discard(&mut self, value: Box<Value>) {
         if value.elements() <= FREE_AT_ONCE_MAX {
             drop(value);
@@ -655,28 +653,28 @@ impl Shard {
         }
     }
 
-    /// Frees a text that belongs to no key, from a request or a reply: a short one at once, others in steps.
+    /// Frees a string from a request or a reply, lazily if it is long.
     pub fn discard_text(&mut self, text: Vec<u8>) {
         if text.len() > TEXT_AT_ONCE_MAX {
             self.garbage.push(Garbage::Value(Remains::Text(text)));
         }
     }
 
-    /// Frees a part of a list: a small one at once, others in steps.
+    /// Frees nodes that were removed from a list, lazily if they are many.
     pub fn discard_nodes(&mut self, nodes: quicklist::Remains) {
         if nodes.nodes() > NODES_AT_ONCE_MAX {
             self.garbage.push(Garbage::Value(Remains::Nodes(nodes)));
         }
     }
 
-    /// Frees a whole database, in steps.
+    /// Frees a whole database lazily.
     pub fn discard_db(&mut self, db: Db) {
         if db.keys() > 0 {
             self.garbage.push(Garbage::Db(Box::new(db)));
         }
     }
 
-    /// Whether something waits to be freed.
+    /// Whether the lazy-free queue has work.
     pub fn has_garbage(&self) -> bool {
         !self.garbage.is_empty()
     }
@@ -692,14 +690,14 @@ impl Shard {
             .sum()
     }
 
-    /// Frees one event-loop iteration's share of what waits. The share grows with the backlog, to keep up with the clients.
+    /// Does one event-loop iteration's share of lazy freeing. The share grows with the queue, to keep up with the clients.
     pub fn free_between_requests(&mut self) {
         let steps = (1 + self.garbage.len() / WAITING_PER_FREE_STEP).min(FREE_STEPS_MAX);
         let _ = (0..steps).any(|_| self.free_some(FREE_STEP));
     }
 
-    /// Frees as much of what waits as a command has just built at once. Otherwise COPY or ZUNIONSTORE could replace values faster
-    /// than they are freed.
+    /// Frees queued elements in proportion to those that a command has just built. Otherwise COPY or ZUNIONSTORE could replace
+    /// values faster than they are freed.
     #[inline]
     pub fn free_for_built(&mut self, elements: usize) {
         if elements > FREE_AT_ONCE_MAX {
@@ -707,7 +705,7 @@ impl Shard {
         }
     }
 
-    /// Frees up to `budget` elements of what waits. True if nothing is left.
+    /// Frees up to `budget` queued elements. True if the queue is empty.
     pub fn free_some(&mut self, budget: usize) -> bool {
         let Some(garbage) = self.garbage.last_mut() else {
             return true;
@@ -721,7 +719,7 @@ impl Shard {
             Garbage::Db(db) => {
                 let before = db.keys();
                 let done = db.drain_some(budget, FREE_AT_ONCE_MAX, |remains| big.push(remains));
-                // Big values are counted later, when they have been freed.
+                // Large values are counted later, when they have been freed.
                 (done, (before - db.keys()).saturating_sub(big.len()))
             }
         };

@@ -1,7 +1,7 @@
-//! Snapshots of all shards: a cut through all of them, the walks that begin at it, and the save during which all clients wait.
+//! Snapshots of all shards: in the background, from one snapshot point, or synchronously (SAVE).
 //!
-//! [`cut`] is for everything that needs the data set as it is now while the server keeps running: snapshot files here, the
-//! bases of append-only files and full copies for replicas elsewhere, each with its own [`Consumer`].
+//! [`cut`] serves everything that needs a point-in-time copy while the server keeps running: snapshot files, AOF bases and full
+//! syncs, each with its own [`Consumer`].
 
 use std::io;
 use std::sync::Arc;
@@ -21,7 +21,7 @@ use crate::persistence::rdb::{Dialect, Newer};
 use crate::persistence::snapshot::{self, About, Header, StreamPlace};
 use crate::persistence::status::Purpose;
 
-/// What a cut is for, and how the data is written.
+/// The purpose and the format of a background snapshot.
 pub struct Cut {
     /// Its purpose.
     pub purpose: Purpose,
@@ -31,18 +31,18 @@ pub struct Cut {
     pub disk: Arc<dyn Disk>,
     /// The path from which temporary names are made.
     pub spill: std::path::PathBuf,
-    /// How hashes are written in which fields expire.
+    /// The encoding of hashes with field TTLs.
     pub dialect: Dialect,
 }
 
-/// Begins a walk through all shards, which must all be at hand: `consumer` gets the data set as it is now. `on_end` is called
-/// on the writer's thread when it has ended, before other threads see that no walk is running.
+/// Sets the snapshot point and starts a scan on every shard. All shards must be held. `consumer` gets the data set as it is now.
+/// `on_end` runs on the writer's thread, before other threads can see that the snapshot has ended.
 ///
 /// # Errors
-/// An error of the system if no thread can be started. Then nothing has begun.
+/// The OS error if no thread can be started. Nothing has begun in that case.
 ///
 /// # Panics
-/// If a walk is running: callers check `Saves::under_way` first, with all shards at hand.
+/// If a snapshot is running. Callers check `Saves::under_way` first, while they hold all shards.
 pub fn cut(
     shards: &mut Shards<'_>,
     cut: Cut,
@@ -52,13 +52,13 @@ pub fn cut(
     assert_eq!(
         shards.held(),
         shards.total(),
-        "a cut goes through all shards"
+        "a snapshot point needs all shards"
     );
     let any = shards.any();
     let (config, now, status) = (any.config.clone(), any.now, any.snapshots.clone());
     assert!(
         status.saves.under_way().is_none(),
-        "there is one walk at a time"
+        "one snapshot runs at a time"
     );
     for shard in shards.iter_mut() {
         shard.keyspace.forget_newer(LOOKED_AT);
@@ -118,7 +118,7 @@ pub fn cut(
         on_end(&ending);
         ended.saves.writer_ends(feed);
         if let Some(wake) = ended.saves.wake() {
-            wake(0); // whatever waits for the end is begun there
+            wake(0); // core 0 starts any work that waits for the end
         }
     })?;
     status.saves.begins(cut.purpose, feed.clone());
@@ -129,12 +129,11 @@ pub fn cut(
     Ok(feed)
 }
 
-/// How long a save waits for its offset in the replication stream. That normally takes a moment; if the stream is just being
-/// lost, there is no offset.
+/// How long a save waits for its replication offset. That is normally immediate, but no offset comes if the stream is being lost.
 const PLACE_WITHIN: Duration = Duration::from_secs(2);
 
-/// Marks this moment in the replication stream, with all shards at hand, and returns the channel that will receive its offset.
-/// `None` without a stream, and within a transaction, which is in the stream as a whole or not at all.
+/// Puts a barrier into the replication stream, and returns the channel that will receive its offset. All shards must be held.
+/// `None` without a stream, and within a transaction, which must stay atomic in the stream.
 fn mark(shards: &mut Shards<'_>) -> Option<Receiver<StreamPlace>> {
     let is_markable = |shard: &Shard| shard.flow.is_some() && !shard.effects.has_part();
     if !shards.iter().all(is_markable) {
@@ -154,7 +153,7 @@ fn mark(shards: &mut Shards<'_>) -> Option<Receiver<StreamPlace>> {
     Some(place)
 }
 
-/// Files that contain their offset in the replication stream: a server started from them can continue from there.
+/// Adds the replication offset to the files, so that a server started from them can sync partially.
 struct Placed {
     inner: Box<dyn Consumer>,
     asked: Option<Receiver<StreamPlace>>,
@@ -193,7 +192,7 @@ fn header(now: i64, status: &crate::persistence::Status, aof_base: bool) -> Head
     }
 }
 
-/// How snapshots write hashes in which fields expire (`rdb-version`). Replicas and append-only files get the times in any case.
+/// How snapshots encode hashes with field TTLs (`rdb-version`). Replicas and the AOF always get the TTLs.
 fn of_snapshots(config: &Config) -> Dialect {
     match config.rdb_version {
         RdbVersion::Redis7_0 => Dialect::Untimed,
@@ -201,7 +200,7 @@ fn of_snapshots(config: &Config) -> Dialect {
     }
 }
 
-/// Keys that are searched for what older servers cannot read, so that they can read a file that has nothing of it.
+/// Keys that are checked for features of newer RDB versions. Without any, the file gets a version that older servers read.
 const LOOKED_AT: usize = 10_000;
 
 /// Begins a background snapshot (BGSAVE, save points). False if that failed; the reason is in the log.
@@ -262,8 +261,7 @@ pub fn begin_snapshot(shards: &mut Shards<'_>) -> bool {
     }
 }
 
-/// Lets a Redis that is started in this directory again begin with the snapshot that was just written, if this server has taken
-/// over its append-only files.
+/// If this server took over an AOF of Redis, updates it so that a Redis started in this directory loads the new snapshot.
 fn keep_up_for_redis(config: &Config, status: &crate::persistence::Status) {
     if config.snapshot_files != crate::config::SnapshotFiles::One {
         return;

@@ -1,4 +1,4 @@
-//! Several shards at hand at once, for commands whose keys depend on each other.
+//! Access to several shards at once, for multi-key commands.
 //!
 //! If all keys are on one shard, it is just that one; otherwise these are the shards lent to a transaction. The handler is the
 //! same.
@@ -22,9 +22,9 @@ pub struct Shards<'a> {
 }
 
 impl<'a> Shards<'a> {
-    /// The shards at hand, out of `total` in all.
+    /// The held shards, out of `total`.
     pub fn new(held: &'a mut [&'a mut Shard], total: usize) -> Self {
-        assert!(!held.is_empty(), "a step concerns a shard at least");
+        assert!(!held.is_empty(), "at least one shard is held");
         Shards {
             held,
             total,
@@ -68,8 +68,8 @@ impl<'a> Shards<'a> {
         self.wait.take()
     }
 
-    /// The shard that owns `key`, if it is at hand. For blocking commands, which skip keys of other shards: these were checked
-    /// when the client blocked, and if one has changed since, its own shard serves the client.
+    /// The shard that owns `key`, if it is held. For blocking commands, which skip keys of other shards: those were checked when
+    /// the client blocked, and if one has changed since, its own shard serves the client.
     pub fn get(&mut self, key: &Key<'_>) -> Option<&mut Shard> {
         let index = key.shard(self.total);
         self.held
@@ -78,7 +78,7 @@ impl<'a> Shards<'a> {
             .map(|shard| &mut **shard)
     }
 
-    /// The shard that owns `key`. Panics if it is not at hand, which means that routing has failed.
+    /// The shard that owns `key`. Panics if it is not held, which means that routing has failed.
     #[inline]
     pub fn of(&mut self, key: &Key<'_>) -> &mut Shard {
         if self.held.len() == 1 {
@@ -106,7 +106,7 @@ impl<'a> Shards<'a> {
         self.held[0]
     }
 
-    /// All shards at hand.
+    /// All held shards.
     pub fn all(&mut self) -> &mut [&'a mut Shard] {
         self.held
     }
@@ -121,13 +121,13 @@ impl<'a> Shards<'a> {
         self.held.iter().map(|shard| &**shard)
     }
 
-    /// The number of shards at hand.
+    /// The number of held shards.
     pub fn held(&self) -> usize {
         self.held.len()
     }
 
     /// Records a request whose keys, from argument 1 on and `step` arguments apart, are on several shards: each shard that has
-    /// changed something records `name` with its own keys and the arguments that belong to them. With a single shard at hand
+    /// changed something records `name` with its own keys and the arguments that belong to them. With a single shard held
     /// nothing needs to be recorded: the request itself is the effect.
     pub fn record_parts(&mut self, args: &Args<'_>, name: &[u8], step: usize) {
         if self.held.len() == 1 || !self.held[0].effects.wanted() {

@@ -5,10 +5,10 @@
 
 use crate::base::slot::{SLOTS, Slot};
 
-/// What commands for one slot took.
+/// The cost of the commands for one slot.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SlotCost {
-    /// Nanoseconds of the cores that ran them.
+    /// CPU time in nanoseconds.
     pub cpu_ns: u64,
     /// Bytes of requests.
     pub bytes_in: u64,

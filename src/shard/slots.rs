@@ -13,7 +13,7 @@ use super::own::{Class, Shard, gone};
 const DB: usize = 0;
 
 impl Shard {
-    /// Whether this shard serves requests for this slot without further checks, as far as the cluster is concerned.
+    /// Whether this shard serves the slot without further cluster checks.
     #[inline]
     pub fn serves(&self, slot: Slot) -> bool {
         self.slot_map.as_ref().is_none_or(|map| map.serves(slot))

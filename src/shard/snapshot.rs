@@ -1,5 +1,4 @@
-//! What a shard does for the walk of a snapshot: beginning it, making steps, and changes that affect whole databases or move
-//! keys.
+//! A shard's interface to its snapshot scan: starting and advancing it, and changes that affect whole databases or move keys.
 
 use std::sync::Arc;
 
@@ -10,7 +9,7 @@ use crate::persistence::background::Feed;
 use crate::resp::request::Key;
 
 impl Shard {
-    /// Begins a walk: the cut is now. A running one is aborted.
+    /// Begins a scan, with the current state as the snapshot point. A running scan is aborted.
     pub fn begin_walk(&mut self, feed: Arc<Feed>) {
         self.end_walk(false);
         let walk = Walk::begin(
@@ -23,7 +22,7 @@ impl Shard {
         self.keepers.get_or_insert_default().walk = Some(Box::new(walk));
     }
 
-    /// The running walk.
+    /// The running scan.
     #[inline]
     pub fn walk(&self) -> Option<&Walk> {
         self.keepers.as_ref()?.walk.as_deref()
@@ -33,8 +32,7 @@ impl Shard {
         self.keepers.as_mut()?.walk.as_deref_mut()
     }
 
-    /// Called after a command that may have made the walk keep something. Returns whether writes that would add to it have to
-    /// wait.
+    /// Accounts for what a command has made the scan retain. True if writes that would retain more must wait (backpressure).
     pub fn count_kept(&mut self) -> bool {
         let Some(walk) = self
             .keepers
@@ -47,7 +45,7 @@ impl Shard {
         walk.feed().is_memory_full()
     }
 
-    /// Whether a command that changes a key may make the walk keep something.
+    /// Whether changing this key may make the scan retain memory.
     pub fn would_keep(&self, db: usize, key: &Key<'_>) -> bool {
         self.walk().is_some_and(|walk| {
             let entry = self.keyspace.find(db, key);
@@ -55,7 +53,7 @@ impl Shard {
         })
     }
 
-    /// Continues the walk while `more` returns true. For the core that owns the shard.
+    /// Continues the scan while `more` returns true. For the core that owns the shard.
     pub fn step_walk(&mut self, more: &mut dyn FnMut() -> bool) -> Progress {
         let Some(walk) = self
             .keepers
@@ -75,7 +73,7 @@ impl Shard {
         progress
     }
 
-    /// Aborts the running walk, since its data is about to be dropped.
+    /// Aborts the running scan, since its data is about to be dropped.
     pub fn give_up_walk(&mut self) {
         self.end_walk(false);
     }
@@ -106,7 +104,7 @@ impl Shard {
         }
     }
 
-    /// Empties a database and returns the number of its keys, which are freed in steps.
+    /// Empties a database and returns the number of its keys, which are freed incrementally.
     pub fn flush_db(&mut self, db: usize) -> usize {
         let keys = self.keyspace.db(db).keys();
         self.transfers.on_flush(|_| true);
@@ -135,7 +133,7 @@ impl Shard {
         }
     }
 
-    /// Removes a key that a write command has found, to insert it elsewhere: on this shard if it `stays`.
+    /// Removes a key that a write command has found, to reinsert it under another name. `stays` means on this shard.
     pub fn take_out(&mut self, db: usize, key: &Key<'_>, stays: bool) -> Option<KeyEntry> {
         let mut entry = self.keyspace.remove(db, key)?;
         if let Some(keepers) = &mut self.keepers {

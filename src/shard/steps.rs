@@ -1,28 +1,29 @@
-//! Long replies, written in steps: a client that reads a million elements, or dumps a large value, does not block the others.
+//! Long replies, written incrementally, so that a client that reads a million elements or dumps a large value does not block
+//! others.
 //!
-//! A handler writes as much as one step may take. It leaves the rest with the shard (`Shard::unfinished`) if the caller can
-//! wait for it (`Caller::waits`), and the core continues between other requests (`engine/request/long_reply.rs`). Until then
-//! the key is watched, and if it changes the reply starts again: the client gets the value as of one moment.
+//! A handler writes one batch. If the caller can wait (`Caller::waits`), it leaves the rest in `Shard::unfinished`, and the core
+//! continues between other requests (`engine/request/long_reply.rs`). Meanwhile the key is watched, and a change restarts the
+//! reply, so the client gets the value as of one instant.
 //!
-//! A change that has to copy much of a string is prepared in the same way. It has no effect until everything is copied; then
-//! the command runs and stores the new string.
+//! A write that must copy much of a string is prepared in the same way. It has no effect until the copy is complete; then the
+//! command runs and stores the new string.
 
 use crate::keyspace::{Kind, Value};
 use crate::resp::{Caller, Reply};
 use crate::structures::entry::Payload;
 
-/// Bytes of a reply that are written in one step: this takes some tenths of a millisecond.
+/// Bytes of a reply in one batch, which takes a few tenths of a millisecond.
 pub const STEP_BYTES: usize = 256 * 1024;
 
 /// The rest of a reply about one key.
 pub trait Steps: Send {
-    /// Writes the next step; true if that was the last one. The value must not have changed since the first step.
+    /// Writes the next batch; true if it was the last. The value must not have changed since the first batch.
     fn go_on(&mut self, value: &Payload<'_, Value>, reply: &mut Reply<'_>) -> bool;
 
-    /// Called when everything is written, with the pieces. A reply that begins with its length gets that now.
+    /// Called with all pieces after the last batch, to prepend a length if the reply needs one.
     fn end(&mut self, _pieces: &mut Vec<Vec<u8>>) {}
 
-    /// Takes the new string, if this was a change: the command runs again and takes it from `Shard::made`.
+    /// Takes the new string, if this was a write. The command then runs again and finds it in `Shard::made`.
     fn take_text(&mut self) -> Option<Vec<u8>> {
         None
     }
@@ -40,20 +41,20 @@ pub trait Elements: Send {
 impl<E: Elements> Steps for E {
     fn go_on(&mut self, value: &Payload<'_, Value>, reply: &mut Reply<'_>) -> bool {
         let Payload::Boxed(value) = value else {
-            panic!("a value that is read in steps stays as it is")
+            panic!("a value does not change during its reply")
         };
-        let of = Kind::of(value).expect("a value that is read in steps keeps its type");
+        let of = Kind::of(value).expect("a value keeps its type during its reply");
         let full = Full::after_step(reply);
         self.write(of, reply, full)
     }
 }
 
-/// The length of a reply's buffer at which its step ends.
+/// The length of a reply's buffer at which a batch ends.
 #[derive(Clone, Copy, Debug)]
 pub struct Full(usize);
 
 impl Full {
-    /// For the first step, which writes everything if the caller cannot wait.
+    /// The limit for the first batch. There is none if the caller cannot wait.
     #[inline]
     pub fn of(caller: &Caller, reply: &Reply<'_>) -> Self {
         match caller.waits {
@@ -66,7 +67,7 @@ impl Full {
         Full(reply.written() + STEP_BYTES)
     }
 
-    /// Whether the step has to end.
+    /// Whether the batch is full.
     #[inline]
     pub fn is_reached(self, reply: &Reply<'_>) -> bool {
         reply.written() >= self.0

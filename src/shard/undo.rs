@@ -1,19 +1,19 @@
-//! The undo log of a shard: undoes what a script has changed.
+//! A shard's undo log, which rolls back a script's changes.
 //!
-//! A script starts with the shards of the keys that it declares. If one of its commands needs another shard, the script starts
-//! again with all shards, and its changes so far must never be seen. So from [`Shard::begin_undo`] on, the log notes the old
-//! state of each key before its first change. [`take_back`] reads the notes from the last to the first and restores what they
-//! say. A second note about a key does no harm, because the first one is applied last.
+//! A script starts with the shards of its declared keys. If a command needs another shard, the script restarts with all shards, and
+//! its changes so far must never be visible. So from [`Shard::begin_undo`] on, the log records each key's old state before its
+//! first change. [`take_back`] applies the records in reverse order. A second record for a key is harmless, because the first is
+//! applied last.
 //!
-//! **The cost of a note** does not grow with the value. A small value is copied. A replaced or deleted entry is kept. A big value
-//! keeps its own changes, as it does for a snapshot (`Value::begin_walk`); its note finds it by `Value::address`, which
-//! RENAME and MOVE keep. Of a long string only the bytes are copied that a command is about to change. The engine
-//! checks for the exceptions before a command ([`Shard::is_dear_to_keep`], [`Shard::is_costly_to_undo`]) and starts the script
-//! again with all shards instead.
+//! **The cost of a record** does not grow with the value. A small value is copied. A replaced or deleted entry is retained. A large
+//! value preserves its own old content, as for a snapshot (`Value::begin_walk`); its record finds it by `Value::address`, which
+//! RENAME and MOVE do not change. Of a long string, only the bytes about to change are copied. Before each command, the engine
+//! checks for the exceptions ([`Shard::is_dear_to_keep`], [`Shard::is_costly_to_undo`]) and restarts the script with all shards
+//! instead.
 //!
-//! **Until the script ends** watches are not broken, because other cores would see that at once, and replaced entries that a
-//! snapshot has not written stay in the log. When the script is undone, its effects for logs and replicas are cut off and the
-//! statistics are reset to those of its start. Access clocks are not restored.
+//! **Until the script ends,** breaking watches is deferred, because other cores would see it immediately, and replaced entries that
+//! a snapshot has not written stay in the log. A rollback discards the script's effects and restores the statistics, but not the
+//! access clocks.
 //!
 //! Rejected: inverse commands, because each command would need one; a second keyspace for changed keys, because each read would
 //! have to search it first.
@@ -32,11 +32,11 @@ const COPIED_ELEMENTS: usize = 64;
 const COPIED_BYTES: usize = 4096;
 /// Of longer strings only the changed bytes are copied.
 const LONG_STRING: usize = 16 * 1024;
-/// Bytes that the notes may take. A script that needs more starts again with all shards, where nothing has to be noted.
+/// The memory limit of the records. A script that needs more restarts with all shards, where it needs no undo log.
 const KEPT_MAX: usize = 8 << 20;
-/// Size of a note without the data that it keeps.
+/// The size of a record without its data.
 const NOTE_BYTES: usize = 64;
-/// Before a note is added, this many of the last notes are searched for its key.
+/// How many of the latest records are searched for a key before another is added.
 const LOOKED_AT: usize = 16;
 
 /// Database and name of a key.
@@ -50,7 +50,7 @@ enum Note {
     Copy(usize, KeyEntry),
     /// Its entry, which has been replaced or deleted.
     Whole(usize, KeyEntry),
-    /// A big value that keeps its own changes: its address, and the key's expiry.
+    /// A large value that preserves its own old content: its address, and the key's expiry.
     Big(Place, usize, Option<i64>),
     /// The expiry, if nothing else has changed.
     Expiry(Place, Option<i64>),
@@ -59,7 +59,7 @@ enum Note {
 }
 
 impl Note {
-    /// The key, if the note has its whole old state.
+    /// The key, if the record has its whole old state.
     fn whole(&self) -> Option<(usize, &[u8])> {
         match self {
             Note::Missing((db, key)) | Note::Big((db, key), ..) => Some((*db, key)),
@@ -69,28 +69,28 @@ impl Note {
     }
 }
 
-/// See the head of the file.
+/// See the module documentation.
 #[derive(Default)]
 pub(super) struct Undo {
     is_on: bool,
     notes: Vec<Note>,
-    /// Big values that keep their changes for this log: its address, and each key that has held it.
+    /// Large values that preserve their old content for this log: the address, and each key that has held the value.
     big: Vec<(usize, Place)>,
     /// Removed entries with such values.
     gone: Vec<(usize, KeyEntry)>,
-    /// Size of the notes in bytes.
+    /// The size of the records in bytes.
     kept: usize,
     /// The statistics at the start, and the number of changes.
     stats: ShardStats,
     changes: u64,
 }
 
-/// What identifies a big value. Zero for a packed one, which no note refers to.
+/// The identity of a large value. Zero for a packed one, which no record refers to.
 fn address_of(value: &Value) -> usize {
     value.address().unwrap_or(0)
 }
 
-/// Whether a value keeps its own changes instead of being copied.
+/// Whether a value preserves its own old content instead of being copied.
 fn is_big(value: &Value) -> bool {
     !value.is_small(COPIED_ELEMENTS, COPIED_BYTES)
 }
@@ -101,7 +101,7 @@ impl Undo {
         self.is_on
     }
 
-    /// Whether one of the last notes has the whole old state of this key. If only an older one has it, a second note does no harm.
+    /// Whether one of the latest records has the key's whole old state. Missing an older one only causes a harmless duplicate.
     pub(super) fn knows(&self, db: usize, key: &[u8]) -> bool {
         let mut last = self.notes.iter().rev().take(LOOKED_AT);
         last.any(|note| note.whole() == Some((db, key)))
@@ -137,11 +137,11 @@ impl Undo {
         self.keep(db, entry);
     }
 
-    /// Notes the whole state of an entry, which stays in the keyspace.
+    /// Records the whole state of an entry that stays in the keyspace.
     fn keep(&mut self, db: usize, entry: &mut KeyEntry) {
         if let Some(value) = entry.boxed() {
             if self.is_own(value) {
-                return; // its value came from another key, which has a note
+                return; // its value came from another key, which has a record
             }
             if is_big(value) && !value.is_walking() {
                 return self.keep_changes(db, entry);
@@ -152,7 +152,7 @@ impl Undo {
         self.note(bytes + copy.allocated_bytes(), Note::Copy(db, copy));
     }
 
-    /// Makes a big value keep its changes from now on.
+    /// Makes a large value preserve its old content from now on.
     fn keep_changes(&mut self, db: usize, entry: &mut KeyEntry) {
         let (expire_at, place): (_, Place) = (entry.expire_at(), (db, entry.key().into()));
         if let Some(value) = entry.boxed_mut() {
@@ -199,7 +199,7 @@ impl Undo {
         if stays || !is_own {
             return entry;
         }
-        // Its kept changes belong to this shard's log.
+        // Its preserved content belongs to this shard's log.
         let copy = entry.duplicate(|value| Box::new(value.copy()));
         self.gone.push((db, entry));
         copy
@@ -216,7 +216,7 @@ impl Undo {
 }
 
 impl Shard {
-    /// Starts the log: from now on the effects of commands can be undone, until [`Shard::end_undo`] or [`take_back`].
+    /// Starts the log. Commands can be rolled back until [`Shard::end_undo`] or [`take_back`].
     pub fn begin_undo(&mut self) {
         let mut keepers = self.keepers.take().or(self.resting_keepers.take());
         let undo = &mut keepers.get_or_insert_default().undo;
@@ -229,7 +229,7 @@ impl Shard {
         self.watched.hold_back();
     }
 
-    /// Whether the log takes more memory than it may.
+    /// Whether the log exceeds its memory limit.
     pub fn keeps_too_much(&self) -> bool {
         let Some(keepers) = &self.keepers else {
             return false;
@@ -242,7 +242,7 @@ impl Shard {
         undo.kept > KEPT_MAX || undo.kept + of_big.sum::<usize>() > KEPT_MAX
     }
 
-    /// Whether a note about this key would have to copy a big value, because a snapshot walks it, or would when it changes.
+    /// Whether a record for this key would have to copy a large value, because a snapshot needs that value's walk.
     pub fn is_dear_to_keep(&self, db: usize, key: &[u8]) -> bool {
         let Some(walk) = self.walk() else {
             return false;
@@ -258,8 +258,8 @@ impl Shard {
         })
     }
 
-    /// Whether the cost of a note about this key grows with its value: for a stream with many consumers, and for a big value
-    /// that `may_move` to another shard.
+    /// Whether the cost of a record for this key grows with its value: a stream with many consumers, or a large value that
+    /// `may_move` to another shard.
     pub fn is_costly_to_undo(&self, db: usize, key: &[u8], may_move: bool) -> bool {
         let entry = self.keyspace.find(db, &Key::new(key));
         let value = entry.and_then(KeyEntry::boxed);
@@ -269,7 +269,7 @@ impl Shard {
         })
     }
 
-    /// Ends the log and keeps the changes since [`Shard::begin_undo`].
+    /// Commits the changes since [`Shard::begin_undo`], and ends the log.
     pub fn end_undo(&mut self) {
         let undo = self.take_undo();
         self.watched.let_out(true);
@@ -314,10 +314,10 @@ impl Shard {
     }
 }
 
-/// Undoes everything done on these shards since [`Shard::begin_undo`].
+/// Rolls back everything done on these shards since [`Shard::begin_undo`].
 pub fn take_back(shards: &mut [impl DerefMut<Target = Shard>]) {
     let mut undone: Vec<Undo> = shards.iter_mut().map(|shard| shard.take_undo()).collect();
-    // First the present entries are removed. Big values are set aside: each belongs to one of the notes.
+    // First remove the current entries. Large values are set aside, because each belongs to a record.
     let is_noted = |entry: &KeyEntry| {
         let address = entry.boxed().map(address_of);
         let mut all = undone.iter().flat_map(|undo| &undo.big);
@@ -345,16 +345,16 @@ pub fn take_back(shards: &mut [impl DerefMut<Target = Shard>]) {
         shard.blocked.forget_ready();
         shard.watched.let_out(false);
     }
-    assert!(aside.is_empty(), "each big value has its note");
+    assert!(aside.is_empty(), "each large value has a record");
 }
 
 impl Shard {
-    /// Restores the state of a key that a note has.
+    /// Applies one undo record.
     fn put_back(&mut self, note: Note, aside: &mut Vec<KeyEntry>) {
         if let Some((db, key)) = note.whole()
             && let Some(entry) = self.keyspace.remove(db, &Key::new(key))
         {
-            self.release(db, entry); // restored from a later note
+            self.release(db, entry); // restored from a later record
         }
         match note {
             Note::Missing(_) => {}
@@ -370,7 +370,7 @@ impl Shard {
             Note::Big((db, key), address, expire_at) => {
                 let is_it = |entry: &KeyEntry| entry.boxed().map(address_of) == Some(address);
                 let at = aside.iter().position(is_it);
-                let mut entry = aside.swap_remove(at.expect("a big value is where its box is"));
+                let mut entry = aside.swap_remove(at.expect("a large value keeps its address"));
                 if let Some(value) = entry.boxed_mut() {
                     value.take_back();
                 }

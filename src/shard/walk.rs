@@ -1,26 +1,22 @@
-//! The walk of a shard after a cut: a snapshot contains the data set *as it was when the walk began*, while commands keep
-//! changing it.
+//! The snapshot scan of one shard. It serializes the data set as of the snapshot point, while commands keep changing it.
 //!
-//! **The cut** takes the same time for any number of keys. Each entry has a stamp, and each walk a number. An entry whose stamp
-//! differs from the walk's number existed at the cut and has not been written yet. New entries get the stamp when they are
-//! inserted (`Keyspace`), the others when the walk or a write has dealt with them. So at the end every entry has the walk's
-//! stamp, and the next walk has the next number. An aborted walk leaves entries with different stamps behind, which does no
-//! harm as long as none of these numbers is used again: after [`UNFINISHED_MAX`] consecutive aborted walks the next one stamps
-//! all entries first.
+//! **The snapshot point** takes constant time. Each entry has a stamp, and each scan a number. An entry whose stamp differs from
+//! the scan's number existed at the snapshot point and has not been written yet. New entries are stamped on insertion (`Keyspace`),
+//! the others when the scan or a write has handled them. So at the end every entry has the scan's stamp, and the next scan takes
+//! the next number. An aborted scan leaves mixed stamps, which is harmless as long as none of those numbers is reused: after
+//! [`UNFINISHED_MAX`] consecutive aborted scans, the next one first stamps all entries.
 //!
-//! **Copy before change.** Every change or removal of an entry goes through `Shard`, which calls the walk first
-//! (`before_change`, `release`). A small value is written at once. A big one begins a walk of its own (`Value::begin_walk`) and
-//! is on the list of *open* values until it has been written in pieces; during that time the structure itself keeps what writes
-//! change. A value that is removed whole moves to that list. Of a long string, the blocks are kept that a command is about to
-//! change. A flushed database is passed to the walk as a whole.
+//! **Copy on write.** Every change or removal of an entry goes through `Shard`, which calls the scan first (`before_change`,
+//! `release`). A small value is written immediately. A large one begins a walk (`Value::begin_walk`), during which it preserves its
+//! own old content, and is on the list of *open* values until all its pieces are written. A removed value moves to that list. Of a
+//! long string, the blocks about to change are copied. A flushed database is passed to the scan as a whole.
 //!
-//! **Names.** Databases have the numbers that they had at the cut (`numbers`), regardless of SWAPDB. Open values are found by
-//! database and name, and by `Value::address` if they move: RENAME and MOVE keep it.
+//! **Names.** Databases keep the numbers that they had at the snapshot point (`numbers`), regardless of SWAPDB. Open values are
+//! found by database and name, and by `Value::address` if RENAME or MOVE moves them.
 //!
-//! Only the core that owns a shard makes steps; any core that holds the shard may make the walk copy. All output goes to the
-//! `Feed`, which also counts what is kept: blocks, what structures keep, and a part of the values that were removed whole (but
-//! not what a flushed database held, of which commands cannot make more). Before a command that would add to that,
-//! [`Walk::would_keep`] is called.
+//! Only the shard's own core advances the scan, but any holder of the shard may trigger a copy. All output goes to the `Feed`,
+//! which also accounts for retained memory: blocks, the old content of open values, and a part of the removed values (but not
+//! flushed databases, which commands cannot enlarge). [`Walk::would_keep`] is called before a command that would add to it.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -51,23 +47,23 @@ const BLOCK: usize = 64 * 1024;
 const _: () = assert!(CHUNK.is_multiple_of(BLOCK));
 /// Elements of an open value that are written between two reads of the clock.
 const PIECE_ELEMENTS: usize = 64;
-/// With this many open values the walk stops until some are written: each may make writes keep something.
+/// With this many open values the scan pauses until some are written, because writes to each may retain memory.
 const OPEN_MAX: usize = 64;
 /// Entries of a flushed database that are written between two reads of the clock.
 const FLUSHED_STEP: usize = 16;
 /// Elements that are sampled to estimate the size of a value that is kept whole.
 const SIZE_SAMPLES: usize = 5;
-/// Consecutive aborted walks after which all stamps are made equal.
+/// Consecutive aborted scans after which all stamps are made equal.
 const UNFINISHED_MAX: u8 = STAMPS - 2;
 
-/// The result of a step.
+/// The result of a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Progress {
     /// There is more to do.
     Going,
     /// There is more to do, but the writer has to catch up first.
     Waiting,
-    /// The walk has ended, or was aborted.
+    /// The scan has ended, or was aborted.
     Over,
 }
 
@@ -85,7 +81,7 @@ enum Source {
     KeptBlocks,
 }
 
-/// A big value that is written in pieces.
+/// A large value that is written in pieces.
 struct Open {
     /// Its record up to the first element, or byte.
     head: Vec<u8>,
@@ -95,15 +91,15 @@ struct Open {
     address: usize,
     /// Number of bytes of a string that have been written.
     at: usize,
-    /// Its length at the cut.
+    /// Its length at the snapshot point.
     length: usize,
-    /// The blocks that changed since the cut, as they were at the cut, by number.
+    /// The blocks that changed since the snapshot point, as they were at the snapshot point, by number.
     blocks: BTreeMap<usize, Box<[u8]>>,
-    /// Bytes that are kept because of writes, as last reported to the feed.
+    /// Bytes retained because of writes, as last reported to the feed.
     kept: usize,
 }
 
-/// The position of the walk in the keyspace. Databases have their numbers at the cut.
+/// The position of the scan in the keyspace. Databases have their numbers at the snapshot point.
 #[derive(Default)]
 struct Place {
     number: usize,
@@ -112,7 +108,7 @@ struct Place {
 }
 
 impl Open {
-    /// Reports how many bytes of it are kept now because of writes.
+    /// Reports how many bytes are now retained for it because of writes.
     fn keeps(&mut self, feed: &Feed, bytes: usize) {
         if bytes != self.kept {
             feed.keeps(std::mem::replace(&mut self.kept, bytes), bytes);
@@ -120,7 +116,7 @@ impl Open {
     }
 }
 
-/// The walk of one shard; see the head of the file.
+/// The scan of one shard; see the module documentation.
 pub struct Walk {
     feed: Arc<Feed>,
     shard: usize,
@@ -130,9 +126,9 @@ pub struct Walk {
     keys: u64,
     /// The database of the records in the buffer.
     selected: Option<usize>,
-    /// For each database its number at the cut; `None` if it has been emptied since.
+    /// For each database its number at the snapshot point; `None` if it has been emptied since.
     numbers: Vec<Option<usize>>,
-    /// Databases that were flushed before the walk reached them, with their numbers.
+    /// Databases that were flushed before the scan reached them, with their numbers.
     flushed: Vec<(usize, Db)>,
     place: Place,
     open: VecDeque<Open>,
@@ -140,9 +136,9 @@ pub struct Walk {
     current: Option<Open>,
     /// Values that are no longer needed and take time to free.
     trash: Vec<Box<Value>>,
-    /// A long string that was removed to be inserted elsewhere: its place, and its stamp.
+    /// A long string that is being moved to another key: its database, name and stamp.
     moving: Option<(usize, Box<[u8]>, u8)>,
-    /// Addresses of open values that commands have changed since it was last counted what they keep.
+    /// Addresses of the open values that have changed since their retained memory was last counted.
     touched: Vec<usize>,
 }
 
@@ -165,7 +161,7 @@ fn length_of(entry: &KeyEntry) -> usize {
 }
 
 impl Walk {
-    /// Begins a walk: the cut is now. `unfinished` consecutive walks before were aborted.
+    /// Begins a scan, with the current state as the snapshot point. `unfinished` is the number of consecutive aborted scans.
     pub(super) fn begin(
         feed: Arc<Feed>,
         shard: usize,
@@ -202,7 +198,7 @@ impl Walk {
         &self.feed
     }
 
-    /// Whether a step can do something. If not, the core will be woken when one can.
+    /// Whether the scan can advance. If not, the core is woken when it can.
     pub fn is_ready(&self) -> bool {
         if self.feed.is_over() {
             return true;
@@ -217,9 +213,9 @@ impl Walk {
             || self.feed.is_claimable(self.shard)
     }
 
-    // What writes ask.
+    // Hooks for writes.
 
-    /// Called before an entry changes in place. `db` is its present database.
+    /// Called before an entry changes in place. `db` is its current database.
     #[cold]
     pub(super) fn before_change(
         &mut self,
@@ -248,7 +244,7 @@ impl Walk {
         self.deal_with(db, entry, config, now);
         let more = self.gathered().saturating_sub(before);
         self.feed.on_copied(more);
-        // These bytes are in the buffer and count as under way: with long strings they may be many.
+        // These bytes count as in flight, and long strings can make them many.
         if more >= BYTES_AT_ONCE {
             self.flush_if(0);
         }
@@ -260,7 +256,7 @@ impl Walk {
         self.writer.out.len() + strings.map(|(_, string)| string.len()).sum::<usize>()
     }
 
-    /// Notes that a command is about to change an open value, which may make it keep something.
+    /// Records that a command is about to change an open value, which may retain memory.
     fn note_touched(&mut self, entry: &KeyEntry) {
         if let Some(value) = entry.boxed()
             && value.is_walking()
@@ -272,7 +268,7 @@ impl Walk {
         }
     }
 
-    /// After commands: reports to the feed what the changed values keep now.
+    /// Reports the memory that the changed values now retain to the feed. Called after commands.
     pub(super) fn count_kept(&mut self, keyspace: &Keyspace) {
         for address in std::mem::take(&mut self.touched) {
             let feed = self.feed.clone();
@@ -286,7 +282,7 @@ impl Walk {
         }
     }
 
-    /// Whether a command that changes or removes this entry may make the walk send or keep more.
+    /// Whether changing or removing this entry may make the scan send or retain more.
     pub(super) fn would_keep(&self, entry: &KeyEntry) -> bool {
         entry.stamp() != self.stamp || entry.boxed().is_some_and(Value::is_walking)
     }
@@ -311,7 +307,7 @@ impl Walk {
         let Payload::Bytes(string) = entry.payload() else {
             unreachable!("a long string is bytes")
         };
-        // Bytes that were written, or were appended after the cut, may change.
+        // Bytes that were written, or were appended after the snapshot point, may change.
         let from = bytes.start.max(open.at) / BLOCK;
         let to = bytes.end.min(open.length).div_ceil(BLOCK);
         let mut copied = 0;
@@ -347,7 +343,7 @@ impl Walk {
         entry.stamp() != self.stamp && is_long_string(entry)
     }
 
-    /// Takes an entry that was removed for good; returns it if the walk does not need it.
+    /// Takes a deleted entry, or returns it if the scan does not need it.
     #[cold]
     pub(super) fn release(
         &mut self,
@@ -412,7 +408,7 @@ impl Walk {
         }
     }
 
-    /// A value moves to another shard, out of the reach of this walk: writes all of it now.
+    /// Writes all of a value now, because it moves to another shard and out of this scan's reach.
     #[cold]
     pub(super) fn leaves(&mut self, db: usize, entry: &mut KeyEntry, config: &Config, now: i64) {
         self.before_change(db, entry, config, now); // keeps the unwritten part of a long string
@@ -481,7 +477,7 @@ impl Walk {
             };
             let mut entry = keyspace
                 .remove(db, &Key::new(key))
-                .expect("an open value is where it is said to be");
+                .expect("an open value is under its recorded name");
             open.source = if is_string {
                 Source::KeptString(entry)
             } else {
@@ -490,7 +486,7 @@ impl Walk {
         }
     }
 
-    /// Takes a flushed database; returns it if the walk has written it already.
+    /// Takes a flushed database; returns it if the scan has written it already.
     pub(super) fn flushed(&mut self, db: usize, content: Db) -> Option<Db> {
         match self.numbers[db].take() {
             Some(number)
@@ -503,12 +499,12 @@ impl Walk {
         }
     }
 
-    // Writing down.
+    // Serialization.
 
-    /// Deals with an entry that is not a long string: writes a small one, and opens a big one.
+    /// Writes a small entry, or opens a large one. Not for long strings.
     fn deal_with(&mut self, db: usize, entry: &mut KeyEntry, config: &Config, now: i64) {
         let stamp = self.stamp;
-        debug_assert_ne!(entry.stamp(), stamp, "an entry is dealt with once");
+        debug_assert_ne!(entry.stamp(), stamp, "an entry is serialized once");
         let is_big = entry
             .boxed()
             .is_some_and(|value| !value.is_small(ELEMENTS_AT_ONCE, BYTES_AT_ONCE));
@@ -552,16 +548,16 @@ impl Walk {
         });
     }
 
-    /// Adds the long string of an entry that has not been dealt with to the open values.
+    /// Adds the long string of an unstamped entry to the open values.
     fn open_string(&mut self, db: usize, entry: &KeyEntry, config: &Config, now: i64) -> &mut Open {
         if self.live_string(db, entry.key()).is_none() {
             let head = self.head(db, entry, config, now);
             self.push_open(head, Source::LiveString(db, entry.key().into()), 0);
-            let open = self.open.back_mut().expect("it has just been put there");
+            let open = self.open.back_mut().expect("it was just pushed");
             open.length = length_of(entry);
         }
         self.live_string(db, entry.key())
-            .expect("it was there or has been put there")
+            .expect("the string is open")
     }
 
     fn find_open(&mut self, is_it: impl Fn(&Open) -> bool) -> Option<&mut Open> {
@@ -577,7 +573,7 @@ impl Walk {
 
     /// A record up to the first element, with its database.
     fn head(&mut self, db: usize, entry: &KeyEntry, config: &Config, now: i64) -> Vec<u8> {
-        let number = self.numbers[db].expect("what was there at the cut is in a database of then");
+        let number = self.numbers[db].expect("an unstamped entry is in a numbered database");
         let mut writer = new_writer(&self.feed, config);
         writer.database(number);
         begin_record(&mut writer, entry, config, now);
@@ -606,7 +602,7 @@ impl Walk {
         });
     }
 
-    // Steps.
+    // The scan.
 
     /// Continues while `more` returns true.
     pub(super) fn step(
@@ -647,7 +643,7 @@ impl Walk {
         }
     }
 
-    /// Walks the next bucket of the keyspace.
+    /// Scans the next bucket of the keyspace.
     fn walk_bucket(&mut self, keyspace: &mut Keyspace, config: &Config, now: i64) {
         let number = self.place.number;
         let Some(db) = self.numbers.iter().position(|one| *one == Some(number)) else {
@@ -704,7 +700,7 @@ impl Walk {
                         None => {
                             let length = length_of(&entry);
                             self.push_open(writer.out, Source::KeptString(entry), 0);
-                            let open = self.open.back_mut().expect("it has just been put there");
+                            let open = self.open.back_mut().expect("it was just pushed");
                             open.length = length;
                         }
                     }
@@ -731,7 +727,7 @@ impl Walk {
                 let value = keyspace
                     .find_mut(*db, &Key::new(key))
                     .and_then(KeyEntry::boxed_mut)
-                    .expect("an open value is where it is said to be");
+                    .expect("an open value is under its recorded name");
                 let over = self.piece(value, &mut open, config, PIECE_ELEMENTS);
                 if over {
                     self.trash.extend(value.end_walk(&Limits::of(config)));
@@ -742,7 +738,7 @@ impl Walk {
             Source::LiveString(db, key) => {
                 let entry = keyspace
                     .find_mut(*db, &Key::new(key))
-                    .expect("an open value is where it is said to be");
+                    .expect("an open value is under its recorded name");
                 let over = self.string_piece(entry, &mut open);
                 if over {
                     entry.set_stamp(self.stamp);
@@ -842,9 +838,9 @@ impl Walk {
         });
     }
 
-    // The end.
+    // Termination.
 
-    /// Aborts a walk, or ends a complete one; returns what takes time to free.
+    /// Aborts a scan, or ends a complete one; returns what takes time to free.
     pub(super) fn end(
         mut self: Box<Self>,
         keyspace: &mut Keyspace,

@@ -1,20 +1,20 @@
 //! Estimates how much memory the keys of a shard take, from a sample.
 //!
-//! A thread's allocations do not show it: commands run on their client's core, on shards lent by other cores, and one thread
-//! frees values that another has allocated. Counting with every write would slow down each of them. So from time to time a few
-//! keys are drawn, each with the same probability, and the mean of their sizes is kept.
+//! Per-thread allocation counters do not show it: commands run on lent and borrowed shards, and one thread frees what another has
+//! allocated. Exact accounting would slow down every write. So a few keys are periodically sampled, uniformly, into a moving
+//! average.
 
 use crate::keyspace::{Among, KeyEntry};
 
 use super::own::Shard;
 
-/// Keys drawn each time.
+/// Keys in one sample.
 const DRAWN: usize = 4;
 /// The mean covers about this many of the last keys.
 const REMEMBERED: f64 = 128.0;
-/// Elements sampled in a big value.
+/// Elements sampled in a large value.
 const SAMPLES: usize = 5;
-/// A key's share of its table: one place with its tag, at the usual load.
+/// A key's share of its hash table: one cell with its tag, at the usual load factor.
 const PLACE_BYTES: usize = 64 / 7 + 2;
 
 /// The mean, and the number of keys behind it.
@@ -32,7 +32,7 @@ pub fn key_bytes(entry: &KeyEntry, samples: usize) -> usize {
 }
 
 impl Shard {
-    /// Draws some keys, and returns the estimated bytes for each key.
+    /// Samples some keys, and returns the estimated bytes per key.
     pub fn weigh(&mut self) -> u64 {
         let keys = self.keyspace.population(Among::All);
         if keys == 0 {

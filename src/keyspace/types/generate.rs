@@ -6,7 +6,7 @@ macro_rules! stored {
     ($type:ty, $wrapper:ident) => { $crate::structures::unaligned::$wrapper<$type> };
 }
 
-/// See the head of the file. The first token is a `$`, which the generated macros need for their own parameters.
+/// See the module documentation. The first token is a `$`, which the generated macros need for their own parameters.
 macro_rules! value_types {
     ($d:tt $($variant:ident($($path:ident)::+) $(in $wrapper:ident)?,)+) => {
         /// A value of a type other than string. Strings are stored in the entry itself.
