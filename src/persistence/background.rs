@@ -1,6 +1,6 @@
 //! Writes a snapshot while the server keeps running: the shards' walks send chunks, and one thread writes them.
 //!
-//! Every shard's walk (`shard/walk.rs`) fills chunks and puts them into the [`Feed`], a bounded queue. No core ever waits for
+//! Every shard's walk (`shard/snapshot_scan.rs`) fills chunks and puts them into the [`Feed`], a bounded queue. No core ever waits for
 //! the queue: when it is half full the walk pauses, and the writer wakes the core when there is room. The other half is for
 //! what commands force a walk to send or keep, which has to be accepted at once. When that fills up, the feed's memory is
 //! *full* ([`Bound`]): commands that would make a walk keep more have to wait until the disk has caught up; or, if the snapshot

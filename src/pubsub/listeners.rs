@@ -2,7 +2,7 @@
 //! subscriber could see the order of writes to a key.
 
 use super::audience::{Audience, Subscription};
-use super::news::{ON_EVENT_CHANNEL, ON_KEY_CHANNEL, event_channel};
+use super::pushes::{ON_EVENT_CHANNEL, ON_KEY_CHANNEL, event_channel};
 use super::subscriptions::Topic;
 
 /// The bits of `notify-keyspace-events` for events that no request orders: expired and evicted keys.

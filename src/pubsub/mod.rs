@@ -3,7 +3,7 @@
 //! Three views of the same subscriptions. A client knows its own (`subscriptions.rs`). A core knows which of its clients
 //! have subscribed to what (`registry.rs`). Every shard knows how many subscribers each core has (`audience.rs`), so a
 //! message finds the cores it must go to, and its receivers are counted, wherever it is published.
-//! `tracking.rs` knows which clients must be told that a key has changed. `news.rs` collects what handlers have for
+//! `tracking.rs` knows which clients must be told that a key has changed. `pushes.rs` collects what handlers have for
 //! clients until the engine delivers it.
 //!
 //! - `listeners.rs`: the subscriptions that can receive keyspace notifications
@@ -12,7 +12,7 @@
 mod audience;
 mod listeners;
 mod message;
-mod news;
+mod pushes;
 mod registry;
 mod subscriptions;
 mod tracking;
@@ -20,7 +20,7 @@ mod tracking;
 pub use audience::Subscription;
 pub use listeners::EventListeners;
 pub use message::{Message, Publication, confirmation};
-pub use news::{Change, News, Outgoing};
+pub use pushes::{Change, News, Outgoing};
 pub use registry::Registry;
 pub use subscriptions::{Subscriptions, Topic};
 pub use tracking::{Form, Group, Invalidation, Tracker, Tracking, Whereabouts};

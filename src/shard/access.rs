@@ -10,7 +10,7 @@ use crate::resp::ErrorReply;
 use crate::resp::request::{Caller, Key};
 use crate::structures::entry::{Entry, NewValue, Payload};
 
-use super::own::{Beside, Class, Shard};
+use super::state::{Beside, Class, Shard};
 
 /// The starting value of an LFU counter (Redis: LFU_INIT_VAL): a new key must survive its first sampling.
 const LFU_START: u32 = 5;

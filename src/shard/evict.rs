@@ -16,7 +16,7 @@ use crate::keyspace::{Among, KeyEntry, Keyspace, Pool, SmallDatabases, Weights};
 use crate::resp::request::Key;
 
 use super::access::{CLOCK_BACK_S, idle_seconds, is_due, lfu_counter};
-use super::own::Shard;
+use super::state::Shard;
 
 /// Samples taken to find a valid candidate before the search is continued later.
 const ROUNDS_MAX: usize = 4;

@@ -16,7 +16,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, OnceLock};
 
-use super::own::Shard;
+use super::state::Shard;
 use crate::base::number::format_i64;
 use crate::base::slot::Slot;
 use crate::cluster::migration::transfer::{Cargo, Transfer, Way};

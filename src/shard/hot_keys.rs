@@ -9,7 +9,7 @@ use crate::base::slot::Slot;
 use crate::resp::request::Key;
 use crate::structures::top_keys::TopKeys;
 
-use super::own::Shard;
+use super::state::Shard;
 
 /// Sets of 16 keys that have a sum, for each measure.
 const SETS: usize = 64;

@@ -5,58 +5,58 @@
 //! or a transaction to which it was lent. None of it is thread-local.
 //!
 //! - `access.rs`: key lookup for handlers, with expiry, access clocks and hit counts
-//! - `arrival.rs`: values from other shards and from files
+//! - `copy_on_write.rs`: copy-on-write hooks for snapshots and the undo log
 //! - `evict.rs`: eviction on one shard
 //! - `export.rs`: copies migrating slots while commands change them
-//! - `fields.rs`: expiry of hash fields
-//! - `keepers.rs`: copy-on-write hooks for snapshots and the undo log
-//! - `own.rs`: the `Shard` type and the side effects of a change: watches, propagation, lazy free
+//! - `field_expiry.rs`: expiry of hash fields
+//! - `held.rs`: shards that one core holds together
+//! - `hot_keys.rs`: the cost of each key during a HOTKEYS session
+//! - `hottest.rs`: the most requested keys, which each core publishes once a second
+//! - `ingest.rs`: values from other shards and from files
+//! - `key_size.rs`: the mean size of a key, estimated from a sample
+//! - `long_reply.rs`: long replies, written incrementally
 //! - `saving.rs`: snapshots of all shards
 //! - `shards.rs`: access to several shards at once, for commands with keys on more than one
 //! - `slot_costs.rs`: CPU and network use per slot, for CLUSTER SLOT-STATS
 //! - `slots.rs`: the keys of one hash slot, for a cluster
 //! - `snapshot.rs`: a shard's interface to its snapshot scan
-//! - `steps.rs`: long replies, written incrementally
+//! - `snapshot_scan.rs`: the snapshot scan, which serializes a shard as of the snapshot point
+//! - `state.rs`: the `Shard` type and the side effects of a change: watches, propagation, lazy free
 //! - `transfers.rs`: the atomic slot migrations that a shard takes part in
 //! - `undo.rs`: the undo log, which rolls back a script
-//! - `walk.rs`: the snapshot scan, which serializes a shard as of the snapshot point
-//! - `weight.rs`: the mean size of a key, estimated from a sample
-//! - `held.rs`: shards that one core holds together
-//! - `hot_keys.rs`: the cost of each key during a HOTKEYS session
-//! - `hottest.rs`: the most requested keys, which each core publishes once a second
 
 mod access;
-mod arrival;
 #[cfg(test)]
 mod change_tests;
+mod copy_on_write;
 mod evict;
 mod export;
-mod fields;
+mod field_expiry;
 pub mod held;
 mod hot_keys;
 mod hottest;
-mod keepers;
-mod own;
+mod ingest;
+mod key_size;
+mod long_reply;
 pub mod saving;
 mod shards;
 mod slot_costs;
 mod slots;
 mod snapshot;
-mod steps;
+mod snapshot_scan;
+mod state;
 mod transfers;
 mod undo;
-mod walk;
-mod weight;
 
 pub use access::{ExpiryChange, Ttl, usage};
 pub use evict::{Eviction, QUANTILES, threshold};
 pub use hot_keys::{Cost, HotKeys, HotKeysWanted};
 pub use hottest::{Hot, Hottest};
-pub use own::{Class, FORGET_STEP, Shard};
+pub use key_size::key_bytes;
+pub use long_reply::{Elements, Full, STEP_BYTES, Steps};
 pub use shards::Shards;
 pub use slot_costs::SlotCost;
-pub use steps::{Elements, Full, STEP_BYTES, Steps};
-pub use undo::take_back;
 #[cfg(test)]
-pub use walk::Progress;
-pub use weight::key_bytes;
+pub use snapshot_scan::Progress;
+pub use state::{Class, FORGET_STEP, Shard};
+pub use undo::take_back;

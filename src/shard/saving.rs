@@ -10,8 +10,8 @@ use std::sync::mpsc::Receiver;
 use std::time::Duration;
 
 use super::access::usage;
-use super::own::Shard;
 use super::shards::Shards;
+use super::state::Shard;
 use crate::config::{Config, RdbVersion};
 use crate::persistence::aof::{redis_set, taken};
 use crate::persistence::background::{self, Bound, Consumer, Ending, Feed, Layout, Plan, Wake};

@@ -3,7 +3,7 @@
 //! If all keys are on one shard, it is just that one; otherwise these are the shards lent to a transaction. The handler is the
 //! same.
 
-use super::own::Shard;
+use super::state::Shard;
 use crate::base::slot::key_slot;
 use crate::keyspace::blocked::{Wait, Waiter};
 use crate::resp::request::{Args, Key};

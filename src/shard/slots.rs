@@ -7,7 +7,7 @@ use crate::effect::Effects;
 use crate::keyspace::{KeyEntry, Keyspace};
 use crate::resp::request::Key;
 
-use super::own::{Class, Shard, gone};
+use super::state::{Class, Shard, gone};
 
 /// The one database of a server in cluster mode.
 const DB: usize = 0;

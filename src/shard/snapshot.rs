@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use super::own::Shard;
-use super::walk::{Progress, Walk};
+use super::snapshot_scan::{Progress, Walk};
+use super::state::Shard;
 use crate::keyspace::KeyEntry;
 use crate::persistence::background::Feed;
 use crate::resp::request::Key;

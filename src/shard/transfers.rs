@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use super::export::Export;
-use super::own::Shard;
+use super::state::Shard;
 use crate::cluster::migration::transfer::Transfer;
 
 /// A shard's running exports and imports.

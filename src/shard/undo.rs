@@ -25,7 +25,7 @@ use crate::persistence::rdb::Limits;
 use crate::resp::request::Key;
 use crate::structures::entry::Payload;
 
-use super::own::{Shard, ShardStats};
+use super::state::{Shard, ShardStats};
 
 /// Values with at most this many elements and bytes are copied.
 const COPIED_ELEMENTS: usize = 64;

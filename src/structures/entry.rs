@@ -423,7 +423,7 @@ impl<V: Held> Entry<V> {
         self.set_flag(FLAG_RAW, raw);
     }
 
-    /// The stamp of the walk that last dealt with this entry, below [`STAMPS`] (see `shard/walk.rs`).
+    /// The stamp of the walk that last dealt with this entry, below [`STAMPS`] (see `shard/snapshot_scan.rs`).
     #[inline]
     pub fn stamp(&self) -> u8 {
         self.flags() >> STAMP_SHIFT

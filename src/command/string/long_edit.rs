@@ -1,5 +1,5 @@
 //! APPEND and SETRANGE where much has to be copied: the new string is made in steps beside the old one, and takes its place
-//! when it is there (see `shard/steps.rs`).
+//! when it is there (see `shard/long_reply.rs`).
 
 use crate::keyspace::Value;
 use crate::resp::{Args, Key, Reply};

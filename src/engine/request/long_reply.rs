@@ -1,4 +1,4 @@
-//! Writes long replies, from their first step to their last (see `shard/steps.rs`).
+//! Writes long replies, from their first step to their last (see `shard/long_reply.rs`).
 //!
 //! The core that owns the key writes the reply, a part in each turn, whichever core the client is on. Nothing is sent before
 //! the reply is complete; then its pieces are sent as they are. If the key changes, the reply starts again, and from the third

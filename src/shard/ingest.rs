@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use super::own::Shard;
+use super::state::Shard;
 use crate::base::number::format_i64;
 use crate::effect::Effects;
 use crate::keyspace::{KeyPlace, Kind};

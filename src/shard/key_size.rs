@@ -6,7 +6,7 @@
 
 use crate::keyspace::{Among, KeyEntry};
 
-use super::own::Shard;
+use super::state::Shard;
 
 /// Keys in one sample.
 const DRAWN: usize = 4;

@@ -22,14 +22,14 @@ use crate::resp::request::Key;
 use crate::script::Scripts;
 use crate::structures::quicklist;
 
+use super::copy_on_write::Keepers;
 use super::evict::Evictor;
 use super::hot_keys::HotKeys;
 use super::hottest::Hottest;
-use super::keepers::Keepers;
+use super::key_size::Weight;
+use super::long_reply::Steps;
 use super::slot_costs::SlotCosts;
-use super::steps::Steps;
 use super::transfers::Transfers;
-use super::weight::Weight;
 
 /// Values with more elements are freed lazily, between requests.
 pub const FREE_AT_ONCE_MAX: usize = 64;

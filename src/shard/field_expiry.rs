@@ -7,7 +7,7 @@ use crate::keyspace::{KeyEntry, Kind};
 use crate::resp::request::Key;
 use crate::structures::hash::Hash;
 
-use super::own::{Class, Shard};
+use super::state::{Class, Shard};
 
 impl Shard {
     /// The time against which field TTLs are compared, in Unix milliseconds. No field expires while the AOF or a replication stream

@@ -9,8 +9,8 @@ use std::ops::Range;
 use crate::config::Config;
 use crate::keyspace::KeyEntry;
 
+use super::snapshot_scan::Walk;
 use super::undo::Undo;
-use super::walk::Walk;
 
 /// See the module documentation.
 #[derive(Default)]
