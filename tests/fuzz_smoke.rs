@@ -195,7 +195,7 @@ fn listpacks() {
 
 #[test]
 fn probabilistic_values_and_headers() {
-    use slotwise::keyspace::Kind;
+    use slotwise::keyspace::Downcast;
     use slotwise::persistence::rdb::dump;
     use slotwise::structures::entry::Payload;
     use slotwise::structures::sketch::{Bloom, CountMin, Cuckoo, TDigest, TopK};

@@ -159,9 +159,9 @@ fn flush(
         _ => return Err(ErrorReply::SYNTAX),
     };
     let parts: Vec<&[u8]> = args.iter_from(0).collect();
-    shards.any().news.flushed(true);
+    shards.any().pushes.flushed(true);
     for shard in shards.iter_mut() {
-        shard.news.flushed(false);
+        shard.pushes.flushed(false);
         for db in dbs.clone() {
             shard.touch_watched_keys_of(db);
             let keys = shard.flush_db(db);

@@ -5,7 +5,7 @@
 use smallvec::SmallVec;
 
 use crate::base::hash::hash;
-use crate::keyspace::{KeyEntry, Keyspace, Kind};
+use crate::keyspace::{Downcast, KeyEntry, Keyspace};
 use crate::resp::request::Args;
 use crate::structures::blob::Blob;
 use crate::structures::hash::{Hash, Small};

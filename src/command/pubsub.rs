@@ -345,7 +345,7 @@ fn publish(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Outcome
 /// Sends the message to other servers: the nodes of the cluster, or the replicas.
 fn tell_others(shard: &mut Shard, topic: Topic, args: &Args<'_>) {
     if shard.config.cluster_enabled {
-        shard.news.tell_nodes(topic, args.get(1), args.get(2));
+        shard.pushes.tell_nodes(topic, args.get(1), args.get(2));
         return;
     }
     let effects = &mut shard.effects;
@@ -366,7 +366,7 @@ fn names(shard: &Shard, topic: Topic, args: &Args<'_>, reply: &mut Reply<'_>) ->
     let pattern = args.opt(2);
     let header = reply.deferred();
     let mut count = 0;
-    for name in shard.news.audience.names(topic) {
+    for name in shard.pushes.audience.names(topic) {
         if pattern.is_none_or(|pattern| glob::matches(pattern, name, false)) {
             reply.bulk(name);
             count += 1;
@@ -381,7 +381,7 @@ fn counts(shard: &Shard, topic: Topic, args: &Args<'_>, reply: &mut Reply<'_>) -
     reply.array(2 * (args.len() - 2));
     for name in args.iter_from(2) {
         reply.bulk(name);
-        reply.count(shard.news.audience.subscribers(topic, name));
+        reply.count(shard.pushes.audience.subscribers(topic, name));
     }
     Ok(())
 }
@@ -403,7 +403,7 @@ fn pubsub_shardnumsub(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>)
 }
 
 fn pubsub_numpat(shard: &mut Shard, _: &Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    reply.count(shard.news.audience.len(Topic::Pattern));
+    reply.count(shard.pushes.audience.len(Topic::Pattern));
     Ok(())
 }
 
@@ -443,7 +443,7 @@ mod tests {
         for (core, name) in names.iter().enumerate() {
             let change = Subscription::new(topic, true, name.as_bytes().into());
             for shard in &mut harness.shards {
-                shard.news.audience.apply(core as u16, &change);
+                shard.pushes.audience.apply(core as u16, &change);
             }
         }
         harness
@@ -454,7 +454,7 @@ mod tests {
         let mut harness = Harness::new(1);
         harness.dialogue("PUBLISH c m => :0\nSPUBLISH c m => :0");
         assert!(harness.effects().is_empty());
-        assert!(!harness.shards[0].news.has_some());
+        assert!(!harness.shards[0].pushes.has_some());
     }
 
     #[test]
@@ -472,7 +472,7 @@ mod tests {
              PUBSUB SHARDNUMSUB news => *2 $4 news :0
              PUBSUB CHANNELS a b => -ERR unknown subcommand or wrong number of arguments for 'CHANNELS'. Try PUBSUB HELP.",
         );
-        assert!(harness.shards[0].news.has_some());
+        assert!(harness.shards[0].pushes.has_some());
         let mut harness = listening(Topic::Shard, &["s"]);
         harness.dialogue("PUBSUB SHARDCHANNELS => *1 $1 s\nSPUBLISH s m => :1\nPUBLISH s m => :0");
         let mut harness = listening(Topic::Pattern, &["n*", "n*", "m*"]);

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use crate::keyspace::Kind;
+use crate::keyspace::Downcast;
 use crate::keyspace::blocked::{Awaits, Wait};
 use crate::resp::request::{Args, Key};
 use crate::resp::{ErrorReply, Reply};
@@ -17,7 +17,7 @@ pub(super) const TIMEOUT_HISTORY: &[(&str, &str)] = &[("6.0.0", "The timeout may
 
 /// Runs `take` on the first key of `keys` (places among the arguments) that holds a `T`. Where none does, the command has
 /// to wait until the time `until`, in Unix milliseconds, and the reply is what it reads if that comes.
-pub(super) fn take_or_wait<T: Kind>(
+pub(super) fn take_or_wait<T: Downcast>(
     shards: &mut Shards<'_>,
     args: &Args<'_>,
     keys: Range<usize>,
@@ -43,8 +43,8 @@ pub(super) fn take_or_wait<T: Kind>(
         keys: keys.map(|index| index as u32).collect(),
         target: None,
         until,
-        when_gone: false,
-        again_at: None,
+        wake_on_delete: false,
+        retry_at: None,
         again: None,
     });
     Ok(())

@@ -124,7 +124,7 @@ pub struct Effects {
     unit_marks: usize,
     /// The database selected at the end of `bytes`; `None` if the next command needs a SELECT.
     db: Option<u32>,
-    /// The number of bytes and marks and the selected database before the current unit, for `take_back_unit`.
+    /// The number of bytes and marks and the selected database before the current unit, for `rollback_unit`.
     before_unit: Option<(usize, usize, Option<u32>)>,
     /// What a rollback keeps of the current unit, if anything.
     savepoint: Option<Savepoint>,
@@ -375,7 +375,7 @@ impl Effects {
         }
     }
 
-    /// Notes how much of the current unit `take_back_unit` keeps: a script may be a part of a larger unit.
+    /// Notes how much of the current unit `rollback_unit` keeps: a script may be a part of a larger unit.
     pub fn set_savepoint(&mut self) {
         self.tap.iter_mut().for_each(|tap| tap.begin_unit());
         self.savepoint = self.has_streamed_part().then(|| Savepoint {
@@ -389,12 +389,12 @@ impl Effects {
 
     /// Drops the current unit from the savepoint on, because its changes have been undone. `changes` is the number of changes
     /// at the savepoint.
-    pub fn take_back_unit(&mut self, changes: u64) {
+    pub fn rollback_unit(&mut self, changes: u64) {
         (self.changes, self.before) = (changes, changes);
         if !self.in_unit {
             return;
         }
-        self.tap.iter_mut().for_each(|tap| tap.take_back_unit());
+        self.tap.iter_mut().for_each(|tap| tap.rollback_unit());
         if let Some(kept) = self.savepoint.take() {
             self.bytes.truncate(self.unit_from + kept.bytes);
             self.marks.truncate(self.unit_marks + kept.marks);
@@ -421,7 +421,7 @@ impl Effects {
         }
         (self.unit_commands, self.unit_asides) = (0, 0);
         self.in_unit = false;
-        self.tap.iter_mut().for_each(|tap| tap.take_back_unit());
+        self.tap.iter_mut().for_each(|tap| tap.rollback_unit());
         (self.wanted, self.logged, self.streamed) = (false, false, false);
     }
 

@@ -22,7 +22,7 @@ impl Tap {
         self.unit_from = self.bytes.len();
     }
 
-    pub(super) fn take_back_unit(&mut self) {
+    pub(super) fn rollback_unit(&mut self) {
         self.bytes.truncate(self.unit_from);
         self.has_rollback = true;
     }

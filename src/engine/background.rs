@@ -7,7 +7,7 @@ use crate::base::clock::ticks;
 use crate::config::BufferLimits;
 use crate::mesh::message::ClientKind;
 use crate::net::Connection;
-use crate::shard::FORGET_STEP;
+use crate::shard::TRACKING_EVICTION_BATCH;
 
 use crate::engine::clients::Clients;
 use crate::engine::cluster::transfer;
@@ -213,7 +213,7 @@ impl Core {
             .cx
             .shard
             .as_ref()
-            .is_some_and(|shard| shard.walk().is_some())
+            .is_some_and(|shard| shard.snapshot_scan().is_some())
         {
             self.saving
                 .continue_scan(&mut self.cx, &mut self.clients.connections, waited);
@@ -282,7 +282,7 @@ impl Core {
         }
         if let Some(shard) = &mut self.cx.shard {
             shard.blocked.signal_due(self.cx.clock.unix_ms());
-            let bytes = shard.weigh();
+            let bytes = shard.sample_key_size();
             self.cx.counters().key_bytes.set(bytes);
         }
         if self.cx.index == 0 {
@@ -330,12 +330,12 @@ fn limit_tracking(cx: &mut Context) {
     let Some(shard) = &mut cx.shard else {
         return;
     };
-    if !shard.news.has_trackers() {
+    if !shard.pushes.has_trackers() {
         return;
     }
-    shard.limit_tracking(FORGET_STEP);
+    shard.limit_tracking(TRACKING_EVICTION_BATCH);
     if shard
-        .news
+        .pushes
         .tracking
         .exceeds(shard.config.tracking_table_max_keys)
     {

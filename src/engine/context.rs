@@ -224,7 +224,7 @@ impl Context {
     pub fn free_texts(&mut self, texts: impl Iterator<Item = Vec<u8>>) {
         for text in texts {
             if let Some(shard) = &mut self.shard {
-                shard.discard_text(text);
+                shard.discard_string(text);
             }
         }
     }

@@ -399,7 +399,7 @@ impl Core {
             let Some(shard) = lend_on(&mut self.cx, shard) else {
                 continue;
             };
-            let wake = shard.wants_its_core();
+            let wake = shard.has_background_work();
             let link = self.cx.links.core(owner);
             // The owner does not wait for its shard because of transactions that were scheduled meanwhile.
             if link.parking.put(shard) || wake || link.has_scheduled() {
@@ -418,7 +418,7 @@ impl Core {
     pub(crate) fn collect_pushes(&mut self, held: &mut Held) {
         for shard in held {
             shard.replaying = shard.index == self.cx.index && self.following.replays();
-            if shard.news.has_some() {
+            if shard.pushes.has_some() {
                 self.clients.outbox.collect_pushes(&self.cx, shard, 0);
             }
         }

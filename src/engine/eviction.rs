@@ -279,7 +279,7 @@ impl Memory {
         let time = scale.ticks(time_limit_ns(cx.config.maxmemory_eviction_tenacity));
         let (start, evicted_before) = (ticks(), shard.stats.evicted);
         // Messages about evicted keys are sent at the end of the iteration. Their memory must not cause more evictions.
-        let messages_before = shard.news.outbox_bytes();
+        let messages_before = shard.pushes.outbox_bytes();
         'cycle: loop {
             let (excess, mut threshold, mut spared) = (used.saturating_sub(limit), 0, 0);
             if cx.shards > 1 && excess <= emergency {
@@ -300,11 +300,11 @@ impl Memory {
                 } else {
                     match shard.evict_one(threshold) {
                         Eviction::Evicted | Eviction::Missed => {}
-                        Eviction::Spared => spared += 1,
+                        Eviction::BelowThreshold => spared += 1,
                         Eviction::Nothing => break 'cycle,
                     }
                 }
-                let messages = shard.news.outbox_bytes().saturating_sub(messages_before);
+                let messages = shard.pushes.outbox_bytes().saturating_sub(messages_before);
                 used = used_memory(cx, clients).saturating_sub(messages as u64);
                 if used <= goal {
                     break 'cycle;
@@ -399,7 +399,10 @@ fn record_excess(cx: &Context, excess: u64) {
 
 /// Publishes a shard's key count and scores, and returns the score of its best candidate.
 fn publish_scores(cx: &Context, shard: &mut Shard) -> u64 {
-    let (counters, best) = (cx.observatory.core(shard.index), shard.worst_score());
+    let (counters, best) = (
+        cx.observatory.core(shard.index),
+        shard.best_eviction_score(),
+    );
     counters.evict_score.set(best);
     for (counter, score) in counters
         .evict_quantiles

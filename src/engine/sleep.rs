@@ -101,7 +101,7 @@ impl Core {
         }
         let mut shard = self.cx.shard.take();
         if let Some(shard) = &mut shard {
-            shard.core_rests = self.cx.cron.next_ms() - self.cx.clock.steady_ms() > TICK_MS;
+            shard.core_is_idle = self.cx.cron.next_ms() - self.cx.clock.steady_ms() > TICK_MS;
         }
         let stalled = self.needs_shard();
         let keeps_shard = !self.cx.config.borrow && shard.is_some();
@@ -161,7 +161,7 @@ impl Core {
         }
         shard.configure(&self.cx.config);
         shard.expiry_paused = self.cx.pause.is_on() || self.cx.gates.loading;
-        shard.follows = self.cx.role.is_replica;
+        shard.is_replica = self.cx.role.is_replica;
         self.cx.slots.update(&mut shard);
         self.restore_home(shard);
     }

@@ -64,10 +64,10 @@ pub struct Wait {
     pub until: Option<i64>,
     /// Also wake the client when a key is deleted, or replaced by another type: for XREADGROUP, whose group no longer exists
     /// then.
-    pub when_gone: bool,
+    pub wake_on_delete: bool,
     /// When to retry the request even if no key has changed, in Unix milliseconds: for XREADGROUP with CLAIM, which claims entries
     /// once they have been idle long enough.
-    pub again_at: Option<i64>,
+    pub retry_at: Option<i64>,
     /// The request that is run when a key is ready, if it differs from the original: XREAD with the IDs that `$` stands for.
     /// The keys have the same argument indexes.
     pub again: Option<OwnedArgs>,
@@ -83,7 +83,7 @@ pub struct Waiter {
     /// The core that serves its connection.
     pub home: u16,
     /// The connection there, as a `Place` token.
-    pub place: u64,
+    pub connection: u64,
     /// Index of its command in the command table.
     pub command: u16,
     /// The request that is run when a key is ready.
@@ -98,7 +98,7 @@ impl Waiter {
     /// A waiter that has no outcome yet.
     pub fn new(
         home: usize,
-        place: u64,
+        connection: u64,
         command: u16,
         args: OwnedArgs,
         caller: Caller,
@@ -109,7 +109,7 @@ impl Waiter {
             let args = args.args(caller);
             let mut known = HashSet::with_capacity(wait.keys.len());
             wait.keys
-                .retain(|place| known.insert(args.get(*place as usize)));
+                .retain(|index| known.insert(args.get(*index as usize)));
         }
         let several = wait.keys.len() > 1;
         let mistyped = wait.keys.iter().filter(|_| several);
@@ -117,7 +117,7 @@ impl Waiter {
             over: AtomicBool::new(false),
             mistyped: mistyped.map(|_| AtomicBool::new(false)).collect(),
             home: home as u16,
-            place,
+            connection,
             command,
             args,
             caller,
@@ -165,7 +165,7 @@ impl Waiter {
         self.wait
             .keys
             .iter()
-            .map(move |&place| args.get(place as usize))
+            .map(move |&index| args.get(index as usize))
     }
 }
 
@@ -188,11 +188,11 @@ struct Queue {
     /// The number of unclaimed waiters, as far as this shard knows.
     live: usize,
     /// How many of them must wake when the key is deleted (XREADGROUP).
-    when_gone: usize,
+    wake_on_delete: usize,
     /// The key is among the ready ones.
     ready: bool,
     /// When it becomes ready without a change.
-    again_at: Option<i64>,
+    retry_at: Option<i64>,
     /// The types that its waiters have waited for so far, one bit for each.
     awaits: u8,
     /// Some of them have been told that the key holds a value of another type.
@@ -217,7 +217,7 @@ pub struct Blocked {
     /// Keys that become ready without a change, by the time of that.
     timed: BTreeSet<(i64, u32, Box<[u8]>)>,
     /// The number of keys with a waiter that must wake on deletion.
-    when_gone: usize,
+    wake_on_delete: usize,
 }
 
 impl Blocked {
@@ -234,8 +234,8 @@ impl Blocked {
     }
 
     /// The number of keys with a waiter that must wake on deletion.
-    pub fn when_gone(&self) -> usize {
-        self.when_gone
+    pub fn wake_on_delete(&self) -> usize {
+        self.wake_on_delete
     }
 
     /// Whether changed keys have unserved waiters. Checked after every command, transaction and script.
@@ -256,11 +256,11 @@ impl Blocked {
         queue.waiters.push_back(waiter.clone());
         queue.live += 1;
         queue.awaits |= waiter.wait.awaits.bit();
-        if waiter.wait.when_gone {
-            queue.when_gone += 1;
-            self.when_gone += usize::from(queue.when_gone == 1);
+        if waiter.wait.wake_on_delete {
+            queue.wake_on_delete += 1;
+            self.wake_on_delete += usize::from(queue.wake_on_delete == 1);
         }
-        if let Some(at) = waiter.wait.again_at {
+        if let Some(at) = waiter.wait.retry_at {
             self.signal_at(db, key, at);
         }
     }
@@ -272,12 +272,12 @@ impl Blocked {
             return;
         };
         queue.live -= 1;
-        if waiter.wait.when_gone {
-            queue.when_gone -= 1;
-            self.when_gone -= usize::from(queue.when_gone == 0);
+        if waiter.wait.wake_on_delete {
+            queue.wake_on_delete -= 1;
+            self.wake_on_delete -= usize::from(queue.wake_on_delete == 0);
         }
         if queue.live == 0 {
-            if let Some(at) = queue.again_at {
+            if let Some(at) = queue.retry_at {
                 self.timed.remove(&(at, db, key.into()));
             }
             self.by_key.remove(&Name(db, key));
@@ -297,8 +297,8 @@ impl Blocked {
         let Some(queue) = self.by_key.get_mut(&Name(db, key)) else {
             return;
         };
-        if queue.again_at.is_none_or(|known| at < known) {
-            if let Some(known) = queue.again_at.replace(at) {
+        if queue.retry_at.is_none_or(|known| at < known) {
+            if let Some(known) = queue.retry_at.replace(at) {
                 self.timed.remove(&(known, db, key.into()));
             }
             self.timed.insert((at, db, key.into()));
@@ -316,7 +316,7 @@ impl Blocked {
             && let Some((_, db, key)) = self.timed.pop_first()
         {
             if let Some(queue) = self.by_key.get_mut(&Name(db, &key)) {
-                queue.again_at = None;
+                queue.retry_at = None;
             }
             self.signal(db as usize, &key);
         }
@@ -352,7 +352,7 @@ impl Blocked {
     }
 
     /// Clears the ready keys, after a rollback of the changes that made them ready.
-    pub fn forget_ready(&mut self) {
+    pub fn clear_ready(&mut self) {
         while self.take_ready().is_some() {}
     }
 
@@ -407,22 +407,22 @@ impl Blocked {
     }
 
     /// The first unclaimed waiter of a key from queue position `index` on, with its position.
-    pub fn waiter(&self, ready: &Ready, mut place: usize) -> Option<(usize, Arc<Waiter>)> {
+    pub fn waiter(&self, ready: &Ready, mut index: usize) -> Option<(usize, Arc<Waiter>)> {
         let queue = self.by_key.get(&Name(ready.db, &ready.key))?;
-        while let Some(waiter) = queue.waiters.get(place) {
+        while let Some(waiter) = queue.waiters.get(index) {
             if !waiter.is_over() {
-                return Some((place, waiter.clone()));
+                return Some((index, waiter.clone()));
             }
-            place += 1;
+            index += 1;
         }
         None
     }
 
     /// Whether the key has a waiter that must wake on deletion.
-    pub fn wants_gone(&self, ready: &Ready) -> bool {
+    pub fn wakes_on_delete(&self, ready: &Ready) -> bool {
         self.by_key
             .get(&Name(ready.db, &ready.key))
-            .is_some_and(|queue| queue.when_gone > 0)
+            .is_some_and(|queue| queue.wake_on_delete > 0)
     }
 }
 
@@ -430,7 +430,7 @@ impl Blocked {
 mod tests {
     use super::*;
 
-    fn waiter(keys: &[&str], when_gone: bool) -> Arc<Waiter> {
+    fn waiter(keys: &[&str], wake_on_delete: bool) -> Arc<Waiter> {
         let args: OwnedArgs = std::iter::once(&b"BLPOP"[..])
             .chain(keys.iter().map(|key| key.as_bytes()))
             .collect();
@@ -439,8 +439,8 @@ mod tests {
             keys: (1..=keys.len() as u32).collect(),
             target: None,
             until: None,
-            when_gone,
-            again_at: None,
+            wake_on_delete,
+            retry_at: None,
             again: None,
         };
         Arc::new(Waiter::new(0, 0, 0, args, Caller::default(), wait))
@@ -493,10 +493,10 @@ mod tests {
         let ready = blocked.take_ready().unwrap();
         assert_eq!(&*ready.key, b"a");
         assert!(!blocked.has_ready());
-        let (place, found) = blocked.waiter(&ready, 0).unwrap();
+        let (index, found) = blocked.waiter(&ready, 0).unwrap();
         assert!(Arc::ptr_eq(&found, &first), "first come, first served");
         end(&mut blocked, &first);
-        let (_, found) = blocked.waiter(&ready, place).unwrap();
+        let (_, found) = blocked.waiter(&ready, index).unwrap();
         assert!(Arc::ptr_eq(&found, &second));
         end(&mut blocked, &second);
         assert!(blocked.waiter(&ready, 0).is_none() && blocked.is_empty());
@@ -546,9 +546,9 @@ mod tests {
             waiter(&["c"], false),
         ];
         waiters.iter().for_each(|waiter| add(&mut blocked, waiter));
-        assert_eq!((blocked.len(), blocked.when_gone()), (3, 2));
+        assert_eq!((blocked.len(), blocked.wake_on_delete()), (3, 2));
         waiters.iter().for_each(|waiter| end(&mut blocked, waiter));
-        assert_eq!((blocked.len(), blocked.when_gone()), (0, 0));
+        assert_eq!((blocked.len(), blocked.wake_on_delete()), (0, 0));
     }
 
     #[test]

@@ -19,7 +19,7 @@ use super::expiry::earliest_field;
 use super::per_slot::{PerSlot, Vacant};
 use super::sizes::{SizeClass, Sizes};
 use super::types::Value;
-use super::value::Remains;
+use super::value::LazyFree;
 
 /// A key with its value.
 pub type KeyEntry = Entry<Value>;
@@ -84,7 +84,7 @@ pub(super) type TableDeadlines = (i64, i64);
 
 impl Counts {
     /// Indexes the field deadlines and stream features of a value that was loaded, restored or moved here.
-    fn take_note(&mut self, key: KeyPosition, entry: &KeyEntry) {
+    fn index_value(&mut self, key: KeyPosition, entry: &KeyEntry) {
         if let Some(value) = entry.boxed() {
             self.streams = self.streams.and(value.extras());
             self.field_deadlines.add(key, value.earliest_expiry());
@@ -113,45 +113,49 @@ impl Counts {
     }
 
     /// Updates the counters after `table` was removed.
-    pub(super) fn take_slot(&mut self, place: usize, table: &Table<KeyEntry>) -> TableDeadlines {
+    pub(super) fn take_slot(
+        &mut self,
+        table_index: usize,
+        table: &Table<KeyEntry>,
+    ) -> TableDeadlines {
         self.keys -= table.len();
-        let volatile = self.volatile.get_mut(place).map_or(0, std::mem::take);
+        let volatile = self.volatile.get_mut(table_index).map_or(0, std::mem::take);
         if volatile > 0 {
             self.expires -= volatile as usize;
             self.deadline_sum -= deadlines(table).sum::<i128>();
         }
-        self.used[place / 64] &= !(1 << (place % 64));
+        self.used[table_index / 64] &= !(1 << (table_index % 64));
         (
-            self.key_deadlines.take_table(place),
-            self.field_deadlines.take_table(place),
+            self.key_deadlines.take_table(table_index),
+            self.field_deadlines.take_table(table_index),
         )
     }
 
     /// Updates the counters after `table` was inserted at an unused index, out of `slots`.
     pub(super) fn put_slot(
         &mut self,
-        place: usize,
+        table_index: usize,
         slots: usize,
         table: &Table<KeyEntry>,
         (keys, fields): TableDeadlines,
     ) {
-        self.key_deadlines.put_table(place, slots, keys);
-        self.field_deadlines.put_table(place, slots, fields);
+        self.key_deadlines.put_table(table_index, slots, keys);
+        self.field_deadlines.put_table(table_index, slots, fields);
         for entry in table.iter() {
             self.sizes.add(SizeClass::of(entry), 1);
             if let Some(deadline) = entry.expire_at() {
-                *self.volatile.entry(place, slots) += 1;
+                *self.volatile.entry(table_index, slots) += 1;
                 self.expires += 1;
                 self.deadline_sum += i128::from(deadline);
             }
         }
         self.keys += table.len();
         self.fullest = self.fullest.max(table.len());
-        self.used[place / 64] |= 1 << (place % 64);
+        self.used[table_index / 64] |= 1 << (table_index % 64);
     }
 
     /// The indexes of the non-empty tables, ascending.
-    fn used_places(&self) -> impl Iterator<Item = usize> {
+    fn used_tables(&self) -> impl Iterator<Item = usize> {
         let words = self.used.iter().enumerate();
         words.flat_map(|(word, &bits)| {
             let rest = std::iter::successors(Some(bits), |bits| Some(bits & bits.wrapping_sub(1)));
@@ -161,7 +165,7 @@ impl Counts {
     }
 
     /// The index of the `rank`th non-empty table.
-    fn used_place(&self, mut rank: u64) -> Option<usize> {
+    fn nth_used_table(&self, mut rank: u64) -> Option<usize> {
         let mut words = self.used.iter().enumerate();
         let (word, mut bits) = words.find_map(|(word, &bits)| {
             let count = u64::from(bits.count_ones());
@@ -187,7 +191,7 @@ fn deadlines(table: &Table<KeyEntry>) -> impl Iterator<Item = i128> {
 pub struct FoundKey<'a> {
     found: Found<'a, KeyEntry>,
     counts: &'a mut Counts,
-    place: usize,
+    table_index: usize,
     slots: usize,
     hash: u64,
     stamp: u8,
@@ -217,7 +221,9 @@ impl<'a> FoundKey<'a> {
     pub fn into_mut(self) -> &'a mut KeyEntry {
         let entry = self.found.into_mut();
         self.counts.changes.record(|| entry.key());
-        self.counts.sizes.begin_edit(self.place, self.hash, entry);
+        self.counts
+            .sizes
+            .begin_edit(self.table_index, self.hash, entry);
         entry
     }
 
@@ -246,7 +252,7 @@ impl<'a> FoundKey<'a> {
     #[inline]
     fn position(&self) -> KeyPosition {
         KeyPosition {
-            table: self.place,
+            table: self.table_index,
             tables: self.slots,
             table_len: self.found.table_len(),
             hash: self.hash,
@@ -257,7 +263,7 @@ impl<'a> FoundKey<'a> {
     pub fn replace(&mut self, mut entry: KeyEntry) -> KeyEntry {
         entry.set_stamp(self.stamp);
         let (position, old) = (self.position(), self.get().expire_at());
-        self.counts.take_note(position, &entry);
+        self.counts.index_value(position, &entry);
         self.counts.change_expiry(position, old, entry.expire_at());
         self.update(|old| std::mem::replace(old, entry))
     }
@@ -270,9 +276,9 @@ impl<'a> FoundKey<'a> {
         let (position, old) = (self.position(), self.get().expire_at());
         self.counts.change_expiry(position, old, None);
         if position.table_len == 1 {
-            self.counts.key_deadlines.free_ranges(self.place);
-            self.counts.field_deadlines.free_ranges(self.place);
-            self.counts.used[self.place / 64] &= !(1 << (self.place % 64));
+            self.counts.key_deadlines.free_ranges(self.table_index);
+            self.counts.field_deadlines.free_ranges(self.table_index);
+            self.counts.used[self.table_index / 64] &= !(1 << (self.table_index % 64));
         }
         self.found.remove()
     }
@@ -303,38 +309,38 @@ impl Db {
     /// A table is drawn, and accepted with a probability in proportion to its keys, or else another one is tried. If nearly all
     /// tables are empty, the draw is among the used ones. If a few tables hold most of the keys (hash tags), that too would take
     /// many tries, so all tables are counted through instead.
-    fn draw_place(&mut self, random: &mut Random) -> Option<usize> {
+    fn draw_table(&mut self, random: &mut Random) -> Option<usize> {
         let Db { tables, counts } = self;
         if counts.keys == 0 {
             return None;
         }
-        let places = counts.used.len() * 64;
-        if places * counts.fullest <= counts.keys * BLIND_TRIES_MEAN_MAX {
+        let table_indexes = counts.used.len() * 64;
+        if table_indexes * counts.fullest <= counts.keys * BLIND_TRIES_MEAN_MAX {
             for _ in 0..4 * BLIND_TRIES_MEAN_MAX {
-                let place = random.below(places as u64) as usize;
-                let keys = tables.get(place).map_or(0, Table::len);
+                let table_index = random.below(table_indexes as u64) as usize;
+                let keys = tables.get(table_index).map_or(0, Table::len);
                 if random.below(counts.fullest as u64) < keys as u64 {
-                    return Some(place);
+                    return Some(table_index);
                 }
             }
         }
         let used: u64 = counts.used.iter().map(|b| u64::from(b.count_ones())).sum();
         if used as usize * counts.fullest <= counts.keys * TRIES_MEAN_MAX {
             for _ in 0..4 * TRIES_MEAN_MAX {
-                let place = counts.used_place(random.below(used))?;
-                if random.below(counts.fullest as u64) < tables[place].len() as u64 {
-                    return Some(place);
+                let table_index = counts.nth_used_table(random.below(used))?;
+                if random.below(counts.fullest as u64) < tables[table_index].len() as u64 {
+                    return Some(table_index);
                 }
             }
         }
         let (mut rank, mut drawn, mut fullest) = (random.below(counts.keys as u64), None, 0);
-        for place in counts.used_places() {
-            let keys = tables[place].len();
+        for table_index in counts.used_tables() {
+            let keys = tables[table_index].len();
             fullest = fullest.max(keys);
             if drawn.is_none() {
                 match rank.checked_sub(keys as u64) {
                     Some(rest) => rank = rest,
-                    None => drawn = Some(place),
+                    None => drawn = Some(table_index),
                 }
             }
         }
@@ -365,7 +371,7 @@ impl Db {
 pub struct VacantKey<'a> {
     table: &'a mut Table<KeyEntry>,
     counts: &'a mut Counts,
-    place: usize,
+    table_index: usize,
     slots: usize,
     hash: u64,
     stamp: u8,
@@ -373,15 +379,15 @@ pub struct VacantKey<'a> {
 
 impl<'a> VacantKey<'a> {
     /// Adds a loaded, restored or moved entry, whose value may contain deadlines.
-    pub fn take_in(self, entry: KeyEntry) -> &'a mut KeyEntry {
-        self.counts.take_note(self.position(), &entry);
+    pub fn insert_external(self, entry: KeyEntry) -> &'a mut KeyEntry {
+        self.counts.index_value(self.position(), &entry);
         self.insert(entry)
     }
 
     #[inline]
     fn position(&self) -> KeyPosition {
         KeyPosition {
-            table: self.place,
+            table: self.table_index,
             tables: self.slots,
             table_len: self.table.len() + 1,
             hash: self.hash,
@@ -390,7 +396,9 @@ impl<'a> VacantKey<'a> {
 
     /// Adds `entry`, and returns it to edit its value.
     pub fn insert_to_edit(self, entry: KeyEntry) -> &'a mut KeyEntry {
-        self.counts.sizes.begin_edit(self.place, self.hash, &entry);
+        self.counts
+            .sizes
+            .begin_edit(self.table_index, self.hash, &entry);
         self.insert(entry)
     }
 
@@ -403,7 +411,7 @@ impl<'a> VacantKey<'a> {
         self.counts.keys += 1;
         self.counts.sizes.add(SizeClass::of(&entry), 1);
         self.counts.fullest = self.counts.fullest.max(self.table.len() + 1);
-        self.counts.used[self.place / 64] |= 1 << (self.place % 64);
+        self.counts.used[self.table_index / 64] |= 1 << (self.table_index % 64);
         self.table.insert(self.hash, entry)
     }
 }
@@ -414,7 +422,7 @@ fn stream_extras(entry: &KeyEntry) -> Extras {
 }
 
 /// The result of [`Keyspace::entry`].
-pub enum KeyPlace<'a> {
+pub enum KeyLookup<'a> {
     /// The key exists.
     Found(FoundKey<'a>),
     /// The key does not exist.
@@ -459,7 +467,7 @@ impl Keyspace {
 
     /// Clears the flags for features of newer RDB versions that no value uses any more, visiting about `budget` keys. Deleting a
     /// value does not clear them.
-    pub fn forget_newer(&mut self, budget: usize) {
+    pub fn refresh_format_flags(&mut self, budget: usize) {
         self.forget_stream_extras(budget);
         self.forget_field_times(budget);
     }
@@ -487,7 +495,7 @@ impl Keyspace {
     }
 
     /// Records that a stream of this database now uses `extras`.
-    pub fn expect_stream_extras(&mut self, db: usize, extras: Extras) {
+    pub fn record_stream_extras(&mut self, db: usize, extras: Extras) {
         let known = &mut self.dbs[db].counts.streams;
         *known = known.and(extras);
     }
@@ -514,26 +522,26 @@ impl Keyspace {
     }
 
     /// The slot of a table.
-    pub fn slot_at(&self, place: usize) -> Slot {
-        (place * self.shards + self.index) as Slot
+    pub fn slot_at(&self, table_index: usize) -> Slot {
+        (table_index * self.shards + self.index) as Slot
     }
 
     /// The index of the table for a slot that this shard owns.
     #[inline]
-    pub fn place(&self, slot: Slot) -> usize {
-        let place = ((u64::from(slot) * self.reciprocal) >> 32) as usize;
-        debug_assert_eq!(place, usize::from(slot) / self.shards);
+    pub fn table_index(&self, slot: Slot) -> usize {
+        let table_index = ((u64::from(slot) * self.reciprocal) >> 32) as usize;
+        debug_assert_eq!(table_index, usize::from(slot) / self.shards);
         debug_assert_eq!(
             usize::from(slot) % self.shards,
             self.index,
             "slot {slot} is not ours"
         );
-        place
+        table_index
     }
 
     #[inline]
     fn table(&self, db: usize, slot: Slot) -> Option<&Table<KeyEntry>> {
-        self.dbs[db].tables.get(self.place(slot))
+        self.dbs[db].tables.get(self.table_index(slot))
     }
 
     /// Prepares the lookup of a key of this shard: prefetches its table's header. For the rest see [`Keyspace::prefetch`].
@@ -586,33 +594,33 @@ impl Keyspace {
 
     /// Adds an entry whose key does not exist.
     pub fn insert_entry(&mut self, db: usize, key: &Key<'_>, entry: KeyEntry) -> &mut KeyEntry {
-        self.vacant(db, key).take_in(entry)
+        self.vacant(db, key).insert_external(entry)
     }
 
     /// The entry of a key, or a handle to insert it, for commands that create missing keys. One lookup serves both.
     #[inline]
-    pub fn entry(&mut self, db: usize, key: &Key<'_>) -> KeyPlace<'_> {
+    pub fn entry(&mut self, db: usize, key: &Key<'_>) -> KeyLookup<'_> {
         let VacantKey {
             table,
             counts,
-            place,
+            table_index,
             slots,
             hash,
             stamp,
         } = self.vacant(db, key);
         match table.entry(hash, key.bytes) {
-            table::Entry::Found(found) => KeyPlace::Found(FoundKey {
+            table::Entry::Found(found) => KeyLookup::Found(FoundKey {
                 found,
                 counts,
-                place,
+                table_index,
                 slots,
                 hash,
                 stamp,
             }),
-            table::Entry::Vacant(vacant) => KeyPlace::Vacant(VacantKey {
+            table::Entry::Vacant(vacant) => KeyLookup::Vacant(VacantKey {
                 table: vacant.into_table(),
                 counts,
-                place,
+                table_index,
                 slots,
                 hash,
                 stamp,
@@ -623,14 +631,14 @@ impl Keyspace {
     /// A handle to insert a key. Its table is created if needed. The caller ensures that the key does not exist.
     #[inline]
     fn vacant(&mut self, db: usize, key: &Key<'_>) -> VacantKey<'_> {
-        let (place, slots, stamp) = (self.place(key.slot), self.slots(), self.stamp);
+        let (table_index, slots, stamp) = (self.table_index(key.slot), self.slots(), self.stamp);
         self.dbs[db].prepare(db, slots);
         let Db { tables, counts } = &mut self.dbs[db];
         counts.sizes.settle_before(tables, key.hash);
         VacantKey {
-            table: tables.entry(place, slots),
+            table: tables.entry(table_index, slots),
             counts,
-            place,
+            table_index,
             slots,
             hash: key.hash,
             stamp,
@@ -640,14 +648,14 @@ impl Keyspace {
     /// The entry of a key, as a handle that can change or remove it without another lookup.
     #[inline]
     pub fn found(&mut self, db: usize, key: &Key<'_>) -> Option<FoundKey<'_>> {
-        let (place, slots, stamp) = (self.place(key.slot), self.slots(), self.stamp);
+        let (table_index, slots, stamp) = (self.table_index(key.slot), self.slots(), self.stamp);
         let Db { tables, counts } = &mut self.dbs[db];
         counts.sizes.settle_before(tables, key.hash);
-        let found = tables.get_mut(place)?.found(key.hash, key.bytes)?;
+        let found = tables.get_mut(table_index)?.found(key.hash, key.bytes)?;
         Some(FoundKey {
             found,
             counts,
-            place,
+            table_index,
             slots,
             hash: key.hash,
             stamp,
@@ -687,12 +695,20 @@ impl Keyspace {
     /// The first table at or after `from` that has a key with a TTL and is not hidden.
     pub fn next_volatile(&self, db: usize, from: usize) -> Option<usize> {
         let mut volatile = self.dbs[db].counts.volatile.indexed_from(from);
-        volatile.find_map(|(place, keys)| (*keys > 0 && !self.is_hidden(place)).then_some(place))
+        volatile.find_map(|(table_index, keys)| {
+            (*keys > 0 && !self.is_hidden(table_index)).then_some(table_index)
+        })
     }
 
     /// Visits one bucket of a table; returns the next cursor, which is zero at the end.
-    pub fn scan(&self, db: usize, place: usize, cursor: u64, visit: impl FnMut(&KeyEntry)) -> u64 {
-        match self.dbs[db].tables.get(place) {
+    pub fn scan(
+        &self,
+        db: usize,
+        table_index: usize,
+        cursor: u64,
+        visit: impl FnMut(&KeyEntry),
+    ) -> u64 {
+        match self.dbs[db].tables.get(table_index) {
             Some(table) => table.scan(cursor, visit),
             None => 0,
         }
@@ -702,11 +718,11 @@ impl Keyspace {
     pub fn scan_mut(
         &mut self,
         db: usize,
-        place: usize,
+        table_index: usize,
         cursor: u64,
         visit: impl FnMut(&mut KeyEntry),
     ) -> u64 {
-        match self.dbs[db].tables.get_mut(place) {
+        match self.dbs[db].tables.get_mut(table_index) {
             Some(table) => table.scan_mut(cursor, visit),
             None => 0,
         }
@@ -738,8 +754,8 @@ impl Keyspace {
     /// A random key; each has the same probability.
     pub fn random(&mut self, db: usize, random: &mut Random) -> Option<&KeyEntry> {
         let of = &mut self.dbs[db];
-        let place = of.draw_place(random)?;
-        of.tables[place].random(&mut || random.next_u64())
+        let table_index = of.draw_table(random)?;
+        of.tables[table_index].random(&mut || random.next_u64())
     }
 
     /// Number of keys in one slot.
@@ -781,22 +797,26 @@ impl Keyspace {
             let (mut keys, mut expires, mut deadline_sum) = (0, 0, 0);
             // Tests call this after every command, and nearly all tables are empty: those cost one comparison each.
             let allocated = db.tables.iter().filter(|table| table.is_allocated());
-            assert_eq!(allocated.count(), db.counts.used_places().count());
-            for place in db.counts.used_places() {
-                let table = &db.tables[place];
+            assert_eq!(allocated.count(), db.counts.used_tables().count());
+            for table_index in db.counts.used_tables() {
+                let table = &db.tables[table_index];
                 table.check();
-                let (counts, is_hidden) = (&db.counts, self.is_hidden(place));
+                let (counts, is_hidden) = (&db.counts, self.is_hidden(table_index));
                 for entry in table.iter() {
                     let (key, field) = (entry.expire_at().unwrap_or(NEVER), earliest_field(entry));
-                    counts.key_deadlines.check(place, is_hidden, entry, key);
-                    counts.field_deadlines.check(place, is_hidden, entry, field);
+                    counts
+                        .key_deadlines
+                        .check(table_index, is_hidden, entry, key);
+                    counts
+                        .field_deadlines
+                        .check(table_index, is_hidden, entry, field);
                 }
                 deadline_sum += deadlines(table).sum::<i128>();
                 let volatile = deadlines(table).count();
                 keys += table.len();
                 expires += volatile;
                 assert_eq!(
-                    db.counts.volatile.get(place).copied().unwrap_or(0) as usize,
+                    db.counts.volatile.get(table_index).copied().unwrap_or(0) as usize,
                     volatile
                 );
                 assert!((1..=db.counts.fullest).contains(&table.len()));
@@ -805,7 +825,7 @@ impl Keyspace {
             let volatile = db.counts.volatile.iter().map(|count| *count as usize);
             assert_eq!(volatile.fold(0, usize::wrapping_add), expires);
             assert_eq!(db.counts.deadline_sum, deadline_sum);
-            db.counts.sizes.check(&db.tables, db.counts.used_places());
+            db.counts.sizes.check(&db.tables, db.counts.used_tables());
         }
     }
 }
@@ -820,11 +840,11 @@ impl Db {
         &mut self,
         budget: usize,
         at_once_max: usize,
-        mut keep: impl FnMut(Remains),
+        mut keep: impl FnMut(LazyFree),
     ) -> bool {
         self.drain_with(budget, |mut entry| {
-            if let Some(remains) = Remains::of(&mut entry, at_once_max) {
-                keep(remains);
+            if let Some(job) = LazyFree::of(&mut entry, at_once_max) {
+                keep(job);
                 return 1;
             }
             let elements = entry.boxed().map_or(0, Value::elements);

@@ -12,7 +12,7 @@ use crate::resp::request::Key;
 #[derive(Default)]
 pub struct DefragPass {
     db: usize,
-    place: usize,
+    table_index: usize,
     cursor: u64,
     /// Values of the last bucket that exceeded the budget. They are finished before the next bucket.
     unfinished: Vec<Unfinished>,
@@ -36,22 +36,22 @@ impl DefragPass {
             return false;
         }
         if self.cursor == 0 {
-            let Some(place) = keyspace.next_used(self.db, self.place) else {
-                (self.db, self.place) = (self.db + 1, 0);
+            let Some(table_index) = keyspace.next_used(self.db, self.table_index) else {
+                (self.db, self.table_index) = (self.db + 1, 0);
                 return self.db == keyspace.databases();
             };
-            self.place = place;
+            self.table_index = table_index;
             let counts = &mut keyspace.dbs[self.db].counts;
-            counts.key_deadlines.relocate(place, relocator);
-            counts.field_deadlines.relocate(place, relocator);
+            counts.key_deadlines.relocate(table_index, relocator);
+            counts.field_deadlines.relocate(table_index, relocator);
         }
-        self.cursor = match keyspace.dbs[self.db].tables.get_mut(self.place) {
+        self.cursor = match keyspace.dbs[self.db].tables.get_mut(self.table_index) {
             Some(table) => table.relocate_bucket(self.cursor, relocator, |entry, relocator| {
                 self.begin_key(entry, relocator);
             }),
             None => 0,
         };
-        self.place += usize::from(self.cursor == 0);
+        self.table_index += usize::from(self.cursor == 0);
         false
     }
 
@@ -78,8 +78,8 @@ impl DefragPass {
         relocator: &mut Relocator,
     ) {
         let (key, hits) = (Key::new(&value.key), relocator.hits);
-        let place = keyspace.place(key.slot);
-        let table = keyspace.dbs[self.db].tables.get_mut(place);
+        let table_index = keyspace.table_index(key.slot);
+        let table = keyspace.dbs[self.db].tables.get_mut(table_index);
         let entry = table.and_then(|table| table.find_mut(key.hash, key.bytes));
         let is_done = entry.is_none_or(|entry| relocate_value(entry, &mut value.cursor, relocator));
         value.has_moved |= relocator.hits > hits;

@@ -31,7 +31,7 @@ const SPARE_BYTES_MAX: usize = 256;
 
 /// Which keys may be evicted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Among {
+pub enum EvictionScope {
     /// Any key (`allkeys-*`).
     All,
     /// Keys with an expiry (`volatile-*`).
@@ -39,52 +39,52 @@ pub enum Among {
 }
 
 impl Db {
-    fn population(&self, among: Among) -> usize {
-        match among {
-            Among::All => self.keys(),
-            Among::Volatile => self.expires(),
+    fn population(&self, scope: EvictionScope) -> usize {
+        match scope {
+            EvictionScope::All => self.keys(),
+            EvictionScope::Volatile => self.expires(),
         }
     }
 }
 
 impl Keyspace {
     /// Number of keys in all databases that may be evicted.
-    pub fn population(&self, among: Among) -> usize {
-        let all = self.dbs.iter().map(|db| db.population(among));
+    pub fn population(&self, scope: EvictionScope) -> usize {
+        let all = self.dbs.iter().map(|db| db.population(scope));
         // Only a cluster hides slots, and it has one database.
         let hidden = self
-            .hidden_places(0)
-            .map(|place| self.count_among(0, place, among));
+            .hidden_tables(0)
+            .map(|table_index| self.count_evictable(0, table_index, scope));
         all.sum::<usize>() - hidden.sum::<u64>() as usize
     }
 
     /// Number of keys in one slot's table that may be evicted.
-    fn weight(&self, db: usize, place: usize, among: Among) -> u64 {
-        match self.is_hidden(place) {
+    fn weight(&self, db: usize, table_index: usize, scope: EvictionScope) -> u64 {
+        match self.is_hidden(table_index) {
             true => 0,
-            false => self.count_among(db, place, among),
+            false => self.count_evictable(db, table_index, scope),
         }
     }
 
-    fn count_among(&self, db: usize, place: usize, among: Among) -> u64 {
-        match among {
-            Among::All => self.dbs[db]
+    fn count_evictable(&self, db: usize, table_index: usize, scope: EvictionScope) -> u64 {
+        match scope {
+            EvictionScope::All => self.dbs[db]
                 .tables
-                .get(place)
+                .get(table_index)
                 .map_or(0, |table| table.len() as u64),
-            Among::Volatile => self.dbs[db]
+            EvictionScope::Volatile => self.dbs[db]
                 .counts
                 .volatile
-                .get(place)
+                .get(table_index)
                 .map_or(0, |&n| u64::from(n)),
         }
     }
 
     /// The first table at or after `from` that has keys that may be evicted.
-    fn next_evictable(&self, db: usize, from: usize, among: Among) -> Option<usize> {
-        match among {
-            Among::All => self.next_visible(db, from),
-            Among::Volatile => self.next_volatile(db, from),
+    fn next_evictable(&self, db: usize, from: usize, scope: EvictionScope) -> Option<usize> {
+        match scope {
+            EvictionScope::All => self.next_visible(db, from),
+            EvictionScope::Volatile => self.next_volatile(db, from),
         }
     }
 
@@ -93,29 +93,29 @@ impl Keyspace {
     pub fn sample(
         &self,
         db: usize,
-        place: usize,
-        among: Among,
+        table_index: usize,
+        scope: EvictionScope,
         count: usize,
         random: &mut Random,
         mut visit: impl FnMut(&KeyEntry),
     ) -> usize {
-        let Some(table) = self.dbs[db].tables.get(place) else {
+        let Some(table) = self.dbs[db].tables.get(table_index) else {
             return 0;
         };
-        let volatile = self.weight(db, place, Among::Volatile) as usize;
-        if among == Among::All || volatile == table.len() {
+        let volatile = self.weight(db, table_index, EvictionScope::Volatile) as usize;
+        if scope == EvictionScope::All || volatile == table.len() {
             // A bucket is always read from its first cell, so skipping some keys gives the later ones a chance.
             let others = table.len().saturating_sub(count);
             let mut skip = random.below(others.min(BUCKET_KEYS - 1) as u64 + 1) as usize;
             let skipped = skip;
-            let met = table.sample(count + skip, random.next_u64(), |entry| {
+            let seen = table.sample(count + skip, random.next_u64(), |entry| {
                 if skip > 0 {
                     skip -= 1;
                 } else {
                     visit(entry);
                 }
             });
-            return met.saturating_sub(skipped);
+            return seen.saturating_sub(skipped);
         }
         if volatile == 0 {
             return 0;
@@ -137,7 +137,7 @@ impl Keyspace {
 pub struct Weights {
     /// The database, the index of the first table, and the cumulative sum at the end of this group.
     groups: Vec<(u32, u32, u64)>,
-    of: Option<Among>,
+    of: Option<EvictionScope>,
     population: usize,
     draws_left: u32,
     /// Most tables in use have as many keys as a bucket holds.
@@ -149,26 +149,26 @@ impl Weights {
     pub fn draw(
         &mut self,
         keyspace: &Keyspace,
-        among: Among,
+        scope: EvictionScope,
         random: &mut Random,
     ) -> Option<(usize, usize)> {
-        let population = keyspace.population(among);
+        let population = keyspace.population(scope);
         if population == 0 {
             return None;
         }
-        let stale = self.of != Some(among)
+        let stale = self.of != Some(scope)
             || self.draws_left == 0
             || population.abs_diff(self.population) > self.population / 8;
         if stale {
-            self.sum(keyspace, among, population);
+            self.sum(keyspace, scope, population);
         }
         self.draws_left -= 1;
-        if let Some(found) = self.draw_live(keyspace, among, random) {
+        if let Some(found) = self.draw_live(keyspace, scope, random) {
             return Some(found);
         }
         // The group has been emptied since the sums were computed; new sums contain no empty group.
-        self.sum(keyspace, among, population);
-        self.draw_live(keyspace, among, random)
+        self.sum(keyspace, scope, population);
+        self.draw_live(keyspace, scope, random)
     }
 
     /// How many of `wanted` keys to sample from one table. While most tables are small it is one: otherwise the keys of a large
@@ -180,26 +180,26 @@ impl Weights {
     fn draw_live(
         &self,
         keyspace: &Keyspace,
-        among: Among,
+        scope: EvictionScope,
         random: &mut Random,
     ) -> Option<(usize, usize)> {
         let total = self.groups.last()?.2;
         let rank = random.below(total);
         let &(db, first, _) = &self.groups[self.groups.partition_point(|group| group.2 <= rank)];
         let (db, first) = (db as usize, first as usize);
-        let places = first..first + GROUP_SLOTS;
-        let live: u64 = places
+        let table_indexes = first..first + GROUP_SLOTS;
+        let live: u64 = table_indexes
             .clone()
-            .map(|place| keyspace.weight(db, place, among))
+            .map(|table_index| keyspace.weight(db, table_index, scope))
             .sum();
         if live == 0 {
             return None;
         }
         let mut rank = random.below(live);
-        for place in places {
-            let weight = keyspace.weight(db, place, among);
+        for table_index in table_indexes {
+            let weight = keyspace.weight(db, table_index, scope);
             if rank < weight {
-                return Some((db, place));
+                return Some((db, table_index));
             }
             rank -= weight;
         }
@@ -207,7 +207,7 @@ impl Weights {
     }
 
     #[cold]
-    fn sum(&mut self, keyspace: &Keyspace, among: Among, population: usize) {
+    fn sum(&mut self, keyspace: &Keyspace, scope: EvictionScope, population: usize) {
         self.groups.clear();
         let (mut sum, mut small, mut large) = (0, 0, 0);
         for db in 0..keyspace.databases() {
@@ -215,7 +215,9 @@ impl Weights {
             while let Some(used) = keyspace.next_used(db, from) {
                 let (first, before) = (used - used % GROUP_SLOTS, sum);
                 from = first + GROUP_SLOTS;
-                for weight in (first..from).map(|place| keyspace.weight(db, place, among)) {
+                for weight in
+                    (first..from).map(|table_index| keyspace.weight(db, table_index, scope))
+                {
                     sum += weight;
                     small += usize::from((1..BUCKET_KEYS as u64).contains(&weight));
                     large += usize::from(weight >= BUCKET_KEYS as u64);
@@ -226,7 +228,7 @@ impl Weights {
             }
         }
         self.are_tables_large = large > small;
-        self.of = Some(among);
+        self.of = Some(scope);
         self.population = population;
         self.draws_left = DRAWS_MAX;
     }
@@ -247,14 +249,14 @@ impl SmallDatabases {
     pub fn sample(
         &mut self,
         keyspace: &Keyspace,
-        (among, count): (Among, usize),
+        (scope, count): (EvictionScope, usize),
         best: Option<usize>,
         random: &mut Random,
         mut visit: impl FnMut(usize, &KeyEntry),
     ) {
-        let total: usize = keyspace.dbs.iter().map(|db| db.population(among)).sum();
+        let total: usize = keyspace.dbs.iter().map(|db| db.population(scope)).sum();
         let is_small =
-            |db: &usize| (1..total.div_ceil(2)).contains(&keyspace.dbs[*db].population(among));
+            |db: &usize| (1..total.div_ceil(2)).contains(&keyspace.dbs[*db].population(scope));
         let mut rotation = (self.next..keyspace.databases()).chain(0..self.next);
         let Some(next) = rotation.find(is_small) else {
             return;
@@ -263,16 +265,16 @@ impl SmallDatabases {
         self.cursors.resize(keyspace.databases(), 0);
         let best = best.filter(|db| *db != next && is_small(db));
         for db in best.into_iter().chain([next]) {
-            let mut wanted = count.min(keyspace.dbs[db].population(among));
+            let mut wanted = count.min(keyspace.dbs[db].population(scope));
             while wanted > 0 {
-                let table = keyspace.next_evictable(db, self.cursors[db].into(), among);
-                let Some(table) = table.or_else(|| keyspace.next_evictable(db, 0, among)) else {
+                let table = keyspace.next_evictable(db, self.cursors[db].into(), scope);
+                let Some(table) = table.or_else(|| keyspace.next_evictable(db, 0, scope)) else {
                     break;
                 };
                 self.cursors[db] = table as u16 + 1;
-                let met =
-                    keyspace.sample(db, table, among, wanted, random, |entry| visit(db, entry));
-                wanted -= met.max(1);
+                let seen =
+                    keyspace.sample(db, table, scope, wanted, random, |entry| visit(db, entry));
+                wanted -= seen.max(1);
             }
         }
     }
@@ -330,12 +332,12 @@ impl Pool {
     }
 
     /// The best candidate.
-    pub fn worst(&self) -> Option<&Candidate> {
+    pub fn best(&self) -> Option<&Candidate> {
         self.candidates.last()
     }
 
     /// Removes the best candidate.
-    pub fn take_worst(&mut self) -> Option<Candidate> {
+    pub fn pop_best(&mut self) -> Option<Candidate> {
         self.candidates.pop()
     }
 
@@ -379,10 +381,12 @@ mod tests {
             add(&mut keyspace, 1, &format!("spread:{n}"), Some(5));
         }
         let (mut weights, mut random) = (Weights::default(), Random::new(3));
-        let tagged = keyspace.place(Key::new(b"{one}").slot);
+        let tagged = keyspace.table_index(Key::new(b"{one}").slot);
         let mut hits = 0;
         for _ in 0..10_000 {
-            let drawn = weights.draw(&keyspace, Among::All, &mut random).unwrap();
+            let drawn = weights
+                .draw(&keyspace, EvictionScope::All, &mut random)
+                .unwrap();
             hits += usize::from(drawn == (0, tagged));
         }
         assert!(
@@ -391,14 +395,17 @@ mod tests {
         );
         for _ in 0..1000 {
             let (db, _) = weights
-                .draw(&keyspace, Among::Volatile, &mut random)
+                .draw(&keyspace, EvictionScope::Volatile, &mut random)
                 .unwrap();
             assert_eq!(db, 1);
         }
         keyspace.take_db(1);
-        assert_eq!(weights.draw(&keyspace, Among::Volatile, &mut random), None);
         assert_eq!(
-            weights.draw(&keyspace, Among::All, &mut random),
+            weights.draw(&keyspace, EvictionScope::Volatile, &mut random),
+            None
+        );
+        assert_eq!(
+            weights.draw(&keyspace, EvictionScope::All, &mut random),
             Some((0, tagged))
         );
     }
@@ -411,12 +418,18 @@ mod tests {
         }
         let (mut weights, mut random) = (Weights::default(), Random::new(3));
         assert_eq!(
-            weights.draw(&keyspace, Among::All, &mut random).unwrap().0,
+            weights
+                .draw(&keyspace, EvictionScope::All, &mut random)
+                .unwrap()
+                .0,
             0
         );
         keyspace.swap(0, 1);
         assert_eq!(
-            weights.draw(&keyspace, Among::All, &mut random).unwrap().0,
+            weights
+                .draw(&keyspace, EvictionScope::All, &mut random)
+                .unwrap()
+                .0,
             1
         );
     }
@@ -433,11 +446,18 @@ mod tests {
             );
         }
         let (mut random, mut found) = (Random::new(11), 0);
-        let place = keyspace.place(Key::new(b"{t}").slot);
+        let table_index = keyspace.table_index(Key::new(b"{t}").slot);
         for _ in 0..200 {
-            found += keyspace.sample(0, place, Among::Volatile, 5, &mut random, |entry| {
-                assert!(entry.expire_at().is_some());
-            });
+            found += keyspace.sample(
+                0,
+                table_index,
+                EvictionScope::Volatile,
+                5,
+                &mut random,
+                |entry| {
+                    assert!(entry.expire_at().is_some());
+                },
+            );
         }
         assert!(found > 20, "{found} found");
     }
@@ -448,16 +468,23 @@ mod tests {
         for n in 0..7 {
             add(&mut keyspace, 0, &format!("{{t}}{n}"), None);
         }
-        let (mut random, mut met) = (Random::new(5), std::collections::BTreeMap::new());
-        let place = keyspace.place(Key::new(b"{t}").slot);
+        let (mut random, mut seen) = (Random::new(5), std::collections::BTreeMap::new());
+        let table_index = keyspace.table_index(Key::new(b"{t}").slot);
         for _ in 0..1000 {
-            keyspace.sample(0, place, Among::All, 3, &mut random, |entry| {
-                *met.entry(entry.key().to_vec()).or_insert(0) += 1;
-            });
+            keyspace.sample(
+                0,
+                table_index,
+                EvictionScope::All,
+                3,
+                &mut random,
+                |entry| {
+                    *seen.entry(entry.key().to_vec()).or_insert(0) += 1;
+                },
+            );
         }
         assert!(
-            met.len() == 7 && met.values().all(|&count| count > 100),
-            "{met:?}"
+            seen.len() == 7 && seen.values().all(|&count| count > 100),
+            "{seen:?}"
         );
     }
 
@@ -469,7 +496,7 @@ mod tests {
         }
         pool.offer(0, 0, b"stays");
         let mut given = Vec::new();
-        while let Some(candidate) = pool.take_worst() {
+        while let Some(candidate) = pool.pop_best() {
             given.push(candidate.score);
             pool.recycle(candidate);
         }

@@ -50,10 +50,10 @@ impl Keyspace {
     }
 
     /// Schedules active expiry for the earliest hash field TTL or stream idempotency record of a key.
-    pub fn expect_fields_of(&mut self, db: usize, key: &Key<'_>) {
+    pub fn schedule_field_expiry(&mut self, db: usize, key: &Key<'_>) {
         let earliest = self.find(db, key).map_or(NEVER, earliest_field);
         let position = KeyPosition {
-            table: self.place(key.slot),
+            table: self.table_index(key.slot),
             tables: self.slots(),
             table_len: self.slot_len(db, key.slot),
             hash: key.hash,
@@ -87,7 +87,7 @@ impl Keyspace {
     }
 
     /// Scans the next range of keys that may hold a value with a part that is due at `now`, and passes their names to `on_due`;
-    /// false if there is none. The caller must then call [`Keyspace::expect_fields_of`] for each.
+    /// false if there is none. The caller must then call [`Keyspace::schedule_field_expiry`] for each.
     pub fn scan_due_fields(&mut self, db: usize, now: i64, mut on_due: impl FnMut(&[u8])) -> bool {
         let slots = self.slots();
         let Db { tables, counts } = &mut self.dbs[db];

@@ -13,9 +13,10 @@ impl Keyspace {
         self.hidden.clear();
         for slot in slots {
             if usize::from(slot) % self.shards() == self.index() {
-                let place = self.place(slot);
-                self.hidden.resize(self.hidden.len().max(place / 64 + 1), 0);
-                self.hidden[place / 64] |= 1 << (place % 64);
+                let table_index = self.table_index(slot);
+                self.hidden
+                    .resize(self.hidden.len().max(table_index / 64 + 1), 0);
+                self.hidden[table_index / 64] |= 1 << (table_index % 64);
             }
         }
         for db in &mut self.dbs {
@@ -26,12 +27,12 @@ impl Keyspace {
 
     /// Whether a table is hidden.
     #[inline]
-    pub fn is_hidden(&self, place: usize) -> bool {
-        has_bit(&self.hidden, place)
+    pub fn is_hidden(&self, table_index: usize) -> bool {
+        has_bit(&self.hidden, table_index)
     }
 
     /// The hidden tables of a database that have keys.
-    pub(super) fn hidden_places(&self, db: usize) -> impl Iterator<Item = usize> {
+    pub(super) fn hidden_tables(&self, db: usize) -> impl Iterator<Item = usize> {
         let words = self
             .hidden
             .iter()
@@ -50,42 +51,43 @@ impl Keyspace {
     /// The number of keys in a database that are not hidden.
     pub fn visible_keys(&self, db: usize) -> usize {
         let hidden = self
-            .hidden_places(db)
-            .map(|place| self.dbs[db].tables[place].len());
+            .hidden_tables(db)
+            .map(|table_index| self.dbs[db].tables[table_index].len());
         self.dbs[db].keys() - hidden.sum::<usize>()
     }
 
     /// The first non-empty table at or after `from` that is not hidden.
     pub fn next_visible(&self, db: usize, from: usize) -> Option<usize> {
-        let next = |place: &usize| self.next_used(db, place + 1);
-        std::iter::successors(self.next_used(db, from), next).find(|place| !self.is_hidden(*place))
+        let next = |table_index: &usize| self.next_used(db, table_index + 1);
+        std::iter::successors(self.next_used(db, from), next)
+            .find(|table_index| !self.is_hidden(*table_index))
     }
 
     /// A random key that is not hidden; each has the same probability.
     pub fn random_visible(&mut self, db: usize, random: &mut Random) -> Option<&KeyEntry> {
-        if self.hidden_places(db).next().is_none() {
+        if self.hidden_tables(db).next().is_none() {
             return self.random(db, random);
         }
         let mut rank = random.below(self.visible_keys(db).max(1) as u64) as usize;
-        let mut place = self.next_visible(db, 0)?;
-        while let Some(rest) = rank.checked_sub(self.dbs[db].tables[place].len()) {
-            (rank, place) = (rest, self.next_visible(db, place + 1)?);
+        let mut table_index = self.next_visible(db, 0)?;
+        while let Some(rest) = rank.checked_sub(self.dbs[db].tables[table_index].len()) {
+            (rank, table_index) = (rest, self.next_visible(db, table_index + 1)?);
         }
-        self.dbs[db].tables[place].random(&mut || random.next_u64())
+        self.dbs[db].tables[table_index].random(&mut || random.next_u64())
     }
 }
 
-pub(super) fn has_bit(words: &[u64], place: usize) -> bool {
+pub(super) fn has_bit(words: &[u64], table_index: usize) -> bool {
     words
-        .get(place / 64)
-        .is_some_and(|word| word >> (place % 64) & 1 != 0)
+        .get(table_index / 64)
+        .is_some_and(|word| word >> (table_index % 64) & 1 != 0)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::base::slot::key_slot;
-    use crate::keyspace::Among;
+    use crate::keyspace::EvictionScope;
     use crate::resp::request::Key;
     use crate::structures::entry::NewValue;
 
@@ -98,11 +100,11 @@ mod tests {
         let (a, b) = (key_slot(b"a"), key_slot(b"b"));
         keyspace.hide([a].into_iter());
         assert_eq!(keyspace.visible_keys(0), 1);
-        assert_eq!(keyspace.population(Among::All), 1);
-        assert_eq!(keyspace.population(Among::Volatile), 1);
-        assert_eq!(keyspace.next_visible(0, 0), Some(keyspace.place(b)));
-        assert_eq!(keyspace.next_visible(0, keyspace.place(b) + 1), None);
-        assert_eq!(keyspace.next_volatile(0, keyspace.place(b) + 1), None);
+        assert_eq!(keyspace.population(EvictionScope::All), 1);
+        assert_eq!(keyspace.population(EvictionScope::Volatile), 1);
+        assert_eq!(keyspace.next_visible(0, 0), Some(keyspace.table_index(b)));
+        assert_eq!(keyspace.next_visible(0, keyspace.table_index(b) + 1), None);
+        assert_eq!(keyspace.next_volatile(0, keyspace.table_index(b) + 1), None);
         let mut random = Random::new(1);
         for _ in 0..20 {
             assert_eq!(

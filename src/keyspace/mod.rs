@@ -35,12 +35,12 @@ mod value_type;
 pub mod watch;
 
 pub use changes::KeyNames;
-pub use db::{Db, FoundKey, Hint, KeyEntry, KeyPlace, Keyspace};
+pub use db::{Db, FoundKey, Hint, KeyEntry, KeyLookup, Keyspace};
 pub use defrag::DefragPass;
 pub use digest::Digest;
-pub use evict::{Among, Candidate, Pool, SmallDatabases, Weights};
+pub use evict::{Candidate, EvictionScope, Pool, SmallDatabases, Weights};
 pub use slots::SlotTables;
 pub use types::Value;
 pub(crate) use types::{for_each_type, with_type};
-pub use value::{Kind, Remains, TEXT_AT_ONCE_MAX, built_in_modules};
+pub use value::{Downcast, LAZY_FREE_STRING_BYTES, LazyFree, built_in_modules};
 pub use value_type::{Peer, ValueType};

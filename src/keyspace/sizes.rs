@@ -199,7 +199,7 @@ impl Sizes {
     pub(super) fn check(&self, tables: &Tables, used: impl Iterator<Item = usize>) {
         self.settle(tables);
         let expected = Sizes::new();
-        for entry in used.flat_map(|place| tables[place].iter()) {
+        for entry in used.flat_map(|table_index| tables[table_index].iter()) {
             expected.add(SizeClass::of(entry), 1);
         }
         assert!(tables.is_empty() || self.counts == expected.counts);

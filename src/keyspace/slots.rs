@@ -25,18 +25,22 @@ impl SlotTables {
 impl Keyspace {
     /// Removes a slot that this shard owns from these databases, which must include all that hold keys.
     fn take_slot(&mut self, slot: Slot, databases: &[usize]) -> SlotTables {
-        let place = self.place(slot);
+        let table_index = self.table_index(slot);
         let mut taken = SlotTables {
             slot,
             tables: Vec::new(),
         };
         for &number in databases {
             let db = &mut self.dbs[number];
-            let Some(table) = db.tables.get_mut(place).filter(|table| !table.is_empty()) else {
+            let Some(table) = db
+                .tables
+                .get_mut(table_index)
+                .filter(|table| !table.is_empty())
+            else {
                 continue;
             };
             let table = std::mem::take(table);
-            let deadlines = db.counts.take_slot(place, &table);
+            let deadlines = db.counts.take_slot(table_index, &table);
             taken.tables.push((number, table, deadlines));
         }
         taken
@@ -49,16 +53,16 @@ impl Keyspace {
             self.index(),
             "the slot is ours"
         );
-        let (place, slots) = (self.place(taken.slot), self.slots());
+        let (table_index, slots) = (self.table_index(taken.slot), self.slots());
         for (number, table, deadlines) in taken.tables {
             let db = &mut self.dbs[number];
             db.prepare(number, slots);
             assert!(
-                db.tables.entry(place, slots).is_empty(),
+                db.tables.entry(table_index, slots).is_empty(),
                 "the slot holds no key"
             );
-            db.counts.put_slot(place, slots, &table, deadlines);
-            db.tables[place] = table;
+            db.counts.put_slot(table_index, slots, &table, deadlines);
+            db.tables[table_index] = table;
         }
     }
 
@@ -82,7 +86,7 @@ impl Keyspace {
             let extras = from.iter().map(|share| share.db(db).counts.streams);
             let extras = extras.fold(Extras::default(), Extras::and);
             to.iter_mut()
-                .for_each(|share| share.expect_stream_extras(db, extras));
+                .for_each(|share| share.record_stream_extras(db, extras));
         }
         for slot in 0..SLOTS {
             let taken = from[slot % before].take_slot(slot as Slot, &used);

@@ -31,7 +31,7 @@ pub fn built_in_modules() -> Vec<Module> {
     all.filter(|module| with_type.contains(module)).collect()
 }
 
-/// Except for `is_small` and `into_remains`, each method calls its namesake in [`ValueType`], which describes it.
+/// Except for `is_small` and `into_lazy_free`, each method calls its namesake in [`ValueType`], which describes it.
 impl Value {
     /// The reply of TYPE.
     pub fn type_name(&self) -> &'static str {
@@ -127,8 +127,8 @@ impl Value {
     }
 
     /// Restores the value to the beginning of its walk, which must not have written anything yet.
-    pub fn take_back(&mut self) {
-        with_type!(self, T, it => <T as ValueType>::take_back(it));
+    pub fn rollback(&mut self) {
+        with_type!(self, T, it => <T as ValueType>::rollback(it));
     }
 
     /// Whether `begin_walk` has to copy more than `elements_max` elements.
@@ -137,8 +137,8 @@ impl Value {
     }
 
     /// Converts the value to a lazy-free job.
-    pub fn into_remains(self) -> Remains {
-        Remains::Value(self)
+    pub fn into_lazy_free(self) -> LazyFree {
+        LazyFree::Value(self)
     }
 }
 
@@ -179,41 +179,41 @@ impl std::fmt::Debug for Value {
 }
 
 /// Longer strings are freed lazily. The kernel takes about 0.1 ms per megabyte.
-pub const TEXT_AT_ONCE_MAX: usize = 2 * 1024 * 1024;
+pub const LAZY_FREE_STRING_BYTES: usize = 2 * 1024 * 1024;
 
 /// Bytes of a string that count as one element of a budget.
-const TEXT_BYTES_PER_ELEMENT: usize = 4096;
+const STRING_BYTES_PER_ELEMENT: usize = 4096;
 
 /// A lazy-free job: what is left of a large value that is freed incrementally.
-pub enum Remains {
+pub enum LazyFree {
     /// A string, from its end.
-    Text(Vec<u8>),
+    String(Vec<u8>),
     /// Nodes that were removed from a list.
-    Nodes(quicklist::Remains),
+    Nodes(quicklist::RemovedNodes),
     /// A value of another type, emptied from within.
     Value(Value),
 }
 
-impl Remains {
+impl LazyFree {
     /// Takes the value of an entry that is about to be dropped, if it has more than `elements_max` elements or is a long string.
     #[inline]
-    pub fn of(entry: &mut KeyEntry, elements_max: usize) -> Option<Remains> {
+    pub fn of(entry: &mut KeyEntry, elements_max: usize) -> Option<LazyFree> {
         match entry.lies_apart() {
-            true => Remains::of_apart(entry, elements_max),
+            true => LazyFree::of_apart(entry, elements_max),
             false => None,
         }
     }
 
-    fn of_apart(entry: &mut KeyEntry, elements_max: usize) -> Option<Remains> {
+    fn of_apart(entry: &mut KeyEntry, elements_max: usize) -> Option<LazyFree> {
         match entry.payload() {
             Payload::Boxed(value) if value.elements() > elements_max => {
-                entry.take_boxed().map(|value| value.into_remains())
+                entry.take_boxed().map(|value| value.into_lazy_free())
             }
             // If a reply is still being sent from the string, the connection frees it.
-            Payload::Bytes(bytes) if bytes.len() > TEXT_AT_ONCE_MAX => entry
+            Payload::Bytes(bytes) if bytes.len() > LAZY_FREE_STRING_BYTES => entry
                 .take_text()
                 .and_then(Arc::into_inner)
-                .map(Remains::Text),
+                .map(LazyFree::String),
             _ => None,
         }
     }
@@ -221,22 +221,22 @@ impl Remains {
     /// Frees up to `budget` elements (of a list: nodes); true if nothing is left and dropping the rest is cheap.
     pub fn drain_some(&mut self, budget: usize) -> bool {
         match self {
-            Remains::Text(bytes) => {
+            LazyFree::String(bytes) => {
                 let end = bytes.len();
-                let step = budget.saturating_mul(TEXT_BYTES_PER_ELEMENT).max(1);
+                let step = budget.saturating_mul(STRING_BYTES_PER_ELEMENT).max(1);
                 bytes.truncate(end.saturating_sub(step));
                 let freed = end - bytes.len();
                 sys::give_back(&mut bytes.spare_capacity_mut()[..freed]);
                 bytes.is_empty()
             }
-            Remains::Nodes(nodes) => nodes.drain_some(budget / 16 + 1),
-            Remains::Value(value) => with_type!(value, T, it => T::free_some(it, budget)),
+            LazyFree::Nodes(nodes) => nodes.drain_some(budget / 16 + 1),
+            LazyFree::Value(value) => with_type!(value, T, it => T::free_some(it, budget)),
         }
     }
 }
 
 /// Converts between `Value` and one of its types.
-pub trait Kind: Sized {
+pub trait Downcast: Sized {
     /// The structure in the value, if it has this type.
     fn of(value: &Value) -> Option<&Self>;
     /// The same, mutably.

@@ -5,7 +5,7 @@
 use super::blocked::Awaits;
 use super::digest::Digest;
 use super::sizes::Group;
-use super::value::Kind;
+use super::value::Downcast;
 use crate::base::module::Module;
 use crate::base::relocate::Relocate;
 use crate::codec::{Codec, Limits};
@@ -35,7 +35,7 @@ pub struct Peer {
 /// | digest | `DIGEST_TYPE`, `digest` |
 /// | lazy free | `free_some` |
 /// | defragmentation | [`Relocate`] |
-pub trait ValueType: Kind + Packed + Codec + Relocate + Send + 'static {
+pub trait ValueType: Downcast + Packed + Codec + Relocate + Send + 'static {
     /// The reply of TYPE.
     const NAME: &'static str = Self::MODULE_TYPE.expect("a core type names itself").name;
     /// Redis's number for the type, which DEBUG DIGEST includes.
@@ -126,7 +126,7 @@ pub trait ValueType: Kind + Packed + Codec + Relocate + Send + 'static {
     }
 
     /// Ends a walk that has written nothing, and restores the value to its beginning.
-    fn take_back(&mut self) {}
+    fn rollback(&mut self) {}
 
     /// Whether `begin_walk` has to copy more than `elements_max` elements.
     fn is_costly_to_walk(&self, _elements_max: usize) -> bool {

@@ -10,14 +10,14 @@ use hashbrown::HashMap;
 pub struct WatchToken {
     broken: AtomicBool,
     /// Every change breaks it, even those that WATCH ignores.
-    of_copy: bool,
+    is_strict: bool,
 }
 
 impl WatchToken {
     /// A watch for MIGRATE and slot migration, on a key whose value is being transferred.
-    pub fn of_copy() -> Self {
+    pub fn strict() -> Self {
         WatchToken {
-            of_copy: true,
+            is_strict: true,
             ..Self::default()
         }
     }
@@ -49,7 +49,7 @@ enum Change {
     /// It is broken.
     Broken(Arc<WatchToken>),
     /// The key, which had expired when the watch began, was deleted.
-    Gone((u32, Box<[u8]>), Arc<WatchToken>),
+    Deleted((u32, Box<[u8]>), Arc<WatchToken>),
 }
 
 /// The watched keys of one shard, missing keys included.
@@ -57,7 +57,7 @@ enum Change {
 pub struct Watched {
     by_key: HashMap<(u32, Box<[u8]>), Vec<Watch>>,
     /// The deferred changes, while a script runs that may be rolled back.
-    held_back: Option<Vec<Change>>,
+    deferred: Option<Vec<Change>>,
 }
 
 impl Watched {
@@ -89,8 +89,8 @@ impl Watched {
 
     /// Ends a watch. False if there was none, or if the key had already expired when it began.
     pub fn remove(&mut self, db: usize, key: &[u8], token: &Arc<WatchToken>) -> bool {
-        let place = (db as u32, Box::from(key));
-        let Some(watches) = self.by_key.get_mut(&place) else {
+        let db_key = (db as u32, Box::from(key));
+        let Some(watches) = self.by_key.get_mut(&db_key) else {
             return false;
         };
         let at = watches
@@ -98,7 +98,7 @@ impl Watched {
             .position(|known| Arc::ptr_eq(&known.token, token));
         let watch = at.map(|at| watches.swap_remove(at));
         if watches.is_empty() {
-            self.by_key.remove(&place);
+            self.by_key.remove(&db_key);
             if crate::base::maps::is_sparse(self.by_key.len(), self.by_key.capacity()) {
                 self.by_key.shrink_to_fit();
             }
@@ -112,19 +112,19 @@ impl Watched {
     }
 
     /// The same for a change that WATCH ignores: deliveries and acknowledgments in a consumer group. Only strict watches break.
-    pub fn touch_copies(&mut self, db: usize, key: &[u8]) {
-        self.touch_those(db, key, |token| token.of_copy);
+    pub fn touch_strict(&mut self, db: usize, key: &[u8]) {
+        self.touch_those(db, key, |token| token.is_strict);
     }
 
-    fn touch_those(&mut self, db: usize, key: &[u8], minds: impl Fn(&WatchToken) -> bool) {
+    fn touch_those(&mut self, db: usize, key: &[u8], is_affected: impl Fn(&WatchToken) -> bool) {
         if self.is_empty() {
             return;
         }
         if let Some(watches) = self.by_key.get(&(db as u32, Box::from(key))) {
             let tokens = watches.iter().map(|watch| &watch.token);
-            let tokens = tokens.filter(|token| minds(token));
-            match &mut self.held_back {
-                Some(held_back) => held_back.extend(tokens.cloned().map(Change::Broken)),
+            let tokens = tokens.filter(|token| is_affected(token));
+            match &mut self.deferred {
+                Some(deferred) => deferred.extend(tokens.cloned().map(Change::Broken)),
                 None => tokens.for_each(|token| token.set_broken()),
             }
         }
@@ -135,36 +135,36 @@ impl Watched {
         if self.is_empty() {
             return;
         }
-        let place = (db as u32, Box::from(key));
-        if let Some(watches) = self.by_key.get_mut(&place) {
+        let db_key = (db as u32, Box::from(key));
+        if let Some(watches) = self.by_key.get_mut(&db_key) {
             for watch in watches {
-                match (&mut self.held_back, watch.was_due) {
+                match (&mut self.deferred, watch.was_due) {
                     (None, true) => watch.was_due = false,
                     (None, false) => watch.token.set_broken(),
-                    (Some(held_back), true) => {
-                        held_back.push(Change::Gone(place.clone(), watch.token.clone()));
+                    (Some(deferred), true) => {
+                        deferred.push(Change::Deleted(db_key.clone(), watch.token.clone()));
                     }
-                    (Some(held_back), false) => {
-                        held_back.push(Change::Broken(watch.token.clone()));
+                    (Some(deferred), false) => {
+                        deferred.push(Change::Broken(watch.token.clone()));
                     }
                 }
             }
         }
     }
 
-    /// Defers changes to watches until `let_out`, during a script that may be rolled back.
-    pub fn hold_back(&mut self) {
-        self.held_back = Some(Vec::new());
+    /// Defers changes to watches until `finish_deferred`, during a script that may be rolled back.
+    pub fn defer_changes(&mut self) {
+        self.deferred = Some(Vec::new());
     }
 
     /// Applies the deferred changes if the script `stays`, and discards them otherwise.
-    pub fn let_out(&mut self, stays: bool) {
-        let held_back = self.held_back.take().unwrap_or_default();
-        for change in held_back.into_iter().filter(|_| stays) {
+    pub fn finish_deferred(&mut self, stays: bool) {
+        let deferred = self.deferred.take().unwrap_or_default();
+        for change in deferred.into_iter().filter(|_| stays) {
             match change {
                 Change::Broken(token) => token.set_broken(),
-                Change::Gone(place, token) => {
-                    let watches = self.by_key.get_mut(&place).into_iter().flatten();
+                Change::Deleted(db_key, token) => {
+                    let watches = self.by_key.get_mut(&db_key).into_iter().flatten();
                     let watches = watches.filter(|watch| Arc::ptr_eq(&watch.token, &token));
                     watches.for_each(|watch| watch.was_due = false);
                 }
@@ -204,15 +204,12 @@ mod tests {
     #[test]
     fn what_a_group_acknowledges_breaks_the_watch_of_a_copy_and_no_client_s() {
         let mut watched = Watched::default();
-        let (copy, client) = (
-            Arc::new(WatchToken::of_copy()),
-            Arc::<WatchToken>::default(),
-        );
+        let (copy, client) = (Arc::new(WatchToken::strict()), Arc::<WatchToken>::default());
         watched.add(0, b"stream", &copy);
         watched.add(0, b"stream", &client);
-        watched.touch_copies(0, b"other");
+        watched.touch_strict(0, b"other");
         assert!(!copy.is_broken());
-        watched.touch_copies(0, b"stream");
+        watched.touch_strict(0, b"stream");
         assert!(copy.is_broken() && !client.is_broken());
         watched.touch(0, b"stream");
         assert!(client.is_broken());

@@ -140,11 +140,11 @@ impl Expiry {
         let Some(shard) = shard else {
             return;
         };
-        if !shard.expiry_paused && !shard.own_expiries.is_empty() {
-            shard.expire_own();
+        if !shard.expiry_paused && !shard.local_expiries.is_empty() {
+            shard.expire_local();
         }
         let is_first = self.cycle.is_none();
-        if shard.follows {
+        if shard.is_replica {
             self.replica_until = shard.now;
         } else if may_delete && !shard.expiry_paused && shard.expires_actively {
             self.expire_slice(shard, observatory, has_long_reply);

@@ -27,14 +27,14 @@ pub(super) fn drop_due(
         for name in due.drain(..) {
             let key = Key::new(&name);
             while goes_on {
-                let is_through = shard.drop_some_due(db, &key, STEP_FIELDS);
+                let is_through = shard.expire_some_fields(db, &key, STEP_FIELDS);
                 goes_on = more();
                 if is_through {
                     break;
                 }
             }
             // The scan has removed this key from the index. The next sweep finds the fields that are left.
-            shard.expect_fields(db, &key);
+            shard.schedule_field_expiry(db, &key);
         }
         if !goes_on || !more() {
             return true;
@@ -61,7 +61,7 @@ mod tests {
             let field = format!("field:{n}");
             hash.set_until(field.as_bytes(), b"v", time(n), HashLimits::default());
         }
-        shard.expect_fields(0, &key);
+        shard.schedule_field_expiry(0, &key);
     }
 
     #[test]

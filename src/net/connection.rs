@@ -7,7 +7,7 @@ use std::sync::Arc;
 use crate::command::client::{Await, Client, ReplyMode};
 use crate::command::connection::ConnectionFacts;
 use crate::command::table::Registered;
-use crate::keyspace::TEXT_AT_ONCE_MAX;
+use crate::keyspace::LAZY_FREE_STRING_BYTES;
 use crate::keyspace::blocked::Waiter;
 use crate::mesh::Place;
 use crate::mesh::message::Have;
@@ -520,7 +520,7 @@ impl Connection {
             self.input_at = 0;
             if self.input.capacity() > 64 * 1024 {
                 let input = std::mem::take(&mut self.input);
-                return (input.len() > TEXT_AT_ONCE_MAX).then_some(input);
+                return (input.len() > LAZY_FREE_STRING_BYTES).then_some(input);
             }
             self.input.clear();
         } else if self.input_at >= self.input.len() / 2 && self.input_at > 64 * 1024 {

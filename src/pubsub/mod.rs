@@ -20,7 +20,7 @@ mod tracking;
 pub use audience::Subscription;
 pub use listeners::EventListeners;
 pub use message::{Message, Publication, confirmation};
-pub use pushes::{Change, News, Outgoing};
+pub use pushes::{Change, Outgoing, PendingPushes};
 pub use registry::Registry;
 pub use subscriptions::{Subscriptions, Topic};
 pub use tracking::{Form, Group, Invalidation, Tracker, Tracking, Whereabouts};

@@ -44,7 +44,7 @@ pub enum Change {
     Tracker(u64, Option<Arc<Tracker>>),
 }
 
-/// Set in `News::attention` while some client tracks keys. The bits for Redis's letters are far lower.
+/// Set in `PendingPushes::attention` while some client tracks keys. The bits for Redis's letters are far lower.
 const TRACKED: u32 = 1 << 31;
 
 /// Sets `name` to the channel of a keyspace notification.
@@ -58,7 +58,7 @@ pub(super) fn event_channel(name: &mut Vec<u8>, kind: &str, db: usize, about: &[
 
 /// The messages of one shard, and what is known of their receivers.
 #[derive(Debug, Default)]
-pub struct News {
+pub struct PendingPushes {
     /// How many subscribers each core has.
     pub audience: Audience,
     /// Which clients must be told that a key has changed.
@@ -75,7 +75,7 @@ pub struct News {
     name: Vec<u8>,
 }
 
-impl News {
+impl PendingPushes {
     /// Takes over the bits of `notify-keyspace-events`.
     pub fn set_events(&mut self, bits: u32) {
         let channels = ON_KEY_CHANNEL | ON_EVENT_CHANNEL;
@@ -223,8 +223,9 @@ mod tests {
     use super::*;
     use crate::pubsub::Subscription;
 
-    fn heard(news: &mut News) -> Vec<String> {
-        news.take()
+    fn heard(pushes: &mut PendingPushes) -> Vec<String> {
+        pushes
+            .take()
             .filter_map(|(_, outgoing)| match outgoing {
                 Outgoing::Publication(_, publication) => {
                     let bytes = publication.message().bytes(false);
@@ -235,41 +236,41 @@ mod tests {
             .collect()
     }
 
-    fn listening() -> News {
-        let mut news = News::default();
+    fn listening() -> PendingPushes {
+        let mut pushes = PendingPushes::default();
         let all = Subscription::new(Topic::Pattern, true, Box::from(&b"*"[..]));
-        news.audience.apply(0, &all);
-        news
+        pushes.audience.apply(0, &all);
+        pushes
     }
 
     #[test]
     fn an_event_appears_on_the_channels_that_are_switched_on() {
-        let mut news = listening();
-        news.set_events(0b1000);
-        assert!(!news.is_attentive(), "no channel");
-        news.set_events(0b1011);
-        assert!(news.wants(0b1000) && !news.wants(0b100));
-        news.event(9, "set", b"k");
+        let mut pushes = listening();
+        pushes.set_events(0b1000);
+        assert!(!pushes.is_attentive(), "no channel");
+        pushes.set_events(0b1011);
+        assert!(pushes.wants(0b1000) && !pushes.wants(0b100));
+        pushes.event(9, "set", b"k");
         assert_eq!(
-            heard(&mut news),
+            heard(&mut pushes),
             [
                 "*3 $7 message $16 __keyspace@9__:k $3 set ",
                 "*3 $7 message $18 __keyevent@9__:set $1 k "
             ]
         );
-        assert!(!news.has_some());
+        assert!(!pushes.has_some());
     }
 
     #[test]
     fn nothing_is_kept_for_nobody() {
-        let mut news = News::default();
-        news.set_events(0b1011);
-        news.event(0, "set", b"k");
-        assert_eq!(news.publish(Topic::Channel, b"c", b"m"), 0);
-        assert!(!news.has_some());
-        let mut news = listening();
-        assert_eq!(news.publish(Topic::Channel, b"c", b"m"), 1);
-        assert_eq!(news.publish(Topic::Shard, b"c", b"m"), 0);
-        assert!(news.has_some());
+        let mut pushes = PendingPushes::default();
+        pushes.set_events(0b1011);
+        pushes.event(0, "set", b"k");
+        assert_eq!(pushes.publish(Topic::Channel, b"c", b"m"), 0);
+        assert!(!pushes.has_some());
+        let mut pushes = listening();
+        assert_eq!(pushes.publish(Topic::Channel, b"c", b"m"), 1);
+        assert_eq!(pushes.publish(Topic::Shard, b"c", b"m"), 0);
+        assert!(pushes.has_some());
     }
 }

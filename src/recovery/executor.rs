@@ -68,7 +68,7 @@ impl Executor {
         let (index, total) = (keyspace.index(), keyspace.shards());
         let mut shard = Box::new(Shard::new(index, total, config.clone(), 0));
         shard.keyspace = keyspace;
-        shard.news.set_events(0);
+        shard.pushes.set_events(0);
         shard.set_now(now);
         shard.replaying = true;
         let renamed = !config.renamed_commands.is_empty();

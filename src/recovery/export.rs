@@ -232,7 +232,7 @@ pub(super) fn write_loaded(
     source: &Path,
     out: &mut OutputFile,
 ) -> Result<Written, String> {
-    keyspace.forget_newer(usize::MAX); // so that the oldest possible RDB version is written
+    keyspace.refresh_format_flags(usize::MAX); // so that the oldest possible RDB version is written
     let about = About {
         header: Header {
             now: unix_ms(),

@@ -207,7 +207,7 @@ impl<'a> Feed<'a> {
                         let fault = Fault::Foreign(key, slot);
                         return Err(Halt::Fatal(fault.of_file(path, reader.offset())));
                     }
-                    let taken = self.executor.shard().take_in(*loaded, false);
+                    let taken = self.executor.shard().load(*loaded, false);
                     taken.map_err(|error| Halt::Fatal(error.to_string()))?;
                     self.keys += 1;
                     self.status.keys_loaded.fetch_add(1, Relaxed);

@@ -120,7 +120,7 @@ impl Translator {
                 b"FORCE",
                 b"JUSTID",
             ])),
-            // The second of the two forms that `Shard::record_arrival` records.
+            // The second of the two forms that `Shard::record_value` records.
             [b"RESTORE", key, _, [STREAM_4 | STREAM_5, ..], ..]
                 if restored.as_deref() == Some(key) =>
             {

@@ -105,9 +105,9 @@ pub struct Caller {
     pub asking: bool,
     /// It has sent READONLY: slots of this replica's primary are served to it.
     pub readonly: bool,
-    /// Long strings can be lent to its reply (`Shard::lent`).
+    /// Long strings can be lent to its reply (`Shard::shared_strings`).
     pub borrows: bool,
-    /// A long reply can be written in steps (`Shard::unfinished`): the request has come alone.
+    /// A long reply can be written in steps (`Shard::unfinished_reply`): the request has come alone.
     pub waits: bool,
 }
 

@@ -484,7 +484,7 @@ fn run(
         shard.snapshots = observatory.snapshots.clone();
         shard.scripts = observatory.scripts.clone();
         shard.hottest = observatory.hottest.clone();
-        shard.news.tracking = Tracking::new(Arc::clone(&tracked_keys));
+        shard.pushes.tracking = Tracking::new(Arc::clone(&tracked_keys));
         let parts = CoreParts {
             index,
             shard,

@@ -4,13 +4,13 @@ use std::collections::HashSet;
 use std::ops::Range;
 
 use crate::config::Config;
-use crate::keyspace::{FoundKey, KeyEntry, KeyPlace, Kind, Value};
+use crate::keyspace::{Downcast, FoundKey, KeyEntry, KeyLookup, Value};
 use crate::persistence::rdb::Usage;
 use crate::resp::ErrorReply;
 use crate::resp::request::{Caller, Key};
 use crate::structures::entry::{Entry, NewValue, Payload};
 
-use super::state::{Beside, Class, Shard};
+use super::state::{Class, KeyHooks, Shard};
 
 /// The starting value of an LFU counter (Redis: LFU_INIT_VAL): a new key must survive its first sampling.
 const LFU_START: u32 = 5;
@@ -121,7 +121,7 @@ fn type_name(payload: &Payload<'_, Value>) -> &'static str {
     }
 }
 
-impl Beside<'_> {
+impl KeyHooks<'_> {
     /// Publishes the events for a value of type `old` that is replaced by one of type `new`.
     #[cold]
     fn notify_overwritten(&mut self, db: usize, key: &Key<'_>, old: &str, new: &str) {
@@ -232,11 +232,11 @@ impl Shard {
     /// Deletes an expired key. True also if it cannot be deleted yet: readers do not find it, and it is deleted later.
     #[cold]
     pub fn expire(&mut self, db: usize, key: &Key<'_>) -> bool {
-        let (keyspace, mut beside) = self.split();
-        if !(beside.expiry_paused || beside.follows)
+        let (keyspace, mut hooks) = self.split();
+        if !(hooks.expiry_paused || hooks.is_replica)
             && let Some(entry) = keyspace.remove(db, key)
         {
-            beside.on_expired(db, key, entry);
+            hooks.on_expired(db, key, entry);
         }
         true
     }
@@ -251,7 +251,7 @@ impl Shard {
     /// the AOF or the primary supplies the deletion.
     #[inline]
     pub fn is_past(&self, at: i64) -> bool {
-        at <= self.now && !self.replaying && !self.follows
+        at <= self.now && !self.replaying && !self.is_replica
     }
 
     /// The largest string that a write may produce. A replayed write was accepted under another server's `proto-max-bulk-len`,
@@ -266,31 +266,31 @@ impl Shard {
     #[inline]
     pub fn read(&mut self, caller: &Caller, key: &Key<'_>) -> Option<&KeyEntry> {
         let db = caller.db as usize;
-        let (keyspace, mut beside) = self.split();
+        let (keyspace, mut hooks) = self.split();
         let Some(mut found) = keyspace.found(db, key) else {
-            beside.on_missed(db, key);
+            hooks.on_missed(db, key);
             return None;
         };
-        if beside.is_due(found.get()) {
-            if !(beside.expiry_paused || beside.follows) {
-                beside.on_expired(db, key, found.remove());
+        if hooks.is_due(found.get()) {
+            if !(hooks.expiry_paused || hooks.is_replica) {
+                hooks.on_expired(db, key, found.remove());
             }
-            beside.on_missed(db, key);
+            hooks.on_missed(db, key);
             return None;
         }
-        beside.stats.hits += 1;
-        beside.touch_by_read(caller, found.get_mut());
+        hooks.stats.hits += 1;
+        hooks.touch_by_read(caller, found.get_mut());
         Some(found.into_ref())
     }
 
     /// Finds a key for OBJECT, TYPE, TTL and the like: updates no clock and counts nothing.
     #[inline]
     pub fn peek(&mut self, db: usize, key: &Key<'_>) -> Option<&KeyEntry> {
-        let (keyspace, mut beside) = self.split();
+        let (keyspace, mut hooks) = self.split();
         let found = keyspace.found(db, key)?;
-        if beside.is_due(found.get()) {
-            if !(beside.expiry_paused || beside.follows) {
-                beside.on_expired(db, key, found.remove());
+        if hooks.is_due(found.get()) {
+            if !(hooks.expiry_paused || hooks.is_replica) {
+                hooks.on_expired(db, key, found.remove());
             }
             return None;
         }
@@ -354,19 +354,19 @@ impl Shard {
         bytes: Option<Range<usize>>,
     ) -> Option<FoundKey<'_>> {
         let db = caller.db as usize;
-        let (keyspace, mut beside) = self.split();
+        let (keyspace, mut hooks) = self.split();
         let mut found = keyspace.found(db, key)?;
-        if beside.is_due(found.get()) && !beside.expiry_paused {
-            beside.on_expired(db, key, found.remove());
+        if hooks.is_due(found.get()) && !hooks.expiry_paused {
+            hooks.on_expired(db, key, found.remove());
             return None;
         }
-        beside.before_change(db, found.get_mut(), bytes);
-        beside.touch(caller, found.get_mut());
+        hooks.before_change(db, found.get_mut(), bytes);
+        hooks.touch(caller, found.get_mut());
         Some(found)
     }
 
     /// Finds a structure for a read command.
-    pub fn read_as<T: Kind>(
+    pub fn read_as<T: Downcast>(
         &mut self,
         caller: &Caller,
         key: &Key<'_>,
@@ -381,7 +381,7 @@ impl Shard {
     }
 
     /// Finds a structure for a write command.
-    pub fn write_as<T: Kind>(
+    pub fn write_as<T: Downcast>(
         &mut self,
         caller: &Caller,
         key: &Key<'_>,
@@ -397,7 +397,7 @@ impl Shard {
 
     /// Finds a structure for a write command; if the key is missing, creates it with the result of `make`. The caller must add
     /// an element to a new one, or delete the key again.
-    pub fn create_as<T: Kind>(
+    pub fn create_as<T: Downcast>(
         &mut self,
         caller: &Caller,
         key: &Key<'_>,
@@ -443,25 +443,25 @@ impl Shard {
         make: impl FnOnce() -> NewValue<'v, Value>,
     ) -> (&mut KeyEntry, bool) {
         let db = caller.db as usize;
-        let (keyspace, mut beside) = self.split();
-        let clock = beside.fresh_clock();
+        let (keyspace, mut hooks) = self.split();
+        let clock = hooks.fresh_clock();
         let new = || Entry::new(key.bytes, make(), clock, None);
         match keyspace.entry(db, key) {
-            KeyPlace::Found(mut found) => {
-                let due = beside.is_due(found.get()) && !beside.expiry_paused;
+            KeyLookup::Found(mut found) => {
+                let due = hooks.is_due(found.get()) && !hooks.expiry_paused;
                 if due {
                     let old = found.replace(new());
-                    beside.on_expired(db, key, old);
-                    beside.notify(db, key, Class::New, "new");
+                    hooks.on_expired(db, key, old);
+                    hooks.notify(db, key, Class::New, "new");
                 } else {
-                    beside.before_change(db, found.get_mut(), bytes);
-                    beside.touch(caller, found.get_mut());
+                    hooks.before_change(db, found.get_mut(), bytes);
+                    hooks.touch(caller, found.get_mut());
                 }
                 (found.into_mut(), due)
             }
-            KeyPlace::Vacant(vacant) => {
-                beside.before_insert(db, key);
-                beside.notify(db, key, Class::New, "new");
+            KeyLookup::Vacant(vacant) => {
+                hooks.before_insert(db, key);
+                hooks.notify(db, key, Class::New, "new");
                 (vacant.insert_to_edit(new()), true)
             }
         }
@@ -494,22 +494,28 @@ impl Shard {
         expire_at: i64,
     ) {
         self.replace(caller, key, value, Ttl::At(expire_at), Write::Overwrite);
-        if self.follows {
-            self.note_own_expiry(caller.db as usize, key);
+        if self.is_replica {
+            self.track_local_expiry(caller.db as usize, key);
         }
     }
 
     /// Stores the result of an increment, which does not count as overwriting the key.
-    pub fn put_sum(&mut self, caller: &Caller, key: &Key<'_>, sum: NewValue<'_, Value>, ttl: Ttl) {
+    pub fn put_increment(
+        &mut self,
+        caller: &Caller,
+        key: &Key<'_>,
+        sum: NewValue<'_, Value>,
+        ttl: Ttl,
+    ) {
         self.replace(caller, key, sum, ttl, Write::Increment);
-        if self.follows && matches!(ttl, Ttl::At(_)) {
-            self.note_own_expiry(caller.db as usize, key);
+        if self.is_replica && matches!(ttl, Ttl::At(_)) {
+            self.track_local_expiry(caller.db as usize, key);
         }
     }
 
     /// Deletes a key that RENAME, COPY or RESTORE is about to replace. Returns its type, or `None` if there was no such key.
     pub fn delete_replaced(&mut self, db: usize, key: &Key<'_>) -> Option<&'static str> {
-        let entry = self.take_living(db, key)?;
+        let entry = self.remove_live(db, key)?;
         let name = type_name(&entry.payload());
         self.release(db, entry);
         Some(name)
@@ -517,12 +523,12 @@ impl Shard {
 
     /// Publishes `overwritten` and `type_changed` once the new value is stored. `old` is from [`Shard::delete_replaced`].
     pub fn notify_replaced(&mut self, db: usize, key: &Key<'_>, old: Option<&str>) {
-        let (keyspace, mut beside) = self.split();
-        if beside.config.notify_keyspace_events != 0
+        let (keyspace, mut hooks) = self.split();
+        if hooks.config.notify_keyspace_events != 0
             && let Some(old) = old
             && let Some(new) = keyspace.find(db, key)
         {
-            beside.notify_overwritten(db, key, old, type_name(&new.payload()));
+            hooks.notify_overwritten(db, key, old, type_name(&new.payload()));
         }
     }
 
@@ -537,42 +543,42 @@ impl Shard {
         write: Write,
     ) {
         let db = caller.db as usize;
-        let (keyspace, mut beside) = self.split();
+        let (keyspace, mut hooks) = self.split();
         let mut found = match keyspace.entry(db, key) {
-            KeyPlace::Found(found) => found,
-            KeyPlace::Vacant(vacant) => {
+            KeyLookup::Found(found) => found,
+            KeyLookup::Vacant(vacant) => {
                 let expire_at = if let Ttl::At(at) = ttl {
                     Some(at)
                 } else {
                     None
                 };
-                beside.before_insert(db, key);
-                let clock = beside.fresh_clock();
+                hooks.before_insert(db, key);
+                let clock = hooks.fresh_clock();
                 vacant.insert(Entry::new(key.bytes, value, clock, expire_at));
-                beside.notify(db, key, Class::New, "new");
+                hooks.notify(db, key, Class::New, "new");
                 return;
             }
         };
-        let due = beside.is_due(found.get());
+        let due = hooks.is_due(found.get());
         let old_expiry = found.get().expire_at();
         let expire_at = match ttl {
             Ttl::Drop => None,
             Ttl::Keep => old_expiry.filter(|_| !due),
             Ttl::At(at) => Some(at),
         };
-        let stays = !due || beside.expiry_paused;
-        if beside.config.notify_keyspace_events != 0 && !due && write == Write::Overwrite {
+        let stays = !due || hooks.expiry_paused;
+        if hooks.config.notify_keyspace_events != 0 && !due && write == Write::Overwrite {
             let old = type_name(&found.get().payload());
-            beside.notify_overwritten(db, key, old, type_name(&value.payload()));
+            hooks.notify_overwritten(db, key, old, type_name(&value.payload()));
         }
         if stays
             && found.get().is_string()
             && expire_at.is_some() == old_expiry.is_some()
-            && beside.before_overwrite(db, found.get_mut())
+            && hooks.before_overwrite(db, found.get_mut())
         {
-            let clock = beside.clock_after_overwrite(caller, found.get().clock());
+            let clock = hooks.clock_after_overwrite(caller, found.get().clock());
             found.update(|entry| {
-                beside.free_value(entry);
+                hooks.free_value(entry);
                 entry.set_value(value);
                 entry.set_clock(clock);
             });
@@ -580,17 +586,17 @@ impl Shard {
             return;
         }
         let clock = if stays {
-            beside.clock_after_overwrite(caller, found.get().clock())
+            hooks.clock_after_overwrite(caller, found.get().clock())
         } else {
-            beside.fresh_clock()
+            hooks.fresh_clock()
         };
         let entry = Entry::new(key.bytes, value, clock, expire_at);
         let old = found.replace(entry);
         if stays {
-            beside.release(db, old);
+            hooks.release(db, old);
         } else {
-            beside.on_expired(db, key, old);
-            beside.notify(db, key, Class::New, "new");
+            hooks.on_expired(db, key, old);
+            hooks.notify(db, key, Class::New, "new");
         }
     }
 
@@ -603,60 +609,60 @@ impl Shard {
         decide: impl FnOnce(Option<i64>) -> ExpiryChange,
     ) -> Option<ExpiryChange> {
         let db = caller.db as usize;
-        let (keyspace, mut beside) = self.split();
+        let (keyspace, mut hooks) = self.split();
         let mut found = keyspace.found(db, key)?;
-        if beside.is_due(found.get()) && !beside.expiry_paused {
-            beside.on_expired(db, key, found.remove());
+        if hooks.is_due(found.get()) && !hooks.expiry_paused {
+            hooks.on_expired(db, key, found.remove());
             return None;
         }
-        beside.before_expiry_change(db, found.get_mut());
-        beside.touch(caller, found.get_mut());
+        hooks.before_expiry_change(db, found.get_mut());
+        hooks.touch(caller, found.get_mut());
         let change = decide(found.get().expire_at());
         match change {
             ExpiryChange::Leave => {}
             ExpiryChange::To(expire_at) => found.set_expire_at(expire_at),
-            ExpiryChange::Delete => beside.release(db, found.remove()),
+            ExpiryChange::Delete => hooks.release(db, found.remove()),
         }
-        if self.follows && matches!(change, ExpiryChange::To(Some(_))) {
-            self.note_own_expiry(db, key);
+        if self.is_replica && matches!(change, ExpiryChange::To(Some(_))) {
+            self.track_local_expiry(db, key);
         }
         Some(change)
     }
 
     /// On a replica: records that a client, rather than the primary, has set a key's TTL.
     #[cold]
-    fn note_own_expiry(&mut self, db: usize, key: &Key<'_>) {
+    fn track_local_expiry(&mut self, db: usize, key: &Key<'_>) {
         if !self.replaying {
-            self.own_expiries.insert((db as u32, key.bytes.into()));
+            self.local_expiries.insert((db as u32, key.bytes.into()));
         }
     }
 
     /// On a replica: deletes the expired keys whose TTL a client has set.
-    pub fn expire_own(&mut self) {
-        if !self.follows {
-            self.own_expiries = HashSet::new();
+    pub fn expire_local(&mut self) {
+        if !self.is_replica {
+            self.local_expiries = HashSet::new();
             return;
         }
         let now = self.now;
-        let mut own = std::mem::take(&mut self.own_expiries);
+        let mut own = std::mem::take(&mut self.local_expiries);
         own.retain(|(db, name)| {
             let (db, key) = (*db as usize, Key::new(name));
-            let (keyspace, mut beside) = self.split();
+            let (keyspace, mut hooks) = self.split();
             match keyspace.found(db, &key) {
                 Some(found) if is_due(found.get(), now) => {
-                    beside.on_expired(db, &key, found.remove());
+                    hooks.on_expired(db, &key, found.remove());
                     false
                 }
                 Some(found) => found.get().expire_at().is_some(),
                 None => false,
             }
         });
-        self.own_expiries = own;
+        self.local_expiries = own;
     }
 
     /// Deletes a key; false if there is none (or it had expired).
     pub fn delete(&mut self, db: usize, key: &Key<'_>) -> bool {
-        match self.take_living(db, key) {
+        match self.remove_live(db, key) {
             Some(entry) => {
                 self.release(db, entry);
                 true
@@ -675,14 +681,14 @@ impl Shard {
 
     /// Sets or removes the expiry of a key that was found before; false if there is no such key.
     pub fn set_expire_at(&mut self, db: usize, key: &Key<'_>, expire_at: Option<i64>) -> bool {
-        let (keyspace, mut beside) = self.split();
+        let (keyspace, mut hooks) = self.split();
         let Some(mut found) = keyspace.found(db, key) else {
             return false;
         };
-        beside.before_expiry_change(db, found.get_mut());
+        hooks.before_expiry_change(db, found.get_mut());
         found.set_expire_at(expire_at);
-        if self.follows && expire_at.is_some() {
-            self.note_own_expiry(db, key);
+        if self.is_replica && expire_at.is_some() {
+            self.track_local_expiry(db, key);
         }
         true
     }
@@ -694,28 +700,28 @@ impl Shard {
         key: &Key<'_>,
         bytes: Range<usize>,
     ) -> Option<&mut KeyEntry> {
-        let (keyspace, mut beside) = self.split();
+        let (keyspace, mut hooks) = self.split();
         let mut found = keyspace.found(db, key)?;
-        beside.before_change(db, found.get_mut(), Some(bytes));
+        hooks.before_change(db, found.get_mut(), Some(bytes));
         Some(found.into_mut())
     }
 
     /// Returns a key that a read command has found and must modify, as PFCOUNT does with its cached result. Updates no clock.
     pub fn edit(&mut self, db: usize, key: &Key<'_>) -> Option<&mut KeyEntry> {
-        let (keyspace, mut beside) = self.split();
+        let (keyspace, mut hooks) = self.split();
         let mut found = keyspace.found(db, key)?;
-        beside.before_change(db, found.get_mut(), None);
+        hooks.before_change(db, found.get_mut(), None);
         Some(found.into_mut())
     }
 
-    fn take_living(&mut self, db: usize, key: &Key<'_>) -> Option<KeyEntry> {
-        let (keyspace, mut beside) = self.split();
+    fn remove_live(&mut self, db: usize, key: &Key<'_>) -> Option<KeyEntry> {
+        let (keyspace, mut hooks) = self.split();
         let found = keyspace.found(db, key)?;
-        if !beside.is_due(found.get()) {
+        if !hooks.is_due(found.get()) {
             return Some(found.remove());
         }
-        if !beside.expiry_paused {
-            beside.on_expired(db, key, found.remove());
+        if !hooks.expiry_paused {
+            hooks.on_expired(db, key, found.remove());
         }
         None
     }

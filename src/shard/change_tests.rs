@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Eviction, Shard, take_back};
+use super::{Eviction, Shard, rollback};
 use crate::base::slot::key_slot;
 use crate::command::harness::Harness;
 use crate::config::MaxmemoryPolicy;
@@ -128,7 +128,7 @@ fn a_rollback_reports_what_it_restores() {
     follower.shard().begin_undo();
     follower.run(WRITES);
     follower.run(&["SADD kbig new", "EXPIRE kttl 5"]);
-    take_back(&mut [follower.shard()]);
+    rollback(&mut [follower.shard()]);
     follower.follow("the rollback");
     assert_eq!((follower.index.len(), follower.rebuilds), (3, 0));
 }
@@ -143,7 +143,7 @@ fn expiry_and_loading_report_their_keys() {
     let later = follower.shard().now + 10;
     follower.harness.set_now(later);
     follower.run(&["GET k1"]);
-    follower.shard().drop_some_due(0, &Key::new(b"k2"), 10);
+    follower.shard().expire_some_fields(0, &Key::new(b"k2"), 10);
     follower.follow("field expiry");
     for value in [1, 2] {
         let loaded = Loaded {
@@ -154,7 +154,7 @@ fn expiry_and_loading_report_their_keys() {
             idle_seconds: None,
             freq: None,
         };
-        assert!(follower.shard().take_in(loaded, true).is_ok());
+        assert!(follower.shard().load(loaded, true).is_ok());
         follower.follow("loading");
     }
     assert_eq!(follower.rebuilds, 0);

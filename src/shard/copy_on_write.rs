@@ -9,17 +9,17 @@ use std::ops::Range;
 use crate::config::Config;
 use crate::keyspace::KeyEntry;
 
-use super::snapshot_scan::Walk;
+use super::snapshot_scan::SnapshotScan;
 use super::undo::Undo;
 
 /// See the module documentation.
 #[derive(Default)]
-pub(super) struct Keepers {
-    pub(super) walk: Option<Box<Walk>>,
+pub(super) struct CopyOnWrite {
+    pub(super) scan: Option<Box<SnapshotScan>>,
     pub(super) undo: Undo,
 }
 
-impl Keepers {
+impl CopyOnWrite {
     /// Called before an entry changes. For a string, `bytes` may limit the change to that range and to appending.
     #[cold]
     pub(super) fn before_change(
@@ -30,11 +30,11 @@ impl Keepers {
         config: &Config,
         now: i64,
     ) {
-        match (&mut self.walk, &bytes) {
+        match (&mut self.scan, &bytes) {
             (None, _) => {}
-            (Some(walk), None) => walk.before_change(db, entry, config, now),
-            (Some(walk), Some(bytes)) => {
-                walk.before_bytes_change(db, entry, bytes.clone(), config, now);
+            (Some(scan), None) => scan.before_change(db, entry, config, now),
+            (Some(scan), Some(bytes)) => {
+                scan.before_bytes_change(db, entry, bytes.clone(), config, now);
             }
         }
         if self.undo.is_on() {
@@ -51,8 +51,8 @@ impl Keepers {
         config: &Config,
         now: i64,
     ) {
-        if let Some(walk) = &mut self.walk {
-            walk.before_expiry_change(db, entry, config, now);
+        if let Some(scan) = &mut self.scan {
+            scan.before_expiry_change(db, entry, config, now);
         }
         if self.undo.is_on() {
             self.undo.before_expiry_change(db, entry);
@@ -68,14 +68,14 @@ impl Keepers {
         config: &Config,
         now: i64,
     ) -> bool {
-        if self.undo.is_on() && !self.undo.knows(db, entry.key()) {
+        if self.undo.is_on() && !self.undo.has_record(db, entry.key()) {
             return false;
         }
-        if let Some(walk) = &mut self.walk {
-            if walk.wants_whole(entry) {
+        if let Some(scan) = &mut self.scan {
+            if scan.wants_whole(entry) {
                 return false;
             }
-            walk.before_change(db, entry, config, now);
+            scan.before_change(db, entry, config, now);
         }
         true
     }
@@ -92,8 +92,8 @@ impl Keepers {
         if self.undo.is_on() {
             entry = self.undo.release(db, entry)?;
         }
-        match &mut self.walk {
-            Some(walk) => walk.release(db, entry, config, now),
+        match &mut self.scan {
+            Some(scan) => scan.release(db, entry, config, now),
             None => Some(entry),
         }
     }

@@ -12,7 +12,7 @@ use std::cmp::Reverse;
 use smallvec::SmallVec;
 
 use crate::config::{Config, MaxmemoryPolicy};
-use crate::keyspace::{Among, KeyEntry, Keyspace, Pool, SmallDatabases, Weights};
+use crate::keyspace::{EvictionScope, KeyEntry, Keyspace, Pool, SmallDatabases, Weights};
 use crate::resp::request::Key;
 
 use super::access::{CLOCK_BACK_S, idle_seconds, is_due, lfu_counter};
@@ -38,7 +38,7 @@ pub(super) struct Evictor {
     small_databases: SmallDatabases,
     pool: Pool,
     /// Under a random policy: the highest random number among this shard's keys; zero if it must be drawn.
-    lot: u64,
+    random_score: u64,
     /// The last scores sampled, as a ring buffer, and how many were sampled under this policy.
     history: [u64; HISTORY],
     sampled: usize,
@@ -52,7 +52,7 @@ pub enum Eviction {
     /// There are keys that may be evicted, but this search has found none.
     Missed,
     /// The best candidate is below the threshold.
-    Spared,
+    BelowThreshold,
     /// No key may be evicted.
     Nothing,
 }
@@ -73,12 +73,12 @@ pub fn threshold(shards: impl Iterator<Item = (u64, [u64; QUANTILES])>) -> u64 {
 }
 
 /// The keys that may be evicted under a policy.
-fn among(policy: MaxmemoryPolicy) -> Option<Among> {
+fn scope(policy: MaxmemoryPolicy) -> Option<EvictionScope> {
     use MaxmemoryPolicy::*;
     match policy {
-        AllkeysLru | AllkeysLrm | AllkeysLfu | AllkeysRandom => Some(Among::All),
+        AllkeysLru | AllkeysLrm | AllkeysLfu | AllkeysRandom => Some(EvictionScope::All),
         VolatileLru | VolatileLrm | VolatileLfu | VolatileRandom | VolatileTtl => {
-            Some(Among::Volatile)
+            Some(EvictionScope::Volatile)
         }
         Noeviction => None,
     }
@@ -91,11 +91,13 @@ fn is_random(policy: MaxmemoryPolicy) -> bool {
     )
 }
 
-/// The score of an entry: a higher one is evicted sooner, zero never. Random policies use `lot`.
-fn score(config: &Config, now: i64, entry: &KeyEntry, lot: u64) -> u64 {
+/// The score of an entry: a higher one is evicted sooner, zero never. Random policies use `random_score`.
+fn score(config: &Config, now: i64, entry: &KeyEntry, random_score: u64) -> u64 {
     use MaxmemoryPolicy::*;
     let policy = config.maxmemory_policy;
-    if among(policy).is_none_or(|among| among == Among::Volatile && entry.expire_at().is_none()) {
+    if scope(policy)
+        .is_none_or(|scope| scope == EvictionScope::Volatile && entry.expire_at().is_none())
+    {
         return 0;
     }
     if is_due(entry, now) {
@@ -115,7 +117,7 @@ fn score(config: &Config, now: i64, entry: &KeyEntry, lot: u64) -> u64 {
         VolatileTtl => {
             SCORE_EPOCH.saturating_add_signed(-entry.expire_at().unwrap_or(i64::MAX >> 2))
         }
-        AllkeysRandom | VolatileRandom => lot,
+        AllkeysRandom | VolatileRandom => random_score,
         Noeviction => 0,
     }
 }
@@ -132,11 +134,11 @@ fn lfu_idle_minutes(clock: u32, now: i64) -> i64 {
 impl Shard {
     /// How many keys may be evicted here under the current policy.
     pub fn evictable(&self) -> usize {
-        among(self.config.maxmemory_policy).map_or(0, |among| self.keyspace.population(among))
+        scope(self.config.maxmemory_policy).map_or(0, |scope| self.keyspace.population(scope))
     }
 
     /// The highest score known on this shard, for comparison with other shards; zero if none is known.
-    pub fn worst_score(&mut self) -> u64 {
+    pub fn best_eviction_score(&mut self) -> u64 {
         let policy = self.config.maxmemory_policy;
         let evictable = self.evictable();
         if evictable == 0 || self.expiry_paused {
@@ -145,18 +147,18 @@ impl Shard {
         if is_random(policy) {
             // The highest of n evenly drawn numbers: with it, shards win in proportion to their keys.
             let evictor = &mut self.evictor;
-            if evictor.lot == 0 {
+            if evictor.random_score == 0 {
                 let draw = (self.random.next_u64() >> 11) as f64 / (1u64 << 53) as f64;
                 let shortfall = -(1.0 - draw).ln() / evictable as f64;
-                evictor.lot = SCORE_EPOCH - (shortfall * (1u64 << 40) as f64) as u64;
+                evictor.random_score = SCORE_EPOCH - (shortfall * (1u64 << 40) as f64) as u64;
             }
-            return evictor.lot;
+            return evictor.random_score;
         }
         for _ in 0..ROUNDS_MAX {
             if let Some(score) = self.settle() {
                 return score;
             }
-            self.look_for_candidates();
+            self.sample_candidates();
         }
         self.settle().unwrap_or(0)
     }
@@ -164,7 +166,7 @@ impl Shard {
     /// Samples enough keys to replace all scores that the quantiles are estimated from.
     pub fn resample(&mut self) {
         for _ in 0..HISTORY.div_ceil(self.config.maxmemory_samples as usize) {
-            self.look_for_candidates();
+            self.sample_candidates();
         }
     }
 
@@ -187,31 +189,31 @@ impl Shard {
 
     /// Evicts the best candidate known if it reaches `threshold`, after one more search for a better one.
     pub fn evict_one(&mut self, threshold: u64) -> Eviction {
-        if self.expiry_paused || !self.look_for_candidates() {
+        if self.expiry_paused || !self.sample_candidates() {
             return Eviction::Nothing;
         }
         match self.settle() {
             None => return Eviction::Missed,
             Some(_) if is_random(self.config.maxmemory_policy) => {
                 if (self.evictable() as u64) < threshold {
-                    self.evictor.lot = 0;
-                    return Eviction::Spared;
+                    self.evictor.random_score = 0;
+                    return Eviction::BelowThreshold;
                 }
             }
-            Some(score) if score < threshold => return Eviction::Spared,
+            Some(score) if score < threshold => return Eviction::BelowThreshold,
             Some(_) => {}
         }
-        let Some(candidate) = self.evictor.pool.take_worst() else {
+        let Some(candidate) = self.evictor.pool.pop_best() else {
             return Eviction::Missed;
         };
-        self.evictor.lot = 0;
+        self.evictor.random_score = 0;
         let (db, key) = (candidate.db as usize, Key::new(&candidate.key));
-        let (keyspace, mut beside) = self.split();
+        let (keyspace, mut hooks) = self.split();
         if let Some(entry) = keyspace.remove(db, &key) {
-            if is_due(&entry, beside.now) {
-                beside.on_expired(db, &key, entry);
+            if is_due(&entry, hooks.now) {
+                hooks.on_expired(db, &key, entry);
             } else {
-                beside.on_evicted(db, &key, entry);
+                hooks.on_evicted(db, &key, entry);
             }
         }
         self.evictor.pool.recycle(candidate);
@@ -219,47 +221,48 @@ impl Shard {
     }
 
     /// Takes a sample (`maxmemory-samples`) into the pool. False if no key may be evicted.
-    fn look_for_candidates(&mut self) -> bool {
+    fn sample_candidates(&mut self) -> bool {
         let (now, config) = (self.now, &self.config);
         let policy = config.maxmemory_policy;
         let evictor = &mut self.evictor;
         if evictor.policy != Some(policy) {
             evictor.policy = Some(policy);
             evictor.pool.clear();
-            (evictor.lot, evictor.sampled) = (0, 0);
+            (evictor.random_score, evictor.sampled) = (0, 0);
         }
         let keyspace: &Keyspace = &self.keyspace;
-        let Some(among) = among(policy) else {
+        let Some(scope) = scope(policy) else {
             return false;
         };
         // Tables are small while there are few keys: then several of them make up a sample.
         let mut wanted = config.maxmemory_samples as usize;
-        let mut lots = self.random.clone();
+        let mut scores = self.random.clone();
         self.random.next_u64();
         while wanted > 0 {
-            let Some((db, place)) = evictor.weights.draw(keyspace, among, &mut self.random) else {
+            let Some((db, table_index)) = evictor.weights.draw(keyspace, scope, &mut self.random)
+            else {
                 return false;
             };
             let count = evictor.weights.keys_per_draw(wanted);
-            let met = keyspace.sample(db, place, among, count, &mut self.random, |entry| {
-                let score = score(config, now, entry, lots.next_u64() >> 2 | 1);
+            let seen = keyspace.sample(db, table_index, scope, count, &mut self.random, |entry| {
+                let score = score(config, now, entry, scores.next_u64() >> 2 | 1);
                 evictor.history[evictor.sampled % HISTORY] = score;
                 evictor.sampled += 1;
                 evictor.pool.offer(score, db, entry.key());
             });
-            if met == 0 {
+            if seen == 0 {
                 break; // few keys have an expiry, and finding them takes long enough
             }
-            wanted -= met;
+            wanted -= seen;
         }
         if !is_random(policy) {
             // These samples stay out of the history, which must represent all keys equally.
             let (pool, count) = (&mut evictor.pool, config.maxmemory_samples as usize);
-            let best = pool.worst().map(|best| best.db as usize);
+            let best = pool.best().map(|best| best.db as usize);
             let offer =
                 |db, entry: &KeyEntry| pool.offer(score(config, now, entry, 0), db, entry.key());
             let small = &mut evictor.small_databases;
-            small.sample(keyspace, (among, count), best, &mut self.random, offer);
+            small.sample(keyspace, (scope, count), best, &mut self.random, offer);
         }
         true
     }
@@ -271,15 +274,16 @@ impl Shard {
         if self.evictor.policy != Some(policy) {
             self.evictor.pool.clear();
         }
-        while let Some(worst) = self.evictor.pool.worst() {
-            let key = Key::new(&worst.key);
-            let found = self.keyspace.find(worst.db as usize, &key);
-            let found = found.filter(|_| !self.keyspace.is_hidden(self.keyspace.place(key.slot)));
-            let score = found.map_or(0, |entry| score(&self.config, self.now, entry, worst.score));
-            if score >= worst.score {
+        while let Some(best) = self.evictor.pool.best() {
+            let key = Key::new(&best.key);
+            let found = self.keyspace.find(best.db as usize, &key);
+            let found =
+                found.filter(|_| !self.keyspace.is_hidden(self.keyspace.table_index(key.slot)));
+            let score = found.map_or(0, |entry| score(&self.config, self.now, entry, best.score));
+            if score >= best.score {
                 return Some(score);
             }
-            if let Some(stale) = self.evictor.pool.take_worst() {
+            if let Some(stale) = self.evictor.pool.pop_best() {
                 self.evictor.pool.recycle(stale);
             }
         }
@@ -338,7 +342,7 @@ mod tests {
         while shard.stats.evicted < goal {
             match shard.evict_one(0) {
                 Eviction::Evicted => {}
-                Eviction::Missed | Eviction::Spared => missed += 1,
+                Eviction::Missed | Eviction::BelowThreshold => missed += 1,
                 Eviction::Nothing => panic!("{} keys left", shard.keyspace.db(0).keys()),
             }
             assert!(missed < 10_000, "eviction makes progress");
@@ -365,12 +369,12 @@ mod tests {
             shard
         });
         let threshold = threshold(shards.iter_mut().map(|shard| {
-            let best = shard.worst_score();
+            let best = shard.best_eviction_score();
             (100, shard.score_quantiles(best))
         }));
         assert_eq!(
             shards.map(|mut shard| shard.evict_one(threshold)),
-            [Eviction::Evicted, Eviction::Spared]
+            [Eviction::Evicted, Eviction::BelowThreshold]
         );
     }
 
@@ -430,7 +434,7 @@ mod tests {
         }
         shard.set_now(START_MS + 100_000);
         for _ in 0..20 {
-            shard.look_for_candidates();
+            shard.sample_candidates();
         }
         for n in 1..10 {
             shard.read(&Caller::default(), &Key::new(&name(n)));
@@ -452,7 +456,7 @@ mod tests {
             shard.write(&Caller::default(), &Key::new(&name(1)));
             shard.write(&Caller::default(), &Key::new(&name(2)));
             for _ in 0..20 {
-                shard.look_for_candidates();
+                shard.sample_candidates();
             }
             evict(&mut shard, 1);
             assert_eq!(survivors(&shard, 10), [&[false][..], &[true; 9]].concat());
@@ -502,7 +506,7 @@ mod tests {
             }
             evict(&mut shard, 300);
             assert_eq!(shard.evict_one(0), Eviction::Nothing);
-            assert_eq!((shard.evictable(), shard.worst_score()), (0, 0));
+            assert_eq!((shard.evictable(), shard.best_eviction_score()), (0, 0));
             let there = survivors(&shard, 3000);
             assert!((0..3000).all(|n| there[n] == (n % 10 != 0)));
         }
@@ -534,7 +538,7 @@ mod tests {
         for n in 0..100 {
             set(&mut shard, n, (n == 7).then_some(1_000_000));
         }
-        assert!(shard.worst_score() > 0);
+        assert!(shard.best_eviction_score() > 0);
         let mut config = Config::default();
         config.maxmemory_policy = MaxmemoryPolicy::VolatileTtl;
         shard.config = Arc::new(config);
@@ -573,7 +577,7 @@ mod tests {
         }
         shard.set_now(START_MS + 20);
         for _ in 0..20 {
-            shard.look_for_candidates();
+            shard.sample_candidates();
         }
         assert_eq!(shard.evict_one(0), Eviction::Evicted);
         assert_eq!((shard.stats.evicted, shard.stats.expired), (0, 1));

@@ -29,7 +29,7 @@ use crate::structures::entry::Payload;
 /// The one database of a server in cluster mode.
 const DB: usize = 0;
 /// The approximate number of bytes in one batch.
-const STEP_BYTES: usize = 128 * 1024;
+const BATCH_BYTES: usize = 128 * 1024;
 /// The cost of visiting an empty bucket or slot, in bytes of a batch.
 const VISIT_BYTES: usize = 16;
 /// Values with more elements or bytes are serialized incrementally.
@@ -188,12 +188,12 @@ impl Export {
         let peer = self.peer.get().expect("the export is ready");
         self.is_peer_limited = peer.is_valkey || peer.modules != built_in_modules();
         let mut out = Output {
-            bytes: Vec::with_capacity(STEP_BYTES + STEP_BYTES / 8),
+            bytes: Vec::with_capacity(BATCH_BYTES + BATCH_BYTES / 8),
             peer: peer.clone(),
             unsupported: None,
         };
         let mut visits = 0;
-        while out.bytes.len() + visits * VISIT_BYTES < STEP_BYTES
+        while out.bytes.len() + visits * VISIT_BYTES < BATCH_BYTES
             && let Some(&slot) = self.slots.front()
         {
             visits += 1;
@@ -231,7 +231,7 @@ impl Export {
         let next =
             shard.keyspace.scan(
                 DB,
-                shard.keyspace.place(slot),
+                shard.keyspace.table_index(slot),
                 cursor,
                 |entry| match is_large(entry) {
                     true => _ = self.postponed.insert(entry.key().into()),
@@ -291,7 +291,7 @@ impl Export {
             out.put_or_delete(&name, entry);
             return None;
         };
-        let token = Arc::new(WatchToken::of_copy());
+        let token = Arc::new(WatchToken::strict());
         shard.watched.add(DB, &name, &token);
         Some(Large {
             name,

@@ -3,7 +3,7 @@
 //! Reads skip an expired field. It is deleted by the first command that would change it, or by active expiry
 //! (`maintenance/fields.rs`). Replicas and the AOF get HDEL, and expire no field themselves.
 
-use crate::keyspace::{KeyEntry, Kind};
+use crate::keyspace::{Downcast, KeyEntry};
 use crate::resp::request::Key;
 use crate::structures::hash::Hash;
 
@@ -19,7 +19,7 @@ impl Shard {
 
     /// Deletes those of `fields` that have expired, before the running command does anything.
     #[cold]
-    pub fn drop_due<'a>(
+    pub fn expire_fields<'a>(
         &mut self,
         db: usize,
         key: &Key<'_>,
@@ -33,25 +33,25 @@ impl Shard {
         let dropped: Vec<&[u8]> = fields
             .filter(|field| is_due(hash.time(field)) && hash.remove(field))
             .collect();
-        self.have_dropped(db, key, &dropped);
+        self.on_fields_expired(db, key, &dropped);
     }
 
     /// Active expiry of hash fields or stream idempotency records. Visits about `budget` of them; true if no expired one is left.
-    pub fn drop_some_due(&mut self, db: usize, key: &Key<'_>, budget: usize) -> bool {
+    pub fn expire_some_fields(&mut self, db: usize, key: &Key<'_>, budget: usize) -> bool {
         let now = self.fields_now();
         let Some(value) = self.edit(db, key).and_then(KeyEntry::boxed_mut) else {
             return true;
         };
         let mut dropped = Vec::new();
-        let is_through = value.expire_parts(now, budget, &mut dropped);
-        self.have_dropped(db, key, &dropped);
-        is_through
+        let is_done = value.expire_parts(now, budget, &mut dropped);
+        self.on_fields_expired(db, key, &dropped);
+        is_done
     }
 
     /// Schedules active expiry for the earliest hash field TTL or stream idempotency record. Call it whenever that may have
     /// changed.
-    pub fn expect_fields(&mut self, db: usize, key: &Key<'_>) {
-        self.keyspace.expect_fields_of(db, key);
+    pub fn schedule_field_expiry(&mut self, db: usize, key: &Key<'_>) {
+        self.keyspace.schedule_field_expiry(db, key);
     }
 
     fn hash_to_edit(&mut self, db: usize, key: &Key<'_>) -> Option<&mut Hash> {
@@ -59,7 +59,7 @@ impl Shard {
     }
 
     /// Propagates and notifies the expiry of fields, and deletes the key if it is empty.
-    fn have_dropped(&mut self, db: usize, key: &Key<'_>, fields: &[impl AsRef<[u8]>]) {
+    fn on_fields_expired(&mut self, db: usize, key: &Key<'_>, fields: &[impl AsRef<[u8]>]) {
         if fields.is_empty() {
             return;
         }
@@ -69,10 +69,10 @@ impl Shard {
             effect.extend(fields.iter().map(AsRef::as_ref));
             self.effects.record_aside(db, &effect);
         }
-        let (_, mut beside) = self.split();
-        beside.heed(db, key);
-        beside.news_changed(key);
-        beside.notify(db, key, Class::Hash, "hexpired");
+        let (_, mut hooks) = self.split();
+        hooks.signal_key(db, key);
+        hooks.invalidate_tracked(key);
+        hooks.notify(db, key, Class::Hash, "hexpired");
         let hash = self.keyspace.find(db, key).and_then(|entry| entry.boxed());
         if hash.and_then(Hash::of).is_some_and(Hash::is_empty) {
             self.delete_emptied(db, key);

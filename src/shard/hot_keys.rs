@@ -16,7 +16,7 @@ const SETS: usize = 64;
 
 /// The options of HOTKEYS START.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct HotKeysWanted {
+pub struct HotKeysOptions {
     /// Keys by the time that their commands took.
     pub time: bool,
     /// Keys by the bytes of their requests and replies.
@@ -67,7 +67,7 @@ impl Cost {
 #[derive(Clone, Debug)]
 pub struct HotKeys {
     /// The options.
-    pub wanted: Arc<HotKeysWanted>,
+    pub wanted: Arc<HotKeysOptions>,
     /// When HOTKEYS STOP ended it, on the monotonic clock.
     stopped: Option<i64>,
     /// The cost of all commands with keys.
@@ -84,7 +84,7 @@ pub struct HotKeys {
 
 impl HotKeys {
     /// A new session.
-    pub fn new(wanted: Arc<HotKeysWanted>) -> Self {
+    pub fn new(wanted: Arc<HotKeysOptions>) -> Self {
         let keys = |is_wanted| TopKeys::new(if is_wanted { SETS } else { 1 });
         HotKeys {
             stopped: None,
@@ -197,11 +197,11 @@ mod tests {
 
     #[test]
     fn a_session_ends_when_it_is_stopped_or_its_time_is_over() {
-        let wanted = HotKeysWanted {
+        let wanted = HotKeysOptions {
             until: Some(50),
             slots: vec![3, 9],
             sample: 4,
-            ..HotKeysWanted::default()
+            ..HotKeysOptions::default()
         };
         let mut session = HotKeys::new(Arc::new(wanted));
         assert_eq!((session.ended(49), session.ended(60)), (None, Some(50)));

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use super::state::Shard;
 use crate::base::number::format_i64;
 use crate::effect::Effects;
-use crate::keyspace::{KeyPlace, Kind};
+use crate::keyspace::{Downcast, KeyLookup};
 use crate::persistence::load::LoadError;
 use crate::persistence::rdb::{self, Dialect, Loaded, code::FIELD_TIME_MAX};
 use crate::resp::request::Key;
@@ -23,7 +23,7 @@ impl Shard {
     ///
     /// A string is recorded as SET, anything else as RESTORE in the format of Redis 7.0, the newest that all supported
     /// replicas read. What that format cannot hold follows in further commands.
-    pub fn record_arrival(&mut self, db: usize, key: &Key<'_>) {
+    pub fn record_value(&mut self, db: usize, key: &Key<'_>) {
         self.effects.suppress();
         if !self.effects.wanted() {
             return;
@@ -73,34 +73,28 @@ impl Shard {
         }
     }
 
-    /// Records a value that was computed from keys on other shards: only the value itself reproduces it from this shard's
-    /// stream.
-    pub fn made_from_afar(&mut self, db: usize, key: &Key<'_>) {
-        self.record_arrival(db, key);
-    }
-
     /// Stores a key of a full sync in the staging keyspace, leaving the live data unchanged.
-    pub fn take_in_apart(&mut self, loaded: Loaded) -> Result<(), LoadError> {
+    pub fn load_staged(&mut self, loaded: Loaded) -> Result<(), LoadError> {
         let clock = self.clock_of_usage(loaded.idle_seconds, loaded.freq);
         let (db, expire_at) = (loaded.db as usize, loaded.expire_at);
-        let Some(incoming) = &mut self.incoming else {
+        let Some(staged) = &mut self.staged else {
             return Err(LoadError::Stopped); // the full sync was aborted
         };
         let key = Key::new(&loaded.key);
         let entry = loaded
             .content
             .with_new(|value| Entry::new(key.bytes, value, clock, expire_at));
-        match incoming.entry(db, &key) {
-            KeyPlace::Vacant(vacant) => {
-                vacant.take_in(entry);
+        match staged.entry(db, &key) {
+            KeyLookup::Vacant(vacant) => {
+                vacant.insert_external(entry);
                 Ok(())
             }
-            KeyPlace::Found(_) => Err(LoadError::Duplicate(loaded.key, loaded.db)),
+            KeyLookup::Found(_) => Err(LoadError::Duplicate(loaded.key, loaded.db)),
         }
     }
 
     /// Stores a key from a file. An existing key is replaced if `replace` is set, and is an error otherwise.
-    pub fn take_in(&mut self, loaded: Loaded, replace: bool) -> Result<(), LoadError> {
+    pub fn load(&mut self, loaded: Loaded, replace: bool) -> Result<(), LoadError> {
         let clock = self.clock_of_usage(loaded.idle_seconds, loaded.freq);
         let (db, expire_at) = (loaded.db as usize, loaded.expire_at);
         let key = Key::new(&loaded.key);
@@ -108,14 +102,14 @@ impl Shard {
             .content
             .with_new(|value| Entry::new(key.bytes, value, clock, expire_at));
         match self.keyspace.entry(db, &key) {
-            KeyPlace::Vacant(vacant) => {
-                vacant.take_in(entry);
+            KeyLookup::Vacant(vacant) => {
+                vacant.insert_external(entry);
             }
-            KeyPlace::Found(mut found) if replace => {
+            KeyLookup::Found(mut found) if replace => {
                 let old = found.replace(entry);
                 self.release(db, old);
             }
-            KeyPlace::Found(_) => return Err(LoadError::Duplicate(loaded.key, loaded.db)),
+            KeyLookup::Found(_) => return Err(LoadError::Duplicate(loaded.key, loaded.db)),
         }
         Ok(())
     }

@@ -4,22 +4,22 @@
 //! allocated. Exact accounting would slow down every write. So a few keys are periodically sampled, uniformly, into a moving
 //! average.
 
-use crate::keyspace::{Among, KeyEntry};
+use crate::keyspace::{EvictionScope, KeyEntry};
 
 use super::state::Shard;
 
 /// Keys in one sample.
-const DRAWN: usize = 4;
+const SAMPLED_KEYS: usize = 4;
 /// The mean covers about this many of the last keys.
 const REMEMBERED: f64 = 128.0;
 /// Elements sampled in a large value.
 const SAMPLES: usize = 5;
 /// A key's share of its hash table: one cell with its tag, at the usual load factor.
-const PLACE_BYTES: usize = 64 / 7 + 2;
+const CELL_BYTES: usize = 64 / 7 + 2;
 
 /// The mean, and the number of keys behind it.
 #[derive(Debug, Default)]
-pub(super) struct Weight {
+pub(super) struct MeanKeySize {
     mean: f64,
     seen: f64,
 }
@@ -28,18 +28,18 @@ pub(super) struct Weight {
 pub fn key_bytes(entry: &KeyEntry, samples: usize) -> usize {
     let apart = entry.boxed().filter(|_| !entry.is_embedded());
     let value = apart.map_or(0, |value| value.allocated(samples));
-    entry.allocated_bytes() + value + PLACE_BYTES
+    entry.allocated_bytes() + value + CELL_BYTES
 }
 
 impl Shard {
     /// Samples some keys, and returns the estimated bytes per key.
-    pub fn weigh(&mut self) -> u64 {
-        let keys = self.keyspace.population(Among::All);
+    pub fn sample_key_size(&mut self) -> u64 {
+        let keys = self.keyspace.population(EvictionScope::All);
         if keys == 0 {
-            self.weight = Weight::default();
+            self.mean_key_size = MeanKeySize::default();
             return 0;
         }
-        for _ in 0..DRAWN {
+        for _ in 0..SAMPLED_KEYS {
             let mut rank = self.random.below(keys as u64) as usize;
             let db = (0..self.keyspace.databases()).find(|&db| {
                 let here = self.keyspace.db(db).keys();
@@ -50,12 +50,12 @@ impl Shard {
             let drawn = db.and_then(|db| self.keyspace.random(db, &mut self.random));
             if let Some(entry) = drawn {
                 let bytes = key_bytes(entry, SAMPLES) as f64;
-                let weight = &mut self.weight;
-                weight.seen = (weight.seen + 1.0).min(REMEMBERED);
-                weight.mean += (bytes - weight.mean) / weight.seen;
+                let mean_key_size = &mut self.mean_key_size;
+                mean_key_size.seen = (mean_key_size.seen + 1.0).min(REMEMBERED);
+                mean_key_size.mean += (bytes - mean_key_size.mean) / mean_key_size.seen;
             }
         }
-        self.weight.mean as u64
+        self.mean_key_size.mean as u64
     }
 }
 
@@ -71,18 +71,18 @@ mod tests {
     #[test]
     fn the_mean_is_that_of_all_keys_and_goes_with_them() {
         let mut shard = Shard::new(0, 1, Arc::new(Config::default()), 1);
-        assert_eq!(shard.weigh(), 0);
+        assert_eq!(shard.sample_key_size(), 0);
         for n in 0..1000 {
             let (name, value) = (format!("key:{n}"), vec![b'v'; 1000 * (1 + n % 2)]);
             let key = Key::new(name.as_bytes());
             shard.put(&Caller::default(), &key, NewValue::Bytes(&value), false);
         }
         for _ in 0..50 {
-            shard.weigh();
+            shard.sample_key_size();
         }
-        let mean = shard.weigh();
+        let mean = shard.sample_key_size();
         assert!((1300..1900).contains(&mean), "{mean}");
         shard.flush_db(0);
-        assert_eq!(shard.weigh(), 0);
+        assert_eq!(shard.sample_key_size(), 0);
     }
 }

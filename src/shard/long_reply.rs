@@ -1,29 +1,29 @@
 //! Long replies, written incrementally, so that a client that reads a million elements or dumps a large value does not block
 //! others.
 //!
-//! A handler writes one batch. If the caller can wait (`Caller::waits`), it leaves the rest in `Shard::unfinished`, and the core
+//! A handler writes one batch. If the caller can wait (`Caller::waits`), it leaves the rest in `Shard::unfinished_reply`, and the core
 //! continues between other requests (`engine/request/long_reply.rs`). Meanwhile the key is watched, and a change restarts the
 //! reply, so the client gets the value as of one instant.
 //!
 //! A write that must copy much of a string is prepared in the same way. It has no effect until the copy is complete; then the
 //! command runs and stores the new string.
 
-use crate::keyspace::{Kind, Value};
+use crate::keyspace::{Downcast, Value};
 use crate::resp::{Caller, Reply};
 use crate::structures::entry::Payload;
 
 /// Bytes of a reply in one batch, which takes a few tenths of a millisecond.
-pub const STEP_BYTES: usize = 256 * 1024;
+pub const REPLY_BATCH_BYTES: usize = 256 * 1024;
 
 /// The rest of a reply about one key.
-pub trait Steps: Send {
+pub trait IncrementalReply: Send {
     /// Writes the next batch; true if it was the last. The value must not have changed since the first batch.
-    fn go_on(&mut self, value: &Payload<'_, Value>, reply: &mut Reply<'_>) -> bool;
+    fn write_batch(&mut self, value: &Payload<'_, Value>, reply: &mut Reply<'_>) -> bool;
 
     /// Called with all pieces after the last batch, to prepend a length if the reply needs one.
     fn end(&mut self, _pieces: &mut Vec<Vec<u8>>) {}
 
-    /// Takes the new string, if this was a write. The command then runs again and finds it in `Shard::made`.
+    /// Takes the new string, if this was a write. The command then runs again and finds it in `Shard::prepared_string`.
     fn take_text(&mut self) -> Option<Vec<u8>> {
         None
     }
@@ -32,39 +32,39 @@ pub trait Steps: Send {
 /// Writes the elements of a structure into a reply.
 pub trait Elements: Send {
     /// The structure.
-    type Of: Kind;
+    type Of: Downcast;
 
-    /// Writes elements until the buffer is `full`; true if none are left.
-    fn write(&mut self, of: &Self::Of, reply: &mut Reply<'_>, full: Full) -> bool;
+    /// Writes elements until the buffer is `batch_limit`; true if none are left.
+    fn write(&mut self, of: &Self::Of, reply: &mut Reply<'_>, batch_limit: BatchLimit) -> bool;
 }
 
-impl<E: Elements> Steps for E {
-    fn go_on(&mut self, value: &Payload<'_, Value>, reply: &mut Reply<'_>) -> bool {
+impl<E: Elements> IncrementalReply for E {
+    fn write_batch(&mut self, value: &Payload<'_, Value>, reply: &mut Reply<'_>) -> bool {
         let Payload::Boxed(value) = value else {
             panic!("a value does not change during its reply")
         };
-        let of = Kind::of(value).expect("a value keeps its type during its reply");
-        let full = Full::after_step(reply);
-        self.write(of, reply, full)
+        let of = Downcast::of(value).expect("a value keeps its type during its reply");
+        let batch_limit = BatchLimit::after_batch(reply);
+        self.write(of, reply, batch_limit)
     }
 }
 
 /// The length of a reply's buffer at which a batch ends.
 #[derive(Clone, Copy, Debug)]
-pub struct Full(usize);
+pub struct BatchLimit(usize);
 
-impl Full {
+impl BatchLimit {
     /// The limit for the first batch. There is none if the caller cannot wait.
     #[inline]
     pub fn of(caller: &Caller, reply: &Reply<'_>) -> Self {
         match caller.waits {
-            true => Self::after_step(reply),
-            false => Full(usize::MAX),
+            true => Self::after_batch(reply),
+            false => BatchLimit(usize::MAX),
         }
     }
 
-    fn after_step(reply: &Reply<'_>) -> Self {
-        Full(reply.written() + STEP_BYTES)
+    fn after_batch(reply: &Reply<'_>) -> Self {
+        BatchLimit(reply.written() + REPLY_BATCH_BYTES)
     }
 
     /// Whether the batch is full.

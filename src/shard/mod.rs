@@ -50,13 +50,13 @@ mod undo;
 
 pub use access::{ExpiryChange, Ttl, usage};
 pub use evict::{Eviction, QUANTILES, threshold};
-pub use hot_keys::{Cost, HotKeys, HotKeysWanted};
+pub use hot_keys::{Cost, HotKeys, HotKeysOptions};
 pub use hottest::{Hot, Hottest};
 pub use key_size::key_bytes;
-pub use long_reply::{Elements, Full, STEP_BYTES, Steps};
+pub use long_reply::{BatchLimit, Elements, IncrementalReply, REPLY_BATCH_BYTES};
 pub use shards::Shards;
 pub use slot_costs::SlotCost;
 #[cfg(test)]
 pub use snapshot_scan::Progress;
-pub use state::{Class, FORGET_STEP, Shard};
-pub use undo::take_back;
+pub use state::{Class, Shard, TRACKING_EVICTION_BATCH};
+pub use undo::rollback;

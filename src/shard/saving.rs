@@ -1,7 +1,7 @@
 //! Snapshots of all shards: in the background, from one snapshot point, or synchronously (SAVE).
 //!
-//! [`cut`] serves everything that needs a point-in-time copy while the server keeps running: snapshot files, AOF bases and full
-//! syncs, each with its own [`Consumer`].
+//! [`start_snapshot_scans`] serves everything that needs a point-in-time copy while the server keeps running:
+//! snapshot files, AOF bases and full syncs, each with its own [`Consumer`].
 
 use std::io;
 use std::sync::Arc;
@@ -22,7 +22,7 @@ use crate::persistence::snapshot::{self, About, Header, StreamPlace};
 use crate::persistence::status::Purpose;
 
 /// The purpose and the format of a background snapshot.
-pub struct Cut {
+pub struct SnapshotOptions {
     /// Its purpose.
     pub purpose: Purpose,
     /// One output, or one for each shard.
@@ -43,9 +43,9 @@ pub struct Cut {
 ///
 /// # Panics
 /// If a snapshot is running. Callers check `Saves::under_way` first, while they hold all shards.
-pub fn cut(
+pub fn start_snapshot_scans(
     shards: &mut Shards<'_>,
-    cut: Cut,
+    options: SnapshotOptions,
     consumer: Box<dyn Consumer>,
     on_end: impl FnOnce(&Ending) + Send + 'static,
 ) -> io::Result<Arc<Feed>> {
@@ -61,7 +61,7 @@ pub fn cut(
         "one snapshot runs at a time"
     );
     for shard in shards.iter_mut() {
-        shard.keyspace.forget_newer(LOOKED_AT);
+        shard.keyspace.refresh_format_flags(FORMAT_CHECK_KEYS);
     }
     let mut sizes = vec![Vec::new(); shards.total()];
     for shard in shards.iter() {
@@ -71,8 +71,8 @@ pub fn cut(
             .filter(|(_, keys, _)| *keys > 0)
             .collect();
     }
-    let consumer: Box<dyn Consumer> = match cut.purpose {
-        Purpose::Snapshot => Box::new(Placed {
+    let consumer: Box<dyn Consumer> = match options.purpose {
+        Purpose::Snapshot => Box::new(WithOffset {
             inner: consumer,
             asked: mark(shards),
             place: None,
@@ -83,20 +83,20 @@ pub fn cut(
     status.set_key_delay(&config);
     let memory_limit = config.snapshot_memory_limit as usize * shards.total();
     let plan = Plan {
-        header: header(now, &status, cut.purpose == Purpose::Rewrite),
+        header: header(now, &status, options.purpose == Purpose::Rewrite),
         newer: shards
             .iter()
             .map(|shard| snapshot::newer_in(&shard.keyspace))
             .fold(Newer::default(), Newer::and),
-        dialect: cut.dialect,
+        dialect: options.dialect,
         sizes,
-        layout: cut.layout,
+        layout: options.layout,
         compress: config.rdbcompression,
         check_sum: config.rdbchecksum,
         incremental_sync: config.rdb_save_incremental_fsync,
         memory_limit,
         buffered: status.saves.buffered.clone(),
-        bound: match cut.purpose {
+        bound: match options.purpose {
             Purpose::Snapshot | Purpose::Rewrite => Bound::Wait(status.saves.full_feeds.clone()),
             // What is kept for a slow replica counts like its output buffer.
             Purpose::Sync => Bound::GiveUp(match config.client_output_buffer_limit[1].hard_bytes {
@@ -105,8 +105,8 @@ pub fn cut(
             }),
         },
         key_delay_us: status.key_delay_us.clone(),
-        disk: cut.disk,
-        spill: cut.spill,
+        disk: options.disk,
+        spill: options.spill,
         wake: status.saves.wake().unwrap_or(nobody),
     };
     let ended = status.clone();
@@ -121,16 +121,16 @@ pub fn cut(
             wake(0); // core 0 starts any work that waits for the end
         }
     })?;
-    status.saves.begins(cut.purpose, feed.clone());
+    status.saves.begins(options.purpose, feed.clone());
     for shard in shards.iter_mut() {
-        shard.begin_walk(feed.clone());
+        shard.begin_snapshot_scan(feed.clone());
     }
     feed.open();
     Ok(feed)
 }
 
 /// How long a save waits for its replication offset. That is normally immediate, but no offset comes if the stream is being lost.
-const PLACE_WITHIN: Duration = Duration::from_secs(2);
+const OFFSET_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Puts a barrier into the replication stream, and returns the channel that will receive its offset. All shards must be held.
 /// `None` without a stream, and within a transaction, which must stay atomic in the stream.
@@ -154,16 +154,16 @@ fn mark(shards: &mut Shards<'_>) -> Option<Receiver<StreamPlace>> {
 }
 
 /// Adds the replication offset to the files, so that a server started from them can sync partially.
-struct Placed {
+struct WithOffset {
     inner: Box<dyn Consumer>,
     asked: Option<Receiver<StreamPlace>>,
     place: Option<StreamPlace>,
 }
 
-impl Consumer for Placed {
+impl Consumer for WithOffset {
     fn open(&mut self, number: usize) -> io::Result<Box<dyn Output>> {
         if let Some(asked) = self.asked.take() {
-            self.place = asked.recv_timeout(PLACE_WITHIN).ok();
+            self.place = asked.recv_timeout(OFFSET_TIMEOUT).ok();
         }
         self.inner.open(number)
     }
@@ -201,7 +201,7 @@ fn of_snapshots(config: &Config) -> Dialect {
 }
 
 /// Keys that are checked for features of newer RDB versions. Without any, the file gets a version that older servers read.
-const LOOKED_AT: usize = 10_000;
+const FORMAT_CHECK_KEYS: usize = 10_000;
 
 /// Begins a background snapshot (BGSAVE, save points). False if that failed; the reason is in the log.
 pub fn begin_snapshot(shards: &mut Shards<'_>) -> bool {
@@ -222,7 +222,7 @@ pub fn begin_snapshot(shards: &mut Shards<'_>) -> bool {
             (Layout::Apart, files)
         }
     };
-    let what = Cut {
+    let options = SnapshotOptions {
         purpose: Purpose::Snapshot,
         layout,
         disk,
@@ -231,23 +231,28 @@ pub fn begin_snapshot(shards: &mut Shards<'_>) -> bool {
     };
     let changes = shards.iter().map(|shard| shard.effects.changes()).sum();
     let (report, saved_by) = (status.clone(), config.clone());
-    let begun = cut(shards, what, Box::new(files), move |ending| match ending {
-        Ending::Done { bytes, at } => {
-            report.saved(*at, changes);
-            log::info!("DB saved on disk");
-            keep_up_for_redis(&saved_by, &report);
-            log::info!("Background saving terminated with success, {bytes} bytes");
-        }
-        Ending::Failed(error) => {
-            log::warn!(
-                "Write error saving DB on disk '{}': {error}",
-                path.display()
-            );
-            log::warn!("Background saving error");
-            report.saves.set_failed(true);
-        }
-        Ending::Cancelled => log::warn!("Background saving was aborted"),
-    });
+    let begun = start_snapshot_scans(
+        shards,
+        options,
+        Box::new(files),
+        move |ending| match ending {
+            Ending::Done { bytes, at } => {
+                report.saved(*at, changes);
+                log::info!("DB saved on disk");
+                update_redis_aof(&saved_by, &report);
+                log::info!("Background saving terminated with success, {bytes} bytes");
+            }
+            Ending::Failed(error) => {
+                log::warn!(
+                    "Write error saving DB on disk '{}': {error}",
+                    path.display()
+                );
+                log::warn!("Background saving error");
+                report.saves.set_failed(true);
+            }
+            Ending::Cancelled => log::warn!("Background saving was aborted"),
+        },
+    );
     match begun {
         Ok(_) => {
             log::info!("Background saving started by a background thread");
@@ -262,7 +267,7 @@ pub fn begin_snapshot(shards: &mut Shards<'_>) -> bool {
 }
 
 /// If this server took over an AOF of Redis, updates it so that a Redis started in this directory loads the new snapshot.
-fn keep_up_for_redis(config: &Config, status: &crate::persistence::Status) {
+fn update_redis_aof(config: &Config, status: &crate::persistence::Status) {
     if config.snapshot_files != crate::config::SnapshotFiles::One {
         return;
     }
@@ -282,9 +287,9 @@ pub fn save_now(shards: &mut Shards<'_>) -> bool {
     let any = shards.any();
     let (config, now, status) = (any.config.clone(), any.now, any.snapshots.clone());
     for shard in shards.iter_mut() {
-        shard.keyspace.forget_newer(LOOKED_AT);
+        shard.keyspace.refresh_format_flags(FORMAT_CHECK_KEYS);
     }
-    let place = mark(shards).and_then(|asked| asked.recv_timeout(PLACE_WITHIN).ok());
+    let place = mark(shards).and_then(|asked| asked.recv_timeout(OFFSET_TIMEOUT).ok());
     let about = About {
         header: Header {
             stream: place.or_else(|| status.followed()),
@@ -318,7 +323,7 @@ pub fn save_now(shards: &mut Shards<'_>) -> bool {
             status.saved(now, changes);
             log::info!("DB saved on disk");
             taken::record_snapshot(&config, &status.log);
-            keep_up_for_redis(&config, &status);
+            update_redis_aof(&config, &status);
             true
         }
         Err(error) => {

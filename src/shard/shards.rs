@@ -59,7 +59,7 @@ impl<'a> Shards<'a> {
     }
 
     /// Whether this is the request of a blocked client, running again because a key has changed.
-    pub fn runs_again(&self) -> bool {
+    pub fn is_retry(&self) -> bool {
         self.waiter.is_some()
     }
 

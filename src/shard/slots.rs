@@ -7,7 +7,7 @@ use crate::effect::Effects;
 use crate::keyspace::{KeyEntry, Keyspace};
 use crate::resp::request::Key;
 
-use super::state::{Class, Shard, gone};
+use super::state::{Class, Shard, delete_command};
 
 /// The one database of a server in cluster mode.
 const DB: usize = 0;
@@ -49,9 +49,9 @@ impl Shard {
         if !self.has_slot(slot) || most == 0 {
             return keys;
         }
-        let (place, mut cursor) = (self.keyspace.place(slot), 0);
+        let (table_index, mut cursor) = (self.keyspace.table_index(slot), 0);
         loop {
-            cursor = self.keyspace.scan(DB, place, cursor, |entry| {
+            cursor = self.keyspace.scan(DB, table_index, cursor, |entry| {
                 if keys.len() < most {
                     keys.push(Box::from(entry.key()));
                 }
@@ -72,8 +72,8 @@ impl Shard {
 
     /// Deletes about `budget` keys of a slot that another node owns now, scanning from `cursor`. Returns their number.
     pub fn drop_keys_of_slot(&mut self, slot: Slot, cursor: &mut u64, budget: usize) -> usize {
-        let word = gone(self.config.lazyfree_lazy_server_del);
-        let record = |effects: &mut Effects, key: &[u8]| effects.record_aside(DB, &[word, key]);
+        let command = delete_command(self.config.lazyfree_lazy_server_del);
+        let record = |effects: &mut Effects, key: &[u8]| effects.record_aside(DB, &[command, key]);
         self.delete_in_slot(DB, slot, cursor, budget, record)
     }
 
@@ -104,11 +104,11 @@ impl Shard {
         budget: usize,
         record: impl Fn(&mut Effects, &[u8]),
     ) -> usize {
-        let place = self.keyspace.place(slot);
+        let table_index = self.keyspace.table_index(slot);
         let (mut names, mut deleted) = (Vec::<Box<[u8]>>::new(), 0);
         while deleted < budget && self.keyspace.slot_len(db, slot) > 0 {
             let visit = |entry: &KeyEntry| names.push(entry.key().into());
-            *cursor = self.keyspace.scan(db, place, *cursor, visit);
+            *cursor = self.keyspace.scan(db, table_index, *cursor, visit);
             for name in names.drain(..) {
                 let key = Key::new(&name);
                 let Some(entry) = self.keyspace.remove(db, &key) else {
@@ -117,7 +117,7 @@ impl Shard {
                 deleted += 1;
                 self.release(db, entry);
                 record(&mut self.effects, key.bytes);
-                match self.keyspace.is_hidden(place) {
+                match self.keyspace.is_hidden(table_index) {
                     true => self.changed_silently(db, &key), // the key has moved, and still exists
                     false => self.changed(db, &key, Class::Generic, "del"),
                 }
@@ -129,9 +129,9 @@ impl Shard {
     /// Like [`Shard::changed`], without a keyspace notification.
     fn changed_silently(&mut self, db: usize, key: &Key<'_>) {
         self.effects.count(1);
-        let (_, mut beside) = self.split();
-        beside.heed(db, key);
-        beside.news_changed(key);
+        let (_, mut hooks) = self.split();
+        hooks.signal_key(db, key);
+        hooks.invalidate_tracked(key);
     }
 }
 

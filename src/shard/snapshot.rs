@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::snapshot_scan::{Progress, Walk};
+use super::snapshot_scan::{Progress, SnapshotScan};
 use super::state::Shard;
 use crate::keyspace::KeyEntry;
 use crate::persistence::background::Feed;
@@ -10,92 +10,80 @@ use crate::resp::request::Key;
 
 impl Shard {
     /// Begins a scan, with the current state as the snapshot point. A running scan is aborted.
-    pub fn begin_walk(&mut self, feed: Arc<Feed>) {
-        self.end_walk(false);
-        let walk = Walk::begin(
+    pub fn begin_snapshot_scan(&mut self, feed: Arc<Feed>) {
+        self.end_snapshot_scan(false);
+        let scan = SnapshotScan::begin(
             feed,
             self.index,
             &mut self.keyspace,
-            &mut self.unfinished_walks,
+            &mut self.aborted_scans,
             &self.config,
         );
-        self.keepers.get_or_insert_default().walk = Some(Box::new(walk));
+        self.cow.get_or_insert_default().scan = Some(Box::new(scan));
     }
 
     /// The running scan.
     #[inline]
-    pub fn walk(&self) -> Option<&Walk> {
-        self.keepers.as_ref()?.walk.as_deref()
+    pub fn snapshot_scan(&self) -> Option<&SnapshotScan> {
+        self.cow.as_ref()?.scan.as_deref()
     }
 
-    fn walk_mut(&mut self) -> Option<&mut Walk> {
-        self.keepers.as_mut()?.walk.as_deref_mut()
+    fn snapshot_scan_mut(&mut self) -> Option<&mut SnapshotScan> {
+        self.cow.as_mut()?.scan.as_deref_mut()
     }
 
     /// Accounts for what a command has made the scan retain. True if writes that would retain more must wait (backpressure).
-    pub fn count_kept(&mut self) -> bool {
-        let Some(walk) = self
-            .keepers
-            .as_mut()
-            .and_then(|keepers| keepers.walk.as_mut())
-        else {
+    pub fn count_retained(&mut self) -> bool {
+        let Some(scan) = self.cow.as_mut().and_then(|cow| cow.scan.as_mut()) else {
             return false;
         };
-        walk.count_kept(&self.keyspace);
-        walk.feed().is_memory_full()
+        scan.count_retained(&self.keyspace);
+        scan.feed().is_memory_full()
     }
 
     /// Whether changing this key may make the scan retain memory.
-    pub fn would_keep(&self, db: usize, key: &Key<'_>) -> bool {
-        self.walk().is_some_and(|walk| {
+    pub fn would_retain(&self, db: usize, key: &Key<'_>) -> bool {
+        self.snapshot_scan().is_some_and(|scan| {
             let entry = self.keyspace.find(db, key);
-            entry.is_some_and(|entry| walk.would_keep(entry))
+            entry.is_some_and(|entry| scan.would_retain(entry))
         })
     }
 
     /// Continues the scan while `more` returns true. For the core that owns the shard.
-    pub fn step_walk(&mut self, more: &mut dyn FnMut() -> bool) -> Progress {
-        let Some(walk) = self
-            .keepers
-            .as_mut()
-            .and_then(|keepers| keepers.walk.as_mut())
-        else {
+    pub fn advance_snapshot_scan(&mut self, more: &mut dyn FnMut() -> bool) -> Progress {
+        let Some(scan) = self.cow.as_mut().and_then(|cow| cow.scan.as_mut()) else {
             return Progress::Over;
         };
-        let progress = walk.step(&mut self.keyspace, &self.config, self.now, more);
-        let (is_over, trash) = (walk.feed().is_over(), walk.take_trash());
+        let progress = scan.step(&mut self.keyspace, &self.config, self.now, more);
+        let (is_over, trash) = (scan.feed().is_over(), scan.take_trash());
         for value in trash {
             self.discard(value);
         }
         if progress == Progress::Over {
-            self.end_walk(!is_over);
+            self.end_snapshot_scan(!is_over);
         }
         progress
     }
 
     /// Aborts the running scan, since its data is about to be dropped.
-    pub fn give_up_walk(&mut self) {
-        self.end_walk(false);
+    pub fn abort_snapshot_scan(&mut self) {
+        self.end_snapshot_scan(false);
     }
 
-    fn end_walk(&mut self, finished: bool) {
-        let Some(mut keepers) = self.keepers.take() else {
+    fn end_snapshot_scan(&mut self, finished: bool) {
+        let Some(mut cow) = self.cow.take() else {
             return;
         };
-        let walk = keepers.walk.take();
-        match keepers.undo.is_on() {
-            true => self.keepers = Some(keepers),
-            false => self.resting_keepers = Some(keepers),
+        let scan = cow.scan.take();
+        match cow.undo.is_on() {
+            true => self.cow = Some(cow),
+            false => self.spare_cow = Some(cow),
         }
-        let Some(walk) = walk else {
+        let Some(scan) = scan else {
             return;
         };
-        self.unfinished_walks = if finished {
-            0
-        } else {
-            self.unfinished_walks + 1
-        };
-        let (values, dbs) = walk.end(&mut self.keyspace, &self.config);
+        self.aborted_scans = if finished { 0 } else { self.aborted_scans + 1 };
+        let (values, dbs) = scan.end(&mut self.keyspace, &self.config);
         for value in values {
             self.discard(value);
         }
@@ -108,14 +96,10 @@ impl Shard {
     pub fn flush_db(&mut self, db: usize) -> usize {
         let keys = self.keyspace.db(db).keys();
         self.transfers.on_flush(|_| true);
-        if let Some(walk) = self
-            .keepers
-            .as_mut()
-            .and_then(|keepers| keepers.walk.as_mut())
-        {
-            walk.before_flush(&mut self.keyspace, db);
+        if let Some(scan) = self.cow.as_mut().and_then(|cow| cow.scan.as_mut()) {
+            scan.before_flush(&mut self.keyspace, db);
             let content = self.keyspace.take_db(db);
-            if let Some(content) = walk.flushed(db, content) {
+            if let Some(content) = scan.flushed(db, content) {
                 self.discard_db(content);
             }
         } else {
@@ -128,22 +112,22 @@ impl Shard {
     /// Swaps two databases.
     pub fn swap_dbs(&mut self, a: usize, b: usize) {
         self.keyspace.swap(a, b);
-        if let Some(walk) = self.walk_mut() {
-            walk.swapped(a, b);
+        if let Some(scan) = self.snapshot_scan_mut() {
+            scan.swapped(a, b);
         }
     }
 
     /// Removes a key that a write command has found, to reinsert it under another name. `stays` means on this shard.
-    pub fn take_out(&mut self, db: usize, key: &Key<'_>, stays: bool) -> Option<KeyEntry> {
+    pub fn remove_to_move(&mut self, db: usize, key: &Key<'_>, stays: bool) -> Option<KeyEntry> {
         let mut entry = self.keyspace.remove(db, key)?;
-        if let Some(keepers) = &mut self.keepers {
-            if keepers.undo.is_on() {
-                entry = keepers.undo.taken(db, entry, stays);
+        if let Some(cow) = &mut self.cow {
+            if cow.undo.is_on() {
+                entry = cow.undo.taken(db, entry, stays);
             }
-            match (&mut keepers.walk, stays) {
+            match (&mut cow.scan, stays) {
                 (None, _) => {}
-                (Some(walk), true) => walk.taken(db, &entry),
-                (Some(walk), false) => walk.leaves(db, &mut entry, &self.config, self.now),
+                (Some(scan), true) => scan.taken(db, &entry),
+                (Some(scan), false) => scan.leaves(db, &mut entry, &self.config, self.now),
             }
         }
         Some(entry)
@@ -151,16 +135,16 @@ impl Shard {
 
     /// Inserts an entry under a key that does not exist.
     pub fn put_entry(&mut self, db: usize, key: &Key<'_>, entry: KeyEntry) {
-        if let Some(keepers) = &mut self.keepers {
-            keepers.before_insert(db, key.bytes);
+        if let Some(cow) = &mut self.cow {
+            cow.before_insert(db, key.bytes);
         }
         let entry = self.keyspace.insert_entry(db, key, entry);
-        if let Some(keepers) = &mut self.keepers {
-            if keepers.undo.is_on() {
-                keepers.undo.placed(db, entry);
+        if let Some(cow) = &mut self.cow {
+            if cow.undo.is_on() {
+                cow.undo.placed(db, entry);
             }
-            if let Some(walk) = &mut keepers.walk {
-                walk.moved(db, entry);
+            if let Some(scan) = &mut cow.scan {
+                scan.moved(db, entry);
             }
         }
     }

@@ -4,7 +4,7 @@
 //! the scan's number existed at the snapshot point and has not been written yet. New entries are stamped on insertion (`Keyspace`),
 //! the others when the scan or a write has handled them. So at the end every entry has the scan's stamp, and the next scan takes
 //! the next number. An aborted scan leaves mixed stamps, which is harmless as long as none of those numbers is reused: after
-//! [`UNFINISHED_MAX`] consecutive aborted scans, the next one first stamps all entries.
+//! [`ABORTED_MAX`] consecutive aborted scans, the next one first stamps all entries.
 //!
 //! **Copy on write.** Every change or removal of an entry goes through `Shard`, which calls the scan first (`before_change`,
 //! `release`). A small value is written immediately. A large one begins a walk (`Value::begin_walk`), during which it preserves its
@@ -16,7 +16,7 @@
 //!
 //! Only the shard's own core advances the scan, but any holder of the shard may trigger a copy. All output goes to the `Feed`,
 //! which also accounts for retained memory: blocks, the old content of open values, and a part of the removed values (but not
-//! flushed databases, which commands cannot enlarge). [`Walk::would_keep`] is called before a command that would add to it.
+//! flushed databases, which commands cannot enlarge). [`SnapshotScan::would_retain`] is called before a command that would add to it.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -36,7 +36,7 @@ const ELEMENTS_AT_ONCE: usize = 512;
 /// Longer values are written in pieces.
 const BYTES_AT_ONCE: usize = 64 * 1024;
 /// Strings from this length on are compressed by the writer's thread.
-const PUT_OFF_FROM: usize = 16 * 1024;
+const DEFER_COMPRESSION_FROM: usize = 16 * 1024;
 /// Strings from this length on are written in pieces: copying one of them at once would be a pause.
 const LONG_STRING: usize = 1 << 20;
 /// Bytes gathered before they are sent.
@@ -50,11 +50,11 @@ const PIECE_ELEMENTS: usize = 64;
 /// With this many open values the scan pauses until some are written, because writes to each may retain memory.
 const OPEN_MAX: usize = 64;
 /// Entries of a flushed database that are written between two reads of the clock.
-const FLUSHED_STEP: usize = 16;
+const FLUSHED_BATCH: usize = 16;
 /// Elements that are sampled to estimate the size of a value that is kept whole.
 const SIZE_SAMPLES: usize = 5;
 /// Consecutive aborted scans after which all stamps are made equal.
-const UNFINISHED_MAX: u8 = STAMPS - 2;
+const ABORTED_MAX: u8 = STAMPS - 2;
 
 /// The result of a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -101,7 +101,7 @@ struct Open {
 
 /// The position of the scan in the keyspace. Databases have their numbers at the snapshot point.
 #[derive(Default)]
-struct Place {
+struct Position {
     number: usize,
     table: usize,
     cursor: u64,
@@ -117,7 +117,7 @@ impl Open {
 }
 
 /// The scan of one shard; see the module documentation.
-pub struct Walk {
+pub struct SnapshotScan {
     feed: Arc<Feed>,
     shard: usize,
     stamp: u8,
@@ -130,7 +130,7 @@ pub struct Walk {
     numbers: Vec<Option<usize>>,
     /// Databases that were flushed before the scan reached them, with their numbers.
     flushed: Vec<(usize, Db)>,
-    place: Place,
+    position: Position,
     open: VecDeque<Open>,
     /// The value that is being sent; the output is claimed for it.
     current: Option<Open>,
@@ -160,23 +160,23 @@ fn length_of(entry: &KeyEntry) -> usize {
     }
 }
 
-impl Walk {
-    /// Begins a scan, with the current state as the snapshot point. `unfinished` is the number of consecutive aborted scans.
+impl SnapshotScan {
+    /// Begins a scan, with the current state as the snapshot point. `aborted` is the number of consecutive aborted scans.
     pub(super) fn begin(
         feed: Arc<Feed>,
         shard: usize,
         keyspace: &mut Keyspace,
-        unfinished: &mut u8,
+        aborted: &mut u8,
         config: &Config,
     ) -> Self {
-        if *unfinished >= UNFINISHED_MAX {
+        if *aborted >= ABORTED_MAX {
             keyspace.stamp_all();
-            *unfinished = 0;
+            *aborted = 0;
         }
         let stamp = (keyspace.stamp() + 1) % STAMPS;
         keyspace.set_stamp(stamp);
-        Walk {
-            writer: new_writer(&feed, config).putting_off(PUT_OFF_FROM),
+        SnapshotScan {
+            writer: new_writer(&feed, config).putting_off(DEFER_COMPRESSION_FROM),
             feed,
             shard,
             stamp,
@@ -184,7 +184,7 @@ impl Walk {
             selected: None,
             numbers: (0..keyspace.databases()).map(Some).collect(),
             flushed: Vec::new(),
-            place: Place::default(),
+            position: Position::default(),
             open: VecDeque::new(),
             current: None,
             trash: Vec::new(),
@@ -206,7 +206,7 @@ impl Walk {
         if !self.feed.has_room(self.shard) {
             return false;
         }
-        let scanning = self.place.number < self.numbers.len() && self.open.len() < OPEN_MAX;
+        let scanning = self.position.number < self.numbers.len() && self.open.len() < OPEN_MAX;
         self.current.is_some()
             || scanning
             || self.open.is_empty()
@@ -225,7 +225,7 @@ impl Walk {
         now: i64,
     ) {
         if entry.stamp() == self.stamp || self.feed.is_over() {
-            self.note_touched(entry);
+            self.mark_touched(entry);
             return;
         }
         if is_long_string(entry) {
@@ -234,15 +234,21 @@ impl Walk {
             entry.set_stamp(self.stamp);
             return;
         }
-        self.deal_with_now(db, entry, config, now);
-        self.note_touched(entry);
+        self.serialize_before_write(db, entry, config, now);
+        self.mark_touched(entry);
     }
 
     /// Writes an entry, or opens it, because of a write.
-    fn deal_with_now(&mut self, db: usize, entry: &mut KeyEntry, config: &Config, now: i64) {
-        let before = self.gathered();
-        self.deal_with(db, entry, config, now);
-        let more = self.gathered().saturating_sub(before);
+    fn serialize_before_write(
+        &mut self,
+        db: usize,
+        entry: &mut KeyEntry,
+        config: &Config,
+        now: i64,
+    ) {
+        let before = self.buffered();
+        self.serialize(db, entry, config, now);
+        let more = self.buffered().saturating_sub(before);
         self.feed.on_copied(more);
         // These bytes count as in flight, and long strings can make them many.
         if more >= BYTES_AT_ONCE {
@@ -251,13 +257,13 @@ impl Walk {
     }
 
     /// Bytes in the writer's buffer.
-    fn gathered(&self) -> usize {
+    fn buffered(&self) -> usize {
         let strings = self.writer.put_off.iter();
         self.writer.out.len() + strings.map(|(_, string)| string.len()).sum::<usize>()
     }
 
     /// Records that a command is about to change an open value, which may retain memory.
-    fn note_touched(&mut self, entry: &KeyEntry) {
+    fn mark_touched(&mut self, entry: &KeyEntry) {
         if let Some(value) = entry.boxed()
             && value.is_walking()
         {
@@ -269,7 +275,7 @@ impl Walk {
     }
 
     /// Reports the memory that the changed values now retain to the feed. Called after commands.
-    pub(super) fn count_kept(&mut self, keyspace: &Keyspace) {
+    pub(super) fn count_retained(&mut self, keyspace: &Keyspace) {
         for address in std::mem::take(&mut self.touched) {
             let feed = self.feed.clone();
             let open = self.find_open(|open| open.address == address);
@@ -283,7 +289,7 @@ impl Walk {
     }
 
     /// Whether changing or removing this entry may make the scan send or retain more.
-    pub(super) fn would_keep(&self, entry: &KeyEntry) -> bool {
+    pub(super) fn would_retain(&self, entry: &KeyEntry) -> bool {
         entry.stamp() != self.stamp || entry.boxed().is_some_and(Value::is_walking)
     }
 
@@ -364,7 +370,7 @@ impl Walk {
             return None;
         }
         if entry.stamp() != self.stamp {
-            self.deal_with_now(db, &mut entry, config, now);
+            self.serialize_before_write(db, &mut entry, config, now);
         }
         let value = entry.boxed()?;
         if !value.is_walking() {
@@ -421,7 +427,7 @@ impl Walk {
             .as_ref()
             .is_some_and(|open| open.address == address);
         let open = match self.open.iter().position(|open| open.address == address) {
-            Some(place) => self.open.remove(place),
+            Some(position) => self.open.remove(position),
             None if claimed => self.current.take(),
             None => None,
         };
@@ -490,7 +496,7 @@ impl Walk {
     pub(super) fn flushed(&mut self, db: usize, content: Db) -> Option<Db> {
         match self.numbers[db].take() {
             Some(number)
-                if number >= self.place.number && content.keys() > 0 && !self.feed.is_over() =>
+                if number >= self.position.number && content.keys() > 0 && !self.feed.is_over() =>
             {
                 self.flushed.push((number, content));
                 None
@@ -502,13 +508,13 @@ impl Walk {
     // Serialization.
 
     /// Writes a small entry, or opens a large one. Not for long strings.
-    fn deal_with(&mut self, db: usize, entry: &mut KeyEntry, config: &Config, now: i64) {
+    fn serialize(&mut self, db: usize, entry: &mut KeyEntry, config: &Config, now: i64) {
         let stamp = self.stamp;
         debug_assert_ne!(entry.stamp(), stamp, "an entry is serialized once");
-        let is_big = entry
+        let is_large = entry
             .boxed()
             .is_some_and(|value| !value.is_small(ELEMENTS_AT_ONCE, BYTES_AT_ONCE));
-        if is_big {
+        if is_large {
             let head = self.head(db, entry, config, now);
             let key: Box<[u8]> = entry.key().into();
             if let Some(value) = entry.boxed_mut() {
@@ -620,12 +626,12 @@ impl Walk {
                 return Progress::Waiting;
             }
             if let Some(open) = self.current.take() {
-                self.current = self.go_on(keyspace, open, config);
+                self.current = self.continue_value(keyspace, open, config);
             } else if !self.open.is_empty() && self.feed.claim(self.shard) {
                 self.current = self.open.pop_front();
             } else if let Some((number, db)) = self.flushed.pop() {
-                self.walk_flushed(number, db, config, now);
-            } else if self.place.number == self.numbers.len() {
+                self.scan_flushed(number, db, config, now);
+            } else if self.position.number == self.numbers.len() {
                 if !self.open.is_empty() {
                     return Progress::Waiting;
                 }
@@ -635,7 +641,7 @@ impl Walk {
             } else if self.open.len() >= OPEN_MAX {
                 return Progress::Waiting;
             } else {
-                self.walk_bucket(keyspace, config, now);
+                self.scan_bucket(keyspace, config, now);
             }
             if !more() {
                 return Progress::Going;
@@ -644,50 +650,50 @@ impl Walk {
     }
 
     /// Scans the next bucket of the keyspace.
-    fn walk_bucket(&mut self, keyspace: &mut Keyspace, config: &Config, now: i64) {
-        let number = self.place.number;
+    fn scan_bucket(&mut self, keyspace: &mut Keyspace, config: &Config, now: i64) {
+        let number = self.position.number;
         let Some(db) = self.numbers.iter().position(|one| *one == Some(number)) else {
             return self.next_database(); // it was flushed
         };
-        if self.place.cursor == 0 {
-            match keyspace.next_used(db, self.place.table) {
-                Some(table) => self.place.table = table,
+        if self.position.cursor == 0 {
+            match keyspace.next_used(db, self.position.table) {
+                Some(table) => self.position.table = table,
                 None => return self.next_database(),
             }
         }
-        let (table, cursor, stamp) = (self.place.table, self.place.cursor, self.stamp);
+        let (table, cursor, stamp) = (self.position.table, self.position.cursor, self.stamp);
         let next = keyspace.scan_mut(db, table, cursor, |entry| {
             if entry.stamp() == stamp {
                 return;
             }
             if !is_long_string(entry) {
-                self.deal_with(db, entry, config, now);
+                self.serialize(db, entry, config, now);
             } else {
                 self.open_string(db, entry, config, now);
             }
         });
-        self.place.cursor = next;
+        self.position.cursor = next;
         if next == 0 {
-            self.place.table += 1;
+            self.position.table += 1;
         }
     }
 
     fn next_database(&mut self) {
-        self.place = Place {
-            number: self.place.number + 1,
-            ..Place::default()
+        self.position = Position {
+            number: self.position.number + 1,
+            ..Position::default()
         };
     }
 
     /// Writes some entries of a flushed database.
-    fn walk_flushed(&mut self, number: usize, mut db: Db, config: &Config, now: i64) {
+    fn scan_flushed(&mut self, number: usize, mut db: Db, config: &Config, now: i64) {
         let stamp = self.stamp;
-        let done = db.drain_with(FLUSHED_STEP, |mut entry| {
+        let done = db.drain_with(FLUSHED_BATCH, |mut entry| {
             if entry.stamp() != stamp {
-                let value_is_big = entry
+                let is_large = entry
                     .boxed()
                     .is_some_and(|value| !value.is_small(ELEMENTS_AT_ONCE, BYTES_AT_ONCE));
-                if value_is_big || is_long_string(&entry) {
+                if is_large || is_long_string(&entry) {
                     let mut writer = new_writer(&self.feed, config);
                     writer.database(number);
                     begin_record(&mut writer, &entry, config, now);
@@ -720,7 +726,12 @@ impl Walk {
     }
 
     /// Sends the next piece of the open value for which the output is claimed; returns the value if it is not complete.
-    fn go_on(&mut self, keyspace: &mut Keyspace, mut open: Open, config: &Config) -> Option<Open> {
+    fn continue_value(
+        &mut self,
+        keyspace: &mut Keyspace,
+        mut open: Open,
+        config: &Config,
+    ) -> Option<Open> {
         let mut source = std::mem::replace(&mut open.source, Source::KeptBlocks);
         let over = match &mut source {
             Source::Live(db, key) => {

@@ -11,39 +11,39 @@ use crate::config::Config;
 use crate::effect::Effects;
 use crate::keyspace::blocked::Blocked;
 use crate::keyspace::watch::{WatchToken, Watched};
-use crate::keyspace::{Db, KeyEntry, Keyspace, Remains, TEXT_AT_ONCE_MAX, Value};
+use crate::keyspace::{Db, KeyEntry, Keyspace, LAZY_FREE_STRING_BYTES, LazyFree, Value};
 use crate::mesh::flow::Flow;
 use crate::persistence::Status;
 use crate::persistence::aof::log::Log;
 use crate::persistence::rdb::Restoring;
-use crate::pubsub::{News, Topic};
+use crate::pubsub::{PendingPushes, Topic};
 use crate::resp::Lent;
 use crate::resp::request::Key;
 use crate::script::Scripts;
 use crate::structures::quicklist;
 
-use super::copy_on_write::Keepers;
+use super::copy_on_write::CopyOnWrite;
 use super::evict::Evictor;
 use super::hot_keys::HotKeys;
 use super::hottest::Hottest;
-use super::key_size::Weight;
-use super::long_reply::Steps;
+use super::key_size::MeanKeySize;
+use super::long_reply::IncrementalReply;
 use super::slot_costs::SlotCosts;
 use super::transfers::Transfers;
 
 /// Values with more elements are freed lazily, between requests.
-pub const FREE_AT_ONCE_MAX: usize = 64;
+pub const LAZY_FREE_ELEMENTS: usize = 64;
 /// The same for the nodes of a list, each of which is an allocation for many elements.
-const NODES_AT_ONCE_MAX: usize = 16;
+const LAZY_FREE_NODES: usize = 16;
 
 /// Elements in one lazy-free batch.
-const FREE_STEP: usize = 256;
-/// Each iteration of the event loop frees one more batch for this many waiting values, up to `FREE_STEPS_MAX`.
-const WAITING_PER_FREE_STEP: usize = 4;
-const FREE_STEPS_MAX: usize = 256;
+const LAZY_FREE_BATCH: usize = 256;
+/// Each iteration of the event loop frees one more batch for this many waiting values, up to `LAZY_FREE_BATCHES_MAX`.
+const QUEUED_PER_BATCH: usize = 4;
+const LAZY_FREE_BATCHES_MAX: usize = 256;
 
 /// Tracked keys that are evicted at a time when `tracking-table-max-keys` is exceeded.
-pub const FORGET_STEP: usize = 1024;
+pub const TRACKING_EVICTION_BATCH: usize = 1024;
 
 /// Event classes of keyspace notifications (`notify-keyspace-events`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -125,13 +125,13 @@ pub struct Shard {
     /// (`mesh/commits.rs`); zero for none.
     pub uncommitted: u64,
     /// Pending pushes: pub/sub messages, keyspace events and invalidations.
-    pub news: News,
+    pub pushes: PendingPushes,
     /// Long strings that the running command's reply refers to instead of copying them.
-    pub lent: Vec<Lent>,
+    pub shared_strings: Vec<Lent>,
     /// The rest of that reply, if it is written incrementally.
-    pub unfinished: Option<Box<dyn Steps>>,
+    pub unfinished_reply: Option<Box<dyn IncrementalReply>>,
     /// The new value of the string that the next command changes, if it was built incrementally.
-    pub made: Option<Vec<u8>>,
+    pub prepared_string: Option<Vec<u8>>,
     /// Unix milliseconds of the running batch or transaction, used for expiry. It only goes back if the system clock is set
     /// back.
     pub now: i64,
@@ -154,9 +154,9 @@ pub struct Shard {
     /// The AOF or a replication stream is being replayed. No key counts as expired, because the deletions are replayed too.
     pub replaying: bool,
     /// The server is a replica: reads do not find expired keys, but the primary deletes them.
-    pub follows: bool,
+    pub is_replica: bool,
     /// On a writable replica: keys whose TTL a client has set. The primary does not know them, so they expire here.
-    pub own_expiries: HashSet<(u32, Box<[u8]>)>,
+    pub local_expiries: HashSet<(u32, Box<[u8]>)>,
     /// In cluster mode: this shard's copy of the slot map.
     pub slot_map: Option<Arc<SlotMap>>,
     /// The atomic slot migrations that it takes part in.
@@ -168,11 +168,11 @@ pub struct Shard {
     /// The cost of commands is measured, for their slots or for their keys.
     pub(super) is_charging: bool,
     /// The staging keyspace of a full sync.
-    pub incoming: Option<Box<Keyspace>>,
+    pub staged: Option<Box<Keyspace>>,
     /// The value for the RESTORE that runs next, if it was decoded in advance because of its size.
     pub decoded: Option<Box<Restoring>>,
     /// The core sleeps longer because no key here has a TTL. Another core that sets one must wake it.
-    pub core_rests: bool,
+    pub core_is_idle: bool,
     /// When its own core last did background work on it, in milliseconds on the monotonic clock.
     pub maintained_ms: i64,
     /// Active expiry is on (DEBUG SET-ACTIVE-EXPIRE).
@@ -182,56 +182,56 @@ pub struct Shard {
     /// The state of eviction.
     pub(super) evictor: Evictor,
     /// The estimated size of its keys.
-    pub(super) weight: Weight,
+    pub(super) mean_key_size: MeanKeySize,
     /// The running snapshot scan and the running script's undo log, if either exists.
-    pub(super) keepers: Option<Box<Keepers>>,
-    /// The allocation of `keepers`, kept for reuse while neither exists.
-    pub(super) resting_keepers: Option<Box<Keepers>>,
+    pub(super) cow: Option<Box<CopyOnWrite>>,
+    /// The allocation of `cow`, kept for reuse while neither exists.
+    pub(super) spare_cow: Option<Box<CopyOnWrite>>,
     /// Number of consecutive scans that were aborted.
-    pub(super) unfinished_walks: u8,
+    pub(super) aborted_scans: u8,
 }
 
 enum Garbage {
-    Value(Remains),
+    Value(LazyFree),
     Db(Box<Db>),
 }
 
 /// A shard without its keyspace, for side effects while a reference into the keyspace is held. With it, a single lookup can either
 /// delete an expired key or use the entry.
-pub(super) struct Beside<'a> {
+pub(super) struct KeyHooks<'a> {
     pub(super) now: i64,
     pub(super) expiry_paused: bool,
     pub(super) replaying: bool,
-    pub(super) follows: bool,
+    pub(super) is_replica: bool,
     pub(super) config: &'a Config,
     pub(super) random: &'a mut Random,
     pub(super) stats: &'a mut ShardStats,
     effects: &'a mut Effects,
     watched: &'a mut Watched,
     blocked: &'a mut Blocked,
-    news: &'a mut News,
+    pushes: &'a mut PendingPushes,
     garbage: &'a mut Vec<Garbage>,
-    keepers: &'a mut Option<Box<Keepers>>,
+    cow: &'a mut Option<Box<CopyOnWrite>>,
 }
 
 /// The command that is propagated when the server itself deletes a key.
-pub(super) fn gone(lazily: bool) -> &'static [u8] {
+pub(super) fn delete_command(lazily: bool) -> &'static [u8] {
     if lazily { b"UNLINK" } else { b"DEL" }
 }
 
-impl Beside<'_> {
+impl KeyHooks<'_> {
     /// Handles an expired entry that was removed from the keyspace. Its deletion is propagated apart from the running command.
     #[cold]
     pub(super) fn on_expired(&mut self, db: usize, key: &Key<'_>, entry: KeyEntry) {
         self.release(db, entry);
         self.stats.expired += 1;
-        let word = gone(self.config.lazyfree_lazy_expire);
-        self.effects.record_aside(db, &[word, key.bytes]);
+        let command = delete_command(self.config.lazyfree_lazy_expire);
+        self.effects.record_aside(db, &[command, key.bytes]);
         self.watched.touch_expired(db, key.bytes);
         if !self.blocked.is_empty() {
             self.blocked.signal(db, key.bytes);
         }
-        self.news.changed(key.bytes, true);
+        self.pushes.changed(key.bytes, true);
         self.notify(db, key, Class::Expired, "expired");
     }
 
@@ -243,8 +243,8 @@ impl Beside<'_> {
     }
 
     /// Invalidates the key for client-side caching, after a change that no command made.
-    pub(super) fn news_changed(&mut self, key: &Key<'_>) {
-        self.news.changed(key.bytes, true);
+    pub(super) fn invalidate_tracked(&mut self, key: &Key<'_>) {
+        self.pushes.changed(key.bytes, true);
     }
 
     /// Handles an evicted entry. Its deletion is propagated apart from any command.
@@ -252,17 +252,17 @@ impl Beside<'_> {
     pub(super) fn on_evicted(&mut self, db: usize, key: &Key<'_>, entry: KeyEntry) {
         self.release(db, entry);
         self.stats.evicted += 1;
-        let word = gone(self.config.lazyfree_lazy_eviction);
-        self.effects.record_aside(db, &[word, key.bytes]);
-        self.heed(db, key);
-        self.news.changed(key.bytes, true);
+        let command = delete_command(self.config.lazyfree_lazy_eviction);
+        self.effects.record_aside(db, &[command, key.bytes]);
+        self.signal_key(db, key);
+        self.pushes.changed(key.bytes, true);
         self.notify(db, key, Class::Evicted, "evicted");
     }
 
     /// Breaks the watches on a changed key and marks it as ready. Clients blocked on it are served after the running command,
     /// transaction or script.
     #[cold]
-    pub(super) fn heed(&mut self, db: usize, key: &Key<'_>) {
+    pub(super) fn signal_key(&mut self, db: usize, key: &Key<'_>) {
         if !self.watched.is_empty() {
             self.watched.touch(db, key.bytes);
         }
@@ -280,24 +280,24 @@ impl Beside<'_> {
         entry: &mut KeyEntry,
         bytes: Option<Range<usize>>,
     ) {
-        if let Some(keepers) = self.keepers {
-            keepers.before_change(db, entry, bytes, self.config, self.now);
+        if let Some(cow) = self.cow {
+            cow.before_change(db, entry, bytes, self.config, self.now);
         }
     }
 
     /// The same for a change of only the expiry.
     #[inline]
     pub(super) fn before_expiry_change(&mut self, db: usize, entry: &mut KeyEntry) {
-        if let Some(keepers) = self.keepers {
-            keepers.before_expiry_change(db, entry, self.config, self.now);
+        if let Some(cow) = self.cow {
+            cow.before_expiry_change(db, entry, self.config, self.now);
         }
     }
 
     /// Called before a string is overwritten in place. False if a snapshot or the undo log still needs all of it.
     #[inline]
     pub(super) fn before_overwrite(&mut self, db: usize, entry: &mut KeyEntry) -> bool {
-        match self.keepers {
-            Some(keepers) => keepers.before_overwrite(db, entry, self.config, self.now),
+        match self.cow {
+            Some(cow) => cow.before_overwrite(db, entry, self.config, self.now),
             None => true,
         }
     }
@@ -305,15 +305,15 @@ impl Beside<'_> {
     /// Called before a key is inserted that does not exist.
     #[inline]
     pub(super) fn before_insert(&mut self, db: usize, key: &Key<'_>) {
-        if let Some(keepers) = self.keepers {
-            keepers.before_insert(db, key.bytes);
+        if let Some(cow) = self.cow {
+            cow.before_insert(db, key.bytes);
         }
     }
 
     /// Frees an entry that was removed from `db`, unless a snapshot or the undo log still needs it. A large value is freed lazily.
     pub(super) fn release(&mut self, db: usize, mut entry: KeyEntry) {
-        if let Some(keepers) = self.keepers {
-            match keepers.release(db, entry, self.config, self.now) {
+        if let Some(cow) = self.cow {
+            match cow.release(db, entry, self.config, self.now) {
                 Some(left) => entry = left,
                 None => return,
             }
@@ -324,16 +324,16 @@ impl Beside<'_> {
     /// Queues a large value for lazy free, before its entry is overwritten.
     #[inline]
     pub(super) fn free_value(&mut self, entry: &mut KeyEntry) {
-        if let Some(remains) = Remains::of(entry, FREE_AT_ONCE_MAX) {
-            self.garbage.push(Garbage::Value(remains));
+        if let Some(job) = LazyFree::of(entry, LAZY_FREE_ELEMENTS) {
+            self.garbage.push(Garbage::Value(job));
         }
     }
 
     /// See `Shard::notify`.
     #[inline]
     pub(super) fn notify(&mut self, db: usize, key: &Key<'_>, class: Class, event: &'static str) {
-        if self.news.wants(class.bit()) {
-            self.news.event(db, event, key.bytes);
+        if self.pushes.wants(class.bit()) {
+            self.pushes.event(db, event, key.bytes);
         }
     }
 }
@@ -350,10 +350,10 @@ impl Shard {
             watched: Watched::default(),
             blocked: Blocked::default(),
             uncommitted: 0,
-            news: News::default(),
-            lent: Vec::new(),
-            unfinished: None,
-            made: None,
+            pushes: PendingPushes::default(),
+            shared_strings: Vec::new(),
+            unfinished_reply: None,
+            prepared_string: None,
             now: 0,
             steady_ms: 0,
             random: Random::new(seed ^ (index as u64) << 32),
@@ -364,40 +364,40 @@ impl Shard {
             scripts: Arc::default(),
             expiry_paused: false,
             replaying: false,
-            follows: false,
-            own_expiries: HashSet::new(),
+            is_replica: false,
+            local_expiries: HashSet::new(),
             slot_map: None,
             transfers: Transfers::default(),
             slot_costs: None,
             hot_keys: None,
             is_charging: false,
-            incoming: None,
+            staged: None,
             decoded: None,
-            core_rests: false,
+            core_is_idle: false,
             maintained_ms: 0,
             expires_actively: true,
             garbage: Vec::new(),
             evictor: Evictor::default(),
-            weight: Weight::default(),
-            keepers: None,
-            resting_keepers: None,
-            unfinished_walks: 0,
+            mean_key_size: MeanKeySize::default(),
+            cow: None,
+            spare_cow: None,
+            aborted_scans: 0,
         };
-        shard.news.set_events(shard.config.notify_keyspace_events);
+        shard.pushes.set_events(shard.config.notify_keyspace_events);
         shard.count_costs();
         shard
     }
 
     /// Propagates the running command as the deletion of this key, because its TTL is in the past.
-    pub fn record_end(&mut self, db: usize, key: &Key<'_>) {
-        let word = gone(self.config.lazyfree_lazy_expire);
-        self.effects.record(db, &[word, key.bytes]);
+    pub fn record_expiry(&mut self, db: usize, key: &Key<'_>) {
+        let command = delete_command(self.config.lazyfree_lazy_expire);
+        self.effects.record(db, &[command, key.bytes]);
     }
 
     /// Propagates the running command, which is not DEL, as the deletion of this key.
     pub fn record_removal(&mut self, db: usize, key: &Key<'_>) {
-        let word = gone(self.config.lazyfree_lazy_server_del);
-        self.effects.record(db, &[word, key.bytes]);
+        let command = delete_command(self.config.lazyfree_lazy_server_del);
+        self.effects.record(db, &[command, key.bytes]);
     }
 
     /// Applies a new configuration.
@@ -405,8 +405,8 @@ impl Shard {
         if !Arc::ptr_eq(&self.config, config) {
             self.config = config.clone();
             self.count_costs();
-            self.news.set_events(config.notify_keyspace_events);
-            self.limit_tracking(FORGET_STEP);
+            self.pushes.set_events(config.notify_keyspace_events);
+            self.limit_tracking(TRACKING_EVICTION_BATCH);
         }
     }
 
@@ -430,7 +430,7 @@ impl Shard {
 
     /// Tracks a key that a client has read, for client-side caching. Beyond `tracking-table-max-keys`, other keys are invalidated.
     pub fn remember_read(&mut self, client: u64, key: &[u8]) {
-        self.news.tracking.remember(client, key);
+        self.pushes.tracking.remember(client, key);
         self.limit_tracking(2);
     }
 
@@ -440,34 +440,35 @@ impl Shard {
         let limit = self.config.tracking_table_max_keys;
         let share = limit / self.keyspace.shards() as u64;
         for _ in 0..most {
-            if self.news.tracking.keys() as u64 <= share {
+            if self.pushes.tracking.keys() as u64 <= share {
                 break;
             }
             let random = &mut self.random;
-            let Some((key, readers)) = self.news.tracking.evict(limit, || random.next_u64()) else {
+            let Some((key, readers)) = self.pushes.tracking.evict(limit, || random.next_u64())
+            else {
                 break;
             };
-            self.news.invalidate(&key, readers);
+            self.pushes.invalidate(&key, readers);
         }
     }
 
     /// Publishes a message, which is delivered when the running command, transaction or script has ended, and returns the
     /// number of receivers. PUBLISH and SPUBLISH use this wherever they run. It changes no data and is written to no file.
     pub fn publish(&mut self, topic: Topic, channel: &[u8], payload: &[u8]) -> usize {
-        self.news.publish(topic, channel, payload)
+        self.pushes.publish(topic, channel, payload)
     }
 
     /// Whether the shard's background work has waited for its own core for more than a millisecond.
-    pub fn is_overdue_at_home(&self, steady_ms: i64) -> bool {
-        self.wants_its_core() && steady_ms > self.maintained_ms + 1
+    pub fn is_background_work_overdue(&self, steady_ms: i64) -> bool {
+        self.has_background_work() && steady_ms > self.maintained_ms + 1
     }
 
     /// Whether the shard has background work for its own core. Another core checks this when it returns the shard.
-    pub fn wants_its_core(&self) -> bool {
+    pub fn has_background_work(&self) -> bool {
         self.has_garbage()
             || self.blocked.has_ready()
-            || self.walk().is_some()
-            || (self.core_rests && self.keyspace.has_volatile())
+            || self.snapshot_scan().is_some()
+            || (self.core_is_idle && self.keyspace.has_volatile())
     }
 
     /// The time for what runs next.
@@ -529,12 +530,12 @@ impl Shard {
     ) {
         self.effects.count(changes);
         // One branch for everything that may depend on the change.
-        if (self.watched.len() | self.blocked.len() != 0) | self.news.is_attentive() {
-            let (_, mut beside) = self.split();
-            beside.heed(db, key);
-            beside.news.changed(key.bytes, false);
+        if (self.watched.len() | self.blocked.len() != 0) | self.pushes.is_attentive() {
+            let (_, mut hooks) = self.split();
+            hooks.signal_key(db, key);
+            hooks.pushes.changed(key.bytes, false);
             if let Some((class, event)) = event {
-                beside.notify(db, key, class, event);
+                hooks.notify(db, key, class, event);
             }
         }
     }
@@ -547,7 +548,7 @@ impl Shard {
     }
 
     /// Like [`Shard::changed`], for a change that WATCH ignores: deliveries and acknowledgments in a consumer group.
-    pub fn changed_aside(
+    pub fn changed_metadata(
         &mut self,
         db: usize,
         key: &Key<'_>,
@@ -555,15 +556,15 @@ impl Shard {
         event: &'static str,
         changes: u64,
     ) {
-        self.count_aside(db, key, changes);
+        self.count_metadata_change(db, key, changes);
         self.notify(db, key, class, event);
     }
 
     /// The same without a notification.
-    pub fn count_aside(&mut self, db: usize, key: &Key<'_>, changes: u64) {
+    pub fn count_metadata_change(&mut self, db: usize, key: &Key<'_>, changes: u64) {
         self.effects.count(changes);
         if changes > 0 {
-            self.watched.touch_copies(db, key.bytes);
+            self.watched.touch_strict(db, key.bytes);
         }
     }
 
@@ -575,23 +576,23 @@ impl Shard {
 
     /// The keyspace and everything else, as separate references.
     #[inline]
-    pub(super) fn split(&mut self) -> (&mut Keyspace, Beside<'_>) {
-        let beside = Beside {
+    pub(super) fn split(&mut self) -> (&mut Keyspace, KeyHooks<'_>) {
+        let hooks = KeyHooks {
             now: self.now,
             expiry_paused: self.expiry_paused,
             replaying: self.replaying,
-            follows: self.follows,
+            is_replica: self.is_replica,
             config: &self.config,
             random: &mut self.random,
             stats: &mut self.stats,
             effects: &mut self.effects,
             watched: &mut self.watched,
             blocked: &mut self.blocked,
-            news: &mut self.news,
+            pushes: &mut self.pushes,
             garbage: &mut self.garbage,
-            keepers: &mut self.keepers,
+            cow: &mut self.cow,
         };
-        (&mut self.keyspace, beside)
+        (&mut self.keyspace, hooks)
     }
 
     /// Breaks the watches on the existing keys of a database that is about to change as a whole.
@@ -646,24 +647,24 @@ impl Shard {
 
     /// Frees a value, lazily if it is large.
     pub fn discard(&mut self, value: Box<Value>) {
-        if value.elements() <= FREE_AT_ONCE_MAX {
+        if value.elements() <= LAZY_FREE_ELEMENTS {
             drop(value);
         } else {
-            self.garbage.push(Garbage::Value(value.into_remains()));
+            self.garbage.push(Garbage::Value(value.into_lazy_free()));
         }
     }
 
     /// Frees a string from a request or a reply, lazily if it is long.
-    pub fn discard_text(&mut self, text: Vec<u8>) {
-        if text.len() > TEXT_AT_ONCE_MAX {
-            self.garbage.push(Garbage::Value(Remains::Text(text)));
+    pub fn discard_string(&mut self, text: Vec<u8>) {
+        if text.len() > LAZY_FREE_STRING_BYTES {
+            self.garbage.push(Garbage::Value(LazyFree::String(text)));
         }
     }
 
     /// Frees nodes that were removed from a list, lazily if they are many.
-    pub fn discard_nodes(&mut self, nodes: quicklist::Remains) {
-        if nodes.nodes() > NODES_AT_ONCE_MAX {
-            self.garbage.push(Garbage::Value(Remains::Nodes(nodes)));
+    pub fn discard_nodes(&mut self, nodes: quicklist::RemovedNodes) {
+        if nodes.nodes() > LAZY_FREE_NODES {
+            self.garbage.push(Garbage::Value(LazyFree::Nodes(nodes)));
         }
     }
 
@@ -692,15 +693,15 @@ impl Shard {
 
     /// Does one event-loop iteration's share of lazy freeing. The share grows with the queue, to keep up with the clients.
     pub fn free_between_requests(&mut self) {
-        let steps = (1 + self.garbage.len() / WAITING_PER_FREE_STEP).min(FREE_STEPS_MAX);
-        let _ = (0..steps).any(|_| self.free_some(FREE_STEP));
+        let steps = (1 + self.garbage.len() / QUEUED_PER_BATCH).min(LAZY_FREE_BATCHES_MAX);
+        let _ = (0..steps).any(|_| self.free_some(LAZY_FREE_BATCH));
     }
 
     /// Frees queued elements in proportion to those that a command has just built. Otherwise COPY or ZUNIONSTORE could replace
     /// values faster than they are freed.
     #[inline]
     pub fn free_for_built(&mut self, elements: usize) {
-        if elements > FREE_AT_ONCE_MAX {
+        if elements > LAZY_FREE_ELEMENTS {
             self.free_some(2 * elements);
         }
     }
@@ -718,7 +719,7 @@ impl Shard {
             }
             Garbage::Db(db) => {
                 let before = db.keys();
-                let done = db.drain_some(budget, FREE_AT_ONCE_MAX, |remains| big.push(remains));
+                let done = db.drain_some(budget, LAZY_FREE_ELEMENTS, |job| big.push(job));
                 // Large values are counted later, when they have been freed.
                 (done, (before - db.keys()).saturating_sub(big.len()))
             }
@@ -821,7 +822,7 @@ mod tests {
         for _ in 0..50 {
             (0..10).for_each(|_| shard.discard(Box::new(set_of(130))));
             shard.free_between_requests();
-            assert!(shard.garbage_len() <= 10 * WAITING_PER_FREE_STEP);
+            assert!(shard.garbage_len() <= 10 * QUEUED_PER_BATCH);
         }
     }
 }

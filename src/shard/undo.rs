@@ -2,13 +2,13 @@
 //!
 //! A script starts with the shards of its declared keys. If a command needs another shard, the script restarts with all shards, and
 //! its changes so far must never be visible. So from [`Shard::begin_undo`] on, the log records each key's old state before its
-//! first change. [`take_back`] applies the records in reverse order. A second record for a key is harmless, because the first is
+//! first change. [`rollback`] applies the records in reverse order. A second record for a key is harmless, because the first is
 //! applied last.
 //!
 //! **The cost of a record** does not grow with the value. A small value is copied. A replaced or deleted entry is retained. A large
 //! value preserves its own old content, as for a snapshot (`Value::begin_walk`); its record finds it by `Value::address`, which
 //! RENAME and MOVE do not change. Of a long string, only the bytes about to change are copied. Before each command, the engine
-//! checks for the exceptions ([`Shard::is_dear_to_keep`], [`Shard::is_costly_to_undo`]) and restarts the script with all shards
+//! checks for the exceptions ([`Shard::undo_needs_copy`], [`Shard::is_costly_to_undo`]) and restarts the script with all shards
 //! instead.
 //!
 //! **Until the script ends,** breaking watches is deferred, because other cores would see it immediately, and replaced entries that
@@ -33,38 +33,38 @@ const COPIED_BYTES: usize = 4096;
 /// Of longer strings only the changed bytes are copied.
 const LONG_STRING: usize = 16 * 1024;
 /// The memory limit of the records. A script that needs more restarts with all shards, where it needs no undo log.
-const KEPT_MAX: usize = 8 << 20;
+const BYTES_MAX: usize = 8 << 20;
 /// The size of a record without its data.
-const NOTE_BYTES: usize = 64;
+const RECORD_BYTES: usize = 64;
 /// How many of the latest records are searched for a key before another is added.
-const LOOKED_AT: usize = 16;
+const SEARCH_WINDOW: usize = 16;
 
 /// Database and name of a key.
-type Place = (usize, Box<[u8]>);
+type DbKey = (usize, Box<[u8]>);
 
 /// The old state of a key.
-enum Note {
+enum Record {
     /// The key did not exist.
-    Missing(Place),
+    Missing(DbKey),
     /// A copy of its entry, which has been changed since.
     Copy(usize, KeyEntry),
     /// Its entry, which has been replaced or deleted.
     Whole(usize, KeyEntry),
     /// A large value that preserves its own old content: its address, and the key's expiry.
-    Big(Place, usize, Option<i64>),
+    Large(DbKey, usize, Option<i64>),
     /// The expiry, if nothing else has changed.
-    Expiry(Place, Option<i64>),
+    Expiry(DbKey, Option<i64>),
     /// Bytes of a long string that start at this offset, and the string's length.
-    Bytes(Place, usize, Box<[u8]>, usize),
+    Bytes(DbKey, usize, Box<[u8]>, usize),
 }
 
-impl Note {
+impl Record {
     /// The key, if the record has its whole old state.
     fn whole(&self) -> Option<(usize, &[u8])> {
         match self {
-            Note::Missing((db, key)) | Note::Big((db, key), ..) => Some((*db, key)),
-            Note::Copy(db, entry) | Note::Whole(db, entry) => Some((*db, entry.key())),
-            Note::Expiry(..) | Note::Bytes(..) => None,
+            Record::Missing((db, key)) | Record::Large((db, key), ..) => Some((*db, key)),
+            Record::Copy(db, entry) | Record::Whole(db, entry) => Some((*db, entry.key())),
+            Record::Expiry(..) | Record::Bytes(..) => None,
         }
     }
 }
@@ -73,11 +73,11 @@ impl Note {
 #[derive(Default)]
 pub(super) struct Undo {
     is_on: bool,
-    notes: Vec<Note>,
+    records: Vec<Record>,
     /// Large values that preserve their old content for this log: the address, and each key that has held the value.
-    big: Vec<(usize, Place)>,
+    large: Vec<(usize, DbKey)>,
     /// Removed entries with such values.
-    gone: Vec<(usize, KeyEntry)>,
+    removed: Vec<(usize, KeyEntry)>,
     /// The size of the records in bytes.
     kept: usize,
     /// The statistics at the start, and the number of changes.
@@ -91,7 +91,7 @@ fn address_of(value: &Value) -> usize {
 }
 
 /// Whether a value preserves its own old content instead of being copied.
-fn is_big(value: &Value) -> bool {
+fn is_large(value: &Value) -> bool {
     !value.is_small(COPIED_ELEMENTS, COPIED_BYTES)
 }
 
@@ -102,18 +102,18 @@ impl Undo {
     }
 
     /// Whether one of the latest records has the key's whole old state. Missing an older one only causes a harmless duplicate.
-    pub(super) fn knows(&self, db: usize, key: &[u8]) -> bool {
-        let mut last = self.notes.iter().rev().take(LOOKED_AT);
-        last.any(|note| note.whole() == Some((db, key)))
+    pub(super) fn has_record(&self, db: usize, key: &[u8]) -> bool {
+        let mut last = self.records.iter().rev().take(SEARCH_WINDOW);
+        last.any(|record| record.whole() == Some((db, key)))
     }
 
     fn is_own(&self, value: &Value) -> bool {
-        value.is_walking() && self.big.iter().any(|(at, _)| *at == address_of(value))
+        value.is_walking() && self.large.iter().any(|(at, _)| *at == address_of(value))
     }
 
-    fn note(&mut self, bytes: usize, note: Note) {
-        self.kept += NOTE_BYTES + bytes;
-        self.notes.push(note);
+    fn record(&mut self, bytes: usize, record: Record) {
+        self.kept += RECORD_BYTES + bytes;
+        self.records.push(record);
     }
 
     pub(super) fn before_change(
@@ -122,7 +122,7 @@ impl Undo {
         entry: &mut KeyEntry,
         bytes: Option<Range<usize>>,
     ) {
-        if self.knows(db, entry.key()) {
+        if self.has_record(db, entry.key()) {
             return;
         }
         if let Some(bytes) = bytes
@@ -131,8 +131,8 @@ impl Undo {
         {
             let (start, end) = (bytes.start.min(string.len()), bytes.end.min(string.len()));
             let old = Box::from(&string[start..end.max(start)]);
-            let place = (db, entry.key().into());
-            return self.note(end - start, Note::Bytes(place, start, old, string.len()));
+            let db_key = (db, entry.key().into());
+            return self.record(end - start, Record::Bytes(db_key, start, old, string.len()));
         }
         self.keep(db, entry);
     }
@@ -143,56 +143,56 @@ impl Undo {
             if self.is_own(value) {
                 return; // its value came from another key, which has a record
             }
-            if is_big(value) && !value.is_walking() {
+            if is_large(value) && !value.is_walking() {
                 return self.keep_changes(db, entry);
             }
         }
         let bytes = entry.boxed().map_or(0, |value| value.allocated(1));
         let copy = entry.duplicate(|value| Box::new(value.copy()));
-        self.note(bytes + copy.allocated_bytes(), Note::Copy(db, copy));
+        self.record(bytes + copy.allocated_bytes(), Record::Copy(db, copy));
     }
 
     /// Makes a large value preserve its old content from now on.
     fn keep_changes(&mut self, db: usize, entry: &mut KeyEntry) {
-        let (expire_at, place): (_, Place) = (entry.expire_at(), (db, entry.key().into()));
+        let (expire_at, db_key): (_, DbKey) = (entry.expire_at(), (db, entry.key().into()));
         if let Some(value) = entry.boxed_mut() {
             value.begin_walk();
             let address = address_of(value);
-            self.big.push((address, place.clone()));
-            self.note(place.1.len(), Note::Big(place, address, expire_at));
+            self.large.push((address, db_key.clone()));
+            self.record(db_key.1.len(), Record::Large(db_key, address, expire_at));
         }
     }
 
     pub(super) fn before_expiry_change(&mut self, db: usize, entry: &KeyEntry) {
-        if !self.knows(db, entry.key()) {
-            let place = (db, entry.key().into());
-            self.note(entry.key().len(), Note::Expiry(place, entry.expire_at()));
+        if !self.has_record(db, entry.key()) {
+            let db_key = (db, entry.key().into());
+            self.record(entry.key().len(), Record::Expiry(db_key, entry.expire_at()));
         }
     }
 
     pub(super) fn before_insert(&mut self, db: usize, key: &[u8]) {
-        if !self.knows(db, key) {
-            self.note(key.len(), Note::Missing((db, key.into())));
+        if !self.has_record(db, key) {
+            self.record(key.len(), Record::Missing((db, key.into())));
         }
     }
 
     /// Keeps a removed entry, or returns it if the log does not need it.
     pub(super) fn release(&mut self, db: usize, entry: KeyEntry) -> Option<KeyEntry> {
         if entry.boxed().is_some_and(|value| self.is_own(value)) {
-            self.gone.push((db, entry));
-        } else if self.knows(db, entry.key()) {
+            self.removed.push((db, entry));
+        } else if self.has_record(db, entry.key()) {
             return Some(entry);
         } else {
             // Its memory is not freed, as it would have been without the log.
             let bytes = entry.boxed().map_or(0, |value| value.allocated(1));
-            self.note(bytes + entry.allocated_bytes(), Note::Whole(db, entry));
+            self.record(bytes + entry.allocated_bytes(), Record::Whole(db, entry));
         }
         None
     }
 
     /// Called for an entry that moves to another key, of this shard if it `stays`. Returns the entry to insert there.
     pub(super) fn taken(&mut self, db: usize, mut entry: KeyEntry, stays: bool) -> KeyEntry {
-        if !self.knows(db, entry.key()) {
+        if !self.has_record(db, entry.key()) {
             self.keep(db, &mut entry);
         }
         let is_own = entry.boxed().is_some_and(|value| self.is_own(value));
@@ -201,7 +201,7 @@ impl Undo {
         }
         // Its preserved content belongs to this shard's log.
         let copy = entry.duplicate(|value| Box::new(value.copy()));
-        self.gone.push((db, entry));
+        self.removed.push((db, entry));
         copy
     }
 
@@ -210,51 +210,52 @@ impl Undo {
         if let Some(value) = entry.boxed()
             && self.is_own(value)
         {
-            self.big.push((address_of(value), (db, entry.key().into())));
+            self.large
+                .push((address_of(value), (db, entry.key().into())));
         }
     }
 }
 
 impl Shard {
-    /// Starts the log. Commands can be rolled back until [`Shard::end_undo`] or [`take_back`].
+    /// Starts the log. Commands can be rolled back until [`Shard::end_undo`] or [`rollback`].
     pub fn begin_undo(&mut self) {
-        let mut keepers = self.keepers.take().or(self.resting_keepers.take());
-        let undo = &mut keepers.get_or_insert_default().undo;
+        let mut cow = self.cow.take().or(self.spare_cow.take());
+        let undo = &mut cow.get_or_insert_default().undo;
         assert!(!undo.is_on, "one script runs on a shard at a time");
         undo.is_on = true;
         undo.stats = self.stats;
         undo.changes = self.effects.changes();
-        self.keepers = keepers;
+        self.cow = cow;
         self.effects.set_savepoint();
-        self.watched.hold_back();
+        self.watched.defer_changes();
     }
 
     /// Whether the log exceeds its memory limit.
-    pub fn keeps_too_much(&self) -> bool {
-        let Some(keepers) = &self.keepers else {
+    pub fn is_undo_log_full(&self) -> bool {
+        let Some(cow) = &self.cow else {
             return false;
         };
-        let undo = &keepers.undo;
-        let of_big = undo.big.iter().filter_map(|(_, (db, key))| {
+        let undo = &cow.undo;
+        let of_large = undo.large.iter().filter_map(|(_, (db, key))| {
             let entry = self.keyspace.find(*db, &Key::new(key))?;
             entry.boxed().map(Value::walk_kept_bytes)
         });
-        undo.kept > KEPT_MAX || undo.kept + of_big.sum::<usize>() > KEPT_MAX
+        undo.kept > BYTES_MAX || undo.kept + of_large.sum::<usize>() > BYTES_MAX
     }
 
     /// Whether a record for this key would have to copy a large value, because a snapshot needs that value's walk.
-    pub fn is_dear_to_keep(&self, db: usize, key: &[u8]) -> bool {
-        let Some(walk) = self.walk() else {
+    pub fn undo_needs_copy(&self, db: usize, key: &[u8]) -> bool {
+        let Some(scan) = self.snapshot_scan() else {
             return false;
         };
         let entry = self.keyspace.find(db, &Key::new(key));
         entry.is_some_and(|entry| {
             let is_own = |value| {
-                let keepers = self.keepers.as_ref();
-                keepers.is_some_and(|keepers| keepers.undo.is_own(value))
+                let cow = self.cow.as_ref();
+                cow.is_some_and(|cow| cow.undo.is_own(value))
             };
-            let value = entry.boxed().filter(|value| is_big(value));
-            walk.would_keep(entry) && value.is_some_and(|value| !is_own(value))
+            let value = entry.boxed().filter(|value| is_large(value));
+            scan.would_retain(entry) && value.is_some_and(|value| !is_own(value))
         })
     }
 
@@ -264,7 +265,7 @@ impl Shard {
         let entry = self.keyspace.find(db, &Key::new(key));
         let value = entry.and_then(KeyEntry::boxed);
         value.is_some_and(|value| match may_move {
-            true => is_big(value),
+            true => is_large(value),
             false => value.is_costly_to_walk(COPIED_ELEMENTS),
         })
     }
@@ -272,11 +273,14 @@ impl Shard {
     /// Commits the changes since [`Shard::begin_undo`], and ends the log.
     pub fn end_undo(&mut self) {
         let undo = self.take_undo();
-        self.watched.let_out(true);
+        self.watched.finish_deferred(true);
         let Undo {
-            notes, big, gone, ..
+            records,
+            large,
+            removed,
+            ..
         } = undo;
-        for (address, (db, key)) in big {
+        for (address, (db, key)) in large {
             let entry = self.keyspace.find_mut(db, &Key::new(&key));
             if let Some(value) = entry.and_then(KeyEntry::boxed_mut)
                 && address_of(value) == address
@@ -285,17 +289,17 @@ impl Shard {
                 left.into_iter().for_each(|left| self.discard(left));
             }
         }
-        for (db, mut entry) in gone {
+        for (db, mut entry) in removed {
             if let Some(value) = entry.boxed_mut() {
                 let left = value.end_walk(&Limits::of(&self.config));
                 left.into_iter().for_each(|left| self.discard(left));
             }
             self.release(db, entry);
         }
-        for note in notes {
-            match note {
-                Note::Whole(db, entry) => self.release(db, entry),
-                Note::Copy(_, mut copy) => self.split().1.free_value(&mut copy),
+        for record in records {
+            match record {
+                Record::Whole(db, entry) => self.release(db, entry),
+                Record::Copy(_, mut copy) => self.split().1.free_value(&mut copy),
                 _ => {}
             }
         }
@@ -303,76 +307,76 @@ impl Shard {
 
     /// Stops the log and returns it.
     fn take_undo(&mut self) -> Undo {
-        let mut keepers = self.keepers.take().expect("a log has been begun");
-        let undo = std::mem::take(&mut keepers.undo);
+        let mut cow = self.cow.take().expect("a log has been begun");
+        let undo = std::mem::take(&mut cow.undo);
         assert!(undo.is_on, "a log has been begun");
-        match keepers.walk {
-            Some(_) => self.keepers = Some(keepers),
-            None => self.resting_keepers = Some(keepers),
+        match cow.scan {
+            Some(_) => self.cow = Some(cow),
+            None => self.spare_cow = Some(cow),
         }
         undo
     }
 }
 
 /// Rolls back everything done on these shards since [`Shard::begin_undo`].
-pub fn take_back(shards: &mut [impl DerefMut<Target = Shard>]) {
+pub fn rollback(shards: &mut [impl DerefMut<Target = Shard>]) {
     let mut undone: Vec<Undo> = shards.iter_mut().map(|shard| shard.take_undo()).collect();
     // First remove the current entries. Large values are set aside, because each belongs to a record.
-    let is_noted = |entry: &KeyEntry| {
+    let is_recorded = |entry: &KeyEntry| {
         let address = entry.boxed().map(address_of);
-        let mut all = undone.iter().flat_map(|undo| &undo.big);
+        let mut all = undone.iter().flat_map(|undo| &undo.large);
         address.is_some_and(|address| all.any(|(at, _)| *at == address))
     };
     let mut aside: Vec<KeyEntry> = Vec::new();
     for (shard, undo) in shards.iter_mut().zip(&undone) {
-        for (db, key) in undo.notes.iter().filter_map(Note::whole) {
+        for (db, key) in undo.records.iter().filter_map(Record::whole) {
             match shard.keyspace.remove(db, &Key::new(key)) {
-                Some(entry) if is_noted(&entry) => aside.push(entry),
+                Some(entry) if is_recorded(&entry) => aside.push(entry),
                 Some(entry) => shard.release(db, entry),
                 None => {}
             }
         }
     }
     for undo in &mut undone {
-        aside.extend(undo.gone.drain(..).map(|(_, entry)| entry));
+        aside.extend(undo.removed.drain(..).map(|(_, entry)| entry));
     }
     for (shard, undo) in shards.iter_mut().zip(undone) {
-        for note in undo.notes.into_iter().rev() {
-            shard.put_back(note, &mut aside);
+        for record in undo.records.into_iter().rev() {
+            shard.restore(record, &mut aside);
         }
         shard.stats = undo.stats;
-        shard.effects.take_back_unit(undo.changes);
-        shard.blocked.forget_ready();
-        shard.watched.let_out(false);
+        shard.effects.rollback_unit(undo.changes);
+        shard.blocked.clear_ready();
+        shard.watched.finish_deferred(false);
     }
     assert!(aside.is_empty(), "each large value has a record");
 }
 
 impl Shard {
     /// Applies one undo record.
-    fn put_back(&mut self, note: Note, aside: &mut Vec<KeyEntry>) {
-        if let Some((db, key)) = note.whole()
+    fn restore(&mut self, record: Record, aside: &mut Vec<KeyEntry>) {
+        if let Some((db, key)) = record.whole()
             && let Some(entry) = self.keyspace.remove(db, &Key::new(key))
         {
             self.release(db, entry); // restored from a later record
         }
-        match note {
-            Note::Missing(_) => {}
-            Note::Copy(db, entry) => {
+        match record {
+            Record::Missing(_) => {}
+            Record::Copy(db, entry) => {
                 let key = Box::<[u8]>::from(entry.key());
                 self.keyspace.insert_entry(db, &Key::new(&key), entry);
             }
-            Note::Whole(db, entry) => {
+            Record::Whole(db, entry) => {
                 let (key, stamp) = (Box::<[u8]>::from(entry.key()), entry.stamp());
                 let entry = self.keyspace.insert_entry(db, &Key::new(&key), entry);
                 entry.set_stamp(stamp); // the running snapshot has not written it
             }
-            Note::Big((db, key), address, expire_at) => {
+            Record::Large((db, key), address, expire_at) => {
                 let is_it = |entry: &KeyEntry| entry.boxed().map(address_of) == Some(address);
                 let at = aside.iter().position(is_it);
                 let mut entry = aside.swap_remove(at.expect("a large value keeps its address"));
                 if let Some(value) = entry.boxed_mut() {
-                    value.take_back();
+                    value.rollback();
                 }
                 if *entry.key() != *key {
                     entry = entry.renamed(&key);
@@ -380,12 +384,12 @@ impl Shard {
                 entry.set_expire_at(expire_at);
                 self.keyspace.insert_entry(db, &Key::new(&key), entry);
             }
-            Note::Expiry((db, key), expire_at) => {
+            Record::Expiry((db, key), expire_at) => {
                 if let Some(mut found) = self.keyspace.found(db, &Key::new(&key)) {
                     found.set_expire_at(expire_at);
                 }
             }
-            Note::Bytes((db, key), start, old, length) => {
+            Record::Bytes((db, key), start, old, length) => {
                 let entry = self.keyspace.find_mut(db, &Key::new(&key));
                 if let Some(string) = entry.and_then(KeyEntry::long_mut) {
                     string.truncate(length);

@@ -17,7 +17,7 @@ use std::ops::ControlFlow;
 
 use super::listpack::{Item, Listpack, Needle};
 use super::quicklist::{
-    End, Fill, Quicklist, Remains, Walked, count_matches, resolve, visit_listpack,
+    End, Fill, Quicklist, RemovedNodes, Walked, count_matches, resolve, visit_listpack,
 };
 use super::unaligned::UnalignedBox;
 
@@ -307,13 +307,13 @@ impl List {
     }
 
     /// Removes up to `n` elements from `index` on. What whole nodes held is in the remains.
-    pub fn remove_range(&mut self, index: usize, n: usize, fill: Fill) -> Remains {
+    pub fn remove_range(&mut self, index: usize, n: usize, fill: Fill) -> RemovedNodes {
         let remains = match self {
             Self::Packed(pack) => {
                 if let Ok(index) = i64::try_from(index) {
                     pack.remove_range(index, n);
                 }
-                Remains::default()
+                RemovedNodes::default()
             }
             Self::Quick(list) => list.remove_range(index, n),
         };
@@ -322,7 +322,7 @@ impl List {
     }
 
     /// Keeps the elements from `start` to `stop`, both included, or none if that is no range: LTRIM.
-    pub fn trim(&mut self, start: usize, stop: usize, fill: Fill) -> Remains {
+    pub fn trim(&mut self, start: usize, stop: usize, fill: Fill) -> RemovedNodes {
         let remains = match self {
             Self::Packed(pack) => {
                 let len = pack.len();
@@ -332,7 +332,7 @@ impl List {
                     pack.remove_range(stop.saturating_add(1).min(len) as i64, len);
                     pack.remove_range(0, start);
                 }
-                Remains::default()
+                RemovedNodes::default()
             }
             Self::Quick(list) => list.trim(start, stop),
         };

@@ -320,7 +320,7 @@ impl Members {
     }
 
     /// Restores the elements to those of the cut, of which the walk must not have given any yet.
-    pub fn take_back(&mut self) {
+    pub fn rollback(&mut self) {
         let Some(walk) = self.beside.as_mut().and_then(|beside| beside.walk.take()) else {
             return;
         };
@@ -607,7 +607,7 @@ mod tests {
                     _ => drop(members.set(&key, &name(random.below(50)))),
                 }
             }
-            members.take_back();
+            members.rollback();
             members.check();
             assert_eq!(all(&members), expected);
             assert!(!members.is_walking());

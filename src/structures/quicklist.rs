@@ -18,7 +18,7 @@
 //! Rejected: Redis's linked list (each skipped node is a cache miss), one deque of nodes (a middle insertion moves
 //! megabytes), a counted B-tree (logarithmic where the above is already short, for several times the code).
 //!
-//! Whole chunks leave by being moved into `Remains`, which frees them in steps.
+//! Whole chunks leave by being moved into `RemovedNodes`, which frees them in steps.
 //!
 //! With `list-compress-depth`, inner nodes are compressed (`quicklist/compress.rs`).
 //!
@@ -214,11 +214,11 @@ struct Walk {
 
 /// What was taken out of a list and waits to be freed; dropping it frees the rest at once.
 #[derive(Default)]
-pub struct Remains {
+pub struct RemovedNodes {
     chunks: Vec<Chunk>,
 }
 
-impl Remains {
+impl RemovedNodes {
     /// Frees some `nodes` nodes; true when nothing is left.
     pub fn drain_some(&mut self, nodes: usize) -> bool {
         let mut left = nodes;
@@ -640,7 +640,7 @@ impl Quicklist {
     /// Takes a node with its elements out of the row, into `remains` or, if it is unwalked, by making it a ghost. Returns
     /// the place where the row goes on, which may lie behind the last node of a chunk or of all. The caller
     /// [settles](Quicklist::settle) the row in the end.
-    fn remove_node(&mut self, at: At, remains: &mut Remains) -> At {
+    fn remove_node(&mut self, at: At, remains: &mut RemovedNodes) -> At {
         let unwalked = self.is_unwalked(at);
         let epoch = self.epoch;
         let chunk = &mut self.chunks[at.chunk];
@@ -700,7 +700,7 @@ impl Quicklist {
     /// Frees up to `nodes` nodes from the tail; true when none is left. For a list that nobody can reach any more.
     pub fn drain_some(&mut self, nodes: usize) -> bool {
         self.end_walk();
-        let mut remains = Remains::default();
+        let mut remains = RemovedNodes::default();
         for _ in 0..nodes {
             match self.end_place(End::Tail) {
                 Some(last) => self.remove_node(last, &mut remains),
@@ -756,7 +756,7 @@ impl Quicklist {
     }
 
     /// Restores the list to the cut, of which the walk must not have given anything yet. Visits all nodes.
-    pub fn take_back(&mut self) {
+    pub fn rollback(&mut self) {
         let Some(walk) = self.walk.take() else {
             return;
         };

@@ -601,7 +601,7 @@ impl Zset {
     }
 
     /// Restores members and scores to those of the cut, of which the walk must not have given any yet.
-    pub fn take_back(&mut self) {
+    pub fn rollback(&mut self) {
         let Form::Tree(tree) = &mut self.form else {
             return;
         };

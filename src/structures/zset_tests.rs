@@ -421,7 +421,7 @@ fn what_has_changed_since_a_cut_can_be_taken_back() {
         for _ in 0..random.below(200) {
             write(&mut set, &mut random);
         }
-        set.take_back();
+        set.rollback();
         set.check();
         assert_eq!(pairs(&set), expected);
         assert!(!set.is_walking());

@@ -11,7 +11,7 @@ use slotwise::command::merge::merge;
 use slotwise::command::spec::Merge;
 use slotwise::config::Config;
 use slotwise::config::{Invocation, Origin, Source, Surroundings, load, rewrite};
-use slotwise::keyspace::{Keyspace, Kind as _, Value};
+use slotwise::keyspace::{Downcast as _, Keyspace, Value};
 use slotwise::persistence::aof::manifest::Manifest;
 use slotwise::persistence::aof::reader::{Item, LogReader};
 use slotwise::persistence::aof::recovery::Survey;

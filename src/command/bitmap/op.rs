@@ -133,7 +133,7 @@ fn store(shards: &mut Shards<'_>, args: &Args<'_>, key: &Key<'_>, result: Vec<u8
         }
         shard.changed(args.db(), key, Class::String, "set");
         if !together {
-            shard.made_from_afar(args.db(), key);
+            shard.record_value(args.db(), key);
         }
     } else if shard.delete(args.db(), key) {
         shard.changed(args.db(), key, Class::Generic, "del");

@@ -3,7 +3,7 @@
 use super::sketch::{self, INSERTS, MERGES, READS, READS_AND_UPDATES, find_option, integer_in};
 use super::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group, Run};
 use crate::base::number::{parse_f64, parse_i64};
-use crate::keyspace::{KeyEntry, Kind};
+use crate::keyspace::{Downcast, KeyEntry};
 use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
 use crate::shard::{Shard, Shards};
@@ -267,7 +267,7 @@ fn merge(
     destination.expect("it has just been found").assign(sum);
     sketch::changed(shard, args);
     if !is_local {
-        shard.record_arrival(args.db(), &key);
+        shard.record_value(args.db(), &key);
     }
     reply.ok();
     Ok(())

@@ -8,7 +8,7 @@ use crate::keyspace::Value;
 use crate::persistence::rdb::{self, Dialect, Dumping, Limits, PayloadError};
 use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
-use crate::shard::{Class, Shard, Steps};
+use crate::shard::{Class, IncrementalReply, Shard};
 use crate::structures::entry::{Entry, Payload};
 
 use crate::command::spec::{
@@ -128,7 +128,7 @@ fn dump(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(),
         reply.bulk(&bytes);
     } else {
         reply.buffer().append(&mut bytes);
-        shard.unfinished = Some(Box::new(Dump(dumping)));
+        shard.unfinished_reply = Some(Box::new(Dump(dumping)));
     }
     Ok(())
 }
@@ -136,8 +136,8 @@ fn dump(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(),
 /// The payload of a large value, under way.
 struct Dump(Dumping);
 
-impl Steps for Dump {
-    fn go_on(&mut self, value: &Payload<'_, Value>, reply: &mut Reply<'_>) -> bool {
+impl IncrementalReply for Dump {
+    fn write_batch(&mut self, value: &Payload<'_, Value>, reply: &mut Reply<'_>) -> bool {
         let is_done = self.0.go_on(value);
         reply.buffer().append(&mut self.0.take());
         is_done
@@ -252,7 +252,7 @@ fn restore(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<
 /// Records a RESTORE with a payload that any replica accepts. `expire_at` replaces a relative TTL.
 fn restore_record(shard: &mut Shard, args: &Args<'_>, expire_at: Option<i64>) {
     let Some(payload) = rdb::portable(args.get(3)) else {
-        return shard.record_arrival(args.db(), &args.key(1));
+        return shard.record_value(args.db(), &args.key(1));
     };
     let expire_at = expire_at.map(format_i64);
     let mut parts: Vec<&[u8]> = args.iter_from(0).collect();

@@ -231,7 +231,7 @@ fn set_expiry(
         }
         Some(ExpiryChange::Delete) => {
             shard.changed(db, &key, Class::Generic, "del");
-            shard.record_end(db, &key);
+            shard.record_expiry(db, &key);
         }
         Some(ExpiryChange::To(_)) => {
             shard.changed(db, &key, Class::Generic, "expire");

@@ -164,7 +164,7 @@ impl KeyCopy {
             let Some(entry) = shard.read(caller, &key) else {
                 continue;
             };
-            let token = Arc::new(WatchToken::of_copy());
+            let token = Arc::new(WatchToken::strict());
             if let Some(dumping) = Dumping::begin(&entry.payload(), compress, self.dialect) {
                 shard.watched.add(db, &name, &token);
                 self.copying = Some(Box::new(Copying {

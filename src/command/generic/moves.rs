@@ -168,7 +168,7 @@ fn rename_key(
     let together = shards.together(&from, &to);
     let entry = shards
         .of(&from)
-        .take_out(db, &from, together)
+        .remove_to_move(db, &from, together)
         .ok_or(ErrorReply::NO_SUCH_KEY)?;
     let target = shards.of(&to);
     let replaced = taken.then(|| target.delete_replaced(db, &to)).flatten();
@@ -183,7 +183,7 @@ fn rename_key(
     target.changed_by(db, &to, Class::Generic, "rename_to", u64::from(!together));
     target.notify_replaced(db, &to, replaced);
     if !together {
-        target.record_arrival(db, &to);
+        target.record_value(db, &to);
     }
     Ok(true)
 }
@@ -203,7 +203,7 @@ fn move_key(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result
     };
     let free = shard.write_bytes(&args.caller, &key, 0..0).is_some()
         && shard.write_bytes(&there, &key, 0..0).is_none();
-    if free && let Some(entry) = shard.take_out(from, &key, true) {
+    if free && let Some(entry) = shard.remove_to_move(from, &key, true) {
         settle(shard, to, &key, entry);
         shard.changed(from, &key, Class::Generic, "move_from");
         shard.changed_by(to, &key, Class::Generic, "move_to", 0);
@@ -261,7 +261,7 @@ fn copy(shards: &mut Shards<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Resu
     target.changed(to_db, &to, Class::Generic, "copy_to");
     target.notify_replaced(to_db, &to, replaced);
     if !together {
-        target.record_arrival(to_db, &to);
+        target.record_value(to_db, &to);
     }
     reply.integer(1);
     Ok(())

@@ -287,7 +287,7 @@ pub(in crate::command) fn scan_slot(
     shown: &mut Shown,
 ) -> u64 {
     show(shard, db, filter, shown, |shard, count, visit| {
-        let (place, mut visited) = (shard.keyspace.place(slot), 0);
+        let (place, mut visited) = (shard.keyspace.table_index(slot), 0);
         for _ in 0..count.saturating_mul(PARTS_PER_KEY) {
             position = shard.keyspace.scan(db, place, position, |entry| {
                 visited += 1;
@@ -348,7 +348,7 @@ fn walk(
     mut visit: impl FnMut(&KeyEntry),
 ) -> (u64, u64) {
     let keyspace = &shard.keyspace;
-    let (mut place, mut position) = (keyspace.place(slot_of(cursor)), cursor >> SLOT_BITS);
+    let (mut place, mut position) = (keyspace.table_index(slot_of(cursor)), cursor >> SLOT_BITS);
     let parts_max = count.saturating_mul(PARTS_PER_KEY);
     let (mut visited, mut parts) = (0, 0);
     loop {

@@ -17,7 +17,7 @@ use crate::command::spec::{
     Run,
 };
 use crate::command::string::with_bytes;
-use crate::keyspace::{Kind, Value};
+use crate::keyspace::{Downcast, Value};
 use crate::resp::request::{Args, Key};
 use crate::resp::{ErrorReply, Reply};
 use crate::shard::{Class, Shards};
@@ -469,7 +469,7 @@ fn store(shards: &mut Shards<'_>, args: &Args<'_>, key: &Key<'_>, result: List, 
         shard.put(&args.caller, key, value, false);
         shard.changed_by(args.db(), key, Class::List, "sortstore", elements);
         if !together {
-            shard.made_from_afar(args.db(), key);
+            shard.record_value(args.db(), key);
         }
     } else if shard.delete(args.db(), key) {
         shard.changed(args.db(), key, Class::Generic, "del");

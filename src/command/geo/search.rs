@@ -13,7 +13,7 @@ use crate::command::spec::{
     Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run,
 };
 use crate::command::{decimal, parse};
-use crate::keyspace::{Kind, Value};
+use crate::keyspace::{Downcast, Value};
 use crate::resp::request::{Args, Key};
 use crate::resp::{ErrorReply, Reply};
 use crate::shard::{Class, Shard, Shards};
@@ -556,7 +556,7 @@ fn store(
         shard.put(&args.caller, key, value, false);
         shard.changed_by(args.db(), key, Class::Zset, event, members);
         if !together {
-            shard.made_from_afar(args.db(), key);
+            shard.record_value(args.db(), key);
         }
     } else if shard.delete(args.db(), key) {
         shard.changed(args.db(), key, Class::Generic, "del");

@@ -324,7 +324,7 @@ fn settle<'a>(
         Some(hash) if hash.earliest() > now => return Ok(true),
         Some(_) => {}
     }
-    shard.drop_due(args.db(), key, fields);
+    shard.expire_fields(args.db(), key, fields);
     Ok(shard.write_as::<Hash>(&args.caller.again(), key)?.is_some())
 }
 
@@ -394,7 +394,7 @@ fn settle_down(shard: &mut Shard, db: usize, key: &Key<'_>) {
     if is_empty {
         shard.delete_emptied(db, key);
     } else {
-        shard.expect_fields(db, key);
+        shard.schedule_field_expiry(db, key);
     }
 }
 

@@ -202,7 +202,7 @@ fn times_go_where_their_hash_goes() {
             for name in [&b"renamed"[..], b"copied", b"restored"] {
                 let key = Key::new(name);
                 if usize::from(key.slot) % shards == shard.index {
-                    shard.drop_some_due(0, &key, 100);
+                    shard.expire_some_fields(0, &key, 100);
                 }
             }
             removed += shard.stats.expired_fields;

@@ -92,7 +92,7 @@ fn set_pairs(shard: &mut Shard, args: &Args<'_>, name: &str) -> Result<usize, Er
     let (pairs, now) = ((args.len() - 2) / 2, shard.fields_now());
     let mut hash = shard.create_as(&args.caller, &key, Hash::new)?;
     if hash.earliest() <= now {
-        shard.drop_due(args.db(), &key, args.iter_from(2).step_by(2));
+        shard.expire_fields(args.db(), &key, args.iter_from(2).step_by(2));
         hash = shard.create_as(&args.caller.again(), &key, Hash::new)?;
     }
     hash.expect(pairs, limits);
@@ -134,7 +134,7 @@ fn hsetnx(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(
     let (key, limits, now) = (args.key(1), limits(shard), shard.fields_now());
     let mut hash = shard.create_as(&args.caller, &key, Hash::new)?;
     if hash.earliest() <= now {
-        shard.drop_due(args.db(), &key, std::iter::once(args.get(2)));
+        shard.expire_fields(args.db(), &key, std::iter::once(args.get(2)));
         hash = shard.create_as(&args.caller.again(), &key, Hash::new)?;
     }
     if !hash.set_if_absent(args.get(2), args.get(3), limits) {
@@ -232,7 +232,7 @@ fn hdel(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(),
     let (key, now) = (args.key(1), shard.fields_now());
     let mut hash = shard.write_as::<Hash>(&args.caller, &key)?;
     if hash.as_ref().is_some_and(|hash| hash.earliest() <= now) {
-        shard.drop_due(args.db(), &key, args.iter_from(2));
+        shard.expire_fields(args.db(), &key, args.iter_from(2));
         hash = shard.write_as::<Hash>(&args.caller.again(), &key)?;
     }
     let Some(hash) = hash else {
@@ -366,7 +366,7 @@ fn hincrby(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<
     let (increment, now) = (parse::integer(args, 3)?, shard.fields_now());
     let mut hash = shard.write_as::<Hash>(&args.caller, &key)?;
     if hash.as_ref().is_some_and(|hash| hash.earliest() <= now) {
-        shard.drop_due(args.db(), &key, std::iter::once(field));
+        shard.expire_fields(args.db(), &key, std::iter::once(field));
         hash = shard.write_as::<Hash>(&args.caller.again(), &key)?;
     }
     let time = hash.as_ref().and_then(|hash| time_kept(hash, field));
@@ -428,7 +428,7 @@ fn hincrbyfloat(
     let now = shard.fields_now();
     let mut hash = shard.write_as::<Hash>(&args.caller, &key)?;
     if hash.as_ref().is_some_and(|hash| hash.earliest() <= now) {
-        shard.drop_due(args.db(), &key, std::iter::once(field));
+        shard.expire_fields(args.db(), &key, std::iter::once(field));
         hash = shard.write_as::<Hash>(&args.caller.again(), &key)?;
     }
     let time = hash.as_ref().and_then(|hash| time_kept(hash, field));

@@ -3,7 +3,7 @@
 use crate::base::random::Random;
 use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
-use crate::shard::{Elements, Full, Shard};
+use crate::shard::{BatchLimit, Elements, Shard};
 use crate::structures::hash::{Hash, is_there};
 use crate::structures::listpack::Item;
 
@@ -70,9 +70,9 @@ fn reply_all(
         }
         return Ok(());
     }
-    let full = Full::of(&args.caller, reply);
-    if !fields.write(hash, reply, full) {
-        shard.unfinished = Some(Box::new(fields));
+    let batch_limit = BatchLimit::of(&args.caller, reply);
+    if !fields.write(hash, reply, batch_limit) {
+        shard.unfinished_reply = Some(Box::new(fields));
     }
     Ok(())
 }
@@ -101,14 +101,14 @@ impl Fields {
 impl Elements for Fields {
     type Of = Hash;
 
-    fn write(&mut self, hash: &Hash, reply: &mut Reply<'_>, full: Full) -> bool {
+    fn write(&mut self, hash: &Hash, reply: &mut Reply<'_>, batch_limit: BatchLimit) -> bool {
         loop {
             self.cursor = hash.scan(self.cursor, |name, value, time| {
                 if is_there(time, self.now) {
                     self.write_one(name, value, reply);
                 }
             });
-            if self.cursor == 0 || full.is_reached(reply) {
+            if self.cursor == 0 || batch_limit.is_reached(reply) {
                 return self.cursor == 0;
             }
         }

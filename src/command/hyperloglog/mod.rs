@@ -271,7 +271,7 @@ fn pfmerge(
     outdate(entry);
     shard.changed(args.db(), &key, Class::String, "pfadd");
     if !together {
-        shard.made_from_afar(args.db(), &key);
+        shard.record_value(args.db(), &key);
     }
     reply.ok();
     Ok(())

@@ -2,7 +2,7 @@
 
 use crate::base::number::parse_i64;
 use crate::command::spec::{Access, Argument, KeySpec};
-use crate::keyspace::Kind;
+use crate::keyspace::Downcast;
 use crate::resp::ErrorReply;
 use crate::resp::request::{Args, Key};
 use crate::shard::{Class, Shard};

@@ -7,7 +7,7 @@ use super::access::{
 use crate::command::spec::{
     Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run,
 };
-use crate::keyspace::Kind;
+use crate::keyspace::Downcast;
 use crate::resp::request::{Args, Key};
 use crate::resp::{ErrorReply, Reply};
 use crate::shard::{Class, Shard, Shards};

@@ -244,8 +244,8 @@ fn move_or_wait(
             keys: smallvec![1],
             target: Some(2),
             until,
-            when_gone: false,
-            again_at: None,
+            wake_on_delete: false,
+            retry_at: None,
             again: None,
         });
         return Ok(());

@@ -4,7 +4,7 @@ use std::ops::ControlFlow;
 
 use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
-use crate::shard::{Class, Elements, Full, Shard};
+use crate::shard::{BatchLimit, Class, Elements, Shard};
 use crate::structures::list::List;
 use crate::structures::quicklist::End;
 
@@ -80,9 +80,9 @@ fn lrange(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(
         left: stop - start + 1,
     };
     reply.array(stretch.left);
-    let full = Full::of(&args.caller, reply);
-    if !stretch.write(list, reply, full) {
-        shard.unfinished = Some(Box::new(stretch));
+    let batch_limit = BatchLimit::of(&args.caller, reply);
+    if !stretch.write(list, reply, batch_limit) {
+        shard.unfinished_reply = Some(Box::new(stretch));
     }
     Ok(())
 }
@@ -96,12 +96,12 @@ struct Stretch {
 impl Elements for Stretch {
     type Of = List;
 
-    fn write(&mut self, list: &List, reply: &mut Reply<'_>, full: Full) -> bool {
+    fn write(&mut self, list: &List, reply: &mut Reply<'_>, batch_limit: BatchLimit) -> bool {
         let from = self.at;
         list.visit(from, End::Tail, self.left, |item| {
             reply.bulk_item(item);
             self.at += 1;
-            match full.is_reached(reply) {
+            match batch_limit.is_reached(reply) {
                 true => ControlFlow::Break(()),
                 false => ControlFlow::Continue(()),
             }

@@ -11,7 +11,7 @@ use crate::command::client::{Context, PlanFn, Step};
 use crate::command::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group, Run};
 use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
-use crate::shard::{Cost, HotKeys, HotKeysWanted, Shard, Shards};
+use crate::shard::{Cost, HotKeys, HotKeysOptions, Shard, Shards};
 use crate::structures::top_keys::TopKeys;
 
 use super::{Outcome, named_integer};
@@ -207,17 +207,17 @@ fn number(
     number.filter(|number| range.contains(number)).ok_or(error)
 }
 
-fn parse(shard: &Shard, args: &Args<'_>) -> Result<HotKeysWanted, ErrorReply> {
+fn parse(shard: &Shard, args: &Args<'_>) -> Result<HotKeysOptions, ErrorReply> {
     if args.len() < 4 || !args.is(2, "METRICS") {
         return Err(ErrorReply::HOTKEYS_METRICS);
     }
     let metrics = number(args, 3, 1..=2, ErrorReply::HOTKEYS_METRICS_COUNT)? as usize;
-    let mut wanted = HotKeysWanted {
+    let mut wanted = HotKeysOptions {
         count: COUNT_DEFAULT,
         sample: 1,
         begun_ms: shard.now,
         begun: shard.steady_ms,
-        ..HotKeysWanted::default()
+        ..HotKeysOptions::default()
     };
     let mut at = 4 + metrics;
     for place in 4..at.min(args.len()) {
@@ -268,7 +268,7 @@ fn slots(
     shard: &Shard,
     args: &Args<'_>,
     at: usize,
-    known: &HotKeysWanted,
+    known: &HotKeysOptions,
 ) -> Result<Vec<Slot>, ErrorReply> {
     let Some(map) = &shard.slot_map else {
         return Err(ErrorReply::HOTKEYS_NO_CLUSTER);

@@ -7,7 +7,7 @@ use crate::base::random::Random;
 use crate::base::seeds::{Seed, seeds};
 use crate::command::sketch::tests::run_random;
 use crate::persistence::background::Layout;
-use crate::shard::{Progress, Shard, take_back};
+use crate::shard::{Progress, Shard, rollback};
 
 fn filled(seed: u64, random: &mut Random) -> World {
     let mut world = World::new(1 + seed as usize % 3, seed, &[]);
@@ -23,7 +23,7 @@ fn run_script(world: &mut World, random: &mut Random) {
     if random.below(2) == 0 {
         world.h.shards.iter_mut().for_each(Shard::end_undo);
     } else {
-        take_back(&mut world.h.shards.iter_mut().collect::<Vec<_>>());
+        rollback(&mut world.h.shards.iter_mut().collect::<Vec<_>>());
         assert_same(&state(&world.h.shards), &before);
     }
 }

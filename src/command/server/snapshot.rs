@@ -297,7 +297,7 @@ pub fn reload_snapshot(
         }
         load::delay(config.key_load_delay_us, &mut keys);
         let shard = shards.of(&Key::new(&loaded.key));
-        shard.take_in(*loaded, merges)
+        shard.load(*loaded, merges)
     };
     let mut functions = Vec::new();
     let loaded = files.iter().try_for_each(|path| {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::walk_tests::{World, assert_same, state};
 use crate::keyspace::Value;
 use crate::persistence::background::Layout;
-use crate::shard::{Progress, Shard, take_back};
+use crate::shard::{Progress, Shard, rollback};
 
 fn begin(world: &mut World) {
     for shard in &mut world.h.shards {
@@ -19,7 +19,7 @@ fn end(world: &mut World, stays: bool) {
     let mut held: Vec<&mut Shard> = world.h.shards.iter_mut().collect();
     match stays {
         true => held.iter_mut().for_each(|shard| shard.end_undo()),
-        false => take_back(&mut held),
+        false => rollback(&mut held),
     }
     for shard in held {
         shard.effects.end_unit(None);
@@ -141,14 +141,14 @@ fn a_log_that_keeps_too_much_says_so() {
     world.h.run(&["SADD", "set", "another"]);
     world.h.run(&["SPOP", "set", "40000"]);
     assert!(
-        !world.h.shards[0].keeps_too_much(),
+        !world.h.shards[0].is_undo_log_full(),
         "what is big is not copied"
     );
     world.h.run(&["DEL", "set"]);
     for n in 0..200 {
         world.h.run(&["SET", &n.to_string(), "new"]);
     }
-    assert!(world.h.shards[0].keeps_too_much());
+    assert!(world.h.shards[0].is_undo_log_full());
     end(&mut world, false);
     assert_eq!(world.h.run(&["SCARD", "set"]), ":60000\r\n");
     assert_eq!(

@@ -20,7 +20,7 @@ use crate::persistence::load::{self, Plan};
 use crate::persistence::rdb::{self, Content, Dialect, Limits};
 use crate::persistence::status::Purpose;
 use crate::resp::request::Key;
-use crate::shard::saving::{Cut, cut};
+use crate::shard::saving::{SnapshotOptions, start_snapshot_scans};
 use crate::shard::{Progress, Shard, Shards};
 use crate::structures::entry::Payload;
 use crate::structures::listpack::TextBuffer;
@@ -153,14 +153,14 @@ impl World {
         let dialect = self.dialect;
         let mut held: Vec<&mut Shard> = self.h.shards.iter_mut().collect();
         let total = held.len();
-        let what = Cut {
+        let what = SnapshotOptions {
             purpose,
             layout,
             disk: Arc::new(self.disk.clone()),
             spill: "/data/aside".into(),
             dialect,
         };
-        let feed = cut(
+        let feed = start_snapshot_scans(
             &mut Shards::new(&mut held, total),
             what,
             Box::new(target),
@@ -174,7 +174,7 @@ impl World {
     /// Some steps of one shard's walk.
     pub(super) fn step(&mut self, shard: usize, steps: u64) -> Progress {
         let mut left = steps;
-        self.h.shards[shard].step_walk(&mut || {
+        self.h.shards[shard].advance_snapshot_scan(&mut || {
             left = left.saturating_sub(1);
             left > 0
         })
@@ -413,7 +413,7 @@ fn what_is_written_is_the_data_set_at_the_cut() {
                 for _ in 0..world.below(writes) {
                     world.write(seed % 4 == 0);
                     world.h.shards.iter_mut().for_each(|shard| {
-                        shard.count_kept();
+                        shard.count_retained();
                     });
                 }
                 for (shard, over) in over.iter_mut().enumerate() {
@@ -435,7 +435,7 @@ fn what_is_written_is_the_data_set_at_the_cut() {
                 (expected.len() as u64, expected.len() as u64)
             );
             for shard in &world.h.shards {
-                assert!(shard.walk().is_none());
+                assert!(shard.snapshot_scan().is_none());
                 shard.keyspace.check();
                 let stamp = shard.keyspace.stamp();
                 for db in 0..16 {
@@ -585,7 +585,13 @@ fn walks_that_are_given_up_leave_nothing_behind_and_the_next_one_is_right() {
             if round % 3 > 0 {
                 world.step(0, 1);
                 world.step(1, 1);
-                assert!(world.h.shards.iter().all(|shard| shard.walk().is_none()));
+                assert!(
+                    world
+                        .h
+                        .shards
+                        .iter()
+                        .all(|shard| shard.snapshot_scan().is_none())
+                );
             }
             while world.status.saves.under_way().is_some() {
                 std::thread::yield_now();
@@ -620,7 +626,14 @@ fn a_disk_that_fails_ends_the_walk_and_says_so() {
         }
         *outcome.lock().unwrap() = ended.recv().ok();
         assert_eq!(*outcome.lock().unwrap(), Some(false), "{fails_at}");
-        assert!(feed.is_over() && world.h.shards.iter().all(|shard| shard.walk().is_none()));
+        assert!(
+            feed.is_over()
+                && world
+                    .h
+                    .shards
+                    .iter()
+                    .all(|shard| shard.snapshot_scan().is_none())
+        );
     }
 }
 
@@ -674,12 +687,12 @@ fn writes_that_would_make_a_walk_keep_more_than_it_may_are_told_to_wait_for_the_
             let with: Vec<String> = words.iter().map(|word| word.replace('*', &at)).collect();
             let with: Vec<&str> = with.iter().map(String::as_str).collect();
             world.h.run(&with);
-            memory_full = world.h.shards[0].count_kept();
+            memory_full = world.h.shards[0].count_retained();
         }
         let is_bounded = words[0] == "SREM"; // half a megabyte is all that can come of that
         assert!(memory_full || is_bounded, "{words:?}");
         if memory_full {
-            let key = |name: &str| world.h.shards[0].would_keep(0, &Key::new(name.as_bytes()));
+            let key = |name: &str| world.h.shards[0].would_retain(0, &Key::new(name.as_bytes()));
             assert!(world.status.saves.is_memory_full() && key("string:0"));
             assert!(
                 !key("another"),
@@ -714,7 +727,7 @@ fn a_copy_for_replicas_that_are_too_slow_is_given_up_and_no_write_waits_for_it()
         world
             .h
             .run(&["SETRANGE", &format!("string:{written}"), "0", "new"]);
-        assert!(!world.h.shards[0].count_kept(), "nobody waits");
+        assert!(!world.h.shards[0].count_retained(), "nobody waits");
         written += 1;
     }
     assert!(feed.was_outrun() && written > 2 * 20, "{written}");

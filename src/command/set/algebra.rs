@@ -3,7 +3,7 @@
 //! The sets may lie on several shards. First every key is looked up in turn, as any command does (expiry, clocks, the
 //! type); then all sets are read together, since nothing changes any more before the result stands.
 
-use crate::keyspace::{KeyEntry, Kind, Value};
+use crate::keyspace::{Downcast, KeyEntry, Value};
 use crate::resp::request::{Args, Key};
 use crate::resp::{ErrorReply, Reply};
 use crate::shard::{Class, Shards};
@@ -277,7 +277,7 @@ fn store(
         shard.put(&args.caller, &key, value, false);
         shard.changed(db, &key, Class::Set, event);
         if !together {
-            shard.made_from_afar(db, &key);
+            shard.record_value(db, &key);
         }
     }
     reply.count(len);

@@ -2,7 +2,7 @@
 
 use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
-use crate::shard::{Class, Elements, Full, Shard, Shards};
+use crate::shard::{BatchLimit, Class, Elements, Shard, Shards};
 use crate::structures::set::Set;
 
 use super::super::scan::{self, ScanOptions};
@@ -204,9 +204,9 @@ fn smembers(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result
     }
     reply.set(set.len());
     let mut members = Members { cursor: 0 };
-    let full = Full::of(&args.caller, reply);
-    if !members.write(set, reply, full) {
-        shard.unfinished = Some(Box::new(members));
+    let batch_limit = BatchLimit::of(&args.caller, reply);
+    if !members.write(set, reply, batch_limit) {
+        shard.unfinished_reply = Some(Box::new(members));
     }
     Ok(())
 }
@@ -219,10 +219,10 @@ struct Members {
 impl Elements for Members {
     type Of = Set;
 
-    fn write(&mut self, set: &Set, reply: &mut Reply<'_>, full: Full) -> bool {
+    fn write(&mut self, set: &Set, reply: &mut Reply<'_>, batch_limit: BatchLimit) -> bool {
         loop {
             self.cursor = set.scan(self.cursor, |member| reply.bulk_item(member));
-            if self.cursor == 0 || full.is_reached(reply) {
+            if self.cursor == 0 || batch_limit.is_reached(reply) {
                 return self.cursor == 0;
             }
         }

@@ -8,7 +8,7 @@ use crate::command::spec::{
 use crate::command::{decimal, parse};
 use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
-use crate::shard::{Elements, Full, Shard, Shards};
+use crate::shard::{BatchLimit, Elements, Shard, Shards};
 use crate::structures::ordered::{LexBound, ScoreBound};
 use crate::structures::zset::Zset;
 
@@ -438,9 +438,9 @@ fn range(
         with_scores: query.with_scores,
     };
     open_members(reply, members.ranks.len(), query.with_scores);
-    let full = Full::of(&args.caller, reply);
-    if !members.write(zset, reply, full) {
-        shard.unfinished = Some(Box::new(members));
+    let batch_limit = BatchLimit::of(&args.caller, reply);
+    if !members.write(zset, reply, batch_limit) {
+        shard.unfinished_reply = Some(Box::new(members));
     }
     Ok(())
 }
@@ -455,13 +455,13 @@ struct Members {
 impl Elements for Members {
     type Of = Zset;
 
-    fn write(&mut self, zset: &Zset, reply: &mut Reply<'_>, full: Full) -> bool {
+    fn write(&mut self, zset: &Zset, reply: &mut Reply<'_>, batch_limit: BatchLimit) -> bool {
         let members = zset.iter(self.ranks.clone());
         if self.reverse {
             for member in members.rev() {
                 write_member(reply, member, self.with_scores);
                 self.ranks.end -= 1;
-                if full.is_reached(reply) {
+                if batch_limit.is_reached(reply) {
                     break;
                 }
             }
@@ -469,7 +469,7 @@ impl Elements for Members {
             for member in members {
                 write_member(reply, member, self.with_scores);
                 self.ranks.start += 1;
-                if full.is_reached(reply) {
+                if batch_limit.is_reached(reply) {
                     break;
                 }
             }

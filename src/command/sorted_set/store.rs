@@ -1,6 +1,6 @@
 //! Where results of ZRANGESTORE, ZUNIONSTORE and their like go.
 
-use crate::keyspace::{Kind, Value};
+use crate::keyspace::{Downcast, Value};
 use crate::resp::Reply;
 use crate::resp::request::{Args, Key};
 use crate::shard::{Class, Shards};
@@ -25,7 +25,7 @@ pub(super) fn store(
         shard.put(&args.caller, key, value, false);
         shard.changed(args.db(), key, Class::Zset, event);
         if !together {
-            shard.made_from_afar(args.db(), key);
+            shard.record_value(args.db(), key);
         }
     } else if shard.delete(args.db(), key) {
         shard.changed(args.db(), key, Class::Generic, "del");

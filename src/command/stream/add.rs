@@ -248,7 +248,7 @@ fn xsetid(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(
     if deleted != StreamId::MIN {
         stream.max_deleted_id = deleted;
     }
-    shard.changed_aside(args.db(), &key, Class::Stream, "xsetid", 1);
+    shard.changed_metadata(args.db(), &key, Class::Stream, "xsetid", 1);
     reply.ok();
     Ok(())
 }

@@ -143,7 +143,7 @@ impl<'a> Claims<'a> {
 
     /// Counts and records what was collected.
     pub(super) fn finish(self, shard: &mut Shard, key: &Key<'_>) {
-        shard.count_aside(self.db, key, self.changes);
+        shard.count_metadata_change(self.db, key, self.changes);
         if self.created {
             shard.notify(self.db, key, Class::Stream, "xgroup-createconsumer");
         }
@@ -318,7 +318,7 @@ fn xclaim(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(
     });
     if is_record {
         let extras = stream.extras();
-        shard.keyspace.expect_stream_extras(args.db(), extras);
+        shard.keyspace.record_stream_extras(args.db(), extras);
     }
     reply.array_at(header, written);
     claims.finish(shard, &key);

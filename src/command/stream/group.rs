@@ -240,7 +240,7 @@ fn xgroup_create(
     if made {
         shard.changed(args.db(), &key, Class::Stream, "xgroup-create");
     } else {
-        shard.changed_aside(args.db(), &key, Class::Stream, "xgroup-create", 1);
+        shard.changed_metadata(args.db(), &key, Class::Stream, "xgroup-create", 1);
     }
     reply.ok();
     Ok(())
@@ -266,7 +266,7 @@ fn xgroup_setid(
         text => id::loose(text, 0)?,
     };
     group.entries_read = read.min(added);
-    shard.changed_aside(args.db(), &key, Class::Stream, "xgroup-setid", 1);
+    shard.changed_metadata(args.db(), &key, Class::Stream, "xgroup-setid", 1);
     reply.ok();
     Ok(())
 }
@@ -283,7 +283,7 @@ fn xgroup_destroy(
         return Ok(());
     };
     shard.discard(Box::new(Value::Stream(group.into())));
-    shard.changed_aside(args.db(), &key, Class::Stream, "xgroup-destroy", 1);
+    shard.changed_metadata(args.db(), &key, Class::Stream, "xgroup-destroy", 1);
     // Consumers that wait for entries of this group have to be woken.
     shard.wake(args.db(), &key);
     reply.integer(1);
@@ -301,7 +301,7 @@ fn xgroup_createconsumer(
         .ok_or_else(|| ErrorReply::no_group_at_key(name, key.bytes))?;
     let created = group.create_consumer(args.get(4), now).is_ok();
     if created {
-        shard.changed_aside(args.db(), &key, Class::Stream, "xgroup-createconsumer", 1);
+        shard.changed_metadata(args.db(), &key, Class::Stream, "xgroup-createconsumer", 1);
     }
     reply.integer(created.into());
     Ok(())
@@ -318,7 +318,7 @@ fn xgroup_delconsumer(
         .ok_or_else(|| ErrorReply::no_group_at_key(name, key.bytes))?;
     let pending = group.delete_consumer(args.get(4));
     if pending.is_some() {
-        shard.changed_aside(args.db(), &key, Class::Stream, "xgroup-delconsumer", 1);
+        shard.changed_metadata(args.db(), &key, Class::Stream, "xgroup-delconsumer", 1);
     }
     reply.count(pending.unwrap_or(0));
     Ok(())

@@ -52,7 +52,7 @@ fn xack(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(),
         .collect::<Result<_, _>>()?;
     let acknowledged = ids.into_iter().filter(|id| group.acknowledge(*id)).count();
     // As in Redis, this neither breaks a watch nor sends a notification.
-    shard.count_aside(args.db(), &key, acknowledged as u64);
+    shard.count_metadata_change(args.db(), &key, acknowledged as u64);
     reply.count(acknowledged);
     Ok(())
 }
@@ -191,7 +191,7 @@ fn xnack(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<()
     });
     let extras = stream.extras();
     claims.changes += given_back.unwrap_or(0);
-    shard.keyspace.expect_stream_extras(args.db(), extras);
+    shard.keyspace.record_stream_extras(args.db(), extras);
     claims.finish(shard, &key);
     shard.wake(args.db(), &key); // for clients that wait to claim (XREADGROUP CLAIM)
     reply.integer(given_back.unwrap_or(0) as i64);

@@ -116,7 +116,7 @@ impl Sent<'_> {
         };
         let producers = stream.producers_or(memory);
         producers.duplicates = producers.duplicates.wrapping_add(1);
-        shard.count_aside(args.db(), &key, 1);
+        shard.count_metadata_change(args.db(), &key, 1);
         if shard.effects.wanted() {
             let head = [
                 b"XADD",
@@ -178,8 +178,8 @@ fn note(shard: &mut Shard, db: usize, key: &Key<'_>) {
         producers: true,
         ..Extras::default()
     };
-    shard.keyspace.expect_stream_extras(db, extras);
-    shard.expect_fields(db, key);
+    shard.keyspace.record_stream_extras(db, extras);
+    shard.schedule_field_expiry(db, key);
 }
 
 fn record_memory(shard: &mut Shard, db: usize, key: &Key<'_>, memory: Memory) {
@@ -279,7 +279,7 @@ fn xcfgset(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<
     };
     if producers.remember(memory) || is_first {
         note(shard, args.db(), &key);
-        shard.count_aside(args.db(), &key, 1);
+        shard.count_metadata_change(args.db(), &key, 1);
         record_memory(shard, args.db(), &key, memory);
     }
     reply.ok();
@@ -341,7 +341,7 @@ fn xidmprecord(
         None => {
             producers.add(producer, own_id, id, now);
             note(shard, args.db(), &key);
-            shard.count_aside(args.db(), &key, 1);
+            shard.count_metadata_change(args.db(), &key, 1);
         }
     }
     reply.ok();

@@ -219,16 +219,16 @@ impl Options<'_> {
         self.keys_at..self.keys_at + self.keys
     }
 
-    /// There was nothing to read: waits if the request says so, until `again_at` at most before it looks again.
-    fn wait(&self, shards: &mut Shards<'_>, again: Option<OwnedArgs>, again_at: Option<i64>) {
+    /// There was nothing to read: waits if the request says so, until `retry_at` at most before it looks again.
+    fn wait(&self, shards: &mut Shards<'_>, again: Option<OwnedArgs>, retry_at: Option<i64>) {
         if let Some(until) = self.block {
             shards.block(Wait {
                 awaits: Awaits::Stream,
                 keys: self.key_places().map(|place| place as u32).collect(),
                 target: None,
                 until,
-                when_gone: self.group.is_some(),
-                again_at,
+                wake_on_delete: self.group.is_some(),
+                retry_at,
                 again,
             });
         }
@@ -349,7 +349,7 @@ fn xreadgroup(
     // None for new entries, else the consumer's own from there on.
     let mut after = SmallVec::<[Option<StreamId>; 8]>::new();
     let mut has_news = false;
-    let mut again_at: Option<i64> = None;
+    let mut retry_at: Option<i64> = None;
     for nth in options.key_places() {
         let key = args.key(nth);
         if let Some(shard) = shards.get(&key) {
@@ -357,7 +357,7 @@ fn xreadgroup(
                 let next = next_claim(shard, args, &key, group, min_idle)?;
                 has_news |= next.is_some_and(|next| next <= shard.now);
                 let next = next.unwrap_or_else(|| shard.now.saturating_add(min_idle));
-                again_at = Some(again_at.map_or(next, |known| known.min(next)));
+                retry_at = Some(retry_at.map_or(next, |known| known.min(next)));
             }
             let stream = shard.read_as::<Stream>(&args.caller, &key)?;
             let found = stream.and_then(|stream| Some((stream, stream.group(group)?)));
@@ -373,10 +373,10 @@ fn xreadgroup(
             text => Some(id::strict(text)?).filter(|id| *id != StreamId::MAX),
         });
     }
-    if shards.runs_again() {
+    if shards.is_retry() {
         if !has_news {
             reply.null_array();
-            options.wait(shards, None, again_at);
+            options.wait(shards, None, retry_at);
             return Ok(());
         }
         if !shards.claim() {
@@ -399,7 +399,7 @@ fn xreadgroup(
         reading.read(shard, args, &key, *after)?;
     }
     if !streams.end(reply) {
-        options.wait(shards, None, again_at);
+        options.wait(shards, None, retry_at);
     }
     Ok(())
 }
@@ -470,7 +470,7 @@ impl Reading<'_, '_, '_> {
         });
         claims.finish(shard, key);
         if served == Some(true) {
-            shard.count_aside(db, key, 1);
+            shard.count_metadata_change(db, key, 1);
         }
         Ok(())
     }

@@ -123,7 +123,7 @@ fn getex(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<()
         (Some(at), _) if at <= now => {
             shard.delete(db, &key);
             shard.changed(db, &key, Class::Generic, "del");
-            shard.record_end(db, &key);
+            shard.record_expiry(db, &key);
         }
         (Some(at), _) => {
             shard.set_expire_at(db, &key, Some(at));

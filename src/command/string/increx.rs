@@ -262,7 +262,7 @@ fn increx(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(
         if exists {
             shard.delete(db, &key);
             shard.changed(db, &key, Class::Generic, "del");
-            shard.record_end(db, &key);
+            shard.record_expiry(db, &key);
         }
         write(reply, &sum);
         return Ok(());
@@ -282,7 +282,7 @@ fn increx(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(
         None if persists => Ttl::Drop,
         None => Ttl::Keep,
     };
-    shard.put_sum(&caller, &key, value, ttl);
+    shard.put_increment(&caller, &key, value, ttl);
     shard.changed(db, &key, Class::String, event);
     // The outcome, since a replica's clock and floats may differ.
     if let Some(at) = deadline {

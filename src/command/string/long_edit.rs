@@ -3,7 +3,7 @@
 
 use crate::keyspace::Value;
 use crate::resp::{Args, Key, Reply};
-use crate::shard::{Shard, Steps};
+use crate::shard::{IncrementalReply, Shard};
 use crate::structures::entry::{Payload, Text};
 
 /// So much is copied at once: a millisecond or two.
@@ -46,8 +46,8 @@ impl Edit {
     }
 }
 
-impl Steps for Edit {
-    fn go_on(&mut self, value: &Payload<'_, Value>, _reply: &mut Reply<'_>) -> bool {
+impl IncrementalReply for Edit {
+    fn write_batch(&mut self, value: &Payload<'_, Value>, _reply: &mut Reply<'_>) -> bool {
         match value {
             Payload::Bytes(old) => self.copy(old),
             _ => panic!("a string that is edited in steps stays one"),
@@ -79,14 +79,14 @@ pub(super) fn edit_in_steps(
 ) -> Edited {
     let part = args.get(index);
     let end = offset + part.len();
-    if let Some(text) = shard.made.take() {
+    if let Some(text) = shard.prepared_string.take() {
         let Some(entry) = shard.edit_bytes(args.db(), key, offset..end) else {
             return Edited::No;
         };
         let old = entry.take_text().and_then(Text::into_inner);
         entry.set_string(text);
         entry.set_raw(true);
-        old.into_iter().for_each(|old| shard.discard_text(old));
+        old.into_iter().for_each(|old| shard.discard_string(old));
         return Edited::Yes;
     }
     let entry = shard.keyspace.find(args.db(), key);
@@ -112,7 +112,7 @@ pub(super) fn edit_in_steps(
             None => Text::new(part.to_vec()),
         },
     };
-    shard.unfinished = Some(Box::new(edit));
+    shard.unfinished_reply = Some(Box::new(edit));
     Edited::Later
 }
 

@@ -104,7 +104,7 @@ pub(super) fn reply_entry(
         && args.caller.borrows
         && let Some(text) = entry.text()
     {
-        shard.lent.push(reply.bulk_lent(text));
+        shard.shared_strings.push(reply.bulk_lent(text));
         return Ok(true);
     }
     reply_string(&payload, reply)?;

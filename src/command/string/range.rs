@@ -6,7 +6,7 @@ use crate::base::number::parse_i64;
 use crate::keyspace::{KeyEntry, Value};
 use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
-use crate::shard::{Class, STEP_BYTES, Shard, Steps};
+use crate::shard::{Class, IncrementalReply, REPLY_BATCH_BYTES, Shard};
 use crate::structures::entry::{NewValue, Payload};
 
 use super::long_edit::{AT_ONCE_BYTES, Edited, edit_in_steps};
@@ -249,9 +249,9 @@ fn getrange(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result
     {
         Some(Payload::Bytes(bytes)) => {
             let part = cut(bytes.len(), start, end);
-            if part.len() > STEP_BYTES && args.caller.waits {
+            if part.len() > REPLY_BATCH_BYTES && args.caller.waits {
                 reply.bulk_length(part.len());
-                shard.unfinished = Some(Box::new(Rest(part)));
+                shard.unfinished_reply = Some(Box::new(Rest(part)));
             } else {
                 reply.bulk(&bytes[part]);
             }
@@ -269,12 +269,12 @@ fn getrange(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result
 /// Bytes of a long string that a reply still lacks.
 struct Rest(Range<usize>);
 
-impl Steps for Rest {
-    fn go_on(&mut self, value: &Payload<'_, Value>, reply: &mut Reply<'_>) -> bool {
+impl IncrementalReply for Rest {
+    fn write_batch(&mut self, value: &Payload<'_, Value>, reply: &mut Reply<'_>) -> bool {
         let Payload::Bytes(bytes) = value else {
             panic!("a string that is read in steps stays one")
         };
-        let end = self.0.end.min(self.0.start + STEP_BYTES);
+        let end = self.0.end.min(self.0.start + REPLY_BATCH_BYTES);
         let out = reply.buffer();
         out.reserve_exact(end - self.0.start + 2);
         out.extend_from_slice(&bytes[self.0.start..end]);

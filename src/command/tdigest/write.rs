@@ -9,7 +9,7 @@ use smallvec::SmallVec;
 use crate::base::number::{format_i64, parse_f64, parse_i64};
 use crate::command::sketch::{self, DELETES, INSERTS, MERGES, find_option};
 use crate::command::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group, Run};
-use crate::keyspace::{KeyEntry, Kind};
+use crate::keyspace::{Downcast, KeyEntry};
 use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
 use crate::shard::{Shard, Shards};
@@ -256,7 +256,7 @@ fn merge_sources(shards: &mut Shards<'_>, args: &Args<'_>, count: usize) -> Resu
     shard.delete(args.db(), &key);
     sketch::store(shard, args, merged);
     if !is_local {
-        shard.record_arrival(args.db(), &key);
+        shard.record_value(args.db(), &key);
     }
     Ok(())
 }

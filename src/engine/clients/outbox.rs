@@ -156,7 +156,7 @@ impl Outbox {
     /// Takes the messages that a command of `client` has left on `shard`; `client` is zero if no client's command caused them.
     #[cold]
     pub fn collect_pushes(&mut self, cx: &Context, shard: &mut Shard, client: u64) {
-        for (_, outgoing) in shard.news.take() {
+        for (_, outgoing) in shard.pushes.take() {
             self.enqueue(cx, outgoing, client);
         }
     }
@@ -166,8 +166,8 @@ impl Outbox {
     pub fn collect_pushes_of(&mut self, cx: &Context, shards: &mut Shards<'_>, client: u64) {
         let mut all = Vec::new();
         for shard in shards.iter_mut() {
-            shard.news.number_by(None);
-            all.extend(shard.news.take());
+            shard.pushes.number_by(None);
+            all.extend(shard.pushes.take());
         }
         all.sort_by_key(|(number, _)| *number);
         for (_, outgoing) in all {
@@ -289,7 +289,10 @@ impl Clients {
     /// Sends the messages collected so far.
     #[inline]
     pub fn flush_pushes(&mut self, cx: &mut Context) {
-        let on_shard = cx.shard.as_ref().is_some_and(|shard| shard.news.has_some());
+        let on_shard = cx
+            .shard
+            .as_ref()
+            .is_some_and(|shard| shard.pushes.has_some());
         if on_shard | self.outbox.choked || self.has_pushes() {
             self.flush_pushes_due(cx);
         }
@@ -326,7 +329,7 @@ impl Clients {
     #[cold]
     fn flush_pushes_due(&mut self, cx: &mut Context) {
         if let Some(mut shard) = cx.shard.take() {
-            if shard.news.has_some() {
+            if shard.pushes.has_some() {
                 self.outbox.collect_pushes(cx, &mut shard, 0); // from keys that expired or were evicted between requests
             }
             cx.shard = Some(shard);

@@ -211,7 +211,7 @@ impl Subscribers {
         // Keep the order: the end of a subscription must not be applied before its beginning.
         let in_order = self.own_changes.is_empty() && !cx.mail.has_deferred();
         match shard {
-            Some(shard) if in_order => shard.news.apply(own as u16, &change),
+            Some(shard) if in_order => shard.pushes.apply(own as u16, &change),
             _ => self.own_changes.push(change.clone()),
         }
 
@@ -295,7 +295,7 @@ impl Clients {
         // Each core keeps its own list of the listeners to keyspace notifications.
         let is_for_cores = |change: &Change| matches!(change, Change::Subscription(it) if EventListeners::concerns(it));
         let is_quick = changes.len() <= BORROW_MAX && !changes.iter().any(is_for_cores);
-        let apply = |shard: &mut Shard| changes.iter().for_each(|it| shard.news.apply(from, it));
+        let apply = |shard: &mut Shard| changes.iter().for_each(|it| shard.pushes.apply(from, it));
         for core in (0..cx.shards).filter(|core| *core != own) {
             let known = &mut self.subscribers.known[core];
             if is_quick && *known + 1 == number && cx.change_parked(core, apply) {
@@ -339,7 +339,7 @@ impl Clients {
         };
         let by = shard.index as u16;
         for change in changes.iter() {
-            shard.news.apply(from, change);
+            shard.pushes.apply(from, change);
             if let Change::Subscription(subscription) = change
                 && from != by
             {

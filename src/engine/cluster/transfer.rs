@@ -76,7 +76,7 @@ impl TransferWork {
     /// Continues the oldest trim, and returns it if it has finished.
     fn trim_some(&mut self, shard: &mut Shard) -> Option<Trim> {
         let trim = self.trims.front_mut()?;
-        if shard.follows {
+        if shard.is_replica {
             trim.slots.clear(); // a replica's keys are deleted by its primary
         }
         let mut budget = TRIM_STEP;
@@ -142,7 +142,7 @@ pub fn step(core: &mut Core) {
         }
         trimmed = core.cx.slots.transfers.trim_some(&mut shard);
     }
-    if shard.news.has_some() {
+    if shard.pushes.has_some() {
         core.clients.outbox.collect_pushes(&core.cx, &mut shard, 0);
     }
     // Completion is reported only after this work is in the log and the replication stream.
@@ -152,7 +152,7 @@ pub fn step(core: &mut Core) {
         batch
             .transfer
             .note_applied(batch.bytes.len(), shard.index, position);
-        shard.discard_text(batch.bytes);
+        shard.discard_string(batch.bytes);
     }
     if let Some(done) = trimmed.and_then(|trim| trim.done) {
         done.arrive();
@@ -249,7 +249,7 @@ fn apply(shard: &mut Shard, batch: &mut Batch) -> Result<(), String> {
         })
     });
     (shard.replaying, shard.decoded) = (was_replaying, None);
-    shard.count_kept();
+    shard.count_retained();
     outcome
 }
 

@@ -156,12 +156,12 @@ impl Context {
         counters.blocking_keys.set(shard.blocked.len() as u64);
         counters
             .blocking_keys_gone
-            .set(shard.blocked.when_gone() as u64);
-        let tracking = &shard.news.tracking;
+            .set(shard.blocked.wake_on_delete() as u64);
+        let tracking = &shard.pushes.tracking;
         counters.tracking_keys.set(tracking.keys() as u64);
         counters.tracking_items.set(tracking.items() as u64);
         counters.tracking_prefixes.set(tracking.prefixes() as u64);
-        let audience = &shard.news.audience;
+        let audience = &shard.pushes.audience;
         counters
             .pubsub_channels
             .set(audience.len(Topic::Channel) as u64);

@@ -58,7 +58,7 @@ impl Context {
         let follows = self.role.is_replica;
         if let Some(shard) = &mut self.shard {
             shard.expiry_paused = paused;
-            shard.follows = follows;
+            shard.is_replica = follows;
         }
     }
 }

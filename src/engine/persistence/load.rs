@@ -90,8 +90,8 @@ pub fn load_keys(cx: &Context, shard: &mut Shard, shipment: Shipment) {
             return Ok(());
         }
         match apart {
-            true => shard.take_in_apart(loaded),
-            false => shard.take_in(loaded, false),
+            true => shard.load_staged(loaded),
+            false => shard.load(loaded, false),
         }
     });
     flow.taken_in(bytes, empty, outcome);

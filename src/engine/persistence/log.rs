@@ -453,7 +453,7 @@ impl Aof {
         for shard in held.iter_mut() {
             shard.effects.forsake_unit();
             shard.blocked = Blocked::default();
-            shard.news.take();
+            shard.pushes.take();
             self.sync_log(cx, shard);
         }
     }

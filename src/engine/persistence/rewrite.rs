@@ -17,7 +17,7 @@ use crate::persistence::background::{Ending, Layout};
 use crate::persistence::file::{Disk, RealDisk};
 use crate::persistence::rdb::Dialect;
 use crate::persistence::status::Purpose;
-use crate::shard::saving::{self, Cut};
+use crate::shard::saving::{self, SnapshotOptions};
 use crate::shard::{Shard, Shards};
 
 use crate::engine::context::{Context, Held, shard_refs};
@@ -157,7 +157,7 @@ impl Rewriting {
         }
         let disk: Arc<dyn Disk> = Arc::new(RealDisk);
         let bases = Bases::new(disk.clone(), status.clone(), *rewrite);
-        let cut = Cut {
+        let cut = SnapshotOptions {
             purpose: Purpose::Rewrite,
             layout: Layout::Apart,
             disk,
@@ -167,30 +167,31 @@ impl Rewriting {
         let (links, ended) = (cx.links.clone(), status.clone());
         let mut refs = shard_refs(held);
         let mut shards = Shards::new(&mut refs, cx.shards);
-        let begun = saving::cut(&mut shards, cut, Box::new(bases), move |ending| {
-            ended
-                .log
-                .rewrites
-                .end(steady_ms(), matches!(ending, Ending::Done { .. }));
-            match ending {
-                Ending::Done { bytes, .. } => {
-                    ended.log.sync_error.store(0, Relaxed);
-                    ended.log.lacks_room.store(false, Relaxed);
-                    ended.log.complete.store(true, Relaxed);
-                    ended.log.base_bytes.store(*bytes, Relaxed);
-                    for (index, core) in links.shard_cores().iter().enumerate() {
-                        // Only the sum of all cores counts, so one core gets all the bytes.
-                        core.mail(CoreMessage::Rebase(if index == 0 { *bytes } else { 0 }));
-                        core.wake_by_event();
+        let begun =
+            saving::start_snapshot_scans(&mut shards, cut, Box::new(bases), move |ending| {
+                ended
+                    .log
+                    .rewrites
+                    .end(steady_ms(), matches!(ending, Ending::Done { .. }));
+                match ending {
+                    Ending::Done { bytes, .. } => {
+                        ended.log.sync_error.store(0, Relaxed);
+                        ended.log.lacks_room.store(false, Relaxed);
+                        ended.log.complete.store(true, Relaxed);
+                        ended.log.base_bytes.store(*bytes, Relaxed);
+                        for (index, core) in links.shard_cores().iter().enumerate() {
+                            // Only the sum of all cores counts, so one core gets all the bytes.
+                            core.mail(CoreMessage::Rebase(if index == 0 { *bytes } else { 0 }));
+                            core.wake_by_event();
+                        }
+                        log::info!("Background AOF rewrite finished successfully");
                     }
-                    log::info!("Background AOF rewrite finished successfully");
+                    Ending::Failed(error) => {
+                        log::warn!("Background AOF rewrite terminated with error: {error}");
+                    }
+                    Ending::Cancelled => log::warn!("Background AOF rewrite was aborted"),
                 }
-                Ending::Failed(error) => {
-                    log::warn!("Background AOF rewrite terminated with error: {error}");
-                }
-                Ending::Cancelled => log::warn!("Background AOF rewrite was aborted"),
-            }
-        });
+            });
         match begun {
             Ok(_) => {
                 log::info!("Background append only file rewriting started by a background thread");

@@ -78,7 +78,7 @@ impl Saving {
             return;
         };
         let mut looks = 0;
-        shard.step_walk(&mut || {
+        shard.advance_snapshot_scan(&mut || {
             looks += 1;
             looks % LOOK_EVERY != 0 || ticks().wrapping_sub(start) < slice
         });
@@ -128,7 +128,7 @@ impl Saving {
 pub fn can_scan(cx: &Context) -> bool {
     cx.shard
         .as_ref()
-        .and_then(|shard| shard.walk())
+        .and_then(|shard| shard.snapshot_scan())
         .is_some_and(|walk| walk.is_ready())
 }
 
@@ -153,7 +153,7 @@ pub fn waits_for_snapshot(
     places.iter().any(|(place, _)| {
         let key = args.key(*place as usize);
         let is_own = key.shard(cx.shards) == cx.index;
-        !is_own || shard.would_keep(client.db as usize, &key)
+        !is_own || shard.would_retain(client.db as usize, &key)
     })
 }
 

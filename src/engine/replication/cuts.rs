@@ -108,7 +108,7 @@ fn begin_sync_snapshot(cx: &Context, held: &mut Held, number: u64, copy: Copy) {
         dialect,
         on_end,
     } = copy;
-    let what = saving::Cut {
+    let what = saving::SnapshotOptions {
         purpose: Purpose::Sync,
         layout: Layout::Joined,
         disk,
@@ -117,7 +117,7 @@ fn begin_sync_snapshot(cx: &Context, held: &mut Held, number: u64, copy: Copy) {
     };
     let mut refs = shard_refs(held);
     let mut shards = Shards::new(&mut refs, cx.shards);
-    if let Err(error) = saving::cut(&mut shards, what, consumer, on_end) {
+    if let Err(error) = saving::start_snapshot_scans(&mut shards, what, consumer, on_end) {
         log::warn!("Can't start a full sync for replicas: {error}");
         let control = cx.links.control();
         control.mail(ControlMessage::CopyRefused(number));

@@ -1,6 +1,6 @@
 //! Receives a full sync of the primary's data: prepares the shards for it, and replaces their data by it.
 //!
-//! The keys are stored beside the data (`Shard::incoming`) and replace it atomically, with all shards held. Until then the
+//! The keys are stored beside the data (`Shard::staged`) and replace it atomically, with all shards held. Until then the
 //! shards either answer from the old data, or were emptied first, which saves memory.
 
 use std::sync::atomic::Ordering::Relaxed;
@@ -31,11 +31,11 @@ impl Rewriting {
             end_logs(cx, aof, held);
         }
         if let Some(shard) = held.first_mut() {
-            shard.news.flushed(true);
+            shard.pushes.flushed(true);
         }
         for shard in held.iter_mut() {
-            shard.news.flushed(false);
-            shard.give_up_walk();
+            shard.pushes.flushed(false);
+            shard.abort_snapshot_scan();
             for db in 0..shard.keyspace.databases() {
                 shard.touch_watched_keys_of(db);
                 shard.flush_db(db);
@@ -74,7 +74,7 @@ impl Core {
             for shard in held.iter_mut() {
                 let databases = shard.keyspace.databases();
                 let fresh = Keyspace::new(shard.index, core.cx.shards, databases);
-                shard.incoming = Some(Box::new(fresh));
+                shard.staged = Some(Box::new(fresh));
             }
             let _ = done.send(()); // the asker may have given up
         });
@@ -90,7 +90,7 @@ pub fn end_full_sync(cx: &mut Context, whole: bool, done: mpsc::Sender<()>) {
                 .flush_for_full_sync(&mut core.cx, &mut core.aof, held);
         }
         for shard in held.iter_mut() {
-            let Some(mut incoming) = shard.incoming.take() else {
+            let Some(mut incoming) = shard.staged.take() else {
                 continue;
             };
             if whole {

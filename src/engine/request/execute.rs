@@ -33,8 +33,12 @@ impl Core {
     ) {
         let start = out.len();
         self.apply(shard, command, handler, args, out);
-        if shard.unfinished.is_none() {
-            let lent: usize = shard.lent.iter().map(|lent| lent.text.len()).sum();
+        if shard.unfinished_reply.is_none() {
+            let lent: usize = shard
+                .shared_strings
+                .iter()
+                .map(|lent| lent.text.len())
+                .sum();
             self.command_log
                 .ran(&mut self.cx, command, args, out.len() - start + lent);
         }
@@ -54,7 +58,7 @@ impl Core {
         let start = out.len();
         let mut reply = Reply::new(out, args.caller.resp3);
         if let Err(error) = handler(shard, args, &mut reply) {
-            shard.lent.clear();
+            shard.shared_strings.clear();
             if matches!(command.spec.run, Run::Every { .. }) && shard.index > 0 {
                 out.truncate(start);
                 Reply::new(out, false).error(&error); // the first shard counts it
@@ -64,10 +68,10 @@ impl Core {
             }
         }
         shard.effects.end(args);
-        if shard.news.has_some()
+        if shard.pushes.has_some()
             | args.caller.remembers
             | shard.is_charging()
-            | shard.walk().is_some()
+            | shard.snapshot_scan().is_some()
             | (shard.uncommitted != 0)
         {
             self.follow_up_on(shard, command, args, out.len() - start);
@@ -87,10 +91,10 @@ impl Core {
         if shard.is_charging() {
             charge([&mut *shard], command, args, (self.cx.command_ns(), bytes));
         }
-        if shard.count_kept() {
+        if shard.count_retained() {
             self.cx.set_snapshot_memory_full(true);
         }
-        if shard.news.has_some() | args.caller.remembers {
+        if shard.pushes.has_some() | args.caller.remembers {
             remember_reads(
                 &mut Shards::new(&mut [shard], self.cx.shards),
                 command,
@@ -135,12 +139,12 @@ impl Core {
         let is_step = held.len() > 1 && !looks_about && begin_unit_on(held);
         let mut shards = Shards::new(held, self.cx.shards);
         shards.iter_mut().for_each(|shard| shard.effects.begin());
-        let news = &shards.any().news;
-        let audible = !news.audience.is_empty() | news.is_attentive();
+        let pushes = &shards.any().pushes;
+        let audible = !pushes.audience.is_empty() | pushes.is_attentive();
         if audible && shards.held() > 1 {
             let numbers = Arc::default();
             for shard in shards.iter_mut() {
-                shard.news.number_by(Some(Arc::clone(&numbers)));
+                shard.pushes.number_by(Some(Arc::clone(&numbers)));
             }
         }
         let start = out.len();
@@ -157,7 +161,7 @@ impl Core {
             end_unit_on(&self.cx, shards.all());
         }
         for shard in shards.iter_mut() {
-            if shard.count_kept() {
+            if shard.count_retained() {
                 self.cx.set_snapshot_memory_full(true);
             }
         }

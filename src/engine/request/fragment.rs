@@ -130,13 +130,13 @@ impl Core {
             fragment.slow.extend(slow);
         }
         let shard = &mut *held[0];
-        if shard.unfinished.is_some() && shard.index != self.cx.index {
-            shard.unfinished = None;
+        if shard.unfinished_reply.is_some() && shard.index != self.cx.index {
+            shard.unfinished_reply = None;
             fragment.out.clear();
             fragment.shown = None; // monitors have seen it
             return Progress::Suspended;
         }
-        if shard.unfinished.is_some() {
+        if shard.unfinished_reply.is_some() {
             self.long_replies
                 .keep_fragment(&mut self.cx, shard, fragment);
             return Progress::Done;
@@ -151,7 +151,7 @@ impl Core {
         }
         fragment
             .take_orphans()
-            .for_each(|text| shard.discard_text(text));
+            .for_each(|text| shard.discard_string(text));
         // Until they arrive, large replies are counted for no client.
         fragment.counted = fragment.large_reply();
         self.cx.counters().replies_left.add(fragment.counted);
@@ -232,12 +232,16 @@ impl Execution<'_> {
                 send_to_monitors(&mut core.cx, std::mem::take(&mut self.shown));
             }
             let shard = &mut *self.held[self.at];
-            if shard.unfinished.is_some() || core.cx.stopping || self.needs_all {
+            if shard.unfinished_reply.is_some() || core.cx.stopping || self.needs_all {
                 break;
             }
-            if !shard.lent.is_empty() {
-                self.lent_bytes += shard.lent.iter().map(|it| it.text.len()).sum::<usize>();
-                self.lent.append(&mut shard.lent);
+            if !shard.shared_strings.is_empty() {
+                self.lent_bytes += shard
+                    .shared_strings
+                    .iter()
+                    .map(|it| it.text.len())
+                    .sum::<usize>();
+                self.lent.append(&mut shard.shared_strings);
             }
             if fragment.is_tracked {
                 self.append_invalidations(core, request);
@@ -339,7 +343,7 @@ impl Execution<'_> {
         if request.shard == SEVERAL_SHARDS && !self.needs_all {
             core.cx.counters_of(command).cross_shard.add(1);
         }
-        if self.held[self.at].unfinished.is_none() && !self.needs_all {
+        if self.held[self.at].unfinished_reply.is_none() && !self.needs_all {
             self.ends.push(self.out.len());
         }
     }
@@ -382,7 +386,11 @@ impl Execution<'_> {
         }
         let may_retry = unit.may_retry && self.held.len() < core.cx.shards;
         // The undo log would have to copy what a snapshot is scanning.
-        self.needs_all = may_retry && self.held.iter().any(|shard| shard.walk().is_some());
+        self.needs_all = may_retry
+            && self
+                .held
+                .iter()
+                .any(|shard| shard.snapshot_scan().is_some());
         let has_begun = begin_unit_on(self.held);
         core.clients.outbox.begin_exec();
         if may_retry {

@@ -425,8 +425,8 @@ impl Core {
             self.execute(&mut shard, command, handler, args, batch.inline());
             batch.depend_on_commit(self.cx.round.take_commit());
             self.cx.round.depend_on_commit(commit);
-            let is_large = !shard.lent.is_empty() || batch.inline().len() > LARGE_REPLIES;
-            batch.end_inline(&mut shard.lent);
+            let is_large = !shard.shared_strings.is_empty() || batch.inline().len() > LARGE_REPLIES;
+            batch.end_inline(&mut shard.shared_strings);
             self.restore_home(shard);
             if is_large {
                 self.clients.limit_replies(&mut self.cx, connection);
@@ -436,7 +436,7 @@ impl Core {
         let out = connection.output.buffer();
         let start = out.len();
         self.execute(&mut shard, command, handler, args, out);
-        if shard.unfinished.is_some() {
+        if shard.unfinished_reply.is_some() {
             let first = out.split_off(start);
             let home = Home::Here(connection.place);
             self.long_replies.begin_long_reply(
@@ -451,8 +451,8 @@ impl Core {
             self.restore_home(shard);
             return Flow::Stop;
         }
-        if !shard.lent.is_empty() {
-            connection.output.insert(&mut shard.lent);
+        if !shard.shared_strings.is_empty() {
+            connection.output.insert(&mut shard.shared_strings);
         }
         if muted {
             connection.end_reply(start);

@@ -23,7 +23,7 @@ use crate::mesh::{Fragment, Place};
 use crate::net::Awaited;
 use crate::resp::request::{Args, Caller, OwnedArgs};
 use crate::resp::{ErrorReply, Lent, Reply};
-use crate::shard::{Shard, Shards, Steps};
+use crate::shard::{IncrementalReply, Shard, Shards};
 use crate::structures::entry::Text;
 
 use crate::engine::cluster::slots::redirection_on_shard;
@@ -48,7 +48,7 @@ pub(crate) struct LongReply {
     caller: Caller,
     /// Tells whether the key has changed.
     token: Arc<WatchToken>,
-    steps: Box<dyn Steps>,
+    steps: Box<dyn IncrementalReply>,
     pieces: Vec<Vec<u8>>,
     /// Their bytes, which are not counted for any client yet.
     bytes: u64,
@@ -130,7 +130,10 @@ impl LongReplies {
         args: &Args<'_>,
         first: Vec<u8>,
     ) {
-        let steps = shard.unfinished.take().expect("the reply is unfinished");
+        let steps = shard
+            .unfinished_reply
+            .take()
+            .expect("the reply is unfinished");
         let now = ticks();
         let mut long = LongReply {
             home,
@@ -202,7 +205,7 @@ impl Core {
         loop {
             let mut piece = Vec::new();
             let mut reply = Reply::new(&mut piece, long.caller.resp3);
-            let is_whole = long.steps.go_on(&value, &mut reply);
+            let is_whole = long.steps.write_batch(&value, &mut reply);
             add_piece(&self.cx, long, piece);
             if is_whole {
                 match long.steps.take_text() {
@@ -219,11 +222,11 @@ impl Core {
 
     /// A new string was prepared incrementally: runs the command, which stores it.
     fn change(&mut self, shard: &mut Shard, long: &mut LongReply, text: Vec<u8>) {
-        shard.made = Some(text);
+        shard.prepared_string = Some(text);
         long.caller.waits = false;
         self.rerun_long_request(shard, long);
-        if let Some(text) = shard.made.take() {
-            shard.discard_text(text); // the command was refused
+        if let Some(text) = shard.prepared_string.take() {
+            shard.discard_string(text); // the command was refused
         }
     }
 
@@ -253,7 +256,7 @@ impl Core {
         long.caller.waits = long.tries < TRIES_IN_STEPS;
         long.tries += 1;
         self.rerun_long_request(shard, long);
-        let Some(steps) = shard.unfinished.take() else {
+        let Some(steps) = shard.unfinished_reply.take() else {
             return true;
         };
         long.steps = steps;

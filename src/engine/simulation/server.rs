@@ -77,7 +77,7 @@ impl Server {
             let mut shard = Box::new(Shard::new(index, shards, config.clone(), seed));
             shard.snapshots = observatory.snapshots.clone();
             shard.scripts = observatory.scripts.clone();
-            shard.news.tracking = Tracking::new(Arc::clone(&tracked_keys));
+            shard.pushes.tracking = Tracking::new(Arc::clone(&tracked_keys));
             if config.appendonly {
                 shard.log = Some(Box::new(Log::new(disk.create(), 0, 0)));
                 shard.effects.set_logged(true);

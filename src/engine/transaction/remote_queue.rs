@@ -70,7 +70,7 @@ pub fn lend_on(cx: &mut Context, mut shard: Box<Shard>) -> Option<Box<Shard>> {
         || link.parking.is_wanted()
         || !cx.config.borrow
         || shard.blocked.has_ready()
-        || shard.is_overdue_at_home(cx.clock.steady_ms())
+        || shard.is_background_work_overdue(cx.clock.steady_ms())
     {
         return Some(shard);
     }

@@ -39,7 +39,7 @@ impl Outbox {
     /// Undoes the changes of a script and drops its messages.
     #[cold]
     pub fn roll_back_attempt(&mut self, held: &mut Held) {
-        shard::take_back(held);
+        shard::rollback(held);
         for (outgoing, _) in self.buffer_script(None).unwrap_or_default() {
             // The shard has forgotten that this client has read the key, because the message was on its way.
             if let Outgoing::Invalid(tracker, Some(key)) = outgoing

@@ -126,9 +126,9 @@ impl Core {
         while let Some((found, waiter)) = held[at].blocked.waiter(ready, place) {
             place = found;
             let content = holds(held[at], db, &key);
-            if content != Holds::Served(waiter.wait.awaits) && !waiter.wait.when_gone {
+            if content != Holds::Served(waiter.wait.awaits) && !waiter.wait.wake_on_delete {
                 let serves = matches!(content, Holds::Served(_));
-                if !serves && !held[at].blocked.wants_gone(ready) {
+                if !serves && !held[at].blocked.wakes_on_delete(ready) {
                     return None; // nothing is left for the remaining clients
                 }
                 place += 1;
@@ -183,7 +183,7 @@ impl Core {
         for shard in shards.iter_mut() {
             shard.effects.end(&args);
             self.cx.round.depend_on_commit(shard.uncommitted);
-            if shard.news.has_some() {
+            if shard.pushes.has_some() {
                 self.clients
                     .outbox
                     .collect_pushes(&self.cx, shard, args.caller.client);
@@ -196,7 +196,7 @@ impl Core {
             && let Some(wait) = shards.take_wait()
         {
             self.cx.clock.restart(ticks());
-            if let Some(at) = wait.again_at {
+            if let Some(at) = wait.retry_at {
                 for key in waiter.keys() {
                     if let Some(shard) = shard_for(held, key) {
                         shard.blocked.signal_at(waiter.caller.db, key, at);
@@ -218,7 +218,7 @@ impl Core {
         self.command_log
             .ran(&mut self.cx, command, &args, out.len());
         remove_waiter(&mut self.cx, held, waiter);
-        let (place, waiter, reply) = (Place::of_token(waiter.place), waiter.clone(), out);
+        let (place, waiter, reply) = (Place::of_token(waiter.connection), waiter.clone(), out);
         match usize::from(waiter.home) {
             home if home == self.cx.index => self.clients.blocked.add_served(place, waiter, reply),
             home => self.aof.mail_later(

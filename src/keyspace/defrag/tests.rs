@@ -5,7 +5,7 @@ use crate::base::allocator::{Allocation, is_jemalloc};
 use crate::base::random::Random;
 use crate::codec::Limits;
 use crate::config::Config;
-use crate::keyspace::{Digest, Kind, Value};
+use crate::keyspace::{Digest, Downcast, Value};
 use crate::persistence::rdb::{Writer, dump};
 use crate::structures::entry::{NewValue, Payload};
 use crate::structures::hash::Hash;

@@ -15,7 +15,7 @@ macro_rules! value_types {
             $variant(generate::stored!($crate::structures::$($path)::+ $(, $wrapper)?)),
         )+}
 
-        $(impl $crate::keyspace::Kind for $crate::structures::$($path)::+ {
+        $(impl $crate::keyspace::Downcast for $crate::structures::$($path)::+ {
             #[inline]
             fn of(value: &Value) -> Option<&Self> {
                 match value {

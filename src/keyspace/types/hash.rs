@@ -99,9 +99,9 @@ impl ValueType for Hash {
         None
     }
 
-    fn take_back(&mut self) {
+    fn rollback(&mut self) {
         if let Hash::Table(members) = self {
-            members.take_back();
+            members.rollback();
         }
     }
 }

@@ -47,7 +47,7 @@ impl ValueType for Document {
         Document::end_walk(self)
     }
 
-    fn take_back(&mut self) {
+    fn rollback(&mut self) {
         self.roll_back();
     }
 }

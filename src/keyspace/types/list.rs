@@ -80,9 +80,9 @@ impl ValueType for List {
         None
     }
 
-    fn take_back(&mut self) {
+    fn rollback(&mut self) {
         if let List::Quick(list) = self {
-            list.take_back();
+            list.rollback();
         }
     }
 }

@@ -83,9 +83,9 @@ impl ValueType for Set {
         None
     }
 
-    fn take_back(&mut self) {
+    fn rollback(&mut self) {
         if let Set::Table(members) = self {
-            members.take_back();
+            members.rollback();
         }
     }
 }

@@ -1,7 +1,7 @@
 //! The probabilistic types as value types.
 
 use crate::codec::{Codec, Limits};
-use crate::keyspace::{Digest, Kind, ValueType};
+use crate::keyspace::{Digest, Downcast, ValueType};
 use crate::structures::sketch::{Bloom, CountMin, Cuckoo, Sketch, State, TDigest, TopK};
 use crate::structures::thin::Packed;
 
@@ -71,7 +71,7 @@ impl<S> Packed for Sketch<S> {}
 
 impl<S: State> ValueType for Sketch<S>
 where
-    Sketch<S>: Kind + Codec + DigestState,
+    Sketch<S>: Downcast + Codec + DigestState,
 {
     fn elements(&self) -> usize {
         self.free_cost()
@@ -116,7 +116,7 @@ where
         self.finish_walk()
     }
 
-    fn take_back(&mut self) {
+    fn rollback(&mut self) {
         self.roll_back();
     }
 }

@@ -83,8 +83,8 @@ impl ValueType for Stream {
         Some(Stream::end_walk(self))
     }
 
-    fn take_back(&mut self) {
-        Stream::take_back(self);
+    fn rollback(&mut self) {
+        Stream::rollback(self);
     }
 
     fn is_costly_to_walk(&self, elements_max: usize) -> bool {

@@ -75,7 +75,7 @@ impl ValueType for Zset {
         None
     }
 
-    fn take_back(&mut self) {
-        Zset::take_back(self);
+    fn rollback(&mut self) {
+        Zset::rollback(self);
     }
 }

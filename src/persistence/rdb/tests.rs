@@ -84,7 +84,7 @@ fn show_value(value: &Value) -> String {
                 .collect();
             format!("zset {}{{{}}}", value.encoding_name(), all.join(" "))
         }
-        other => show_stream(crate::keyspace::Kind::of(other).expect("a core type")),
+        other => show_stream(crate::keyspace::Downcast::of(other).expect("a core type")),
     }
 }
 

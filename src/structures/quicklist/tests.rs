@@ -305,7 +305,7 @@ fn what_has_changed_since_a_cut_can_be_taken_back() {
             for _ in 0..random.below(200) {
                 write(&mut list, &mut changed, &mut random, fill, grow);
             }
-            list.take_back();
+            list.rollback();
             list.check();
             assert_eq!((contents(&list), list.len()), (model.clone(), model.len()));
         }

@@ -116,7 +116,7 @@ impl Quicklist {
         };
         let answer = node.body.read(|content| take(content.item(offset)));
         let is_last_of_node = node.count == 1;
-        let chunk = self.remove_entries(at, offset, 1, &mut Remains::default());
+        let chunk = self.remove_entries(at, offset, 1, &mut RemovedNodes::default());
         self.settle(chunk.chunk);
         if is_last_of_node {
             self.decompress_ends();
@@ -126,7 +126,13 @@ impl Quicklist {
 
     /// Removes entries of one node and returns the place where the row goes on behind them: the node itself unless it
     /// went.
-    fn remove_entries(&mut self, at: At, offset: usize, n: usize, remains: &mut Remains) -> At {
+    fn remove_entries(
+        &mut self,
+        at: At,
+        offset: usize,
+        n: usize,
+        remains: &mut RemovedNodes,
+    ) -> At {
         if n == self.node(at).count as usize {
             return self.remove_node(at, remains);
         }
@@ -168,7 +174,7 @@ impl Quicklist {
             }
         } else {
             // Too much for its node, which parts here.
-            let at = self.remove_entries(at, offset, 1, &mut Remains::default());
+            let at = self.remove_entries(at, offset, 1, &mut RemovedNodes::default());
             self.insert_at(at, offset, element, fill);
         }
         self.compress_around(index, fill);
@@ -289,8 +295,8 @@ impl Quicklist {
     }
 
     /// Removes up to `n` elements from `index` on. What whole nodes held is in the remains.
-    pub fn remove_range(&mut self, index: usize, n: usize) -> Remains {
-        let mut remains = Remains::default();
+    pub fn remove_range(&mut self, index: usize, n: usize) -> RemovedNodes {
+        let mut remains = RemovedNodes::default();
         let mut left = n.min(self.len.saturating_sub(index));
         let Some((first, mut offset)) = self.locate(index) else {
             return remains;
@@ -336,7 +342,7 @@ impl Quicklist {
     }
 
     /// Keeps the elements from `start` to `stop`, both included, or none if that is no range: LTRIM.
-    pub fn trim(&mut self, start: usize, stop: usize) -> Remains {
+    pub fn trim(&mut self, start: usize, stop: usize) -> RemovedNodes {
         if start > stop || start >= self.len {
             return self.remove_range(0, self.len);
         }
@@ -348,7 +354,7 @@ impl Quicklist {
     /// Removes up to `max` elements equal to `element`, beginning at an end: LREM. Returns how many went.
     pub fn remove_matching(&mut self, element: &[u8], from: End, max: usize) -> usize {
         let needle = Needle::new(element);
-        let (mut removed, mut remains) = (0, Remains::default());
+        let (mut removed, mut remains) = (0, RemovedNodes::default());
         let mut next = self.end_place(from);
         while let Some(at) = next
             && removed < max

@@ -556,17 +556,17 @@ impl Group {
     /// The group as it was at the cut of a walk that has given nothing yet. Consumers may have other places.
     pub(super) fn taken_back(mut self, cut: &GroupCut, consumers: VecDeque<ConsumerCut>) -> Self {
         let mut group = Group::new(&cut.name, cut.last_id, cut.entries_read);
-        self.pending.take_back();
+        self.pending.rollback();
         group.pending = std::mem::take(&mut self.pending);
         if self.given_back.is_walked() {
-            self.given_back.take_back();
+            self.given_back.rollback();
             group.given_back = std::mem::take(&mut self.given_back);
         }
         for cut in consumers {
             let place = group.create_consumer(&cut.name, cut.seen_time);
             let place = place.expect("names of consumers differ");
             let mut pending = self.take_pending(&cut.name);
-            pending.take_back();
+            pending.rollback();
             for (id, ()) in pending.iter() {
                 let entry = group.pending.get_mut(id);
                 entry.expect("what a consumer owns is pending").owner = place.0;

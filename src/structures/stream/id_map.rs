@@ -403,7 +403,7 @@ impl<V: Clone> IdMap<V> {
     ///
     /// # Panics
     /// If something has been given.
-    pub fn take_back(&mut self) {
+    pub fn rollback(&mut self) {
         let Some(walk) = self.walk.take() else {
             return;
         };

@@ -559,7 +559,7 @@ fn what_has_changed_since_a_cut_can_be_taken_back() {
         for _ in 0..random(150) {
             write(&mut stream, &mut random);
         }
-        stream.take_back();
+        stream.rollback();
         stream.groups().for_each(Group::check);
         stream.begin_walk();
         assert!(walked(&mut stream, &mut found, usize::MAX));

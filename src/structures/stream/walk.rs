@@ -252,11 +252,11 @@ impl Stream {
     }
 
     /// Restores the stream to the cut, of which the walk must not have given anything yet.
-    pub fn take_back(&mut self) {
+    pub fn rollback(&mut self) {
         let Some(mut walk) = self.take_walk() else {
             return;
         };
-        self.nodes.take_back();
+        self.nodes.rollback();
         let numbers = walk.numbers;
         self.length = numbers.length;
         self.last_id = numbers.last_id;

@@ -194,7 +194,7 @@ impl ScriptHost<'_> {
         } else if command.spec.flags.any(Flags::CHANGES) {
             self.writes += 1;
             let is_full = self.writes.is_multiple_of(WRITES)
-                && self.held.iter().any(|shard| shard.keeps_too_much());
+                && self.held.iter().any(|shard| shard.is_undo_log_full());
             let db = self.db as usize;
             let has_key = |test: &dyn Fn(&Shard, &[u8]) -> bool| {
                 let places = key_places(command.spec, args).unwrap_or_default();
@@ -210,8 +210,11 @@ impl ScriptHost<'_> {
                 && has_key(&|shard, key| shard.is_costly_to_undo(db, key, may_move));
             if is_full || is_costly {
                 self.left = Some(Leaving::ForGood);
-            } else if self.held.iter().any(|shard| shard.walk().is_some())
-                && has_key(&|shard, key| shard.is_dear_to_keep(db, key))
+            } else if self
+                .held
+                .iter()
+                .any(|shard| shard.snapshot_scan().is_some())
+                && has_key(&|shard, key| shard.undo_needs_copy(db, key))
             {
                 self.left = Some(Leaving::ForOnce);
             }
