@@ -57,7 +57,7 @@ pub(super) const MGET: Command = Command {
         group: Group::Json,
         since: "1.0.0",
         complexity: "That of JSON.GET for each key",
-        summary: "Returns the values at a path from several keys.",
+        summary: "Reads one path in each of several documents.",
         arguments: &[KEY.multiple(), PATH],
         ..Docs::PLAIN
     },
