@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use crate::base::clock::{ticks, unix_us};
+use crate::base::slot::shard_of;
 use crate::command::client::{Client, Context as Invocation};
+use crate::command::prefetch::{Reads, prefetch_elements};
 use crate::command::spec::{Flags, Run};
 use crate::command::table::Registered;
 use crate::command::trace;
@@ -11,7 +13,7 @@ use crate::keyspace::blocked::Waiter;
 use crate::mesh::Fragment;
 use crate::mesh::fragment::{ExecUnit, FragmentRequest, SEVERAL_SHARDS};
 use crate::pubsub::Outgoing;
-use crate::resp::request::Args;
+use crate::resp::request::{Args, KeyHash};
 use crate::resp::{ErrorReply, Lent, Reply};
 use crate::structures::table::prefetch_spare;
 use crate::transaction::plan::merge;
@@ -195,6 +197,11 @@ impl Execution<'_> {
                 fragment.prefetch_window(index, LOOKAHEAD);
                 core.reading
                     .prefetch_held(self.held, fragment.caller_of(request).db, ahead);
+                if !is_exclusive {
+                    let covered =
+                        (index..end).take_while(|at| fragment.keys_before(*at) < prefetched);
+                    self.prefetch_elements(core, &requests[index..index + covered.count()]);
+                }
             }
             if index == limited {
                 core.cx.clock.limit = None;
@@ -265,6 +272,21 @@ impl Execution<'_> {
         }
         core.cx.round.take_commit();
         core.cx.round.depend_on_commit(commit);
+    }
+
+    /// Prefetches what requests will read within collections, after their keys have been prefetched.
+    fn prefetch_elements(&self, core: &Core, requests: &[FragmentRequest]) {
+        let (fragment, shard) = (self.fragment, &*self.held[0]);
+        let reads = |request: &FragmentRequest| core.cx.table.by_id(request.command).reads;
+        let is_wanted = |request: &&FragmentRequest| {
+            let is_here = |key: KeyHash| shard_of(key.slot, core.cx.shards) == shard.index;
+            reads(request) != Reads::Nothing && fragment.key(request).is_some_and(is_here)
+        };
+        let mut wanted = requests.iter().filter(is_wanted).peekable();
+        if wanted.peek().is_some() {
+            let wanted = wanted.map(|request| (reads(request), fragment.args(request)));
+            prefetch_elements(&shard.keyspace, wanted);
+        }
     }
 
     /// Ends the unit on the held shards if it `is_open`, and forwards their writes to replicas ahead of later ones.
