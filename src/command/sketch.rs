@@ -32,6 +32,45 @@ pub(super) const MERGES: &[KeySpec] = &[
     KeySpec::counted(2, Access::RO.and(Access::ACCESS)),
 ];
 
+/// A Bloom or cuckoo filter.
+pub(super) trait Filter: ValueType {
+    fn may_contain(&self, item: &[u8]) -> bool;
+}
+
+/// As in Redis, a key of another type counts as an empty filter.
+#[inline]
+pub(super) fn filter_or_none<'a, F: Filter>(
+    shard: &'a mut Shard,
+    args: &Args<'_>,
+) -> Option<&'a F> {
+    shard.read_as(&args.caller, &args.key(1)).unwrap_or(None)
+}
+
+/// BF.EXISTS and CF.EXISTS.
+pub(super) fn exists<F: Filter>(
+    shard: &mut Shard,
+    args: &Args<'_>,
+    reply: &mut Reply<'_>,
+) -> Result<(), ErrorReply> {
+    let filter = filter_or_none::<F>(shard, args);
+    reply.boolean(filter.is_some_and(|it| it.may_contain(args.get(2))));
+    Ok(())
+}
+
+/// BF.MEXISTS and CF.MEXISTS.
+pub(super) fn mexists<F: Filter>(
+    shard: &mut Shard,
+    args: &Args<'_>,
+    reply: &mut Reply<'_>,
+) -> Result<(), ErrorReply> {
+    let filter = filter_or_none::<F>(shard, args);
+    reply.array(args.len() - 2);
+    for item in args.iter_from(2) {
+        reply.boolean(filter.is_some_and(|it| it.may_contain(item)));
+    }
+    Ok(())
+}
+
 /// An argument as an integer within `range`.
 pub(super) fn integer_in(argument: &[u8], range: RangeInclusive<i64>) -> Option<i64> {
     parse_i64(argument).filter(|number| range.contains(number))

@@ -1,6 +1,6 @@
 //! BF.EXISTS, BF.MEXISTS, BF.CARD, BF.INFO and BF.DEBUG.
 
-use crate::command::sketch::{READS, existing};
+use crate::command::sketch::{Filter, READS, existing, exists, mexists};
 use crate::command::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group, Run};
 use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
@@ -28,7 +28,7 @@ pub(super) const EXISTS: Command = Command {
         arguments: &[Argument::key("key"), Argument::string("item")],
         ..Docs::PLAIN
     },
-    run: Run::Shard(exists),
+    run: Run::Shard(exists::<Bloom>),
     ..Command::PLAIN
 };
 
@@ -49,7 +49,7 @@ pub(super) const MEXISTS: Command = Command {
         arguments: &[Argument::key("key"), Argument::string("item").multiple()],
         ..Docs::PLAIN
     },
-    run: Run::Shard(mexists),
+    run: Run::Shard(mexists::<Bloom>),
     ..Command::PLAIN
 };
 
@@ -120,24 +120,11 @@ pub(super) const DEBUG: Command = Command {
     ..Command::PLAIN
 };
 
-/// As in Redis, a key of another type counts as an empty filter.
-#[inline]
-fn filter_or_none<'a>(shard: &'a mut Shard, args: &Args<'_>) -> Option<&'a Bloom> {
-    shard.read_as(&args.caller, &args.key(1)).unwrap_or(None)
-}
-
-fn exists(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
-    reply.boolean(filter_or_none(shard, args).is_some_and(|it| it.contains(args.get(2))));
-    Ok(())
-}
-
-fn mexists(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
-    let filter = filter_or_none(shard, args);
-    reply.array(args.len() - 2);
-    for item in args.iter_from(2) {
-        reply.boolean(filter.is_some_and(|it| it.contains(item)));
+impl Filter for Bloom {
+    #[inline]
+    fn may_contain(&self, item: &[u8]) -> bool {
+        self.contains(item)
     }
-    Ok(())
 }
 
 fn card(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {

@@ -1,6 +1,8 @@
 //! CF.EXISTS, CF.MEXISTS, CF.COUNT, CF.INFO and CF.DEBUG.
 
-use crate::command::sketch::{READS, existing, reply_counters};
+use crate::command::sketch::{
+    Filter, READS, existing, exists, filter_or_none, mexists, reply_counters,
+};
 use crate::command::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group, Run};
 use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
@@ -25,7 +27,7 @@ pub(super) const EXISTS: Command = Command {
         arguments: &[Argument::key("key"), Argument::string("item")],
         ..Docs::PLAIN
     },
-    run: Run::Shard(exists),
+    run: Run::Shard(exists::<Cuckoo>),
     ..Command::PLAIN
 };
 
@@ -43,7 +45,7 @@ pub(super) const MEXISTS: Command = Command {
         arguments: &[Argument::key("key"), Argument::string("item").multiple()],
         ..Docs::PLAIN
     },
-    run: Run::Shard(mexists),
+    run: Run::Shard(mexists::<Cuckoo>),
     ..Command::PLAIN
 };
 
@@ -101,27 +103,15 @@ pub(super) const DEBUG: Command = Command {
     ..Command::PLAIN
 };
 
-/// As in Redis, a key of another type counts as an empty filter.
-fn filter_or_none<'a>(shard: &'a mut Shard, args: &Args<'_>) -> Option<&'a Cuckoo> {
-    shard.read_as(&args.caller, &args.key(1)).unwrap_or(None)
-}
-
-fn exists(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
-    reply.boolean(filter_or_none(shard, args).is_some_and(|it| it.contains(args.get(2))));
-    Ok(())
-}
-
-fn mexists(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
-    let filter = filter_or_none(shard, args);
-    reply.array(args.len() - 2);
-    for item in args.iter_from(2) {
-        reply.boolean(filter.is_some_and(|it| it.contains(item)));
+impl Filter for Cuckoo {
+    #[inline]
+    fn may_contain(&self, item: &[u8]) -> bool {
+        self.contains(item)
     }
-    Ok(())
 }
 
 fn count(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
-    reply.count(filter_or_none(shard, args).map_or(0, |it| it.count(args.get(2))));
+    reply.count(filter_or_none::<Cuckoo>(shard, args).map_or(0, |it| it.count(args.get(2))));
     Ok(())
 }
 
