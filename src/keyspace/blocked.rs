@@ -265,7 +265,7 @@ impl Blocked {
         }
     }
 
-    /// Removes a claimed waiter from a key. Whoever claimed it calls this once for each of its keys.
+    /// Removes a claimed waiter from a key. The core that claimed it calls this once for each of its keys.
     pub fn remove(&mut self, db: u32, key: &[u8], waiter: &Waiter) {
         assert!(waiter.is_over(), "a waiter is claimed before its removal");
         let Some(queue) = self.by_key.get_mut(&Name(db, key)) else {

@@ -18,7 +18,7 @@
 //! Rejected: Redis's linked list (each skipped node is a cache miss), one deque of nodes (a middle insertion moves
 //! megabytes), a counted B-tree (logarithmic where the above is already short, for several times the code).
 //!
-//! Whole chunks leave by being moved into `RemovedNodes`, which frees them in steps.
+//! Whole chunks leave by being moved into `RemovedNodes`, which frees them incrementally.
 //!
 //! With `list-compress-depth`, inner nodes are compressed (`quicklist/compress.rs`).
 //!

@@ -53,7 +53,7 @@ impl Layout for TDigestState {
 
     type Decoded = Decoded;
 
-    /// Whoever loads the value has a compressed digest, so the live one must compress before its next write too.
+    /// A loaded digest is compressed, so the live one must be compressed before its next write too.
     fn before_write(&self) {
         self.centroids();
     }

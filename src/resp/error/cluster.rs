@@ -13,7 +13,7 @@ texts! {
     CLUSTER_DOWN = "CLUSTERDOWN The cluster is down";
     /// The cluster is down, and cluster-allow-reads-when-down lets reads pass.
     CLUSTER_DOWN_READ_ONLY = "CLUSTERDOWN The cluster is down and only accepts read commands";
-    /// CLUSTER and its kin without cluster-enabled.
+    /// A cluster command without `cluster-enabled`.
     CLUSTER_DISABLED = "ERR This instance has cluster support disabled";
     /// SELECT of another database than the first, in cluster mode.
     CLUSTER_SELECT = "ERR SELECT is not allowed in cluster mode";

@@ -25,7 +25,7 @@ texts! {
     FILTER_WITHOUT_MARK = "ERR Filtered replica requires EOF capability";
     /// REPLCONF rdb-filter-only with a quote left open.
     MISSING_FILTER = "ERR Missing rdb-filter-only values";
-    /// A full copy that could not be begun.
+    /// A full sync that could not start.
     SYNC_FAILED = "ERR BGSAVE failed, replication can't continue";
     /// FAILOVER TIMEOUT of zero or less.
     FAILOVER_TIMEOUT = "ERR FAILOVER timeout must be greater than 0";
@@ -39,7 +39,7 @@ texts! {
     FAILOVER_WITHOUT_REPLICAS = "ERR FAILOVER requires connected replicas.";
     /// FAILOVER FORCE without saying when and to whom.
     FAILOVER_FORCE = "ERR FAILOVER with force option requires both a timeout and target HOST and IP.";
-    /// FAILOVER TO somebody else.
+    /// FAILOVER TO an address that is not a replica.
     FAILOVER_TO_STRANGER = "ERR FAILOVER target HOST and PORT is not a replica.";
     /// FAILOVER TO a replica that has not got all data.
     FAILOVER_TO_NEWCOMER = "ERR FAILOVER target replica is not online.";

@@ -259,7 +259,7 @@ def test_the_offline_migration_and_the_way_back_keep_the_data(machine, appendonl
 
 
 def prepare_redis(machine, command, **values):
-    """Runs a command from the table under "Online migration", with values for its placeholders."""
+    """Runs a command from the table under "Online migration", and substitutes `values` for words such as PASSWORD."""
     assert f"| `{command}` |" in (ROOT / "docs/from-redis.md").read_text()
     machine.call(*(values.get(word, word) for word in command.split()))
 
