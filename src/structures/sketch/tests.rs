@@ -225,7 +225,10 @@ fn a_top_k_increment_decays_a_cell_like_as_many_single_additions() {
             200 - sketch.estimate(&item(round))
         });
         let mean = f64::from(lost.sum::<u32>()) / 400.0;
-        assert!((11.5..14.5).contains(&mean), "{mean} with increments of {step}");
+        assert!(
+            (11.5..14.5).contains(&mean),
+            "{mean} with increments of {step}"
+        );
     }
 }
 
