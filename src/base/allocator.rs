@@ -157,12 +157,16 @@ impl Drop for Uncounted {
 /// jemalloc's options, which it reads from this symbol when it starts. docs/design/memory.md gives the reasons.
 ///
 /// Empty pages stay resident for half a second instead of ten. Slabs of 160 to 1024 bytes have 14 to 16 pages, a multiple of
-/// the size class, instead of 1 to 7.
+/// the size class, instead of 1 to 7. On arm64 jemalloc's pages have 64 KB, whatever the kernel's, so one page is enough.
 #[used]
 // SAFETY: jemalloc declares the symbol as a weak `const char *`, and nothing else defines it.
 #[unsafe(export_name = "_rjem_malloc_conf")]
-static OPTIONS: &u8 = &c"dirty_decay_ms:500,slab_sizes:160-192:15|224-224:14|256-256:16|320-384:15|448-448:14|512-512:16|\
+static OPTIONS: &u8 = &if cfg!(target_arch = "aarch64") {
+    c"dirty_decay_ms:500,slab_sizes:1-1024:1"
+} else {
+    c"dirty_decay_ms:500,slab_sizes:160-192:15|224-224:14|256-256:16|320-384:15|448-448:14|512-512:16|\
     640-768:15|896-896:14|1024-1024:16"
+}
     .to_bytes_with_nul()[0];
 
 /// A second cache of the thread. jemalloc fills a cache with runs of neighbouring regions, so what is allocated through it shares
@@ -295,11 +299,17 @@ fn thread_balance() -> u64 {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn the_options_are_in_effect_and_no_slab_has_a_remainder() {
+    fn the_options_are_in_effect_and_small_classes_fill_slabs_of_at_most_64_kb() {
         assert_eq!(super::read_size("opt.dirty_decay_ms\0"), 500);
         for class in super::size_classes() {
-            assert_eq!(class.slab_bytes % class.region_bytes, 0);
-            assert!(class.region_bytes != 1024 || class.slab_bytes >= 64 * 1024);
+            let (region, slab) = (class.region_bytes, class.slab_bytes);
+            let is_one_page = slab == super::read_size("arenas.page\0");
+            let remainder_max = if is_one_page { slab / 256 } else { 0 };
+            assert!(slab % region <= remainder_max, "{region} in {slab}");
+            if region <= 1024 {
+                assert!(slab <= 64 << 10, "{region} in {slab}");
+                assert!(region < 160 || slab >= 56 << 10, "{region} in {slab}");
+            }
         }
     }
 
