@@ -10,7 +10,8 @@ x-node: &node
   image: slotwise:latest
   restart: unless-stopped
   stop_grace_period: 60s
-  command: ["--cluster-enabled", "yes", "--appendonly", "yes"]
+  # Without --shards, a server starts a thread for each CPU of the host.
+  command: ["--shards", "2", "--cluster-enabled", "yes", "--appendonly", "yes"]
   healthcheck:
     test: ["CMD-SHELL", "redis-cli ping | grep -q PONG"]
     interval: 10s

@@ -63,17 +63,18 @@ services:
       - sentinel-2:/sentinel-2
       - sentinel-3:/sentinel-3
 
+  # Without --shards, a server starts a thread for each CPU of the host.
   server-1:
     <<: *server
-    command: ["/data/slotwise.conf", "--appendonly", "yes"]
+    command: ["/data/slotwise.conf", "--shards", "2", "--appendonly", "yes"]
     volumes: ["server-1:/data"]
   server-2:
     <<: *server
-    command: ["/data/slotwise.conf", "--appendonly", "yes"]
+    command: ["/data/slotwise.conf", "--shards", "2", "--appendonly", "yes"]
     volumes: ["server-2:/data"]
   server-3:
     <<: *server
-    command: ["/data/slotwise.conf", "--appendonly", "yes"]
+    command: ["/data/slotwise.conf", "--shards", "2", "--appendonly", "yes"]
     volumes: ["server-3:/data"]
 
   sentinel-1:

@@ -6,7 +6,8 @@
 services:
   slotwise:
     image: slotwise:latest
-    command: ["--appendonly", "yes"]
+    # Without --shards, a server starts a thread for each CPU of the host.
+    command: ["--shards", "4", "--appendonly", "yes"]
     ports:
       - "127.0.0.1:6379:6379"
     volumes:

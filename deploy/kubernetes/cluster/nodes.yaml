@@ -55,6 +55,8 @@ spec:
         - name: slotwise
           image: slotwise
           args:
+            - --shards
+            - "2"
             - --cluster-enabled
             - "yes"
             - --cluster-announce-ip
@@ -90,7 +92,7 @@ spec:
             periodSeconds: 10
             failureThreshold: 6
           resources:
-            requests: { cpu: "1", memory: 1Gi }
+            requests: { cpu: "1", memory: 1Gi } # raise --shards together with the CPUs
             limits: { memory: 2Gi }
           securityContext:
             allowPrivilegeEscalation: false

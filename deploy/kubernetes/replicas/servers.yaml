@@ -69,7 +69,7 @@ spec:
       containers:
         - name: slotwise
           image: slotwise
-          args: ["/data/slotwise.conf", "--appendonly", "yes", "--protected-mode", "no", "--http-port", "9121", "--http-bind", "*"]
+          args: ["/data/slotwise.conf", "--shards", "2", "--appendonly", "yes", "--protected-mode", "no", "--http-port", "9121", "--http-bind", "*"]
           ports:
             - { name: redis, containerPort: 6379 }
             - { name: metrics, containerPort: 9121 }
@@ -85,7 +85,7 @@ spec:
             periodSeconds: 10
             failureThreshold: 6
           resources:
-            requests: { cpu: "1", memory: 1Gi }
+            requests: { cpu: "1", memory: 1Gi } # raise --shards together with the CPUs
             limits: { memory: 2Gi }
           securityContext:
             allowPrivilegeEscalation: false

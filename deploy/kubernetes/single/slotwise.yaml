@@ -34,7 +34,7 @@ spec:
         - name: slotwise
           image: slotwise
           # Other pods connect, so protected mode is off: let a NetworkPolicy or a password (requirepass) keep strangers out.
-          args: ["--appendonly", "yes", "--protected-mode", "no", "--http-port", "9121", "--http-bind", "*"]
+          args: ["--shards", "2", "--appendonly", "yes", "--protected-mode", "no", "--http-port", "9121", "--http-bind", "*"]
           ports:
             - { name: redis, containerPort: 6379 }
             - { name: metrics, containerPort: 9121 }
@@ -50,7 +50,7 @@ spec:
             periodSeconds: 10
             failureThreshold: 6
           resources:
-            requests: { cpu: "1", memory: 1Gi }
+            requests: { cpu: "1", memory: 1Gi } # raise --shards together with the CPUs
             limits: { memory: 2Gi }
           securityContext:
             allowPrivilegeEscalation: false

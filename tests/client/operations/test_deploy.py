@@ -76,7 +76,8 @@ class Machine:
         else:
             more = (*more, "--http-port", "0") if "redis-sentinel" not in arguments else more
         if "redis-sentinel" not in arguments:
-            more = (*more, "--port", str(self.ports[name]), "--shards", "1")
+            assert "--shards" in arguments, "without a CPU limit, the default follows the size of the host"
+            more = (*more, "--port", str(self.ports[name]))
         self.servers[name].command += [*arguments, *more, "--bind", "127.0.0.1"]
         self.servers[name].start()
 
