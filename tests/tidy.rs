@@ -51,6 +51,7 @@ const UNSAFE: &[(&str, &str)] = &[
     ("base/sys.rs", "system calls without a safe form"),
     ("base/system.rs", "system calls without a safe form"),
     ("base/title.rs", "the memory of the process's arguments"),
+    ("bin/slotwise.rs", "a constructor that runs before `main`"),
     ("mesh/parking.rs", "the cell in which a shard is lent"),
     ("mesh/ring.rs", "slots that two cores hand to each other"),
     ("resp/encode.rs", "replies written into spare capacity"),
@@ -420,6 +421,26 @@ fn the_list_of_unsafe_files_is_short_of_nothing_and_of_no_surplus() {
     for (path, reason) in UNSAFE.iter().chain(LONG) {
         if !files.iter().any(|source| source.path == *path) {
             problems.push(format!("{path} ({reason}): no such file"));
+        }
+    }
+    none(problems);
+}
+
+#[test]
+fn no_thread_inherits_the_cpu_of_a_pinned_core() {
+    let exempt = ["base/affinity.rs", "server/threads.rs"];
+    let mut problems = Vec::new();
+    for source in sources() {
+        if source.is_test || exempt.contains(&source.path.as_str()) {
+            continue;
+        }
+        for (number, line) in &source.code {
+            if has_word(line, "thread::Builder") || has_word(line, "thread::spawn") {
+                problems.push(format!(
+                    "{}:{number}: start threads with `base::affinity::Helper`",
+                    source.path
+                ));
+            }
         }
     }
     none(problems);

@@ -6,6 +6,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use crate::base::affinity::Helper;
 use crate::base::slot::SLOTS;
 use crate::persistence::output_file::OutputFile;
 use crate::persistence::streams::is_stream;
@@ -85,7 +86,7 @@ fn write(
     let summaries = std::thread::scope(|scope| {
         let mut threads = Vec::new();
         for (primary, staged) in primaries.iter().zip(&mut files) {
-            let thread = std::thread::Builder::new().spawn_scoped(scope, move || {
+            let thread = Helper::named("backup").spawn_scoped(scope, move || {
                 let mut connection = Connection::open(&primary.address, access)?;
                 let info = connection.call(&[b"INFO"])?;
                 transfer::receive(connection, &info, staged, progress)

@@ -260,7 +260,7 @@ pub fn try_zeroed(len: usize) -> Option<Vec<u8>> {
 /// what it has freed.
 pub fn free_in_background(on: bool) {
     // An allocator without such threads refuses, and goes on as it did.
-    let _ = tikv_jemalloc_ctl::background_thread::write(on);
+    let _ = super::affinity::as_helper(|| tikv_jemalloc_ctl::background_thread::write(on));
 }
 
 /// The allocation counters of the thread that made this, at hand.

@@ -10,6 +10,8 @@ use std::io::{PipeReader, Read};
 use std::os::fd::{IntoRawFd, RawFd};
 use std::sync::atomic::{AtomicBool, AtomicI32, AtomicUsize, Ordering};
 
+use super::affinity::Helper;
+
 /// Frames of a stack that a report shows.
 const FRAMES_MAX: usize = 64;
 /// How often the handler looks whether the report is written, and how long it waits in between, in nanoseconds.
@@ -39,7 +41,7 @@ pub fn be_silent(is_silent: bool) {
 pub fn report_faults(log: RawFd, report: impl FnOnce(&str, &str) -> String + Send + 'static) {
     REPORT_FD.store(log, Ordering::Relaxed);
     if let Ok((wait, wake)) = std::io::pipe() {
-        let thread = std::thread::Builder::new().name("report".to_owned());
+        let thread = Helper::named("report");
         // Without that thread the first line of the report is all there is.
         if thread.spawn(move || write_when_woken(wait, report)).is_ok() {
             WAKE_FD.store(wake.into_raw_fd(), Ordering::Relaxed);

@@ -1,6 +1,7 @@
 //! The ground floor: small facilities that know nothing of commands, shards or sockets.
 //!
 //! - `accounting.rs`: the global allocator, which counts the memory of every thread for `used_memory`
+//! - `affinity.rs`: starts threads on the right CPUs
 //! - `allocator.rs`: what only the allocator can do: report on itself and give unused memory back
 //! - `bits.rs`: sets of named bits: one declaration gives the constants, their words and the set operations
 //! - `bytes.rs`: copying and loading short byte strings without a call to `memcpy`
@@ -12,6 +13,7 @@
 //! - `geo.rs`: points on the globe as integers of 52 bits, distances between them, and the cells that cover an area
 //! - `glob.rs`: glob patterns as KEYS, SCAN MATCH, PSUBSCRIBE and CONFIG GET read them
 //! - `hash.rs`: the one hash function of keys and members
+//! - `huge_pages.rs`: transparent huge pages (`disable-thp`)
 //! - `long_double.rs`: the 80-bit floating-point number of x86, in software
 //! - `lzf.rs`: LZF, the compression of strings in snapshots and of the inner nodes of lists
 //! - `maps.rs`: when to shrink a hash map
@@ -33,6 +35,7 @@
 //! - `words.rs`: words and quotes
 
 pub mod accounting;
+pub mod affinity;
 pub mod allocator;
 pub mod bits;
 pub mod bytes;
@@ -44,6 +47,7 @@ pub mod fault;
 pub mod geo;
 pub mod glob;
 pub mod hash;
+pub mod huge_pages;
 pub mod long_double;
 pub mod lzf;
 pub mod maps;

@@ -3,8 +3,8 @@
 use std::io;
 use std::sync::mpsc::{self, Sender};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
-use std::thread::Builder;
 
+use super::affinity::Helper;
 use super::seldom::Seldom;
 
 type Job = Box<dyn FnOnce() + Send>;
@@ -15,7 +15,7 @@ static AT_LIMIT: Seldom = Seldom::new();
 /// Starts the reserve thread. Called once, at startup.
 pub fn start() -> io::Result<()> {
     let (sender, jobs) = mpsc::channel::<Job>();
-    let thread = Builder::new().name("reserve".to_owned());
+    let thread = Helper::named("reserve");
     thread.spawn(move || jobs.into_iter().for_each(|job| job()))?;
     JOBS.get_or_init(|| sender);
     Ok(())
@@ -30,7 +30,7 @@ pub fn spawn(name: &str, job: impl FnOnce() + Send + 'static) -> io::Result<()> 
         let job = job.lock().unwrap_or_else(PoisonError::into_inner).take();
         job.expect("only one thread runs a job")();
     };
-    let Err(error) = Builder::new().name(name.to_owned()).spawn(run.clone()) else {
+    let Err(error) = Helper::named(name).spawn(run.clone()) else {
         return Ok(());
     };
     if let Some(more) = AT_LIMIT.due() {

@@ -243,9 +243,6 @@ pub fn entropy() -> u64 {
     u64::from_ne_bytes(bytes)
 }
 
-/// Descriptors kept free for files and the server itself beside `maxclients` (Redis: CONFIG_MIN_RESERVED_FDS).
-pub const RESERVED_FDS: u64 = 32;
-
 /// Bytes of memory that this process may lock.
 pub fn memory_lock_limit() -> u64 {
     let mut limit = libc::rlimit {
@@ -257,18 +254,24 @@ pub fn memory_lock_limit() -> u64 {
     limit.rlim_cur
 }
 
-/// Whether the kernel lets this process lock as much memory as it likes, and counts nothing of it.
-pub fn locks_memory_freely() -> bool {
-    const CAP_IPC_LOCK: u64 = 1 << 14;
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let effective = status.lines().find_map(|line| line.strip_prefix("CapEff:"));
-    let effective = effective.and_then(|bits| u64::from_str_radix(bits.trim(), 16).ok());
-    memory_lock_limit() == libc::RLIM_INFINITY
-        || effective.is_some_and(|bits| bits & CAP_IPC_LOCK != 0)
+/// Whether this process has opted out of transparent huge pages.
+pub fn is_thp_disabled() -> bool {
+    // SAFETY: takes no pointers.
+    unsafe { libc::prctl(libc::PR_GET_THP_DISABLE, 0_usize, 0_usize, 0_usize, 0_usize) > 0 }
 }
 
-/// Raises the soft limit of open files towards `wanted`; gives the limit in force.
-pub fn raise_open_files(wanted: u64) -> u64 {
+/// Opts this process out of transparent huge pages, or back into the system's setting.
+pub fn set_thp_disabled(disabled: bool) -> io::Result<()> {
+    let flag = usize::from(disabled);
+    // SAFETY: takes no pointers.
+    match unsafe { libc::prctl(libc::PR_SET_THP_DISABLE, flag, 0_usize, 0_usize, 0_usize) } {
+        0 => Ok(()),
+        _ => Err(io::Error::last_os_error()),
+    }
+}
+
+/// Raises the soft limit of open files towards `wanted`, and returns it. The hard limit is raised only up to `needed`.
+pub fn raise_open_files(needed: u64, wanted: u64) -> u64 {
     let mut limit = libc::rlimit {
         rlim_cur: 0,
         rlim_max: 0,
@@ -281,7 +284,7 @@ pub fn raise_open_files(wanted: u64) -> u64 {
         return limit.rlim_cur;
     }
     // A privileged process may raise the hard limit too; any other gets as much as that allows.
-    for hard in [limit.rlim_max.max(wanted), limit.rlim_max] {
+    for hard in [limit.rlim_max.max(needed), limit.rlim_max] {
         let raised = libc::rlimit {
             rlim_cur: wanted.min(hard),
             rlim_max: hard,
@@ -372,19 +375,29 @@ pub fn may_schedule() -> bool {
     !SCHEDULING_IS_DEADLY.load(Ordering::Relaxed)
 }
 
-/// The calling thread, and those that it starts, run on these CPUs only.
-pub fn run_on(cpus: &[usize]) -> std::io::Result<()> {
+/// The most CPUs that Linux can be built for. `cpu_set_t` holds only 1024.
+const CPUS_MAX: usize = 8192;
+
+/// The CPUs that the calling thread may run on, in ascending order; none if the call is refused.
+pub fn affinity() -> Vec<usize> {
+    let mut mask = [0u64; CPUS_MAX / 64];
+    // SAFETY: the mask is live and has the given size; zero names the calling thread.
+    unsafe { libc::sched_getaffinity(0, size_of_val(&mask), mask.as_mut_ptr().cast()) };
+    let is_set = |cpu: &usize| mask[cpu / 64] & 1 << (cpu % 64) != 0;
+    (0..CPUS_MAX).filter(is_set).collect()
+}
+
+/// Confines the calling thread, and those that it starts, to these CPUs.
+pub(super) fn set_affinity(cpus: &[usize]) -> std::io::Result<()> {
     if !may_schedule() {
         return Err(std::io::ErrorKind::PermissionDenied.into());
     }
-    // SAFETY: all-zero bytes are the empty set.
-    let mut set: libc::cpu_set_t = unsafe { std::mem::zeroed() };
-    for &cpu in cpus.iter().filter(|&&cpu| cpu < libc::CPU_SETSIZE as usize) {
-        // SAFETY: the number lies within the set.
-        unsafe { libc::CPU_SET(cpu, &mut set) };
+    let mut mask = [0u64; CPUS_MAX / 64];
+    for cpu in cpus.iter().filter(|&&cpu| cpu < CPUS_MAX) {
+        mask[cpu / 64] |= 1 << (cpu % 64);
     }
-    // SAFETY: the set is live and says its size; zero names the calling thread.
-    match unsafe { libc::sched_setaffinity(0, size_of_val(&set), &raw const set) } {
+    // SAFETY: the mask is live and has the given size; zero names the calling thread.
+    match unsafe { libc::sched_setaffinity(0, size_of_val(&mask), mask.as_ptr().cast()) } {
         0 => Ok(()),
         _ => Err(std::io::Error::last_os_error()),
     }

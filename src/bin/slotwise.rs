@@ -6,6 +6,13 @@
 static ALLOCATOR: slotwise::base::accounting::CountingAllocator =
     slotwise::base::accounting::CountingAllocator;
 
+/// A constructor with a priority runs before jemalloc's, which has none.
+#[used]
+#[allow(unsafe_code)]
+// SAFETY: the section holds pointers to C functions, and this one needs neither the allocator nor Rust's runtime.
+#[unsafe(link_section = ".init_array.00101")]
+static BEFORE_ALLOCATOR: extern "C" fn() = slotwise::base::huge_pages::disable_early;
+
 fn main() -> std::process::ExitCode {
     slotwise::server::main()
 }

@@ -233,7 +233,7 @@ choices! {
     /// Whether each shard is tied to a CPU of its own (`pin`).
     Pin {
         /// Where `server_cpulist` sets CPUs aside for the server. Elsewhere other programs need the CPUs as well, and a shard
-        /// that cannot move waits for theirs.
+        /// that cannot move waits for theirs. Shards that need several NUMA nodes are still bound to one each.
         Auto = "auto",
         /// Wherever there are as many CPUs as shards.
         Yes = "yes",

@@ -232,7 +232,7 @@ fields! {
     /// Where the server runs, as clients ask INFO for it.
     availability_zone: String = "availability-zone";
 
-    /// Number of shards; 0 means one for each CPU.
+    /// Number of shards; 0 derives it from the CPUs and the memory.
     shards: u32 = "shards";
     /// Whether each shard is tied to a CPU of its own when there are enough.
     pin: Pin = "pin";

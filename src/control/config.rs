@@ -13,6 +13,7 @@ use crate::persistence::aof::set;
 use crate::resp::ErrorReply;
 
 use super::core::Control;
+use super::descriptors::Budget;
 
 impl Control {
     /// CONFIG SET: applies the change here, then tells all cores; `asker` is answered when they know.
@@ -73,6 +74,11 @@ impl Control {
             .find(|name| matches!(**name, "port" | "tls-port" | "bind"))
             .copied();
         let names = changed.names.clone();
+        let budget = |config: &Config| Budget::of_server(config, self.links.shards());
+        if let Err(reason) = budget(&changed.config).replace(&budget(&self.config)) {
+            let name = names.iter().find(|name| **name == "maxclients");
+            return Err(SetError::failed(name.unwrap_or(&names[0]), reason));
+        }
         let config = carry_out(changed)?;
         let tls = self.renew_tls(&config, &names)?;
         let Some(name) = addresses else {
@@ -193,15 +199,6 @@ fn carry_out(changed: Changed) -> Result<Config, SetError> {
     let mut config = changed.config;
     for name in changed.names {
         match name {
-            "maxclients" => {
-                let wanted = u64::from(config.maxclients) + sys::RESERVED_FDS;
-                if sys::raise_open_files(wanted) < wanted {
-                    return Err(SetError::failed(
-                        name,
-                        "the operating system is not able to handle the specified number of clients",
-                    ));
-                }
-            }
             "jemalloc-bg-thread" => allocator::free_in_background(config.jemalloc_bg_thread),
             "dir" => {
                 if config.cluster_enabled {

@@ -1,8 +1,6 @@
 //! The control core's own loop: accepted connections, questions from the cores, signals, the clock.
 //!
-//! Like a data core it is the only task of its executor and sleeps in its own ring, which the sockets, the other cores and a
-//! timer wake. It must not sleep in the executor: glommio parks while tasks are due if the thread was off its processor for
-//! longer than a preemption period just before it ran them, and then nothing ever wakes it.
+//! Like a data core it sleeps in its own ring, which the sockets, the other cores and a timer wake.
 
 use std::collections::{HashMap, VecDeque};
 use std::os::fd::{AsRawFd, RawFd};
@@ -156,7 +154,6 @@ pub struct Control {
 impl Control {
     /// Builds the control core on its own thread, which has set up `ring`.
     pub fn new(parts: ControlParts, ring: Ring) -> Self {
-        crate::base::sys::name_thread("control");
         parts.links.control().set_wake(ring.wake_handle());
         let id = Replid::parse(parts.observatory.about.replid.as_bytes()).unwrap_or(Replid::NONE);
         let replication = Replication::new(History::new(id), parts.links.shards());
@@ -285,7 +282,10 @@ impl Control {
             self.observatory.look(now);
             self.balance_clients(now);
             self.retry_accepts();
-            file::keep_spares(self.links.shards());
+            file::keep_spares(super::descriptors::spares(
+                &self.config,
+                self.links.shards(),
+            ));
             self.check_cores();
             self.prune_retained(now);
             self.observatory.snapshots.set_key_delay(&self.config);

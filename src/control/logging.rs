@@ -188,7 +188,6 @@ pub fn start(level: LogLevel, file: Option<&Path>) -> io::Result<()> {
     }
     let mut builder = env_logger::Builder::new();
     builder.filter_level(LevelFilter::Trace);
-    builder.filter_module("glommio", LevelFilter::Warn);
     builder.format(|out, record| {
         let sign = match record.level() {
             Level::Error | Level::Warn => '#',
@@ -198,16 +197,7 @@ pub fn start(level: LogLevel, file: Option<&Path>) -> io::Result<()> {
         };
         let now = stamp(chrono::Local::now(), TIMES.load(Relaxed));
         let thread = std::thread::current();
-        // Executors number their threads behind the name given to them.
-        let name = thread.name().unwrap_or("main");
-        let core = match name.rsplit_once('-') {
-            Some((core, number))
-                if number.bytes().all(|byte| byte.is_ascii_digit()) && core != "shard" =>
-            {
-                core
-            }
-            _ => name,
-        };
+        let core = thread.name().unwrap_or("main");
         tell_syslog(record.level(), &format!("{core}: {}", record.args()));
         let format = FORMAT.load(Relaxed);
         if format != LogFormat::Legacy as u8 {

@@ -4,6 +4,7 @@
 //! - `balance.rs`: on how many cores clients are served, and which clients move for that
 //! - `config.rs`: CONFIG SET and CONFIG REWRITE: the process first, then all cores
 //! - `core.rs`: the control core's own loop: accepted connections, questions from the cores, signals, the clock
+//! - `descriptors.rs`: the file descriptor budget and the open file limit
 //! - `heartbeat.rs`: detects cores that hang
 //! - `listen.rs`: the sockets the server listens on: one for each address, never shared with another process
 //! - `logging.rs`: the log, in Redis's line format: `pid:role date time level message`
@@ -24,6 +25,7 @@ mod balance;
 mod cluster;
 mod config;
 mod core;
+pub mod descriptors;
 mod heartbeat;
 mod listen;
 pub mod logging;

@@ -5,6 +5,7 @@ use std::io::ErrorKind;
 use std::sync::atomic::Ordering::Relaxed;
 use std::thread::JoinHandle;
 
+use crate::base::affinity::Helper;
 use crate::base::clock::unix_ms;
 use crate::persistence::aof::retention::{self, Limits};
 
@@ -53,7 +54,7 @@ impl Control {
                 log::warn!("Can't remove old retained AOF files: {error}");
             }
         };
-        let thread = std::thread::Builder::new().name("retention".to_owned());
+        let thread = Helper::named("retention");
         let started = thread.spawn(move || {
             retention::prune(&directory, &prefix, limits, unix_ms()).unwrap_or_else(failed);
         });

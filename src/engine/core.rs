@@ -108,7 +108,6 @@ pub struct Core {
 impl Core {
     /// Builds the core on its own thread, which has set up `ring`.
     pub fn new(parts: CoreParts, ring: Ring) -> Self {
-        crate::base::sys::name_thread(&format!("shard-{}", parts.index));
         let mut cx = Context::new(
             parts.shard,
             ring,

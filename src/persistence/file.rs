@@ -61,20 +61,15 @@ fn spares() -> MutexGuard<'static, Vec<fs::File>> {
     SPARES.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Refills the reserved descriptors for the files of `shards` shards, as far as the system has any left; gives how many are
-/// missing. To be called regularly.
-pub fn keep_spares(shards: usize) -> usize {
-    // A rewrite opens a new log and a base for each shard, and one after the other the directory, and files that lay there. A
-    // client that waits may take the descriptor of each that it has closed. The old logs of the previous rewrite may still be
-    // open, one for each shard.
-    let most = 3 * shards + 4;
+/// Keeps `count` descriptors in reserve, as far as the system has any left. To be called regularly.
+pub fn keep_spares(count: usize) {
     let mut spares = spares();
-    while spares.len() < most
+    spares.truncate(count);
+    while spares.len() < count
         && let Ok(spare) = fs::File::open("/dev/null")
     {
         spares.push(spare);
     }
-    most.saturating_sub(spares.len())
 }
 
 /// Opens a file. If there is no descriptor left, frees a reserved one for it.

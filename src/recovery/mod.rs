@@ -44,6 +44,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
+use crate::base::affinity::Helper;
 use crate::base::clock::unix_ms;
 use crate::base::number::parse_i64;
 use crate::config::Config;
@@ -216,13 +217,13 @@ fn in_parallel<T: Send, R: Send>(
     work: impl Fn(T) -> Result<R, Halt> + Sync,
 ) -> Result<Vec<R>, Halt> {
     std::thread::scope(|scope| {
-        let (work, started) = (&work, Instant::now());
+        let (work, started, count) = (&work, Instant::now(), items.len());
         let threads: Vec<_> = items
             .into_iter()
             .enumerate()
             .map(|(index, item)| {
-                std::thread::Builder::new()
-                    .name(format!("loading-{index}"))
+                Helper::named(format!("loading-{index}"))
+                    .near_shard(index, count)
                     .spawn_scoped(scope, move || work(item))
                     .map_err(|error| Halt::Fatal(format!("Can't start a thread: {error}")))
             })

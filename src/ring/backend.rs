@@ -60,6 +60,9 @@ macro_rules! either {
 }
 
 impl Ring {
+    /// File descriptors of a ring: the io_uring or epoll instance, and an eventfd.
+    pub const DESCRIPTORS: usize = 2;
+
     /// Sets the ring up for the calling thread, which alone may drive it.
     pub fn new(backend: Backend) -> io::Result<Self> {
         match backend {

@@ -11,12 +11,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::acl::{UserLineError, Users};
-use crate::base::{accounting, allocator, clock, control_group, fault, hash, sys};
+use crate::base::{accounting, allocator, clock, control_group, fault, hash, huge_pages, sys};
 use crate::cli;
 use crate::command::table;
 use crate::config::{
-    CommandLine, CompatVersion, Config, Invocation, Loaded, Supervised, Surroundings,
+    CommandLine, CompatVersion, Config, Invocation, Loaded, Pin, Supervised, Surroundings,
 };
+use crate::control::descriptors::{self, Budget};
 use crate::control::{
     Control, ControlParts, OomScore, ProcessTitle, all_channels, listen, load_users,
 };
@@ -27,20 +28,17 @@ use crate::persistence::aof::manifest::Durability;
 use crate::persistence::aof::rewrite::durability;
 use crate::persistence::file;
 use crate::pubsub::Tracking;
+use crate::ring::Backend;
 use crate::shard::Shard;
 use crate::web;
 
 use super::names::{self, Mode};
-use super::placement::{Placement, placement};
+use super::placement::{Host, Placement};
 use super::{check, image, logs, sentinel, start, threads, writable};
 use crate::control::logging;
 
 /// Batches that a ring between two cores holds.
 const RING_BATCHES: usize = 256;
-/// Descriptors of one shard, including those of its files, whatever serves its clients.
-const FDS_OF_SHARD: u64 = 12;
-/// Descriptors of one core: its ring and its executor's three, and an eventfd of each.
-const FDS_OF_CORE: u64 = 6;
 
 /// The configuration file that explains every directive, for those who have the program alone.
 const DOCUMENTED_CONFIG: &str = include_str!("../../config/slotwise.conf");
@@ -254,6 +252,7 @@ fn serve(line: &CommandLine) -> Result<(), String> {
     {
         log::warn!("Can't connect to syslog, continuing without it: {error}");
     }
+    huge_pages::configure(config.disable_thp);
     let mut oom_score = OomScore::default();
     if let Err(error) = oom_score.apply(&config, config.replicaof.is_some()) {
         log::warn!("Unable to write oom_score_adj: {error}");
@@ -267,9 +266,9 @@ fn serve(line: &CommandLine) -> Result<(), String> {
     for warning in &loaded.warnings {
         log::warn!("{warning}");
     }
-    let ways = threads::ways(config.io_backend)?;
-    let place = placement(&config)?;
-    adjust_descriptors(&mut config, place.shards);
+    let backends = threads::backends(config.io_backend)?;
+    let place = Placement::new(&config, &Host::detect())?;
+    Budget::of_server(&config, place.shards).apply(&mut config)?;
     let tls = tls_context(&config)?;
     let listeners = listen(&config).map_err(|error| {
         // Scripts that start servers look for the second sentence.
@@ -292,9 +291,17 @@ fn serve(line: &CommandLine) -> Result<(), String> {
         "Slotwise {} starts: {} shards{}, PID: {}",
         env!("CARGO_PKG_VERSION"),
         place.shards,
-        if place.is_pinned { ", pinned" } else { "" },
+        if place.is_pinned() { ", pinned" } else { "" },
         std::process::id()
     );
+    if !sys::may_schedule() && (config.pin == Pin::Yes || !config.server_cpulist.is_empty()) {
+        log::warn!(
+            "Can't set the CPU affinity, because a seccomp filter forbids it. Continuing unpinned."
+        );
+    }
+    for line in place.describe() {
+        log::info!("{line}");
+    }
     hash::seed([
         sys::entropy(),
         sys::entropy(),
@@ -310,7 +317,7 @@ fn serve(line: &CommandLine) -> Result<(), String> {
         &config,
         users,
         &place,
-        ways,
+        backends,
         listeners,
         config_file,
         supervised,
@@ -384,7 +391,7 @@ fn run(
     config: &Config,
     users: Users,
     place: &Placement,
-    ways: &[threads::Way],
+    backends: &[Backend],
     listeners: Vec<crate::control::Listener>,
     config_file: Option<PathBuf>,
     supervised: Supervised,
@@ -394,11 +401,10 @@ fn run(
     tls: Option<crate::tls::Context>,
 ) -> Result<(), String> {
     let shards = place.shards;
-    let (mut cores, backend) = threads::start(place, ways)?;
+    let (mut cores, backend) = threads::start(place, backends)?;
     let control = cores.pop().expect("the control core has a thread");
-    check_descriptors(config, shards)?;
+    file::keep_spares(descriptors::spares(config, shards));
     let config = Arc::new(config.clone());
-    // From here, where no thread is bound to a CPU yet: its threads run where there is room.
     allocator::free_in_background(config.jemalloc_bg_thread);
     let users = Arc::new(users);
     let links: Arc<SharedLinks> = Arc::new(Links::new(shards));
@@ -480,23 +486,29 @@ fn run(
     let cpus = std::thread::available_parallelism().map_or(1, usize::from);
     let ring_ends = rings(shards, RING_BATCHES).into_iter();
     for (index, ((senders, receivers), thread)) in ring_ends.zip(cores).enumerate() {
-        let mut shard = Box::new(Shard::new(index, shards, config.clone(), seed));
-        shard.snapshots = observatory.snapshots.clone();
-        shard.scripts = observatory.scripts.clone();
-        shard.hottest = observatory.hottest.clone();
-        shard.pushes.tracking = Tracking::new(Arc::clone(&tracked_keys));
-        let parts = CoreParts {
-            index,
-            shard,
-            links: links.clone(),
-            senders,
-            receivers,
-            observatory: observatory.clone(),
-            config: config.clone(),
-            users: users.clone(),
-            cpus,
-        };
-        serving.push(thread.run(move |ring| Core::new(parts, ring).run())?);
+        let (links, observatory) = (links.clone(), observatory.clone());
+        let (config, users) = (config.clone(), users.clone());
+        let tracked_keys = Arc::clone(&tracked_keys);
+        serving.push(thread.run(move |ring| {
+            // Built on the core's thread, so that its memory is on the core's NUMA node.
+            let mut shard = Box::new(Shard::new(index, shards, config.clone(), seed));
+            shard.snapshots = observatory.snapshots.clone();
+            shard.scripts = observatory.scripts.clone();
+            shard.hottest = observatory.hottest.clone();
+            shard.pushes.tracking = Tracking::new(tracked_keys);
+            let parts = CoreParts {
+                index,
+                shard,
+                links,
+                senders,
+                receivers,
+                observatory,
+                config,
+                users,
+                cpus,
+            };
+            Core::new(parts, ring).run()
+        })?);
     }
     let woken = links.clone();
     observatory
@@ -602,49 +614,6 @@ pub(super) fn pid_file(config: &Config) -> Option<PathBuf> {
     })
 }
 
-/// Raises the limit of open files to what `maxclients` needs, or lowers `maxclients` to what the limit allows.
-pub(super) fn adjust_descriptors(config: &mut Config, shards: usize) {
-    let reserved = sys::RESERVED_FDS + FDS_OF_CORE * (shards as u64 + 1);
-    let wanted = u64::from(config.maxclients) + reserved;
-    let limit = sys::raise_open_files(wanted);
-    if limit < wanted {
-        let lowered = limit.saturating_sub(reserved).max(1);
-        log::warn!(
-            "You requested maxclients of {} requiring at least {wanted} max file descriptors. The limit is {limit}, so \
-             maxclients has been reduced to {lowered}. If you need higher maxclients increase 'ulimit -n'.",
-            config.maxclients
-        );
-        if let Ok(changed) = config.set(
-            &[(b"maxclients", lowered.to_string().as_bytes())],
-            crate::config::SetContext {
-                client_is_local: true,
-                loading: false,
-            },
-        ) {
-            *config = changed.config;
-        }
-    }
-}
-
-/// Makes sure that a client gets a descriptor after the server has its own: the cores' (they are open by now), those of its
-/// files, and those reserved for files.
-fn check_descriptors(config: &Config, shards: usize) -> Result<(), String> {
-    let logs = if config.appendonly { shards + 2 } else { 0 };
-    let for_others: Vec<_> = (0..=logs)
-        .map_while(|_| std::fs::File::open("/dev/null").ok())
-        .collect();
-    let missing = logs + 1 - for_others.len() + file::keep_spares(shards);
-    if missing == 0 {
-        return Ok(());
-    }
-    Err(format!(
-        "Your current 'ulimit -n' of {} is not enough for the server to start. Please increase your open file limit to at \
-         least {}. Exiting.",
-        sys::raise_open_files(0),
-        sys::RESERVED_FDS + FDS_OF_SHARD * (shards as u64 + 1)
-    ))
-}
-
 /// Faults in machine code, of C libraries above all, are reported to the log as well.
 pub(super) fn report_faults(config: &Config) {
     let log = match &config.logfile {
@@ -699,13 +668,6 @@ pub(super) fn crash_reports(config: &Config) {
     let facts = facts(config);
     let is_log_enough = config.logfile.is_none() && is_one_place();
     std::panic::set_hook(Box::new(move |panic| {
-        if threads::are_starting() {
-            // A thread that the system refuses is no fault of the program, but glommio panics over it.
-            let text = format!("Can't start a thread for each shard. {}", threads::FEWER);
-            log::error!("{text}");
-            eprintln!("{text}");
-            std::process::exit(1);
-        }
         let thread = std::thread::current();
         let what = format!(
             "crashed on thread {}: {panic}",

@@ -10,8 +10,7 @@ use crate::config::{CommandLine, Config};
 use crate::tls;
 
 use super::boot::{enter_directory, initial_users, read_config};
-use super::placement::placement;
-use super::{sentinel, writable};
+use super::{cpu_list, sentinel, writable};
 
 /// The option, which may stand anywhere on the command line.
 pub(super) const OPTION: &[u8] = b"--check-config";
@@ -26,7 +25,7 @@ pub(super) fn server(line: &CommandLine) -> Result<Vec<String>, String> {
         .warnings
         .extend(writable::check_data_directory(config)?);
     named_files(config, &loaded.users)?;
-    placement(config)?;
+    cpu_list::parse(&config.server_cpulist)?;
     if (config.port, config.tls_port) == (0, 0) && config.unixsocket.is_none() {
         return Err(
             "Configured to not listen anywhere. Set 'port', 'tls-port' or 'unixsocket'.".to_owned(),

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use crate::base::affinity::Helper;
 use crate::config::Config;
 use crate::engine::SharedLinks;
 use crate::mesh::message::CoreMessage;
@@ -181,7 +182,7 @@ const ROOM_LOOK: Duration = Duration::from_millis(250);
 
 /// A thread makes the files that a start on a full disk could not, when there is room.
 fn await_room(status: Arc<Status>) -> Result<(), String> {
-    let thread = std::thread::Builder::new().name("room".to_owned());
+    let thread = Helper::named("room");
     let waits = thread.spawn(move || {
         while !status.stopping.load(Relaxed) {
             std::thread::sleep(ROOM_LOOK);

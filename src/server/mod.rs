@@ -2,6 +2,7 @@
 //!
 //! - `boot.rs`: from the command line to a serving process
 //! - `check.rs`: `--check-config`
+//! - `cpu_list.rs`: CPU lists as text
 //! - `for_tools.rs`: a server's configuration, read by `slotwise-dump`
 //! - `image.rs`: the defaults that differ in the container image
 //! - `logs.rs`: the append-only files at start: opened once the data are in, before anybody is served
@@ -15,6 +16,7 @@
 
 mod boot;
 mod check;
+mod cpu_list;
 mod for_tools;
 mod image;
 mod logs;

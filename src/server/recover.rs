@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::{Mutex, PoisonError};
 
+use crate::base::affinity::Helper;
 use crate::base::clock::unix_ms;
 use crate::config::Config;
 use crate::engine::SharedLinks;
@@ -86,7 +87,7 @@ pub(super) fn write_bases(
     std::thread::scope(|scope| {
         // This thread writes too, so the files are written even if no other can be started.
         let threads: Vec<_> = (1..bases.len())
-            .map_while(|_| std::thread::Builder::new().spawn_scoped(scope, work).ok())
+            .map_while(|_| Helper::named("base").spawn_scoped(scope, work).ok())
             .collect();
         work()?;
         threads.into_iter().try_for_each(|thread| {

@@ -7,19 +7,20 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-use crate::base::{clock, sys, words};
+use crate::base::{clock, huge_pages, sys, words};
 use crate::command::table;
 use crate::config::{
     CommandLine, Config, LoadError, Origin, Source, Supervised, Surroundings, load,
 };
+use crate::control::descriptors::Budget;
 use crate::control::{ProcessTitle, SentinelFile, SentinelParts, SentinelProcess, listen};
 use crate::control::{logging, sentinel_surroundings};
 use crate::observe::{About, Observatory};
 use crate::sentinel::{Sentinel, declare_the_same, is_sentinel_line, text};
 
 use super::boot::{
-    System, adjust_descriptors, crash_reports, enter_directory, initial_users, pid_file, random_id,
-    report_faults, supervision, tls_context,
+    System, crash_reports, enter_directory, initial_users, pid_file, random_id, report_faults,
+    supervision, tls_context,
 };
 
 /// What a Sentinel does otherwise than a server where nothing is said: others must reach it.
@@ -203,7 +204,8 @@ pub(super) fn serve(line: &CommandLine) -> Result<(), String> {
         log::warn!("{warning}");
     }
     let users = initial_users(&config, &read.users)?;
-    adjust_descriptors(&mut config, 0);
+    huge_pages::configure(config.disable_thp);
+    Budget::of_sentinel(&config).apply(&mut config)?;
     let tls = tls_context(&config)?;
     let listeners = listen(&config).map_err(|error| {
         format!(

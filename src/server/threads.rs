@@ -1,64 +1,42 @@
-//! The cores' threads: one for each core, each with its ring, before any of them serves.
+//! The threads of the cores.
 //!
-//! A thread sets up its ring, says so and waits for the core that it is to run. So all cores have what they need before the
-//! first one is built, and a start that does not get its threads or rings ends with the reason instead of half a server.
-//!
-//! glommio starts the threads where locked memory is no concern. It sets up three rings of its own for each, and ends the
-//! process when one of them finds no memory, which all servers of a user share. Elsewhere plain threads drive the same loops:
-//! with smaller rings where memory is short, and with epoll where it is shorter still.
+//! A thread sets up its ring, reports that, and waits for the core that it is to run. All cores therefore have their resources before
+//! the first one is built, and a failed start ends with its reason instead of half a server. Rings need locked memory, which all
+//! processes of a user share. If it is short, startup is retried with smaller rings, and then with epoll.
 
 use std::io;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::mpsc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use glommio::{ExecutorJoinHandle, LocalExecutorBuilder, Placement as Pinning};
-
-use crate::base::{accounting, reserve_thread, sys};
+use crate::base::{accounting, affinity, reserve_thread};
 use crate::config::IoBackend;
 use crate::ring::{self, Backend, Ring};
 
 use super::placement::Placement;
 
-/// Memory that each executor sets aside for its own file operations; the default is 10 MiB.
-const EXECUTOR_IO_MEMORY: usize = 64 * 1024;
-/// glommio starts nothing below this limit of locked memory, in bytes.
-const EXECUTOR_MEMORY_LOCK: u64 = 512 * 1024;
-
 /// What a core's thread runs, with its ring.
 type Work = Box<dyn FnOnce(Ring) + Send>;
 
-/// What starts the threads.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Starter {
-    Glommio,
-    Plain,
-}
+/// In order of preference.
+const BACKENDS: [Backend; 3] = [Backend::IoUring, Backend::SmallIoUring, Backend::Epoll];
 
-/// A way to start the threads: by what, and with which rings.
-pub(super) type Way = (Starter, Backend);
-
-/// All ways, the best first. The last one needs nothing that is not everywhere.
-const WAYS: [Way; 4] = [
-    (Starter::Glommio, Backend::IoUring),
-    (Starter::Plain, Backend::IoUring),
-    (Starter::Plain, Backend::SmallIoUring),
-    (Starter::Plain, Backend::Epoll),
-];
-
-/// The kernel gives the memory of a ring free some time after its end, and the next attempt needs that.
+/// The kernel frees a ring's memory some time after it is closed, and the next attempt needs that memory.
 const RELEASE_PAUSE: Duration = Duration::from_millis(100);
 
-/// The ways that are open here, as `io-backend` and the system have it.
-pub(super) fn ways(wanted: IoBackend) -> Result<&'static [Way], String> {
-    let (rings, epoll) = WAYS.split_at(WAYS.len() - 1);
+const WITH_EPOLL: &str = "Clients are served through epoll instead of io_uring";
+const ADVICE: &str = "Start with fewer --shards, or raise the limits of this user or service: 'ulimit -l' for locked memory, \
+                      'ulimit -n' for open files, 'ulimit -u' or TasksMax for threads.";
+
+/// The backends that `io-backend` and the system allow.
+pub(super) fn backends(wanted: IoBackend) -> Result<&'static [Backend], String> {
+    let (rings, epoll) = BACKENDS.split_at(BACKENDS.len() - 1);
     if wanted == IoBackend::Epoll {
         return Ok(epoll);
     }
     match ring::probe() {
         Ok(()) if wanted == IoBackend::IoUring => Ok(rings),
-        Ok(()) => Ok(&WAYS),
+        Ok(()) => Ok(&BACKENDS),
         Err(reason) if wanted == IoBackend::IoUring => Err(format!("Can't start: {reason}")),
         Err(reason) => {
             log::warn!("{WITH_EPOLL}: {reason}");
@@ -67,198 +45,121 @@ pub(super) fn ways(wanted: IoBackend) -> Result<&'static [Way], String> {
     }
 }
 
-/// What the log says where io_uring was wanted and is not there.
-const WITH_EPOLL: &str = "Clients are served through epoll instead of io_uring";
-
-enum Handle {
-    Glommio(ExecutorJoinHandle<()>),
-    Plain(JoinHandle<()>),
-}
-
-impl Handle {
-    fn join(self) -> Result<(), String> {
-        match self {
-            Handle::Glommio(thread) => thread.join().map_err(|error| error.to_string()),
-            Handle::Plain(thread) => thread.join().map_err(|_| "it panicked".to_owned()),
-        }
-    }
-}
-
 /// A thread that has its ring and waits for its core.
 pub(super) struct CoreThread {
-    name: String,
     work: mpsc::Sender<Work>,
-    handle: Handle,
+    thread: Serving,
 }
 
-/// A thread whose core serves.
+/// A thread that runs its core.
 pub(super) struct Serving {
     name: String,
-    handle: Handle,
+    handle: JoinHandle<()>,
 }
 
 impl CoreThread {
+    /// Starts a thread on `cpus`. It reports through `ready` whether it has a ring.
+    fn spawn(
+        name: String,
+        backend: Backend,
+        cpus: &[usize],
+        ready: mpsc::SyncSender<io::Result<()>>,
+    ) -> io::Result<CoreThread> {
+        let (work, given) = mpsc::channel::<Work>();
+        let serve = move || {
+            accounting::count_separately();
+            match Ring::new(backend) {
+                Ok(ring) => {
+                    let _ = ready.send(Ok(()));
+                    if let Ok(work) = given.recv() {
+                        work(ring);
+                    }
+                }
+                Err(error) => drop(ready.send(Err(error))),
+            }
+        };
+        let builder = std::thread::Builder::new().name(name.clone());
+        let handle = affinity::with_cpus(cpus, || builder.spawn(serve))?;
+        let thread = Serving { name, handle };
+        Ok(CoreThread { work, thread })
+    }
+
     /// Gives the thread its core.
     pub(super) fn run(self, work: impl FnOnce(Ring) + Send + 'static) -> Result<Serving, String> {
-        let CoreThread {
-            name,
-            work: to,
-            handle,
-        } = self;
-        if to.send(Box::new(work)).is_err() {
-            return Err(format!("The thread of {name} exited during startup"));
+        let name = &self.thread.name;
+        match self.work.send(Box::new(work)) {
+            Ok(()) => Ok(self.thread),
+            Err(_) => Err(format!("The thread of {name} exited during startup")),
         }
-        Ok(Serving { name, handle })
     }
 }
 
 impl Serving {
     /// Waits until the core has stopped.
     pub(super) fn join(self) -> Result<(), String> {
-        let failed = |error| format!("The thread of {} failed: {error}", self.name);
+        let failed = |_| format!("The thread of {} panicked", self.name);
         self.handle.join().map_err(failed)
     }
 }
 
-/// Threads are being started.
-static STARTING: AtomicBool = AtomicBool::new(false);
-
-/// Whether a panic of now is glommio's way to say that a thread could not be started.
-pub(super) fn are_starting() -> bool {
-    STARTING.load(Relaxed)
-}
-
-/// Starts the threads of all shards and, last, that of the control core, in the first way that works.
-pub(super) fn start(place: &Placement, ways: &[Way]) -> Result<(Vec<CoreThread>, Backend), String> {
-    STARTING.store(true, Relaxed);
-    let mut started = Err(String::new());
-    let glommio_has_room =
-        sys::locks_memory_freely() && sys::memory_lock_limit() >= EXECUTOR_MEMORY_LOCK;
-    for &way in ways {
-        if way.0 == Starter::Glommio && !glommio_has_room {
-            continue;
-        }
-        let failed = started.err().filter(|error| !error.is_empty());
-        if let Some(error) = &failed {
-            log::debug!("Retrying startup with {way:?} after: {error}");
+/// Starts the threads of all shards and, last, that of the control core, with the first backend that works.
+pub(super) fn start(
+    place: &Placement,
+    backends: &[Backend],
+) -> Result<(Vec<CoreThread>, Backend), String> {
+    if let Some(cpus) = &place.helper_cpus {
+        affinity::set_helper_cpus(cpus.clone());
+    }
+    let mut failure = None;
+    for &backend in backends {
+        if let Some(error) = &failure {
+            log::debug!("Retrying startup with {backend:?} after: {error}");
             std::thread::sleep(RELEASE_PAUSE);
         }
-        started = start_by(way, place);
-        if started.is_ok() {
-            match (failed, way.1) {
-                (Some(error), Backend::Epoll) => log::warn!("{WITH_EPOLL}: {error}"),
-                (Some(error), Backend::SmallIoUring) => {
-                    log::warn!("Using smaller io_uring rings than usual: {error}");
-                }
-                _ => {}
+        let mut threads = Vec::new();
+        if let Err(error) = start_with(backend, place, &mut threads) {
+            for CoreThread { work, thread } in threads {
+                drop(work);
+                thread.join()?;
             }
-            STARTING.store(false, Relaxed);
-            if let Err(error) = ring::start_sync_thread().and_then(|()| reserve_thread::start()) {
-                log::warn!("Can't start the threads for fsync and snapshots: {error}. {FEWER}");
-            }
-            return started.map(|threads| (threads, way.1));
+            failure = Some(error);
+            continue;
         }
+        match (failure, backend) {
+            (None, _) => {}
+            (Some(error), Backend::Epoll) => log::warn!("{WITH_EPOLL}: {error}"),
+            (Some(error), _) => log::warn!("Using smaller io_uring rings than usual: {error}"),
+        }
+        if let Err(error) = ring::start_sync_thread().and_then(|()| reserve_thread::start()) {
+            log::warn!("Can't start the threads for fsync and snapshots: {error}. {ADVICE}");
+        }
+        return Ok((threads, backend));
     }
-    STARTING.store(false, Relaxed);
-    Err(started.err().unwrap_or_default())
+    Err(failure.expect("at least one backend was tried"))
 }
 
-/// Starts all of them, or none and says why.
-fn start_by(way: Way, place: &Placement) -> Result<Vec<CoreThread>, String> {
-    let mut threads = Vec::new();
-    let mut answers = Vec::new();
-    let mut failure = None;
-    for index in 0..=place.shards {
-        let (way, name, cpus) = match index < place.shards {
-            true => (way, format!("shard-{index}"), place.cpus_of(index).to_vec()),
-            // The kernel frees an io_uring only after its process has ended, and until then its accept would keep the port bound.
-            false => ((way.0, Backend::Epoll), "control".to_owned(), Vec::new()),
-        };
-        let (said, answer) = mpsc::channel();
-        match start_one(way, name, cpus, said) {
-            Ok(thread) => {
-                threads.push(thread);
-                answers.push(answer);
-            }
-            Err(error) => {
-                failure = Some(format!(
-                    "Can't start a thread for each shard: {error}. {FEWER}"
-                ));
-                break;
-            }
-        }
+/// Adds the threads to `threads`, which after an error has those that were started.
+fn start_with(
+    backend: Backend,
+    place: &Placement,
+    threads: &mut Vec<CoreThread>,
+) -> Result<(), String> {
+    let shards = place.shard_cpus.iter().enumerate();
+    let shards = shards.map(|(index, cpus)| (format!("shard-{index}"), backend, cpus));
+    // The kernel frees an io_uring only after its process has ended, and until then its accept would keep the port bound.
+    let control = ("control".to_owned(), Backend::Epoll, &place.control_cpus);
+    let mut reports = Vec::new();
+    for (name, backend, cpus) in shards.chain([control]) {
+        let (ready, report) = mpsc::sync_channel(1);
+        let thread = CoreThread::spawn(name, backend, cpus, ready)
+            .map_err(|error| format!("Can't start a thread for each shard: {error}. {ADVICE}"))?;
+        threads.push(thread);
+        reports.push(report);
     }
-    let mut all_wait = failure.is_none();
-    for (thread, answer) in threads.iter().zip(answers) {
-        match answer.recv() {
-            Ok(Ok(())) => {}
-            Ok(Err(error)) => {
-                all_wait = false;
-                failure.get_or_insert_with(|| {
-                    let name = &thread.name;
-                    format!("Can't set up the ring of {name}: {error}. {FEWER}")
-                });
-            }
-            Err(_) => all_wait = false, // it has ended without a word: the join below has its reason
-        }
+    for (core, report) in threads.iter().zip(reports) {
+        let name = &core.thread.name;
+        let report = report.recv().expect("a thread reports unless it panics");
+        report.map_err(|error| format!("Can't set up the ring of {name}: {error}. {ADVICE}"))?;
     }
-    if all_wait {
-        return Ok(threads);
-    }
-    // Those that wait for their core find that none comes, and end.
-    for CoreThread { name, work, handle } in threads {
-        drop(work);
-        if let Err(error) = handle.join() {
-            failure.get_or_insert_with(|| {
-                format!("Can't start the thread of {name}: {error}. {FEWER}")
-            });
-        }
-    }
-    Err(failure.unwrap_or_else(|| format!("Can't start a thread for each shard. {FEWER}")))
-}
-
-/// What helps when there is not enough for all cores.
-pub(super) const FEWER: &str = "Start with fewer --shards, or raise the limits of this user or service: 'ulimit -l' for locked memory, \
-                     'ulimit -n' for open files, 'ulimit -u' or TasksMax for threads.";
-
-fn start_one(
-    (starter, backend): Way,
-    name: String,
-    cpus: Vec<usize>,
-    said: mpsc::Sender<io::Result<()>>,
-) -> Result<CoreThread, String> {
-    let (work, given) = mpsc::channel::<Work>();
-    let serve = move || {
-        accounting::count_separately();
-        if !cpus.is_empty()
-            && let Err(error) = sys::run_on(&cpus)
-        {
-            log::warn!("Can't set the CPU affinity to {cpus:?}, continuing unpinned: {error}");
-        }
-        match Ring::new(backend) {
-            Ok(ring) => {
-                let _ = said.send(Ok(()));
-                if let Ok(work) = given.recv() {
-                    work(ring);
-                }
-            }
-            Err(error) => {
-                let _ = said.send(Err(error));
-            }
-        }
-    };
-    let handle = match starter {
-        Starter::Glommio => LocalExecutorBuilder::new(Pinning::Unbound)
-            .name(&name)
-            .io_memory(EXECUTOR_IO_MEMORY)
-            .spawn(move || async move { serve() })
-            .map(Handle::Glommio)
-            .map_err(|error| error.to_string())?,
-        Starter::Plain => std::thread::Builder::new()
-            .name(name.clone())
-            .spawn(serve)
-            .map(Handle::Plain)
-            .map_err(|error| error.to_string())?,
-    };
-    Ok(CoreThread { name, work, handle })
+    Ok(())
 }

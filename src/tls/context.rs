@@ -50,7 +50,7 @@ impl fmt::Debug for Context {
 }
 
 /// Whether a configuration needs a context.
-fn is_asked(config: &Config) -> bool {
+pub(super) fn is_asked(config: &Config) -> bool {
     config.tls_port != 0 || config.tls_replication || config.tls_cluster
 }
 

@@ -7,15 +7,17 @@
 use std::collections::HashMap;
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
-use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
+use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
 use mio::unix::SourceFd;
 use mio::{Events, Interest, Poll, Token, Waker};
 use socket2::SockRef;
 
+use crate::base::affinity::{Helper, as_helper};
 use crate::base::sys;
+use crate::config::Config;
 
 use super::context::{Shared, Watcher};
 use super::error::Failure;
@@ -24,6 +26,11 @@ use super::settings::{ClientConfig, Serving};
 
 /// Threads at most. One makes some hundred signatures of RSA a second, or some ten thousand of ECDSA.
 const THREADS_MAX: usize = 4;
+/// One for each CPU, up to that.
+static THREADS: LazyLock<usize> = LazyLock::new(|| {
+    let cpus = as_helper(std::thread::available_parallelism);
+    cpus.map_or(1, usize::from).min(THREADS_MAX)
+});
 /// How long a handshake may take.
 const TIME_MAX: Duration = Duration::from_secs(20);
 /// How often time is looked at.
@@ -82,14 +89,13 @@ impl Handshakes {
     /// # Errors
     /// Where the system has no thread or poll.
     pub fn start(context: &Shared) -> io::Result<Self> {
-        let cpus = std::thread::available_parallelism().map_or(1, usize::from);
         let mut threads = Vec::new();
-        for number in 0..cpus.min(THREADS_MAX) {
+        for number in 0..*THREADS {
             let poll = Poll::new()?;
             let waker = Waker::new(poll.registry(), WOKEN)?;
             let (tasks, received) = channel();
             let watched = (number == 0).then(|| Watcher::new(context));
-            let thread = std::thread::Builder::new().name(format!("tls-{number}"));
+            let thread = Helper::named(format!("tls-{number}"));
             let started = thread.spawn(move || {
                 sys::be_background();
                 Worker::new(poll, received, watched).run();
@@ -101,6 +107,11 @@ impl Handshakes {
             }
         }
         Ok(Handshakes { threads, next: 0 })
+    }
+
+    /// The file descriptors that the threads need with `config`: a poll and a waker each.
+    pub fn descriptors(config: &Config) -> usize {
+        usize::from(super::context::is_asked(config)) * 2 * *THREADS
     }
 
     /// Whether they have been started.

@@ -18,4 +18,4 @@ mod problems;
 mod reading;
 mod serve;
 
-pub use serve::start;
+pub use serve::{descriptors, start};

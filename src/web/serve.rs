@@ -22,6 +22,7 @@ use tokio::net::TcpStream;
 use tokio::sync::mpsc::{Receiver, Sender, channel};
 use tokio_openssl::SslStream;
 
+use crate::base::affinity::Helper;
 use crate::base::clock::Moment;
 use crate::command::table::commands;
 use crate::config::Config;
@@ -140,6 +141,17 @@ struct Site {
     watched: Mutex<Watched>,
 }
 
+/// The file descriptors that HTTP needs with `config`: always, and for its connections at most.
+pub fn descriptors(config: &Config) -> (usize, usize) {
+    if config.http_port == 0 {
+        return (0, 0);
+    }
+    // `*` also listens on IPv6, and the runtime takes three. A request may use a socket pair to send commands.
+    let has_wildcard = config.http_bind.iter().any(|word| word.ends_with('*'));
+    let listeners = config.http_bind.len() + usize::from(has_wildcard);
+    (listeners + 3, 3 * CONNECTIONS_MAX)
+}
+
 /// Listens on `http-port` and serves on a thread of its own until the process ends.
 ///
 /// # Errors
@@ -185,8 +197,7 @@ pub fn start(observatory: Arc<Observatory>, config: &Config) -> Result<(), Strin
         watched: Mutex::default(),
     });
     log_url(&listeners, config);
-    std::thread::Builder::new()
-        .name("web".to_owned())
+    Helper::named("web")
         .spawn(move || {
             let runtime = tokio::runtime::Builder::new_current_thread()
                 .enable_all()

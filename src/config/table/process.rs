@@ -95,14 +95,7 @@ pub(super) const DIRECTIVES: &[Directive] = &[
         AtRunTime,
         Honoured,
     ),
-    Directive::new(
-        "disable-thp",
-        None,
-        Kind::YesNo,
-        "yes",
-        AtStart,
-        Accepted("the server never forks, so huge pages cause no copy-on-write cost"),
-    ),
+    Directive::new("disable-thp", None, Kind::YesNo, "yes", AtStart, Honoured),
     Directive::new(
         "locale-collate",
         None,

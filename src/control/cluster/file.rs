@@ -8,6 +8,7 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::sync::mpsc;
 
+use crate::base::affinity::Helper;
 use crate::cluster::Save;
 
 /// The file that holds what this node knows of the cluster.
@@ -92,8 +93,7 @@ impl NodesFile {
 /// Starts a thread that closes the files sent to it, and ends when the sender is dropped.
 fn closer() -> Result<mpsc::Sender<File>, String> {
     let (sender, receiver) = mpsc::channel::<File>();
-    std::thread::Builder::new()
-        .name("nodes-conf".to_owned())
+    Helper::named("nodes-conf")
         .spawn(move || receiver.into_iter().for_each(drop))
         .map_err(|error| format!("Can't start a thread: {error}"))?;
     Ok(sender)

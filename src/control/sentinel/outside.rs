@@ -6,6 +6,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::sync::mpsc::{Receiver, channel};
 use std::time::{Duration, Instant};
 
+use crate::base::affinity::Helper;
 use crate::sentinel::Surroundings;
 
 /// How long an address is used before its name is resolved again.
@@ -42,7 +43,7 @@ impl Surroundings for Outside {
         if known.under_way.is_none() && (is_new || known.at.elapsed() > FRESH) {
             let (sender, receiver) = channel();
             let name = host.to_owned();
-            let thread = std::thread::Builder::new().name("names".to_owned());
+            let thread = Helper::named("names");
             let began = thread.spawn(move || {
                 let mut found = (name.as_str(), 0).to_socket_addrs().into_iter().flatten();
                 let _ = sender.send(found.next().map(|address| address.ip()));

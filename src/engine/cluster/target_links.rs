@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use socket2::Socket;
 
+use crate::base::affinity::Helper;
 use crate::command::client::Migration;
 use crate::command::key_copy::{Answer, Failure, PIECE_BYTES};
 use crate::mesh::Place;
@@ -117,7 +118,7 @@ impl TargetLinks {
             core.mail(CoreMessage::Linked { place, link });
             core.wake_by_event();
         };
-        let thread = std::thread::Builder::new().name("migrate".to_owned());
+        let thread = Helper::named("migrate");
         if let Err(error) = thread.spawn(connecting) {
             log::warn!("Can't connect to another server for MIGRATE: {error}");
             let core = cx.link();

@@ -10,6 +10,7 @@ use std::sync::mpsc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use crate::base::affinity::Helper;
 use crate::base::clock::ticks;
 use crate::command::client::Reload;
 use crate::command::server::{prepare_reload, reload_snapshot};
@@ -69,7 +70,7 @@ impl Core {
         let (place, begun) = (connection.place, ticks());
         let (give, take) = mpsc::channel::<(Held, Reading)>();
         let (links, home) = (self.cx.links.clone(), self.cx.index);
-        let thread = std::thread::Builder::new().name("reload".to_owned());
+        let thread = Helper::named("reload");
         let started = thread.spawn(move || {
             let (mut held, read) = take.recv().ok()?;
             let outcome = read(&mut held);

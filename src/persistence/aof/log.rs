@@ -29,6 +29,7 @@ use smallvec::SmallVec;
 
 use super::seal::Unsealed;
 use super::writer::{Deferred, Failure, Writer};
+use crate::base::affinity::Helper;
 use crate::base::clock::{origin_unix_us, uptime_us};
 use crate::base::number::{format_i64, format_u64};
 use crate::base::slot::Slot;
@@ -279,7 +280,7 @@ impl Drop for LogFile {
             && self.synced.load(Ordering::Relaxed) > CLOSED_HERE_MAX
         {
             // If no thread can be started, the file is closed here.
-            let thread = std::thread::Builder::new().name("closing".to_owned());
+            let thread = Helper::named("closing");
             let _ = thread.spawn(move || drop(file));
         }
     }

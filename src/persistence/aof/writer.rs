@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 
 use super::log::{LogFile, is_slow};
 use crate::base::accounting::usable_bytes;
+use crate::base::affinity::Helper;
 use crate::base::slot::{SLOTS, Slot};
 use crate::base::sys::voluntary_waits;
 use crate::persistence::Status;
@@ -120,9 +121,7 @@ impl Writer {
             shards,
         });
         let runs = writer.clone();
-        std::thread::Builder::new()
-            .name(format!("log-{shard}"))
-            .spawn(move || runs.run())?;
+        Helper::named(format!("log-{shard}")).spawn(move || runs.run())?;
         Ok(writer)
     }
 

@@ -7,6 +7,7 @@ use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
 use super::reader::Reader;
+use crate::base::affinity::Helper;
 use crate::cluster::migration::transfer::{Cargo, Order, Outbox, Report, Signals, Transfer, lock};
 use crate::cluster::migration::{ChannelId, Message, Secret};
 use crate::config::Config;
@@ -89,13 +90,11 @@ impl Channel {
         work: impl FnOnce(&Arc<Channel>, &Surroundings) -> Result<(), String> + Send + 'static,
     ) {
         let (channel, links) = (self.clone(), around.links.clone());
-        let started = std::thread::Builder::new()
-            .name(name.to_owned())
-            .spawn(move || {
-                if let Err(reason) = work(&channel, &around) {
-                    around.links.report(Report::Closed(channel.id, reason));
-                }
-            });
+        let started = Helper::named(name).spawn(move || {
+            if let Err(reason) = work(&channel, &around) {
+                around.links.report(Report::Closed(channel.id, reason));
+            }
+        });
         if let Err(error) = started {
             links.report(Report::Closed(
                 self.id,

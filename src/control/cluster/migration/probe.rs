@@ -10,6 +10,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use super::channel::{Surroundings, auth_request, connect, send_all};
+use crate::base::affinity::Helper;
 use crate::base::module::Module;
 use crate::cluster::migration::ForeignTarget;
 use crate::cluster::migration::transfer::Signals;
@@ -37,12 +38,10 @@ pub(super) fn describe(target: Option<ForeignTarget>, around: Surroundings) -> A
     };
     let cell = Arc::new(OnceLock::new());
     let filled = cell.clone();
-    let started = std::thread::Builder::new()
-        .name("slots-probe".to_owned())
-        .spawn(move || {
-            filled.get_or_init(|| ask(&target, modules, &around).map_or_else(unknown, peer));
-            around.links.wake_cores();
-        });
+    let started = Helper::named("slots-probe").spawn(move || {
+        filled.get_or_init(|| ask(&target, modules, &around).map_or_else(unknown, peer));
+        around.links.wake_cores();
+    });
     if let Err(error) = started {
         cell.get_or_init(|| unknown(error));
     }

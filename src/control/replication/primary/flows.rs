@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::{Relaxed, Release};
 use std::time::{Duration, Instant};
 
+use crate::base::affinity::Helper;
 use crate::base::clock::steady_ms;
 use crate::control::Control;
 use crate::control::replication::primary::link::{
@@ -256,7 +257,7 @@ impl Thread {
         let connection = self.link.connection.load(Relaxed);
         for number in 0..offer.flows {
             let (thread, attempt) = (self.clone(), attempt.clone());
-            let builder = std::thread::Builder::new().name("primary-flow".to_owned());
+            let builder = Helper::named("primary-flow");
             let run = move || thread.follow_flow(&attempt, address, offer, number, connection);
             if let Err(error) = builder.spawn(run) {
                 log::warn!("Can't start the thread for a replication flow: {error}");

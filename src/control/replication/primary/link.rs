@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 
 use socket2::{Domain, Protocol, SockAddr, Socket, Type};
 
+use crate::base::affinity::Helper;
 use crate::base::clock::steady_ms;
 use crate::config::Config;
 use crate::engine::SharedLinks;
@@ -202,7 +203,7 @@ pub(in crate::control::replication) fn is_silence(error: &io::Error) -> bool {
 impl Thread {
     /// Begins the thread.
     pub fn start(self) -> io::Result<()> {
-        let thread = std::thread::Builder::new().name("primary-link".to_owned());
+        let thread = Helper::named("primary-link");
         thread.spawn(move || self.run()).map(drop)
     }
 

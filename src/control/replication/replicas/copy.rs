@@ -13,6 +13,7 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use crate::base::affinity::Helper;
 use crate::base::crc64;
 use crate::base::sys;
 use crate::engine::SharedLinks;
@@ -343,7 +344,7 @@ pub(in crate::control::replication) fn send_without_data(
     start: Start,
     reporter: Reporter,
 ) -> io::Result<()> {
-    let thread = std::thread::Builder::new().name("copy".to_owned());
+    let thread = Helper::named("copy");
     thread.spawn(move || {
         let mut writer = Writer::new(false);
         header(&mut writer, &about, Newer::default());
@@ -378,7 +379,7 @@ pub(in crate::control::replication) fn send_file(
     socket: Stream,
     reporter: Reporter,
 ) -> io::Result<()> {
-    let thread = std::thread::Builder::new().name("copy".to_owned());
+    let thread = Helper::named("copy");
     thread.spawn(move || {
         sys::be_background();
         let _ = socket.socket().set_write_timeout(Some(LOOK_EVERY));
