@@ -217,12 +217,31 @@ mod tests {
     use super::super::completion::Operation;
     use super::*;
 
-    /// Runs a test with each backend.
-    fn with_both(test: impl Fn(&mut Ring)) {
-        for backend in [Backend::IoUring, Backend::SmallIoUring, Backend::Epoll] {
-            test(&mut Ring::new(backend).unwrap_or_else(|error| panic!("{backend:?}: {error}")));
-        }
+    /// Declares each test once per backend, so that a run without io_uring can leave those out by name.
+    macro_rules! on_each_backend {
+        ($($test:ident),*) => {
+            on_each_backend!(io_uring, IoUring: $($test)*);
+            on_each_backend!(small_io_uring, SmallIoUring: $($test)*);
+            on_each_backend!(epoll, Epoll: $($test)*);
+        };
+        ($module:ident, $backend:ident: $($test:ident)*) => {
+            mod $module {
+                $(#[test]
+                fn $test() {
+                    super::$test(&mut super::Ring::new(super::Backend::$backend).unwrap());
+                })*
+            }
+        };
     }
+
+    on_each_backend!(
+        all_that_comes_is_received_and_then_the_end,
+        a_send_takes_what_has_room_and_a_patient_one_takes_the_rest,
+        a_receive_that_was_ended_begins_anew_with_what_has_come_meanwhile,
+        a_descriptor_that_is_used_again_is_a_new_connection,
+        connections_are_accepted_until_that_is_ended,
+        files_are_synced_sockets_awaited_and_sleepers_woken
+    );
 
     /// The next completions of this kind, of which there must be some.
     fn next(ring: &mut Ring, operation: Operation) -> Vec<Completion> {
@@ -239,157 +258,139 @@ mod tests {
         panic!("no {operation:?} is over");
     }
 
-    #[test]
-    fn all_that_comes_is_received_and_then_the_end() {
-        with_both(|ring| {
-            let (ours, mut theirs) = UnixStream::pair().unwrap();
-            ring.receive(ours.as_raw_fd(), 7);
-            let sent: Vec<u8> = (0..300_000u32).map(|n| n as u8).collect();
-            let bytes = sent.clone();
-            let peer = std::thread::spawn(move || theirs.write_all(&bytes).unwrap());
-            let (mut got, mut has_ended) = (Vec::new(), false);
-            while !has_ended {
-                for completion in next(ring, Operation::Receive) {
-                    assert_eq!(completion.token, 7);
-                    match completion.received {
-                        Some(received) => {
-                            got.extend_from_slice(&received);
-                            ring.recycle(received);
-                        }
-                        None if completion.result == -libc::ENOBUFS => ring.grow_buffers(),
-                        None => {
-                            assert_eq!(completion.result, 0);
-                            has_ended = true;
-                        }
+    fn all_that_comes_is_received_and_then_the_end(ring: &mut Ring) {
+        let (ours, mut theirs) = UnixStream::pair().unwrap();
+        ring.receive(ours.as_raw_fd(), 7);
+        let sent: Vec<u8> = (0..300_000u32).map(|n| n as u8).collect();
+        let bytes = sent.clone();
+        let peer = std::thread::spawn(move || theirs.write_all(&bytes).unwrap());
+        let (mut got, mut has_ended) = (Vec::new(), false);
+        while !has_ended {
+            for completion in next(ring, Operation::Receive) {
+                assert_eq!(completion.token, 7);
+                match completion.received {
+                    Some(received) => {
+                        got.extend_from_slice(&received);
+                        ring.recycle(received);
                     }
-                    if !completion.more && !has_ended {
-                        ring.receive(ours.as_raw_fd(), 7);
+                    None if completion.result == -libc::ENOBUFS => ring.grow_buffers(),
+                    None => {
+                        assert_eq!(completion.result, 0);
+                        has_ended = true;
                     }
                 }
+                if !completion.more && !has_ended {
+                    ring.receive(ours.as_raw_fd(), 7);
+                }
             }
-            peer.join().unwrap();
-            assert!(got == sent);
-        });
+        }
+        peer.join().unwrap();
+        assert!(got == sent);
     }
 
-    #[test]
-    fn a_send_takes_what_has_room_and_a_patient_one_takes_the_rest() {
-        with_both(|ring| {
-            let (ours, mut theirs) = UnixStream::pair().unwrap();
-            let bytes: Vec<u8> = (0..5_000_000u32).map(|n| (n / 7) as u8).collect();
-            ring.send(ours.as_raw_fd(), 3, bytes.clone(), 0, false);
-            let first = next(ring, Operation::Send);
-            let sent = first[0].result as usize;
-            assert!(first.len() == 1 && first[0].token == 3 && (1..bytes.len()).contains(&sent));
-            let rest = ring.take_sent(3);
-            ring.send(ours.as_raw_fd(), 3, rest, sent, true);
-            let expected = bytes.len();
-            let peer = std::thread::spawn(move || {
-                let mut got = vec![0; expected];
-                theirs.read_exact(&mut got).unwrap();
-                got
-            });
-            assert_eq!(
-                next(ring, Operation::Send)[0].result as usize,
-                bytes.len() - sent
-            );
-            assert!(ring.take_sent(3) == bytes && peer.join().unwrap() == bytes);
-            // The other side has gone.
-            ring.send(ours.as_raw_fd(), 3, bytes, 0, false);
-            assert_eq!(next(ring, Operation::Send)[0].result, -libc::EPIPE);
+    fn a_send_takes_what_has_room_and_a_patient_one_takes_the_rest(ring: &mut Ring) {
+        let (ours, mut theirs) = UnixStream::pair().unwrap();
+        let bytes: Vec<u8> = (0..5_000_000u32).map(|n| (n / 7) as u8).collect();
+        ring.send(ours.as_raw_fd(), 3, bytes.clone(), 0, false);
+        let first = next(ring, Operation::Send);
+        let sent = first[0].result as usize;
+        assert!(first.len() == 1 && first[0].token == 3 && (1..bytes.len()).contains(&sent));
+        let rest = ring.take_sent(3);
+        ring.send(ours.as_raw_fd(), 3, rest, sent, true);
+        let expected = bytes.len();
+        let peer = std::thread::spawn(move || {
+            let mut got = vec![0; expected];
+            theirs.read_exact(&mut got).unwrap();
+            got
         });
+        assert_eq!(
+            next(ring, Operation::Send)[0].result as usize,
+            bytes.len() - sent
+        );
+        assert!(ring.take_sent(3) == bytes && peer.join().unwrap() == bytes);
+        // The other side has gone.
+        ring.send(ours.as_raw_fd(), 3, bytes, 0, false);
+        assert_eq!(next(ring, Operation::Send)[0].result, -libc::EPIPE);
     }
 
-    #[test]
-    fn a_receive_that_was_ended_begins_anew_with_what_has_come_meanwhile() {
-        with_both(|ring| {
+    fn a_receive_that_was_ended_begins_anew_with_what_has_come_meanwhile(ring: &mut Ring) {
+        let (ours, mut theirs) = UnixStream::pair().unwrap();
+        let fd = ours.as_raw_fd();
+        ring.receive(fd, 1);
+        ring.turn(None);
+        ring.cancel_receive(fd, 1);
+        let ended = next(ring, Operation::Receive);
+        assert_eq!((ended[0].result, ended[0].more), (-libc::ECANCELED, false));
+        theirs.write_all(b"late").unwrap();
+        ring.receive(fd, 2);
+        let mut come = next(ring, Operation::Receive);
+        assert_eq!(come[0].token, 2);
+        let received = come[0].received.take().unwrap();
+        assert_eq!(&received[..], b"late");
+        ring.recycle(received);
+    }
+
+    fn a_descriptor_that_is_used_again_is_a_new_connection(ring: &mut Ring) {
+        for round in 0..3 {
             let (ours, mut theirs) = UnixStream::pair().unwrap();
-            let fd = ours.as_raw_fd();
-            ring.receive(fd, 1);
-            ring.turn(None);
-            ring.cancel_receive(fd, 1);
-            let ended = next(ring, Operation::Receive);
-            assert_eq!((ended[0].result, ended[0].more), (-libc::ECANCELED, false));
-            theirs.write_all(b"late").unwrap();
-            ring.receive(fd, 2);
+            ring.receive(ours.as_raw_fd(), round);
+            theirs.write_all(b"x").unwrap();
             let mut come = next(ring, Operation::Receive);
-            assert_eq!(come[0].token, 2);
-            let received = come[0].received.take().unwrap();
-            assert_eq!(&received[..], b"late");
-            ring.recycle(received);
-        });
+            assert_eq!(come[0].token, round);
+            ring.recycle(come[0].received.take().unwrap());
+            ours.shutdown(Shutdown::Both).unwrap();
+            if round > 0 {
+                assert_eq!(next(ring, Operation::Receive)[0].result, 0);
+            }
+        }
     }
 
-    #[test]
-    fn a_descriptor_that_is_used_again_is_a_new_connection() {
-        with_both(|ring| {
-            for round in 0..3 {
-                let (ours, mut theirs) = UnixStream::pair().unwrap();
-                ring.receive(ours.as_raw_fd(), round);
-                theirs.write_all(b"x").unwrap();
-                let mut come = next(ring, Operation::Receive);
-                assert_eq!(come[0].token, round);
-                ring.recycle(come[0].received.take().unwrap());
-                ours.shutdown(Shutdown::Both).unwrap();
-                if round > 0 {
-                    assert_eq!(next(ring, Operation::Receive)[0].result, 0);
-                }
-            }
-        });
-    }
-
-    #[test]
-    fn connections_are_accepted_until_that_is_ended() {
-        with_both(|ring| {
-            let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-            ring.accept(listener.as_raw_fd(), 5);
-            let address = listener.local_addr().unwrap();
-            let mut accepted = 0;
-            for _ in 0..3 {
-                let _client = TcpStream::connect(address).unwrap();
-                let one = next(ring, Operation::Accept);
-                assert!(one.iter().all(|one| one.connection.is_some() && one.more));
-                accepted += one.len();
-            }
-            assert_eq!(accepted, 3);
-            ring.cancel_accept(listener.as_raw_fd(), 5);
-            ring.turn(None);
-            ring.completions(&mut Vec::new());
+    fn connections_are_accepted_until_that_is_ended(ring: &mut Ring) {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        ring.accept(listener.as_raw_fd(), 5);
+        let address = listener.local_addr().unwrap();
+        let mut accepted = 0;
+        for _ in 0..3 {
             let _client = TcpStream::connect(address).unwrap();
-            ring.turn(Some(Duration::from_millis(20)));
-            let mut all = Vec::new();
-            ring.completions(&mut all);
-            assert!(all.iter().all(|one| one.connection.is_none()));
-        });
+            let one = next(ring, Operation::Accept);
+            assert!(one.iter().all(|one| one.connection.is_some() && one.more));
+            accepted += one.len();
+        }
+        assert_eq!(accepted, 3);
+        ring.cancel_accept(listener.as_raw_fd(), 5);
+        ring.turn(None);
+        ring.completions(&mut Vec::new());
+        let _client = TcpStream::connect(address).unwrap();
+        ring.turn(Some(Duration::from_millis(20)));
+        let mut all = Vec::new();
+        ring.completions(&mut all);
+        assert!(all.iter().all(|one| one.connection.is_none()));
     }
 
-    #[test]
-    fn files_are_synced_sockets_awaited_and_sleepers_woken() {
-        with_both(|ring| {
-            let mut file = tempfile();
-            file.write_all(b"data").unwrap();
-            ring.sync(file.as_raw_fd(), 9);
-            let done = next(ring, Operation::Sync);
-            assert_eq!((done[0].token, done[0].result), (9, 0));
-            let (ours, mut theirs) = UnixStream::pair().unwrap();
-            ring.await_writable(ours.as_raw_fd(), 8);
-            assert_eq!(next(ring, Operation::Writable)[0].token, 8);
-            theirs.write_all(b"some").unwrap();
-            for _ in 0..2 {
-                // What has not been read is told of again when somebody asks again.
-                ring.await_readable(ours.as_raw_fd(), 8);
-                assert_eq!(next(ring, Operation::Readable)[0].token, 8);
-            }
-            let handle = ring.wake_handle();
-            let waker = std::thread::spawn(move || {
-                std::thread::sleep(Duration::from_millis(20));
-                handle.wake();
-            });
-            let begun = Instant::now();
-            ring.turn(Some(Duration::from_secs(600)));
-            assert!(begun.elapsed() < Duration::from_secs(300));
-            waker.join().unwrap();
+    fn files_are_synced_sockets_awaited_and_sleepers_woken(ring: &mut Ring) {
+        let mut file = tempfile();
+        file.write_all(b"data").unwrap();
+        ring.sync(file.as_raw_fd(), 9);
+        let done = next(ring, Operation::Sync);
+        assert_eq!((done[0].token, done[0].result), (9, 0));
+        let (ours, mut theirs) = UnixStream::pair().unwrap();
+        ring.await_writable(ours.as_raw_fd(), 8);
+        assert_eq!(next(ring, Operation::Writable)[0].token, 8);
+        theirs.write_all(b"some").unwrap();
+        for _ in 0..2 {
+            // What has not been read is told of again when somebody asks again.
+            ring.await_readable(ours.as_raw_fd(), 8);
+            assert_eq!(next(ring, Operation::Readable)[0].token, 8);
+        }
+        let handle = ring.wake_handle();
+        let waker = std::thread::spawn(move || {
+            std::thread::sleep(Duration::from_millis(20));
+            handle.wake();
         });
+        let begun = Instant::now();
+        ring.turn(Some(Duration::from_secs(600)));
+        assert!(begun.elapsed() < Duration::from_secs(300));
+        waker.join().unwrap();
     }
 
     fn tempfile() -> std::fs::File {
