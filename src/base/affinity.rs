@@ -5,7 +5,8 @@
 //! new thread's affinity for the duration of the call. That also works for threads that a library starts, and puts a thread's first
 //! allocations on its own NUMA node.
 //!
-//! io_uring's workers do not inherit the affinity: the kernel gives them a mask of their own.
+//! io_uring's workers inherit the affinity too, and `IORING_REGISTER_IOWQ_AFF` does not widen it. Cores with an affinity of their own
+//! therefore leave fsync to the thread pool.
 
 use std::io;
 use std::sync::OnceLock;
@@ -52,6 +53,11 @@ pub fn with_cpus<T>(cpus: &[usize], work: impl FnOnce() -> T) -> T {
 /// Calls `work` with the affinity of a helper thread.
 pub fn as_helper<T>(work: impl FnOnce() -> T) -> T {
     with_cpus(helper_cpus(), work)
+}
+
+/// Whether the cores have affinities of their own.
+pub fn are_cores_bound() -> bool {
+    HELPER_CPUS.get().is_some()
 }
 
 fn helper_cpus() -> &'static [usize] {

@@ -44,6 +44,7 @@ impl Budget {
         let mut budget = Budget::common(config);
         budget.required.extend([
             ("event loops", Ring::DESCRIPTORS * (shards + 1)),
+            ("directory lock", 1),
             // The logs, and the locks of their directory and their set.
             ("AOF", usize::from(config.appendonly) * (shards + 2)),
             ("spares for saving", spares(config, shards)),

@@ -54,8 +54,6 @@ pub(super) const SPARE_MAX: usize = 256;
 
 /// What a core is built from.
 pub struct CoreParts {
-    /// Which shard it owns.
-    pub index: usize,
     /// Its shard, empty.
     pub shard: Box<Shard>,
     /// Its links to the other cores.

@@ -7,7 +7,7 @@
 //! - `buffers.rs`: the registered buffer ring: where the kernel puts what multishot receives bring
 //! - `completion.rs`: what a ring hands out: completions, and the bytes that came with them
 //! - `probe.rs`: is io_uring to be had here?
-//! - `syncs.rs`: runs fsync on a thread pool: with epoll, and when io_uring cannot run it
+//! - `syncs.rs`: runs fsync on a thread pool: with epoll, for cores bound to CPUs, and when io_uring cannot run it
 //! - `wake.rs`: how threads wake a ring that waits: by a counter of the kernel's (eventfd) that the ring watches
 
 mod arena;

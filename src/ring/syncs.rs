@@ -1,4 +1,4 @@
-//! Runs fsync on a thread pool, so that no core waits for the disk: with epoll, and when io_uring cannot run it.
+//! Runs fsync on a thread pool, so that no core waits for the disk: with epoll, for cores bound to CPUs, and when io_uring cannot run it.
 //!
 //! The pool grows with the number of concurrent syncs, which a file system can commit together, and shrinks to one thread when they
 //! stop. A job wakes the thread that became idle last, so that a trickle of jobs does not keep all threads alive.

@@ -178,8 +178,9 @@ impl Ring {
     /// Puts what has been written to the file `fd` on disk; its completion says so. The caller keeps the file open until
     /// then.
     pub fn sync(&mut self, fd: RawFd, token: u64) {
-        if self.pool_syncs_left > 0 {
-            self.pool_syncs_left -= 1;
+        // The kernel's worker would inherit a bound core's CPUs.
+        if self.pool_syncs_left > 0 || crate::base::affinity::are_cores_bound() {
+            self.pool_syncs_left = self.pool_syncs_left.saturating_sub(1);
             return self.pool.begin(fd, token);
         }
         self.syncing.push((token, fd));

@@ -497,7 +497,6 @@ fn run(
             shard.hottest = observatory.hottest.clone();
             shard.pushes.tracking = Tracking::new(tracked_keys);
             let parts = CoreParts {
-                index,
                 shard,
                 links,
                 senders,

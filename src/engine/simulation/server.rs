@@ -89,7 +89,6 @@ impl Server {
                 flows.push(end);
             }
             let parts = CoreParts {
-                index,
                 shard,
                 links: links.clone(),
                 senders,

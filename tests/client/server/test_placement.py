@@ -60,7 +60,7 @@ def test_only_the_shards_are_pinned(servers, cpus):
         client.must("MSET", *range(20000))
         client.must("CONFIG", "SET", "jemalloc-bg-thread", "yes", "rdb-key-save-delay", 100000)
         client.must("BGSAVE")
-        helpers = {"snapshot", "jemalloc_bg_thd", "iou" if b"io_backend:io_uring" in client.must("INFO", "server") else "sync"}
+        helpers = {"snapshot", "jemalloc_bg_thd", "sync"}
         wait_until(lambda: helpers <= {name.split("-")[0] for name, _ in threads(server)}, 5, f"the threads {helpers}")
         assert sorted(confined(server)) == ["shard-0", "shard-1"]
         assert sorted(confined(server).values()) == cpus
