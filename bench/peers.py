@@ -15,10 +15,12 @@ from pathlib import Path
 import harness  # noqa: F401 (sets the import path)
 import programs
 import support
-from scaling import SHARDS_PER_LOAD_PROCESS, Setup, positive, progress
+from scaling import Setup, positive, progress
 from scaling_load import Plan, connected_load
+from scaling_plan import Placement
 from scaling_rows import ROWS, Keyspace, Pipelines, checked_call, populate, prepare
 
+CPUS_PER_LOAD_PROCESS = 4
 PEERS = {"Redis 8.8": "r8", "Valkey 9.1": "v"}
 COLORS = {"Slotwise": "#0b6bcb", "Redis 8.8": "#8a8f98", "Valkey 9.1": "#b9bec6"}
 WORKLOADS = [("get", 1), ("set", 1), ("get", 16), ("set", 16), ("get", 200), ("set", 200), ("mset", 16), ("eval", 16)]  # row, depth
@@ -38,8 +40,11 @@ def alternate(servers: list[support.Server], pipelines: Pipelines, options: argp
     with servers[0].client() as client:
         plan = Plan(pipelines.prepared, checked_call(client, pipelines.samples[0]) * pipelines.sequences, b"")
     with ExitStack() as loads:
-        processes = -(-len(cpus) // SHARDS_PER_LOAD_PROCESS)
-        setups = [Setup([server], loads.enter_context(connected_load(plan, [server.port], options.clients, processes, cpus))) for server in servers]
+        processes = -(-len(cpus) // CPUS_PER_LOAD_PROCESS)
+        setups = []
+        for server in servers:
+            load = loads.enter_context(connected_load(plan, [server.port], options.clients, processes, cpus))
+            setups.append(Setup([server], load, Placement(cpus, cpus, processes), options.clients))
         for _ in range(options.rounds):
             for setup in setups:
                 setup.load.run(options.seconds / 2)  # warm-up

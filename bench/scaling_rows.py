@@ -187,7 +187,7 @@ def checked_call(client: support.Client, commands: list[Command]) -> int:
 def populate(client: support.Client, keyspace: Keyspace, clients: int) -> None:
     """Creates the strings and the lists. Hashes and sorted sets fill up during the warm-up."""
     # Each client has at most one unmatched RPUSH on a list, so the length that RPUSH returns keeps its number of digits.
-    list_length = 10 ** len(str(clients))
+    list_length = max(100, 10 ** len(str(clients // 9)))
     for first in range(0, keyspace.size, 10_000):
         script = "for i = 1, #KEYS do redis.call('SET', KEYS[i], ARGV[1]) end return 1"
         names = [keyspace.string(index) for index in range(first, min(first + 10_000, keyspace.size))]
