@@ -179,7 +179,7 @@ fn prepare_files(status: &Status, config: &Config, shards: usize) -> io::Result<
         |text| Manifest::parse(&text).unwrap_or_default(),
     );
     earlier.taken = taken::beside(config);
-    let first = earlier.next_number.max(1);
+    let first = earlier.next_number.max(status.log.number()).max(1);
     let disk = Arc::new(RealDisk);
     let mut new = Set::new(disk, directory, prefix, earlier);
     new.keep(held);

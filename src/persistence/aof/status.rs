@@ -54,7 +54,8 @@ impl LogStatus {
 
     /// Sets the first number that earlier runs have not used.
     pub fn numbers_from(&self, number: u64) {
-        self.next_number.store(number, Relaxed);
+        // Never backwards: replication identifies transactions in flight by their numbers.
+        self.next_number.fetch_max(number, Relaxed);
     }
 
     /// A new number, greater than all before.
