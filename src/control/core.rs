@@ -156,7 +156,7 @@ impl Control {
     pub fn new(parts: ControlParts, ring: Ring) -> Self {
         parts.links.control().set_wake(ring.wake_handle());
         let id = Replid::parse(parts.observatory.about.replid.as_bytes()).unwrap_or(Replid::NONE);
-        let replication = Replication::new(History::new(id), parts.links.shards());
+        let replication = Replication::new(History::new(id));
         let moves = parts.config.move_clients;
         let balance = Balance::new(parts.shared_cpus, parts.links.shards(), moves);
         let mut control = Control {

@@ -1,21 +1,16 @@
-//! What one shard has done in one turn or a few, as it is sent to the merge of all shards' streams.
+//! The effects that a shard has recorded since it last forwarded any to replicas.
 //!
-//! The bytes are those of the log. Marks say where replicas get something else than logs, and what the merge must know.
+//! The bytes are those of the AOF. Marks say where the replication stream differs (`segment.rs`).
 
 /// Effects of one shard, whole units.
-#[derive(Debug, Default, PartialEq, Eq)]
-pub struct Block {
+#[derive(Debug)]
+pub struct Block<'a> {
     /// RESP commands one after the other.
-    pub bytes: Vec<u8>,
+    pub bytes: &'a [u8],
     /// Marks of places in the bytes, in order.
-    pub marks: Vec<Mark>,
+    pub marks: &'a [Mark],
     /// The database of the first command, unless a SELECT comes before it.
     pub db: Option<u32>,
-    /// The number of a cut: this block ends what the shard did before it.
-    pub barrier: Option<u64>,
-    /// Its place among the blocks of all shards. A change by a client that has seen another change has a higher stamp
-    /// than that.
-    pub stamp: u64,
 }
 
 /// A place in the bytes of a block.
@@ -63,8 +58,8 @@ pub enum Marked {
 pub struct Part {
     /// The step's number.
     pub number: u64,
-    /// The shards that have a part in it, ascending.
-    pub shards: Box<[u16]>,
+    /// The number of shards that have a part in it.
+    pub participants: usize,
     /// Bytes of the part.
     pub length: usize,
     /// Bytes of annotation and MULTI at its beginning.
@@ -73,28 +68,4 @@ pub struct Part {
     pub tail: usize,
     /// Number of marks within it. Offsets cannot tell: a mark at its end may belong to the next unit.
     pub marks: usize,
-}
-
-impl Mark {
-    /// Bytes of memory that the mark takes.
-    pub fn size(&self) -> usize {
-        size_of::<Mark>()
-            + match &self.what {
-                Marked::ReplicasOnly { bytes, .. } => bytes.len(),
-                Marked::Part(part) => size_of_val(&*part.shards),
-                _ => 0,
-            }
-    }
-}
-
-impl Block {
-    /// Bytes of memory that the block takes, without spare capacity. Linear in the number of marks.
-    pub fn size(&self) -> usize {
-        size_of::<Block>() + self.bytes.len() + self.marks.iter().map(Mark::size).sum::<usize>()
-    }
-
-    /// Whether there is nothing in it.
-    pub fn is_empty(&self) -> bool {
-        self.bytes.is_empty() && self.marks.is_empty() && self.barrier.is_none()
-    }
 }

@@ -4,15 +4,18 @@
 //! relative expiry, floats) says what to record instead. Snapshots, the append-only file and replication read this
 //! stream and nothing else. While there is no reader, recording costs one branch.
 //!
-//! - `block.rs`: what one shard has done in one turn or a few, as it is sent to the merge of all shards' streams
+//! - `block.rs`: the effects that a shard has not yet forwarded to replicas
+//! - `segment.rs`: effects in the form of the replication stream
 //! - `stream.rs`: the ordered effect stream of one shard, as the bytes its readers want
 //! - `tap.rs`: a copy of the effects for slot migrations
 
 mod block;
+mod segment;
 mod stream;
 mod tap;
 
-pub use block::{Block, Marked, Part};
+pub use block::Mark;
+pub use segment::{CHUNK_MAX, Encoded, SHARED_MIN, Segment, TransactionBody};
 pub use stream::{
     Audience, EPOCH_MARK, Effects, MOMENT_MARK, SEAL_MARK, Step, TIME_MARK, TRANSACTION_MARK,
 };

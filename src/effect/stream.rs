@@ -485,7 +485,7 @@ impl Effects {
             let length = self.bytes.len() - from;
             let part = Part {
                 number,
-                shards: streamed.into(),
+                participants: streamed.len(),
                 length,
                 head,
                 tail: length - head - body,
@@ -592,8 +592,8 @@ impl Effects {
         self.streamed && (self.handed < self.bytes.len() || !self.marks.is_empty())
     }
 
-    /// Appends what replicas have not been sent to `block`. The current unit is left out until it is whole.
-    pub fn hand_on(&mut self, block: &mut Block) {
+    /// Takes what replicas have not been sent, with its marks in `buffer`. The current unit is left out until it is whole.
+    pub fn hand_on<'a>(&'a mut self, buffer: &'a mut Vec<Mark>) -> Block<'a> {
         let (to, marks) = if self.in_unit {
             self.before_unit = None;
             (self.unit_from, self.unit_marks)
@@ -601,22 +601,23 @@ impl Effects {
             self.close_unit(None);
             (self.bytes.len(), self.marks.len())
         };
-        if block.is_empty() {
-            block.db = self.handed_db;
-        }
-        let (base, from) = (block.bytes.len(), self.handed);
+        let (db, from) = (self.handed_db, self.handed);
         for mark in self.marks.drain(..marks) {
             if let Marked::Select { db, .. } = mark.what {
                 self.handed_db = Some(db);
             }
-            block.marks.push(Mark {
-                at: mark.at - from + base,
+            buffer.push(Mark {
+                at: mark.at - from,
                 what: mark.what,
             });
         }
         self.unit_marks -= marks;
-        block.bytes.extend_from_slice(&self.bytes[from..to]);
         self.handed = to;
+        Block {
+            bytes: &self.bytes[from..to],
+            marks: buffer,
+            db,
+        }
     }
 
     /// The next command gets a SELECT: the log begins a new file.

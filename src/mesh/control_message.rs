@@ -38,7 +38,7 @@ pub enum ControlMessage {
         until: Instant,
     },
     /// From here on the shards forward their effects through these flows, in the order of the shards.
-    Flows(Vec<FlowEnd>),
+    Flows(Box<FlowEnd>),
     /// A cut was made while the shards forwarded nothing. Everything before it in a primary's stream has
     /// been reported.
     CutWithoutStream {
@@ -52,7 +52,7 @@ pub enum ControlMessage {
     /// The thread of the link with this number has an event.
     Link(u64, LinkEvent),
     /// Bytes of the stream of this link have been applied.
-    Applied(u64, Vec<Vec<u8>>),
+    Applied(u64, Vec<bytes::Bytes>),
     /// How many bytes of its pieces a core has executed, and how many it has consumed.
     PiecesExecuted {
         /// The link.

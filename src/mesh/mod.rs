@@ -4,6 +4,7 @@
 //! - `commits.rs`: which split transactions are in the logs of all their shards
 //! - `control_message.rs`: everything that other cores and threads can send to the control core
 //! - `flow.rs`: the effects of one shard on their way to the control core
+//! - `sequencer.rs`: puts them into one order
 //! - `fragment.rs`: requests of one connection that travel together, and their replies
 //! - `links.rs`: every core as the others see it: its parking slot, its inbox, whether it sleeps and how to wake it
 //! - `message.rs`: everything that is sent to a data core, but for requests and what belongs to them
@@ -23,6 +24,7 @@ pub mod message;
 mod parking;
 mod place;
 mod ring;
+mod sequencer;
 mod sleep;
 pub mod sync;
 mod time;

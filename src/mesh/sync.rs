@@ -1,6 +1,6 @@
 //! The mesh's synchronization: the standard library's, loom's when it is being modeled, or the simulator's in unit tests.
 //!
-//! `ring.rs`, `parking.rs`, `sleep.rs` and `flow.rs` use no other synchronization, so that tests/loom can include them unchanged and
+//! `ring.rs`, `parking.rs`, `sleep.rs` and `sequencer.rs` use no other synchronization, so that tests/loom can include them unchanged and
 //! try every order in which threads may meet. In the server this module adds nothing.
 
 #[cfg(loom)]

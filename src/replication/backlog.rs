@@ -1,16 +1,21 @@
 //! The last bytes of the stream: what replicas are sent, and what replicas that connect again may still ask for.
 //!
-//! Bytes are numbered as PSYNC numbers them: the first byte of a history has the number 1. They lie in blocks, so that
-//! old bytes are freed in whole blocks and growth never moves the others. All replicas read from here; a slow one keeps
-//! more blocks alive than the configured size, which its output buffer limit bounds.
+//! Bytes are numbered as PSYNC numbers them: the first byte of a history has the number 1. They lie in reference-counted
+//! chunks, which the sends to all replicas share. A long chunk is the very buffer that a data core has filled; short writes are
+//! copied together. A slow replica keeps more chunks alive than the configured size, which its output buffer limit bounds.
 
 use std::collections::VecDeque;
 
-/// Bytes of a block: the largest size class of the allocator of which several share pages. From 16 KB on each block
-/// would take a page more than it holds, a quarter of what is kept for a replica that is loading.
-const BLOCK: usize = 14 * 1024;
-/// Blocks freed at a time: a replica that has caught up leaves thousands, which take milliseconds.
-const TRIMMED_MAX: usize = 72;
+use bytes::{Bytes, BytesMut};
+
+use super::ChunkQueue;
+use crate::effect::{CHUNK_MAX, SHARED_MIN};
+use crate::structures::entry::class_size;
+
+/// The allocation in which `Bytes` keeps a reference count.
+const REFERENCE_COUNT_BYTES: usize = 32;
+/// Bytes freed at a time: a replica that has caught up leaves thousands of chunks, which take milliseconds.
+const TRIMMED_MAX: u64 = 1 << 20;
 
 /// Bytes of the stream that one shard alone has produced, or that must be applied in order with all others. A run holds
 /// whole commands and whole transactions, and ends where the next one begins.
@@ -34,6 +39,15 @@ pub struct Stretch {
     pub end: u64,
 }
 
+#[derive(Debug)]
+struct Chunk {
+    /// The number of its first byte.
+    from: u64,
+    bytes: Bytes,
+    /// The memory that it accounts for.
+    memory: usize,
+}
+
 /// See the head of the file.
 #[derive(Debug)]
 pub struct Backlog {
@@ -41,12 +55,17 @@ pub struct Backlog {
     runs: Option<VecDeque<Run>>,
     /// The next bytes begin a run of their own.
     sealed: bool,
-    blocks: VecDeque<Vec<u8>>,
-    /// Number of the first byte of the first block.
-    block_from: u64,
+    chunks: VecDeque<Chunk>,
+    /// The sum of the chunks' `memory`.
+    chunk_memory: usize,
+    /// Copied bytes that follow the chunks. Several chunks may be split off one buffer.
+    tail: BytesMut,
+    /// Bytes that have been copied in or out.
+    #[cfg(test)]
+    pub copied: usize,
     /// Number of the next byte to come.
     next: u64,
-    /// Number of the first byte that may be asked for: `block_from` or a little later.
+    /// Number of the first byte held.
     first: u64,
 }
 
@@ -56,8 +75,11 @@ impl Backlog {
         Backlog {
             runs: None,
             sealed: false,
-            blocks: VecDeque::new(),
-            block_from: next,
+            chunks: VecDeque::new(),
+            chunk_memory: 0,
+            tail: BytesMut::new(),
+            #[cfg(test)]
+            copied: 0,
             next,
             first: next,
         }
@@ -65,7 +87,9 @@ impl Backlog {
 
     /// The same bytes with numbers higher by `offset`.
     pub fn behind(mut self, offset: u64) -> Self {
-        self.block_from += offset;
+        self.chunks
+            .iter_mut()
+            .for_each(|chunk| chunk.from += offset);
         self.next += offset;
         self.first += offset;
         self.runs
@@ -134,23 +158,59 @@ impl Backlog {
     /// Bytes of memory it takes.
     pub fn memory(&self) -> usize {
         let runs = self.runs.as_ref().map_or(0, VecDeque::capacity);
-        self.blocks.len() * (BLOCK + size_of::<Vec<u8>>()) + runs * size_of::<Run>()
+        let index = self.chunks.capacity() * size_of::<Chunk>() + runs * size_of::<Run>();
+        self.chunk_memory + self.tail.capacity() + index
     }
 
-    /// Appends bytes to the stream.
+    /// Appends a copy of `bytes`.
     pub fn append(&mut self, mut bytes: &[u8]) {
-        self.next += bytes.len() as u64;
+        self.count_copy(bytes.len());
         while !bytes.is_empty() {
-            let room = self.blocks.back().map_or(0, |block| BLOCK - block.len());
-            if room == 0 {
-                self.blocks.push_back(Vec::with_capacity(BLOCK));
-                continue;
+            if self.tail.len() == self.tail.capacity() {
+                self.freeze_tail();
+                self.tail = BytesMut::with_capacity(CHUNK_MAX);
             }
-            let (now, later) = bytes.split_at(room.min(bytes.len()));
-            if let Some(block) = self.blocks.back_mut() {
-                block.extend_from_slice(now);
-            }
+            let (now, later) =
+                bytes.split_at(bytes.len().min(self.tail.capacity() - self.tail.len()));
+            self.tail.extend_from_slice(now);
+            self.next += now.len() as u64;
             bytes = later;
+        }
+    }
+
+    /// Appends a chunk of a segment, without copying it unless it is short.
+    pub fn append_chunk(&mut self, chunk: Vec<u8>) {
+        if chunk.len() < SHARED_MIN {
+            return self.append(&chunk);
+        }
+        self.freeze_tail();
+        self.next += chunk.len() as u64;
+        let memory = class_size(chunk.capacity()) + REFERENCE_COUNT_BYTES;
+        self.push(chunk.into(), memory);
+    }
+
+    fn freeze_tail(&mut self) {
+        if !self.tail.is_empty() {
+            let (memory, bytes) = (self.tail.len(), self.tail.split().freeze());
+            self.push(bytes, memory);
+        }
+    }
+
+    /// Adds the chunk that ends before byte `next`.
+    fn push(&mut self, bytes: Bytes, memory: usize) {
+        let from = self.next - bytes.len() as u64;
+        self.chunk_memory += memory;
+        self.chunks.push_back(Chunk {
+            from,
+            bytes,
+            memory,
+        });
+    }
+
+    fn count_copy(&mut self, _bytes: usize) {
+        #[cfg(test)]
+        {
+            self.copied += _bytes;
         }
     }
 
@@ -159,21 +219,21 @@ impl Backlog {
     pub fn trim(&mut self, size: u64, needed: Option<u64>) -> bool {
         let keep = self.next.saturating_sub(size).max(self.first);
         let keep = needed.map_or(keep, |needed| keep.min(needed.max(self.first)));
-        let (mut trimmed, mut has_more) = (0, false);
-        while let Some(block) = self.blocks.front() {
-            let end = self.block_from + block.len() as u64;
-            if end > keep || block.len() < BLOCK {
-                break;
-            }
-            has_more = trimmed == TRIMMED_MAX;
+        let (start, mut has_more) = (self.first, false);
+        while let Some(chunk) = self.chunks.front()
+            && chunk.from + chunk.bytes.len() as u64 <= keep
+        {
+            has_more = self.first - start >= TRIMMED_MAX;
             if has_more {
                 break;
             }
-            trimmed += 1;
-            self.block_from = end;
-            self.blocks.pop_front();
+            self.first += chunk.bytes.len() as u64;
+            self.chunk_memory -= chunk.memory;
+            self.chunks.pop_front();
         }
-        self.first = self.block_from.max(self.first);
+        if self.chunks.capacity() > 8 * self.chunks.len().max(8) {
+            self.chunks.shrink_to(2 * self.chunks.len());
+        }
         if let Some(runs) = &mut self.runs {
             while runs.get(1).is_some_and(|second| second.from <= self.first) {
                 runs.pop_front();
@@ -188,26 +248,47 @@ impl Backlog {
     }
 
     /// Appends up to `max` bytes from number `from` on, which must be held, to `into`. Returns how many.
-    pub fn read(&self, from: u64, max: usize, into: &mut Vec<u8>) -> usize {
+    pub fn read(&mut self, from: u64, max: usize, into: &mut ChunkQueue) -> usize {
         assert!(
             self.holds(from),
             "replicas that lag too far are closed first"
         );
-        let before = into.len();
-        let mut skip = (from - self.block_from) as usize;
-        let mut left = max;
-        // All blocks but the last are full.
-        let mut at = skip / BLOCK;
-        skip %= BLOCK;
-        while left > 0 && at < self.blocks.len() {
-            let bytes = &self.blocks[at][skip.min(self.blocks[at].len())..];
-            let bytes = &bytes[..left.min(bytes.len())];
-            into.extend_from_slice(bytes);
-            left -= bytes.len();
-            skip = 0;
-            at += 1;
+        let (end, mut copied) = (self.next.min(from.saturating_add(max as u64)), 0);
+        // The requested part of a buffer that begins with byte `start`.
+        let range = |start: u64, len: usize| {
+            from.saturating_sub(start) as usize..len.min(end.saturating_sub(start) as usize)
+        };
+        if range(self.next - self.tail.len() as u64, self.tail.len()).len() >= SHARED_MIN {
+            self.freeze_tail();
         }
-        into.len() - before
+        let first = self
+            .chunks
+            .partition_point(|chunk| chunk.from + chunk.bytes.len() as u64 <= from);
+        for chunk in self
+            .chunks
+            .range(first..)
+            .take_while(|chunk| chunk.from < end)
+        {
+            let range = range(chunk.from, chunk.bytes.len());
+            if range.len() >= SHARED_MIN {
+                into.push(chunk.bytes.slice(range));
+            } else {
+                copied += range.len();
+                into.extend_from_slice(&chunk.bytes[range]);
+            }
+        }
+        let rest = &self.tail[range(self.next - self.tail.len() as u64, self.tail.len())];
+        into.extend_from_slice(rest);
+        self.count_copy(copied + rest.len());
+        (end - from) as usize
+    }
+
+    /// All bytes from number `from` on.
+    #[cfg(test)]
+    pub fn copy_from(&mut self, from: u64) -> Vec<u8> {
+        let mut queue = ChunkQueue::default();
+        self.read(from, usize::MAX, &mut queue);
+        queue.into_vec()
     }
 }
 
@@ -222,29 +303,62 @@ mod tests {
     #[test]
     fn bytes_are_found_by_their_numbers_across_blocks() {
         let mut backlog = Backlog::new(101);
-        for step in [1, 10, BLOCK, 3 * BLOCK + 5, 100] {
+        for step in [1, 10, CHUNK_MAX, 3 * CHUNK_MAX + 5, 100] {
             backlog.append(&bytes(backlog.next(), step));
         }
-        assert_eq!(backlog.len(), (4 * BLOCK + 116) as u64);
+        assert_eq!(backlog.len(), (4 * CHUNK_MAX + 116) as u64);
         for from in [
             101,
             102,
-            101 + BLOCK as u64,
+            101 + CHUNK_MAX as u64,
             backlog.next() - 1,
             backlog.next(),
         ] {
-            for max in [0, 1, 1000, 10 * BLOCK] {
-                let mut got = Vec::new();
+            for max in [0, 1, 1000, 10 * CHUNK_MAX] {
+                let mut got = ChunkQueue::default();
                 let count = backlog.read(from, max, &mut got);
                 let expected = max.min((backlog.next() - from) as usize);
                 assert_eq!(
-                    (count, got),
+                    (count, got.into_vec()),
                     (expected, bytes(from, expected)),
                     "{from} {max}"
                 );
             }
         }
         assert!(!backlog.holds(100) && !backlog.holds(backlog.next() + 1));
+    }
+
+    #[test]
+    fn any_mix_of_copied_and_shared_chunks_reads_back_and_takes_bounded_memory() {
+        const SIZE: u64 = 256 * 1024;
+        let mut random = crate::base::random::Random::new(1);
+        for longest in [100, 2 * SHARED_MIN, CHUNK_MAX] {
+            let mut backlog = Backlog::new(1);
+            while backlog.next() < 4 * SIZE {
+                let chunk = bytes(backlog.next(), 1 + random.below(longest as u64) as usize);
+                backlog.append_chunk(chunk);
+                backlog.trim(SIZE, None);
+                let from = backlog.next() - random.below(backlog.len().min(4 * longest as u64));
+                let mut queue = ChunkQueue::default();
+                let count = backlog.read(from, random.below(20_000) as usize, &mut queue);
+                assert_eq!(queue.into_vec(), bytes(from, count));
+                assert!((backlog.len()..SIZE * 4 / 3).contains(&(backlog.memory() as u64)));
+            }
+        }
+    }
+
+    #[test]
+    fn replicas_share_the_buffers() {
+        let mut backlog = Backlog::new(1);
+        backlog.append_chunk(bytes(1, 5000));
+        (0..100).for_each(|_| backlog.append(&[0; 30]));
+        let queues = [(); 2].map(|()| {
+            let mut queue = ChunkQueue::default();
+            assert_eq!(backlog.read(1, usize::MAX, &mut queue), 8000);
+            queue
+        });
+        let addresses = |at: usize| queues[at].slices().map(<[u8]>::as_ptr);
+        assert!(addresses(0).eq(addresses(1)));
     }
 
     #[test]
@@ -276,7 +390,7 @@ mod tests {
         assert_eq!(known(13), (Some(2), Some(5), true, 14));
         assert_eq!(known(14), (Some(2), None, true, 15));
         backlog.begin_run(None, None);
-        backlog.append(&bytes(1, 5 * BLOCK));
+        backlog.append(&bytes(1, 5 * CHUNK_MAX));
         backlog.trim(0, None);
         let first = backlog.first();
         assert_eq!(backlog.stretch(first).end, backlog.next());
@@ -286,22 +400,20 @@ mod tests {
     #[test]
     fn what_nobody_needs_goes_beyond_the_size_and_what_somebody_needs_stays() {
         let mut backlog = Backlog::new(1);
-        backlog.append(&bytes(1, 10 * BLOCK + 1));
-        backlog.trim(2 * BLOCK as u64, Some(5 * BLOCK as u64 + 3));
-        assert_eq!(backlog.first(), 5 * BLOCK as u64 + 1);
-        backlog.trim(2 * BLOCK as u64, None);
-        assert_eq!(backlog.first(), 8 * BLOCK as u64 + 1);
-        assert!(backlog.len() >= 2 * BLOCK as u64);
-        let mut got = Vec::new();
-        backlog.read(backlog.first(), usize::MAX, &mut got);
+        backlog.append(&bytes(1, 10 * CHUNK_MAX + 1));
+        backlog.trim(2 * CHUNK_MAX as u64, Some(5 * CHUNK_MAX as u64 + 3));
+        assert_eq!(backlog.first(), 5 * CHUNK_MAX as u64 + 1);
+        backlog.trim(2 * CHUNK_MAX as u64, None);
+        assert_eq!(backlog.first(), 8 * CHUNK_MAX as u64 + 1);
+        assert!(backlog.len() >= 2 * CHUNK_MAX as u64);
+        let got = backlog.copy_from(backlog.first());
         assert_eq!(got, bytes(backlog.first(), got.len()));
         // A size of nothing keeps what the last block holds.
         backlog.trim(0, None);
-        assert_eq!(backlog.first(), 10 * BLOCK as u64 + 1);
+        assert_eq!(backlog.first(), 10 * CHUNK_MAX as u64 + 1);
         let last = bytes(backlog.first(), 1);
-        let moved = backlog.behind(1000);
-        let mut got = Vec::new();
-        moved.read(moved.first(), usize::MAX, &mut got);
-        assert_eq!((moved.first(), got), (10 * BLOCK as u64 + 1001, last));
+        let mut moved = backlog.behind(1000);
+        let got = moved.copy_from(moved.first());
+        assert_eq!((moved.first(), got), (10 * CHUNK_MAX as u64 + 1001, last));
     }
 }

@@ -1,7 +1,7 @@
 //! Offsets of the stream at past moments, for WAIT: which offset comes after all changes with lower stamps.
 //!
 //! A client that has its replies and then asks in WAIT needs replicas with its own writes, and not with what others
-//! have written since. Its core knows a stamp (`mesh/flow.rs`) above those of all these writes. The older moments are
+//! have written since. Its core knows a stamp (`mesh/sequencer.rs`) above those of all these writes. The older moments are
 //! the fewer are remembered. For a forgotten one a later offset is answered, which includes the writes as well.
 
 use std::collections::VecDeque;
@@ -28,19 +28,6 @@ impl Milestones {
         }
         if self.moments.len() > MOMENTS_MAX {
             self.thin_out();
-        }
-    }
-
-    /// A block with this stamp has arrived. It may have drawn its stamp before the last moments were noted and been sent only
-    /// after them, so their offsets are valid up to this stamp only.
-    pub fn retract(&mut self, stamp: u64) {
-        let mut earliest = None;
-        while let Some(&(_, offset)) = self.moments.back().filter(|last| last.0 > stamp) {
-            earliest = Some(offset);
-            self.moments.pop_back();
-        }
-        if let Some(offset) = earliest {
-            self.note(stamp, offset);
         }
     }
 
@@ -84,25 +71,13 @@ mod tests {
         milestones.note(3, 100);
         milestones.note(5, 100); // these changes added nothing to the stream
         milestones.note(9, 160);
-        milestones.note(9, 200); // a step that had waited was merged: no stamp belongs to this offset
+        milestones.note(9, 200); // stamp 9 was skipped: no stamp belongs to this offset
         assert_eq!(
             [0, 3, 5, 6, 9, 10].map(|stamp| milestones.behind(stamp)),
             [Some(100), Some(100), Some(100), Some(160), Some(160), None]
         );
         milestones.clear();
         assert_eq!(milestones.behind(1), None);
-    }
-
-    #[test]
-    fn a_block_that_is_sent_late_is_not_covered_by_earlier_offsets() {
-        let mut milestones = Milestones::default();
-        milestones.note(3, 100);
-        milestones.note(6, 160); // the block with stamp 5 is still on its way
-        milestones.note(8, 200);
-        milestones.retract(5);
-        milestones.note(8, 250);
-        let offsets = [3, 5, 6, 8].map(|stamp| milestones.behind(stamp));
-        assert_eq!(offsets, [100, 160, 250, 250].map(Some));
     }
 
     #[test]

@@ -2,22 +2,24 @@
 //! what is known about links. `control/replication` drives it.
 //!
 //! - `backlog.rs`: the last bytes of the stream
+//! - `chunks.rs`: a queue of stream bytes in shared buffers
 //! - `cut.rs`: what the control core asks of the shards for the stream
 //! - `handshake.rs`: what a replica says to its primary until a full copy or the stream comes
 //! - `history.rs`: the history of changes that a server's data belong to, and their offset in it
 //! - `link.rs`: the state of a replica's link, which its thread, the control core and the applying cores share
-//! - `merge.rs`: the merge of the shards' effect streams into one stream of commands
+//! - `merge.rs`: appends the shards' segments to the backlog
 //! - `milestones.rs`: offsets of the stream at past moments, for WAIT
 //! - `peer.rs`: what a replica says of itself before it asks for the stream (REPLCONF), and what it then asks for
 //! - `psync.rs`: whether a replica may continue where it stopped: PSYNC's decision
+//! - `reassembly.rs`: parallel flows, the replica's side
 //! - `report.rs`: what INFO replication and ROLE say, as the control core knows it at one moment
 //! - `spread.rs`: parallel flows, the primary's side
 //! - `standing.rs`: how a replica's data relate to its primary's
 //! - `status.rs`: what every core knows about this server's part in replication
 //! - `translate.rs`: rewrites the stream for Valkey replicas
-//! - `weave.rs`: parallel flows, the replica's side
 
 mod backlog;
+mod chunks;
 mod cut;
 pub mod handshake;
 mod history;
@@ -26,21 +28,22 @@ mod merge;
 mod milestones;
 mod peer;
 pub mod psync;
+mod reassembly;
 pub mod report;
 mod spread;
 mod standing;
 mod status;
 mod translate;
-mod weave;
 
 pub use backlog::Backlog;
+pub use chunks::ChunkQueue;
 pub use cut::{Copy, Cut, OnEnd, Streaming};
 pub use history::{History, Replid};
-pub use merge::{Merge, Position, Sink};
+pub use merge::Merge;
 pub use milestones::Milestones;
 pub use peer::{Filter, PeerFacts, SlotsRequest, SyncRequest, Wanted};
+pub use reassembly::{Piece, Reassembly};
 pub use spread::Spread;
 pub use standing::Standing;
 pub use status::Status;
 pub use translate::Translator;
-pub use weave::{Piece, Weave};

@@ -5,7 +5,11 @@
 //! several shards go over the main connection, and so do short runs between two such changes, where waiting for all
 //! flows would cost more than the flows gain. What has begun on one connection ends there.
 
-use super::Backlog;
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use super::backlog::Stretch;
+use super::{Backlog, ChunkQueue};
 
 /// Bytes of a frame: way, database, length.
 pub(super) const FRAME: usize = 9;
@@ -59,63 +63,67 @@ impl Spread {
         self.carried
     }
 
-    /// Distributes up to `max` bytes from number `next` on: appends what each way is to carry to its part of `out`, and
-    /// returns the number of the next byte. Flows are used only if they are `ready`.
-    pub fn cut(
+    /// Distributes up to `max` bytes from number `next` on, and advances `next`. Returns the output of each way that has any. Flows
+    /// are used only if they are `ready`.
+    pub fn distribute(
         &mut self,
         backlog: &mut Backlog,
-        next: u64,
+        next: &mut u64,
         max: usize,
         ready: bool,
-        out: &mut [Vec<u8>],
-    ) -> u64 {
-        let limit = backlog.next().min(next + max as u64);
-        let mut at = next;
-        // Where the last frame begins on the main connection, if more bytes can be added to it.
-        let mut open = None;
+    ) -> BTreeMap<usize, ChunkQueue> {
+        let limit = backlog.next().min(*next + max as u64);
+        let (mut at, mut out) = (*next, BTreeMap::<usize, ChunkQueue>::new());
         while at < limit {
             let stretch = backlog.stretch(at);
-            let way = match (self.going, stretch.source) {
-                (Some(way), _) => way,
-                (None, Some(source))
-                    if ready && stretch.is_start && self.is_spread(backlog, at, limit) =>
-                {
-                    1 + source % self.flows
-                }
-                (None, _) => 0,
+            let way = match self.going {
+                Some(way) => way,
+                None => self.way_of(backlog, &stretch, at..limit, ready),
             };
-            let end = stretch.end.min(limit);
-            let goes_on = end < stretch.end;
-            self.going = goes_on.then_some(way);
-            let length = (end - at) as u32;
-            let kind = way as u8 | if goes_on { GOES_ON } else { 0 };
-            match open {
-                Some(frame) if way == 0 => {
-                    // Add the bytes to the frame before them.
-                    let main: &mut [u8] = &mut out[0][frame..];
-                    main[0] = kind;
-                    let before = u32::from_le_bytes([main[5], main[6], main[7], main[8]]);
-                    main[5..FRAME].copy_from_slice(&(before + length).to_le_bytes());
+            // Consecutive runs on the main connection share a frame.
+            let mut end = stretch.end;
+            while way == 0 && end < limit {
+                let following = backlog.stretch(end);
+                if self.way_of(backlog, &following, end..limit, ready) != 0 {
+                    break;
                 }
-                _ => {
-                    let main = &mut out[0];
-                    open = (way == 0).then_some(main.len());
-                    main.push(kind);
-                    main.extend_from_slice(&stretch.db.unwrap_or(NO_DB).to_le_bytes());
-                    main.extend_from_slice(&length.to_le_bytes());
-                }
+                end = following.end;
             }
-            backlog.read(at, length as usize, &mut out[usize::from(way)]);
+            self.going = (end > limit).then_some(way);
+            let length = (end.min(limit) - at) as u32;
+            let main = out.entry(0).or_default();
+            main.extend_from_slice(&[way as u8 | if end > limit { GOES_ON } else { 0 }]);
+            main.extend_from_slice(&stretch.db.unwrap_or(NO_DB).to_le_bytes());
+            main.extend_from_slice(&length.to_le_bytes());
+            at += backlog.read(at, length as usize, out.entry(way.into()).or_default()) as u64;
             #[cfg(test)]
             if way > 0 {
                 self.carried += u64::from(length);
             }
-            at = end;
         }
         if at == backlog.next() {
             backlog.seal();
         }
-        at
+        *next = at;
+        out
+    }
+
+    /// The way for the stretch at the start of the bytes that remain to be distributed.
+    fn way_of(
+        &mut self,
+        backlog: &Backlog,
+        stretch: &Stretch,
+        rest: Range<u64>,
+        ready: bool,
+    ) -> u16 {
+        match stretch.source {
+            Some(source)
+                if ready && stretch.is_start && self.is_spread(backlog, rest.start, rest.end) =>
+            {
+                1 + source % self.flows
+            }
+            _ => 0,
+        }
     }
 
     /// Whether the byte at `at` is within a range of single-shard runs that is long enough for flows.

@@ -14,7 +14,7 @@ use std::sync::mpsc;
 
 use crate::base::clock::steady_ms;
 use crate::control::Control;
-use crate::control::replication::primary::flows::Weaving;
+use crate::control::replication::primary::flows::Dispatcher;
 use crate::control::replication::primary::link::Thread;
 use crate::control::replication::replicas::stream::Replication;
 use crate::mesh::message::{CoreAnswer, CoreAsk, CoreMessage, Role};
@@ -43,7 +43,7 @@ pub(in crate::control) struct Following {
     /// Cores are applying the stream: the first one, or several of them.
     pub(super) feed: bool,
     /// The frames that several cores apply, if the stream comes in frames.
-    pub(super) weaving: Option<Box<Weaving>>,
+    pub(super) dispatcher: Option<Box<Dispatcher>>,
     /// The link's thread is replacing the data and has not reported the outcome.
     loading: bool,
     /// It has flushed the old data for that. A promotion then waits for the load: aborting it would leave no data.
@@ -653,8 +653,8 @@ impl Control {
             };
             self.tell_core(core, CoreMessage::Feed(begin));
         }
-        let weaving = (flows > 0).then(|| Box::new(Weaving::new(link, offset, db)));
-        self.replication.following.weaving = weaving;
+        let dispatcher = (flows > 0).then(|| Box::new(Dispatcher::new(link, offset, db)));
+        self.replication.following.dispatcher = dispatcher;
         let following = &mut self.replication.following;
         following.feed = true;
         following.cached_db = Some(db);
@@ -714,12 +714,13 @@ impl Control {
     }
 
     /// The first core has applied bytes of the primary's stream: they become part of the own stream.
-    pub(in crate::control) fn on_applied(&mut self, generation: u64, bytes: &[Vec<u8>]) {
+    pub(in crate::control) fn on_applied(&mut self, generation: u64, bytes: &[bytes::Bytes]) {
         let link = self.replication.following.link.as_ref();
         if link.is_some_and(|link| link.generation == generation) {
             for bytes in bytes {
-                self.append_to_stream(bytes);
+                self.replication.append(bytes);
             }
+            self.stream_grew();
         }
     }
 
@@ -807,7 +808,7 @@ impl Control {
         };
         let of = |value: fn(&PrimaryLink) -> i64| link.map_or(0, value);
         let offset = self.replication.history.offset;
-        let flows = link.map_or((0, 0), |link| match following.weaving {
+        let flows = link.map_or((0, 0), |link| match following.dispatcher {
             Some(_) => (link.flows.load(Relaxed), link.flow_bytes.load(Relaxed)),
             None => (0, 0),
         });

@@ -6,13 +6,15 @@
 //! to its own stream, and they are acknowledged. So a replica never reports an offset within a transaction.
 //!
 //! If the stream comes over parallel flows, several cores have such a connection. The control core gives each of them its
-//! pieces (`replication/weave.rs`), keeps their bytes and knows how far the whole stream is applied; the cores only report what
+//! pieces (`replication/reassembly.rs`), keeps their bytes and knows how far the whole stream is applied; the cores only report what
 //! they have executed. Pieces that a core has received are executed even if the link breaks, since other cores may have
 //! executed what follows them.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{Relaxed, Release};
+
+use bytes::Bytes;
 
 use crate::command::client::Client;
 use crate::command::spec::Flags;
@@ -24,7 +26,7 @@ use crate::net::Connection;
 use crate::persistence::Trouble;
 use crate::persistence::snapshot::StreamPlace;
 use crate::replication::link::{FeedMessage, PrimaryLink};
-use crate::replication::{Piece, Replid};
+use crate::replication::{ChunkQueue, Piece, Replid};
 use crate::resp::request::Args;
 
 use crate::engine::clients::Clients;
@@ -58,9 +60,8 @@ pub(crate) struct Feed {
     applied: u64,
     /// The last count reported to the thread that receives the stream.
     taken: u64,
-    /// Received bytes that have not been reported as applied yet. `kept_from` says how much of the first chunk has.
-    kept: VecDeque<Vec<u8>>,
-    kept_from: usize,
+    /// Received bytes that have not been reported as applied yet.
+    kept: ChunkQueue,
     /// The stream ends as soon as nothing of it is being executed.
     ending: bool,
     /// CLIENT KILL has closed the link: received commands that have not begun are dropped, as Redis never reads them.
@@ -116,27 +117,9 @@ impl Feed {
     }
 
     /// Takes the kept bytes up to `applied`.
-    fn take_applied(&mut self, applied: u64) -> Vec<Vec<u8>> {
-        let mut count = (applied - self.applied) as usize;
-        self.applied = applied;
-        let mut taken = Vec::new();
-        while count > 0 {
-            let Some(first) = self.kept.front_mut() else {
-                break;
-            };
-            let left = first.len() - self.kept_from;
-            if count < left {
-                taken.push(first[self.kept_from..self.kept_from + count].to_vec());
-                self.kept_from += count;
-                break;
-            }
-            count -= left;
-            let mut whole = std::mem::take(first);
-            whole.drain(..std::mem::take(&mut self.kept_from));
-            taken.push(whole);
-            self.kept.pop_front();
-        }
-        taken
+    fn take_applied(&mut self, applied: u64) -> Vec<Bytes> {
+        let count = applied - std::mem::replace(&mut self.applied, applied);
+        self.kept.drain(count as usize).collect()
     }
 }
 
@@ -640,7 +623,7 @@ impl Core {
         {
             self.give_to_feed(&mut connection, &bytes);
             if let Some(feed) = &mut self.following.feed {
-                feed.kept.push_back(bytes);
+                feed.kept.push(bytes.into());
             }
         }
         self.run_pieces(&mut connection);
@@ -697,7 +680,7 @@ impl Core {
             };
             connection.client.db = piece.db.unwrap_or(connection.client.db);
             feed.start = piece.at.saturating_sub(feed.given);
-            self.give_to_feed(connection, piece.bytes());
+            self.give_to_feed(connection, &piece.bytes);
         }
     }
 
@@ -801,10 +784,11 @@ mod tests {
     use super::*;
 
     fn feed(chunks: &[&[u8]]) -> Feed {
-        Feed {
-            kept: chunks.iter().map(|chunk| chunk.to_vec()).collect(),
-            ..Feed::default()
+        let mut feed = Feed::default();
+        for chunk in chunks {
+            feed.kept.push(Bytes::copy_from_slice(chunk));
         }
+        feed
     }
 
     #[test]

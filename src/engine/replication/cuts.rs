@@ -7,7 +7,7 @@
 use std::collections::VecDeque;
 
 use crate::mesh::control_message::ControlMessage;
-use crate::mesh::flow::flow;
+use crate::mesh::flow::flows;
 use crate::persistence::background::Layout;
 use crate::persistence::status::Purpose;
 use crate::replication::{Copy, Cut, Streaming};
@@ -89,15 +89,15 @@ fn must_wait(cx: &Context, cut: &Cut) -> bool {
 
 /// Makes the shards forward their changes from now on.
 fn begin_flows(cx: &Context, held: &mut Held, limit: usize) {
-    let mut ends = Vec::with_capacity(held.len());
+    let (producers, end) = flows(held.len(), limit, cx.links.stamps.clone());
     held.sort_unstable_by_key(|shard| shard.index);
-    for shard in held.iter_mut() {
-        let (producer, end) = flow(limit, cx.links.stamps.clone());
+    for (shard, producer) in held.iter_mut().zip(producers) {
         shard.effects.set_streamed(true);
         shard.flow = Some(Box::new(producer));
-        ends.push(end);
     }
-    cx.links.control().mail(ControlMessage::Flows(ends));
+    cx.links
+        .control()
+        .mail(ControlMessage::Flows(Box::new(end)));
 }
 
 fn begin_sync_snapshot(cx: &Context, held: &mut Held, number: u64, copy: Copy) {

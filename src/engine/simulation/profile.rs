@@ -21,8 +21,8 @@ struct Profile {
     global: f64,
     /// The share of the cores' work that is done under the latch that orders transactions.
     serial: f64,
-    /// Blocks and transaction parts that the replication merge has to order.
-    merged: f64,
+    /// See `Server::merge_work`.
+    merge: [f64; 4],
     lends: u64,
 }
 
@@ -54,7 +54,7 @@ fn profile(name: &str, order: PipelineOrder, shards: usize) -> Profile {
     simulation.settle(false).unwrap();
     let server = &simulation.server;
     let (merged, lends) = (
-        server.merged,
+        server.merge_work(),
         server.observatory.sum(|core| core.lends.get()),
     );
     let mut state = server.world.state();
@@ -81,7 +81,7 @@ fn profile(name: &str, order: PipelineOrder, shards: usize) -> Profile {
         wake_ups: state.wake_ups as f64 / requests,
         global: global.map(|(_, it)| it.count).sum::<u64>() as f64 / requests,
         serial: counts.serial_ns as f64 / counts.work_ns as f64,
-        merged: (server.merged - merged) as f64 / requests,
+        merge: std::array::from_fn(|at| (server.merge_work()[at] - merged[at]) as f64 / requests),
         lends: server.observatory.sum(|core| core.lends.get()) - lends,
     };
     drop(state);
@@ -110,14 +110,23 @@ fn pipelines_share_their_cross_core_work() {
         );
         for shards in [2, 8, 64] {
             let it = profile(command, order, shards);
-            let messages = it.messages;
+            let (messages, [inputs, lookups, bytes, copied]) = (it.messages, it.merge);
             println!(
-                "| {name} | {shards} | {messages:.2} | {:.3} | {:.2} | {:.2} % | {:.2} |",
+                "| {name} | {shards} | {messages:.2} | {:.3} | {:.2} | {:.2} % | {inputs:.3} | {lookups:.3} | {bytes:.0} | {copied:.0} |",
                 it.wake_ups,
                 it.global,
                 100.0 * it.serial,
-                it.merged
             );
+            if command.starts_with("MSET") {
+                assert!(
+                    inputs * (DEPTH as f64) < 2.0,
+                    "{shards} shards: a pipeline is merged as a whole"
+                );
+                assert!(
+                    copied < bytes / 10.0,
+                    "{shards} shards: {copied} of {bytes} bytes"
+                );
+            }
             assert_eq!(it.lends, 0, "{name} with {shards} shards");
             assert!(
                 messages * (DEPTH as f64) < 4.0 * shards as f64,

@@ -9,8 +9,7 @@ use crate::base::sim_scheduler::{self, World};
 
 use crate::command::table;
 use crate::config::{AppendFsync, Config};
-use crate::effect::Block;
-use crate::mesh::flow::{FlowEnd, collect, flow};
+use crate::mesh::flow::{FlowEnd, Item, flows};
 use crate::mesh::message::CoreMessage;
 use crate::mesh::{Links, rings};
 use crate::observe::Observatory;
@@ -18,7 +17,7 @@ use crate::persistence::aof::log::Log;
 use crate::persistence::loading::Load;
 
 use crate::pubsub::Tracking;
-use crate::replication::{Merge, Sink};
+use crate::replication::{Backlog, Merge};
 use crate::ring::Ring;
 use crate::shard::Shard;
 
@@ -33,26 +32,13 @@ pub(super) struct Server {
     pub world: Arc<World>,
     pub links: Arc<SharedLinks>,
     pub observatory: Arc<Observatory>,
-    /// Number of blocks and transaction parts that the merge has taken.
-    pub merged: usize,
+    /// Number of segments that the merge has taken.
+    merged: usize,
     pub disk: Disk,
     config: Arc<Config>,
-    flows: Vec<FlowEnd>,
+    flows: FlowEnd,
+    backlog: Backlog,
     merge: Merge,
-}
-
-/// Collects the replication stream.
-#[derive(Default)]
-struct Stream(Vec<u8>);
-
-impl Sink for Stream {
-    fn append(&mut self, bytes: &[u8]) {
-        self.0.extend_from_slice(bytes);
-    }
-
-    fn on_barrier(&mut self, _: u64, _: u32) {}
-
-    fn on_done(&mut self, _: usize, _: Block) {}
 }
 
 impl Server {
@@ -71,7 +57,8 @@ impl Server {
         let observatory = Arc::new(Observatory::new(shards, count, 16, now, String::new()));
         observatory.snapshots.loading.begin_startup();
         let (links, users) = (Arc::new(Links::new(shards)), Arc::new(users));
-        let (tracked_keys, mut flows) = (Arc::default(), Vec::new());
+        let (producers, flows) = flows(shards, usize::MAX / 2, links.stamps.clone());
+        let (tracked_keys, mut producers) = (Arc::default(), producers.into_iter());
         // Small rings are full now and then.
         for (index, (senders, receivers)) in rings(shards, 2).into_iter().enumerate() {
             let mut shard = Box::new(Shard::new(index, shards, config.clone(), seed));
@@ -83,10 +70,8 @@ impl Server {
                 shard.effects.set_logged(true);
             }
             if has_replica {
-                let (producer, end) = flow(usize::MAX / 2, links.stamps.clone());
-                shard.flow = Some(Box::new(producer));
+                shard.flow = producers.next().map(Box::new);
                 shard.effects.set_streamed(true);
-                flows.push(end);
             }
             let parts = CoreParts {
                 shard,
@@ -108,7 +93,8 @@ impl Server {
             disk,
             config,
             flows,
-            merge: Merge::new(shards),
+            merge: Merge::default(),
+            backlog: Backlog::new(1),
         };
         server.wait_until_idle();
         let status = &server.observatory.snapshots;
@@ -184,14 +170,29 @@ impl Server {
 
     /// Merges what the shards have forwarded, as the control core does. Returns whether the stream has grown.
     pub fn merge_stream(&mut self, history: &mut History) -> Verdict<bool> {
-        let below = collect(&mut self.flows, |shard, block| {
-            self.merged += 1 + block.marks.len();
-            self.merge.take(shard, block);
+        let (from, mut budget) = (self.backlog.next(), usize::MAX);
+        self.flows.receive(&mut budget, |item| {
+            if let Item::Segment(segment) = item {
+                self.merged += 1;
+                self.merge.append(segment, Some(&mut self.backlog));
+            }
         });
-        let mut stream = Stream::default();
-        self.merge.run(below, usize::MAX, &mut stream);
-        history.replicate(commands(&stream.0)?);
-        Ok(!stream.0.is_empty())
+        let stream = self.backlog.copy_from(from);
+        self.backlog.trim(0, None);
+        history.replicate(commands(&stream)?);
+        Ok(!stream.is_empty())
+    }
+
+    /// The control core's work so far: inputs, queue lookups, bytes of the stream, and bytes copied into the backlog or out of it for
+    /// one replica.
+    pub fn merge_work(&self) -> [usize; 4] {
+        let bytes = self.backlog.next() as usize - 1;
+        [
+            self.merged,
+            self.flows.progress().lookups,
+            bytes,
+            self.backlog.copied,
+        ]
     }
 
     /// Recovers what a crash at this moment would leave, and notes it in the history. The server goes on.

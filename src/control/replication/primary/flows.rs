@@ -1,5 +1,5 @@
 //! Parallel flows, the replica's side: a thread for each flow reads it. The control core joins the flows into one
-//! stream (`replication/weave.rs`), gives each core its pieces and appends what they have applied to the own stream.
+//! stream (`replication/reassembly.rs`), gives each core its pieces and appends what they have applied to the own stream.
 //!
 //! The threads belong to one connection of the link and end with it. If a flow breaks, the whole connection is closed: the
 //! cores still execute what they were given, and the next connection uses no flows if the broken one was younger than `SOON`.
@@ -17,9 +17,9 @@ use crate::control::replication::primary::link::{
     CHUNK, Failure, Incoming, Thread, UNAPPLIED_MAX, is_silence, send_all,
 };
 use crate::mesh::message::CoreMessage;
+use crate::replication::Reassembly;
 use crate::replication::handshake::{Offer, command};
 use crate::replication::link::{Attempt, FeedMessage, LinkEvent, PrimaryLink};
-use crate::replication::{Piece, Weave};
 use crate::tls::Stream;
 
 /// If a flow breaks within this time, while the main connection holds, the next connection uses no flows.
@@ -28,8 +28,8 @@ const SOON: Duration = Duration::from_secs(10);
 const LOOK_EVERY: Duration = Duration::from_secs(5);
 
 /// A stream of frames that several cores apply.
-pub(in crate::control) struct Weaving {
-    weave: Weave,
+pub(in crate::control) struct Dispatcher {
+    reassembly: Reassembly,
     link: Arc<PrimaryLink>,
     /// The connection it comes over.
     connection: u64,
@@ -46,14 +46,14 @@ pub(in crate::control) struct Weaving {
     broken: bool,
 }
 
-impl Weaving {
+impl Dispatcher {
     /// The stream of a link from `offset` on, with the selected database.
     pub fn new(link: &Arc<PrimaryLink>, offset: u64, db: u32) -> Self {
         let flows = link.flows.load(Relaxed);
         link.flow_bytes.store(0, Relaxed);
         link.received.store(offset, Relaxed);
-        Weaving {
-            weave: Weave::new(flows, offset, db),
+        Dispatcher {
+            reassembly: Reassembly::new(flows, offset, db),
             link: link.clone(),
             connection: link.connection.load(Relaxed),
             wants_rest: false,
@@ -75,15 +75,15 @@ impl Control {
         way: usize,
         bytes: Vec<u8>,
     ) {
-        let Some(weaving) = &mut self.replication.following.weaving else {
+        let Some(dispatcher) = &mut self.replication.following.dispatcher else {
             return;
         };
-        if weaving.connection != connection || weaving.ending {
+        if dispatcher.connection != connection || dispatcher.ending {
             return;
         }
-        if weaving.weave.receive(way, bytes).is_err() {
+        if dispatcher.reassembly.receive(way, bytes.into()).is_err() {
             log::warn!("Invalid data from the primary: expected a replication frame");
-            weaving.link.disconnect();
+            dispatcher.link.disconnect();
             return;
         }
         self.give_pieces();
@@ -91,43 +91,33 @@ impl Control {
 
     /// Gives the cores the pieces that they may execute. During a pause they get none, but finish those that they have.
     pub(in crate::control::replication) fn give_pieces(&mut self) {
-        if self.replication.following.weaving.is_none() {
+        if self.replication.following.dispatcher.is_none() {
             return;
         }
         let pauses = self.pause_in_force().0 > steady_ms();
-        let Some(weaving) = &mut self.replication.following.weaving else {
+        let Some(dispatcher) = &mut self.replication.following.dispatcher else {
             return;
         };
-        if weaving.ending {
+        if dispatcher.ending {
             return;
         }
-        let weave = &mut weaving.weave;
-        let mut shares: Vec<Vec<Piece>> = vec![Vec::new(); weave.flows()];
-        weave.give(weaving.wants_rest || pauses, |to, piece| {
-            let share = &mut shares[to];
-            let left = match share.last_mut() {
-                Some(last) => last.extend(piece),
-                None => Some(piece),
-            };
-            share.extend(left);
-        });
-        let link = weaving.link.clone();
-        link.received.store(weave.given(), Relaxed);
-        link.flow_bytes.store(weave.carried(), Relaxed);
-        for (way, told) in weaving.taken.iter_mut().enumerate() {
-            let taken = weave.taken(way);
-            if std::mem::replace(told, taken) != taken {
+        let reassembly = &mut dispatcher.reassembly;
+        let batches = reassembly.dispatch(dispatcher.wants_rest || pauses);
+        let link = dispatcher.link.clone();
+        link.received.store(reassembly.given(), Relaxed);
+        link.flow_bytes.store(reassembly.carried(), Relaxed);
+        for way in std::iter::once(0).chain(batches.keys().map(|core| core + 1)) {
+            let taken = reassembly.taken(way);
+            if std::mem::replace(&mut dispatcher.taken[way], taken) != taken {
                 link.note_taken(way, taken);
             }
         }
-        let is_rest = weaving.wants_rest && !weaving.rests && weave.rests();
-        let db = weave.db();
-        weaving.rests |= is_rest;
-        for (core, share) in shares.into_iter().enumerate() {
-            if !share.is_empty() {
-                let pieces = FeedMessage::Pieces(link.generation, share);
-                self.tell_core(core, CoreMessage::Feed(pieces));
-            }
+        let is_rest = dispatcher.wants_rest && !dispatcher.rests && reassembly.rests();
+        let db = reassembly.db();
+        dispatcher.rests |= is_rest;
+        for (core, batch) in batches {
+            let pieces = FeedMessage::Pieces(link.generation, batch.pieces);
+            self.tell_core(core, CoreMessage::Feed(pieces));
         }
         if is_rest {
             let rests = FeedMessage::Rests(link.generation, db);
@@ -142,30 +132,35 @@ impl Control {
         core: u16,
         told: (u64, u64, u32),
     ) {
-        let mut weaving = self.replication.following.weaving.take();
-        if let Some(weaving) = weaving
+        let mut dispatcher = self.replication.following.dispatcher.take();
+        if let Some(dispatcher) = dispatcher
             .as_mut()
             .filter(|one| one.link.generation == generation)
         {
-            let before = weaving.weave.applied();
+            let before = dispatcher.reassembly.applied();
             let replication = &mut self.replication;
             let append = |bytes: &[u8]| replication.append(bytes);
-            weaving.weave.executed(usize::from(core), told, append);
-            weaving.link.applied.store(weaving.weave.applied(), Release);
-            if weaving.weave.applied() > before {
+            dispatcher
+                .reassembly
+                .executed(usize::from(core), told, append);
+            dispatcher
+                .link
+                .applied
+                .store(dispatcher.reassembly.applied(), Release);
+            if dispatcher.reassembly.applied() > before {
                 self.stream_grew();
             }
         }
-        self.replication.following.weaving = weaving;
+        self.replication.following.dispatcher = dispatcher;
         self.give_pieces();
     }
 
     /// The first core wants the stream to pause between two commands, or to continue.
     pub(in crate::control) fn on_wants_rest(&mut self, generation: u64, wants: bool) {
-        let weaving = self.replication.following.weaving.as_mut();
-        if let Some(weaving) = weaving.filter(|one| one.link.generation == generation) {
-            weaving.wants_rest = wants;
-            weaving.rests = false;
+        let dispatcher = self.replication.following.dispatcher.as_mut();
+        if let Some(dispatcher) = dispatcher.filter(|one| one.link.generation == generation) {
+            dispatcher.wants_rest = wants;
+            dispatcher.rests = false;
             self.give_pieces();
         }
     }
@@ -174,12 +169,12 @@ impl Control {
     /// what waits there for the end needs the data of all shards at one offset.
     pub(in crate::control::replication) fn end_feeds(&mut self, generation: u64) {
         let end = || CoreMessage::Feed(FeedMessage::End(generation));
-        let Some(weaving) = &mut self.replication.following.weaving else {
+        let Some(dispatcher) = &mut self.replication.following.dispatcher else {
             self.tell_core(0, end());
             return;
         };
-        if !std::mem::replace(&mut weaving.ending, true) {
-            let ended = weaving.ended.clone();
+        if !std::mem::replace(&mut dispatcher.ending, true) {
+            let ended = dispatcher.ended.clone();
             for core in (1..ended.len()).filter(|core| !ended[*core]) {
                 self.tell_core(core, end());
             }
@@ -188,12 +183,12 @@ impl Control {
     }
 
     fn end_first_feed(&mut self) {
-        let Some(weaving) = &mut self.replication.following.weaving else {
+        let Some(dispatcher) = &mut self.replication.following.dispatcher else {
             return;
         };
-        let is_last = weaving.ended.iter().skip(1).all(|ended| *ended) && !weaving.ended[0];
-        if weaving.ending && is_last && !std::mem::replace(&mut weaving.first_told, true) {
-            let end = FeedMessage::End(weaving.link.generation);
+        let is_last = dispatcher.ended.iter().skip(1).all(|ended| *ended) && !dispatcher.ended[0];
+        if dispatcher.ending && is_last && !std::mem::replace(&mut dispatcher.first_told, true) {
+            let end = FeedMessage::End(dispatcher.link.generation);
             self.tell_core(0, CoreMessage::Feed(end));
         }
     }
@@ -206,21 +201,22 @@ impl Control {
         (executed, db): (u64, u32),
         broken: bool,
     ) -> Option<(u32, bool)> {
-        let Some(weaving) = &mut self.replication.following.weaving else {
+        let Some(dispatcher) = &mut self.replication.following.dispatcher else {
             return Some((db, broken));
         };
         let core_at = usize::from(core);
-        if weaving.link.generation != generation || weaving.ended[core_at] {
+        if dispatcher.link.generation != generation || dispatcher.ended[core_at] {
             return None;
         }
-        weaving.ended[core_at] = true;
-        weaving.broken |= broken;
+        dispatcher.ended[core_at] = true;
+        dispatcher.broken |= broken;
         self.on_pieces_executed(generation, core, (executed, executed, db));
         self.end_first_feed();
         let following = &mut self.replication.following;
-        let has_ended = |weaving: &mut Box<Weaving>| weaving.ended.iter().all(|ended| *ended);
-        let weaving = following.weaving.take_if(has_ended)?;
-        Some((weaving.weave.db(), weaving.broken))
+        let has_ended =
+            |dispatcher: &mut Box<Dispatcher>| dispatcher.ended.iter().all(|ended| *ended);
+        let dispatcher = following.dispatcher.take_if(has_ended)?;
+        Some((dispatcher.reassembly.db(), dispatcher.broken))
     }
 }
 

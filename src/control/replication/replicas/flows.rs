@@ -5,24 +5,21 @@
 //! Until all are connected, and if they never are, everything goes over the main connection.
 
 use std::os::fd::{AsRawFd, RawFd};
-use std::sync::atomic::Ordering::Relaxed;
 
 use socket2::Socket;
 
 use crate::base::sys;
 use crate::control::Control;
-use crate::control::replication::replicas::replica::{Replica, SEND_MAX, SPARE_MAX, token_of};
+use crate::control::replication::replicas::replica::{Replica, SEND_MAX};
+use crate::control::replication::replicas::sender::Sender;
 use crate::mesh::control_message::Candidate;
 use crate::replication::handshake::Offer;
-use crate::replication::{Replid, Spread, SyncRequest};
-use crate::ring::{Completion, Operation};
+use crate::replication::{Backlog, ChunkQueue, Replid, Spread, SyncRequest};
+use crate::ring::{Completion, Operation, Ring};
 use crate::tls::Stream;
 
 /// Marks the tokens of flows' operations. The lower half is an odd number; even ones are for replicas.
 const FLOW: u64 = 2 << 32;
-
-/// Bytes by which TLS makes a block longer, and some more.
-const SEALED_MORE: usize = 4 * 1024;
 
 /// Which flow of which replica an operation belongs to.
 #[derive(Debug, Default)]
@@ -59,12 +56,9 @@ impl FlowPlaces {
 
 /// One flow's connection.
 struct Connection {
-    token: u64,
     socket: Stream,
     receiving: bool,
-    sending: bool,
-    sent: usize,
-    spare: Vec<u8>,
+    sender: Sender,
 }
 
 impl Connection {
@@ -78,6 +72,10 @@ pub(in crate::control) struct Flows {
     name: Replid,
     spread: Spread,
     connections: Vec<Option<Connection>>,
+    /// How many of them are established.
+    connected: usize,
+    /// Bytes that their sockets have not taken.
+    queued: usize,
 }
 
 impl Flows {
@@ -92,7 +90,7 @@ impl Flows {
 
     /// How many flows there are, if all are connected; otherwise 0.
     pub fn in_use(&self) -> usize {
-        match self.there().count() {
+        match self.connected {
             count if count == self.connections.len() => count,
             _ => 0,
         }
@@ -100,12 +98,39 @@ impl Flows {
 
     /// Memory of the send buffers.
     pub fn memory(&self) -> usize {
-        self.there().map(|flow| flow.spare.capacity()).sum()
+        self.queued
+    }
+
+    /// Whether some flow has not sent all of its last share.
+    pub fn are_sending(&self) -> bool {
+        self.queued > 0
+    }
+
+    /// Distributes the next part of the stream, and advances `next`. Returns the share of the main connection, and how many bytes
+    /// the flows' sockets took.
+    pub fn send(
+        &mut self,
+        ring: &mut Ring,
+        backlog: &mut Backlog,
+        next: &mut u64,
+    ) -> (ChunkQueue, usize) {
+        let ready = self.in_use() > 0;
+        let mut shares = self.spread.distribute(backlog, next, SEND_MAX, ready);
+        let (main, mut sent) = (shares.remove(&0).unwrap_or_default(), 0);
+        for (way, share) in shares {
+            let flow = self.connections[way - 1]
+                .as_mut()
+                .expect("flows are used once all are connected");
+            sent += flow.sender.send(ring, &flow.socket, share);
+            self.queued += flow.sender.queued();
+        }
+        (main, sent)
     }
 
     /// Whether the ring has no operation of a flow under way.
     pub fn are_free(&self) -> bool {
-        self.there().all(|flow| !flow.receiving && !flow.sending)
+        self.there()
+            .all(|flow| !flow.receiving && !flow.sender.is_waiting())
     }
 
     /// Shuts down all connections.
@@ -139,6 +164,8 @@ impl Control {
             name,
             spread,
             connections: (0..flows).map(|_| None).collect(),
+            connected: 0,
+            queued: 0,
         }));
         Offer { flows, name }.words()
     }
@@ -178,68 +205,14 @@ impl Control {
         let _ = socket.socket().set_tcp_nodelay(true); // an optimization only
         self.ring.receive(socket.as_raw_fd(), token);
         flows.connections[number] = Some(Connection {
-            token,
             socket,
             receiving: true,
-            sending: false,
-            sent: 0,
-            spare: Vec::new(),
+            sender: Sender::new(token),
         });
+        flows.connected += 1;
         let in_use = flows.in_use();
         if in_use > 0 {
             log::info!("Replica {replica_name} replicates over {in_use} parallel flows");
-        }
-    }
-
-    /// Sends a replica with flows the next part of the stream: one share over each connection, and more when all are sent.
-    pub(in crate::control::replication) fn send_spread(&mut self, place: u32) {
-        let (Some(backlog), Some(replica)) =
-            (&mut self.replication.backlog, self.replicas.get_mut(place))
-        else {
-            return;
-        };
-        let fd = replica.fd();
-        let Replica {
-            flows: Some(flows),
-            spare,
-            ..
-        } = replica
-        else {
-            return;
-        };
-        if flows.there().any(|flow| flow.sending) {
-            return;
-        }
-        let ready = flows.in_use() > 0;
-        let mut shares = vec![std::mem::take(spare)];
-        for flow in &mut flows.connections {
-            shares.push(
-                flow.as_mut()
-                    .map(|flow| std::mem::take(&mut flow.spare))
-                    .unwrap_or_default(),
-            );
-        }
-        shares.iter_mut().for_each(Vec::clear);
-        replica.next = flows
-            .spread
-            .cut(backlog, replica.next, SEND_MAX, ready, &mut shares);
-        replica.block_bytes = shares.iter().map(Vec::capacity).sum();
-        let mut shares = shares.into_iter();
-        let mut main = shares.next().unwrap_or_default();
-        replica.socket.seal(&mut main);
-        (replica.sending, replica.sent) = (true, 0);
-        self.ring.send(fd, token_of(place), main, 0, true);
-        for (flow, mut share) in flows.connections.iter_mut().zip(shares) {
-            let Some(flow) = flow else {
-                continue;
-            };
-            if share.is_empty() {
-                flow.spare = share;
-                continue;
-            }
-            flow.socket.seal(&mut share);
-            (flow.sending, flow.sent) = (true, 0);
-            self.ring.send(flow.fd(), flow.token, share, 0, true);
         }
     }
 
@@ -250,56 +223,40 @@ impl Control {
         number: usize,
         completion: &mut Completion,
     ) {
-        let is_send = completion.operation == Operation::Send;
-        let bytes = is_send.then(|| self.ring.take_sent(completion.token));
         let slot = self.replicas.places.get_mut(place as usize);
         let Some(replica) = slot.and_then(Option::as_deref_mut) else {
             return;
         };
         let is_closed = replica.is_closed;
-        let flows = replica.flows.as_mut();
-        let Some(Some(flow)) = flows.and_then(|flows| flows.connections.get_mut(number)) else {
+        let Some(flows) = &mut replica.flows else {
             return;
         };
+        let Some(Some(flow)) = flows.connections.get_mut(number) else {
+            return;
+        };
+        if completion.operation == Operation::Writable {
+            let result = flow.sender.on_writable(&mut self.ring, &flow.socket);
+            flows.queued -= result.as_ref().unwrap_or(&0);
+            return self.on_sent(place, result);
+        }
         let result = completion.result;
         let again = matches!(-result, libc::EAGAIN | libc::EINTR | libc::ENOBUFS);
         let mut has_ended = false;
-        if let Some(bytes) = bytes {
-            flow.sent += result.max(0) as usize;
-            self.replication.moved += result.max(0) as usize;
-            let sent_in_all = &self.observatory.replication.bytes_out;
-            sent_in_all.fetch_add(result.max(0) as u64, Relaxed);
-            if is_closed || (result <= 0 && !again) {
-                flow.sending = false;
-                has_ended = true;
-            } else if flow.sent < bytes.len() {
-                let (fd, from) = (flow.fd(), flow.sent);
-                self.ring.send(fd, completion.token, bytes, from, true);
-            } else {
-                flow.sending = false;
-                if bytes.capacity() <= SPARE_MAX.max(SEND_MAX + SEALED_MORE) {
-                    flow.spare = bytes;
-                }
-                self.send_more(place);
-                self.trim_backlog();
+        if !completion.more {
+            flow.receiving = false;
+        }
+        match completion.received.take() {
+            Some(received) => {
+                // A replica sends nothing over a flow, so only the end of the connection matters.
+                has_ended = received.is_empty() && result == 0;
+                self.ring.recycle(received);
             }
-        } else {
-            if !completion.more {
-                flow.receiving = false;
-            }
-            match completion.received.take() {
-                Some(received) => {
-                    // A replica sends nothing over a flow, so only the end of the connection matters.
-                    has_ended = received.is_empty() && result == 0;
-                    self.ring.recycle(received);
-                }
-                None if -result == libc::ENOBUFS => self.ring.grow_buffers(),
-                None => has_ended = !again,
-            }
-            if !has_ended && !is_closed && !flow.receiving {
-                flow.receiving = true;
-                self.ring.receive(flow.fd(), completion.token);
-            }
+            None if -result == libc::ENOBUFS => self.ring.grow_buffers(),
+            None => has_ended = !again,
+        }
+        if !has_ended && !is_closed && !flow.receiving {
+            flow.receiving = true;
+            self.ring.receive(flow.fd(), completion.token);
         }
         if has_ended {
             self.close_replica(place);
@@ -322,6 +279,7 @@ impl Control {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::control::replication::replicas::replica::token_of;
 
     #[test]
     fn an_operation_is_known_by_its_token() {

@@ -6,7 +6,7 @@
 //! its connection.
 //!
 //! A connection has one writer at a time. Before the stream this core writes lines of a few bytes at once, and closes a socket
-//! that does not take even those. A full copy is written by its own thread. The ring sends the stream, from its first byte on.
+//! that does not take even those. A full copy is written by its own thread. Then `sender.rs` sends the stream.
 
 use std::net::SocketAddr;
 use std::os::fd::{AsRawFd, RawFd};
@@ -23,10 +23,11 @@ use crate::command::spec::Flags;
 use crate::command::table::commands;
 use crate::control::Control;
 use crate::control::replication::replicas::flows::{FlowPlaces, Flows};
+use crate::control::replication::replicas::sender::Sender;
 use crate::mesh::control_message::Candidate;
 use crate::replication::psync::{self, Refusal};
 use crate::replication::report::ReplicaState;
-use crate::replication::{PeerFacts, SyncRequest, Translator};
+use crate::replication::{ChunkQueue, PeerFacts, SyncRequest, Translator};
 use crate::resp::ErrorReply;
 use crate::resp::parser::{Limits, Parsed, Parser};
 use crate::resp::request::Args;
@@ -37,8 +38,6 @@ use crate::tls::Stream;
 const TOKEN: u64 = 1 << 32;
 /// Bytes of the stream handed to a socket at a time.
 pub(in crate::control::replication) const SEND_MAX: usize = 128 * 1024;
-/// Largest empty send buffer that is kept for reuse, per replica.
-pub(in crate::control::replication) const SPARE_MAX: usize = 64 * 1024;
 /// Bytes of unfinished input of a replica at most: its requests are short.
 const INPUT_MAX: usize = 64 * 1024;
 /// Sent to a replica that waits for its copy, so that it does not time out.
@@ -91,12 +90,7 @@ pub(in crate::control) struct Replica {
     parser: Parser,
     input: Vec<u8>,
     receiving: bool,
-    pub(in crate::control::replication) sending: bool,
-    /// How much of the block that the ring is sending has been sent.
-    pub(in crate::control::replication) sent: usize,
-    pub(in crate::control::replication) spare: Vec<u8>,
-    /// Memory of the block that the ring is sending.
-    pub(in crate::control::replication) block_bytes: usize,
+    pub(in crate::control::replication) sender: Sender,
     pub(in crate::control::replication) is_closed: bool,
     /// Since when it is too far behind for the soft limit, in milliseconds on the steady clock; zero when it is not.
     over_soft_ms: i64,
@@ -168,7 +162,7 @@ impl Replica {
     /// Memory of its send buffers.
     pub(in crate::control::replication) fn buffers(&self) -> usize {
         let flows = self.flows.as_ref().map_or(0, |flows| flows.memory());
-        self.spare.capacity() + self.block_bytes + flows
+        self.sender.queued() + flows
     }
 
     pub(in crate::control::replication) fn facts_for_list(&self) -> ConnectionFacts {
@@ -176,7 +170,7 @@ impl Replica {
             input_bytes: self.input.len(),
             input_free: self.input.capacity() - self.input.len(),
             total_bytes: self.memory(),
-            sending: self.sending,
+            sending: self.sender.is_waiting(),
             closing: self.is_closed,
             ..ConnectionFacts::default()
         }
@@ -320,10 +314,7 @@ impl Control {
             parser: Parser::default(),
             input,
             receiving: true,
-            sending: false,
-            sent: 0,
-            spare: Vec::new(),
-            block_bytes: 0,
+            sender: Sender::new(token_of(place)),
             is_closed: false,
             over_soft_ms: 0,
             came: self.replicas.came,
@@ -542,33 +533,42 @@ impl Control {
     /// Sends a replica the next part of the stream, unless one is being sent.
     pub(in crate::control::replication) fn send_more(&mut self, place: u32) {
         let (Some(backlog), Some(replica)) =
-            (&self.replication.backlog, self.replicas.get_mut(place))
+            (&mut self.replication.backlog, self.replicas.get_mut(place))
         else {
             return;
         };
-        if replica.stage != Stage::Follows || replica.sending || replica.next >= backlog.next() {
+        if replica.stage != Stage::Follows
+            || replica.sender.is_waiting()
+            || replica.next >= backlog.next()
+        {
             return;
         }
-        if replica.flows.is_some() {
-            self.send_spread(place);
-            return;
-        }
-        let mut bytes = std::mem::take(&mut replica.spare);
-        bytes.clear();
-        while bytes.is_empty() {
-            if replica.next >= backlog.next() {
-                return; // the translator is waiting for the rest of a command
-            }
-            replica.next += backlog.read(replica.next, SEND_MAX, &mut bytes) as u64;
-            if let Some(translator) = &mut replica.translator {
-                translator.translate(&mut bytes);
+        let (mut bytes, mut sent) = (ChunkQueue::default(), 0);
+        match &mut replica.flows {
+            Some(flows) if flows.are_sending() => return,
+            Some(flows) => (bytes, sent) = flows.send(&mut self.ring, backlog, &mut replica.next),
+            None => {
+                replica.next += backlog.read(replica.next, SEND_MAX, &mut bytes) as u64;
+                if let Some(translator) = &mut replica.translator {
+                    let mut commands = bytes.into_vec();
+                    translator.translate(&mut commands);
+                    bytes = commands.into();
+                }
             }
         }
-        replica.socket.seal(&mut bytes);
-        (replica.sending, replica.sent) = (true, 0);
-        replica.block_bytes = bytes.capacity();
-        self.ring
-            .send(replica.fd(), token_of(place), bytes, 0, true);
+        sent += replica.sender.send(&mut self.ring, &replica.socket, bytes);
+        if replica.next < backlog.next() {
+            replica.sender.wait(&mut self.ring, &replica.socket); // continues in a later iteration
+        }
+        self.count_sent(sent);
+    }
+
+    fn count_sent(&mut self, bytes: usize) {
+        self.replication.moved += bytes;
+        self.observatory
+            .replication
+            .bytes_out
+            .fetch_add(bytes as u64, Relaxed);
     }
 
     /// Closes a replica that is too far behind, as `client-output-buffer-limit` says.
@@ -626,7 +626,7 @@ impl Control {
         let place = completion.token as u32 / 2;
         match completion.operation {
             Operation::Receive => self.on_replica_bytes(place, completion),
-            Operation::Send => self.on_replica_sent(place, completion),
+            Operation::Writable => self.on_replica_writable(place),
             _ => return false,
         }
         self.free_replica(place);
@@ -671,41 +671,25 @@ impl Control {
         }
     }
 
-    fn on_replica_sent(&mut self, place: u32, completion: &Completion) {
-        let bytes = self.ring.take_sent(completion.token);
-        let slot = self.replicas.places.get_mut(place as usize);
-        let Some(replica) = slot.and_then(Option::as_deref_mut) else {
-            return;
-        };
-        let sent = completion.result.max(0) as usize;
-        replica.sent += sent;
-        self.replication.moved += sent;
-        self.observatory
-            .replication
-            .bytes_out
-            .fetch_add(sent as u64, Relaxed);
-        let again = matches!(-completion.result, libc::EAGAIN | libc::EINTR);
-        if replica.is_closed {
-            replica.sending = false;
-        } else if completion.result <= 0 && !again {
-            replica.sending = false;
-            self.close_replica(place);
-        } else if replica.sent < bytes.len() {
-            let (fd, from) = (replica.fd(), replica.sent);
-            self.ring.send(fd, completion.token, bytes, from, true);
-        } else {
-            replica.sending = false;
-            replica.block_bytes = 0;
-            replica.spare = bytes;
-            self.send_more(place);
-            if let Some(replica) = self.replicas.get_mut(place)
-                && !replica.sending
-                && replica.spare.capacity() > SPARE_MAX
-            {
-                replica.spare = Vec::new(); // it has caught up
-            }
-            self.trim_backlog(); // some of it may have been kept for this replica only
+    fn on_replica_writable(&mut self, place: u32) {
+        if let Some(Some(replica)) = self.replicas.places.get_mut(place as usize) {
+            let result = replica.sender.on_writable(&mut self.ring, &replica.socket);
+            self.on_sent(place, result);
         }
+    }
+
+    /// Continues after a connection of a replica has taken more bytes, or has failed.
+    pub(in crate::control::replication) fn on_sent(
+        &mut self,
+        place: u32,
+        result: std::io::Result<usize>,
+    ) {
+        let Ok(sent) = result else {
+            return self.close_replica(place);
+        };
+        self.count_sent(sent);
+        self.send_more(place);
+        self.trim_backlog(); // some of it may have been kept for this replica only
     }
 
     /// Ends a replica's connection.
@@ -731,7 +715,7 @@ impl Control {
         let slot = &mut self.replicas.places[place as usize];
         let is_free = |replica: &Replica| {
             let flows_are = replica.flows.as_ref().is_none_or(|flows| flows.are_free());
-            replica.is_closed && !replica.receiving && !replica.sending && flows_are
+            replica.is_closed && !replica.receiving && !replica.sender.is_waiting() && flows_are
         };
         if slot.as_deref().is_some_and(is_free) {
             self.replicas.flow_places.free(place);

@@ -8,12 +8,9 @@ use std::collections::VecDeque;
 use crate::control::Control;
 use crate::control::replication::divergence::Marker;
 use crate::control::replication::role::Following;
-use crate::effect::Block;
-use crate::mesh::flow::{FlowEnd, collect};
+use crate::mesh::flow::{FlowEnd, Item, Position};
 use crate::mesh::message::CoreMessage;
-use crate::replication::{
-    Backlog, Copy, Cut, History, Merge, Milestones, Position, Replid, Sink, Streaming,
-};
+use crate::replication::{Backlog, Copy, Cut, History, Merge, Milestones, Replid, Streaming};
 
 /// Bytes of one shard's effects that may wait for this core, at least. Otherwise a replica that is fed through a short
 /// backlog would need a full copy whenever this core did not run for a moment.
@@ -22,7 +19,7 @@ const FLOW_LIMIT_MIN: usize = 64 << 20;
 const MERGED_AT_ONCE: usize = 256 * 1024;
 /// Bytes merged and sent before this core yields the processor: some hundred microseconds of work.
 const MOVED_AT_ONCE: usize = 256 * 1024;
-/// This core does not yield while a shard has this many bytes waiting for it.
+/// This core does not yield while this many bytes wait for it.
 const HURRY_FROM: usize = FLOW_LIMIT_MIN / 8;
 
 /// Work that waits for the merge.
@@ -35,18 +32,18 @@ pub(in crate::control) struct Replication {
     /// The end of the stream, once there has been a replica.
     pub backlog: Option<Backlog>,
     /// The merge of the shards' streams, while this server is a primary whose stream is wanted.
-    pub merge: Merge,
+    merge: Merge,
     /// Offsets of the merged stream at past moments.
     pub milestones: Milestones,
     /// The link to a primary, if this server is a replica.
     pub following: Following,
     /// The file that records that this replica has diverged.
     pub(in crate::control::replication) marker: Marker,
-    flows: Vec<FlowEnd>,
+    flows: Option<Box<FlowEnd>>,
     /// The work that the merge may still do in this turn.
     budget: usize,
     /// Requests that wait until the merge has passed a position, oldest first.
-    waiting: VecDeque<(Position, Continuation)>,
+    waiting: VecDeque<(Option<Position>, Continuation)>,
     /// The cuts asked for so far leave the flows on. They may not have arrived here yet.
     wants_flows: bool,
     /// The number of the last cut asked for.
@@ -59,15 +56,15 @@ pub(in crate::control) struct Replication {
 
 impl Replication {
     /// A primary without replicas.
-    pub fn new(history: History, shards: usize) -> Self {
+    pub fn new(history: History) -> Self {
         Replication {
             history,
             backlog: None,
-            merge: Merge::new(shards),
+            merge: Merge::default(),
             milestones: Milestones::default(),
             following: Following::default(),
             marker: Marker::default(),
-            flows: Vec::new(),
+            flows: None,
             budget: MERGED_AT_ONCE,
             waiting: VecDeque::new(),
             wants_flows: false,
@@ -78,11 +75,21 @@ impl Replication {
     }
 
     /// Whether there is more to do, above all changes of the shards to merge. Asked before this core sleeps.
-    pub fn has_work(&mut self) -> bool {
+    pub fn has_work(&self) -> bool {
         self.is_trimming
             || !self.waiting.is_empty()
-            || self.merge.has_more()
-            || self.flows.iter_mut().any(FlowEnd::has_some)
+            || self.flows.as_deref().is_some_and(FlowEnd::has_work)
+    }
+
+    /// The position after all changes that the shards have sent so far; `None` without a stream.
+    pub fn position(&self) -> Option<Position> {
+        Some(self.flows.as_ref()?.progress().position())
+    }
+
+    /// Whether everything up to a position has been merged, or its stream has ended.
+    pub fn has_passed(&self, position: Option<&Position>) -> bool {
+        let both = self.flows.as_ref().zip(position);
+        both.is_none_or(|(flows, position)| flows.progress().has_passed(position))
     }
 
     /// Yields the processor if much has been merged and sent since the last time, unless a shard produces more than this
@@ -92,14 +99,18 @@ impl Replication {
             return;
         }
         self.moved = 0;
-        if self.flows.iter().all(|flow| flow.under_way() < HURRY_FROM) {
+        if self
+            .flows
+            .as_ref()
+            .is_none_or(|flows| flows.unmerged_bytes() < HURRY_FROM)
+        {
             std::thread::yield_now();
         }
     }
 
     /// Whether the shards send their changes here.
     pub fn has_flows(&self) -> bool {
-        !self.flows.is_empty()
+        self.flows.is_some()
     }
 
     /// Whether the shards send their changes here, or will when the cuts asked for have been made.
@@ -110,43 +121,11 @@ impl Replication {
     /// Appends to the stream.
     pub(in crate::control::replication) fn append(&mut self, bytes: &[u8]) {
         self.history.offset += bytes.len() as u64;
-        let db = (!self.flows.is_empty()).then(|| self.merge.db());
+        let db = self.has_flows().then(|| self.merge.db());
         if let Some(backlog) = &mut self.backlog {
             backlog.begin_run(None, db);
             backlog.append(bytes);
         }
-    }
-}
-
-/// Takes the output of a run of the merge.
-struct Merged<'a> {
-    backlog: Option<&'a mut Backlog>,
-    history: &'a mut History,
-    flows: &'a mut [FlowEnd],
-    /// Barriers passed: number, offset, database.
-    barriers: VecDeque<(u64, u64, u32)>,
-}
-
-impl Sink for Merged<'_> {
-    fn begin_run(&mut self, source: Option<usize>, db: u32) {
-        if let Some(backlog) = &mut self.backlog {
-            backlog.begin_run(source.map(|shard| shard as u16), Some(db));
-        }
-    }
-
-    fn append(&mut self, bytes: &[u8]) {
-        self.history.offset += bytes.len() as u64;
-        if let Some(backlog) = &mut self.backlog {
-            backlog.append(bytes);
-        }
-    }
-
-    fn on_barrier(&mut self, number: u64, db: u32) {
-        self.barriers.push_back((number, self.history.offset, db));
-    }
-
-    fn on_done(&mut self, shard: usize, block: Block) {
-        self.flows[shard].give_back(block);
     }
 }
 
@@ -156,7 +135,7 @@ impl Control {
         self.replication.budget = MERGED_AT_ONCE;
         let is_merged = self.merge_stream();
         while let Some((position, _)) = self.replication.waiting.front()
-            && (is_merged || self.replication.merge.has_passed(position))
+            && (is_merged || self.replication.has_passed(position.as_ref()))
             && let Some((_, then)) = self.replication.waiting.pop_front()
         {
             then(self);
@@ -168,7 +147,7 @@ impl Control {
         if self.merge_stream() {
             return then(self);
         }
-        let position = self.replication.merge.position();
+        let position = self.replication.position();
         self.replication
             .waiting
             .push_back((position, Box::new(then)));
@@ -183,56 +162,45 @@ impl Control {
     /// Merges as much as the budget of this turn allows. True if all changes that the shards have sent so far are in the stream.
     /// The core does not sleep while something is left.
     pub(in crate::control) fn merge_stream(&mut self) -> bool {
-        self.merge_up_to(self.replication.budget);
-        !self.replication.merge.is_unfinished()
+        self.merge_up_to(self.replication.budget)
     }
 
-    /// Takes the blocks of all shards, merges them until the work has reached `most`, and sends the result to the replicas.
-    fn merge_up_to(&mut self, most: usize) {
+    /// Merges about `most` bytes, and sends them to the replicas. True if nothing is left.
+    fn merge_up_to(&mut self, most: usize) -> bool {
         let Replication {
             history,
             backlog,
             merge,
-            milestones,
             flows,
             budget,
             ..
         } = &mut self.replication;
-        if flows.is_empty() {
-            return;
-        }
-        let below = collect(flows, |shard, block| {
-            milestones.retract(block.stamp);
-            merge.take(shard, block);
-        });
-        if flows.iter().any(FlowEnd::is_lost) {
-            self.on_stream_lost();
-            return;
-        }
-        let before = history.offset;
-        let mut merged = Merged {
-            backlog: backlog.as_mut(),
-            history,
-            flows,
-            barriers: VecDeque::new(),
+        let Some(flows) = flows else {
+            return true;
         };
-        *budget = budget.saturating_sub(merge.run(below, most, &mut merged));
-        for (number, offset, db) in merged.barriers {
+        let (before, mut left, mut barriers) = (history.offset, most, Vec::new());
+        let is_merged = flows.receive(&mut left, |item| match item {
+            Item::Segment(segment) => history.offset += merge.append(segment, backlog.as_mut()),
+            Item::Barrier(number) => barriers.push((number, history.offset, merge.barrier())),
+        });
+        *budget = budget.saturating_sub(most - left);
+        if flows.is_lost() {
+            self.on_stream_lost();
+            return true;
+        }
+        let (stamp, offset) = (flows.progress().received_below(), self.offset_of_changes());
+        self.replication.milestones.note(stamp, offset);
+        for (number, offset, db) in barriers {
             self.on_barrier(number, offset, db);
         }
-        let (stamp, offset) = (
-            self.replication.merge.merged_below(),
-            self.offset_of_changes(),
-        );
-        self.replication.milestones.note(stamp, offset);
         if self.replication.history.offset > before {
             self.replication.moved += (self.replication.history.offset - before) as usize;
             self.stream_grew();
         }
+        is_merged
     }
 
-    /// Appends bytes to the stream that no shard of this server has produced: PING and GETACK, or, on a replica, what
-    /// it has applied of its primary's stream.
+    /// Appends bytes to the stream that no shard of this server has produced: PING and GETACK.
     pub(in crate::control) fn append_to_stream(&mut self, bytes: &[u8]) {
         self.replication.append(bytes);
         self.stream_grew();
@@ -297,16 +265,16 @@ impl Control {
     }
 
     /// The shards have begun to send their changes over these flows.
-    pub(in crate::control) fn on_flows(&mut self, flows: Vec<FlowEnd>) {
-        self.replication.merge.reset();
+    pub(in crate::control) fn on_flows(&mut self, flows: Box<FlowEnd>) {
+        self.replication.merge = Merge::default();
         self.replication.milestones.clear();
-        self.replication.flows = flows;
+        self.replication.flows = Some(flows);
     }
 
     /// The shards have stopped sending their changes.
     pub(in crate::control) fn on_stream_ended(&mut self) {
-        self.replication.merge.reset();
+        self.replication.merge = Merge::default();
         self.replication.milestones.clear();
-        self.replication.flows.clear();
+        self.replication.flows = None;
     }
 }

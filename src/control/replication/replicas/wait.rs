@@ -8,14 +8,14 @@
 use crate::control::Control;
 use crate::mesh::Place;
 use crate::mesh::control_message::AwaitReplicas;
+use crate::mesh::flow::Position;
 use crate::mesh::message::{CoreMessage, Have};
-use crate::replication::Position;
 
 /// A client that waits.
 struct Wait {
     asked: AwaitReplicas,
-    /// What must be merged before the offset is known.
-    position: Position,
+    /// What must be merged before the offset is known, if anything.
+    position: Option<Position>,
     /// The offset.
     offset: Option<u64>,
 }
@@ -29,9 +29,10 @@ impl Control {
     pub(in crate::control) fn await_replicas(&mut self, asked: AwaitReplicas) {
         self.merge_stream();
         let known = |stamp| self.replication.milestones.behind(stamp);
+        let offset = asked.offset.or_else(|| known(asked.stamp?));
         self.waits.0.push(Wait {
-            position: self.replication.merge.position(),
-            offset: asked.offset.or_else(|| known(asked.stamp?)),
+            position: offset.map_or_else(|| self.replication.position(), |_| None),
+            offset,
             asked,
         });
         let before = self.waits.0.len();
@@ -85,9 +86,9 @@ impl Control {
         }
         let offset = self.offset_of_changes();
         let mut answers = Vec::new();
-        let (merge, replicas) = (&self.replication.merge, &mut self.replicas);
+        let (replication, replicas) = (&self.replication, &mut self.replicas);
         self.waits.0.retain_mut(|wait| {
-            let is_new = wait.offset.is_none() && merge.has_passed(&wait.position);
+            let is_new = wait.offset.is_none() && replication.has_passed(wait.position.as_ref());
             if is_new {
                 wait.offset = Some(offset);
             }

@@ -7,9 +7,11 @@
 //!
 //! Bytes are kept until they and all bytes before them have been executed: only then do they count as applied.
 
-use std::collections::VecDeque;
-use std::sync::Arc;
+use std::collections::{BTreeMap, VecDeque};
 
+use bytes::{Buf, Bytes};
+
+use super::ChunkQueue;
 use super::spread::{FRAME, GOES_ON, NO_DB};
 
 /// Most bytes that a core has been given and has not consumed. Beyond that it gets no more.
@@ -20,28 +22,35 @@ const KEPT_MAX: u64 = 16 << 20;
 /// Bytes of the stream for one core.
 #[derive(Clone, Debug)]
 pub struct Piece {
-    chunk: Arc<Vec<u8>>,
-    from: usize,
-    to: usize,
+    /// A slice of a receive buffer.
+    pub bytes: Bytes,
     /// The database to select first, when everything before the piece has been executed.
     pub db: Option<u32>,
     /// The stream's offset before its first byte.
     pub at: u64,
 }
 
-impl Piece {
-    /// The bytes.
-    pub fn bytes(&self) -> &[u8] {
-        &self.chunk[self.from..self.to]
-    }
+/// The pieces that one core gets in one message.
+#[derive(Debug, Default)]
+pub struct Batch {
+    /// In stream order.
+    pub pieces: Vec<Piece>,
+    /// The receive buffer of the last piece, from that piece on.
+    buffer: Bytes,
+}
 
-    /// Adds a piece that directly follows this one in memory; returns it if it does not.
-    pub fn extend(&mut self, next: Piece) -> Option<Piece> {
-        if next.db.is_some() || self.to != next.from || !Arc::ptr_eq(&self.chunk, &next.chunk) {
-            return Some(next);
+impl Batch {
+    /// Adds the piece at the start of `buffer`. Adjacent pieces are joined, so that the core parses them together.
+    fn push(&mut self, piece: Piece, buffer: Bytes) {
+        if let Some(last) = self.pieces.last_mut()
+            && piece.db.is_none()
+            && std::ptr::eq(&self.buffer[last.bytes.len()..], &buffer[..])
+        {
+            last.bytes = self.buffer.slice(..last.bytes.len() + piece.bytes.len());
+        } else {
+            self.pieces.push(piece);
+            self.buffer = buffer;
         }
-        self.to = next.to;
-        None
     }
 }
 
@@ -59,33 +68,10 @@ struct Frame {
 
 /// What has arrived over one connection and has not been given to a core.
 #[derive(Debug, Default)]
-struct Way {
-    chunks: VecDeque<(Arc<Vec<u8>>, usize)>,
-    bytes: u64,
+struct Input {
+    queue: ChunkQueue,
     /// All bytes that have arrived.
-    come: u64,
-}
-
-impl Way {
-    fn push(&mut self, chunk: Arc<Vec<u8>>, from: usize) {
-        self.bytes += (chunk.len() - from) as u64;
-        self.chunks.push_back((chunk, from));
-    }
-
-    /// Takes up to `most` bytes of one chunk.
-    fn take(&mut self, most: u64) -> Option<(Arc<Vec<u8>>, usize, usize)> {
-        let (chunk, from) = self.chunks.front_mut()?;
-        let start = *from;
-        let there = chunk.len() - start;
-        let count = there.min(usize::try_from(most).unwrap_or(usize::MAX));
-        *from += count;
-        self.bytes -= count as u64;
-        let taken = (chunk.clone(), start, start + count);
-        if count == there {
-            self.chunks.pop_front();
-        }
-        Some(taken)
-    }
+    received: u64,
 }
 
 /// A core that applies the stream, and its counts of bytes.
@@ -105,13 +91,13 @@ struct Applier {
 #[derive(Debug)]
 struct Kept {
     to: usize,
-    piece: Piece,
+    bytes: Bytes,
 }
 
 /// See the head of the file. Way 0 is the main connection, way `n` flow `n - 1`, which applier `n - 1` executes.
 #[derive(Debug)]
-pub struct Weave {
-    ways: Vec<Way>,
+pub struct Reassembly {
+    ways: Vec<Input>,
     appliers: Vec<Applier>,
     /// The first bytes of a frame that is incomplete.
     head: Vec<u8>,
@@ -127,17 +113,19 @@ pub struct Weave {
     /// The offset up to which bytes have been given, and up to which they are applied.
     given: u64,
     applied: u64,
+    /// Bytes that cores have been given and have not executed.
+    unexecuted: u64,
     kept: VecDeque<Kept>,
     /// Bytes that flows have carried.
     carried: u64,
 }
 
-impl Weave {
+impl Reassembly {
     /// A stream over `flows` flows from `offset` on, with the selected database.
     pub fn new(flows: u16, offset: u64, db: u32) -> Self {
         let flows = usize::from(flows.max(1));
-        Weave {
-            ways: (0..=flows).map(|_| Way::default()).collect(),
+        Reassembly {
+            ways: (0..=flows).map(|_| Input::default()).collect(),
             appliers: vec![
                 Applier {
                     given: 0,
@@ -157,14 +145,10 @@ impl Weave {
             last_is_main: true,
             given: offset,
             applied: offset,
+            unexecuted: 0,
             kept: VecDeque::new(),
             carried: 0,
         }
-    }
-
-    /// The number of flows, and of cores that apply them.
-    pub fn flows(&self) -> usize {
-        self.appliers.len()
     }
 
     /// The offset up to which everything has arrived without a gap and been given to cores.
@@ -189,42 +173,31 @@ impl Weave {
             0 => self.frames.len() * FRAME + self.head.len(),
             _ => 0,
         };
-        here.come - here.bytes - frames as u64
+        here.received - (here.queue.len() + frames) as u64
     }
 
     /// Takes bytes that have arrived over a way.
     ///
     /// # Errors
     /// When they are no frames, or there is no such way.
-    pub fn receive(&mut self, way: usize, bytes: Vec<u8>) -> Result<(), Malformed> {
-        let chunk = Arc::new(bytes);
+    pub fn receive(&mut self, way: usize, mut chunk: Bytes) -> Result<(), Malformed> {
         let here = self.ways.get_mut(way).ok_or(Malformed)?;
-        here.come += chunk.len() as u64;
+        here.received += chunk.len() as u64;
         if way > 0 {
             self.carried += chunk.len() as u64;
-            here.push(chunk, 0);
+            here.queue.push(chunk);
             return Ok(());
         }
-        let mut at = 0;
-        while at < chunk.len() {
+        while !chunk.is_empty() {
             if self.inline_left > 0 {
-                let there = (chunk.len() - at) as u64;
-                let count = there.min(self.inline_left);
-                let to = at + count as usize;
-                // The rest of the chunk is frames again: only this much of it is the way's.
-                let part = match to == chunk.len() {
-                    true => chunk.clone(),
-                    false => Arc::new(chunk[at..to].to_vec()),
-                };
-                let from = if to == chunk.len() { at } else { 0 };
-                self.ways[0].push(part, from);
+                let count = self.inline_left.min(chunk.len() as u64);
+                self.ways[0].queue.push(chunk.split_to(count as usize));
                 self.inline_left -= count;
-                at = to;
                 continue;
             }
-            let count = (FRAME - self.head.len()).min(chunk.len() - at);
-            self.head.extend_from_slice(&chunk[at..at + count]);
-            at += count;
+            let count = (FRAME - self.head.len()).min(chunk.len());
+            self.head.extend_from_slice(&chunk[..count]);
+            chunk.advance(count);
             if self.head.len() == FRAME {
                 self.take_frame()?;
             }
@@ -233,7 +206,9 @@ impl Weave {
     }
 
     fn take_frame(&mut self) -> Result<(), Malformed> {
-        let head = std::mem::take(&mut self.head);
+        let mut head = [0; FRAME];
+        head.copy_from_slice(&self.head);
+        self.head.clear();
         let number =
             |at: usize| u32::from_le_bytes([head[at], head[at + 1], head[at + 2], head[at + 3]]);
         let (way, db, left) = (
@@ -256,14 +231,15 @@ impl Weave {
         Ok(())
     }
 
-    /// Gives each core the bytes that it may execute now. With `to_a_rest` only the rest of a run that has begun.
-    pub fn give(&mut self, to_a_rest: bool, mut take: impl FnMut(usize, Piece)) {
+    /// The bytes that may be executed now, for each core that has any. With `pausing`, only the rest of a run that has begun.
+    pub fn dispatch(&mut self, pausing: bool) -> BTreeMap<usize, Batch> {
+        let mut batches = BTreeMap::<usize, Batch>::new();
         while let Some(frame) = self.frames.front().copied() {
             let applier = frame.way.saturating_sub(1);
             let is_main = frame.way == 0;
             if !self.within {
-                if to_a_rest || (is_main != self.last_is_main && !self.is_executed()) {
-                    return;
+                if pausing || (is_main != self.last_is_main && !self.is_executed()) {
+                    break;
                 }
                 if let Some(db) = frame.db {
                     // It is selected after the last bytes that were given.
@@ -275,13 +251,16 @@ impl Weave {
             if here.given - here.taken > GIVEN_MAX
                 || (self.given - self.applied > KEPT_MAX && !is_oldest)
             {
-                return;
+                break;
             }
-            let Some((chunk, from, to)) = self.ways[frame.way].take(frame.left) else {
-                return;
+            let queue = &mut self.ways[frame.way].queue;
+            let (Some(buffer), Some(bytes)) =
+                (queue.front().cloned(), queue.pop(frame.left as usize))
+            else {
+                break;
             };
             let here = &mut self.appliers[applier];
-            let count = (to - from) as u64;
+            let count = bytes.len() as u64;
             let db = match self.within {
                 false if here.db != frame.db => frame.db,
                 _ => None,
@@ -289,19 +268,15 @@ impl Weave {
             here.db = None;
             here.given += count;
             let piece = Piece {
-                chunk,
-                from,
-                to,
+                bytes: bytes.clone(),
                 db,
                 at: self.given,
             };
             self.given += count;
+            self.unexecuted += count;
             (self.last, self.last_is_main) = (applier, is_main);
-            self.kept.push_back(Kept {
-                to: applier,
-                piece: piece.clone(),
-            });
-            take(applier, piece);
+            self.kept.push_back(Kept { to: applier, bytes });
+            batches.entry(applier).or_default().push(piece, buffer);
             let is_whole = count == frame.left;
             self.within = !is_whole || frame.goes_on;
             match self.frames.front_mut() {
@@ -310,6 +285,7 @@ impl Weave {
                 None => {}
             }
         }
+        batches
     }
 
     /// A core reports how many of its bytes it has executed and how many it has consumed, and the selected database.
@@ -323,16 +299,17 @@ impl Weave {
         let Some(here) = self.appliers.get_mut(applier) else {
             return;
         };
+        self.unexecuted = self.unexecuted + here.executed - executed;
         (here.executed, here.taken, here.told_db) = (executed, taken, db);
         while let Some(first) = self.kept.front_mut() {
             let here = &mut self.appliers[first.to];
-            let there = (first.piece.to - first.piece.from) as u64;
+            let there = first.bytes.len() as u64;
             let count = there.min(here.executed - here.applied);
             if count == 0 {
                 return;
             }
-            apply(&first.piece.bytes()[..count as usize]);
-            first.piece.from += count as usize;
+            apply(&first.bytes[..count as usize]);
+            first.bytes.advance(count as usize);
             here.applied += count;
             self.applied += count;
             if count == there {
@@ -343,8 +320,7 @@ impl Weave {
 
     /// Whether all that was given has been executed.
     fn is_executed(&self) -> bool {
-        let mut all = self.appliers.iter();
-        all.all(|one| one.executed == one.given)
+        self.unexecuted == 0
     }
 
     /// Whether the stream is between two commands, and everything before has been executed.
@@ -439,8 +415,8 @@ mod tests {
                 }
                 let piece = self.pieces.pop_front().unwrap();
                 self.db = piece.db.unwrap_or(self.db);
-                self.given += piece.bytes().len() as u64;
-                self.input.extend_from_slice(piece.bytes());
+                self.given += piece.bytes.len() as u64;
+                self.input.extend_from_slice(&piece.bytes);
             }
         }
 
@@ -506,11 +482,8 @@ mod tests {
 
     /// The data behind the first bytes of a stream; every transaction there is whole.
     fn data_of(stream: &[u8]) -> (Data, u32) {
-        let chunk = Arc::new(stream.to_vec());
         let piece = Piece {
-            from: 0,
-            to: chunk.len(),
-            chunk,
+            bytes: Bytes::copy_from_slice(stream),
             db: None,
             at: 0,
         };
@@ -546,7 +519,7 @@ mod tests {
                 let mut spread = Spread::between(shards, wanted).unwrap();
                 let flows = usize::from(spread.flows());
                 let mut next = own.len() as u64 + 1;
-                let mut weave = Weave::new(flows as u16, own.len() as u64, db);
+                let mut reassembly = Reassembly::new(flows as u16, own.len() as u64, db);
                 let core = |_| Core {
                     db,
                     ..Core::default()
@@ -560,53 +533,49 @@ mod tests {
                     }
                     if below(3) == 0 {
                         let most = 1 + below(40_000);
-                        next = spread.cut(
-                            &mut primary.backlog,
-                            next,
-                            most,
-                            step >= ready_at,
-                            &mut wires,
-                        );
+                        let ready = step >= ready_at;
+                        for (way, bytes) in
+                            spread.distribute(&mut primary.backlog, &mut next, most, ready)
+                        {
+                            wires[way].extend(bytes.into_vec());
+                        }
                     }
                     let way = below(flows + 1);
                     let count = below(wires[way].len() + 1);
                     if count > 0 {
-                        weave
+                        reassembly
                             .receive(way, wires[way].drain(..count).collect())
                             .unwrap();
                     }
-                    weave.give(wants_rest, |to, piece| {
-                        let pieces = &mut cores[to].pieces;
-                        let left = match pieces.back_mut() {
-                            Some(last) => last.extend(piece),
-                            None => Some(piece),
-                        };
-                        pieces.extend(left);
-                    });
+                    for (to, batch) in reassembly.dispatch(wants_rest) {
+                        cores[to].pieces.extend(batch.pieces);
+                    }
                     let runs = below(flows);
                     cores[runs].run(&mut data, below(30));
                     let told = cores[runs].told();
-                    weave.executed(runs, told, |bytes| own.extend_from_slice(bytes));
-                    assert_eq!(weave.applied(), own.len() as u64);
+                    reassembly.executed(runs, told, |bytes| own.extend_from_slice(bytes));
+                    assert_eq!(reassembly.applied(), own.len() as u64);
                     wants_rest |= below(40) == 0;
-                    if wants_rest && weave.rests() {
+                    if wants_rest && reassembly.rests() {
                         let (expected, db) = data_of(&own);
                         assert_eq!(data, expected, "seed {seed}: at a rest");
-                        assert_eq!(weave.db(), db, "seed {seed}: at a rest");
+                        assert_eq!(reassembly.db(), db, "seed {seed}: at a rest");
                         (wants_rest, rests) = (false, rests + 1);
                     }
                 }
                 // The link breaks: what was given is executed, the rest is forgotten.
                 for (at, core) in cores.iter_mut().enumerate() {
                     core.run(&mut data, usize::MAX >> 1);
-                    weave.executed(at, core.told(), |bytes| own.extend_from_slice(bytes));
+                    reassembly.executed(at, core.told(), |bytes| own.extend_from_slice(bytes));
                 }
-                let mut stream = Vec::new();
-                primary.backlog.read(1, own.len(), &mut stream);
-                assert!(stream == own, "seed {seed}: the own backlog is another one");
+                let stream = primary.backlog.copy_from(1);
+                assert!(
+                    stream.starts_with(&own),
+                    "seed {seed}: the own backlog is another one"
+                );
                 let (expected, expected_db) = data_of(&own);
                 assert_eq!(data, expected, "seed {seed}");
-                db = weave.db();
+                db = reassembly.db();
                 assert_eq!(db, expected_db, "seed {seed}");
                 by_flows += spread.carried();
             }
@@ -628,34 +597,32 @@ mod tests {
             primary.write(&mut random, 20);
         }
         let mut spread = Spread::between(3, 3).unwrap();
-        let (mut weave, mut data) = (Weave::new(3, 0, 0), Data::default());
+        let (mut reassembly, mut data) = (Reassembly::new(3, 0, 0), Data::default());
         let mut cores: Vec<Core> = (0..3).map(|_| Core::default()).collect();
         let (mut next, mut own, mut come) = (1, Vec::new(), [0; 4]);
         while next < primary.backlog.next() {
-            let mut wires = vec![Vec::new(); 4];
-            next = spread.cut(&mut primary.backlog, next, 100_000, true, &mut wires);
-            for (way, bytes) in wires.into_iter().enumerate() {
+            for (way, bytes) in spread.distribute(&mut primary.backlog, &mut next, 100_000, true) {
                 come[way] += bytes.len() as u64;
-                weave.receive(way, bytes).unwrap();
+                reassembly.receive(way, bytes.into_vec().into()).unwrap();
             }
-            let before = weave.given();
+            let before = reassembly.given();
             loop {
                 let mut some = false;
-                weave.give(false, |to, piece| {
+                for (to, batch) in reassembly.dispatch(false) {
                     some = true;
-                    cores[to].pieces.push_back(piece);
-                });
+                    cores[to].pieces.extend(batch.pieces);
+                }
                 for (at, core) in cores.iter_mut().enumerate() {
                     core.run(&mut data, usize::MAX >> 1);
-                    weave.executed(at, core.told(), |bytes| own.extend_from_slice(bytes));
+                    reassembly.executed(at, core.told(), |bytes| own.extend_from_slice(bytes));
                 }
                 if !some {
                     break;
                 }
             }
-            assert!(weave.given() > before);
+            assert!(reassembly.given() > before);
             for (way, come) in come.iter().enumerate() {
-                assert_eq!(weave.taken(way), *come);
+                assert_eq!(reassembly.taken(way), *come);
             }
         }
         assert_eq!(own.len() as u64 + 1, primary.backlog.next());
@@ -675,9 +642,9 @@ mod tests {
             (frame(3, 5), false),
             (frame(1, 0), false),
         ] {
-            let mut weave = Weave::new(2, 0, 0);
-            assert_eq!(weave.receive(0, bytes).is_ok(), is_good);
+            let mut reassembly = Reassembly::new(2, 0, 0);
+            assert_eq!(reassembly.receive(0, bytes.into()).is_ok(), is_good);
         }
-        assert!(Weave::new(2, 0, 0).receive(3, b"x".to_vec()).is_err());
+        assert!(Reassembly::new(2, 0, 0).receive(3, "x".into()).is_err());
     }
 }

@@ -1,0 +1,305 @@
+//! Effects in the form of the replication stream.
+//!
+//! The data cores encode their blocks and assemble cross-shard transactions, so that the control core has nothing to parse and
+//! little to copy. A segment is final except for its first SELECT, which depends on what precedes it in the stream.
+
+use smallvec::SmallVec;
+
+use super::block::{Block, Marked};
+use crate::base::number::format_i64;
+use crate::resp::request::write_parts;
+use crate::structures::entry::class_size;
+
+const MULTI: &[u8] = b"*1\r\n$5\r\nMULTI\r\n";
+const EXEC: &[u8] = b"*1\r\n$4\r\nEXEC\r\n";
+
+/// The largest chunk of the stream: the largest size class that the allocator packs into slabs. From 16 KB on, each allocation takes
+/// an extra page.
+pub const CHUNK_MAX: usize = 14 * 1024;
+/// Shorter byte ranges are copied instead of shared, which would take a reference count, an index entry and an I/O vector.
+pub const SHARED_MIN: usize = 1024;
+
+/// Consecutive commands of the stream.
+#[derive(Debug, Default)]
+pub struct Segment {
+    /// None is empty or longer than [`CHUNK_MAX`].
+    chunks: SmallVec<[Vec<u8>; 1]>,
+    len: usize,
+    /// The database that must be selected at its start, and the one that is selected at its end.
+    dbs: Option<(u32, u32)>,
+    /// The shard that produced it, unless it must be applied in order with all shards.
+    pub source: Option<u16>,
+}
+
+/// The commands of a cross-shard transaction, or of one shard's part of it.
+///
+/// A command that every shard records, such as FLUSHALL, is sent once: after all that the parts did before it, and before all that
+/// they did afterwards. Such commands therefore divide the body into phases.
+#[derive(Debug, Default)]
+pub struct TransactionBody {
+    phases: SmallVec<[Segment; 1]>,
+    /// The command after each phase but the last.
+    common: Vec<Segment>,
+}
+
+/// A range of a block, encoded.
+pub enum Encoded {
+    /// Effects that involve no other shard.
+    Local(Segment),
+    /// A part of a cross-shard transaction.
+    Part {
+        /// The transaction's number.
+        number: u64,
+        /// Its number of parts.
+        participants: usize,
+        /// The part's commands.
+        body: TransactionBody,
+    },
+}
+
+impl Encoded {
+    /// Bytes of its commands.
+    pub fn len(&self) -> usize {
+        match self {
+            Encoded::Local(segment) => segment.len,
+            Encoded::Part { body, .. } => body
+                .phases
+                .iter()
+                .chain(&body.common)
+                .map(Segment::len)
+                .sum(),
+        }
+    }
+}
+
+impl Segment {
+    /// Bytes of its commands.
+    pub fn len(&self) -> usize {
+        self.len
+    }
+
+    /// Bytes that it has allocated.
+    pub fn memory(&self) -> usize {
+        let list = self
+            .chunks
+            .spilled()
+            .then(|| self.chunks.capacity() * size_of::<Vec<u8>>());
+        self.chunks
+            .iter()
+            .map(Vec::capacity)
+            .chain(list)
+            .map(class_size)
+            .sum()
+    }
+
+    /// Frees the spare capacity of the chunks that the backlog will keep.
+    pub fn shrink(&mut self) {
+        let kept = self
+            .chunks
+            .iter_mut()
+            .filter(|chunk| chunk.len() >= SHARED_MIN);
+        kept.for_each(Vec::shrink_to_fit);
+    }
+
+    /// Its bytes, for a stream in which `selected` is the current database. Updates `selected`.
+    pub fn into_chunks(
+        mut self,
+        selected: &mut Option<u32>,
+    ) -> impl Iterator<Item = Vec<u8>> + use<> {
+        let mut head = None;
+        if let Some((first, last)) = self.dbs
+            && selected.replace(last) != Some(first)
+        {
+            // SELECT follows MULTI, as Redis 7.2 writes it.
+            let chunk = &mut self.chunks[0];
+            let multi = if chunk.starts_with(MULTI) {
+                MULTI.len()
+            } else {
+                0
+            };
+            head = Some(chunk.drain(..multi).chain(select(first)).collect());
+        }
+        head.into_iter().chain(self.chunks)
+    }
+
+    fn extend(&mut self, mut bytes: &[u8]) {
+        self.len += bytes.len();
+        if let Some(last) = self.chunks.last_mut() {
+            let (head, rest) = bytes.split_at(bytes.len().min(CHUNK_MAX - last.len()));
+            let needed = last.len() + head.len();
+            if needed > last.capacity() {
+                last.reserve_exact((2 * needed).min(CHUNK_MAX) - last.len());
+            }
+            last.extend_from_slice(head);
+            bytes = rest;
+        }
+        self.chunks
+            .extend(bytes.chunks(CHUNK_MAX).map(<[u8]>::to_vec));
+    }
+
+    /// Makes `db` the database of the next commands.
+    fn select(&mut self, db: u32) {
+        let (first, last) = self.dbs.unwrap_or((db, db));
+        if last != db {
+            self.extend(&select(db));
+        }
+        self.dbs = Some((first, db));
+    }
+
+    /// Appends commands for a database.
+    fn write(&mut self, mut bytes: &[u8], db: Option<u32>) {
+        if let Some(db) = db
+            && !bytes.is_empty()
+            && bytes != MULTI
+        {
+            if self.dbs.is_some_and(|(_, last)| last != db)
+                && let Some(rest) = bytes.strip_prefix(MULTI)
+            {
+                self.extend(MULTI);
+                bytes = rest;
+            }
+            self.select(db);
+        }
+        self.extend(bytes);
+    }
+
+    /// Appends another segment. Full chunks are moved, not copied.
+    fn append(&mut self, other: Segment) {
+        if let Some((first, last)) = other.dbs {
+            self.select(first);
+            self.dbs = self.dbs.map(|(first, _)| (first, last));
+        }
+        for chunk in other.chunks {
+            if chunk.len() == CHUNK_MAX {
+                self.len += CHUNK_MAX;
+                self.chunks.push(chunk);
+            } else {
+                self.extend(&chunk);
+            }
+        }
+    }
+}
+
+fn select(db: u32) -> Vec<u8> {
+    let (mut command, number) = (Vec::new(), format_i64(i64::from(db)));
+    write_parts(&mut command, 2, [&b"SELECT"[..], &number].into_iter());
+    command
+}
+
+impl TransactionBody {
+    /// Adds a shard's part. Parts touch different keys, so their order does not matter.
+    pub fn add(&mut self, part: TransactionBody) {
+        for (at, commands) in part.phases.into_iter().enumerate() {
+            if at == self.phases.len() {
+                self.phases.push(Segment::default());
+                if at == 0 {
+                    self.phases[0].extend(MULTI);
+                }
+            }
+            self.phases[at].append(commands);
+        }
+        let known = self.common.len();
+        self.common.extend(part.common.into_iter().skip(known));
+    }
+
+    /// The added parts between MULTI and EXEC. An empty transaction, or one common command alone, gets neither.
+    pub fn finish(mut self) -> Segment {
+        if self.common.len() < 2
+            && self.phases.iter().map(Segment::len).sum::<usize>() <= MULTI.len()
+        {
+            return self.common.pop().unwrap_or_default();
+        }
+        let mut whole = self.phases.remove(0);
+        for (common, phase) in self.common.into_iter().zip(self.phases) {
+            whole.append(common);
+            whole.append(phase);
+        }
+        whole.extend(EXEC);
+        whole
+    }
+}
+
+impl Block<'_> {
+    /// Encodes a block of `shard`, and passes the results to `take` in order.
+    pub fn encode(self, shard: u16, mut take: impl FnMut(Encoded)) {
+        let mut encoder = Encoder { block: self, at: 0 };
+        loop {
+            let marks = encoder.block.marks;
+            let next = marks
+                .iter()
+                .enumerate()
+                .find_map(|(index, mark)| match &mark.what {
+                    Marked::Part(part) => Some((index, mark.at, part)),
+                    _ => None,
+                });
+            let rest = (marks.len(), encoder.block.bytes.len());
+            let (count, end) = next.map_or(rest, |(index, at, _)| (index, at));
+            let mut local = encoder.read(count, end, None);
+            if local.len > 0 {
+                // Published messages keep one order over all shards.
+                let mut within = marks[..count].iter();
+                let publishes = within.any(|mark| matches!(mark.what, Marked::ReplicasOnly { .. }));
+                local.source = (!publishes).then_some(shard);
+                take(Encoded::Local(local));
+            }
+            let Some((_, start, part)) = next else {
+                return;
+            };
+            (encoder.at, encoder.block.marks) = (start + part.head, &marks[count + 1..]);
+            let mut body = TransactionBody::default();
+            let last = encoder.read(part.marks, start + part.length - part.tail, Some(&mut body));
+            body.phases.push(last);
+            encoder.at += part.tail;
+            take(Encoded::Part {
+                number: part.number,
+                participants: part.participants,
+                body,
+            });
+        }
+    }
+}
+
+/// A block with the marks that remain at offset `at`, and the database that is selected there.
+struct Encoder<'a> {
+    block: Block<'a>,
+    at: usize,
+}
+
+impl Encoder<'_> {
+    /// Encodes the next `count` marks and the bytes up to `end`. Within a part, all phases but the last go to `body`.
+    fn read(
+        &mut self,
+        count: usize,
+        end: usize,
+        mut body: Option<&mut TransactionBody>,
+    ) -> Segment {
+        let mut segment = Segment::default();
+        let (marks, rest) = self.block.marks.split_at(count);
+        self.block.marks = rest;
+        for mark in marks {
+            self.copy_to(mark.at, &mut segment);
+            match &mark.what {
+                Marked::Select { length, db } => {
+                    (self.at, self.block.db) = (self.at + length, Some(*db))
+                }
+                Marked::LogsOnly { length } => self.at += length,
+                Marked::ReplicasOnly { db, bytes } => segment.write(bytes, Some(*db)),
+                Marked::Everywhere { length } => {
+                    if let Some(body) = &mut body {
+                        body.phases.push(std::mem::take(&mut segment));
+                        self.copy_to(self.at + length, &mut segment);
+                        body.common.push(std::mem::take(&mut segment));
+                    }
+                }
+                Marked::Part(_) => unreachable!("parts do not nest"),
+            }
+        }
+        self.copy_to(end, &mut segment);
+        segment
+    }
+
+    fn copy_to(&mut self, end: usize, segment: &mut Segment) {
+        segment.write(&self.block.bytes[self.at..end], self.block.db);
+        self.at = end;
+    }
+}
