@@ -9,8 +9,8 @@
 //! been heard of for half of the time-out, one more to a random node each second, and a pong for each.
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::Arc;
 
+use bytes::Bytes;
 use slotwise::base::slot::{SLOTS, Slot};
 use slotwise::base::sys::thread_cpu_ns;
 use slotwise::cluster::address::{Address, IpText};
@@ -36,7 +36,7 @@ type End = (usize, LinkId);
 enum Event {
     Tick(usize),
     Connect { from: End, to: usize },
-    Packet { to: End, packet: Arc<[u8]> },
+    Packet { to: End, packet: Bytes },
 }
 
 struct World {
@@ -44,7 +44,7 @@ struct World {
     by_ip: HashMap<String, usize>,
     others: HashMap<End, End>,
     /// Sent before the connection was there.
-    early: HashMap<End, Vec<Arc<[u8]>>>,
+    early: HashMap<End, Vec<Bytes>>,
     events: BTreeMap<i64, Vec<Event>>,
     now_ms: i64,
     packets: u64,

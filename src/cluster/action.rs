@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
+
 use super::address::{Address, IpText};
 use super::migration::Step;
 use super::node_id::NodeId;
@@ -50,7 +52,7 @@ pub enum Action {
         /// The link to send it on.
         link: LinkId,
         /// The packet; several links may share it.
-        packet: Arc<[u8]>,
+        packet: Bytes,
     },
     /// Deliver this message, which came from another node, to subscribers here.
     Deliver {

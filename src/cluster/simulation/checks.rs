@@ -1,7 +1,8 @@
 //! What must hold after every event, and what must hold once everything is whole again.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::Arc;
+
+use bytes::Bytes;
 
 use super::super::node_id::NodeId;
 use super::super::packet::{Body, Packet, decode};
@@ -24,7 +25,7 @@ pub(super) struct Checks {
     /// Who got a voter's vote in an epoch.
     votes: BTreeMap<(NodeId, u64), NodeId>,
     /// The last requests for votes.
-    pub(super) requests: VecDeque<Arc<[u8]>>,
+    pub(super) requests: VecDeque<Bytes>,
     /// Votes that have been given.
     pub(super) vote_count: u64,
     /// Since when two machines serve a slot.
@@ -35,7 +36,7 @@ pub(super) struct Checks {
 
 impl Checks {
     /// Checks a packet that is sent to `to`; `durable` is what the sender's disk surely has.
-    pub(super) fn on_sent(&mut self, packet: &Arc<[u8]>, to: Option<NodeId>, durable: &str) {
+    pub(super) fn on_sent(&mut self, packet: &Bytes, to: Option<NodeId>, durable: &str) {
         let Ok(Packet::Full { header, body }) = decode(packet) else {
             panic!("a packet that this server itself would not read");
         };

@@ -8,6 +8,8 @@ use std::cmp::Reverse;
 use std::collections::{BinaryHeap, HashMap, VecDeque};
 use std::sync::Arc;
 
+use bytes::Bytes;
+
 use super::super::action::{Action, LinkId, Turn};
 use super::super::address::{IpText, literal};
 use super::super::migration::Step;
@@ -74,7 +76,7 @@ struct Connection {
     ends: [Option<(usize, u32, LinkId)>; 2],
     to: (IpText, u16),
     /// Packets on their way to each end.
-    queues: [VecDeque<Arc<[u8]>>; 2],
+    queues: [VecDeque<Bytes>; 2],
     pumping: [bool; 2],
 }
 
@@ -316,7 +318,7 @@ impl World {
 
     /// Repeats old requests for votes now.
     pub(super) fn replay(&mut self, at: usize) {
-        let mut requests: Vec<Arc<[u8]>> = self.checks.requests.iter().cloned().collect();
+        let mut requests: Vec<Bytes> = self.checks.requests.iter().cloned().collect();
         while !requests.is_empty() {
             let drawn = self.random.below(requests.len() as u64) as usize;
             let request = requests.swap_remove(drawn);

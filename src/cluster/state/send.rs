@@ -1,6 +1,6 @@
 //! Packets to send: the header, the gossip in a ping, and the receivers.
 
-use std::sync::Arc;
+use bytes::Bytes;
 
 use super::super::action::{Action, LinkId};
 use super::super::address::IpText;
@@ -43,7 +43,7 @@ impl Cluster {
         }
     }
 
-    pub(super) fn send(&mut self, link: LinkId, kind: Kind, packet: Arc<[u8]>) {
+    pub(super) fn send(&mut self, link: LinkId, kind: Kind, packet: Bytes) {
         debug_assert!(self.links.contains_key(&link), "the link is there");
         self.counters.sent[usize::from(kind.number())] += 1;
         self.act(Action::Send { link, packet });
@@ -58,7 +58,7 @@ impl Cluster {
 
     /// Sends to all nodes whose names are known and to which there is a link.
     pub(super) fn broadcast(&mut self, kind: Kind, packet: Vec<u8>) {
-        let packet: Arc<[u8]> = packet.into();
+        let packet: Bytes = packet.into();
         let links: Vec<LinkId> = self
             .nodes
             .iter()
@@ -231,7 +231,7 @@ impl Cluster {
             false => Kind::Publish,
         };
         // Each form is made when the first receiver needs it.
-        let (mut full, mut light): (Option<Arc<[u8]>>, Option<Arc<[u8]>>) = (None, None);
+        let (mut full, mut light): (Option<Bytes>, Option<Bytes>) = (None, None);
         for (link, reads_light) in receivers {
             let packet = if reads_light {
                 light.get_or_insert_with(|| {

@@ -11,6 +11,7 @@ use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::{Buf, Bytes};
 use socket2::{Domain, SockAddr, Socket, Type};
 
 use crate::base::clock::steady_ms;
@@ -81,16 +82,14 @@ pub(super) struct Wire {
     is_connected: bool,
     /// What its bytes go through if the bus speaks TLS.
     tls: Option<Box<Channel>>,
-    /// Packets that have been sealed and not been sent.
-    sealed: Vec<u8>,
+    /// The rest of the packet, or of the TLS records, that is being sent.
+    sending: Bytes,
     /// The received part of an unfinished packet.
     input: Vec<u8>,
     /// The input cannot hold a whole packet before it has this many bytes.
     needs: usize,
     /// Packets that wait to be sent.
-    output: VecDeque<Arc<[u8]>>,
-    /// How much of the first packet has been sent.
-    sent: usize,
+    output: VecDeque<Bytes>,
     queued_bytes: usize,
     /// The ring waits for the socket to become writable.
     is_awaited: bool,
@@ -102,11 +101,10 @@ impl Wire {
             socket: Arc::new(socket),
             is_connected,
             tls: None,
-            sealed: Vec::new(),
+            sending: Bytes::new(),
             input: Vec::new(),
             needs: 0,
             output: VecDeque::new(),
-            sent: 0,
             queued_bytes: 0,
             is_awaited: false,
         }
@@ -116,46 +114,22 @@ impl Wire {
     fn bytes(&self) -> usize {
         size_of::<Self>()
             + self.input.capacity()
-            + self.output.capacity() * size_of::<Arc<[u8]>>()
+            + self.output.capacity() * size_of::<Bytes>()
             + self.queued_bytes
     }
 
     /// Sends what the socket takes, and returns whether something is left.
     fn send(&mut self) -> io::Result<bool> {
-        if self.tls.is_some() {
-            return self.send_sealed();
-        }
-        while let Some(first) = self.output.front() {
-            let flags = libc::MSG_DONTWAIT | libc::MSG_NOSIGNAL;
-            match self.socket.send_with_flags(&first[self.sent..], flags) {
-                Ok(sent) => {
-                    self.sent += sent;
-                    self.queued_bytes -= sent;
-                    if self.sent == first.len() {
-                        self.output.pop_front();
-                        self.sent = 0;
-                    }
-                }
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(true),
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                Err(error) => return Err(error),
-            }
-        }
-        Ok(false)
-    }
-
-    /// The same over TLS.
-    fn send_sealed(&mut self) -> io::Result<bool> {
         loop {
-            if self.sent == self.sealed.len() {
-                self.seal_more();
+            if self.sending.is_empty() {
+                self.sending = self.next_output();
             }
-            if self.sealed.is_empty() {
+            if self.sending.is_empty() {
                 return Ok(false);
             }
-            match sys::send_at_once(self.socket.as_raw_fd(), &self.sealed[self.sent..]) {
+            match sys::send_at_once(self.socket.as_raw_fd(), &self.sending) {
                 Ok(sent) => {
-                    self.sent += sent;
+                    self.sending.advance(sent);
                     self.queued_bytes -= sent;
                 }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(true),
@@ -165,21 +139,23 @@ impl Wire {
         }
     }
 
-    /// Seals the next packets together, up to `SEALED_MAX` bytes, but at least one.
-    fn seal_more(&mut self) {
-        (self.sealed, self.sent) = (Vec::new(), 0);
+    /// Takes the next packet. With TLS, encrypts the next packets together, up to `SEALED_MAX` bytes, but at least one.
+    fn next_output(&mut self) -> Bytes {
+        let Some(channel) = self.tls.as_mut().filter(|_| !self.output.is_empty()) else {
+            return self.output.pop_front().unwrap_or_default();
+        };
+        let mut records = Vec::new();
         while let Some(packet) = self.output.front()
-            && (self.sealed.is_empty() || self.sealed.len() + packet.len() <= SEALED_MAX)
+            && (records.is_empty() || records.len() + packet.len() <= SEALED_MAX)
         {
-            self.sealed.extend_from_slice(packet);
+            records.extend_from_slice(packet);
             self.output.pop_front();
         }
-        let length = self.sealed.len();
-        if let Some(channel) = self.tls.as_mut().filter(|_| length > 0) {
-            channel.seal(&mut self.sealed);
-            // A failed channel replaces the packets with an alert, which may be shorter.
-            self.queued_bytes = self.queued_bytes + self.sealed.len() - length;
-        }
+        // A failed channel replaces the packets with an alert, which may be shorter.
+        self.queued_bytes -= records.len();
+        channel.seal(&mut records);
+        self.queued_bytes += records.len();
+        records.into()
     }
 }
 
@@ -240,8 +216,7 @@ impl Bus {
         self.wires
             .get(&link)
             .map_or(LinkUse::default(), |wire| LinkUse {
-                allocated_bytes: wire.output.capacity() * size_of::<Arc<[u8]>>()
-                    + wire.queued_bytes,
+                allocated_bytes: wire.output.capacity() * size_of::<Bytes>() + wire.queued_bytes,
                 queued_bytes: wire.queued_bytes,
             })
     }
@@ -367,7 +342,7 @@ impl Control {
     }
 
     /// Sends a packet, after those that wait.
-    pub(super) fn send_on_wire(&mut self, bus: &mut Bus, link: LinkId, packet: Arc<[u8]>) {
+    pub(super) fn send_on_wire(&mut self, bus: &mut Bus, link: LinkId, packet: Bytes) {
         let Some(wire) = bus.wires.get_mut(&link) else {
             return;
         };
