@@ -1,7 +1,7 @@
 //! Key to hash slot, as Redis Cluster defines it: CRC16 (XMODEM) of the key, or of its hash tag, modulo 16384.
 //!
 //! Every request pays for this, so the checksum runs over sixteen bytes at a time by table slicing; the `crc16` crate
-//! is the reference that the tests hold it equal to.
+//! is slower (bench/slot_hash.rs), and is the reference in the tests.
 
 /// How many hash slots there are (Redis Cluster specification, "Key distribution model").
 pub const SLOTS: usize = 16384;
@@ -88,7 +88,7 @@ pub fn shard_of(slot: Slot, shards: usize) -> usize {
 
 /// The part of the key that decides its slot.
 #[inline]
-fn hash_tag(key: &[u8]) -> &[u8] {
+pub fn hash_tag(key: &[u8]) -> &[u8] {
     // Most keys have no brace; a plain scan of a short key is quicker than a call.
     let Some(open) = key.iter().position(|&byte| byte == b'{') else {
         return key;
