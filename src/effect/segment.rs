@@ -18,6 +18,8 @@ const EXEC: &[u8] = b"*1\r\n$4\r\nEXEC\r\n";
 pub const CHUNK_MAX: usize = 14 * 1024;
 /// Shorter byte ranges are copied instead of shared, which would take a reference count, an index entry and an I/O vector.
 pub const SHARED_MIN: usize = 1024;
+/// The initial buffer of a transaction, which spares a short one any reallocation.
+const TRANSACTION_CAPACITY: usize = 256;
 
 /// Consecutive commands of the stream.
 #[derive(Debug, Default)]
@@ -133,8 +135,9 @@ impl Segment {
             last.extend_from_slice(head);
             bytes = rest;
         }
-        self.chunks
-            .extend(bytes.chunks(CHUNK_MAX).map(<[u8]>::to_vec));
+        for chunk in bytes.chunks(CHUNK_MAX) {
+            self.chunks.push(chunk.to_vec());
+        }
     }
 
     /// Makes `db` the database of the next commands.
@@ -193,13 +196,17 @@ impl TransactionBody {
             if at == self.phases.len() {
                 self.phases.push(Segment::default());
                 if at == 0 {
+                    self.phases[0]
+                        .chunks
+                        .push(Vec::with_capacity(TRANSACTION_CAPACITY));
                     self.phases[0].extend(MULTI);
                 }
             }
             self.phases[at].append(commands);
         }
-        let known = self.common.len();
-        self.common.extend(part.common.into_iter().skip(known));
+        if part.common.len() > self.common.len() {
+            self.common = part.common;
+        }
     }
 
     /// The added parts between MULTI and EXEC. An empty transaction, or one common command alone, gets neither.
