@@ -169,8 +169,8 @@ impl Control {
         })
     }
 
-    /// If `appendfsync` is no longer `always`, notes that in the manifest before the cores acknowledge writes that are
-    /// not on disk. A start after a loss of power relies on it.
+    /// If `appendfsync` is no longer `always`, notes that in the manifest. While logs are written, the first core does so after the
+    /// next epoch: until then, a rollback to an epoch would lose writes that were acknowledged under `always`.
     fn note_weaker_durability(&self, old: &Config) {
         let log = &self.observatory.snapshots.log;
         let (before, now) = (durability(old), durability(&self.config));
@@ -179,6 +179,7 @@ impl Control {
             .store(now == Durability::Always, Ordering::Relaxed);
         if before == Durability::Always
             && now != before
+            && !log.on.load(Ordering::Relaxed)
             && let Some(set) = &mut *set
             && let Err(error) = set.set_durability(Durability::Relaxed)
         {

@@ -3,8 +3,8 @@
 //! Effects are kept as RESP commands one after the other, the form of append-only files and of replication, with a
 //! SELECT wherever the database changes. A *unit* is what must be reproduced as a whole: a command with its
 //! consequences, an EXEC, a script. A unit of several commands stands between MULTI and EXEC. A unit that is one
-//! shard's part of a step over several shards begins with an annotation line that names the step and the shards that
-//! have a part in it (docs/formats.md), so that a reader of the files can tell whether all parts are there.
+//! shard's part of a step over several shards begins with an annotation line that names the step and the number of
+//! its parts (docs/formats.md), so that a reader of the files can tell whether all parts are there.
 //!
 //! There are two readers. The log writes the bytes down and clears them. The stream that replicas follow gets the same
 //! bytes before that, with marks where it differs ([`Block`]).
@@ -14,9 +14,9 @@ use super::tap::Tap;
 use crate::base::number::format_i64;
 use crate::resp::request::{Args, write_parts};
 
-/// First word of the annotation of a part of a cross-shard step: `#TX:number shard,first-last,...`.
+/// First word of the annotation of a part of a cross-shard step: `#TX:number/parts`.
 pub const TRANSACTION_MARK: &[u8] = b"#TX:";
-/// First word of the annotation that says that all shards' files up to here make one cut: `#EPOCH number`.
+/// First word of the annotation that ends an epoch in a log: `#EPOCH:number/markers`.
 pub const EPOCH_MARK: &[u8] = b"#EPOCH:";
 /// First word of an annotation with a checksum: XXH64 of all bytes of the file since the last such annotation, in
 /// hexadecimal digits.
@@ -361,7 +361,7 @@ impl Effects {
         }
     }
 
-    /// Ends the unit of a fragment. The other shards' logs name this part of `step` without knowing whether it changed anything,
+    /// Ends the unit of a fragment. The other shards' logs count this part of `step` without knowing whether it changed anything,
     /// so an empty one is recorded as an empty transaction.
     pub fn end_fragment(&mut self, step: Step<'_>) {
         self.ensure_part();
@@ -449,7 +449,7 @@ impl Effects {
             && let Some(Step { number, logged, .. }) = step
             && logged.len() > 1
         {
-            annotate_part(&mut before, number, logged);
+            annotate_part(&mut before, number, logged.len());
         }
         if commands > 1 {
             before.extend_from_slice(MULTI);
@@ -565,27 +565,6 @@ impl Effects {
         }
     }
 
-    /// Appends an annotation line, between units.
-    pub fn annotate(&mut self, mark: &[u8], number: u64) {
-        self.append_log_only(|bytes| {
-            bytes.extend_from_slice(mark);
-            bytes.extend_from_slice(&format_i64(number as i64));
-            bytes.extend_from_slice(b"\r\n");
-        });
-    }
-
-    fn append_log_only(&mut self, write: impl FnOnce(&mut Vec<u8>)) {
-        self.close_unit(None);
-        let at = self.bytes.len();
-        write(&mut self.bytes);
-        self.unit_from = self.bytes.len();
-        if self.streamed {
-            let length = self.bytes.len() - at;
-            self.mark(at, Marked::LogsOnly { length });
-            self.unit_marks = self.marks.len();
-        }
-    }
-
     /// Whether there is something that replicas have not been sent.
     #[inline]
     pub fn has_to_hand_on(&self) -> bool {
@@ -674,25 +653,11 @@ impl Effects {
 }
 
 /// Appends the annotation of a part of a step.
-fn annotate_part(out: &mut Vec<u8>, number: u64, shards: &[u16]) {
+fn annotate_part(out: &mut Vec<u8>, number: u64, parts: usize) {
     out.extend_from_slice(TRANSACTION_MARK);
     out.extend_from_slice(&format_i64(number as i64));
-    let mut from = 0;
-    while from < shards.len() {
-        // Neighbours become a range: a line has room for 1024 bytes.
-        let run = shards[from..]
-            .windows(2)
-            .take_while(|two| two[0] + 1 == two[1]);
-        let to = from + run.count();
-        out.push(if from == 0 { b' ' } else { b',' });
-        out.extend_from_slice(&format_i64(i64::from(shards[from])));
-        if to > from + 1 {
-            out.push(b'-');
-            out.extend_from_slice(&format_i64(i64::from(shards[to])));
-            from = to;
-        }
-        from += 1;
-    }
+    out.push(b'/');
+    out.extend_from_slice(&format_i64(parts as i64));
     out.extend_from_slice(b"\r\n");
 }
 
@@ -862,10 +827,9 @@ mod tests {
         assert!(effects.begin_unit());
         assert!(!effects.has_part());
         effects.end_unit(Some(Step::of(9, &[0, 1])));
-        effects.annotate(EPOCH_MARK, 4);
         assert_eq!(
             taken(&mut effects),
-            "; SELECT 0 #TX:7 0,2 ; MULTI ; CMD k ; SELECT 1 ; CMD k ; EXEC #TX:8 0,1 ; CMD k #EPOCH:4"
+            "; SELECT 0 #TX:7/2 ; MULTI ; CMD k ; SELECT 1 ; CMD k ; EXEC #TX:8/2 ; CMD k"
         );
     }
 
@@ -915,17 +879,13 @@ mod tests {
     }
 
     #[test]
-    fn a_step_of_many_shards_is_named_by_ranges() {
+    fn a_transaction_mark_counts_the_parts() {
         let mut effects = recording();
-        for shards in [&[0, 1, 2, 3, 7][..], &[1, 2, 4], &[5, 6, 7]] {
-            assert!(effects.begin_unit());
-            run(&mut effects, 0, |e| e.count(1));
-            effects.end_unit(Some(Step::of(1, shards)));
-        }
-        let text = taken(&mut effects);
-        assert!(text.contains("#TX:1 0-3,7 "), "{text}");
-        assert!(text.contains("#TX:1 1,2,4 "), "{text}");
-        assert!(text.contains("#TX:1 5-7 "), "{text}");
+        let shards: Vec<u16> = (0..1024).step_by(2).collect();
+        assert!(effects.begin_unit());
+        run(&mut effects, 0, |e| e.count(1));
+        effects.end_unit(Some(Step::of(1, &shards)));
+        assert_eq!(taken(&mut effects), "; SELECT 0 #TX:1/512 ; CMD k");
     }
 
     #[test]
@@ -941,7 +901,7 @@ mod tests {
         assert!(effects.has_step());
         assert_eq!(
             taken(&mut effects),
-            "#TX:3 0,1 ; MULTI ; CMD k ; CMD k ; EXEC"
+            "#TX:3/2 ; MULTI ; CMD k ; CMD k ; EXEC"
         );
         assert!(!effects.has_step());
     }

@@ -259,6 +259,9 @@ impl Core {
             let held = self.rewriting.finish_switch(&mut self.cx, &mut self.aof);
             self.release_shards(held);
         }
+        if self.cx.index == 0 {
+            self.poll_epoch();
+        }
         if !self.cx.due_tasks.is_empty() {
             self.start_all_shards_tasks();
         }
@@ -296,8 +299,7 @@ impl Core {
         self.expiry
             .begin_tick(TICK_MS as u64, !self.long_replies.is_empty());
         self.expire_some();
-        self.aof
-            .logs_tick(&mut self.cx, &mut self.clients, &mut self.following);
+        self.aof.logs_tick(&mut self.cx, &mut self.clients);
         self.target_links
             .links_tick(&self.cx, &mut self.clients.connections);
         self.clients.check_connections(&mut self.cx);

@@ -265,8 +265,7 @@ impl Core {
     /// Releases the output of the round that has ended, or gates it.
     pub(crate) fn gate_output(&mut self) {
         let (cx, clients) = (&mut self.cx, &mut self.clients);
-        self.aof
-            .gate_or_release(cx, clients, &mut self.exchange, &mut self.following);
+        self.aof.gate_or_release(cx, clients, &mut self.exchange);
     }
 
     /// Sends what is for other cores, and messages to clients that have not asked for them.
@@ -362,12 +361,9 @@ impl Core {
                     }
                 }
                 Operation::Readable => self.clients.on_readable(&mut self.cx, &completion),
-                Operation::Sync => self.aof.on_synced(
-                    &mut self.cx,
-                    &mut self.clients,
-                    &mut self.following,
-                    &completion,
-                ),
+                Operation::Sync => self
+                    .aof
+                    .on_synced(&mut self.cx, &mut self.clients, &completion),
                 Operation::Wake | Operation::Accept | Operation::Writable => {}
             }
         }

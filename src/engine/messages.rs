@@ -147,6 +147,11 @@ impl Core {
             }
 
             CoreMessage::CutLogs(rewrite) => self.rewriting.cut_logs(&mut self.cx, rewrite),
+            CoreMessage::AwaitSync(waiter) => self.aof.add_sync_waiter(&mut self.cx, *waiter),
+            CoreMessage::SyncStatus(waiter, is_synced) => {
+                self.clients
+                    .on_sync_status(&mut self.cx, *waiter, is_synced);
+            }
             CoreMessage::Linked { place, link } => self.target_links.on_linked(
                 &mut self.cx,
                 &mut self.clients.connections,

@@ -199,6 +199,7 @@ impl Simulation {
             20..40 if self.server.disk.is_rewriting() => {
                 self.server.crash(&mut self.random, &mut self.history)?
             }
+            40..50 => self.server.request_epoch(),
             _ => {}
         }
         Ok(())

@@ -146,6 +146,10 @@ pub enum CoreMessage {
     CutStream(Box<Cut>),
     /// The rewrite is complete: everything logged before the shard's current file is now in a base file of this size.
     Rebase(u64),
+    /// To the first core: a client in WAITAOF waits until everything logged so far is on disk.
+    AwaitSync(Box<SyncWaiter>),
+    /// The answer: whether it is on disk. After `false`, `true` follows.
+    SyncStatus(Box<SyncWaiter>, bool),
     /// From now on the receiver's shard logs its changes here.
     KeepLog(Box<Log>),
     /// The keys of the receiver's shard, recovered from files.
@@ -218,6 +222,19 @@ pub struct Have {
     pub replicas: usize,
     /// The offset that was asked for, if all of the client's writes are known to be before it.
     pub offset: Option<u64>,
+}
+
+/// A client in WAITAOF.
+#[derive(Clone, Copy, Debug)]
+pub struct SyncWaiter {
+    /// Its home core.
+    pub core: u16,
+    /// Its connection there.
+    pub place: Place,
+    /// The number of its wait.
+    pub number: u64,
+    /// It requires the local fsync, and does not only report it.
+    pub blocks: bool,
 }
 
 /// A message that clients get without having asked for it.

@@ -12,8 +12,7 @@ use std::path::Path;
 use memchr::memmem;
 
 use crate::effect::EPOCH_MARK;
-
-use super::number_of;
+use crate::persistence::aof::annotation::EpochMarker;
 
 /// The unit in which a disk writes.
 const SECTOR: u64 = 512;
@@ -101,9 +100,7 @@ pub(super) fn epochs_after(path: &Path, from: u64) -> io::Result<BTreeSet<u64>> 
         for at in finder.find_iter(&buffer) {
             let rest = &buffer[at..];
             let line = rest.split(|byte| *byte == b'\r').next().unwrap_or(rest);
-            if let Some((number, false)) = number_of(line) {
-                found.insert(number);
-            }
+            found.extend(EpochMarker::parse(line).map(|marker| marker.number));
         }
         if got == 0 || found.len() >= EPOCHS_MAX {
             return Ok(found);
@@ -160,7 +157,7 @@ mod tests {
         let scratch = Scratch::new();
         let path = scratch.path.join("log");
         let mut bytes = vec![0; CHUNK - 3];
-        bytes.extend_from_slice(b"#EPOCH:17\r\n#EPOCH:x\r\n#EPOCH:5\r\n");
+        bytes.extend_from_slice(b"#EPOCH:17\r\n#EPOCH:x\r\n#EPOCH:5/2\r\n");
         std::fs::write(&path, &bytes).unwrap();
         let after = |from| {
             epochs_after(&path, from)

@@ -8,13 +8,14 @@ use std::sync::atomic::Ordering::Relaxed;
 use crate::base::slot::key_slot;
 use crate::config::Config;
 use crate::persistence::Status;
+use crate::persistence::aof::annotation::{EpochMarker, TransactionMark};
 use crate::persistence::aof::reader::{Item, LogProblem, LogReader};
 use crate::persistence::rdb::{Content, Event, Limits, Reader};
 use crate::persistence::streams::{MARK_BYTES, is_mark, is_stream, open_input};
 
+use super::Halt;
 use super::executor::{Executor, Fault};
 use super::functions::FunctionChange;
-use super::{Halt, number_of};
 
 /// Bytes of a snapshot read at a time.
 const CHUNK: usize = 1 << 20;
@@ -260,9 +261,11 @@ impl<'a> Feed<'a> {
                     announced &= self.executor.is_midway();
                 }
                 Ok(Some(Item::Annotation(text))) => {
-                    if let Some((number, is_step)) = number_of(text) {
-                        end.number_max = end.number_max.max(number);
-                        announced |= is_step;
+                    if let Some(mark) = TransactionMark::parse(text) {
+                        end.number_max = end.number_max.max(mark.number);
+                        announced = true;
+                    } else if let Some(marker) = EpochMarker::parse(text) {
+                        end.number_max = end.number_max.max(marker.number);
                     }
                 }
                 Ok(None) => {

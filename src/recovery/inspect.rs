@@ -9,6 +9,7 @@ use std::io::{self, Read};
 use std::path::Path;
 
 use crate::config::Config;
+use crate::persistence::aof::annotation::{EpochMarker, TransactionMark};
 use crate::persistence::aof::manifest::{Durability, FileKind, Manifest};
 use crate::persistence::aof::reader::{Item, LogReader};
 use crate::persistence::file::directory_of;
@@ -17,7 +18,6 @@ use crate::persistence::rdb::{Event, Limits, Reader};
 use crate::persistence::streams::{MARK_BYTES, is_mark, is_stream, open_input};
 
 use super::feed::{MAGIC_BYTES, is_snapshot};
-use super::number_of;
 use super::source::{Found, Source, cannot_read};
 
 pub(crate) use super::source::snapshot_names;
@@ -206,17 +206,15 @@ fn look_at_log(input: impl Read, offset: u64, lines: &mut Vec<String>) -> Option
     let problem = loop {
         match reader.next_item() {
             Ok(Some(Item::Command(_))) => commands += 1,
-            Ok(Some(Item::Annotation(text))) => match number_of(text) {
-                Some((_, true)) => steps += 1,
-                Some((_, false)) => epochs += 1,
-                None => {
-                    if let Some(second) = text.strip_prefix(crate::effect::TIME_MARK) {
-                        let second = String::from_utf8_lossy(second).into_owned();
-                        first_second.get_or_insert(second.clone());
-                        last_second = Some(second);
-                    }
+            Ok(Some(Item::Annotation(text))) => {
+                steps += u64::from(TransactionMark::parse(text).is_some());
+                epochs += u64::from(EpochMarker::parse(text).is_some());
+                if let Some(second) = text.strip_prefix(crate::effect::TIME_MARK) {
+                    let second = String::from_utf8_lossy(second).into_owned();
+                    first_second.get_or_insert(second.clone());
+                    last_second = Some(second);
                 }
-            },
+            }
             Ok(None) => break None,
             Err(problem) => break Some(problem),
         }

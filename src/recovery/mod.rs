@@ -46,9 +46,7 @@ use std::time::{Duration, Instant};
 
 use crate::base::affinity::Helper;
 use crate::base::clock::unix_ms;
-use crate::base::number::parse_i64;
 use crate::config::Config;
-use crate::effect::{EPOCH_MARK, TRANSACTION_MARK};
 use crate::keyspace::Keyspace;
 use crate::persistence::Status;
 use crate::persistence::aof::manifest::Manifest;
@@ -124,18 +122,6 @@ impl Halt {
             }
         }
     }
-}
-
-/// The number in an annotation, and whether it announces a transaction rather than an epoch.
-fn number_of(annotation: &[u8]) -> Option<(u64, bool)> {
-    let (digits, is_step) = match annotation.strip_prefix(TRANSACTION_MARK) {
-        Some(rest) => {
-            let end = memchr::memchr(b' ', rest).unwrap_or(rest.len());
-            (&rest[..end], true)
-        }
-        None => (annotation.strip_prefix(EPOCH_MARK)?, false),
-    };
-    Some((u64::try_from(parse_i64(digits)?).ok()?, is_step))
 }
 
 /// Reads the chosen files, for `shards` shards. Returns `None` if the server is told to stop during that (`status.stopping`).

@@ -19,7 +19,7 @@ use crate::persistence::Status;
 use crate::persistence::aof::manifest::{Durability, FileKind, Generation, Manifest};
 use crate::persistence::aof::reader::LogProblem;
 use crate::persistence::aof::recovery::{
-    CutTo, Position, Reading, Survey, Verdict, common_epochs, decide,
+    CutTo, Position, Reading, Survey, Verdict, cut_to_last_epoch, decide,
 };
 use crate::persistence::aof::set::boot_id;
 use crate::persistence::file::{self, RealDisk};
@@ -460,41 +460,36 @@ pub(super) fn judge(
     judge_surveyed(surveyed, cut)
 }
 
-/// The same for logs that may be damaged anywhere: all are cut to the moment before the first damaged append or, if an earlier
-/// version has written them, to the last epoch before that. Without such an epoch each keeps all that can be read: shards may
-/// then differ in their last writes, and nothing else is lost.
+/// The same for logs that may be damaged anywhere: all are cut to the moment before the first damaged append, or to the last
+/// complete epoch if that is later or the moment is unknown. Without either, each keeps all that can be read: shards may then
+/// differ in their last writes, and nothing else is lost.
 pub(super) fn judge_damaged(set: &Logs<'_>, status: &Status) -> Result<Judged, Halt> {
     let mut manner = Manner {
         tolerance: Tolerance::Anything,
         before: None,
         limits: None,
     };
-    let mut surveyed = survey_all(set, manner, status)?;
-    let damages = |surveyed: &[Surveyed]| -> Vec<Option<(PathBuf, String)>> {
-        surveyed.iter().map(|one| one.damage.clone()).collect()
-    };
-    let found = damages(&surveyed);
+    let surveyed = survey_all(set, manner, status)?;
     let damaged = surveyed.iter().filter(|one| one.damage.is_some());
     // `None` sorts first: a damaged log without a moment.
     let first = damaged.map(|one| one.survey.moment()).min();
-    if let Some(Some(moment)) = first
-        && surveyed.len() > 1
-    {
-        manner.before = Some(moment);
-        surveyed = survey_all(set, manner, status)?;
-        for (one, damage) in surveyed.iter_mut().zip(found) {
-            one.damage = damage;
-        }
+    let Some(moment) = first.filter(|_| surveyed.len() > 1) else {
         return judge_surveyed(surveyed, |_| Ok(CutTo::Ends));
+    };
+    // The last readable moment of a rarely written log can be long before the damage. A later epoch proves that it was idle.
+    let judged = judge_surveyed(surveyed, |surveys| {
+        let is_later = |cut: &CutTo| matches!(cut, CutTo::Epoch(epoch) if epoch.moment >= moment);
+        Ok(cut_to_last_epoch(surveys)
+            .filter(is_later)
+            .unwrap_or(CutTo::Ends))
+    })?;
+    if moment.is_none() || judged.verdict.cut_to_epoch.is_some() {
+        return Ok(judged);
     }
-    judge_surveyed(surveyed, |surveys| {
-        let last = common_epochs(surveys).first().copied();
-        Ok(
-            match last.filter(|_| first.is_some() && surveys.len() > 1) {
-                Some(epoch) => CutTo::Epoch(epoch),
-                None => CutTo::Ends,
-            },
-        )
+    manner.before = moment;
+    Ok(Judged {
+        damaged: judged.damaged,
+        ..judge_surveyed(survey_all(set, manner, status)?, |_| Ok(CutTo::Ends))?
     })
 }
 
@@ -641,39 +636,37 @@ fn is_torn(survey: &Survey, path: &Path, offset: u64) -> Result<bool, Halt> {
             return Ok(false);
         }
         // An epoch that is known already can only be text within a value.
-        let known = survey.epochs().next_back().unwrap_or(0);
+        let known = survey.last_epoch().unwrap_or(0);
         let new = damage::epochs_after(path, offset)?;
         Ok(new.iter().filter(|number| **number > known).count() <= EPOCHS_UNSURE)
     };
     look().map_err(|error| failed("read", path, &error))
 }
 
-/// Where to cut after a power loss: at the last epoch that all logs contain. Its seal proves that it is complete.
+/// Where to cut after a power loss: at the last complete epoch.
 fn cut_after_loss(set: &Logs<'_>, surveys: &[Survey]) -> Result<CutTo, Halt> {
-    let last = common_epochs(surveys).first().copied();
+    let Some(cut) = cut_to_last_epoch(surveys) else {
+        return Err(Halt::Fatal(format!(
+            "None of the recent epochs in '{}' is complete: one of the logs is corrupt or was replaced. Restore the \
+             directory from a backup, or inspect it with 'slotwise-dump check'.",
+            set.directory.display()
+        )));
+    };
     if let [survey] = surveys {
         // A single log may be kept to its end if nothing is missing after the last epoch. That holds only within the epoch's
         // file, since the next file may exist although the end of this one is lost. A value full of zeros looks like missing
         // data; then the log is cut at the epoch, which loses no more than is promised.
-        let proven = last.and_then(|number| survey.epoch_end(number));
-        let proven = proven.unwrap_or_default();
+        let proven = match &cut {
+            CutTo::Epoch(epoch) => epoch.ends[0],
+            _ => Position::default(),
+        };
         let has_gap = proven.file < survey.end().file;
         let hole = hole_between(set, 0, proven, survey.end());
         if !has_gap && !hole.map_err(|error| failed("read", set.directory, &error))? {
             return Ok(CutTo::Ends);
         }
     }
-    if let Some(number) = last {
-        return Ok(CutTo::Epoch(number));
-    }
-    if let Some(shard) = surveys.iter().position(Survey::has_forgotten) {
-        return Err(Halt::Fatal(format!(
-            "The logs in '{}' have no epoch in common, although the log of shard {shard} has many: one of them is \
-             corrupt or was replaced. Restore the directory from a backup, or inspect it with 'slotwise-dump check'.",
-            set.directory.display()
-        )));
-    }
-    Ok(CutTo::Start)
+    Ok(cut)
 }
 
 /// Whether a shard's log has a hole between two positions.

@@ -1,10 +1,10 @@
 //! Tests what is left after a power loss, on a disk that forgets unsynced contents and names.
 //!
-//! The first two tests model how the server writes: units are appended, an epoch is marked in all logs without other writes in
+//! The first two tests model how the server writes: units are appended, an epoch is marked without other writes in
 //! between, then each log is synced in its own time, and the next epoch waits for the last of these. The power goes at any
 //! moment. Any unsynced sectors may be missing, also in the middle; the file may end anywhere after the synced part.
 //!
-//! The others run the code that creates, renames and removes files on [`PowerDisk`]: whole lives of a server, each ended by a
+//! The others run the code that marks epochs and creates, renames and removes files on [`PowerDisk`]: whole lives of a server, each ended by a
 //! power loss or a kill at any operation, and begun by a recovery with another number of shards.
 
 use std::io::{self, Read};
@@ -18,7 +18,10 @@ use super::tests::{MANIFEST, Scratch, World, commands, lay_down, manifest_of, st
 use crate::base::random::Random;
 use crate::config::Config;
 use crate::persistence::Status;
-use crate::persistence::aof::log::{Growing, Log, LogPosition};
+use crate::persistence::aof::epoch::{DirtyShards, EpochWriter};
+use crate::persistence::aof::log::{
+    Growing, Log, LogPosition, Need, link_transaction, pending_positions,
+};
 use crate::persistence::aof::manifest::{Durability, Manifest};
 use crate::persistence::aof::set::{Rewrite, Set, boot_id};
 use crate::persistence::background::Consumer;
@@ -27,11 +30,20 @@ use crate::persistence::parts::{self, Files};
 use crate::persistence::rdb::{Dialect, Usage};
 use crate::persistence::snapshot::{self, About, Header};
 
+/// Mostly a few shards, but sometimes so many that most logs are idle during an epoch.
+fn shard_count(random: &mut Random) -> usize {
+    match random.below(4) {
+        0 => 8 + random.below(17) as usize,
+        _ => 1 + random.below(4) as usize,
+    }
+}
+
 /// Runs one history; returns the number of lost units.
 fn relaxed(seed: u64) -> usize {
     let mut random = Random::new(seed);
     let scratch = Scratch::new();
-    let mut world = World::new(1 + random.below(4) as usize, 0);
+    let mut world = World::new(shard_count(&mut random), 0);
+    world.is_legacy = seed.is_multiple_of(3);
     let mut synced = vec![0; world.logs.len()];
     // The content after each unit, and the number of units at the last epoch that is on disk everywhere.
     let (mut moments, mut safe, mut pending) = (vec![world.content()], 0, 0);
@@ -62,7 +74,7 @@ fn relaxed(seed: u64) -> usize {
         let ends: Vec<usize> = world.logs.iter().map(Vec::len).collect();
         let mut all = true;
         for (synced, end) in synced.iter_mut().zip(&ends) {
-            all &= random.below(20) > 0;
+            all &= random.below(8 * ends.len() as u64) > 0;
             if all {
                 *synced = *end;
             }
@@ -97,7 +109,8 @@ fn relaxed(seed: u64) -> usize {
 fn always(seed: u64) {
     let mut random = Random::new(seed);
     let scratch = Scratch::new();
-    let mut world = World::new(1 + random.below(4) as usize, 0);
+    let mut world = World::new(shard_count(&mut random), 0);
+    world.is_legacy = seed.is_multiple_of(3);
     for _ in 0..20 + random.below(30) {
         world.unit(&commands(&mut random));
         world.seal();
@@ -164,6 +177,8 @@ struct Life {
     safe: usize,
     /// The last complete snapshot, for a start without append-only files.
     saved: usize,
+    dirty: DirtyShards,
+    writer: EpochWriter,
     epoch: Vec<LogPosition>,
     epoch_moment: usize,
     rewriting: Option<Rewriting>,
@@ -254,30 +269,22 @@ impl Life {
         let Some(logs) = &mut self.logs else {
             return Ok(());
         };
-        let (mut parts, mut positions) = (0, Vec::new());
-        for (log, piece) in logs.iter_mut().zip(&pieces) {
+        let mut written = Vec::new();
+        for (shard, (log, piece)) in logs.iter_mut().zip(&pieces).enumerate() {
             if !piece.is_empty() {
+                self.dirty.insert(shard);
                 if self.always {
                     log.seal_next();
                 }
                 log.append(piece, None)?;
-                log.add_dependencies(true, &mut positions);
-                parts += 1;
+                written.push(log);
             }
         }
         if !self.always {
             return Ok(());
         }
-        for (log, piece) in logs.iter_mut().zip(&pieces) {
-            if parts > 1 && !piece.is_empty() {
-                log.depend_on_synced(&positions);
-            }
-        }
-        let mut needed = Vec::new();
-        for log in logs.iter_mut() {
-            log.unsynced(&mut needed);
-        }
-        for position in needed {
+        link_transaction(&mut written, Need::Synced);
+        for position in pending_positions(&mut written, Need::Synced) {
             position.file.sync_now(position.to)?;
         }
         if self.complete {
@@ -287,32 +294,30 @@ impl Life {
     }
 
     /// Begins an epoch, or continues the one that was begun.
-    fn epoch(&mut self) -> io::Result<()> {
+    fn epoch(&mut self, random: &mut Random) -> io::Result<()> {
         let Some(logs) = &mut self.logs else {
             return Ok(());
         };
-        self.epoch.retain(|position| !position.is_synced());
-        if let Some(position) = self.epoch.pop() {
-            position.file.sync_now(position.to)?;
-        } else {
-            let old_files = logs.iter().any(Log::has_unsynced_dependencies);
-            if !old_files {
-                let pieces = self.world.mark();
-                for (log, piece) in logs.iter_mut().zip(&pieces) {
-                    log.seal_next();
-                    log.append(piece, None)?;
-                }
+        if self.epoch.is_empty() {
+            let dirty = self.dirty.list(logs.len());
+            let logs = (0..).zip(logs).filter(|(shard, _)| dirty.contains(shard));
+            let mut logs: Vec<&mut Log> = logs.map(|(_, log)| log).collect();
+            self.world.number += 1;
+            if self.writer.mark(self.world.number, &mut logs) {
+                dirty
+                    .iter()
+                    .for_each(|it| self.dirty.remove(usize::from(*it)));
+                self.epoch_moment = self.moments.len() - 1;
             }
-            for log in logs.iter_mut() {
-                log.unsynced(&mut self.epoch);
-            }
-            self.epoch_moment = if old_files {
-                self.safe
-            } else {
-                self.moments.len() - 1
-            };
+            self.epoch = pending_positions(&mut logs, Need::Synced);
+            logs.iter_mut().try_for_each(|log| log.append(b"", None))?;
         }
-        self.epoch.retain(|position| !position.is_synced());
+        while !self.epoch.is_empty() && random.below(5) > 0 {
+            let position = self
+                .epoch
+                .swap_remove(random.below(self.epoch.len() as u64) as usize);
+            position.file.sync_now(position.to)?;
+        }
         if self.epoch.is_empty() && self.complete {
             self.safe = self.safe.max(self.epoch_moment);
         }
@@ -327,6 +332,7 @@ impl Life {
                 None => self.set.begin_anew(self.shards())?,
             };
             let files = std::mem::take(&mut rewrite.logs);
+            self.writer = EpochWriter::default();
             match &mut self.logs {
                 Some(logs) => logs
                     .iter_mut()
@@ -389,9 +395,7 @@ impl Life {
 
     fn stop(&mut self) -> io::Result<()> {
         for log in self.logs.iter_mut().flatten() {
-            let mut positions = Vec::new();
-            log.unsynced(&mut positions);
-            for position in positions {
+            for position in log.own_pending(Need::Synced) {
                 position.file.sync_now(position.to)?;
             }
         }
@@ -409,8 +413,8 @@ impl Life {
         for _ in 0..10 + random.below(60) {
             match random.below(16) {
                 0 => self.save(random)?,
-                1 | 2 => self.rewrite(random)?,
-                3 | 4 if !self.always => self.epoch()?,
+                1 | 2 => (0..=self.shards() / 5).try_for_each(|_| self.rewrite(random))?,
+                3..7 if !self.always => self.epoch(random)?,
                 _ => self.unit(random)?,
             }
         }
@@ -493,7 +497,7 @@ fn lives(seed: u64, lies: bool) -> Result<usize, String> {
                 kept => Ok((manifest, needs_base, world, content, kept)),
             }
         };
-        let shards = 1 + random.below(4) as usize;
+        let shards = shard_count(&mut random);
         let before = read_directory(&scratch.path);
         let mut started = start(shards)?;
         if random.below(4) == 0 {
@@ -560,6 +564,8 @@ fn lives(seed: u64, lies: bool) -> Result<usize, String> {
             moments: vec![content],
             safe: 0,
             saved: 0,
+            dirty: DirtyShards::default(),
+            writer: EpochWriter::default(),
             epoch: Vec::new(),
             epoch_moment: 0,
             rewriting: None,
@@ -567,7 +573,7 @@ fn lives(seed: u64, lies: bool) -> Result<usize, String> {
         };
         let end = [End::Power, End::Power, End::Kill, End::Stop][random.below(4) as usize];
         if end != End::Stop {
-            disk.ends_at(1 + random.below(400) as usize);
+            disk.ends_at(1 + random.below(400 + 10 * shards as u64) as usize);
         }
         let ran = this.run(needs_base, late, &mut random);
         if let Err(error) = ran

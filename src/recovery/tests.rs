@@ -9,9 +9,10 @@ use super::{Choice, Halt, Recovered, check, choice, export, inspect, own, recove
 use crate::base::random::Random;
 use crate::command::harness::Harness;
 use crate::config::Config;
-use crate::effect::{EPOCH_MARK, Step};
+use crate::effect::Step;
 use crate::keyspace::Keyspace;
 use crate::persistence::Status;
+use crate::persistence::aof::annotation::EpochMarker;
 use crate::persistence::aof::manifest::{Durability, FileEntry, FileKind, Generation, Manifest};
 use crate::persistence::aof::seal::Unsealed;
 use crate::persistence::aof::set::boot_id;
@@ -51,6 +52,11 @@ pub struct World {
     moments: Vec<u64>,
     moment: u64,
     pub number: u64,
+    /// Writes the annotations of manifests 1 and 2.
+    pub is_legacy: bool,
+    /// The moment of the last epoch, and the number of markers so far.
+    epoch_moment: u64,
+    markers: u64,
 }
 
 impl World {
@@ -63,6 +69,9 @@ impl World {
             unsealed: vec![Unsealed::default(); shards],
             moments: vec![0; shards],
             moment: 0,
+            is_legacy: false,
+            epoch_moment: 0,
+            markers: 0,
             number,
         }
     }
@@ -99,24 +108,38 @@ impl World {
             self.number += 1;
         }
         let step = (parts.len() > 1).then_some(Step::of(self.number, &parts));
+        let mut pieces = Vec::new();
         for shard in shards {
             shard.effects.end_unit(step);
+            let mut piece = shard.effects.recorded().to_vec();
+            shard.effects.clear();
+            let mark = format!("#TX:{}/{}", self.number, parts.len());
+            if self.is_legacy
+                && let Some(at) = memchr::memmem::find(&piece, mark.as_bytes())
+            {
+                let list: Vec<String> = parts.iter().map(u16::to_string).collect();
+                let legacy = format!("#TX:{} {}", self.number, list.join(","));
+                piece.splice(at..at + mark.len(), legacy.bytes());
+            }
+            pieces.push(piece);
         }
-        self.write()
+        self.write(&pieces);
+        pieces
     }
 
-    /// Marks an epoch in all logs, without its seal.
-    pub fn mark(&mut self) -> Vec<Vec<u8>> {
-        self.number += 1;
-        for shard in &mut self.harness.shards {
-            shard.effects.annotate(EPOCH_MARK, self.number);
-        }
-        self.write()
-    }
-
-    /// Marks an epoch in all logs.
+    /// Marks an epoch.
     pub fn epoch(&mut self) {
-        self.mark();
+        self.number += 1;
+        let dirty = self.moments.iter().map(|it| *it > self.epoch_moment);
+        self.markers += dirty.clone().map(u64::from).sum::<u64>();
+        let marker = |is_dirty| match is_dirty {
+            _ if self.is_legacy => format!("#EPOCH:{}\r\n", self.number).into_bytes(),
+            true => EpochMarker::line(self.number, self.markers),
+            false => Vec::new(),
+        };
+        let markers: Vec<_> = dirty.map(marker).collect();
+        self.write(&markers);
+        self.epoch_moment = self.moment;
         self.seal();
     }
 
@@ -129,23 +152,18 @@ impl World {
         }
     }
 
-    fn write(&mut self) -> Vec<Vec<u8>> {
+    fn write(&mut self, pieces: &[Vec<u8>]) {
         self.moment += 1;
-        let mut pieces = Vec::new();
-        for (at, shard) in self.harness.shards.iter_mut().enumerate() {
-            let bytes = shard.effects.recorded().to_vec();
-            shard.effects.clear();
+        for (at, bytes) in pieces.iter().enumerate() {
             if !bytes.is_empty() {
                 let since = self.moment - std::mem::replace(&mut self.moments[at], self.moment);
                 let mark = format!("#AT:{since}\r\n");
-                for part in [mark.as_bytes(), &bytes] {
+                for part in [mark.as_bytes(), bytes] {
                     self.logs[at].extend_from_slice(part);
                     self.unsealed[at].update(part);
                 }
             }
-            pieces.push(bytes);
         }
-        pieces
     }
 
     /// The data as one text: the digest, and all expiries.
@@ -256,6 +274,7 @@ fn logs_replay_to_what_was_there_generation_after_generation_under_any_numbers_o
         let scratch = Scratch::new();
         let mut manifest = manifest_of(&boot_id(), Durability::Relaxed);
         let mut world = World::new(1 + random.below(5) as usize, 0);
+        world.is_legacy = seed % 3 == 0;
         for _ in 0..1 + random.below(3) {
             for _ in 0..40 {
                 world.unit(&commands(&mut random));
@@ -288,6 +307,7 @@ fn a_step_half_written_when_the_process_is_killed_is_there_wholly_or_not_at_all(
         let mut random = Random::new(seed);
         let scratch = Scratch::new();
         let mut world = World::new(1 + random.below(4) as usize, 0);
+        world.is_legacy = seed % 3 == 0;
         for _ in 0..30 {
             world.unit(&commands(&mut random));
         }
@@ -388,6 +408,7 @@ fn damaged_logs_without_moments_are_cut_to_an_epoch_however_long_ago_that_was() 
     for epochs in [0, 1, 100] {
         let scratch = Scratch::new();
         let mut world = World::new(4, 0);
+        world.is_legacy = true;
         let mut moments = Vec::new();
         for round in 0..epochs + 20 {
             world.unit(
@@ -416,6 +437,30 @@ fn damaged_logs_without_moments_are_cut_to_an_epoch_however_long_ago_that_was() 
             _ => assert_eq!(left.content(), moments[0]),
         }
     }
+}
+
+#[test]
+fn repairing_the_end_of_an_idle_log_keeps_the_later_epochs_of_the_others() {
+    let scratch = Scratch::new();
+    let mut world = World::new(4, 0);
+    world.unit(&["MSET a 1 b 2 c 3 d 4".to_owned()]);
+    for _ in 0..100 {
+        world.unit(&["INCR a".to_owned()]);
+        world.epoch();
+    }
+    let mut logs = world.logs.clone();
+    let idle = logs
+        .iter_mut()
+        .filter(|it| !it.is_empty())
+        .min_by_key(|it| it.len());
+    idle.unwrap().extend(b"garbage\r\n");
+    let mut manifest = manifest_of(&boot_id(), Durability::Relaxed);
+    lay_down(&scratch.path, &mut manifest, &logs, 1);
+    let found = check::check(&scratch.path).unwrap();
+    assert!(found.stops_start, "{:?}", found.lines);
+    found.mend.unwrap().apply().unwrap();
+    let mut left = World::with(start(&scratch.path, 2).unwrap().keyspaces, 0);
+    assert_eq!(left.content(), world.content());
 }
 
 /// A log as earlier versions wrote it, including seals.

@@ -1,50 +1,31 @@
 //! WAIT and WAITAOF: a client waits until replicas, or disks, have what it has written.
 //!
-//! The control core knows what the replicas have acknowledged, this core what is on this server's disk. A client that waits is
+//! The control core knows what the replicas have acknowledged, the first core what is on this server's disk. A client that waits is
 //! blocked without keys, and messages report the progress. When it times out, the control core is asked for the current count,
 //! which becomes the reply: the client is answered once, by whichever comes first.
-
-use std::sync::atomic::Ordering::Relaxed;
 
 use crate::command::client::Await;
 use crate::command::table::Registered;
 use crate::mesh::Place;
 use crate::mesh::control_message::{AwaitReplicas, ControlMessage};
-use crate::mesh::message::Have;
+use crate::mesh::message::{CoreMessage, Have, SyncWaiter};
 use crate::net::{Awaiting, Blocking, Connection, Written};
 use crate::resp::Reply;
 
 use crate::engine::clients::Clients;
 use crate::engine::context::Context;
 use crate::engine::core::Core;
-use crate::engine::persistence::log::Aof;
-
-impl Aof {
-    /// Begins the syncs that clients wait for, once the logs hold all data. While the logs are being created, the clients'
-    /// writes are in none of them yet.
-    pub fn sync_for_waiters(&mut self, cx: &mut Context) {
-        let log = &cx.observatory.snapshots.log;
-        if cx.config.appendonly && !log.complete.load(Relaxed) {
-            return; // tried again at the next tick
-        }
-        for place in self.take_askers() {
-            cx.begin_all_shards_task(move |core, held| {
-                core.aof.await_sync(
-                    &mut core.cx,
-                    &mut core.clients,
-                    &mut core.following,
-                    held,
-                    Some(place),
-                    None,
-                );
-                core.clients
-                    .with_awaiting(&mut core.cx, place, |it| it.log_is_known = true);
-            });
-        }
-    }
-}
 
 impl Clients {
+    /// Notes whether what the client has written is on this server's disk.
+    pub fn on_sync_status(&mut self, cx: &mut Context, waiter: SyncWaiter, is_synced: bool) {
+        self.with_awaiting(cx, waiter.place, |awaiting| {
+            if awaiting.number == waiter.number {
+                (awaiting.log_is_known, awaiting.is_synced) = (true, is_synced);
+            }
+        });
+    }
+
     /// Notes how many replicas have what the client has written.
     pub fn replicas_have(&mut self, cx: &mut Context, place: Place, number: u64, have: Have) {
         self.with_awaiting(cx, place, |awaiting| {
@@ -55,7 +36,7 @@ impl Clients {
     }
 
     /// Updates the state of a waiting connection, and replies if that is enough.
-    pub fn with_awaiting(
+    fn with_awaiting(
         &mut self,
         cx: &mut Context,
         place: Place,
@@ -110,8 +91,13 @@ impl Core {
         };
         let place = connection.place;
         if !awaiting.log_is_known {
-            self.aof.ask_for_logs(place);
-            self.aof.sync_for_waiters(&mut self.cx);
+            let waiter = SyncWaiter {
+                core: self.cx.index as u16,
+                place,
+                number,
+                blocks: wanted.on_disk == Some(true),
+            };
+            self.cx.send(0, CoreMessage::AwaitSync(Box::new(waiter)));
         }
         let blocking = Blocking {
             command,

@@ -8,10 +8,14 @@
 //! Under `appendfsync always` a turn's replies depend on *log positions* that must be on disk first. The replies are put behind
 //! a gate, which opens when all its positions are reached. A core runs one sync of a file at a time, and whatever is written
 //! during a sync shares the next one. A connection behind a gate executes nothing more until the gate opens, which bounds the
-//! output that is held back. `log/release.rs` has the gates' logic, `log/epoch.rs` the regular syncs under the other policies.
+//! output that is held back. `log/release.rs` has the gates' logic, `log/epoch.rs` the regular syncs under the other policies,
+//! and `log/policy.rs` the changes between policies.
 
 mod epoch;
+mod policy;
 mod release;
+
+pub use epoch::note_unlogged;
 
 use std::ops::DerefMut;
 use std::os::fd::RawFd;
@@ -26,10 +30,11 @@ use crate::base::sys;
 use crate::config::AppendFsync;
 use crate::effect::Step;
 use crate::keyspace::blocked::Blocked;
-use crate::mesh::Place;
 use crate::mesh::fragment::Fragment;
 use crate::mesh::message::CoreMessage;
-use crate::persistence::aof::log::{LogFile, LogPosition, Need, Watch};
+use crate::persistence::aof::log::{
+    Log, LogFile, LogPosition, Need, Watch, last_of_each_file, link_transaction, pending_positions,
+};
 use crate::ring::Completion;
 use crate::shard::Shard;
 use crate::transaction::{Outcome, Transaction};
@@ -41,7 +46,6 @@ use crate::engine::core::Core;
 use crate::engine::persistence::gates::{Gate, Gates};
 use crate::engine::persistence::reload::end_reload;
 use crate::engine::persistence::slow_disk::defer_log;
-use crate::engine::replication::apply::Following;
 use crate::persistence::aof::inline_sync::InlineSync;
 
 /// Milliseconds before a failed write is tried again.
@@ -53,15 +57,11 @@ type Arrival = (Arc<Transaction>, usize, Outcome);
 /// This core's view of the logs, and the replies that wait for them.
 #[derive(Default)]
 pub(crate) struct Aof {
-    /// Clients that wait for this server's disk (WAITAOF) and have not yet received the fsync offset.
-    asks_for_logs: Vec<Place>,
     /// `appendfsync always`: nothing is answered before it is on disk.
     pub(super) always: bool,
 
     /// A reply of this core depends on data that a thread still has to write, or did a moment ago.
     pub(super) slow: bool,
-    /// Log positions of the last epoch that are not on disk yet.
-    epoch: Vec<LogPosition>,
     /// Log positions that this turn's replies depend on, except those in this core's own log.
     positions: Vec<LogPosition>,
     /// The same in this core's own log, as of the last time that the core had its shard.
@@ -76,18 +76,11 @@ pub(crate) struct Aof {
     released: Vec<Box<Fragment>>,
     /// Syncs under way, by their number.
     syncs: Vec<Option<Sync>>,
-    /// When the next epoch is due, Unix milliseconds.
-    next_epoch: i64,
-    /// Bytes of all logs at the last epoch; `None` if the logs have changed to other files since.
-    pub(super) epoch_bytes: Option<u64>,
+    epochs: epoch::Epochs,
     /// Detects slow appends, and whether the disk is the cause.
     watch: Watch,
     /// Whether this core may sync by itself.
     inline_sync: InlineSync,
-    /// The last epoch is marked in all logs.
-    epoch_is_cut: bool,
-    /// `appendfsync` is no longer `always`, and the manifest has to say so once the next epoch is on disk.
-    relaxing: bool,
 }
 
 impl Aof {
@@ -102,20 +95,20 @@ impl Aof {
         commits.filter(|commit| *commit > 0).min()
     }
 
-    /// Notes a client that waits for this server's disk.
-    pub fn ask_for_logs(&mut self, place: Place) {
-        self.asks_for_logs.push(place);
+    /// Regular work for the logs.
+    pub fn logs_tick(&mut self, cx: &mut Context, clients: &mut Clients) {
+        if self.slow || !self.gates.is_empty() {
+            self.gates_tick(cx, clients);
+        }
+        if cx.index == 0 && cx.observatory.snapshots.log.write_error.load(Relaxed) != 0 {
+            self.retry_appends(cx);
+        }
     }
 
     /// Adds a gate that holds no connection's output.
     fn await_positions(&mut self, rest: Behind) {
         let outputs = Vec::new();
         self.gates.push(Gate { outputs, rest });
-    }
-
-    /// Takes the clients that have not yet received the fsync offset.
-    pub fn take_askers(&mut self) -> Vec<Place> {
-        std::mem::take(&mut self.asks_for_logs)
     }
 
     /// Writes what the core's own shard has recorded, at the end of the turn and before any reply of it is sent.
@@ -148,32 +141,36 @@ impl Aof {
         if let Some(own) = held.iter_mut().find(|shard| shard.index == cx.index) {
             replicate(cx, own);
         }
-        let mut in_step: SmallVec<[usize; 16]> = SmallVec::new();
-        for (at, shard) in held.iter_mut().enumerate() {
-            if shard.effects.has_step() {
-                in_step.push(at);
-            }
+        let mut has_part: SmallVec<[bool; 64]> = SmallVec::new();
+        let mut is_slow = false;
+        for shard in held.iter_mut() {
+            has_part.push(shard.effects.has_step());
             self.append(cx, shard);
+            cx.uncommitted(shard);
+            is_slow |= shard.log.as_ref().is_some_and(|log| log.is_slow());
         }
-        let always = self.always;
-        let is_slow = |at: &usize| held[*at].log.as_ref().is_some_and(|log| log.is_slow());
-        if in_step.len() > 1 && (always || in_step.iter().any(is_slow)) {
-            let mut positions: Vec<LogPosition> = Vec::new();
-            for at in &in_step {
-                if let Some(log) = &mut held[*at].log {
-                    log.add_dependencies(always, &mut positions);
-                }
-            }
-            for at in in_step {
-                match &mut held[at].log {
-                    Some(log) if always => log.depend_on_synced(&positions),
-                    Some(log) => log.depend_on_written(&positions),
-                    None => {}
-                }
-            }
+        if self.always || is_slow {
+            self.depend_on_all(cx, held, &has_part);
         }
-        for shard in held {
-            self.depend_on(cx, shard);
+    }
+
+    /// Links the logs that have a part of a transaction, and makes this turn's replies depend on all logs of `held`.
+    #[inline(never)]
+    fn depend_on_all(&mut self, cx: &mut Context, held: &mut Held, has_part: &[bool]) {
+        let (need, mut has_part) = (reply_need(self.always), has_part.iter());
+        let mut participants = logs_of(held, |_| has_part.next() == Some(&true));
+        if participants.len() > 1 {
+            link_transaction(&mut participants, need);
+        }
+        let mut others = logs_of(held, |shard| shard.index != cx.index);
+        others.retain(|log| self.always || log.is_slow());
+        let mut positions = pending_positions(&mut others, need);
+        if !positions.is_empty() && others.iter().any(|log| log.is_slow()) {
+            self.begin_gating(cx);
+        }
+        self.positions.append(&mut positions);
+        if let Some(own) = held.iter_mut().find(|shard| shard.index == cx.index) {
+            self.depend_on(cx, own);
         }
     }
 
@@ -187,6 +184,9 @@ impl Aof {
             shard.effects.clear();
             return;
         };
+        if !shard.effects.is_empty() {
+            cx.observatory.snapshots.log.dirty.insert(shard.index);
+        }
         if self.always {
             log.seal_next();
         }
@@ -301,11 +301,7 @@ impl Aof {
             false => &mut self.positions,
         };
         let before = positions.len();
-        if self.always {
-            log.unsynced(positions);
-        } else {
-            log.unwritten(positions);
-        }
+        log.add_pending(reply_need(self.always), positions);
         if log.is_slow() && positions.len() > before {
             self.begin_gating(cx);
         }
@@ -314,7 +310,8 @@ impl Aof {
     /// Under `always`: starts to sync the logs of `held`, and returns the positions that are not on disk yet.
     pub fn sync_if_always(&mut self, cx: &mut Context, held: &mut Held) -> Vec<LogPosition> {
         let mut positions = unsynced(held);
-        positions.retain(|position| self.always && !position.is_reached());
+        let always = self.always || self.epochs.is_relaxing();
+        positions.retain(|position| always && !position.is_reached());
         if !positions.is_empty() {
             let positions = positions.clone();
             self.await_positions(Behind {
@@ -331,16 +328,8 @@ impl Aof {
         if self.gates.is_empty() {
             return;
         }
-        let mut wanted: Vec<LogPosition> = Vec::new();
         let positions = self.gates.rests().flat_map(|rest| &rest.positions);
-        for position in positions.filter(|position| position.need == Need::Synced) {
-            let same = |other: &&mut LogPosition| Arc::ptr_eq(&other.file, &position.file);
-            match wanted.iter_mut().find(same) {
-                Some(other) => other.to = other.to.max(position.to),
-                None => wanted.push(position.clone()),
-            }
-        }
-        for position in wanted {
+        for position in last_of_each_file(positions.filter(|it| it.need == Need::Synced)) {
             self.start_sync(cx, position);
         }
     }
@@ -377,13 +366,7 @@ impl Aof {
     }
 
     /// A sync has ended.
-    pub fn on_synced(
-        &mut self,
-        cx: &mut Context,
-        clients: &mut Clients,
-        following: &mut Following,
-        completion: &Completion,
-    ) {
+    pub fn on_synced(&mut self, cx: &mut Context, clients: &mut Clients, completion: &Completion) {
         let syncs = &mut self.syncs;
         let Some(sync) = syncs
             .get_mut(completion.token as usize)
@@ -401,7 +384,7 @@ impl Aof {
             let ns = cx.ns_since(sync.began);
             self.inline_sync.note(ns);
         }
-        self.open_gates(cx, clients, following);
+        self.open_gates(cx, clients);
         if !self.always {
             self.start_syncs(cx); // under `always` the end of the turn does it, together with what the turn adds
         }
@@ -431,8 +414,11 @@ impl Aof {
             log.drain();
             self.append(cx, shard); // appends what the thread could not write
         }
-        if let Some(log) = &shard.log {
-            let position = log.position();
+        for position in shard
+            .log
+            .iter()
+            .flat_map(|log| log.own_pending(Need::Synced))
+        {
             if let Err(error) = position.file.sync_now(position.to) {
                 log::warn!("Fail to fsync the AOF file: {error}");
                 let errno = error.raw_os_error().unwrap_or(libc::EIO);
@@ -469,10 +455,6 @@ pub(super) struct Behind {
     replies: Vec<Box<Fragment>>,
     arrivals: Vec<Arrival>,
     mails: Vec<(usize, CoreMessage)>,
-    /// A client that waits for the disk only (WAITAOF).
-    waiting: Option<Place>,
-    /// When the gate opens, the primary's stream on this connection is on disk up to this offset.
-    followed: Option<(Place, u64)>,
 }
 
 /// A sync that is running.
@@ -519,8 +501,7 @@ impl Core {
                 log::warn!("Fail to fsync the AOF file: {error}");
             }
         }
-        self.aof
-            .open_gates(&mut self.cx, &mut self.clients, &mut self.following);
+        self.aof.open_gates(&mut self.cx, &mut self.clients);
     }
 }
 
@@ -560,11 +541,7 @@ fn may_lose_data(shard: &mut Shard, always: bool) -> bool {
     let Some(log) = &mut shard.log else {
         return false;
     };
-    let mut positions = Vec::new();
-    if always || log.is_slow() {
-        log.add_dependencies(always, &mut positions);
-    }
-    !shard.effects.is_empty() || positions.iter().any(|it| !it.is_reached())
+    !shard.effects.is_empty() || (always || log.is_slow()) && log.is_pending(reply_need(always))
 }
 
 /// Forwards what was recorded to the replicas.
@@ -584,9 +561,21 @@ pub fn replicate(cx: &mut Context, shard: &mut Shard) {
 
 /// The positions in these shards' logs that are not on disk yet.
 fn unsynced(held: &mut Held) -> Vec<LogPosition> {
-    let mut positions = Vec::new();
-    for log in held.iter_mut().filter_map(|shard| shard.log.as_mut()) {
-        log.unsynced(&mut positions);
+    pending_positions(&mut logs_of(held, |_| true), Need::Synced)
+}
+
+/// The logs of the selected shards. `is_selected` is called once for each shard, in order.
+fn logs_of(held: &mut Held, mut is_selected: impl FnMut(&Shard) -> bool) -> Vec<&mut Log> {
+    let selected = held.iter_mut().filter(|shard| is_selected(shard));
+    selected
+        .filter_map(|shard| shard.log.as_deref_mut())
+        .collect()
+}
+
+/// What must have happened to a write before it is acknowledged.
+fn reply_need(always: bool) -> Need {
+    match always {
+        true => Need::Synced,
+        false => Need::Written,
     }
-    positions
 }

@@ -146,7 +146,7 @@ impl Rewriting {
             self.syncing = Some((std::mem::take(held), rewrite, positions));
             return;
         }
-        aof.epoch_bytes = None; // the new files may reach the same size as the old ones
+        aof.on_new_files(cx);
         let mut files: Vec<_> = rewrite.logs.drain(..).map(Some).collect();
         for shard in held.iter_mut() {
             let file = files.get_mut(shard.index).and_then(Option::take);
@@ -284,6 +284,7 @@ pub fn end_logs(cx: &mut Context, aof: &mut Aof, held: &mut Held) {
     for shard in held.iter_mut() {
         shard.effects.set_logged(false);
         shard.log = None;
+        log.dirty.remove(shard.index);
         let counters = cx.observatory.core(shard.index);
         counters.log_bytes.set(0);
         counters.log_buffer.set(0);

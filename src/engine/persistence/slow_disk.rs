@@ -27,7 +27,6 @@ use crate::engine::clients::Clients;
 use crate::engine::clients::connections::Connections;
 use crate::engine::context::{Context, Held};
 use crate::engine::persistence::log::Aof;
-use crate::engine::replication::apply::Following;
 
 /// Slots that recorded commands have changed; `None` means any.
 type Slots = Option<SmallVec<[Slot; 32]>>;
@@ -113,13 +112,8 @@ impl Aof {
 
     /// Regular work while replies are gated: opens gates, and ends gating when no reply waits any more.
     #[cold]
-    pub fn gates_tick(
-        &mut self,
-        cx: &mut Context,
-        clients: &mut Clients,
-        following: &mut Following,
-    ) {
-        self.open_gates(cx, clients, following);
+    pub fn gates_tick(&mut self, cx: &mut Context, clients: &mut Clients) {
+        self.open_gates(cx, clients);
         self.start_syncs(cx);
         if !self.is_idle() {
             return;
@@ -176,7 +170,7 @@ pub fn defer_log(cx: &Context, shard: &mut Shard, ns: Option<u64>) {
     }
 }
 
-/// Before all logs are written: if the disk is slow for one of them it is slow for all. Defers them all, so that this core
+/// Before the logs of `held` are written: if the disk is slow for one of them it is slow for all. Defers them all, so that this core
 /// does not wait once for each.
 pub fn defer_all(cx: &Context, held: &mut Held) {
     let is_deferred = |shard: &Shard| shard.log.as_ref().is_some_and(|log| log.is_deferred());
@@ -407,7 +401,7 @@ mod tests {
         assert_eq!(slots(plain), Some(vec![of("a"), of("b"), of("c"), of("d")]));
         assert_eq!(slots(&[&["SET", "a", "1"], &["FLUSHALL"]]), None);
         assert_eq!(slots(&[&["SWAPDB", "0", "1"]]), None);
-        let mut bytes = b"#TX:7 0-3\r\n".to_vec();
+        let mut bytes = b"#TX:7/4\r\n".to_vec();
         bytes.extend(recorded(&[&["SET", "a", "1"]]));
         assert_eq!(slots_of(commands(), &bytes).unwrap().to_vec(), [of("a")]);
     }

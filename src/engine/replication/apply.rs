@@ -34,6 +34,7 @@ use crate::engine::clients::connections::Connections;
 use crate::engine::clients::monitor::feed_monitors;
 use crate::engine::context::{Context, Held};
 use crate::engine::core::Core;
+use crate::engine::persistence::log::note_unlogged;
 use crate::engine::transaction::pending::AllShardsTask;
 
 /// How often it is logged that the stream is applied although the disk accepts no data.
@@ -365,6 +366,7 @@ impl Following {
             return;
         };
         if feed.note(executed, taken) {
+            note_unlogged(cx); // the next epoch reports these commands as synced
             let db = self.feed_db(&clients.connections);
             cx.links.tell_control(ControlMessage::PiecesExecuted {
                 link,
@@ -729,21 +731,10 @@ impl Core {
             .is_some_and(|feed| feed.pieces.is_some());
         let busy = is_stream_blocked(&self.cx) || self.cx.pause.is_on() && !in_pieces;
         if self.cx.index == 0
-            && (self.aof.is_always() || self.aof.logs_are_covered(&self.cx))
             && let Some(feed) = &self.following.feed
             && feed.link.synced.load(Relaxed) < feed.offset()
         {
-            self.cx.begin_all_shards_task(|core, held| {
-                let progress = core.following.feed_progress();
-                core.aof.await_sync(
-                    &mut core.cx,
-                    &mut core.clients,
-                    &mut core.following,
-                    held,
-                    None,
-                    progress,
-                );
-            });
+            self.aof.refresh_synced_offset(&self.cx);
         }
         if let Some(feed) = &mut self.following.feed
             && feed.stalled

@@ -14,7 +14,7 @@ use crate::base::clock::steady_ms;
 use crate::base::random::Random;
 use crate::base::sim_scheduler::{self, World};
 use crate::base::sim_sockets::File;
-use crate::config::Config;
+use crate::config::{AppendFsync, Config};
 use crate::keyspace::Value;
 use crate::persistence::Status;
 use crate::persistence::aof::log::Growing;
@@ -107,10 +107,8 @@ impl Disk {
         }
         std::fs::create_dir_all(&self.config.dir).expect("the temporary directory is writable");
         let shards = self.config.shards as usize;
-        let number = status.log.number();
         let mut rewrite =
             rewrite::prepare(status, &self.config, shards).expect("the files are created");
-        status.log.numbers_from(number); // the first manifest would start the numbering again
         status.log.rewrites.begin(steady_ms());
         let first = self.world.state().sockets.files.len();
         self.next_base = Some((rewrite.bases.clone(), first));
@@ -176,13 +174,18 @@ impl Disk {
             logs.push(survivors);
             surveys.push(survey);
         }
-        let cut = if loses_power {
-            CutTo::Seals
-        } else {
-            CutTo::Ends
+        let cut = match self.config.appendfsync {
+            _ if !loses_power => CutTo::Ends,
+            AppendFsync::Always => CutTo::Seals,
+            _ => recovery::cut_to_last_epoch(&surveys).ok_or("no epoch is complete")?,
         };
+        let is_epoch = matches!(cut, CutTo::Epoch(_));
+        let verdict = recovery::decide(&surveys, cut);
+        if is_epoch && verdict.steps_dropped > 0 {
+            return Err("an epoch divides a transaction".to_owned());
+        }
         let mut recovered = self.base.0.clone();
-        for (files, keep) in logs.iter().zip(recovery::decide(&surveys, cut).keep) {
+        for (files, keep) in logs.iter().zip(verdict.keep) {
             for bytes in &files[..keep.file] {
                 recovered.append(&mut commands(bytes)?);
             }

@@ -286,6 +286,11 @@ impl History {
         self.crashes.push((now, commands));
     }
 
+    /// Notes a state that must be consistent, but may lack acknowledged writes.
+    pub fn roll_back(&mut self, commands: Vec<Command>) {
+        self.crashes.push((0, commands));
+    }
+
     pub fn replicate(&mut self, mut commands: Vec<Command>) {
         self.stream.append(&mut commands);
     }

@@ -9,8 +9,9 @@ use crate::base::sim_scheduler::{self, World};
 
 use crate::command::table;
 use crate::config::{AppendFsync, Config};
+use crate::mesh::Place;
 use crate::mesh::flow::{FlowEnd, Item, flows};
-use crate::mesh::message::CoreMessage;
+use crate::mesh::message::{CoreMessage, SyncWaiter};
 use crate::mesh::{Links, rings};
 use crate::observe::Observatory;
 use crate::persistence::aof::log::Log;
@@ -149,6 +150,17 @@ impl Server {
         }
     }
 
+    /// Requests an epoch, as WAITAOF does.
+    pub fn request_epoch(&self) {
+        let waiter = SyncWaiter {
+            core: 0,
+            place: Place::NOWHERE,
+            number: 0,
+            blocks: true,
+        };
+        self.mail(0, CoreMessage::AwaitSync(Box::new(waiter)));
+    }
+
     /// Completes some of the running syncs. Returns whether there are any.
     pub fn advance_disks(&self, random: &mut Random) -> bool {
         let state = &mut *self.world.state();
@@ -200,8 +212,12 @@ impl Server {
         if !self.config.appendonly {
             return Ok(());
         }
-        let loses_power = self.config.appendfsync == AppendFsync::Always && one_in(random, 2);
-        history.recover(self.disk.recover(loses_power, random)?);
+        let loses_power = one_in(random, 2);
+        let commands = self.disk.recover(loses_power, random)?;
+        match loses_power && !self.syncs_always() {
+            true => history.roll_back(commands),
+            false => history.recover(commands),
+        }
         Ok(())
     }
 

@@ -17,7 +17,7 @@ use crate::engine::persistence::log::Aof;
 use crate::engine::persistence::slow_disk::note_read_of;
 use crate::engine::replication::apply::replay_held;
 use crate::engine::request::forward::BORROW_MAX;
-use crate::engine::transaction::pending::{Pending, ShardsTask, Transactions};
+use crate::engine::transaction::pending::{AllShardsTask, Pending, ShardsTask, Transactions};
 
 impl Aof {
     /// Hands in the outcomes of fragments that have run, once what they have recorded is written.
@@ -96,18 +96,22 @@ impl Core {
             return;
         }
         for task in std::mem::take(&mut self.cx.due_tasks) {
-            let participants = self.cx.everyone();
-            if let Some(mut held) = self.borrow_all(&participants) {
-                task(self, &mut held);
-                self.release_shards(held);
-                continue;
-            }
-            let home = self.cx.index;
-            let transaction = Transaction::new(home, Place::NOWHERE, participants, Work::Lend);
-            let transaction = Arc::new(transaction);
-            self.transactions.tasks.push((transaction.clone(), task));
-            self.transactions.to_schedule.push(transaction);
+            self.start_shards_task(self.cx.everyone(), task);
         }
+    }
+
+    /// Runs a background task with these shards: at once if they can be borrowed, otherwise as a transaction.
+    pub(crate) fn start_shards_task(&mut self, participants: Vec<u16>, task: AllShardsTask) {
+        if let Some(mut held) = self.borrow_all(&participants) {
+            task(self, &mut held);
+            self.release_shards(held);
+            return;
+        }
+        let home = self.cx.index;
+        let transaction = Transaction::new(home, Place::NOWHERE, participants, Work::Lend);
+        let transaction = Arc::new(transaction);
+        self.transactions.tasks.push((transaction.clone(), task));
+        self.transactions.to_schedule.push(transaction);
     }
 
     /// Takes all participants' shards without waiting, or none. Requests that were sent to them from here, or are queued for

@@ -2,11 +2,7 @@
 //!
 //! A log belongs to its shard and travels with it; the core that holds the shard appends. How far the file is synced is shared,
 //! because any core may have synced it. A reply that promises durability waits for *positions*: places in files up to which
-//! these must be on disk. A transaction over several shards stores in each participant's log the positions of the others: what
-//! follows it there must not be acknowledged before the whole transaction is on disk. Otherwise recovery, which drops an
-//! incomplete transaction with everything after it, would drop acknowledged writes. Along with the positions of the other logs
-//! go the positions that *these* depend on: if a transaction is dropped, so is the next one on one of its shards, and with that
-//! what follows on a third shard.
+//! these must be on disk. `log/dependencies.rs` tracks the positions in other logs that a transaction adds to these.
 //!
 //! *Seals* are lines with a checksum of all bytes since the last seal (or the beginning of the file), so that a sector that was
 //! lost with the power is not taken for data. Under `always` each append ends with a seal, otherwise each epoch does, and also
@@ -17,6 +13,10 @@
 //! Unix time for point-in-time restore. A single log needs moments only for that, so it has at most one per millisecond.
 //!
 //! On a slow disk a thread writes ([`super::writer`]), and replies wait until their position is *written*.
+
+mod dependencies;
+
+pub use dependencies::{last_of_each_file, link_transaction, pending_positions};
 
 use std::fs;
 use std::io::{self, IoSlice, Write};
@@ -180,7 +180,7 @@ pub struct LogFile {
     /// Bytes written to the file.
     written: AtomicU64,
     synced: AtomicU64,
-    /// The thread could not write what it was given, and nothing waits for that any more.
+    /// Queued data could not be written, and nothing waits for that any more.
     gave_up: AtomicBool,
     /// What was not written never will be.
     lost: AtomicBool,
@@ -351,19 +351,19 @@ pub struct Log {
     length: u64,
     /// Bytes of the earlier files, including the base.
     before: u64,
-    /// Positions that must be on disk before anything after this point is acknowledged: from transactions with other shards.
-    behind: Vec<LogPosition>,
+    /// The ends of earlier files that may not be on disk yet.
+    earlier: Vec<LogPosition>,
+    /// For each [`Need`], what the last cross-shard transaction depends on.
+    dependencies: [Option<Arc<dependencies::Dependencies>>; 2],
     /// The second of the last time annotation (`aof-timestamp-enabled`).
     last_second: i64,
     /// After a failed append: no new attempt before this time, in Unix milliseconds.
     retry_at: i64,
-    /// Replies may have to wait for a write: `deferred` is set, or `awaited` is not empty.
+    /// Replies may have to wait for a write: `deferred` is set, or a dependency is not written.
     slow: bool,
     /// A thread writes the log.
     deferred: Option<Box<Deferred>>,
-    /// The same as `behind`, for positions that must be written.
-    awaited: Vec<LogPosition>,
-    /// What a thread could not write: it is appended before all else.
+    /// Framed data that is appended before all else: an epoch marker, or what a thread could not write.
     left: Vec<u8>,
     /// How long the disk must be quick before the core writes this log itself again, in milliseconds.
     calm_ms: i64,
@@ -400,12 +400,12 @@ impl Log {
             file: Arc::new(LogFile::new(file, length)),
             length,
             before,
-            behind: Vec::new(),
+            earlier: Vec::new(),
+            dependencies: [None, None],
             last_second: 0,
             retry_at: 0,
             slow: false,
             deferred: None,
-            awaited: Vec::new(),
             left: Vec::new(),
             calm_ms: CALM_MIN_MS,
             recovered_at: 0,
@@ -444,16 +444,30 @@ impl Log {
     /// length, if the disk allows it.
     pub fn append(&mut self, bytes: &[u8], second: Option<i64>) -> io::Result<()> {
         if !self.left.is_empty() {
-            self.file.append(&self.left, self.length)?;
+            let appended = self.file.append(&self.left, self.length);
+            self.file.give_up(appended.is_err());
+            appended?;
             self.length += self.left.len() as u64;
             self.left = Vec::new();
-            self.file.give_up(false);
         }
         let frame = self.frame(bytes, second);
         self.file
             .append_pieces([&frame.before, bytes, &frame.behind], self.length)?;
         self.take_over(frame, bytes);
         Ok(())
+    }
+
+    /// Adds an annotation and its seal, which the writer thread or the next append writes. No write error can separate the two.
+    pub(super) fn queue_sealed(&mut self, line: &[u8]) {
+        self.seal_next();
+        if self.is_deferred() {
+            return self.hand_on(line, None, Some(&[]));
+        }
+        let (frame, length) = (self.frame(line, None), self.length);
+        self.left
+            .extend([&frame.before, line, &frame.behind].concat());
+        self.take_over(frame, line);
+        self.length = length;
     }
 
     /// Updates the state after commands were appended, or given to the thread.
@@ -495,7 +509,9 @@ impl Log {
                 stamp = Some(now);
             }
         }
-        if let Some(second) = second.filter(|second| *second > self.last_second) {
+        if let Some(second) =
+            second.filter(|second| *second > self.last_second && !bytes.is_empty())
+        {
             self.last_second = second;
             line(TIME_MARK, format_i64(second).as_bytes());
         }
@@ -528,11 +544,6 @@ impl Log {
     /// Whether a thread writes this log.
     pub fn is_deferred(&self) -> bool {
         self.deferred.is_some()
-    }
-
-    fn update_slow(&mut self) {
-        self.awaited.retain(|position| !position.is_written());
-        self.slow = self.deferred.is_some() || !self.awaited.is_empty();
     }
 
     /// Makes a writer's thread write from now on. Everything appended before is written.
@@ -571,7 +582,7 @@ impl Log {
         {
             self.deferred = None;
             self.recovered_at = now_ms;
-            self.update_slow();
+            self.drop_reached();
             return true;
         }
         false
@@ -595,11 +606,11 @@ impl Log {
             }
         }
         self.deferred = None;
-        self.update_slow();
+        self.drop_reached();
         Some((error, lost))
     }
 
-    /// Whether there is data left that a thread could not write.
+    /// Whether data is queued for the next append.
     pub fn has_left(&self) -> bool {
         !self.left.is_empty()
     }
@@ -631,50 +642,12 @@ impl Log {
         deferred.map_or(0, |one| one.writer.take_longest_ns())
     }
 
-    /// Adds the positions that are not written yet, and must be before what has been recorded so far is acknowledged.
-    pub fn unwritten(&mut self, into: &mut Vec<LogPosition>) {
-        self.update_slow();
-        into.extend(self.awaited.iter().cloned());
-        let position = LogPosition {
-            need: Need::Written,
-            ..self.position()
-        };
-        if !position.is_written() {
-            into.push(position);
-        }
-    }
-
-    /// Adds the positions that this log's last transaction depends on, here and in other logs: to be written or, for `always`,
-    /// on disk. Keeps one position for each file.
-    pub fn add_dependencies(&mut self, always: bool, into: &mut Vec<LogPosition>) {
-        let mut positions = Vec::new();
-        match always {
-            true => self.unsynced(&mut positions),
-            false => self.unwritten(&mut positions),
-        }
-        positions
-            .into_iter()
-            .for_each(|position| add_position(into, position));
-    }
-
-    /// After a transaction: `positions` are the [dependencies](Log::add_dependencies) of all participants. Replies that depend
-    /// on what follows here wait until these are written.
-    pub fn depend_on_written(&mut self, positions: &[LogPosition]) {
-        let own = self.file.clone();
-        let others = positions
-            .iter()
-            .filter(|position| !Arc::ptr_eq(&position.file, &own) && !position.is_written());
-        for position in others.cloned() {
-            let need = Need::Written;
-            add_position(&mut self.awaited, LogPosition { need, ..position });
-        }
-        self.update_slow();
-    }
-
     /// Whether all changes to the keys of a slot are written.
     pub fn is_clean(&self, slot: Slot) -> bool {
+        let shared = self.dependencies[Need::Written as usize].iter();
+        let mut awaited = shared.flat_map(|it| it.pending()).chain(&self.earlier);
         !self.slow
-            || self.awaited.iter().all(LogPosition::is_written)
+            || awaited.all(|it| it.is_written() || Arc::ptr_eq(&it.file, &self.file))
                 && self.deferred.as_ref().is_none_or(|one| one.is_clean(slot))
     }
 
@@ -701,84 +674,38 @@ impl Log {
 
     /// Continues in another file. What follows counts as on disk only when everything in the old file is.
     pub fn switch_to(&mut self, file: Box<dyn Growing>) {
-        let old = self.position();
+        self.earlier.push(self.position());
         self.before += self.length;
         self.file = Arc::new(LogFile::new(file, 0));
         self.length = 0;
         self.unsealed = Unsealed::default();
         self.stamp = None;
-        if !old.is_written() {
-            let need = Need::Written;
-            let to_come = LogPosition {
-                need,
-                ..old.clone()
-            };
-            add_position(&mut self.awaited, to_come); // the new file does not contain it
-            self.slow = true;
-        }
-        add_position(&mut self.behind, old);
+        self.drop_reached();
     }
 
     /// A rewrite has put everything before the present file into a base of `bytes` bytes.
     pub fn rebase(&mut self, bytes: u64) {
         self.before = bytes;
+        self.drop_reached(); // closing the replaced files frees their disk space
     }
 
-    /// The position at the end of the file.
+    /// The position at the end of the file, including queued data.
     pub fn position(&self) -> LogPosition {
         LogPosition {
             file: self.file.clone(),
-            to: self.length,
+            to: self.length + self.left.len() as u64,
             need: Need::Synced,
         }
     }
 
-    /// Whether everything recorded so far is on disk, including its dependencies.
-    pub fn is_synced(&mut self) -> bool {
-        self.behind.retain(|position| !position.is_synced());
-        self.behind.is_empty() && self.position().is_synced()
-    }
-
-    /// Whether what follows here depends on other files that are not on disk.
-    pub fn has_unsynced_dependencies(&self) -> bool {
-        self.behind.iter().any(|position| !position.is_synced())
-    }
-
-    /// Adds the positions that are not on disk yet, and must be before what has been appended so far is acknowledged.
-    pub fn unsynced(&mut self, into: &mut Vec<LogPosition>) {
-        if !self.is_synced() {
-            into.extend(self.behind.iter().cloned());
-            let position = self.position();
-            if !position.is_synced() {
-                into.push(position);
-            }
-        }
-    }
-
-    /// After a transaction: `positions` are the [dependencies](Log::add_dependencies) of all participants. What follows here
-    /// counts as on disk only when these are.
-    pub fn depend_on_synced(&mut self, positions: &[LogPosition]) {
-        let own = self.file.clone();
-        let others = positions
-            .iter()
-            .filter(|position| !Arc::ptr_eq(&position.file, &own));
-        others
-            .cloned()
-            .for_each(|position| add_position(&mut self.behind, position));
+    /// Whether a file before the current one is not completely on disk.
+    pub(super) fn has_unsynced_earlier_file(&self) -> bool {
+        !self.earlier.iter().all(LogPosition::is_synced)
     }
 
     /// Bytes of all files of this log (`aof_current_size`).
     pub fn total_bytes(&self) -> u64 {
         self.before + self.length
-    }
-}
-
-/// Adds a position; of two in the same file only the later one is kept.
-fn add_position(positions: &mut Vec<LogPosition>, position: LogPosition) {
-    let same = |other: &&mut LogPosition| Arc::ptr_eq(&other.file, &position.file);
-    match positions.iter_mut().find(same) {
-        Some(other) => other.to = other.to.max(position.to),
-        None => positions.push(position),
     }
 }
 
@@ -853,6 +780,21 @@ mod tests {
     }
 
     #[test]
+    fn a_marker_that_could_not_be_written_is_sealed_before_later_commands() {
+        let (file, mut log) = narrow(20);
+        log.queue_sealed(b"#EPOCH:1/1\r\n");
+        let end = log.position();
+        assert!(log.append(b"", None).is_err());
+        end.file.sync_now(end.to).unwrap();
+        assert!(!end.is_synced());
+        file.0.lock().unwrap().1 = 100;
+        log.append(b"next", None).unwrap();
+        let content = file.0.lock().unwrap().0.clone();
+        assert!(content.starts_with(b"#EPOCH:1/1\r\n#SEAL:"));
+        assert_eq!(&content[end.to as usize..], b"next");
+    }
+
+    #[test]
     fn a_second_is_written_once() {
         let (file, mut log) = narrow(100);
         log.append(b"a", Some(5)).unwrap();
@@ -901,22 +843,21 @@ mod tests {
         let (_, mut there) = narrow(100);
         here.append(b"part", None).unwrap();
         there.append(b"part", None).unwrap();
-        let mut positions = Vec::new();
-        here.add_dependencies(true, &mut positions);
-        there.add_dependencies(true, &mut positions);
-        here.depend_on_synced(&positions);
-        there.depend_on_synced(&positions);
+        link_transaction(&mut [&mut here, &mut there], Need::Synced);
         here.append(b"next", None).unwrap();
         here.position().file.on_synced(8);
-        assert!(!here.is_synced(), "the other part is not on disk");
+        assert!(
+            here.is_pending(Need::Synced),
+            "the other part is not on disk"
+        );
         let mut needed = Vec::new();
-        here.unsynced(&mut needed);
+        here.add_pending(Need::Synced, &mut needed);
         assert_eq!(needed.len(), 1);
         there.position().file.on_synced(4);
-        assert!(here.is_synced() && there.is_synced());
+        assert!(!here.is_pending(Need::Synced) && !there.is_pending(Need::Synced));
         here.switch_to(Box::new(Arc::new(Narrow(Mutex::new((Vec::new(), 9))))));
-        assert!(here.is_synced());
+        assert!(!here.is_pending(Need::Synced));
         here.append(b"x", None).unwrap();
-        assert!(!here.is_synced());
+        assert!(here.is_pending(Need::Synced));
     }
 }

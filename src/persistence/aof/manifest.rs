@@ -6,7 +6,7 @@
 //! before it, so a torn or edited manifest is noticed.
 //!
 //! ```text
-//! slotwise-manifest 2
+//! slotwise-manifest 3
 //! boot 3f0c...                                     the boot id of the machine when files were last written
 //! fsync relaxed                                    or always: every acknowledged write was on disk
 //! transaction 1234                                 a number above all that the files' annotations bear
@@ -20,7 +20,8 @@
 //! end 9d5c0b2f6a1e4477
 //! ```
 //!
-//! Version 1 can be read too. It noted no checksums, and only the files that had been loaded.
+//! Earlier versions can be read too. Version 2 differs only in the annotations of its logs ([`super::annotation`]). Version 1 also
+//! noted no checksums, and only the files that had been loaded.
 //!
 //! The names never collide with Redis's, which contain no generation and no shard, so both kinds of files can be in one
 //! directory. Servers whose `appendfilename` differs can share a directory as well: each has a manifest of its own
@@ -35,7 +36,8 @@ use crate::base::words;
 pub const NAME: &str = "slotwise.manifest";
 /// The default of `appendfilename`.
 const USUAL_PREFIX: &str = "appendonly.aof";
-const HEADER: &str = "slotwise-manifest 2";
+const HEADER: &str = "slotwise-manifest 3";
+const HEADER_OF_VERSION_2: &str = "slotwise-manifest 2";
 const HEADER_OF_VERSION_1: &str = "slotwise-manifest 1";
 /// In the place of an unknown checksum.
 const NO_CHECKSUM: &str = "-";
@@ -261,7 +263,7 @@ impl Manifest {
             return Err(wrong(body.len(), reason));
         }
         let is_version_1 = match body.first().map(|line| line.trim_end()) {
-            Some(HEADER) => false,
+            Some(HEADER | HEADER_OF_VERSION_2) => false,
             Some(HEADER_OF_VERSION_1) => true,
             _ => return Err(wrong(0, "not a manifest, or an unsupported version")),
         };
@@ -433,7 +435,7 @@ mod tests {
     }
 
     #[test]
-    fn a_manifest_of_version_1_is_read_and_written_on_as_version_2() {
+    fn a_manifest_of_version_1_is_read_and_written_as_the_current_version() {
         let mut text =
             "slotwise-manifest 1\nboot b\nfsync always\ntransaction 7\ntaken 12 9 my dump.rdb\n\
             taken 1 2 \"a\\n\"\ngeneration 1 shards 1\nfile a.1.0.1.incr.aof shard 0 type i\n"

@@ -2,6 +2,8 @@
 //!
 //! `hold.rs` keeps other servers away from them, `taken.rs` detects files of other formats beside them.
 //!
+//! - `annotation.rs`: parses transaction marks and epoch markers
+//! - `epoch.rs`: tracks which logs were written, and marks epochs in them
 //! - `inline_sync.rs`: decides when a core calls fsync directly
 //! - `log.rs`: writes one shard's log, and knows how far it is written and how far it is synced
 //! - `manifest.rs`: the manifest: which files form the data set, and how they were written
@@ -15,6 +17,8 @@
 //! - `status.rs`: the state of the append-only files: whether they are written, how far, and errors
 //! - `writer.rs`: a log on a slow disk
 
+pub mod annotation;
+pub mod epoch;
 pub mod hold;
 pub(crate) mod inline_sync;
 pub mod log;

@@ -6,21 +6,21 @@
 //! another transaction incomplete, so this is repeated until nothing changes.
 //!
 //! After a power loss under a relaxed fsync policy the logs may also end at different times. Then all are cut to the last
-//! *epoch* that all of them contain: a mark written into all logs while one core held all shards, followed by a seal. Under
+//! complete *epoch* ([`super::epoch`]): each log at its last marker that is not later than that epoch. Under
 //! `always` each append is sealed, and what follows the last seal was not acknowledged.
 //!
 //! If a log is damaged, all are read up to the *moment* of the first append that may be damaged ([`Reading::before`]).
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::io::Read;
 
+use super::annotation::{EpochMarker, TransactionMark, number_after};
 use super::reader::{Item, LogProblem, LogReader};
-use crate::base::number::parse_i64;
-use crate::effect::{EPOCH_MARK, MOMENT_MARK, SEAL_MARK, TRANSACTION_MARK};
+use crate::effect::{MOMENT_MARK, SEAL_MARK};
 use crate::resp::request::Args;
 
-/// Epochs remembered from the end of a log; there is about one a second. Logs of one machine differ by one or two; the rest is
-/// for a disk that hung.
+/// How many epochs recovery may go back. A power failure can leave only the last one incomplete; in logs of earlier versions, a
+/// failing disk could leave more.
 const EPOCHS_MAX: usize = 64;
 
 /// A position in a shard's incremental files.
@@ -35,12 +35,22 @@ pub struct Position {
 /// A part of a transaction over several shards.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Part {
-    number: u64,
-    shards: Vec<u16>,
+    mark: TransactionMark,
     /// Where it begins.
     at: Position,
-    /// The epoch before it; zero if there is none.
-    epoch: u64,
+    /// The number of the next epoch in its log, which is the same for all parts of a transaction.
+    epoch: Option<u64>,
+}
+
+/// A sealed epoch marker in a log.
+#[derive(Clone, Copy, Debug)]
+struct Epoch {
+    marker: EpochMarker,
+    /// Where its seal ends.
+    end: Position,
+    /// The markers in its file up to and including this one.
+    ordinal: u64,
+    moment: Option<u64>,
 }
 
 /// How a log is read.
@@ -59,19 +69,19 @@ pub struct Reading {
 #[derive(Debug, Default)]
 pub struct Survey {
     reading: Reading,
-    /// The last epochs and where each ends.
-    epochs: VecDeque<(u64, Position)>,
-    /// Earlier epochs have been forgotten.
-    forgotten: bool,
-    /// Parts of transactions before this epoch have been forgotten.
+    /// The last epochs, oldest first.
+    epochs: VecDeque<Epoch>,
+    /// Parts of transactions in epochs below this number have been forgotten.
     parts_from: u64,
+    /// The last file that was read is truncated or corrupt.
+    is_torn: bool,
     /// The moment of the append that is being read; `None` in logs of earlier versions.
     moment: Option<u64>,
     /// The moment of the first append after the last seal.
     unsealed_moment: Option<u64>,
     /// What follows was written at `reading.before` or later.
     stopped: bool,
-    parts: Vec<Part>,
+    parts: VecDeque<Part>,
     /// Where the last complete unit ends.
     end: Position,
     /// Where the last seal ends.
@@ -84,7 +94,7 @@ pub struct Survey {
 #[derive(Default)]
 struct Unit {
     from: Option<Position>,
-    part: Option<(u64, Vec<u16>)>,
+    part: Option<TransactionMark>,
     in_multi: bool,
 }
 
@@ -136,6 +146,17 @@ impl Survey {
         input: impl Read,
         examine: &mut dyn FnMut(&Args<'_>) -> Result<(), String>,
     ) -> Result<bool, LogProblem> {
+        let outcome = self.read_items(file, input, examine);
+        self.is_torn = !matches!(outcome, Ok(true));
+        outcome
+    }
+
+    fn read_items(
+        &mut self,
+        file: usize,
+        input: impl Read,
+        examine: &mut dyn FnMut(&Args<'_>) -> Result<(), String>,
+    ) -> Result<bool, LogProblem> {
         let mut reader = LogReader::new(input, 0);
         if self.reading.strict {
             reader = reader.strict();
@@ -173,16 +194,16 @@ impl Survey {
                         }
                         self.moment = Some(moment);
                         self.unsealed_moment.get_or_insert(moment);
-                    } else if let Some(number) = number_after(EPOCH_MARK, text) {
-                        self.number_max = self.number_max.max(number);
-                        marked = Some(number);
+                    } else if let Some(marker) = EpochMarker::parse(text) {
+                        self.number_max = self.number_max.max(marker.number);
+                        marked = Some(marker);
                     } else if text.starts_with(SEAL_MARK) {
                         self.sealed.offset = reader.offset();
                         self.unsealed_moment = None;
-                        if let Some(number) = marked.take() {
-                            self.on_epoch(number, self.sealed);
+                        if let Some(marker) = marked.take() {
+                            self.on_epoch(marker);
                         }
-                    } else if let Some(part) = step_of(text) {
+                    } else if let Some(part) = TransactionMark::parse(text) {
                         unit.from.get_or_insert(at);
                         unit.part = Some(part);
                         continue;
@@ -210,14 +231,10 @@ impl Survey {
                 continue;
             }
             let ended = std::mem::take(&mut unit);
-            if let (Some((number, shards)), Some(at)) = (ended.part, ended.from) {
-                self.number_max = self.number_max.max(number);
-                self.parts.push(Part {
-                    number,
-                    shards,
-                    at,
-                    epoch: self.epochs.back().map_or(0, |epoch| epoch.0),
-                });
+            if let (Some(mark), Some(at)) = (ended.part, ended.from) {
+                self.number_max = self.number_max.max(mark.number);
+                let epoch = None;
+                self.parts.push_back(Part { mark, at, epoch });
             }
             self.end = Position {
                 file,
@@ -226,66 +243,42 @@ impl Survey {
         }
     }
 
-    fn on_epoch(&mut self, number: u64, end: Position) {
-        self.epochs.push_back((number, end));
-        if let Some(oldest) = self
+    fn on_epoch(&mut self, marker: EpochMarker) {
+        let open = self.parts.iter_mut().rev();
+        for part in open.take_while(|part| part.epoch.is_none()) {
+            part.epoch = Some(marker.number);
+        }
+        let previous = self
             .epochs
-            .len()
-            .checked_sub(EPOCHS_MAX)
-            .filter(|at| *at > 0)
-        {
-            let (number, from) = self.epochs[oldest];
-            self.parts_from = number;
-            self.parts.retain(|part| part.at >= from);
+            .back()
+            .filter(|it| it.end.file == self.sealed.file);
+        self.epochs.push_back(Epoch {
+            marker,
+            end: self.sealed,
+            ordinal: 1 + previous.map_or(0, |it| it.ordinal),
+            moment: self.moment,
+        });
+        if let Some(oldest) = self.epochs.len().checked_sub(EPOCHS_MAX + 1) {
+            let Epoch { marker, end, .. } = self.epochs[oldest];
+            self.parts_from = marker.number + 1;
+            self.parts
+                .drain(..self.parts.partition_point(|part| part.at < end));
             if !self.reading.all_epochs {
                 self.epochs.drain(..oldest);
-                self.forgotten = true;
             }
         }
     }
 
-    /// Where an epoch ends, if it is remembered.
-    pub fn epoch_end(&self, number: u64) -> Option<Position> {
-        let found = self.epochs.iter().find(|(other, _)| *other == number);
-        found.map(|(_, end)| *end)
+    /// The number of the last epoch that has a marker in this log.
+    pub fn last_epoch(&self) -> Option<u64> {
+        self.epochs.back().map(|it| it.marker.number)
     }
 
-    /// The epochs that are remembered, oldest first.
-    pub fn epochs(&self) -> impl DoubleEndedIterator<Item = u64> {
-        self.epochs.iter().map(|(number, _)| *number)
+    /// The last marker in `file` whose number is at most `number`.
+    fn marker_up_to(&self, number: u64, file: usize) -> Option<&Epoch> {
+        let count = self.epochs.partition_point(|it| it.marker.number <= number);
+        Some(&self.epochs[count.checked_sub(1)?]).filter(|it| it.end.file == file)
     }
-
-    /// Whether the log holds more epochs than are remembered.
-    pub fn has_forgotten(&self) -> bool {
-        self.forgotten
-    }
-
-    /// Whether the part of a transaction after `epoch` would be remembered.
-    fn remembers(&self, epoch: u64) -> bool {
-        epoch >= self.parts_from
-    }
-}
-
-/// The number in an annotation that begins with `mark`.
-pub fn number_after(mark: &[u8], text: &[u8]) -> Option<u64> {
-    let number = parse_i64(text.strip_prefix(mark)?)?;
-    u64::try_from(number).ok()
-}
-
-/// The number and the shards in a transaction's annotation.
-pub fn step_of(text: &[u8]) -> Option<(u64, Vec<u16>)> {
-    let rest = text.strip_prefix(TRANSACTION_MARK)?;
-    let blank = memchr::memchr(b' ', rest)?;
-    let number = u64::try_from(parse_i64(&rest[..blank])?).ok()?;
-    let shard = |text: &[u8]| parse_i64(text).and_then(|shard| u16::try_from(shard).ok());
-    let mut shards = Vec::new();
-    for run in rest[blank + 1..].split(|byte| *byte == b',') {
-        match memchr::memchr(b'-', run) {
-            Some(dash) => shards.extend(shard(&run[..dash])?..=shard(&run[dash + 1..])?),
-            None => shards.push(shard(run)?),
-        }
-    }
-    Some((number, shards))
 }
 
 /// How much of each log is the data set.
@@ -300,32 +293,66 @@ pub struct Verdict {
 }
 
 /// Where the logs are cut before transactions are checked.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CutTo {
     /// At the end of each log.
     Ends,
     /// At the last seal of each log: after a power loss, if each append was sealed.
     Seals,
-    /// At an epoch that all logs contain.
-    Epoch(u64),
+    /// At a complete epoch.
+    Epoch(CompleteEpoch),
     /// At the start of each log: after a power loss before the first epoch was on disk everywhere.
     Start,
 }
 
-/// The epochs that all logs contain, newest first.
-pub fn common_epochs(surveys: &[Survey]) -> Vec<u64> {
-    let Some((first, others)) = surveys.split_first() else {
-        return Vec::new();
+/// An epoch up to which no log has lost anything.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CompleteEpoch {
+    number: u64,
+    /// Where each log ended at that time.
+    pub ends: Vec<Position>,
+    /// The moment of its last marker; `None` in logs of earlier versions.
+    pub moment: Option<u64>,
+}
+
+/// Where to cut after a power failure: at the last complete epoch, or at the start if there is none yet. `None` if more epochs
+/// are incomplete than a power failure can explain.
+pub fn cut_to_last_epoch(surveys: &[Survey]) -> Option<CutTo> {
+    let markers = surveys.iter().flat_map(|survey| &survey.epochs);
+    let epochs: BTreeMap<u64, &Epoch> = markers.map(|it| (it.marker.number, it)).collect();
+    let limit = match surveys.iter().all(|survey| survey.reading.all_epochs) {
+        true => usize::MAX,
+        false => EPOCHS_MAX,
     };
-    first
-        .epochs()
-        .rev()
-        .filter(|number| {
-            others
-                .iter()
-                .all(|survey| survey.epoch_end(*number).is_some())
-        })
-        .collect()
+    let mut latest = epochs.values().rev().take(limit);
+    match latest.find_map(|epoch| complete_epoch(surveys, epoch)) {
+        Some(epoch) => Some(CutTo::Epoch(epoch)),
+        None => (epochs.len() <= limit).then_some(CutTo::Start),
+    }
+}
+
+/// Locates an epoch in all logs; `None` if one of its markers, or an earlier one, is missing.
+fn complete_epoch(surveys: &[Survey], epoch: &Epoch) -> Option<CompleteEpoch> {
+    // All logs switch files together, so the markers of an epoch are in files with the same index.
+    let (EpochMarker { number, markers }, file) = (epoch.marker, epoch.end.file);
+    let (mut ends, mut found, mut moment) = (Vec::new(), 0, None);
+    for survey in surveys {
+        let last = survey.marker_up_to(number, file);
+        let lacks_marker = markers.is_none() && last.is_none_or(|it| it.marker.number != number);
+        if lacks_marker || survey.is_torn && survey.end.file < file {
+            return None;
+        }
+        let start = Position { file, offset: 0 };
+        ends.push(last.map_or(start.min(survey.end), |it| it.end));
+        found += last.map_or(0, |it| it.ordinal);
+        moment = moment.max(last.and_then(|it| it.moment));
+    }
+    let epoch = CompleteEpoch {
+        number,
+        ends,
+        moment,
+    };
+    markers.is_none_or(|it| it == found).then_some(epoch)
 }
 
 /// Decides which part of the logs is the data set.
@@ -342,43 +369,37 @@ pub fn decide(surveys: &[Survey], cut: CutTo) -> Verdict {
                 *keep = survey.sealed();
             }
         }
-        CutTo::Epoch(number) => {
-            verdict.cut_to_epoch = Some(number);
-            for (keep, survey) in verdict.keep.iter_mut().zip(surveys) {
-                *keep = survey.epoch_end(number).unwrap_or(*keep);
-            }
+        CutTo::Epoch(epoch) => {
+            (verdict.cut_to_epoch, verdict.keep) = (Some(epoch.number), epoch.ends)
         }
         CutTo::Start => verdict.keep.fill(Position::default()),
     }
     if surveys.len() < 2 {
         return verdict; // a single log may be cut anywhere
     }
-    let mut places: HashMap<u64, Vec<(u16, Position)>> = HashMap::new();
-    for (shard, survey) in surveys.iter().enumerate() {
-        for part in &survey.parts {
-            places
-                .entry(part.number)
-                .or_default()
-                .push((shard as u16, part.at));
+    // The number of kept parts of each transaction.
+    let mut kept: HashMap<u64, u64> = HashMap::new();
+    for (survey, keep) in surveys.iter().zip(&verdict.keep) {
+        for part in survey.parts.iter().take_while(|part| part.at < *keep) {
+            *kept.entry(part.mark.number).or_default() += 1;
         }
     }
+    // A busy log forgets its part of an old transaction sooner than an idle one.
+    let parts_from = surveys.iter().map(|survey| survey.parts_from).max();
     loop {
         let mut changed = false;
-        for shard in 0..surveys.len() {
-            let torn = surveys[shard].parts.iter().find(|part| {
-                part.at < verdict.keep[shard]
-                    && !part.shards.iter().all(|other| {
-                        let Some(survey) = surveys.get(usize::from(*other)) else {
-                            return true; // it names a shard that never existed
-                        };
-                        !survey.remembers(part.epoch)
-                            || places[&part.number].iter().any(|(at, place)| {
-                                at == other && *place < verdict.keep[usize::from(*other)]
-                            })
-                    })
+        for (survey, keep) in surveys.iter().zip(&mut verdict.keep) {
+            let end = *keep;
+            let mut parts = survey.parts.iter().take_while(|part| part.at < end);
+            let incomplete = parts.find(|part| {
+                (part.epoch.is_none() || part.epoch >= parts_from)
+                    && kept[&part.mark.number] < part.mark.parts
             });
-            if let Some(part) = torn {
-                verdict.keep[shard] = part.at;
+            if let Some(first) = incomplete {
+                for part in std::iter::once(first).chain(parts) {
+                    kept.entry(part.mark.number).and_modify(|count| *count -= 1);
+                }
+                *keep = first.at;
                 verdict.steps_dropped += 1;
                 changed = true;
             }
@@ -395,8 +416,8 @@ mod tests {
 
     use super::*;
     use crate::base::random::Random;
-    use crate::effect::{Effects, Step};
-    use crate::persistence::aof::log::{Growing, Log, LogPosition};
+    use crate::effect::{EPOCH_MARK, Effects, Step};
+    use crate::persistence::aof::log::{Growing, Log, LogPosition, Need, link_transaction};
     use crate::resp::request::{Caller, OwnedArgs};
 
     fn set(effects: &mut Effects, value: &str) {
@@ -424,11 +445,46 @@ mod tests {
         logs
     }
 
-    /// All logs as they are written, with a seal after each epoch.
-    fn sealed(logs: &mut [Effects]) -> Vec<Vec<u8>> {
-        logs.iter_mut()
-            .map(|log| sealed_bytes(log.recorded()))
-            .collect()
+    /// Surveys logs given as words: annotations, `w` for a write, and `|` between files. Every epoch marker is sealed.
+    fn surveys_of(logs: &[&str]) -> Vec<Survey> {
+        let of_log = |log: &&str| {
+            let mut survey = Survey::default();
+            for (at, file) in log.split('|').enumerate() {
+                survey.read(at, &file_of(file)[..]).unwrap();
+            }
+            survey
+        };
+        logs.iter().map(of_log).collect()
+    }
+
+    fn file_of(words: &str) -> Vec<u8> {
+        let line = |word| match word {
+            "w" => "*2\r\n$4\r\nINCR\r\n$1\r\nk\r\n".to_owned(),
+            _ => format!("{word}\r\n"),
+        };
+        sealed_bytes(
+            words
+                .split_whitespace()
+                .map(line)
+                .collect::<String>()
+                .as_bytes(),
+        )
+    }
+
+    /// Asserts that recovery after a power failure cuts each log at its `^`.
+    #[track_caller]
+    fn assert_cut(logs: &[&str]) {
+        let whole: Vec<String> = logs.iter().map(|log| log.replace('^', "")).collect();
+        let surveys = surveys_of(&whole.iter().map(String::as_str).collect::<Vec<_>>());
+        let kept: Vec<&str> = logs
+            .iter()
+            .map(|log| log.split_once('^').unwrap().0)
+            .collect();
+        let expected: Vec<Position> = surveys_of(&kept).iter().map(Survey::end).collect();
+        assert_eq!(
+            decide(&surveys, cut_to_last_epoch(&surveys).unwrap()).keep,
+            expected
+        );
     }
 
     fn sealed_bytes(bytes: &[u8]) -> Vec<u8> {
@@ -532,27 +588,49 @@ mod tests {
     }
 
     #[test]
-    fn after_a_loss_of_power_all_logs_are_cut_to_the_last_epoch_they_share() {
-        let mut logs = logs(2);
-        for epoch in 1..=100u64 {
-            for (shard, log) in logs.iter_mut().enumerate() {
-                if shard == 0 || epoch <= 98 {
-                    set(log, "x");
-                    log.annotate(EPOCH_MARK, epoch);
-                }
-            }
-        }
-        set(&mut logs[1], "lost");
-        let bytes = sealed(&mut logs);
-        let surveys: Vec<Survey> = bytes.iter().map(|bytes| survey(bytes)).collect();
-        let verdict = decide(&surveys, CutTo::Epoch(common_epochs(&surveys)[0]));
-        assert_eq!(verdict.cut_to_epoch, Some(98));
-        let tail = &bytes[0][verdict.keep[0].offset as usize..];
-        assert!(tail.starts_with(b"*3") && !bytes[1][verdict.keep[1].offset as usize..].is_empty());
-        assert_eq!(decide(&surveys, CutTo::Ends).cut_to_epoch, None);
+    fn logs_of_earlier_versions_are_cut_to_the_last_epoch_that_all_contain() {
+        let shared: String = (1..=98).map(|it| format!("w #EPOCH:{it} ")).collect();
+        assert_cut(&[
+            &format!("{shared} ^ w #EPOCH:99 w #EPOCH:100"),
+            &format!("{shared} ^ w"),
+        ]);
+        assert_cut(&["^ w #EPOCH:1", "^"]);
     }
 
-    /// Random single writes, transactions and epochs; each log is cut at a random place after all acknowledged data. What is
+    #[test]
+    fn an_idle_log_is_told_from_one_that_has_lost_a_marker() {
+        assert_cut(&["w #EPOCH:1/2 w #EPOCH:2/3 ^ w", "w #EPOCH:1/2 ^ w", "^ w"]);
+        assert_cut(&["w #EPOCH:1/2 ^ w #EPOCH:2/4", "w #EPOCH:1/2 ^", "^"]);
+        assert_cut(&["^ w #EPOCH:1/2", "^ w"]);
+        // The only marker of epoch 2 is lost.
+        assert_cut(&["w #EPOCH:1/1 ^ w #EPOCH:3/3", "^ w"]);
+    }
+
+    #[test]
+    fn markers_are_counted_anew_in_the_next_files() {
+        let idle = "w #EPOCH:1/3 ^";
+        assert_cut(&["w #EPOCH:1/3 w | #EPOCH:2/1 ^", "w #EPOCH:1/3 | ^ w", idle]);
+        assert_cut(&["w #EPOCH:1/3 ^ w | #EPOCH:2/2", "w #EPOCH:1/3 ^ | w", idle]);
+        // A file that should have been synced before epoch 2 ends inside a command.
+        assert_cut(&["w #EPOCH:1/1 ^ | w #EPOCH:2/1", "^ w *2"]);
+    }
+
+    #[test]
+    fn an_idle_log_is_kept_however_many_epochs_the_others_have() {
+        let later: String = (3..300).map(|it| format!("w #EPOCH:{it}/{it} ")).collect();
+        let busy = format!("#TX:1/2 w #EPOCH:2/2 {later}");
+        assert_cut(&[&format!("{busy} ^"), "#TX:1/2 w #EPOCH:2/2 ^"]);
+        let surveys = surveys_of(&[&busy, "#TX:1/2 w #EPOCH:2/2 #TX:4/2 w"]);
+        let verdict = decide(&surveys, CutTo::Ends);
+        assert_eq!(verdict.keep, [surveys[0].end(), surveys[1].sealed()]);
+        assert_eq!(
+            cut_to_last_epoch(&surveys_of(&[&busy, ""])),
+            None,
+            "synced data is missing"
+        );
+    }
+
+    /// Random single writes and transactions; each log is cut at a random place after all acknowledged data. What is
     /// kept must contain every transaction completely or not at all, and everything acknowledged.
     #[test]
     fn whatever_is_lost_no_step_is_kept_in_part_and_nothing_acknowledged_is_dropped() {
@@ -565,12 +643,7 @@ mod tests {
             // everything before it is complete.
             let mut number = 0;
             for _ in 0..60 {
-                match random.next_u64() % 4 {
-                    0 => {
-                        number += 1;
-                        logs.iter_mut()
-                            .for_each(|log| log.annotate(EPOCH_MARK, number));
-                    }
+                match random.next_u64() % 3 {
                     1 => {
                         number += 1;
                         let first = (random.next_u64() % count as u64) as u16;
@@ -595,12 +668,12 @@ mod tests {
             }
             let surveys: Vec<Survey> = bytes.iter().map(|bytes| survey(bytes)).collect();
             let verdict = decide(&surveys, CutTo::Ends);
-            let mut seen: HashMap<u64, (usize, usize)> = HashMap::new();
+            let mut seen: HashMap<u64, (u64, u64)> = HashMap::new();
             for (shard, survey) in surveys.iter().enumerate() {
                 let keep = verdict.keep[shard];
                 assert!(keep.offset >= acknowledged[shard] as u64, "seed {seed}");
                 for part in survey.parts.iter().filter(|part| part.at < keep) {
-                    let entry = seen.entry(part.number).or_insert((0, part.shards.len()));
+                    let entry = seen.entry(part.mark.number).or_insert((0, part.mark.parts));
                     entry.0 += 1;
                 }
             }
@@ -632,7 +705,7 @@ mod tests {
         }
     }
 
-    /// The disk syncs each log in its own time. The positions that a reply depends on (`Log::unsynced`, with the dependencies
+    /// The disk syncs each log in its own time. The positions that a reply depends on (`Log::add_pending`, with the dependencies
     /// from transactions) must be enough: once they are on disk, nothing before the reply is dropped, however little of the
     /// other logs is there.
     #[test]
@@ -670,15 +743,12 @@ mod tests {
                     written[shard] = recorded.len();
                 }
                 if at.len() > 1 {
-                    let mut needs = Vec::new();
-                    at.iter()
-                        .for_each(|&shard| files[shard].add_dependencies(true, &mut needs));
-                    at.iter()
-                        .for_each(|&shard| files[shard].depend_on_synced(&needs));
+                    let parts = files.iter_mut().enumerate().filter(|it| at.contains(&it.0));
+                    link_transaction(&mut parts.map(|it| it.1).collect::<Vec<_>>(), Need::Synced);
                 }
                 let (mut positions, mut ends) = (Vec::new(), Vec::new());
                 for &shard in &at {
-                    files[shard].unsynced(&mut positions);
+                    files[shard].add_pending(Need::Synced, &mut positions);
                     ends.push((shard, written[shard] as u64));
                 }
                 answers.push((positions, ends));

@@ -7,6 +7,7 @@ use std::sync::atomic::{
 };
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use super::epoch::DirtyShards;
 use super::rewrite::Rewrites;
 use super::set::Set;
 
@@ -19,6 +20,8 @@ pub struct LogStatus {
     pub complete: AtomicBool,
     /// Replies wait for the disk, as configured now.
     pub always: AtomicBool,
+    /// The shards that the next epoch has to include.
+    pub dirty: DirtyShards,
     /// The files; `None` if there are none.
     set: Mutex<Option<Set>>,
     /// The next number for a transaction over several shards, or for an epoch.

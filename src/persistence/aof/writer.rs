@@ -434,7 +434,7 @@ mod tests {
 
     fn unwritten(log: &mut Log) -> Vec<LogPosition> {
         let mut positions = Vec::new();
-        log.unwritten(&mut positions);
+        log.add_pending(Need::Written, &mut positions);
         positions
     }
 

@@ -5,10 +5,11 @@ use std::io::{Read, Take};
 use std::path::PathBuf;
 
 use crate::base::number::parse_i64;
-use crate::effect::{MOMENT_MARK, SEAL_MARK};
+use crate::effect::{EPOCH_MARK, MOMENT_MARK, SEAL_MARK};
+use crate::persistence::aof::annotation::{TransactionMark, number_after};
 use crate::persistence::aof::log::CLOCK_MARK;
 use crate::persistence::aof::reader::{Item, LogProblem, LogReader};
-use crate::persistence::aof::recovery::{Position, number_after, step_of};
+use crate::persistence::aof::recovery::Position;
 use crate::recovery::source::cannot_read;
 use crate::recovery::{Halt, damage};
 use crate::resp::request::Args;
@@ -22,6 +23,8 @@ pub(super) enum Event {
     Command,
     /// A seal, which has verified everything before it.
     Seal,
+    /// An epoch marker. All parts of the transactions before it were appended earlier.
+    Epoch,
     Other,
 }
 
@@ -34,8 +37,8 @@ pub(super) struct Context {
     pub unit: Position,
     /// Where the last complete unit ends.
     pub complete: Position,
-    /// The number and the shards of the unit's cross-shard transaction.
-    pub transaction: Option<(u64, Vec<u16>)>,
+    /// The unit's cross-shard transaction.
+    pub transaction: Option<TransactionMark>,
     /// The moment of the append; `None` in logs of earlier versions.
     pub moment: Option<u64>,
     pub db: i64,
@@ -52,8 +55,8 @@ impl Context {
     }
 
     /// The cross-shard transaction whose part the item has completed.
-    pub fn completed_transaction(&self) -> Option<&(u64, Vec<u16>)> {
-        self.transaction.as_ref().filter(|_| !self.in_unit)
+    pub fn completed_transaction(&self) -> Option<TransactionMark> {
+        self.transaction.filter(|_| !self.in_unit)
     }
 
     fn on_annotation(&mut self, text: &[u8]) -> Event {
@@ -64,9 +67,12 @@ impl Context {
         if text.starts_with(SEAL_MARK) {
             return Event::Seal;
         }
+        if text.starts_with(EPOCH_MARK) {
+            return Event::Epoch;
+        }
         if let Some(origin) = number_after(CLOCK_MARK, text) {
             self.origin_unix_us = Some(origin);
-        } else if let Some(transaction) = step_of(text) {
+        } else if let Some(transaction) = TransactionMark::parse(text) {
             (self.transaction, self.in_unit) = (Some(transaction), true);
         }
         Event::Other

@@ -142,8 +142,7 @@ fn changes_database(args: &Args<'_>) -> bool {
 
 /// Every shard logs a command that changes whole databases. Only the first shard's copy is listed.
 fn is_repetition(shard: usize, context: &Context, args: &Args<'_>) -> bool {
-    let first = context.transaction.as_ref().and_then(|it| it.1.first());
-    first.is_some_and(|first| usize::from(*first) != shard) && changes_database(args)
+    shard > 0 && context.transaction.is_some() && changes_database(args)
 }
 
 fn has_key(args: &Args<'_>, pattern: &[u8]) -> bool {

@@ -3,13 +3,14 @@
 //! The logs are cut where a crash at that moment would have left them. Recovery then drops the transactions that are incomplete
 //! there, as at startup, so the result is consistent across shards for the same reason (docs/design/persistence.md).
 
-use std::collections::HashSet;
+use std::collections::HashMap;
 use std::ops::ControlFlow;
 use std::path::Path;
 use std::sync::Arc;
 
 use crate::config::Config;
 use crate::persistence::Status;
+use crate::persistence::aof::annotation::TransactionMark;
 use crate::persistence::aof::recovery::Position;
 use crate::persistence::output_file::OutputFile;
 use crate::recovery::export::{Written, write_loaded};
@@ -224,11 +225,11 @@ fn locate_command<'a>(segments: &'a [Segment], id: &str) -> Result<Located<'a>, 
 struct Unit {
     start: Position,
     moment: Option<u64>,
-    transaction: Option<(u64, Vec<u16>)>,
+    transaction: Option<TransactionMark>,
     /// It is a MULTI block.
     is_block: bool,
-    /// For each shard, the last transaction before this unit that has a part there.
-    preceding: Vec<Option<u64>>,
+    /// The transactions in its log between the previous epoch and this unit.
+    preceding: Vec<TransactionMark>,
 }
 
 /// Cuts the logs before the command at `at` in the log of `shard`; `None` if no command begins there.
@@ -249,35 +250,56 @@ fn bound_before(
             "Note: the command was logged in one transaction with others (MULTI, a script or a pipeline). None of them is restored."
         );
     }
-    let units = for_each_log(generation, |other| match &chosen.transaction {
-        _ if other == shard => Ok(Some(chosen.clone())),
-        Some((number, shards)) if shards.contains(&(other as u16)) => {
-            find_unit(generation, other, |_, context| {
-                context
-                    .transaction
-                    .as_ref()
-                    .is_some_and(|it| it.0 == *number)
-            })
-        }
-        _ => Ok(None),
-    })?;
+    let units = find_parts(generation, shard, &chosen)?;
     let moment = units.iter().flatten().filter_map(|unit| unit.moment).max();
-    let positions = for_each_log(generation, |other| {
+    // For each preceding transaction, how many of its parts are in the other logs.
+    let mut needed: HashMap<u64, u64> = HashMap::new();
+    for mark in units.iter().flatten().flat_map(|unit| &unit.preceding) {
+        let parts = needed.entry(mark.number).or_insert(mark.parts);
+        *parts = parts.saturating_sub(1);
+    }
+    needed.retain(|_, parts| *parts > 0);
+    let cuts = for_each_log(generation, |other| {
         match (&units[other], moment) {
-        (Some(unit), _) => Ok(unit.start),
-        (None, Some(moment)) => {
-            let needed = units.iter().flatten().filter_map(|it| it.preceding[other]);
-            position_at(generation, other, moment, needed.collect())
-        }
+        (Some(unit), _) => Ok(LogCut { position: unit.start, ..LogCut::default() }),
+        (None, Some(moment)) => cut_at(generation, other, moment, &needed),
         (None, None) => Err(Halt::Fatal(
             "An earlier version wrote these logs without the order of writes across shards, so they cannot be cut at this command.".to_owned(),
         )),
     }
     })?;
+    let positions = cuts.iter().map(|cut| cut.position).collect();
+    let found: u64 = cuts.iter().map(|cut| cut.parts).sum();
+    if found < needed.into_values().fold(0, u64::saturating_add)
+        && let Some(error) = cuts.into_iter().find_map(|cut| cut.later_error)
+    {
+        return Err(error);
+    }
     Ok(Some(Bound {
         positions,
         before: None,
     }))
+}
+
+/// Finds the part of the `chosen` unit's transaction in each log. A corrupt log is an error only if a part is missing.
+fn find_parts(
+    generation: &Readable<'_>,
+    shard: usize,
+    chosen: &Unit,
+) -> Result<Vec<Option<Unit>>, Halt> {
+    let is_part = |_, context: &Context| context.transaction == chosen.transaction;
+    let searches = for_each_log(generation, |other| {
+        Ok(match chosen.transaction {
+            _ if other == shard => Ok(Some(chosen.clone())),
+            Some(_) => find_unit(generation, other, is_part),
+            None => Ok(None),
+        })
+    })?;
+    let found = searches.iter().flatten().flatten().count() as u64;
+    match chosen.transaction.is_some_and(|mark| found < mark.parts) {
+        true => searches.into_iter().collect(),
+        false => Ok(searches.into_iter().map(|it| it.ok().flatten()).collect()),
+    }
 }
 
 fn find_unit(
@@ -286,46 +308,65 @@ fn find_unit(
     is_wanted: impl Fn(Event, &Context) -> bool,
 ) -> Result<Option<Unit>, Halt> {
     let mut cursor = generation.cursor(shard);
-    let mut preceding = vec![None; generation.shards()];
+    let mut preceding = Vec::new();
     while let Some(event) = cursor.advance()? {
         let context = &cursor.context;
         if is_wanted(event, context) {
             let unit = Unit {
                 start: context.unit,
                 moment: context.moment,
-                transaction: context.transaction.clone(),
+                transaction: context.transaction,
                 is_block: context.in_multi,
                 preceding,
             };
             return cursor.verify().map(|()| Some(unit));
         }
-        if let Some((number, shards)) = context.completed_transaction() {
-            for other in shards {
-                if let Some(last) = preceding.get_mut(usize::from(*other)) {
-                    *last = Some(*number);
-                }
-            }
+        preceding.extend(context.completed_transaction());
+        if event == Event::Epoch {
+            preceding.clear();
         }
     }
     Ok(None)
 }
 
-/// Where a log was at `moment`, or the end of the last of the `needed` transactions if that is later.
-fn position_at(
+/// Where one log is cut.
+#[derive(Default)]
+struct LogCut {
+    position: Position,
+    /// How many parts of the needed transactions precede the cut.
+    parts: u64,
+    /// Corruption after the cut, which ended the search for more parts.
+    later_error: Option<Halt>,
+}
+
+/// Cuts a log where it was at `moment`, or after its last part of the `needed` transactions if that is later.
+fn cut_at(
     generation: &Readable<'_>,
     shard: usize,
     moment: u64,
-    mut needed: HashSet<u64>,
-) -> Result<Position, Halt> {
-    let (mut cursor, mut position) = (generation.cursor(shard), Position::default());
-    let mut is_past = false;
-    while !(is_past && needed.is_empty()) && cursor.advance()?.is_some() {
+    needed: &HashMap<u64, u64>,
+) -> Result<LogCut, Halt> {
+    let (mut cursor, mut cut) = (generation.cursor(shard), LogCut::default());
+    // The cut is verified by the first seal that follows it.
+    let (mut is_past, mut is_verified) = (false, false);
+    while !is_verified || cut.parts < needed.len() as u64 {
+        match cursor.advance() {
+            Ok(Some(event)) => is_verified |= event == Event::Seal,
+            Ok(None) => break,
+            Err(error) if is_verified => {
+                cut.later_error = Some(error);
+                break;
+            }
+            Err(error) => return Err(error),
+        }
         let context = &cursor.context;
         is_past |= context.moment >= Some(moment);
         let completed = context.completed_transaction();
-        if completed.is_some_and(|(number, _)| needed.remove(number)) || !is_past {
-            position = context.complete;
+        let is_needed = completed.is_some_and(|mark| needed.contains_key(&mark.number));
+        cut.parts += u64::from(is_needed);
+        if is_needed || !is_past {
+            (cut.position, is_verified) = (context.complete, false);
         }
     }
-    cursor.verify().map(|()| position)
+    Ok(cut)
 }

@@ -183,6 +183,20 @@ def test_logs_without_times_restore_to_before_a_command_with_the_transactions_th
     assert "earlier version" in fails("restore", directory, scratch / "new", "--time", 1000)
 
 
+@pytest.mark.parametrize("is_needed", [False, True])
+def test_corruption_after_the_point_fails_a_restore_only_if_it_hides_a_needed_part(servers, restored, scratch, is_needed):
+    sealed = ["#AT:300", "#SEAL:3ba70e829b810459"]
+    part = ["#TX:1/2", ("SET", "both")]
+    logs = [[*sealed, "garbage", *part], []] if is_needed else [[*sealed, *part], [*sealed, "garbage"]]
+    directory = aof_with(servers, ["#AT:100", *part, ("DEL",)], *logs)
+    offset = Path(files(directory, "*.incr.aof")[0]).read_bytes().index(encode("DEL", key_in(0)))
+    if is_needed:
+        assert "Bad file format" in fails("restore", directory, scratch / "new", "--before", f"1.0.1:{offset}")
+    else:
+        with restored(directory, "--before", f"1.0.1:{offset}") as client:
+            assert client.must("MGET", key_in(0), key_in(1)) == [b"both", b"both"]
+
+
 def test_the_listing_filters_by_time_key_and_name(servers):
     with servers.slotwise(*AOF, shards=4) as server, server.client() as client:
         client.must("SET", "user:1", "order:1")

@@ -1,206 +1,382 @@
-//! Epochs: points that are consistent across all logs, to which recovery returns after a power loss. Also changes of `appendfsync`.
+//! Schedules epochs on the first core: at regular intervals, for WAITAOF, and for the fsync offset that a replica reports.
+//!
+//! The core gathers the dirty shards and then reads the dirty set again. If it holds them all, no other log has changed since the previous
+//! epoch, so the ends of the logs are a consistent state. Clean shards are neither held nor woken. Only one epoch is in progress at a time.
+//!
+//! With `appendfsync always`, recovery needs no epochs. The same steps then run only on request, and sync the logs without marking them.
 
+use std::collections::BTreeMap;
+use std::mem::take;
 use std::sync::atomic::Ordering::Relaxed;
 
-use crate::base::reserve_thread;
 use crate::config::AppendFsync;
-use crate::effect::EPOCH_MARK;
 use crate::mesh::Place;
-use crate::persistence::aof::log::LogPosition;
+use crate::mesh::message::{CoreMessage, SyncWaiter};
+use crate::persistence::aof::epoch::EpochWriter;
+use crate::persistence::aof::log::{LogPosition, Need, pending_positions};
 use crate::persistence::aof::manifest::Durability;
+use crate::shard::Shard;
 
-use super::{Behind, unsynced};
-use crate::engine::clients::Clients;
-use crate::engine::clients::connections::Connections;
+use super::policy::record_durability;
+use super::{Aof, RETRY_MS, logs_of};
 use crate::engine::context::{Context, Held};
-use crate::engine::persistence::log::Aof;
+use crate::engine::core::Core;
 use crate::engine::persistence::slow_disk::defer_all;
 use crate::engine::replication::apply::Following;
 
-/// How often an epoch ends: one point in all logs, which is then synced.
-const EPOCH_MS: i64 = 1000;
-/// The same under `appendfsync no`: recovery after a power loss still needs a point that is complete in all logs.
-const EPOCH_UNPROMISED_MS: i64 = 30_000;
+/// The interval between epochs with `appendfsync everysec`.
+const EVERYSEC_INTERVAL_MS: i64 = 1000;
+/// The same with `appendfsync no`: recovery after a power failure still needs a consistent state.
+const NO_FSYNC_INTERVAL_MS: i64 = 30_000;
+/// After this many attempts during which more shards became dirty, all shards are gathered.
+const ATTEMPTS_MAX: u32 = 3;
 
-impl Aof {
-    /// Regular work for the logs. Unless `appendfsync` is `always`, the first core also ends an epoch each second.
-    pub fn logs_tick(
-        &mut self,
-        cx: &mut Context,
-        clients: &mut Clients,
-        following: &mut Following,
-    ) {
-        if !self.asks_for_logs.is_empty() {
-            self.sync_for_waiters(cx);
+/// The state of epochs. Used only on the first core.
+#[derive(Default)]
+pub(super) struct Epochs {
+    stage: Stage,
+    writer: EpochWriter,
+    /// When the current interval began, in milliseconds on the steady clock.
+    interval_from_ms: i64,
+    /// An epoch is to begin as soon as possible.
+    is_requested: bool,
+    /// After a write error, no epoch begins before this time.
+    retry_at_ms: i64,
+    /// Failed attempts to gather the dirty shards for the next epoch.
+    attempts: u32,
+    /// Clients that wait for the next epoch, by core and connection, so that a repeated WAITAOF replaces one that has timed out.
+    waiters: BTreeMap<(u16, u32), SyncWaiter>,
+    /// `appendfsync` is no longer `always`, and the manifest has to say so once the next epoch is on disk.
+    is_relaxing: bool,
+    /// All shards are being gathered to retry failed appends.
+    is_retrying: bool,
+}
+
+#[derive(Default)]
+enum Stage {
+    #[default]
+    Idle,
+    Gathering,
+    Syncing(Syncing),
+}
+
+/// Positions that are being synced, and what follows when they are on disk.
+#[derive(Default)]
+struct Syncing {
+    unsynced: Vec<LogPosition>,
+    /// Those whose fsync has not begun, because they were not written yet.
+    unstarted: Vec<LogPosition>,
+    waiters: Vec<SyncWaiter>,
+    /// The primary's stream, and the offset that the epoch includes.
+    stream: Option<(Place, u64)>,
+    /// The epoch includes every write that was acknowledged under `appendfsync always`.
+    relaxes: bool,
+}
+
+impl Epochs {
+    /// Applies a change of `appendfsync` to or from `always`.
+    pub(super) fn set_always(&mut self, cx: &Context, always: bool) {
+        self.is_relaxing = !always;
+        if let Stage::Syncing(syncing) = &mut self.stage {
+            syncing.relaxes = false;
         }
-        if self.slow || !self.gates.is_empty() {
-            self.gates_tick(cx, clients, following);
-        }
-        if !self.epoch.is_empty() {
-            self.sync_epoch(cx);
-        }
-        let status = &cx.observatory.snapshots.log;
-        if cx.index != 0
-            || self.always
-            || cx.gates.loading
-            || cx.clock.steady_ms() < self.next_epoch
-            || !status.on.load(Relaxed)
-        {
-            return;
-        }
-        let saves = &cx.observatory.snapshots.saves;
-        let spared = cx.config.no_appendfsync_on_rewrite && saves.under_way().is_some();
-        self.next_epoch = cx.clock.steady_ms()
-            + match cx.config.appendfsync {
-                AppendFsync::No => EPOCH_UNPROMISED_MS,
-                _ => EPOCH_MS,
-            };
-        if spared {
-            return;
-        }
-        if !self.epoch.is_empty() || self.syncs.iter().any(Option::is_some) {
-            // An epoch begins when the one before it is on disk: recovery relies on that.
-            status.delayed_syncs.fetch_add(1, Relaxed);
-            log::warn!(
-                "Asynchronous AOF fsync is taking too long (disk is busy?). Writing the AOF buffer without waiting for \
-                 fsync to complete, this may slow down Redis."
-            );
-            return;
-        }
-        if self.epoch_bytes != Some(cx.log_bytes()) {
-            cx.begin_all_shards_task(|core, held| {
-                let progress = core.following.feed_progress();
-                core.aof.end_epoch(&mut core.cx, held, progress);
-            });
+        if !always {
+            // Under `always`, shards have become clean without a marker.
+            let dirty = &cx.observatory.snapshots.log.dirty;
+            (0..cx.shards).for_each(|shard| dirty.insert(shard));
+            self.is_requested = true;
         }
     }
 
-    /// Syncs what is still missing of the last epoch, as it gets written.
-    #[cold]
-    fn sync_epoch(&mut self, cx: &mut Context) {
-        let mut epoch = std::mem::take(&mut self.epoch);
-        epoch.retain(|position| !position.is_synced());
-        for position in &epoch {
-            self.start_sync(cx, position.clone());
-        }
-        if epoch.is_empty() && self.relaxing && self.epoch_is_cut {
-            self.relaxing = false;
-            // The writes that were acknowledged under `always` are in an epoch that is on disk.
-            record_durability(cx, Durability::Relaxed, Vec::new());
-        }
-        self.epoch = epoch;
+    /// Whether the manifest still says `always`, although `appendfsync` has changed.
+    pub(super) fn is_relaxing(&self) -> bool {
+        self.is_relaxing
     }
 
-    /// Whether the last epoch contains all that is in the logs. The primary's stream may have moved on without writing
-    /// anything, or its commands may have been counted as applied only after the epoch.
-    pub fn logs_are_covered(&self, cx: &Context) -> bool {
-        let log = &cx.observatory.snapshots.log;
-        log.on.load(Relaxed)
-            && log.complete.load(Relaxed)
-            && self.epoch_bytes == Some(cx.log_bytes())
+    fn has_work(&self) -> bool {
+        self.is_requested || !self.waiters.is_empty() || matches!(self.stage, Stage::Syncing(_))
     }
 
-    /// Ends the epoch: what the logs of `held` (all shards) contain now is one consistent point, and gets synced.
-    fn end_epoch(&mut self, cx: &mut Context, held: &mut Held, progress: Option<(Place, u64)>) {
-        defer_all(cx, held);
-        self.flush_all(cx, held);
-        let mut positions = unsynced(held);
-        let mut logs = held.iter_mut().filter_map(|shard| shard.log.as_mut());
-        let old_files = logs.any(|log| log.has_unsynced_dependencies());
-        // A new file has its first epoch after the file before it is on disk.
-        if !old_files {
-            let number = cx.observatory.snapshots.log.number();
-            for shard in held.iter_mut() {
-                if let Some(log) = &mut shard.log {
-                    log.seal_next();
-                    shard.effects.annotate(EPOCH_MARK, number);
-                }
-            }
-            self.flush_all(cx, held);
-            positions = unsynced(held);
+    /// Takes what waits for the epoch that has just been cut.
+    fn take_covered(&mut self, cx: &Context, stream: Option<(Place, u64)>) -> Syncing {
+        (self.is_requested, self.attempts) = (false, 0);
+        // While the AOF is being created, earlier writes are only in base files that are not complete.
+        let waiters = match cx.observatory.snapshots.log.complete.load(Relaxed) {
+            true => take(&mut self.waiters).into_values().collect(),
+            false => Vec::new(),
+        };
+        Syncing {
+            waiters,
+            stream,
+            relaxes: self.is_relaxing,
+            ..Syncing::default()
         }
-        self.epoch_bytes = (!old_files).then(|| cx.log_bytes());
-        self.epoch_is_cut = !old_files;
-        if let Some(progress) = progress {
-            self.await_positions(Behind {
-                positions: positions.clone(),
-                followed: Some(progress),
-                ..Behind::default()
-            });
-        }
-        self.epoch = positions;
-        self.sync_epoch(cx);
-    }
-
-    /// Applies a change of `appendfsync`.
-    pub fn configure_logs(&mut self, cx: &mut Context, connections: &mut Connections) {
-        let always = cx.config.appendonly && cx.config.appendfsync == AppendFsync::Always;
-        if always == self.always {
-            return;
-        }
-        self.always = always;
-        if cx.index == 0 {
-            self.relaxing = !always && cx.observatory.snapshots.log.on.load(Relaxed);
-            self.epoch_is_cut = false;
-            self.epoch_bytes = None;
-        }
-        // Replies that wait for the disk now keep waiting. When none is left, replies are sent at once again.
-        self.slow |= !always;
-        cx.gates.notes_reads = !always;
-        if always && cx.index == 0 && cx.observatory.snapshots.log.on.load(Relaxed) {
-            cx.begin_all_shards_task(|core, held| core.aof.begin_always(&mut core.cx, held));
-        }
-        if self.slow {
-            return; // replies wait behind gates already
-        }
-        cx.round.begin_gating();
-        cx.round.all_gated();
-        for connection in connections.iter_mut() {
-            connection.output.begin_gate();
-        }
-    }
-
-    /// Begins `appendfsync always` with all shards held: from now on nothing is answered before it is on disk. The manifest
-    /// says so as soon as everything written earlier is on disk too.
-    fn begin_always(&mut self, cx: &mut Context, held: &mut Held) {
-        for shard in held.iter_mut() {
-            if let Some(log) = &mut shard.log {
-                log.seal_next(); // recovery ignores what is not sealed, and this covers the earlier writes
-            }
-            self.append(cx, shard);
-        }
-        self.flush_all(cx, held);
-        let positions: Vec<LogPosition> = held
-            .iter()
-            .filter_map(|shard| Some(shard.log.as_ref()?.position()))
-            .collect();
-        record_durability(cx, Durability::Always, positions);
     }
 }
 
-/// Notes in the manifest what recovery may rely on, once the logs are synced up to `positions`.
-fn record_durability(cx: &Context, promise: Durability, positions: Vec<LogPosition>) {
-    let always = promise == Durability::Always;
-    let failed = move |error: std::io::Error| {
-        let what = if always { "always" } else { "not always" };
-        log::warn!("Can't record in the AOF manifest that appendfsync is {what}: {error}");
-    };
-    let status = cx.observatory.snapshots.clone();
-    let started = reserve_thread::spawn("sync", move || {
-        let synced = positions.iter().try_for_each(|position| {
-            if !position.wait_until_written() {
-                return Err(std::io::Error::other("the AOF could not be written"));
+impl Core {
+    /// Begins or continues an epoch. Called in every turn of the first core.
+    #[inline]
+    pub(crate) fn poll_epoch(&mut self) {
+        if self.cx.config.appendonly && !self.aof.always {
+            self.aof.check_interval(&mut self.cx);
+        }
+        if self.aof.epochs.has_work() {
+            self.advance_epoch();
+        }
+    }
+
+    #[inline(never)]
+    fn advance_epoch(&mut self) {
+        let (aof, cx) = (&mut self.aof, &mut self.cx);
+        if !cx.observatory.snapshots.log.on.load(Relaxed) {
+            return aof.cancel_epoch(cx);
+        }
+        aof.continue_syncing(cx, &mut self.following);
+        if !aof.may_begin_epoch(cx) {
+            return;
+        }
+        let stream = self.following.feed_progress();
+        note_unlogged(cx);
+        let dirty = cx.observatory.snapshots.log.dirty.list(cx.shards);
+        if dirty.is_empty() {
+            aof.epochs.stage = Stage::Syncing(aof.epochs.take_covered(cx, stream));
+            return aof.continue_syncing(cx, &mut self.following);
+        }
+        let shards = match aof.epochs.attempts < ATTEMPTS_MAX {
+            true => dirty,
+            false => cx.everyone(),
+        };
+        aof.epochs.stage = Stage::Gathering;
+        let cut = move |core: &mut Core, held: &mut Held| {
+            core.aof.epochs.stage = core.aof.cut_epoch(&mut core.cx, held, stream);
+            core.cx.poll_again(true);
+        };
+        self.start_shards_task(shards, Box::new(cut));
+    }
+}
+
+impl Aof {
+    /// Notifies a client in WAITAOF when everything logged so far survives a power failure.
+    pub fn add_sync_waiter(&mut self, cx: &mut Context, waiter: SyncWaiter) {
+        assert_eq!(cx.index, 0, "the first core schedules epochs");
+        if matches!(self.epochs.stage, Stage::Syncing(_))
+            || cx.observatory.snapshots.log.trouble().is_some()
+        {
+            notify(cx, waiter, false);
+        }
+        let key = (waiter.core, waiter.place.index);
+        self.epochs.waiters.insert(key, waiter);
+        cx.poll_again(true);
+    }
+
+    /// Updates a replica's fsync offset before the next regular epoch, if there is none or it has nothing to sync.
+    pub fn refresh_synced_offset(&mut self, cx: &Context) {
+        let log = &cx.observatory.snapshots.log;
+        note_unlogged(cx);
+        self.epochs.is_requested |= log.complete.load(Relaxed)
+            && matches!(self.epochs.stage, Stage::Idle)
+            && (self.always || log.dirty.list(cx.shards).is_empty());
+    }
+
+    /// Called with all shards held, before they switch to new files or begin their logs.
+    pub fn on_new_files(&mut self, cx: &mut Context) {
+        assert_eq!(cx.index, 0, "the first core schedules epochs");
+        self.epochs.writer = EpochWriter::default();
+        if !cx.observatory.snapshots.log.on.load(Relaxed) {
+            self.cancel_epoch(cx);
+        }
+    }
+
+    /// Retries failed appends on all shards, since their own cores may be idle.
+    #[cold]
+    pub(super) fn retry_appends(&mut self, cx: &mut Context) {
+        if !std::mem::replace(&mut self.epochs.is_retrying, true) {
+            cx.begin_all_shards_task(|core, held| {
+                core.aof.epochs.is_retrying = false;
+                core.aof.flush_all(&mut core.cx, held);
+            });
+        }
+    }
+
+    #[inline]
+    fn check_interval(&mut self, cx: &mut Context) {
+        let interval_ms = match cx.config.appendfsync {
+            AppendFsync::No => NO_FSYNC_INTERVAL_MS,
+            _ => EVERYSEC_INTERVAL_MS,
+        };
+        if cx.clock.steady_ms() >= self.epochs.interval_from_ms + interval_ms {
+            self.end_interval(cx);
+        }
+        cx.cron
+            .bring_forward(self.epochs.interval_from_ms + interval_ms);
+    }
+
+    #[cold]
+    fn end_interval(&mut self, cx: &mut Context) {
+        self.epochs.interval_from_ms = cx.clock.steady_ms();
+        let status = &cx.observatory.snapshots;
+        if cx.config.no_appendfsync_on_rewrite && status.saves.under_way().is_some() {
+            return;
+        }
+        self.epochs.is_requested = true;
+        let Stage::Syncing(syncing) = &self.epochs.stage else {
+            return;
+        };
+        status.log.delayed_syncs.fetch_add(1, Relaxed);
+        log::warn!(
+            "Asynchronous AOF fsync is taking too long (disk is busy?). Writing the AOF buffer without waiting for \
+             fsync to complete, this may slow down Redis."
+        );
+        let is_unwritten = |it: &LogPosition| it.file.written_of(it.to) < it.to;
+        if syncing.unsynced.iter().any(is_unwritten) {
+            self.retry_appends(cx);
+        }
+    }
+
+    fn may_begin_epoch(&self, cx: &Context) -> bool {
+        let (epochs, log) = (&self.epochs, &cx.observatory.snapshots.log);
+        matches!(epochs.stage, Stage::Idle)
+            && (epochs.is_requested || !epochs.waiters.is_empty() && log.complete.load(Relaxed))
+            && cx.clock.steady_ms() >= epochs.retry_at_ms
+            && (cx.shards > 1 || cx.shard.is_some())
+            && logs_are_usable(cx)
+    }
+
+    /// Marks an epoch if `held` includes all dirty shards, and returns the next stage. The request stays pending otherwise.
+    fn cut_epoch(
+        &mut self,
+        cx: &mut Context,
+        held: &mut Held,
+        stream: Option<(Place, u64)>,
+    ) -> Stage {
+        defer_all(cx, held);
+        self.flush_all(cx, held);
+        let is_stuck = |shard: &Shard| shard.log.as_ref().is_some_and(|log| log.is_stuck());
+        if !logs_are_usable(cx) || held.iter().any(|shard| is_stuck(shard)) {
+            self.epochs.retry_at_ms = cx.clock.steady_ms() + RETRY_MS;
+            self.epochs
+                .waiters
+                .values()
+                .for_each(|it| notify(cx, *it, false));
+            return Stage::Idle;
+        }
+        // Commits come first: once a split transaction is committed, all its shards are in the dirty set.
+        let is_committed = held.iter_mut().all(|shard| cx.uncommitted(shard) == 0);
+        let status = &cx.observatory.snapshots.log;
+        let dirty = status.dirty.list(cx.shards);
+        let is_dirty = |shard: &Shard| dirty.binary_search(&(shard.index as u16)).is_ok();
+        if !is_committed || held.iter().filter(|shard| is_dirty(shard)).count() < dirty.len() {
+            self.epochs.attempts += 1;
+            return Stage::Idle;
+        }
+        let mut logs = logs_of(held, is_dirty);
+        let mut syncing = Syncing::default();
+        if self.always || self.epochs.writer.mark(status.number(), &mut logs) {
+            dirty
+                .iter()
+                .for_each(|it| status.dirty.remove(usize::from(*it)));
+            syncing = self.epochs.take_covered(cx, stream);
+        }
+        syncing.unsynced = pending_positions(&mut logs, Need::Synced);
+        syncing.unstarted = syncing.unsynced.clone();
+        self.flush_all(cx, held);
+        if !syncing.unsynced.is_empty() {
+            let waiters = syncing.waiters.iter().chain(self.epochs.waiters.values());
+            waiters.for_each(|it| notify(cx, *it, false));
+        }
+        self.epochs.interval_from_ms = cx.clock.steady_ms();
+        self.start_epoch_syncs(cx, &mut syncing);
+        Stage::Syncing(syncing)
+    }
+
+    fn start_epoch_syncs(&mut self, cx: &mut Context, syncing: &mut Syncing) {
+        syncing.unstarted.retain(|position| {
+            if !position.is_written() {
+                position.wake_when_written(cx.index);
             }
-            position.file.sync_now(position.to)
+            let is_written = position.is_written();
+            if is_written {
+                self.start_sync(cx, position.clone());
+            }
+            !is_written
         });
-        let noted = synced.and_then(|()| match &mut *status.log.lock_set() {
-            // The setting may have changed again during the sync.
-            Some(set) if status.log.always.load(Relaxed) == always => set.set_durability(promise),
-            _ => Ok(()),
-        });
-        noted.unwrap_or_else(failed);
-    });
-    if let Err(error) = started {
-        failed(error);
+    }
+
+    /// Starts the fsyncs that the epoch still needs, or completes it.
+    fn continue_syncing(&mut self, cx: &mut Context, following: &mut Following) {
+        let mut syncing = match take(&mut self.epochs.stage) {
+            Stage::Syncing(syncing) if logs_are_usable(cx) => syncing,
+            other => {
+                self.epochs.stage = other;
+                return;
+            }
+        };
+        self.start_epoch_syncs(cx, &mut syncing);
+        while syncing.unsynced.pop_if(|it| it.is_synced()).is_some() {}
+        if let Some(position) = syncing.unsynced.last() {
+            if syncing.unstarted.is_empty() {
+                // Its fsync may have failed, or an earlier one of the same file was still running.
+                self.start_sync(cx, position.clone());
+            }
+            self.epochs.stage = Stage::Syncing(syncing);
+            return;
+        }
+        for waiter in syncing.waiters {
+            notify(cx, waiter, true);
+        }
+        if let Some((stream, offset)) = syncing.stream {
+            following.feed_is_synced(cx, stream, offset);
+        }
+        if syncing.relaxes {
+            self.epochs.is_relaxing = false;
+            record_durability(cx, Durability::Relaxed, Vec::new());
+        }
+    }
+
+    /// Drops the epoch of logs that have ended. Its clients wait for the next logs, or are released if the AOF is off.
+    #[cold]
+    fn cancel_epoch(&mut self, cx: &mut Context) {
+        let epochs = &mut self.epochs;
+        epochs.is_requested = false;
+        if let Stage::Syncing(syncing) = &mut epochs.stage {
+            for waiter in take(&mut syncing.waiters) {
+                let key = (waiter.core, waiter.place.index);
+                epochs.waiters.entry(key).or_insert(waiter);
+            }
+            epochs.stage = Stage::Idle;
+        }
+        if !cx.config.appendonly {
+            for waiter in take(&mut epochs.waiters).into_values() {
+                notify(cx, waiter, true);
+            }
+        }
+    }
+}
+
+/// Makes the next epoch include the writes on the home shard that are not appended yet.
+pub fn note_unlogged(cx: &Context) {
+    let shard = cx.shard.as_ref().or(cx.reserved_shard.as_ref());
+    if shard.is_some_and(|shard| shard.log.is_some() && !shard.effects.is_empty()) {
+        cx.observatory.snapshots.log.dirty.insert(cx.index);
+    }
+}
+
+/// Whether epochs can make progress. After a failed fsync the logs may have a gap, until a rewrite replaces them.
+fn logs_are_usable(cx: &Context) -> bool {
+    let status = &cx.observatory.snapshots;
+    status.log.on.load(Relaxed)
+        && status.log.sync_error.load(Relaxed) == 0
+        && !status.loading.blocks_data()
+        && !status.stopping.load(Relaxed)
+}
+
+/// Tells a client whether its writes are on disk. One that blocks until they are gets no negative answer.
+fn notify(cx: &mut Context, waiter: SyncWaiter, is_synced: bool) {
+    if is_synced || !waiter.blocks {
+        cx.send(
+            waiter.core.into(),
+            CoreMessage::SyncStatus(Box::new(waiter), is_synced),
+        );
     }
 }

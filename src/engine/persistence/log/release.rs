@@ -9,13 +9,12 @@ use crate::net::{Connection, Held as Waits};
 use crate::persistence::aof::log::{LogPosition, Need};
 use crate::transaction::{Outcome, Transaction};
 
-use super::{Aof, Arrival, Behind, unsynced};
+use super::{Aof, Arrival, Behind};
 use crate::engine::clients::Clients;
 use crate::engine::clients::connections::Connections;
-use crate::engine::context::{Context, Held};
+use crate::engine::context::Context;
 use crate::engine::persistence::gates::{Gate, Opened};
 use crate::engine::persistence::slow_disk::{are_unaffected, take_unaffected};
-use crate::engine::replication::apply::Following;
 use crate::engine::request::exchange::Exchange;
 use crate::engine::transaction::split::note_logged;
 
@@ -84,7 +83,6 @@ impl Aof {
         cx: &mut Context,
         clients: &mut Clients,
         exchange: &mut Exchange,
-        following: &mut Following,
     ) {
         if !cx.round.is_gating() {
             self.send_mails(cx);
@@ -95,7 +93,7 @@ impl Aof {
             self.gate_connections(cx, &mut clients.connections);
         }
         if !self.gates.is_empty() {
-            self.open_gates(cx, clients, following);
+            self.open_gates(cx, clients);
         }
         // The client of a running script is out of reach, so its earlier replies are gated in the round in which the script ends.
         let mut positions = match cx.scripting.runs() {
@@ -222,12 +220,7 @@ impl Aof {
 
     /// Opens the gates whose log positions are reached and sends what they held. A gate that holds output of the connection
     /// whose script is running waits until the script has ended.
-    pub fn open_gates(
-        &mut self,
-        cx: &mut Context,
-        clients: &mut Clients,
-        following: &mut Following,
-    ) {
+    pub fn open_gates(&mut self, cx: &mut Context, clients: &mut Clients) {
         let connections = &clients.connections;
         let runs_script = cx.scripting.runs();
         let is_being_served = |one: &(Place, u64)| connections.get(one.0.index as usize).is_none();
@@ -253,12 +246,6 @@ impl Aof {
             for (to, message) in rest.mails {
                 cx.send(to, message);
             }
-            if let Some((stream, offset)) = rest.followed {
-                following.feed_is_synced(cx, stream, offset);
-            }
-            if let Some(place) = rest.waiting {
-                clients.with_awaiting(cx, place, |it| it.is_synced = true);
-            }
         }
     }
 
@@ -282,28 +269,6 @@ impl Aof {
             clients.resume(cx, &mut connection);
         }
         clients.put_back(cx, connection);
-    }
-
-    /// Syncs the logs of `held` (all shards), and then notifies a client in WAITAOF, or reports the progress of the primary's stream.
-    pub fn await_sync(
-        &mut self,
-        cx: &mut Context,
-        clients: &mut Clients,
-        following: &mut Following,
-        held: &mut Held,
-        waiting: Option<Place>,
-        followed: Option<(Place, u64)>,
-    ) {
-        self.flush_all(cx, held);
-        let positions = unsynced(held);
-        self.await_positions(Behind {
-            positions,
-            waiting,
-            followed,
-            ..Behind::default()
-        });
-        self.open_gates(cx, clients, following);
-        self.start_syncs(cx);
     }
 }
 
