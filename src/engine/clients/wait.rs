@@ -122,7 +122,7 @@ impl Core {
     }
 }
 
-/// Asks the control core for the reply to a client that has timed out. False if the client waits for something else.
+/// Asks for the reply to a client that has timed out. False if the client waits for something else.
 pub fn ask_for_outcome(cx: &Context, connection: &mut Connection) -> bool {
     let blocked = connection.blocked.as_deref_mut();
     let Some(awaiting) = blocked.and_then(|blocking| blocking.awaiting.as_mut()) else {
@@ -130,7 +130,19 @@ pub fn ask_for_outcome(cx: &Context, connection: &mut Connection) -> bool {
     };
     awaiting.is_over = true;
     let number = awaiting.number;
-    stop_awaiting(cx, connection.place, number);
+    if awaiting.have.is_none() {
+        stop_awaiting(cx, connection.place, number);
+        return true;
+    }
+    // The control core reports only once, so the client waits for the local fsync alone.
+    let waiter = SyncWaiter {
+        core: cx.index as u16,
+        place: connection.place,
+        number,
+        blocks: false,
+    };
+    cx.link()
+        .mail(CoreMessage::SyncStatus(Box::new(waiter), false));
     true
 }
 
