@@ -127,8 +127,11 @@ impl World {
         pieces
     }
 
-    /// Marks an epoch.
+    /// Marks an epoch, if anything was written since the previous one.
     pub fn epoch(&mut self) {
+        if self.moments.iter().all(|it| *it <= self.epoch_moment) {
+            return;
+        }
         self.number += 1;
         let dirty = self.moments.iter().map(|it| *it > self.epoch_moment);
         self.markers += dirty.clone().map(u64::from).sum::<u64>();
