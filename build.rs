@@ -51,6 +51,14 @@ const EDITS: &[Edit] = &[
         times: 1,
         to: "if (++count == MAX_INT / 4) luaX_lexerror(ls, \"long string delimiter is too long\", TK_STRING);",
     },
+    // Converting a negative double to an unsigned integer is undefined. `string.format('%x', -1)` wraps on x86-64, and would give 0 on arm64.
+    Edit {
+        file: "lstrlib.c",
+        from: "sprintf(buff, form, (unsigned LUA_INTFRM_T)luaL_checknumber(L, arg));",
+        times: 1,
+        to: "lua_Number n = luaL_checknumber(L, arg);
+          sprintf(buff, form, n < 0 ? (unsigned LUA_INTFRM_T)(LUA_INTFRM_T)n : (unsigned LUA_INTFRM_T)n);",
+    },
     // Bytecode is not checked and can break the interpreter: everything is read as text.
     Edit {
         file: "ldo.c",
@@ -224,6 +232,8 @@ fn main() {
         .opt_level(3)
         // What Lua checks after an addition must not be taken for granted by the compiler.
         .flag("-fwrapv")
+        // With arm64's fused multiply-add, `a % b` would round differently, and `1 % 0.1` would be negative.
+        .flag("-ffp-contract=off")
         // Lets the compiler inline exported functions in position-independent code.
         .flag_if_supported("-fno-semantic-interposition");
     if env::var_os("CARGO_CFG_DEBUG_ASSERTIONS").is_some() {

@@ -161,3 +161,10 @@ fn reads_through_a_proxy_reach_its_table_and_its_metamethods_after_collections()
         return {heir.own, heir.floor(2.5), _G.bit.bor(1, 2), math.undefined == nil and is_missing and 4}"#;
     assert_eq!(run(code), "*4\r\n:1\r\n:2\r\n:3\r\n:4\r\n");
 }
+
+#[test]
+fn modulo_and_unsigned_formats_do_not_depend_on_the_architecture() {
+    assert_eq!(run("return tostring(1 % 0.1)"), "$1\r\n0\r\n");
+    let hex = run("return string.format('%x', -2)");
+    assert_eq!(hex, "$16\r\nfffffffffffffffe\r\n");
+}
