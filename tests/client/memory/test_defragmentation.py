@@ -67,13 +67,13 @@ def fragmented(servers):
 @pytest.mark.parametrize("shape", SHAPES)
 def test_the_pages_of_deleted_items_are_released(servers, shape):
     with servers.slotwise(*EAGER).start().client() as client:
-        fragment(client, [SHAPES[shape]], ITEMS)
+        fragment(client, [SHAPES[shape]], 2 * ITEMS)
         digest, before = client.must("DEBUG", "DIGEST"), info(client, "allocator_frag_bytes")
         assert info(client, "active_defrag_hits") == 0
         client.must("CONFIG", "SET", "activedefrag", "yes")
-        # The removed items took at least 160 bytes each, 1.4 MB in all.
-        wait_until(lambda: info(client, "allocator_frag_bytes") < before - 1_000_000, 10, "fragmentation to fall")
-        wait_until(lambda: info(client, "active_defrag_hits") > ITEMS // 8, 10, "the remaining items to move")
+        # The removed items took at least 160 bytes each, 2.8 MB in all. The margin is for new slabs, of up to 448 KB on arm64.
+        wait_until(lambda: info(client, "allocator_frag_bytes") < before - 2_000_000, 10, "fragmentation to fall")
+        wait_until(lambda: info(client, "active_defrag_hits") > ITEMS // 4, 10, "the remaining items to move")
         assert client.must("DEBUG", "DIGEST") == digest
 
 

@@ -6,7 +6,8 @@ import pytest
 from process_kit import in_parallel
 
 NUMBERS = ["-zero", "math.ceil(-0.2)", "0", "-1", "0.1", "-2.5", "1/3", "1e-7", "5e-324", "1e7", "1e15", "1e15+0.5", "1e17", "2^31",
-           "2^53+2", "2^62", "2^62+1024", "2^63", "-2^63", "2^64", "1e21", "1.5e300", "1/zero", "-1/zero", "zero/zero", "-(zero/zero)"]
+           "2^53+2", "2^62", "2^62+1024", "2^63", "-2^63", "2^64", "1e21", "1.5e300", "1/zero", "-1/zero",
+           "math.abs(zero/zero)", "-math.abs(zero/zero)"]  # the sign of 0/0 itself depends on the CPU
 USES = ["return redis.call('ECHO', x)", "redis.call('DEL', 'n') return redis.pcall('INCRBY', 'n', x)", "return {x, {double = x}}",
         "redis.setresp(3) return {double = x}", "return tostring(x)", "return cjson.encode({x})", "return cmsgpack.pack(x)",
         "return struct.pack('>d', x)", "return bit.tobit(x)", "error({err = x})"]
