@@ -2,7 +2,7 @@
 # The long tests, with fresh seeds: for a night or a release. See docs/testing.md.
 #
 #   tools/soak.sh              all stages
-#   tools/soak.sh STAGE...     some of them: client, outside, image, simulations, fuzz, asan
+#   tools/soak.sh STAGE...     some of them: client, outside, image, simulations, fuzz, asan, arm64
 #
 # Each step's output, with the seed of any failure, is in target/soak-logs.
 set -u
@@ -15,10 +15,10 @@ workers=$(($(nproc) + 2))
 seed=$(($(date +%s) % 100000000 * 10000))
 image_build=tests/client/operations/test_image_build.py # a whole release build, so it does not run beside other tests
 
-stages=${*:-client outside image simulations fuzz asan}
+stages=${*:-client outside image simulations fuzz asan arm64}
 for stage in $stages; do
     case $stage in
-    client | outside | image | simulations | fuzz | asan) ;;
+    client | outside | image | simulations | fuzz | asan | arm64) ;;
     *) sed -n '2,7s/^# \{0,1\}//p' "$0" >&2 && exit 2 ;;
     esac
 done
@@ -50,6 +50,28 @@ asan() (
             tests/client/commands tests/client/transaction tests/client/tls
 )
 
+# qemu-user has no io_uring. The black-box tests are those whose subject could differ between architectures: arithmetic, vector
+# code, checksums, file and wire formats, Lua, ciphers and the allocator, with one test file of each larger feature.
+arm64() {
+    if [ "$(uname -m)" != x86_64 ]; then
+        record arm64 "not run: the cross-build needs an x86-64 host"
+        return
+    fi
+    step arm64-install tools/arm64.sh install && step arm64-build tools/arm64.sh cargo test --locked --no-run || return
+    tools/arm64.sh cargo test -q --locked --lib -- --list uring:: >"$logs/arm64-io_uring.log"
+    record arm64-io_uring "not run: the $(grep -c ': test$' "$logs/arm64-io_uring.log") Rust tests in $logs/arm64-io_uring.log"
+    step arm64-rust tools/arm64.sh cargo test --locked --no-fail-fast -- --skip uring::
+    set --
+    for file in commands/test_every_command commands/test_differential commands/test_json commands/test_probabilistic \
+        transaction/test_history transaction/test_script_numbers persistence/test_persistence persistence/test_crash \
+        replication/test_replication_data cluster/test_cluster_replies tls/test_tls_verdicts; do
+        set -- "$@" "tests/client/$file.py"
+    done
+    step arm64-client tools/arm64.sh pytest -q -n "$workers" --seed random --shards=2-epoll "$@"
+    # With 64 KB pages, the first slabs of a second core can outweigh what these tests release.
+    step arm64-defrag tools/arm64.sh pytest -q -n "$workers" --shards=1-epoll tests/client/memory/test_defragmentation.py
+}
+
 for stage in $stages; do
     case $stage in
     client) release_pytest client -n "$workers" -m "not outside" --ignore "$image_build" ;;
@@ -61,6 +83,7 @@ for stage in $stages; do
         ;;
     fuzz) step fuzz env SLOTWISE_FUZZ_SEED="$seed" SLOTWISE_FUZZ_SECONDS=60 cargo test --locked --test fuzz_smoke ;;
     asan) asan ;;
+    arm64) arm64 ;;
     esac
 done
 summary

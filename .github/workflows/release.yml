@@ -1,4 +1,4 @@
-# Tests the project and builds the Debian package, the tarball and the image.
+# Tests the project and builds the Debian package, the tarball and the image, natively on x86-64 and on arm64.
 # For a tag such as v1.2.3, it attaches them to a draft release.
 name: Release
 
@@ -12,7 +12,13 @@ permissions:
 
 jobs:
   test:
-    runs-on: ubuntu-24.04
+    strategy:
+      fail-fast: false
+      matrix:
+        include:
+          - { architecture: amd64, runner: ubuntu-24.04 }
+          - { architecture: arm64, runner: ubuntu-24.04-arm }
+    runs-on: ${{ matrix.runner }}
     timeout-minutes: 90
     container:
       image: rust:1-bookworm
@@ -23,15 +29,27 @@ jobs:
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
-      - run: .ci/run
+      - if: matrix.architecture == 'amd64'
+        run: .ci/run
+      # What emulation cannot show: memory ordering and io_uring. The differential tests expect the long double of Redis on x86-64.
+      - if: matrix.architecture == 'arm64'
+        run: |
+          tools/test.sh -q -n 6 tests/client/transaction tests/client/persistence tests/client/replication
+          cargo test --locked --no-fail-fast
       - if: failure()
         uses: actions/upload-artifact@v4
         with:
-          name: test-logs
+          name: test-logs-${{ matrix.architecture }}
           path: target/test-logs
 
   build:
-    runs-on: ubuntu-24.04
+    strategy:
+      fail-fast: false
+      matrix:
+        include:
+          - { architecture: amd64, runner: ubuntu-24.04, image: slotwise-image }
+          - { architecture: arm64, runner: ubuntu-24.04-arm, image: slotwise-image-arm64 }
+    runs-on: ${{ matrix.runner }}
     timeout-minutes: 45
     steps:
       - uses: actions/checkout@v4
@@ -62,12 +80,10 @@ jobs:
         run: |
           mkdir dist
           cp target/slotwise_*.deb target/slotwise-*.tar.gz dist
-          gzip <target/slotwise-image.tar >dist/slotwise-image.tar.gz
-          cd dist
-          sha256sum slotwise* >SHA256SUMS
+          gzip <target/slotwise-image.tar >dist/${{ matrix.image }}.tar.gz
       - uses: actions/upload-artifact@v4
         with:
-          name: release
+          name: release-${{ matrix.architecture }}
           path: dist
 
   release:
@@ -79,8 +95,11 @@ jobs:
     steps:
       - uses: actions/download-artifact@v4
         with:
-          name: release
+          pattern: release-*
+          merge-multiple: true
           path: dist
+      - run: sha256sum slotwise* >SHA256SUMS
+        working-directory: dist
       - run: gh release create "$GITHUB_REF_NAME" dist/* --repo "$GITHUB_REPOSITORY" --draft --verify-tag --generate-notes
         env:
           GH_TOKEN: ${{ github.token }}
