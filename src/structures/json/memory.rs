@@ -7,6 +7,7 @@ use super::container::Container;
 use super::document::{Document, Form, Tree};
 use super::names::NameIndex;
 use super::view::{Json, Stored};
+use crate::base::accounting::usable_bytes;
 use crate::base::relocate::{Cursor, Relocate, Relocator};
 use crate::structures::thin::capacity;
 
@@ -25,13 +26,9 @@ pub(super) struct Progress {
     remaining: Vec<usize>,
 }
 
-/// jemalloc rounds a large allocation to pages, not to a size class.
+/// jemalloc rounds a large allocation to its pages, whose size depends on the architecture.
 fn buffer_bytes<T>(buffer: &Vec<T>) -> usize {
-    const PAGE_BYTES: usize = 4096;
-    match buffer.capacity() * size_of::<T>() {
-        0 => 0,
-        bytes => capacity(bytes).min(bytes.next_multiple_of(PAGE_BYTES)),
-    }
+    usable_bytes(buffer.capacity() * size_of::<T>(), align_of::<T>())
 }
 
 /// The allocation of an `Arc<T>`, with its two counters.
