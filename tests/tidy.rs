@@ -52,6 +52,7 @@ const UNSAFE: &[(&str, &str)] = &[
     ("base/system.rs", "system calls without a safe form"),
     ("base/title.rs", "the memory of the process's arguments"),
     ("bin/slotwise.rs", "a constructor that runs before `main`"),
+    ("mesh/inbox.rs", "a lock-free linked stack"),
     ("mesh/parking.rs", "the cell in which a shard is lent"),
     ("mesh/ring.rs", "slots that two cores hand to each other"),
     ("resp/encode.rs", "replies written into spare capacity"),

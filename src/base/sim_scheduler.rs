@@ -294,12 +294,15 @@ pub fn preempt(address: usize) {
     });
 }
 
-/// This thread holds the latch that orders transactions, and will make this many queue entries. Zero releases it.
+/// This thread sequences transactions that have this many queue entries, which is serial work. Zero ends it.
 pub fn count_serial(entries: usize) {
     with(|world, own| {
         if let Some(counts) = &mut world.state().counts {
             counts.queued += entries as u64;
-            counts.serial = (entries > 0).then_some(own);
+            counts.serial = match entries {
+                0 => counts.serial.filter(|core| *core != own),
+                _ => Some(own),
+            };
         }
     });
 }

@@ -303,7 +303,7 @@ impl Core {
         self.target_links
             .links_tick(&self.cx, &mut self.clients.connections);
         self.clients.check_connections(&mut self.cx);
-        self.exchange.pool.trim();
+        self.exchange.trim();
         let spare = self.clients.connections.spare_buffers();
         spare.truncate(spare.len() / 4);
         if let Some(keys) = self.popular.publish(self.cx.clock.steady_ms()) {

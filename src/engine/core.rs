@@ -10,7 +10,7 @@ use std::sync::Arc;
 use crate::acl::Users;
 use crate::config::Config;
 use crate::maintenance::{Defrag, Expiry};
-use crate::mesh::{Envelope, Links, Place, Receiver, Sender};
+use crate::mesh::{Links, Place};
 use crate::observe::{Observatory, Popular};
 use crate::ring::{Completion, Operation, Ring};
 use crate::shard::Shard;
@@ -58,10 +58,6 @@ pub struct CoreParts {
     pub shard: Box<Shard>,
     /// Its links to the other cores.
     pub links: Arc<SharedLinks>,
-    /// Queues to the other shards' cores (`None` for itself).
-    pub senders: Vec<Option<Sender<Envelope>>>,
-    /// Queues from the other shards' cores (`None` for itself).
-    pub receivers: Vec<Option<Receiver<Envelope>>>,
     /// Counters.
     pub observatory: Arc<Observatory>,
     /// The configuration.
@@ -117,7 +113,7 @@ impl Core {
         let mut core = Core {
             clients: Clients::new(cx.shards, cx.shards > parts.cpus),
             cpus: parts.cpus,
-            exchange: Exchange::new(parts.senders, parts.receivers),
+            exchange: Exchange::new(cx.index, cx.shards),
             popular: Popular::new(cx.index as u64),
             cx,
             reading: Reading::default(),

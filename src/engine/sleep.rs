@@ -105,16 +105,17 @@ impl Core {
         }
         let stalled = self.needs_shard();
         let keeps_shard = !self.cx.config.borrow && shard.is_some();
-        let exchange = &mut self.exchange;
+        // The core that sequences a transaction wakes its participants.
+        let has_transaction = || link.has_scheduled() && link.first_scheduled().is_some();
         let quiet = link.sleep.park(
             &link.parking,
             &mut shard,
             self.cx.config.borrow,
             |waiting| match waiting {
-                Waiting::ForCore => link.has_mail() || exchange.has_incoming(),
+                Waiting::ForCore => link.has_mail() || !link.envelopes().is_empty(),
                 // Another core that has the shard looks at the queue when it returns the shard.
                 Waiting::ForShard => {
-                    stalled || link.has_scheduled() && (keeps_shard || link.parking.is_filled())
+                    stalled || has_transaction() && (keeps_shard || link.parking.is_filled())
                 }
             },
         );

@@ -3,76 +3,65 @@
 //! Recovery drops a transaction that lacks a fragment, with everything after it in each log. So a reply that depends on a shard
 //! may be sent only when the shard's last split transaction, and every earlier one, is *committed*: all of its fragments are
 //! logged. Shards do not wait for that; only replies do.
+//!
+//! Transactions that write on several shards get consecutive *commit numbers*, in the global order. Each counts its own unlogged
+//! fragments, so only the last one touches state that all cores share.
 
-use std::collections::VecDeque;
-use std::sync::Mutex;
-
-use super::sync::{AtomicU64, Ordering, lock};
+use super::sync::{AtomicU64, AtomicUsize, Ordering};
+use super::watermark::Watermark;
 
 /// See the module documentation.
-#[derive(Debug)]
-pub struct Commits {
-    state: Mutex<State>,
-    /// The sequence number of the oldest uncommitted transaction; `u64::MAX` if there is none.
-    oldest: AtomicU64,
-}
-
 #[derive(Debug, Default)]
-struct State {
-    /// Sequence numbers, ascending, each with its number of unlogged fragments.
-    open: VecDeque<(u64, usize)>,
-    /// Cores to wake when the oldest transaction commits.
-    watchers: Vec<usize>,
+pub struct Commits {
+    last_number: AtomicU64,
+    committed: Watermark<()>,
 }
 
-impl Default for Commits {
-    fn default() -> Self {
-        Commits {
-            state: Mutex::default(),
-            oldest: AtomicU64::new(u64::MAX),
-        }
+/// The progress of one transaction towards its commit.
+#[derive(Debug, Default)]
+pub struct Commit {
+    number: AtomicU64,
+    logged: AtomicUsize,
+}
+
+impl Commit {
+    /// The commit number; zero until [`Commits::begin`].
+    pub fn number(&self) -> u64 {
+        self.number.load(Ordering::Acquire)
     }
 }
 
 impl Commits {
-    /// Registers a transaction before any of its fragments runs. Sequence numbers must ascend.
-    pub fn begin(&self, sequence: u64, fragments: usize) {
-        let mut state = lock(&self.state);
-        state.open.push_back((sequence, fragments));
-        self.oldest.fetch_min(sequence, Ordering::SeqCst);
+    /// Numbers a transaction before any of its fragments runs. Calls must be in the global order.
+    pub fn begin(&self, commit: &Commit) {
+        let number = self.last_number.fetch_add(1, Ordering::Relaxed) + 1;
+        commit.number.store(number, Ordering::Release);
     }
 
-    /// Notes that one fragment is logged, or will never run. Returns the cores to wake.
-    pub fn logged(&self, sequence: u64) -> Vec<usize> {
-        let mut state = lock(&self.state);
-        let at = state.open.binary_search_by_key(&sequence, |open| open.0);
-        let at = at.expect("a transaction is open until all its fragments are logged");
-        state.open[at].1 -= 1;
-        if state.open[0].1 > 0 {
+    /// Notes that one of a transaction's `fragments` is logged, or will never run. Returns the cores to wake.
+    pub fn logged(&self, commit: &Commit, fragments: usize) -> Vec<usize> {
+        if commit.logged.fetch_add(1, Ordering::AcqRel) + 1 < fragments {
             return Vec::new();
         }
-        while state.open.front().is_some_and(|open| open.1 == 0) {
-            state.open.pop_front();
-        }
-        let oldest = state.open.front().map_or(u64::MAX, |open| open.0);
-        self.oldest.store(oldest, Ordering::SeqCst);
-        std::mem::take(&mut state.watchers)
+        let number = commit.number();
+        self.committed.complete(number..number + 1, (), |_, ()| {})
     }
 
-    /// Whether all transactions up to this sequence number are committed. True for zero.
+    /// Whether all transactions up to this commit number are committed. True for zero.
     #[inline]
-    pub fn includes(&self, sequence: u64) -> bool {
-        sequence == 0 || sequence < self.oldest.load(Ordering::SeqCst)
+    pub fn includes(&self, number: u64) -> bool {
+        self.committed.includes(number)
     }
 
-    /// The same. If not, `logged` returns `core` when the next transaction commits.
-    pub fn includes_or_watch(&self, sequence: u64, core: usize) -> bool {
-        let mut state = lock(&self.state);
-        let includes = self.includes(sequence);
-        if !includes && !state.watchers.contains(&core) {
-            state.watchers.push(core);
-        }
-        includes
+    /// The same. If not, `logged` returns `core` when they are.
+    pub fn includes_or_watch(&self, number: u64, core: usize) -> bool {
+        self.committed.includes_or_watch(number, core)
+    }
+
+    /// Whether all transactions are committed.
+    #[cfg(test)]
+    pub fn includes_all(&self) -> bool {
+        self.includes(self.last_number.load(Ordering::Relaxed))
     }
 }
 
@@ -82,15 +71,15 @@ mod tests {
 
     #[test]
     fn a_transaction_commits_with_its_last_fragment_but_not_before_earlier_ones() {
-        let commits = Commits::default();
-        commits.begin(3, 2);
-        commits.begin(7, 2);
-        assert!(commits.includes(2) && !commits.includes_or_watch(7, 5));
-        for sequence in [7, 3, 7] {
-            assert!(commits.logged(sequence).is_empty());
-            assert!(!commits.includes(3) && !commits.includes(7));
+        let (commits, [first, second]) = (Commits::default(), <[Commit; 2]>::default());
+        commits.begin(&first);
+        commits.begin(&second);
+        assert!(commits.includes(0) && !commits.includes_or_watch(2, 5));
+        for commit in [&second, &first, &second] {
+            assert!(commits.logged(commit, 2).is_empty());
+            assert!(!commits.includes(1) && !commits.includes(2));
         }
-        assert_eq!(commits.logged(3), [5]);
-        assert!(commits.includes(7));
+        assert_eq!(commits.logged(&first, 2), [5]);
+        assert!(commits.includes(2));
     }
 }

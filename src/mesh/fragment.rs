@@ -19,12 +19,13 @@ use crate::structures::table::{prefetch, prefetch_spare};
 
 use super::place::Place;
 
-/// A message over the ring between two cores.
-pub enum Envelope {
+/// The fragments that one core sends to another at once.
+#[derive(Default)]
+pub struct Envelope {
     /// Fragments for the receiver's shard.
-    Requests(Vec<Box<Fragment>>),
+    pub requests: Vec<Box<Fragment>>,
     /// Fragments that return with their replies.
-    Replies(Vec<Box<Fragment>>),
+    pub replies: Vec<Box<Fragment>>,
 }
 
 /// See the module documentation.

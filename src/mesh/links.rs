@@ -3,18 +3,22 @@
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, OnceLock};
 
+use smallvec::SmallVec;
+
 use crate::ring::WakeHandle;
 
 use super::commits::Commits;
 use super::control_message::ControlMessage;
 use super::flow::Stamps;
+use super::fragment::Envelope;
+use super::inbox::Inbox;
 use super::message::CoreMessage;
 use super::parking::ParkingSlot;
-use super::ring::{Receiver, Sender, channel};
 use super::sleep::Sleep;
-use super::sync::{AtomicBool, AtomicU64, AtomicUsize, Ordering, fence, lock};
+use super::sync::{AtomicBool, AtomicU64, AtomicUsize, Ordering, Padded, lock};
 use super::time::SharedTime;
 use super::waiters::CrossShardWaiters;
+use super::watermark::Watermark;
 
 /// What the queues of the shards hold.
 pub trait Sequenced: Clone {
@@ -27,9 +31,12 @@ pub trait Sequenced: Clone {
     /// Whether it is split, and its fragments must use the same time.
     fn fixes_time(&self) -> bool;
 
-    /// Called once, in the global order and before any participant sees it, with its sequence number and
-    /// the time that it shares with its neighbors in that order.
+    /// Called once, in the global order, when it and all earlier transactions are in their queues. It gets its sequence number
+    /// and the time that it shares with its neighbors in that order.
     fn on_sequenced(&self, sequence: u64, time: &Arc<SharedTime>, commits: &Commits);
+
+    /// Whether `on_sequenced` was called. Until then an earlier transaction can still enter a queue ahead of it.
+    fn is_sequenced(&self) -> bool;
 }
 
 /// One core as seen by the others. `S` is what its parking slot holds, `T` what is scheduled on it, `M` what it gets as mail.
@@ -40,6 +47,8 @@ pub struct CoreLink<S, T, M = CoreMessage> {
     /// Whether it sleeps.
     pub sleep: Sleep,
     wake: OnceLock<WakeHandle>,
+    /// The fragments that other cores have sent.
+    envelopes: Padded<Inbox<Envelope>>,
     /// Rare messages of any kind, under a lock. The flag avoids locking when there are none.
     inbox: Mutex<VecDeque<M>>,
     has_mail: AtomicBool,
@@ -63,6 +72,7 @@ impl<S, T, M> CoreLink<S, T, M> {
             parking: ParkingSlot::default(),
             sleep: Sleep::default(),
             wake: OnceLock::new(),
+            envelopes: Padded::default(),
             inbox: Mutex::new(VecDeque::new()),
             has_mail: AtomicBool::new(false),
             scheduled: Mutex::new(VecDeque::new()),
@@ -91,6 +101,12 @@ impl<S, T, M> CoreLink<S, T, M> {
         {
             handle.wake();
         }
+    }
+
+    /// The queue of fragments for this core.
+    #[inline]
+    pub fn envelopes(&self) -> &Inbox<Envelope> {
+        &self.envelopes.0
     }
 
     /// Sends a message. The caller wakes the core.
@@ -128,14 +144,24 @@ impl<S, T, M> CoreLink<S, T, M> {
         self.first_sequence.load(Ordering::SeqCst)
     }
 
-    /// The next transaction for this core's shard; it stays the first until `unschedule`.
+    /// The next transaction for this core's shard, if it is sequenced. It stays the first until `unschedule`.
     pub fn first_scheduled(&self) -> Option<T>
     where
-        T: Clone,
+        T: Sequenced,
     {
-        lock(&self.scheduled)
-            .front()
-            .map(|(_, first)| first.clone())
+        let queue = lock(&self.scheduled);
+        let (_, first) = queue.front()?;
+        first.is_sequenced().then(|| first.clone())
+    }
+
+    /// Inserts a transaction by its sequence number, which is nearly always at the end.
+    fn enqueue(&self, sequence: u64, transaction: T) {
+        let mut queue = lock(&self.scheduled);
+        let earlier = queue.iter().rposition(|(other, _)| *other < sequence);
+        queue.insert(earlier.map_or(0, |it| it + 1), (sequence, transaction));
+        if earlier.is_none() {
+            self.first_sequence.store(sequence, Ordering::SeqCst);
+        }
     }
 
     /// The first result of `find` for the transactions in the queue.
@@ -156,46 +182,24 @@ impl<S, T, M> CoreLink<S, T, M> {
     }
 }
 
-/// One core's ends of the rings to and from each core; `None` for itself.
-pub type RingEnds<T> = (Vec<Option<Sender<T>>>, Vec<Option<Receiver<T>>>);
-
-/// A ring of this capacity for each ordered pair of cores.
-pub fn rings<T: Send>(cores: usize, capacity: usize) -> Vec<RingEnds<T>> {
-    let mut ends: Vec<RingEnds<T>> = (0..cores).map(|_| Default::default()).collect();
-    for from in 0..cores {
-        for to in 0..cores {
-            let (sender, receiver) = (from != to).then(|| channel(capacity)).unzip();
-            ends[from].0.push(sender);
-            ends[to].1.push(receiver);
-        }
-    }
-    ends
-}
-
-/// A value on a cache line of its own, because every core reads it for each batch.
-#[derive(Debug, Default)]
-#[repr(align(128))]
-struct Padded<T>(T);
-
 /// All cores and their links.
 pub struct Links<S, T> {
     /// The shards' cores.
     cores: Vec<CoreLink<S, T>>,
     /// The control core. It has no shard, so nothing is in its parking slot or scheduled on it.
     control: CoreLink<S, T, ControlMessage>,
-    /// Held while a transaction is put into the queues of its participants, so that all queues have the same order. It guards
-    /// the last sequence number, and the time of the next transactions.
-    order: Mutex<(u64, Arc<SharedTime>)>,
+    /// The last sequence number that was drawn.
+    last_sequence: Padded<AtomicU64>,
+    /// Up to which sequence number the transactions are in all their queues.
+    enqueued: Watermark<Vec<T>>,
+    /// The time of the next transactions. Only the core that advances `enqueued` locks it.
+    next_time: Padded<Mutex<Arc<SharedTime>>>,
     /// See [`Links::barrier`].
     barrier: Padded<AtomicU64>,
     /// Which split transactions are committed.
     pub commits: Commits,
     /// Blocked clients whose keys are on several shards.
     pub waiters: CrossShardWaiters,
-    /// Transactions that the core which holds this latch, or gets it next, has to put into the queues.
-    unscheduled: Mutex<Vec<T>>,
-    /// How many transactions are not in all of their queues.
-    scheduling: AtomicUsize,
     /// Held while a message to subscribers is put into several inboxes, so that all inboxes have the same order.
     messages: Mutex<()>,
     /// The stamps for all effects that are forwarded for replicas, in any stream.
@@ -208,12 +212,12 @@ impl<S, T: Sequenced> Links<S, T> {
         Links {
             cores: (0..shards).map(|_| CoreLink::new()).collect(),
             control: CoreLink::new(),
-            order: Mutex::default(),
+            last_sequence: Padded::default(),
+            enqueued: Watermark::default(),
+            next_time: Padded::default(),
             barrier: Padded::default(),
             commits: Commits::default(),
             waiters: CrossShardWaiters::default(),
-            unscheduled: Mutex::new(Vec::new()),
-            scheduling: AtomicUsize::new(0),
             messages: Mutex::new(()),
             stamps: Stamps::default(),
         }
@@ -269,69 +273,53 @@ impl<S, T: Sequenced> Links<S, T> {
             || address == std::sync::Arc::as_ptr(&self.stamps).addr()
     }
 
-    /// Whether some transactions, perhaps of the core that asks, are not in all of their queues yet.
-    pub fn is_scheduling(&self) -> bool {
-        self.scheduling.load(Ordering::SeqCst) > 0
+    /// Puts transactions into the queues of their participants. Cores do that in parallel: the queues are sorted by sequence
+    /// number, so any two agree on the order. If another core has yet to enqueue earlier transactions, it sequences these too.
+    ///
+    /// Returns the participants of all transactions that this call has sequenced; the caller wakes them.
+    pub fn schedule(&self, new: Vec<T>) -> Vec<u16> {
+        let count = new.len() as u64;
+        let first = self.last_sequence.0.fetch_add(count, Ordering::SeqCst) + 1;
+        for (sequence, transaction) in (first..).zip(&new) {
+            for &core in transaction.participants() {
+                self.core(core.into())
+                    .enqueue(sequence, transaction.clone());
+            }
+        }
+        let mut sequenced = SmallVec::<[Vec<T>; 2]>::new();
+        self.enqueued
+            .complete(first..first + count, new, |first, batch| {
+                self.sequence(first, &batch);
+                sequenced.push(batch);
+            });
+        #[cfg(test)]
+        crate::base::sim_scheduler::count_serial(0);
+        let participants = sequenced.iter().flatten().flat_map(T::participants);
+        let mut participants: Vec<u16> = participants.copied().collect();
+        participants.sort();
+        participants.dedup();
+        participants
     }
 
-    /// Puts transactions into the queues of their participants, under one latch: any two shards see the transactions they share
-    /// in the same order. If another core holds the latch, it does this too: a core never waits. Returns the participants of all
-    /// transactions that this call has put into queues; the caller wakes them.
-    pub fn schedule(&self, new: impl Iterator<Item = T>) -> Vec<u16> {
-        let mut scheduled = Vec::new();
-        let mut unscheduled = lock(&self.unscheduled);
-        let before = unscheduled.len();
-        unscheduled.extend(new);
-        let added = unscheduled.len() - before;
-        self.scheduling.fetch_add(added, Ordering::SeqCst);
-        drop(unscheduled);
-        loop {
-            // A core that finds the latch held has added its transactions before; the core that releases it looks afterwards.
-            fence(Ordering::SeqCst);
-            let Ok(mut latch) = self.order.try_lock() else {
-                return scheduled;
-            };
-            let (order, time) = &mut *latch;
-            let all = std::mem::take(&mut *lock(&self.unscheduled));
-            let mut barrier = self.barrier();
-            let (last_fixing, mut to_fix) = (all.iter().rposition(T::fixes_time), None);
-            for (index, transaction) in all.iter().enumerate() {
-                #[cfg(test)]
-                crate::base::sim_scheduler::count_serial(transaction.participants().len());
-                *order += 1;
-                transaction.on_sequenced(*order, time, &self.commits);
-                if transaction.is_split() {
-                    barrier = *order;
-                }
-                // Later transactions are beyond the barrier. New requests pass them, and must not get an earlier time from them.
-                if last_fixing == Some(index) {
-                    to_fix = Some(std::mem::take(time));
-                }
-                for &core in transaction.participants() {
-                    let link = &self.cores[usize::from(core)];
-                    let mut queue = lock(&link.scheduled);
-                    queue.push_back((*order, transaction.clone()));
-                    if queue.len() == 1 {
-                        link.first_sequence.store(*order, Ordering::SeqCst);
-                    }
-                    if !scheduled.contains(&core) {
-                        scheduled.push(core);
-                    }
-                }
+    /// Lets consecutive transactions run. This is the only serial work, and it does not depend on their number of shards.
+    fn sequence(&self, first: u64, batch: &[T]) {
+        #[cfg(test)]
+        crate::base::sim_scheduler::count_serial(batch.iter().flat_map(T::participants).count());
+        let mut time = lock(&self.next_time.0);
+        let (last_fixing, mut to_fix) = (batch.iter().rposition(T::fixes_time), None);
+        for (index, transaction) in batch.iter().enumerate() {
+            transaction.on_sequenced(first + index as u64, &time, &self.commits);
+            // Later transactions are beyond the barrier. New requests pass them, and must not get an earlier time from them.
+            if last_fixing == Some(index) {
+                to_fix = Some(std::mem::take(&mut *time));
             }
-            self.barrier.0.fetch_max(barrier, Ordering::SeqCst);
-            self.scheduling.fetch_sub(all.len(), Ordering::SeqCst);
-            // After the barrier: a request that arrives later than this time must run after these transactions.
-            if let Some(time) = to_fix {
-                time.fix();
-            }
-            #[cfg(test)]
-            crate::base::sim_scheduler::count_serial(0);
-            drop(latch);
-            fence(Ordering::SeqCst);
-            if lock(&self.unscheduled).is_empty() {
-                return scheduled;
-            }
+        }
+        if let Some(index) = batch.iter().rposition(T::is_split) {
+            self.barrier.0.store(first + index as u64, Ordering::SeqCst);
+        }
+        // After the barrier: a request that arrives later than this time must run after these transactions.
+        if let Some(time) = to_fix {
+            time.fix();
         }
     }
 }
@@ -355,12 +343,16 @@ mod tests {
         }
 
         fn on_sequenced(&self, _: u64, _: &Arc<SharedTime>, _: &Commits) {}
+
+        fn is_sequenced(&self) -> bool {
+            true
+        }
     }
 
     #[test]
     fn a_shard_passes_the_barrier_when_nothing_up_to_the_last_split_transaction_is_queued() {
         let links: Links<(), (u64, [u16; 2])> = Links::new(3);
-        links.schedule([(1, [0, 1]), (2, [1, 2]), (3, [0, 1])].into_iter());
+        links.schedule(vec![(1, [0, 1]), (2, [1, 2]), (3, [0, 1])]);
         let passed = || [0, 1, 2].map(|core| links.core(core).has_passed(links.barrier()));
         assert_eq!(passed(), [false; 3]);
         (0..3).for_each(|core| links.core(core).unschedule());
@@ -381,14 +373,14 @@ mod tests {
                     let first = random.below(SHARDS - 1);
                     let second = first + 1 + random.below(SHARDS - 1 - first);
                     let new = (thread * each + number, [first as u16, second as u16]);
-                    links.schedule([new].into_iter());
+                    links.schedule(vec![new]);
                 }
             })
         });
         for thread in threads.collect::<Vec<_>>() {
             thread.join().unwrap();
         }
-        assert!(!links.is_scheduling());
+        assert!(links.enqueued.includes(THREADS * each));
         let queue = |shard| {
             let next = || {
                 let link = links.core(shard);

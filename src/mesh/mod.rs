@@ -1,4 +1,4 @@
-//! The messages between cores, and how they travel: rings, parking slots for shards, and wake-ups.
+//! The messages between cores, and how they travel: queues, parking slots for shards, and wake-ups.
 //!
 //! - `parking.rs`: where a shard is kept while no core works on it
 //! - `commits.rs`: which split transactions are in the logs of all their shards
@@ -6,6 +6,7 @@
 //! - `flow.rs`: the effects of one shard on their way to the control core
 //! - `sequencer.rs`: puts them into one order
 //! - `fragment.rs`: requests of one connection that travel together, and their replies
+//! - `inbox.rs`: a lock-free queue from any number of cores to one
 //! - `links.rs`: every core as the others see it: its parking slot, its inbox, whether it sleeps and how to wake it
 //! - `message.rs`: everything that is sent to a data core, but for requests and what belongs to them
 //! - `place.rs`: where a connection is kept on its core, by which messages between cores refer to it
@@ -14,11 +15,13 @@
 //! - `sync.rs`: where the mesh's lock-free parts get their atomics
 //! - `time.rs`: the time that the fragments of a split transaction share
 //! - `waiters.rs`: the hash slots of clients that are blocked across shards
+//! - `watermark.rs`: the number up to which work is complete, when threads complete it in any order
 
 mod commits;
 pub mod control_message;
 pub mod flow;
 pub mod fragment;
+mod inbox;
 mod links;
 pub mod message;
 mod parking;
@@ -29,13 +32,12 @@ mod sleep;
 pub mod sync;
 mod time;
 mod waiters;
+mod watermark;
 
-pub use commits::Commits;
+pub use commits::{Commit, Commits};
 pub use fragment::{Envelope, Fragment};
-pub use links::{CoreLink, Links, Sequenced, rings};
+pub use inbox::{Inbox, Node};
+pub use links::{CoreLink, Links, Sequenced};
 pub use place::Place;
-#[cfg(test)]
-pub use ring::channel;
-pub use ring::{Receiver, Sender};
 pub use sleep::Waiting;
 pub use time::SharedTime;

@@ -7,10 +7,7 @@
 
 use std::mem::MaybeUninit;
 
-use super::sync::{Arc, AtomicUsize, Ordering, UnsafeCell};
-
-#[repr(align(128))]
-struct Padded<T>(T);
+use super::sync::{Arc, AtomicUsize, Ordering, Padded, UnsafeCell};
 
 struct Shared<T> {
     /// Next place to be read; written by the consumer.

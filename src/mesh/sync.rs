@@ -1,6 +1,6 @@
 //! The mesh's synchronization: the standard library's, loom's when it is being modeled, or the simulator's in unit tests.
 //!
-//! `ring.rs`, `parking.rs`, `sleep.rs` and `sequencer.rs` use no other synchronization, so that tests/loom can include them unchanged and
+//! The files that tests/loom models use no other synchronization, so that it can include them unchanged and
 //! try every order in which threads may meet. In the server this module adds nothing.
 
 #[cfg(loom)]
@@ -19,6 +19,11 @@ pub use std::sync::{Arc, Mutex, MutexGuard};
 
 #[cfg(all(test, not(loom)))]
 pub use simulated::{AtomicBool, AtomicPtr, AtomicU64, AtomicUsize};
+
+/// A value on cache lines of its own.
+#[derive(Debug, Default)]
+#[repr(align(128))]
+pub struct Padded<T>(pub T);
 
 /// Locks a mutex. A panic aborts the process, so a poisoned lock is never met.
 pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

@@ -200,8 +200,8 @@ impl Batch {
 
     /// The inline replies may be sent once this transaction is committed.
     #[inline]
-    pub fn depend_on_commit(&mut self, sequence: u64) {
-        self.inline_commit = self.inline_commit.max(sequence);
+    pub fn depend_on_commit(&mut self, commit: u64) {
+        self.inline_commit = self.inline_commit.max(commit);
     }
 
     /// The transaction that must be committed before the replies are sent; zero for none.

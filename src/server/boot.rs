@@ -22,7 +22,7 @@ use crate::control::{
     Control, ControlParts, OomScore, ProcessTitle, all_channels, listen, load_users,
 };
 use crate::engine::{Core, CoreParts, SharedLinks};
-use crate::mesh::{Links, rings};
+use crate::mesh::Links;
 use crate::observe::{About, Observatory};
 use crate::persistence::aof::manifest::Durability;
 use crate::persistence::aof::rewrite::durability;
@@ -36,9 +36,6 @@ use super::names::{self, Mode};
 use super::placement::{Host, Placement};
 use super::{check, image, logs, sentinel, start, threads, writable};
 use crate::control::logging;
-
-/// Batches that a ring between two cores holds.
-const RING_BATCHES: usize = 256;
 
 /// The configuration file that explains every directive, for those who have the program alone.
 const DOCUMENTED_CONFIG: &str = include_str!("../../config/slotwise.conf");
@@ -484,8 +481,7 @@ fn run(
     let tracked_keys = Arc::default();
     let seed = sys::entropy();
     let cpus = std::thread::available_parallelism().map_or(1, usize::from);
-    let ring_ends = rings(shards, RING_BATCHES).into_iter();
-    for (index, ((senders, receivers), thread)) in ring_ends.zip(cores).enumerate() {
+    for (index, thread) in cores.into_iter().enumerate() {
         let (links, observatory) = (links.clone(), observatory.clone());
         let (config, users) = (config.clone(), users.clone());
         let tracked_keys = Arc::clone(&tracked_keys);
@@ -499,8 +495,6 @@ fn run(
             let parts = CoreParts {
                 shard,
                 links,
-                senders,
-                receivers,
                 observatory,
                 config,
                 users,

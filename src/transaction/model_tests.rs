@@ -174,7 +174,9 @@ impl World {
             1 => {
                 let new = std::mem::take(&mut core.to_schedule);
                 let scheduled: Vec<_> = new.iter().map(|(one, _)| one.clone()).collect();
-                self.links.schedule(scheduled.iter().cloned());
+                if !scheduled.is_empty() {
+                    self.links.schedule(scheduled.clone());
+                }
                 core.under_way.extend(new);
                 scheduled.iter().for_each(|one| self.fetch(index, one));
             }
@@ -300,9 +302,9 @@ fn a_split_transaction_fixes_the_time_of_earlier_transactions_but_not_of_later_o
             .map(|it| it.time().and_then(|time| time.get()))
     };
     let links: Links<Shard, Arc<Transaction>> = Links::new(2);
-    links.schedule(all[..1].iter().cloned());
+    links.schedule(all[..1].to_vec());
     assert_eq!(times(), [None; 4]);
-    links.schedule(all[1..].iter().cloned());
+    links.schedule(all[1..].to_vec());
     let fixed = times()[2];
     assert!(fixed.is_some());
     assert_eq!(times(), [fixed, fixed, fixed, None]);

@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 
 use crate::effect::Step;
 use crate::mesh::sync::{AtomicBool, AtomicU64, AtomicUsize, Ordering, lock};
-use crate::mesh::{Commits, Fragment, Place, Sequenced, SharedTime};
+use crate::mesh::{Commit, Commits, Fragment, Place, Sequenced, SharedTime};
 use crate::shard::Shard;
 
 /// What a participant does when the transaction is at the head of its queue.
@@ -31,6 +31,7 @@ pub struct Split {
     writers: Vec<u16>,
     /// The number of that transaction.
     number: u64,
+    commit: Commit,
     /// The number of key accesses in the largest fragment.
     weight: usize,
     /// Some fragment may run long.
@@ -49,6 +50,19 @@ impl Split {
     pub fn step_on(&self, shard: usize) -> Option<Step<'_>> {
         let writes = self.writers.binary_search(&(shard as u16)).is_ok();
         writes.then(|| Step::of(self.number, &self.writers))
+    }
+
+    /// Its commit number; zero unless it writes on several shards.
+    pub fn commit(&self) -> u64 {
+        self.commit.number()
+    }
+
+    /// Notes that a shard's fragment is logged, or will never run. Returns the cores to wake.
+    pub fn logged_on(&self, shard: usize, commits: &Commits) -> Vec<usize> {
+        match self.step_on(shard) {
+            Some(_) => commits.logged(&self.commit, self.writers.len()),
+            None => Vec::new(),
+        }
     }
 
     /// Whether each fragment has at most `most` key accesses and cannot run long.
@@ -110,12 +124,16 @@ impl Sequenced for Arc<Transaction> {
         if self.fixes_time() || !self.is_split() {
             self.time.get_or_init(|| time.clone());
         }
-        self.sequence.store(sequence, Ordering::Release);
         if let Work::Split(split) = &self.work
             && !split.writers.is_empty()
         {
-            commits.begin(sequence, split.writers.len());
+            commits.begin(&split.commit);
         }
+        self.sequence.store(sequence, Ordering::SeqCst);
+    }
+
+    fn is_sequenced(&self) -> bool {
+        self.sequence() != u64::MAX
     }
 }
 
@@ -213,15 +231,15 @@ impl Transaction {
         matches!(self.work, Work::Split(_))
     }
 
-    /// The time that its shards' clocks must not pass while it is in their queues. `None` until it is scheduled, and for a split
+    /// The time that its shards' clocks must not pass while it is in their queues. `None` until it is sequenced, and for a split
     /// transaction whose requests are each for one shard.
     pub fn time(&self) -> Option<&Arc<SharedTime>> {
         self.time.get()
     }
 
-    /// Its position in the global order; `u64::MAX` until it is scheduled.
+    /// Its position in the global order; `u64::MAX` until it is sequenced.
     pub fn sequence(&self) -> u64 {
-        self.sequence.load(Ordering::Acquire)
+        self.sequence.load(Ordering::SeqCst)
     }
 
     /// Takes a participant's fragment of a split transaction.
@@ -243,9 +261,8 @@ impl Transaction {
     }
 
     fn outcome_of(&self, shard: usize) -> &Mutex<Option<Outcome>> {
-        let mut participants = self.participants.iter();
-        let place = participants.position(|&participant| usize::from(participant) == shard);
-        &self.outcomes[place.expect("only participants arrive")]
+        let index = self.participants.binary_search(&(shard as u16));
+        &self.outcomes[index.expect("only participants arrive")]
     }
 
     /// Whether its sequential fragment has been taken.

@@ -233,12 +233,13 @@ fn a_client_that_was_killed_while_it_migrated_is_closed_on_arrival() {
 #[test]
 fn an_answer_for_another_core_waits_for_the_commit_that_it_depends_on() {
     let (mut cx, mut aof) = (start().0, Aof::default());
-    cx.links.commits.begin(3, 1);
-    cx.round.depend_on_commit(3);
+    let commit = crate::mesh::Commit::default();
+    cx.links.commits.begin(&commit);
+    cx.round.depend_on_commit(commit.number());
     aof.mail_later(1, CoreMessage::Complete);
     aof.send_logged_mails(&mut cx);
     assert!(mail_of_other(&cx).is_empty());
-    cx.links.commits.logged(3);
+    cx.links.commits.logged(&commit, 1);
     aof.send_logged_mails(&mut cx);
     assert_eq!(mail_of_other(&cx).len(), 1);
 }

@@ -39,8 +39,8 @@ impl Round {
 
     /// Makes this round's replies wait until a split transaction is committed.
     #[inline]
-    pub fn depend_on_commit(&mut self, sequence: u64) {
-        self.commit = self.commit.max(sequence);
+    pub fn depend_on_commit(&mut self, commit: u64) {
+        self.commit = self.commit.max(commit);
     }
 
     /// That transaction; zero for none.
@@ -98,11 +98,14 @@ impl Round {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::mesh::Commit;
 
     #[test]
     fn replies_are_gated_only_if_their_transaction_is_uncommitted_when_the_round_ends() {
         let (mut round, commits) = (Round::default(), Commits::default());
-        commits.begin(5, 1);
+        let all = <[Commit; 5]>::default();
+        all.iter().for_each(|commit| commits.begin(commit));
+        all[..4].iter().for_each(|it| _ = commits.logged(it, 1));
         round.depend_on_commit(4);
         assert!(!round.end(&commits) && !round.is_gating());
         assert_eq!((round.number(), round.commit()), (2, 0));

@@ -1,13 +1,13 @@
 //! The queues of the forward path: fragments for the shards of other cores, fragments from them, and the replies.
 //!
-//! No core ever waits for a ring: what does not fit stays queued. Received requests leave their ring at once, so replies never
-//! wait behind them. Every queue is bounded by the number of connections, since each has one batch at most.
+//! Each core has one inbox for all others. Received requests leave it at once, so replies never wait behind them. Every queue is
+//! bounded by the number of connections, since each has one batch at most.
 
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};
 
 use crate::base::clock::ticks;
-use crate::mesh::{Commits, Envelope, Fragment, Place, Receiver, Sender};
+use crate::mesh::{Commits, Envelope, Fragment, Inbox, Node, Place};
 use crate::net::Pool;
 
 use crate::engine::context::Context;
@@ -19,26 +19,28 @@ const REPLY_NS: u64 = 1_000_000;
 /// After this time a turn limits the work that it takes from other cores. Otherwise their clients could refill the queues between
 /// any two inputs, and starve the clients of this core.
 const LONG_TURN_NS: u64 = 1_000_000;
-/// Empty lists of fragments that are kept for reuse.
-const SPARE_LISTS_MAX: usize = 64;
+/// Empty envelopes, and empty lists of fragments, that are kept for reuse.
+const SPARE_MAX: usize = 64;
 
 type Fragments = Vec<Box<Fragment>>;
 
 /// The traffic with one core.
 #[derive(Default)]
 struct Peer {
-    /// `None` for this core itself.
-    sender: Option<Sender<Envelope>>,
-    receiver: Option<Receiver<Envelope>>,
-    requests: Fragments,
-    replies: Fragments,
+    /// What waits to be sent.
+    outgoing: Option<Box<Node<Envelope>>>,
     /// Number of fragments of this core's connections that were queued for it and are not back.
-    outstanding: usize,
+    outstanding: u32,
+    /// It is in `Exchange::pending`.
+    is_pending: bool,
 }
 
 /// See the module documentation.
 pub(crate) struct Exchange {
+    own: usize,
     peers: Vec<Peer>,
+    /// Envelopes that were taken from the inbox and are not handled yet.
+    received: VecDeque<Box<Node<Envelope>>>,
     /// The peers with something to send.
     pending: Vec<usize>,
     /// Fragments for this core's shard.
@@ -47,6 +49,7 @@ pub(crate) struct Exchange {
     pub passing: Fragments,
     /// Connections whose batch is back and waits for the commit of a transaction.
     uncommitted: BinaryHeap<Reverse<(u64, u64)>>,
+    spare_envelopes: Vec<Box<Node<Envelope>>>,
     spare_lists: Vec<Fragments>,
     /// Empty batches and fragments.
     pub pool: Pool,
@@ -59,17 +62,12 @@ pub(crate) struct Exchange {
 }
 
 impl Exchange {
-    pub fn new(
-        senders: Vec<Option<Sender<Envelope>>>,
-        receivers: Vec<Option<Receiver<Envelope>>>,
-    ) -> Self {
-        let peer = |(sender, receiver)| Peer {
-            sender,
-            receiver,
-            ..Peer::default()
-        };
+    pub fn new(own: usize, cores: usize) -> Self {
         Exchange {
-            peers: senders.into_iter().zip(receivers).map(peer).collect(),
+            own,
+            peers: (0..cores).map(|_| Peer::default()).collect(),
+            received: VecDeque::new(),
+            spare_envelopes: Vec::new(),
             pending: Vec::new(),
             inbound: VecDeque::new(),
             passing: Vec::new(),
@@ -129,12 +127,13 @@ impl Exchange {
         self.horizon
     }
 
-    fn peer_to_send(&mut self, core: usize) -> &mut Peer {
+    fn envelope_for(&mut self, core: usize) -> &mut Envelope {
         let peer = &mut self.peers[core];
-        if peer.requests.is_empty() && peer.replies.is_empty() && !self.pending.contains(&core) {
+        if !std::mem::replace(&mut peer.is_pending, true) {
             self.pending.push(core);
         }
-        peer
+        let spare = || self.spare_envelopes.pop().unwrap_or_default();
+        &mut peer.outgoing.get_or_insert_with(spare).value
     }
 
     /// Queues a fragment of this core's connection for the shard of a core, which may be this one.
@@ -146,15 +145,15 @@ impl Exchange {
 
     /// The same for any fragment that is under way already.
     pub(super) fn pass_to(&mut self, core: usize, fragment: Box<Fragment>) {
-        match self.peers[core].sender {
-            Some(_) => self.peer_to_send(core).requests.push(fragment),
-            None => self.inbound.push_back(fragment),
+        match core == self.own {
+            true => self.inbound.push_back(fragment),
+            false => self.envelope_for(core).requests.push(fragment),
         }
     }
 
     /// Queues a fragment that has run for the core of its connection.
     pub fn reply(&mut self, fragment: Box<Fragment>) {
-        self.peer_to_send(fragment.home.into())
+        self.envelope_for(fragment.home.into())
             .replies
             .push(fragment);
     }
@@ -164,74 +163,82 @@ impl Exchange {
         !self.pending.is_empty() || !self.passing.is_empty()
     }
 
-    /// Takes the cores for which something waits. `send` must be called for each.
+    /// Takes the cores for which something waits. `send` or `take_own_replies` must be called for each.
     pub(super) fn take_pending(&mut self) -> Vec<usize> {
+        for &core in &self.pending {
+            self.peers[core].is_pending = false;
+        }
         std::mem::take(&mut self.pending)
     }
 
     /// The requests that wait to be sent to a core.
     pub(super) fn requests(&self, core: usize) -> &[Box<Fragment>] {
-        &self.peers[core].requests
+        let outgoing = self.peers[core].outgoing.as_ref();
+        outgoing.map_or(&[], |node| &node.value.requests)
     }
 
     /// Takes them, to run them here after all.
     pub(super) fn take_requests(&mut self, core: usize) -> Fragments {
         let spare = self.spare_lists.pop().unwrap_or_default();
-        std::mem::replace(&mut self.peers[core].requests, spare)
+        match &mut self.peers[core].outgoing {
+            Some(node) => std::mem::replace(&mut node.value.requests, spare),
+            None => spare,
+        }
     }
 
     /// Whether replies wait to be sent to a core.
     pub(super) fn has_replies_for(&self, core: usize) -> bool {
-        !self.peers[core].replies.is_empty()
+        let outgoing = self.peers[core].outgoing.as_ref();
+        outgoing.is_some_and(|node| !node.value.replies.is_empty())
     }
 
     /// Takes the replies for this core's own connections.
-    pub(super) fn take_replies_for(&mut self, core: usize) -> Fragments {
-        let spare = self.spare_lists.pop().unwrap_or_default();
-        std::mem::replace(&mut self.peers[core].replies, spare)
+    pub(super) fn take_own_replies(&mut self) -> Option<Fragments> {
+        let node = self.peers[self.own].outgoing.take()?;
+        self.unpack(node)
     }
 
-    /// Sends what waits for another core. Returns whether anything was sent.
-    pub(super) fn send(&mut self, core: usize) -> bool {
-        let peer = &mut self.peers[core];
-        let sender = peer.sender.as_mut().expect("a core has no ring to itself");
-        let (mut has_sent, mut is_full) = (false, false);
-        let kinds: [(_, fn(Fragments) -> Envelope); 2] = [
-            (&mut peer.replies, Envelope::Replies),
-            (&mut peer.requests, Envelope::Requests),
-        ];
-        for (queue, envelope) in kinds.into_iter().filter(|(queue, _)| !queue.is_empty()) {
-            match sender.push(envelope(std::mem::take(queue))) {
-                Ok(()) => (*queue, has_sent) = (self.spare_lists.pop().unwrap_or_default(), true),
-                Err(Envelope::Requests(all) | Envelope::Replies(all)) => {
-                    (*queue, is_full) = (all, true)
-                }
-            }
+    /// Sends what waits for another core to its `inbox`. Returns whether anything was sent.
+    pub(super) fn send(&mut self, core: usize, inbox: &Inbox<Envelope>) -> bool {
+        let Some(node) = self.peers[core].outgoing.take() else {
+            return false;
+        };
+        let is_empty = node.value.requests.is_empty() && node.value.replies.is_empty();
+        match is_empty {
+            true => _ = self.unpack(node),
+            false => inbox.push(node),
         }
-        if is_full && !self.pending.contains(&core) {
-            self.pending.push(core);
-        }
-        has_sent
+        !is_empty
     }
 
-    /// Reads the ring from a core: queues its requests, and returns its next replies.
-    pub(super) fn receive(&mut self, core: usize) -> Option<Fragments> {
+    /// Empties this core's `inbox`. `next_replies` must then be called until it returns `None`.
+    #[inline]
+    pub(super) fn receive(&mut self, inbox: &Inbox<Envelope>) {
+        inbox.take_all(&mut self.received);
+    }
+
+    /// Queues received requests up to the next replies, and returns those.
+    #[inline]
+    pub(super) fn next_replies(&mut self) -> Option<Fragments> {
         loop {
-            match self.peers[core].receiver.as_mut()?.pop()? {
-                Envelope::Replies(fragments) => return Some(fragments),
-                Envelope::Requests(mut fragments) => {
-                    fragments.iter().for_each(|fragment| fragment.prefetch());
-                    self.inbound.extend(fragments.drain(..));
-                    self.reuse(fragments);
-                }
+            let node = self.received.pop_front()?;
+            if let Some(replies) = self.unpack(node) {
+                return Some(replies);
             }
         }
     }
 
-    /// Whether another core has sent anything that is still in its ring.
-    pub fn has_incoming(&mut self) -> bool {
-        let mut receivers = self.peers.iter_mut().flat_map(|peer| &mut peer.receiver);
-        receivers.any(|receiver| !receiver.is_empty())
+    /// Queues the requests of an envelope, keeps it for reuse, and returns its replies if it has any.
+    fn unpack(&mut self, mut node: Box<Node<Envelope>>) -> Option<Fragments> {
+        let Envelope { requests, replies } = &mut node.value;
+        requests.iter().for_each(|fragment| fragment.prefetch());
+        self.inbound.extend(requests.drain(..));
+        let replies = (!replies.is_empty())
+            .then(|| std::mem::replace(replies, self.spare_lists.pop().unwrap_or_default()));
+        if self.spare_envelopes.len() < SPARE_MAX {
+            self.spare_envelopes.push(node);
+        }
+        replies
     }
 
     /// Whether fragments wait for this core's shard.
@@ -253,21 +260,23 @@ impl Exchange {
 
     /// Number of this core's fragments for a core that are queued or running.
     pub fn outstanding(&self, core: usize) -> usize {
-        self.peers[core].outstanding
+        self.peers[core].outstanding as usize
     }
 
     /// Takes the replies that have to wait.
     pub fn take_replies(&mut self, must_wait: impl Fn(&Fragment) -> bool) -> Fragments {
         let mut taken = Vec::new();
         for &core in &self.pending {
-            taken.extend(self.peers[core].replies.extract_if(.., |it| must_wait(it)));
+            if let Some(node) = &mut self.peers[core].outgoing {
+                taken.extend(node.value.replies.extract_if(.., |it| must_wait(it)));
+            }
         }
         taken
     }
 
     /// Notes a connection whose replies wait for the commit of a transaction.
-    pub(super) fn await_commit(&mut self, sequence: u64, place: Place) {
-        self.uncommitted.push(Reverse((sequence, place.token())));
+    pub(super) fn await_commit(&mut self, commit: u64, place: Place) {
+        self.uncommitted.push(Reverse((commit, place.token())));
     }
 
     /// The oldest transaction for which a connection waits.
@@ -282,9 +291,17 @@ impl Exchange {
         Some(Place::of_token(token))
     }
 
+    /// Frees most of what is kept for reuse.
+    pub fn trim(&mut self) {
+        self.pool.trim();
+        self.spare_envelopes
+            .truncate(self.spare_envelopes.len() / 4);
+        self.spare_lists.truncate(self.spare_lists.len() / 4);
+    }
+
     /// Keeps an empty list for reuse.
     pub(super) fn reuse(&mut self, list: Fragments) {
-        if self.spare_lists.len() < SPARE_LISTS_MAX {
+        if self.spare_lists.len() < SPARE_MAX {
             self.spare_lists.push(list);
         }
     }
@@ -293,33 +310,25 @@ impl Exchange {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::mesh::channel;
-
-    /// Two cores, with rings for this many envelopes.
-    fn pair(capacity: usize) -> [Exchange; 2] {
-        let ((to_one, from_zero), (to_zero, from_one)) = (channel(capacity), channel(capacity));
-        [
-            Exchange::new(vec![None, Some(to_one)], vec![None, Some(from_one)]),
-            Exchange::new(vec![Some(to_zero), None], vec![Some(from_zero), None]),
-        ]
-    }
 
     #[test]
     fn replies_do_not_wait_behind_requests() {
-        let [mut zero, mut one] = pair(4);
+        let (mut zero, mut one, inbox) =
+            (Exchange::new(0, 2), Exchange::new(1, 2), Inbox::default());
         zero.request(1, Box::default());
-        assert!(zero.send(1));
+        assert!(zero.send(1, &inbox));
         let mut fragment = Box::<Fragment>::default();
         fragment.home = 1;
         zero.reply(fragment);
-        assert!(zero.send(1));
-        assert_eq!(one.receive(0).map(|replies| replies.len()), Some(1));
-        assert!(one.has_inbound() && !one.has_incoming());
+        assert!(zero.send(1, &inbox));
+        one.receive(&inbox);
+        assert_eq!(one.next_replies().map(|replies| replies.len()), Some(1));
+        assert!(one.has_inbound() && inbox.is_empty());
     }
 
     #[test]
     fn a_long_turn_runs_fragments_in_proportion_to_its_inputs() {
-        let [mut zero, _] = pair(2);
+        let mut zero = Exchange::new(0, 2);
         let mut runs = |inputs, turn_ns| {
             zero.begin_turn();
             (0..inputs).for_each(|_| zero.add_credit());
@@ -331,25 +340,11 @@ mod tests {
 
     #[test]
     fn a_long_turn_leaves_new_split_transactions_to_the_next_one() {
-        let [mut zero, _] = pair(2);
+        let mut zero = Exchange::new(0, 2);
         assert_eq!(zero.horizon(3, 0), 3);
         assert_eq!(zero.horizon(4, LONG_TURN_NS - 1), 4);
         assert_eq!(zero.horizon(9, LONG_TURN_NS), 4);
         zero.begin_turn();
         assert_eq!(zero.horizon(12, LONG_TURN_NS), 12);
-    }
-
-    #[test]
-    fn requests_stay_queued_while_the_ring_is_full() {
-        let [mut zero, mut one] = pair(2);
-        for has_room in [true, true, false] {
-            zero.request(1, Box::default());
-            assert_eq!(zero.take_pending(), [1]);
-            assert_eq!(zero.send(1), has_room);
-        }
-        assert!(one.receive(0).is_none());
-        assert_eq!(zero.take_pending(), [1]);
-        assert!(zero.send(1) && one.receive(0).is_none());
-        assert_eq!((one.inbound().len(), zero.outstanding(1)), (3, 3));
     }
 }

@@ -76,10 +76,9 @@ impl Reading {
 impl Core {
     /// Receives what the other cores have sent, and handles the replies among it.
     pub(crate) fn receive_fragments(&mut self) {
-        for from in 0..self.cx.shards {
-            while let Some(replies) = self.exchange.receive(from) {
-                self.on_replies(replies);
-            }
+        self.exchange.receive(self.cx.link().envelopes());
+        while let Some(replies) = self.exchange.next_replies() {
+            self.on_replies(replies);
         }
     }
 
@@ -168,8 +167,9 @@ impl Core {
     pub(crate) fn flush_outgoing(&mut self) {
         for to in self.exchange.take_pending() {
             if to == self.cx.index {
-                let replies = self.exchange.take_replies_for(to);
-                self.on_replies(replies);
+                if let Some(replies) = self.exchange.take_own_replies() {
+                    self.on_replies(replies);
+                }
                 continue;
             }
             if self.cx.scripting.runs() {
@@ -177,7 +177,7 @@ impl Core {
             } else if self.exchange.may_borrow_for(&self.cx, to) {
                 self.run_borrowed(to);
             }
-            if self.exchange.send(to) {
+            if self.exchange.send(to, self.cx.links.core(to).envelopes()) {
                 self.cx.counters().batches.add(1);
                 self.cx.wake(to);
             }

@@ -9,10 +9,9 @@ use crate::base::sim_scheduler::{self, World};
 
 use crate::command::table;
 use crate::config::{AppendFsync, Config};
-use crate::mesh::Place;
 use crate::mesh::flow::{FlowEnd, Item, flows};
 use crate::mesh::message::{CoreMessage, SyncWaiter};
-use crate::mesh::{Links, rings};
+use crate::mesh::{Links, Place};
 use crate::observe::Observatory;
 use crate::persistence::aof::log::Log;
 use crate::persistence::loading::Load;
@@ -60,8 +59,7 @@ impl Server {
         let (links, users) = (Arc::new(Links::new(shards)), Arc::new(users));
         let (producers, flows) = flows(shards, usize::MAX / 2, links.stamps.clone());
         let (tracked_keys, mut producers) = (Arc::default(), producers.into_iter());
-        // Small rings are full now and then.
-        for (index, (senders, receivers)) in rings(shards, 2).into_iter().enumerate() {
+        for index in 0..shards {
             let mut shard = Box::new(Shard::new(index, shards, config.clone(), seed));
             shard.snapshots = observatory.snapshots.clone();
             shard.scripts = observatory.scripts.clone();
@@ -77,8 +75,6 @@ impl Server {
             let parts = CoreParts {
                 shard,
                 links: links.clone(),
-                senders,
-                receivers,
                 observatory: observatory.clone(),
                 config: config.clone(),
                 users: users.clone(),
@@ -241,7 +237,7 @@ impl Server {
             ),
             (
                 "open commits",
-                u64::from(!self.links.commits.includes(u64::MAX - 1)),
+                u64::from(!self.links.commits.includes_all()),
             ),
         ];
         if let Some((what, count)) = left.into_iter().find(|(_, count)| *count > 0) {

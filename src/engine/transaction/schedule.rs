@@ -123,9 +123,7 @@ impl Core {
         if only_home && self.cx.shards > 1 && self.cx.link().has_passed(self.cx.links.barrier()) {
             return self.cx.shard.take().map(|shard| vec![shard]); // like any local command
         }
-        let is_scheduling =
-            !self.transactions.to_schedule.is_empty() || self.cx.links.is_scheduling();
-        if (!self.cx.config.borrow && !only_home) || is_scheduling {
+        if (!self.cx.config.borrow && !only_home) || self.transactions.has_new() {
             return None; // an earlier transaction of this core must not be passed
         }
         let mut held: Held = Vec::with_capacity(participants.len());
@@ -163,7 +161,7 @@ impl Core {
         Some(held)
     }
 
-    /// Puts this core's new transactions into their participants' queues, all under one latch.
+    /// Puts this core's new transactions into their participants' queues.
     pub(crate) fn schedule(&mut self) {
         if self.transactions.to_schedule.is_empty() {
             return;
@@ -173,7 +171,7 @@ impl Core {
         self.clients.flush_pushes(&mut self.cx);
         let new = std::mem::take(&mut self.transactions.to_schedule);
         self.transactions.under_way.extend(new.iter().cloned());
-        let scheduled = self.cx.links.schedule(new.iter().cloned());
+        let scheduled = self.cx.links.schedule(new.clone());
         for transaction in &new {
             self.fetch_shards(transaction);
         }

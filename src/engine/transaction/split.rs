@@ -27,7 +27,7 @@ impl Core {
         }
         let step = split.step_on(index).filter(|_| shard.effects.begin_unit());
         if step.is_some() {
-            shard.uncommitted = transaction.sequence();
+            shard.uncommitted = split.commit();
         }
         let mut fragment = transaction.take_fragment(index);
         let time = transaction
@@ -66,8 +66,8 @@ impl Core {
 
 /// Notes that a shard's fragment of a transaction is in its log.
 pub fn note_logged(cx: &mut Context, transaction: &Transaction, shard: usize) {
-    if matches!(&transaction.work, Work::Split(split) if split.step_on(shard).is_some()) {
-        for core in cx.links.commits.logged(transaction.sequence()) {
+    if let Work::Split(split) = &transaction.work {
+        for core in split.logged_on(shard, &cx.links.commits) {
             cx.send(core, CoreMessage::Complete);
         }
     }

@@ -1,10 +1,12 @@
-//! The mesh's ring, parking slot and sleep under loom: every order in which the threads can meet, up to three preemptions.
+//! The mesh's queues, watermark, parking slot and sleep under loom: every order in which the threads can meet, up to three preemptions.
 //!
 //! The files are the server's own. Cores are threads; a wake-up is a `Notify`; a core that sleeps for ever, and with it a
 //! lost wake-up, is a deadlock that loom reports. The shard is a cell whose concurrent use loom reports as well.
 #![cfg(loom)]
 #![allow(unsafe_code)]
 
+#[path = "../../../src/mesh/inbox.rs"]
+mod inbox;
 #[path = "../../../src/mesh/parking.rs"]
 #[allow(dead_code)]
 mod parking;
@@ -17,14 +19,18 @@ mod sleep;
 #[path = "../../../src/mesh/sync.rs"]
 #[allow(dead_code, unused_imports)]
 mod sync;
+#[path = "../../../src/mesh/watermark.rs"]
+mod watermark;
 
 use loom::sync::atomic::{AtomicUsize, Ordering};
 use loom::sync::{Arc, Mutex, Notify};
 use loom::thread;
 
+use inbox::{Inbox, Node};
 use parking::ParkingSlot;
 use ring::{Receiver, channel};
 use sleep::{Sleep, Waiting};
+use watermark::Watermark;
 
 /// What a shard is to the model: a number that one thread at a time may change.
 type Shard = loom::cell::UnsafeCell<usize>;
@@ -340,4 +346,54 @@ fn wanting_the_shard_before_announcing_the_sleep_would_lose_the_wake_up() {
         }
     });
     assert!(LOST.load(std::sync::atomic::Ordering::Relaxed));
+}
+
+#[test]
+fn nodes_of_two_senders_reach_a_core_that_goes_to_sleep() {
+    explore(|| {
+        let (core, inbox) = (Core::new(), Arc::new(Inbox::<Shard>::default()));
+        let senders = [(); 2].map(|()| {
+            let (core, inbox) = (core.clone(), inbox.clone());
+            thread::spawn(move || {
+                let node = Box::<Node<Shard>>::default();
+                work_on(&node.value);
+                inbox.push(node);
+                core.wake();
+            })
+        });
+        let mut received = std::collections::VecDeque::new();
+        while received.len() < 2 {
+            core.sleep.going_to_sleep();
+            if inbox.is_empty() {
+                core.wakes.wait();
+            }
+            core.sleep.awake();
+            inbox.take_all(&mut received);
+        }
+        received.iter().for_each(|node| work_on(&node.value));
+        senders.into_iter().for_each(|it| it.join().unwrap());
+    });
+}
+
+#[test]
+fn a_watermark_passes_every_number_in_order_and_reports_its_watcher() {
+    explore(|| {
+        let (watermark, passed) = (Arc::new(Watermark::default()), Arc::new(Shard::new(0)));
+        let complete = |number: u64| {
+            let (watermark, passed) = (watermark.clone(), passed.clone());
+            move || {
+                watermark.complete(number..number + 1, (), |number, ()| {
+                    work_on(&passed);
+                    // SAFETY: as in `work_on`.
+                    assert_eq!(passed.with(|count| unsafe { *count }) as u64, number);
+                })
+            }
+        };
+        let others = [1, 3].map(|number| thread::spawn(complete(number)));
+        let mut woken = complete(2)();
+        let was_included = watermark.includes_or_watch(3, 9);
+        woken.extend(others.into_iter().flat_map(|it| it.join().unwrap()));
+        assert!(watermark.includes(3));
+        assert_eq!(woken, if was_included { vec![] } else { vec![9] });
+    });
 }
