@@ -60,6 +60,7 @@ const UNSAFE: &[(&str, &str)] = &[
     ("ring/buffers.rs", "buffers that the kernel fills"),
     ("ring/completion.rs", "bytes in the memory of a ring"),
     ("ring/epoll.rs", "system calls without a safe form"),
+    ("ring/readiness.rs", "system calls without a safe form"),
     ("ring/syncs.rs", "system calls without a safe form"),
     ("ring/uring.rs", "operations whose memory the kernel reads"),
     ("ring/wake.rs", "system calls without a safe form"),

@@ -22,6 +22,8 @@ static COUNTERS: [Counter; COUNTERS_MAX] = [const { Counter(AtomicU64::new(0)) }
 /// Zero until [`begin`].
 static COUNTERS_USED: AtomicUsize = AtomicUsize::new(0);
 static NEXT_COUNTER: AtomicUsize = AtomicUsize::new(0);
+/// What the threads had allocated when they began to count, modulo 2^64.
+static STARTUP: AtomicU64 = AtomicU64::new(0);
 
 /// Values of `COUNTER` that are not an index.
 const SEPARATE: u8 = u8::MAX;
@@ -37,6 +39,20 @@ thread_local! {
 pub fn begin(threads: usize) {
     let before = COUNTERS_USED.swap(threads.clamp(1, COUNTERS_MAX), Relaxed);
     assert_eq!(before, 0, "counting begins once");
+    end_startup(0);
+}
+
+/// Notes that the allocations of the calling thread so far are left out of `used_memory`, and returns their bytes.
+/// `reported_elsewhere` of them are left out of [`startup_bytes`] too.
+pub fn end_startup(reported_elsewhere: u64) -> u64 {
+    let balance = super::allocator::thread_balance();
+    STARTUP.fetch_add(balance.wrapping_sub(reported_elsewhere), Relaxed);
+    balance
+}
+
+/// Bytes that were allocated during startup.
+pub fn startup_bytes() -> u64 {
+    (STARTUP.load(Relaxed) as i64).max(0) as u64
 }
 
 /// Stops counting the calling thread, which from now on must publish its own [`Allocation`](super::allocator::Allocation).

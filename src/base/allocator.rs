@@ -2,12 +2,12 @@
 #![allow(unsafe_code)]
 
 use std::alloc::Layout;
-use std::cell::Cell;
+use std::cell::{Cell, OnceCell};
 use std::ffi::{CStr, c_int};
-use std::ptr::null_mut;
+use std::ptr::{NonNull, null_mut};
 use std::sync::LazyLock;
 
-use tikv_jemalloc_ctl::{epoch, raw, stats, stats_print, thread};
+use tikv_jemalloc_ctl::{epoch, raw, stats_print, thread};
 use tikv_jemalloc_sys as jemalloc;
 
 use super::accounting::counted;
@@ -17,10 +17,54 @@ use super::accounting::counted;
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
-/// Bytes in unused pages that the kernel may reclaim, as of the last statistics epoch.
-pub fn muzzy_bytes() -> u64 {
-    // Arena 4096 stands for the sum of all arenas.
-    (read_size("stats.arenas.4096.pmuzzy\0") * read_size("arenas.page\0")) as u64
+/// What the allocator counts, in bytes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Statistics {
+    /// Handed out, to the program or to a thread cache.
+    pub allocated: u64,
+    /// In pages that hold something.
+    pub active: u64,
+    /// An upper bound of what is resident, metadata included.
+    pub resident: u64,
+    /// In unused pages that the kernel may reclaim.
+    pub muzzy: u64,
+    /// The allocator's own structures.
+    pub metadata: u64,
+    /// Free regions that threads keep for their next allocations.
+    pub thread_caches: u64,
+    /// Free regions in slabs.
+    pub unused_in_slabs: u64,
+}
+
+impl Statistics {
+    /// Asks jemalloc, which has to add up all arenas.
+    pub fn measure() -> Self {
+        if epoch::advance().is_err() {
+            return Self::default();
+        }
+        let unused = |class: &SizeClass| {
+            let used = read_size(&class.regions) * class.region_bytes;
+            (read_size(&class.slabs) * class.slab_bytes).saturating_sub(used) as u64
+        };
+        let read = |name| read_size(name) as u64;
+        Statistics {
+            allocated: read("stats.allocated\0"),
+            active: read("stats.active\0"),
+            resident: read("stats.resident\0"),
+            // Arena 4096 stands for the sum of all arenas.
+            muzzy: read("stats.arenas.4096.pmuzzy\0") * read("arenas.page\0"),
+            metadata: read("stats.metadata\0"),
+            thread_caches: read("stats.arenas.4096.tcache_bytes\0"),
+            unused_in_slabs: size_classes().iter().map(unused).sum(),
+        }
+    }
+}
+
+/// Name and release of the allocator, as in `jemalloc-5.3.0`.
+pub fn name() -> String {
+    let version = tikv_jemalloc_ctl::version::read().unwrap_or("unknown");
+    let release = version.split('-').next().unwrap_or(version);
+    format!("jemalloc-{release}")
 }
 
 /// Whether jemalloc is the global allocator. It is not under AddressSanitizer, or in most test programs.
@@ -75,19 +119,6 @@ pub struct Fragmentation {
 }
 
 impl Fragmentation {
-    /// Asks jemalloc, which has to add up the statistics of all arenas.
-    pub fn measure() -> Fragmentation {
-        if epoch::advance().is_err() {
-            return Fragmentation::default();
-        }
-        let unused = |class: &SizeClass| {
-            let used = read_size(&class.regions) * class.region_bytes;
-            (read_size(&class.slabs) * class.slab_bytes).saturating_sub(used) as u64
-        };
-        let allocated = stats::allocated::read().unwrap_or(0) as u64;
-        Fragmentation::of(size_classes().iter().map(unused).sum(), allocated)
-    }
-
     /// The number of unused bytes beside `allocated` ones.
     pub fn of(bytes: u64, allocated: u64) -> Fragmentation {
         let percent = bytes * 100 / allocated.max(1);
@@ -109,6 +140,52 @@ pub fn report() -> Vec<u8> {
 pub fn purge() {
     // Arena 4096 stands for all arenas.
     trigger(c"arena.4096.purge");
+}
+
+/// Returns the whole pages within an allocation to the system. They stay usable, and read as zeros.
+///
+/// # Safety
+/// The caller must own the `bytes` bytes at `start`, and must not need their content.
+pub unsafe fn discard_pages(start: NonNull<u8>, bytes: usize) {
+    let page = super::sys::page_bytes();
+    let skipped = start.align_offset(page).min(bytes);
+    let length = (bytes - skipped) / page * page;
+    if length == 0 {
+        return;
+    }
+    // SAFETY: the range lies within the caller's. If the call fails, the pages stay resident.
+    unsafe {
+        libc::madvise(
+            start.add(skipped).as_ptr().cast(),
+            length,
+            libc::MADV_DONTNEED,
+        )
+    };
+}
+
+/// Returns the free pages within the slabs that the calling thread's arena fills next. jemalloc returns only empty slabs, so one
+/// survivor of a burst keeps 60 KB resident in each size class that [`OPTIONS`] enlarges.
+pub fn discard_free_regions() {
+    const FLAGS: c_int = jemalloc::MALLOCX_TCACHE_NONE;
+    for class in size_classes()
+        .iter()
+        .filter(|it| (160..=1024).contains(&it.region_bytes))
+    {
+        let size = class.region_bytes;
+        // SAFETY: the size is not zero. Allocating a region does not touch it.
+        let allocate = |_| NonNull::new(unsafe { jemalloc::mallocx(size, FLAGS) }.cast::<u8>());
+        let regions: Vec<_> = (0..2 * class.slab_bytes / size)
+            .map_while(allocate)
+            .collect();
+        for run in regions.chunk_by(|one, next| one.addr().get() + size == next.addr().get()) {
+            // SAFETY: the regions are adjacent, and belong to this function.
+            unsafe { discard_pages(run[0], run.len() * size) };
+        }
+        for region in regions {
+            // SAFETY: it was allocated above with this size.
+            unsafe { jemalloc::sdallocx(region.as_ptr().cast(), size, FLAGS) };
+        }
+    }
 }
 
 /// Calls a control that neither takes nor returns a value.
@@ -171,19 +248,15 @@ static OPTIONS: &u8 = &if cfg!(target_arch = "aarch64") {
 
 /// A second cache of the thread. jemalloc fills a cache with runs of neighbouring regions, so what is allocated through it shares
 /// few slabs with other data.
-struct SecondCache(Option<u32>);
+struct SecondCache(OnceCell<Option<u32>>);
 
 thread_local! {
-    static SECOND_CACHE: SecondCache = {
-        // SAFETY: the entry has the type `unsigned`.
-        let create = || unsafe { raw::read(b"tcache.create\0") }.ok();
-        SecondCache(is_jemalloc().then(create).flatten())
-    };
+    static SECOND_CACHE: SecondCache = const { SecondCache(OnceCell::new()) };
 }
 
 impl Drop for SecondCache {
     fn drop(&mut self) {
-        if let Some(cache) = self.0 {
+        if let Some(&Some(cache)) = self.0.get() {
             // SAFETY: the entry has the type `unsigned`, and the cache is not used again.
             let _ = unsafe { raw::write(b"tcache.destroy\0", cache) };
         }
@@ -193,7 +266,7 @@ impl Drop for SecondCache {
 /// Returns the free regions in the calling thread's caches to their slabs, which they keep from becoming empty.
 pub fn flush_thread_caches() {
     trigger(c"thread.tcache.flush");
-    if let Ok(Some(cache)) = SECOND_CACHE.try_with(|cache| cache.0) {
+    if let Ok(Some(cache)) = SECOND_CACHE.try_with(|cache| *cache.0.get()?) {
         // SAFETY: the entry takes the `unsigned` of a cache, which only this thread uses.
         let _ = unsafe { raw::write(b"tcache.flush\0", cache) };
     }
@@ -201,7 +274,11 @@ pub fn flush_thread_caches() {
 
 #[inline]
 fn second_cache_flags(layout: Layout) -> Option<c_int> {
-    let cache = SECOND_CACHE.try_with(|cache| cache.0).ok()??;
+    // SAFETY: the entry has the type `unsigned`.
+    let create = || is_jemalloc().then(|| unsafe { raw::read(b"tcache.create\0") }.ok())?;
+    let cache = SECOND_CACHE
+        .try_with(|cache| *cache.0.get_or_init(create))
+        .ok()??;
     Some(jemalloc::MALLOCX_TCACHE(cache as usize) | jemalloc::MALLOCX_ALIGN(layout.align()))
 }
 
@@ -292,7 +369,7 @@ impl Allocation {
 }
 
 /// The balance of the calling thread, for those who ask now and then.
-fn thread_balance() -> u64 {
+pub(super) fn thread_balance() -> u64 {
     Allocation::of_this_thread().balance()
 }
 
@@ -311,6 +388,15 @@ mod tests {
                 assert!(region < 160 || slab >= 56 << 10, "{region} in {slab}");
             }
         }
+    }
+
+    #[test]
+    fn discarding_free_regions_leaves_live_ones_intact() {
+        let values: Vec<_> = (0..20_000).map(|it| vec![7_u8; 130 + it % 890]).collect();
+        let values: Vec<_> = values.into_iter().step_by(97).collect();
+        super::flush_thread_caches();
+        super::discard_free_regions();
+        assert!(values.iter().flatten().all(|byte| *byte == 7));
     }
 
     #[test]

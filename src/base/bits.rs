@@ -1,4 +1,4 @@
-//! Sets of named bits: one declaration gives the constants, their words and the set operations.
+//! Sets of named bits: one declaration gives the constants, their words and the set operations. Also iteration over bitmaps.
 
 /// Declares bit sets with names.
 macro_rules! bits {
@@ -50,3 +50,14 @@ macro_rules! bits {
 }
 
 pub(crate) use bits;
+
+/// The indexes of the set bits in a bitmap, ascending.
+pub fn ones(words: impl IntoIterator<Item = u64>) -> impl Iterator<Item = usize> {
+    words.into_iter().enumerate().flat_map(|(index, mut word)| {
+        std::iter::from_fn(move || {
+            let bit = (word != 0).then(|| word.trailing_zeros() as usize)?;
+            word &= word - 1;
+            Some(64 * index + bit)
+        })
+    })
+}

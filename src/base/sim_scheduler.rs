@@ -60,11 +60,11 @@ pub struct Counts {
     pub accesses: HashMap<usize, Accesses>,
     /// Entries in the shards' transaction queues.
     pub queued: u64,
-    /// Simulated nanoseconds of work, and those under the latch that orders transactions.
+    /// Simulated nanoseconds of work, and those spent sequencing transactions.
     pub work_ns: u64,
     /// See `work_ns`.
     pub serial_ns: u64,
-    /// The thread that holds that latch.
+    /// The thread that is doing so.
     serial: Option<usize>,
 }
 

@@ -66,14 +66,17 @@ pub fn main_thread_cpu_time() -> CpuTime {
 
 /// Bytes of this process that are in memory; zero when /proc does not tell.
 pub fn resident_bytes() -> u64 {
+    resident_and_file_bytes().0
+}
+
+/// The same, and the part of it that is mapped from files.
+pub fn resident_and_file_bytes() -> (u64, u64) {
     let statm = std::fs::read_to_string("/proc/self/statm").unwrap_or_default();
-    let pages = statm
-        .split_whitespace()
-        .nth(1)
-        .and_then(|field| field.parse::<u64>().ok());
-    // SAFETY: it reads a constant of the system.
-    let page = unsafe { libc::sysconf(libc::_SC_PAGESIZE) };
-    pages.unwrap_or(0) * u64::try_from(page).unwrap_or(4096)
+    let bytes = |index| {
+        let pages = statm.split_whitespace().nth(index);
+        pages.and_then(|it| it.parse().ok()).unwrap_or(0) * super::sys::page_bytes() as u64
+    };
+    (bytes(1), bytes(2))
 }
 
 /// Bytes of memory of the machine.

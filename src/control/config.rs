@@ -74,7 +74,13 @@ impl Control {
             .find(|name| matches!(**name, "port" | "tls-port" | "bind"))
             .copied();
         let names = changed.names.clone();
-        let budget = |config: &Config| Budget::of_server(config, self.links.shards());
+        let budget = |config: &Config| {
+            Budget::of_server(
+                config,
+                self.links.shards(),
+                self.observatory.about.io_backend,
+            )
+        };
         if let Err(reason) = budget(&changed.config).replace(&budget(&self.config)) {
             let name = names.iter().find(|name| **name == "maxclients");
             return Err(SetError::failed(name.unwrap_or(&names[0]), reason));

@@ -219,7 +219,7 @@ impl Control {
 
     /// Serves until the server stops.
     pub fn run(mut self) {
-        self.held_before = self.allocation.balance();
+        self.held_before = self.counters().end_startup(self.ring.memory());
         while !self.stopping {
             self.observatory.replication.set_steady_report(None);
             self.turn();
@@ -300,7 +300,7 @@ impl Control {
         self.bus_turn();
         self.replicas_turn();
         let held = self.allocation.balance().wrapping_sub(self.held_before);
-        self.counters().allocated.set(held);
+        self.observatory.set_allocated(self.links.shards(), held);
         if self.terminate.load(Ordering::Relaxed) {
             self.stop();
         }
@@ -338,6 +338,11 @@ impl Control {
             log::warn!(
                 "The system clock jumped by {ms} ms. Key expiry follows the new time; timeouts are not affected."
             );
+            // Idle cores have converted their next deadline to the steady clock.
+            self.links
+                .shard_cores()
+                .iter()
+                .for_each(|core| core.wake_by_event());
         }
     }
 

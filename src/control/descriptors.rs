@@ -8,7 +8,8 @@ use std::sync::LazyLock;
 
 use crate::base::sys;
 use crate::config::{Config, SetContext, SnapshotFiles};
-use crate::ring::Ring;
+use crate::mesh::Probes;
+use crate::ring::{Backend, Ring};
 use crate::tls::Handshakes;
 use crate::web;
 
@@ -40,10 +41,14 @@ pub struct Budget {
 
 impl Budget {
     /// For a data server. The first call must precede the creation of listeners and rings.
-    pub fn of_server(config: &Config, shards: usize) -> Budget {
+    pub fn of_server(config: &Config, shards: usize, io_backend: &str) -> Budget {
         let mut budget = Budget::common(config);
         budget.required.extend([
             ("event loops", Ring::DESCRIPTORS * (shards + 1)),
+            (
+                "input probes",
+                Probes::descriptors(shards, io_backend != Backend::Epoll.name()),
+            ),
             ("directory lock", 1),
             // The logs, and the locks of their directory and their set.
             ("AOF", usize::from(config.appendonly) * (shards + 2)),

@@ -1,8 +1,8 @@
 //! Detects cores that hang. A node with a shard on such a core behaves as failed, so that a replica takes over.
 //!
 //! Each core counts the turns of its loop anyway; the control core compares these counters ten times a second, which
-//! costs the request path nothing. A core that sleeps does not turn either: the control core wakes it, and it answers
-//! with a turn. Only time in which the control core ran counts, so a process that was stopped as a whole does not look
+//! costs the request path nothing. A core that sleeps does not turn either: the control core wakes one such core at a
+//! time, and it answers with a turn. Only time in which the control core ran counts, so a process that was stopped as a whole does not look
 //! like one that hangs.
 //!
 //! A node with a core that hangs is cut off from the bus (`cluster/silence.rs`): it sends nothing and reads nothing, as
@@ -70,6 +70,8 @@ impl Pulse {
 pub(super) struct Heartbeat {
     pulses: Vec<Pulse>,
     looked_ms: i64,
+    /// The sleeping core that may be woken at this check.
+    rotation: usize,
 }
 
 impl Control {
@@ -84,11 +86,20 @@ impl Control {
         let bound_ms = (self.config.cluster_node_timeout_ms / 2).max(4 * cron_ms);
         let shards = self.links.shards();
         self.heartbeat.pulses.resize(shards, Pulse::default());
+        self.heartbeat.rotation = (self.heartbeat.rotation + 1) % shards;
         for core in 0..shards {
             let turns = self.observatory.core(core).turns.get();
             let pulse = &mut self.heartbeat.pulses[core];
+            // Any wakeup ends `is_asleep`, so time counts for a core that has been given work.
+            let is_spared =
+                core != self.heartbeat.rotation && self.links.core(core).sleep.is_asleep();
+            let elapsed_ms = match is_spared && pulse.still_ms >= bound_ms / ASKED_AT {
+                true => 0,
+                false => elapsed_ms,
+            };
             match pulse.look(turns, elapsed_ms, bound_ms) {
                 Found::Alive => continue,
+                Found::Quiet if is_spared => continue,
                 Found::Quiet => self.links.core(core).wake_by_event(),
                 Found::Hangs => {
                     let then = match self.bus.is_some() {

@@ -12,7 +12,7 @@ use crate::shard::TRACKING_EVICTION_BATCH;
 use crate::engine::clients::Clients;
 use crate::engine::cluster::transfer;
 use crate::engine::context::Context;
-use crate::engine::core::{Core, FAREWELL_MS, IDLE_TICK_MS, TICK_MS};
+use crate::engine::core::{Core, FAREWELL_MS, TICK_MS};
 use crate::engine::persistence::snapshot::can_scan;
 use crate::engine::request::long_input::free_orphans;
 
@@ -22,6 +22,8 @@ const INPUT_IDLE_MS: i64 = 2000;
 const TICK_DELAY_MS: i64 = 20;
 /// Connections checked in one tick.
 const CRON_CONNECTIONS: usize = 256;
+/// The same after a longer interval. A core with more connections keeps the short one.
+pub(super) const IDLE_CRON_CONNECTIONS: usize = 4096;
 
 /// Background work is caught up when it has not had the shard for this long.
 const CATCH_UP_NS: u64 = 1_000_000;
@@ -39,9 +41,7 @@ pub(super) struct Cron {
     /// When connections were last checked. The input that had arrived by then has been read since.
     checked_ms: i64,
     /// That check found a client that the next one closes as idle, unless its input was only unread.
-    has_idle_client: bool,
-    /// Bytes received and sent by clients up to the last tick.
-    traffic: u64,
+    pub has_idle_client: bool,
     /// Clock ticks when background work last had the shard.
     pub maintained: u64,
 }
@@ -69,7 +69,11 @@ impl Clients {
         let count = self.connections.len();
         let checked_ms = std::mem::replace(&mut cx.cron.checked_ms, cx.clock.steady_ms());
         cx.cron.has_idle_client = false;
-        for _ in 0..CRON_CONNECTIONS.min(count) {
+        let most = match cx.clock.steady_ms() - checked_ms > 2 * TICK_MS {
+            true => IDLE_CRON_CONNECTIONS,
+            false => CRON_CONNECTIONS,
+        };
+        for _ in 0..most.min(count) {
             cx.cron.from = (cx.cron.from + 1) % count;
             let Some(mut connection) = self.connections.take_at(cx.cron.from) else {
                 continue;
@@ -233,6 +237,7 @@ impl Core {
         if self.cx.index == 0 && rewrites.is_due() && !saves.is_saving() {
             self.cx.cron.next_ms = self.cx.clock.steady_ms(); // a rewrite was requested, and its client may be watching INFO
         }
+        self.limit_idle_interval();
         // Much of a tick needs the shard, so it waits a while for one that is lent.
         let delay_ms = if self.cx.shard.is_some() {
             0
@@ -244,13 +249,7 @@ impl Core {
             self.tick();
             let ns = self.cx.ns_since(begun);
             self.cx.counters().cron_ns.add(ns);
-            let interval = if self.is_idle() {
-                IDLE_TICK_MS
-            } else {
-                TICK_MS
-            };
-            self.cx.cron.traffic = traffic_now(&self.cx);
-            self.cx.cron.next_ms = self.cx.clock.steady_ms() + interval;
+            self.schedule_tick();
             tick_at_end_of_pause(&mut self.cx);
         }
         let until = start + (waited / SHARE_DIVISOR).min(scale.ticks(BURST_MAX_NS));
@@ -310,21 +309,6 @@ impl Core {
             self.cx.observatory.hottest.publish(self.cx.index, keys);
         }
     }
-
-    /// Whether there was no activity since the last tick and nothing waits for the next one.
-    pub(crate) fn is_idle(&self) -> bool {
-        traffic_now(&self.cx) == self.cx.cron.traffic
-            && !self.cx.pause.is_on()
-            && !self.cx.cron.has_idle_client
-            && !self.memory.has_waiting()
-            && self.migrations.is_idle()
-            && self.clients.connections.len() <= CRON_CONNECTIONS
-            && self
-                .cx
-                .shard
-                .as_ref()
-                .is_some_and(|shard| !shard.keyspace.has_volatile() && !shard.blocked.has_timed())
-    }
 }
 
 /// Enforces `tracking-table-max-keys`. If this shard cannot, wakes the core whose shard tracks the most keys.
@@ -354,17 +338,6 @@ pub fn tick_at_end_of_pause(cx: &mut Context) {
     if cx.pause.is_on() {
         cx.cron.bring_forward(cx.pause.until_ms());
     }
-}
-
-/// A number that changes whenever a client or another core is active: bytes received and sent, and requests from other
-/// cores.
-fn traffic_now(cx: &Context) -> u64 {
-    let counters = cx.counters();
-    let bytes = counters
-        .bytes_in
-        .get()
-        .wrapping_add(counters.bytes_out.get());
-    bytes.wrapping_add(counters.remote.get())
 }
 
 /// The `client-output-buffer-limit` of a client.

@@ -22,6 +22,7 @@ use crate::engine::cluster::migrate::Migrations;
 use crate::engine::cluster::target_links::TargetLinks;
 use crate::engine::context::{Context, Held};
 use crate::engine::eviction::Memory;
+use crate::engine::idle::Idle;
 use crate::engine::messages::has_mail;
 use crate::engine::persistence::log::Aof;
 use crate::engine::persistence::rewrite::Rewriting;
@@ -43,8 +44,6 @@ pub type SharedLinks = Links<Shard, Arc<Transaction>>;
 pub(super) const COMMANDS_MAX: u32 = 1024;
 /// How often the core does its regular work.
 pub(super) const TICK_MS: i64 = 100;
-/// The same while there is no activity.
-pub(super) const IDLE_TICK_MS: i64 = 1000;
 /// Time without progress after which a client is closed that has ended its side and does not read its replies.
 pub(super) const FAREWELL_MS: i64 = 10_000;
 /// Completions for the connection of a running script beyond which it is no longer read.
@@ -82,6 +81,7 @@ pub struct Core {
     pub(super) popular: Popular,
     pub(super) expiry: Expiry,
     pub(super) defrag: Defrag,
+    pub(super) idle: Idle,
     pub(super) memory: Memory,
     pub(super) aof: Aof,
     pub(super) saving: Saving,
@@ -111,7 +111,7 @@ impl Core {
         );
         cx.config = parts.config;
         let mut core = Core {
-            clients: Clients::new(cx.shards, cx.shards > parts.cpus),
+            clients: Clients::new(cx.shards),
             cpus: parts.cpus,
             exchange: Exchange::new(cx.index, cx.shards),
             popular: Popular::new(cx.index as u64),
@@ -124,6 +124,7 @@ impl Core {
             command_log: CommandLog::default(),
             expiry: Expiry::default(),
             defrag: Defrag::default(),
+            idle: Idle::default(),
             memory: Memory::default(),
             aof: Aof::default(),
             saving: Saving::default(),

@@ -39,6 +39,11 @@ const SPARED_MAX: u32 = 4;
 const FREE_ELEMENTS: usize = 256;
 /// How often a shard that does not evict refreshes its published scores, in milliseconds.
 const RESAMPLE_MS: i64 = 250;
+/// Computing the threshold reads all shards, so it is reused for one more batch per this many shards, within this time.
+const SHARDS_PER_REUSE: usize = 2;
+const REUSE_MS: i64 = 100;
+/// One more core is woken for each this many bytes of excess.
+const EXCESS_PER_CORE: u64 = 256 << 10;
 
 /// Whether there is memory for a command.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -79,6 +84,33 @@ impl Tolerance {
     }
 }
 
+/// The lowest score that may be evicted, as last computed.
+#[derive(Default)]
+struct Threshold {
+    score: u64,
+    reuses_left: usize,
+    until_ms: i64,
+}
+
+impl Threshold {
+    fn get(&mut self, cx: &Context) -> u64 {
+        if self.reuses_left == 0 || cx.clock.steady_ms() >= self.until_ms {
+            return self.compute(cx);
+        }
+        self.reuses_left -= 1;
+        self.score
+    }
+
+    fn compute(&mut self, cx: &Context) -> u64 {
+        *self = Threshold {
+            score: threshold(cx.observatory.cores().iter().map(published_scores)),
+            reuses_left: (cx.shards - 1) / SHARDS_PER_REUSE,
+            until_ms: cx.clock.steady_ms() + REUSE_MS,
+        };
+        self.score
+    }
+}
+
 /// One core's part in enforcing the limit.
 pub(crate) struct Memory {
     allocation: Allocation,
@@ -89,6 +121,9 @@ pub(crate) struct Memory {
     /// The last decision. Unless there was enough, every command checks again.
     room: Room,
     tolerance: Tolerance,
+    threshold: Threshold,
+    /// The core that had the best candidate at the last search.
+    best_core: Option<usize>,
     /// This core has keys to evict before it may sleep.
     is_pressing: bool,
     /// Other cores were woken in this iteration.
@@ -108,6 +143,8 @@ impl Default for Memory {
             recheck_at: 0,
             room: Room::Enough,
             tolerance: Tolerance::default(),
+            threshold: Threshold::default(),
+            best_core: None,
             is_pressing: false,
             has_delegated: false,
             waiting: Vec::new(),
@@ -146,6 +183,7 @@ impl Memory {
         let is_exempt = cx.role.is_replica && cx.config.replica_ignore_maxmemory;
         self.is_limited = cx.config.maxmemory > 0 && !is_exempt;
         self.tolerance = Tolerance::new(cx.shards);
+        self.threshold = Threshold::default();
         (self.recheck_at, self.resample_at_ms) = (0, 0);
         if !self.is_limited {
             self.is_pressing = false;
@@ -250,7 +288,10 @@ impl Memory {
         match shard {
             _ if used <= limit => {}
             Some(shard) => used = self.evict(cx, &clients.memory, shard, used, emergency),
-            None => self.delegate(cx, better_core(cx, cx.index, 0).into_iter()),
+            None => {
+                let core = self.better_core(cx, cx.index, 0);
+                self.delegate(cx, core.into_iter());
+            }
         }
         let excess = used.saturating_sub(limit);
         self.room = match excess {
@@ -286,13 +327,14 @@ impl Memory {
                 let best = publish_scores(cx, shard);
                 let is_small =
                     best == 0 || excess <= self.tolerance.bytes_min / SMALL_EXCESS_DIVISOR;
-                if let Some(core) =
-                    better_core(cx, shard.index, best).filter(|_| is_small && !shard.has_garbage())
+                if is_small
+                    && !shard.has_garbage()
+                    && let Some(core) = self.better_core(cx, shard.index, best)
                 {
                     self.delegate(cx, [core].into_iter());
                     break;
                 }
-                threshold = self::threshold(cx.observatory.cores().iter().map(published_scores));
+                threshold = self.threshold.get(cx);
             }
             for _ in 0..BATCH {
                 if shard.has_garbage() {
@@ -310,14 +352,7 @@ impl Memory {
                     break 'cycle;
                 }
                 if spared == SPARED_MAX {
-                    let observatory = cx.observatory.clone();
-                    let is_cold = |core: &usize| matches!(published_scores(observatory.core(*core)), (1.., [top, ..]) if top >= threshold);
-                    self.delegate(
-                        cx,
-                        (0..cx.shards)
-                            .filter(|core| *core != shard.index)
-                            .filter(is_cold),
-                    );
+                    self.delegate_to_colder(cx, shard.index, excess);
                     break 'cycle;
                 }
             }
@@ -334,6 +369,33 @@ impl Memory {
                 .record("eviction-cycle", now, ms, from_ms);
         }
         used
+    }
+
+    /// A core whose candidate is better than `own`, the score of shard `except`. It is the best of all, unless the previous best
+    /// still qualifies and is awake.
+    fn better_core(&mut self, cx: &Context, except: usize, own: u64) -> Option<usize> {
+        let score_of = |index: usize| {
+            let core = cx.observatory.core(index);
+            let score = or_coldest(core.evict_score.get());
+            (index != except && core.evictable.get() > 0 && score > own).then_some((score, index))
+        };
+        let is_awake = |core: &usize| *core != cx.index && !cx.links.core(*core).sleep.is_asleep();
+        let known = self.best_core.filter(is_awake).and_then(score_of);
+        let best = known.or_else(|| (0..cx.shards).filter_map(score_of).max());
+        self.best_core = best.map(|(_, index)| index);
+        self.best_core
+    }
+
+    /// Wakes the cores after shard `from` that have keys above the threshold, as many as the excess needs.
+    fn delegate_to_colder(&mut self, cx: &mut Context, from: usize, excess: u64) {
+        let is_cold = |core: &usize| {
+            let (keys, [top, ..]) = published_scores(cx.observatory.core(*core));
+            *core != cx.index && keys > 0 && top >= self.threshold.score
+        };
+        let cold = (from + 1..cx.shards).chain(0..from).filter(is_cold);
+        let cores: Vec<_> = cold.take(1 + (excess / EXCESS_PER_CORE) as usize).collect();
+        self.delegate(cx, cores.into_iter());
+        self.threshold.reuses_left /= 2; // it may be outdated
     }
 
     /// Wakes other cores, which then check the limit. It does so once per iteration.
@@ -426,16 +488,6 @@ fn published_scores(core: &CoreCounters) -> (u64, [u64; QUANTILES]) {
 
 fn or_coldest(score: u64) -> u64 {
     if score == 0 { u64::MAX } else { score }
-}
-
-/// The core with the best candidate, if that is better than `own`, the score of shard `except`.
-fn better_core(cx: &Context, except: usize, own: u64) -> Option<usize> {
-    let cores = cx.observatory.cores().iter().enumerate();
-    let cores = cores.filter(|(index, core)| *index != except && core.evictable.get() > 0);
-    let (score, index) = cores
-        .map(|(index, core)| (or_coldest(core.evict_score.get()), index))
-        .max()?;
-    (score > own).then_some(index)
 }
 
 #[cfg(test)]

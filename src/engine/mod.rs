@@ -8,6 +8,7 @@
 //! - `clients/`: connections, blocking, pub/sub, tracking and client limits
 //! - `eviction.rs`: enforces `maxmemory`
 //! - `persistence/`, `replication/`, `cluster/`: a core's share of each
+//! - `idle.rs`: slower ticks and less memory while there is no traffic
 //! - `messages.rs`: handles messages from other cores; `questions.rs` sends those that a command has to wait for
 //! - `background.rs`: incremental work between requests; `sleep.rs`: parking and waking; `clock.rs`: the core's time
 //! - `simulation.rs`: the deterministic simulator, compiled for tests only
@@ -19,6 +20,7 @@ mod cluster;
 mod context;
 mod core;
 mod eviction;
+mod idle;
 mod messages;
 mod persistence;
 mod questions;

@@ -4,6 +4,7 @@
 //! out, or the next tick is due. Meanwhile its shard lies in the parking slot, where other cores may use it; so they wake this core
 //! when they leave work on the shard that cannot wait for its next turn.
 
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use crate::base::clock::ticks;
@@ -16,8 +17,6 @@ use crate::engine::core::{Core, TICK_MS};
 const NAP: Duration = Duration::from_millis(1);
 /// After this long a core that is awake asks for its lent shard, even without work for it.
 const LENT_MAX_NS: u64 = 30_000_000;
-/// Longest sleep of a core with nothing to do.
-const SLEEP_MAX: Duration = Duration::from_millis(1000);
 
 impl Core {
     /// Submits operations to the kernel, waits for an event if there is nothing to do, and starts the next turn.
@@ -26,15 +25,59 @@ impl Core {
         let limit = (!self.has_work()).then(|| self.sleep_limit());
         let limit = limit.filter(|_| self.park());
         self.cx.counters().sleeps.add(limit.is_some().into());
-        self.cx.ring.turn(limit);
-        if limit.is_some() {
+        if let Some(limit) = limit {
+            self.sleep(limit);
             self.cx.link().sleep.awake();
             if had_shard {
                 self.cx.cron.maintained = ticks(); // no background work has waited meanwhile
             }
             self.reclaim_shard();
+        } else {
+            self.cx.ring.turn(None);
         }
         self.begin_turn();
+    }
+
+    /// Waits in the ring. If all its input has run, the core lets publishers on other cores check that no more has arrived.
+    fn sleep(&mut self, limit: Duration) {
+        let (link, now_ms) = (self.cx.link(), self.cx.clock.steady_ms());
+        if self.cx.shards == 1
+            || self.clients.connections.ready() > 0
+            || link.departures.load(Relaxed) > 0
+        {
+            return self.cx.ring.turn(Some(limit));
+        }
+        let (index, probes) = (self.cx.index, &self.cx.links.probes);
+        // Joining the idle cores takes system calls, which a core that is woken often should not repeat.
+        let joins =
+            probes.has_idle_set() && self.ticks_slowly() && now_ms - self.idle.joined_ms >= TICK_MS;
+        let free_probe = self.cx.ring.free_probe();
+        if !joins && free_probe.is_some() && self.cx.shards <= self.cpus {
+            probes.publish(index, free_probe);
+            self.cx.ring.turn(Some(limit));
+            return probes.publish(index, None);
+        }
+        let is_wanted = joins || probes.are_wanted(now_ms) && link.connections.load(Relaxed) > 0;
+        let sockets = self
+            .clients
+            .connections
+            .iter()
+            .filter(|it| it.receiving && it.fd >= 0)
+            .map(|it| it.fd);
+        let Some(probe) = is_wanted
+            .then(|| self.cx.ring.start_probe(sockets))
+            .flatten()
+        else {
+            return self.cx.ring.turn(Some(limit));
+        };
+        self.idle.probed_ms = now_ms;
+        self.cx.ring.sleep_with_probe(limit, |is_asleep| {
+            probes.publish(index, is_asleep.then_some(probe));
+            if joins {
+                self.idle.joined_ms = now_ms;
+                probes.set_idle(index, probe, is_asleep);
+            }
+        });
     }
 
     /// Whether the core must not sleep. Requests that wait for a lent shard do not count: its return wakes the core.
@@ -66,15 +109,12 @@ impl Core {
 
     /// How long the core may sleep if no event comes: until the first blocked client times out, or until the next tick.
     fn sleep_limit(&mut self) -> Duration {
-        if self.cx.cron.next_ms() - self.cx.clock.steady_ms() > TICK_MS && !self.is_idle() {
-            self.cx.cron.set_next(self.cx.clock.steady_ms() + TICK_MS); // it was delayed while there was no activity
-        }
+        self.limit_idle_interval();
         let mut until = self.cx.cron.next_ms().max(self.cx.clock.steady_ms() + 1);
         if let Some(deadline) = self.clients.blocked.first_deadline() {
             until = until.min(deadline);
         }
-        let limit =
-            Duration::from_millis((until - self.cx.clock.steady_ms()).max(0) as u64).min(SLEEP_MAX);
+        let limit = Duration::from_millis((until - self.cx.clock.steady_ms()).max(0) as u64);
         // commands that need no data run, and the others are refused
         let refuses = self.cx.gates.loading && self.clients.connections.ready() > 0;
         let naps = refuses || self.memory.has_waiting() || self.clients.outbox.is_choked();
@@ -101,7 +141,9 @@ impl Core {
         }
         let mut shard = self.cx.shard.take();
         if let Some(shard) = &mut shard {
-            shard.core_is_idle = self.cx.cron.next_ms() - self.cx.clock.steady_ms() > TICK_MS;
+            let left_ms = self.cx.cron.next_ms() - self.cx.clock.steady_ms();
+            let last_in_time = self.cx.clock.unix_ms() + left_ms - TICK_MS;
+            shard.wake_for_deadline_before = self.ticks_slowly().then_some(last_in_time);
         }
         let stalled = self.needs_shard();
         let keeps_shard = !self.cx.config.borrow && shard.is_some();
@@ -160,6 +202,7 @@ impl Core {
             let away_ns = self.cx.observatory.scale.ns(away);
             self.cx.counters().lent_ns.add(away_ns);
         }
+        shard.wake_for_deadline_before = None;
         shard.configure(&self.cx.config);
         shard.expiry_paused = self.cx.pause.is_on() || self.cx.gates.loading;
         shard.is_replica = self.cx.role.is_replica;

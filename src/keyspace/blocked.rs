@@ -305,9 +305,9 @@ impl Blocked {
         }
     }
 
-    /// Whether keys become ready without a change.
-    pub fn has_timed(&self) -> bool {
-        !self.timed.is_empty()
+    /// The earliest time at which a key becomes ready without a change, in Unix milliseconds.
+    pub fn next_retry(&self) -> Option<i64> {
+        self.timed.first().map(|(at, ..)| *at)
     }
 
     /// Makes the keys ready whose time has come.
@@ -522,7 +522,7 @@ mod tests {
     fn a_key_becomes_ready_at_the_earliest_time_that_was_asked_for_while_somebody_waits() {
         let mut blocked = Blocked::default();
         blocked.signal_at(0, b"a", 5);
-        assert!(!blocked.has_timed());
+        assert!(blocked.next_retry().is_none());
         let waiter = waiter(&["a", "b"], false);
         add(&mut blocked, &waiter);
         for (key, at) in [("a", 20), ("a", 10), ("a", 30), ("b", 40)] {
@@ -532,9 +532,9 @@ mod tests {
         assert!(!blocked.has_ready());
         blocked.signal_due(35);
         assert_eq!(&*blocked.take_ready().unwrap().key, b"a");
-        assert!(!blocked.has_ready() && blocked.has_timed());
+        assert!(!blocked.has_ready() && blocked.next_retry().is_some());
         end(&mut blocked, &waiter);
-        assert!(!blocked.has_timed());
+        assert!(blocked.next_retry().is_none());
     }
 
     #[test]

@@ -37,11 +37,10 @@ impl Db {
 }
 
 impl Keyspace {
-    /// Whether any key has an expiry, or any field of a hash.
-    pub fn has_volatile(&self) -> bool {
-        self.dbs
-            .iter()
-            .any(|db| db.expires() > 0 || db.has_field_times())
+    /// A time before which no key or hash field expires, apart from those in hidden slots.
+    pub fn earliest_deadline(&self) -> i64 {
+        let earliest = |db: &Db| db.earliest_expiry().min(db.earliest_field_expiry());
+        self.dbs.iter().map(earliest).min().unwrap_or(NEVER)
     }
 
     /// Whether any field of a hash may expire.

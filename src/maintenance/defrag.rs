@@ -6,23 +6,19 @@
 //! repeat until next to nothing is left, or one moves almost nothing. In that case the next cycle waits until fragmentation has
 //! grown: the holes are in another shard, or in memory that cannot be moved.
 //!
-//! Outside a cycle, an event-loop iteration pays one comparison, and the process reads its resident size at most twice a second.
+//! Outside a cycle, an event-loop iteration pays one comparison. The control core measures (`observe/allocator.rs`).
 
-use std::sync::Mutex;
 use std::time::Duration;
 
 use crate::base::allocator::{self, Fragmentation};
 use crate::base::clock::{TickScale, ticks};
 use crate::base::relocate::Relocator;
-use crate::base::system;
 use crate::config::Config;
 use crate::keyspace::{DefragPass, Keyspace};
 use crate::observe::{CoreCounters, Observatory};
 
-/// How often a core looks at the fragmentation. An idle core wakes once a second.
+/// How often a core looks at the fragmentation. An idle core does so only when it ticks.
 const CHECK_MS: i64 = 900;
-/// For how long the cores share a measurement.
-const MEASUREMENT_MS: i64 = 500;
 /// A running cycle continues down to `active-defrag-ignore-bytes` divided by this.
 const HYSTERESIS: u64 = 128;
 /// A pass is futile unless it moves more than one in this many allocations.
@@ -109,10 +105,9 @@ impl Defrag {
     }
 
     fn check(&mut self, config: &Config, observatory: &Observatory, now_ms: i64) {
-        let Some(fragmentation) = shared_measurement(config, observatory, now_ms) else {
-            self.check_ms = now_ms + 1;
-            return;
-        };
+        let fragmentation = observatory
+            .allocator
+            .fragmentation(observatory.cores().len() - 1);
         if self.pass.is_some() {
             self.policy.raise_effort(fragmentation, config);
         } else if self.policy.begin_pass(fragmentation, config, now_ms) {
@@ -181,28 +176,6 @@ impl Pass {
             .add(std::mem::take(&mut keys.key_misses));
         is_done
     }
-}
-
-/// The fragmentation of the process, or none if it is certainly below the thresholds. `None` while another core measures.
-fn shared_measurement(
-    config: &Config,
-    observatory: &Observatory,
-    now_ms: i64,
-) -> Option<Fragmentation> {
-    static LAST: Mutex<Option<(i64, Fragmentation)>> = Mutex::new(None);
-    let mut last = LAST.try_lock().ok()?;
-    if last.is_none_or(|(at_ms, _)| now_ms - at_ms >= MEASUREMENT_MS) {
-        // Holes are resident but not used, which is much cheaper to find out. The resident size is 0 if it is unknown.
-        let (resident, used) = (system::resident_bytes(), observatory.used_memory());
-        let bound = Fragmentation::of(resident.saturating_sub(used), used);
-        let is_running = observatory.sum(|core| core.defrag_effort.get()) > 0;
-        let measured = match resident == 0 || exceeds_thresholds(bound, config, is_running) {
-            true => Fragmentation::measure(),
-            false => Fragmentation::default(),
-        };
-        *last = Some((now_ms, measured));
-    }
-    last.map(|(_, fragmentation)| fragmentation)
 }
 
 fn exceeds_thresholds(fragmentation: Fragmentation, config: &Config, is_running: bool) -> bool {

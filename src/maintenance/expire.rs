@@ -253,17 +253,10 @@ impl Expiry {
         scanned
     }
 
-    /// Publishes the expiry lag, and the mean TTL of each database.
+    /// Publishes the expiry lag, and the mean deadline of each database.
     fn publish(&self, shard: &Shard, counters: &CoreCounters) {
-        let mut oldest = shard.now;
-        for (index, mean_ttl) in counters.avg_ttl_ms.iter().enumerate() {
-            let db = shard.keyspace.db(index);
-            let mean = db.mean_expiry();
-            oldest = oldest
-                .min(db.earliest_expiry())
-                .min(db.earliest_field_expiry());
-            mean_ttl.set(mean.map_or(0, |mean| mean.saturating_sub(shard.now).max(0) as u64));
-        }
+        counters.publish_mean_expiry(&shard.keyspace);
+        let oldest = shard.now.min(shard.keyspace.earliest_deadline());
         let lag = shard.now.saturating_sub(oldest.max(self.replica_until));
         counters.expire_lag_ms.set(lag.max(0) as u64);
     }

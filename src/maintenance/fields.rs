@@ -98,6 +98,6 @@ mod tests {
         while drop_due(&mut shard, 0, 1000, &mut || false) {}
         assert_eq!(shard.stats.expired_fields, 50_600);
         assert_eq!(shard.keyspace.db(0).keys(), 301);
-        assert!(!shard.keyspace.has_volatile());
+        assert!(!shard.keyspace.has_field_times());
     }
 }

@@ -14,6 +14,7 @@ use super::fragment::Envelope;
 use super::inbox::Inbox;
 use super::message::CoreMessage;
 use super::parking::ParkingSlot;
+use super::probes::Probes;
 use super::sleep::Sleep;
 use super::sync::{AtomicBool, AtomicU64, AtomicUsize, Ordering, Padded, lock};
 use super::time::SharedTime;
@@ -200,6 +201,8 @@ pub struct Links<S, T> {
     pub commits: Commits,
     /// Blocked clients whose keys are on several shards.
     pub waiters: CrossShardWaiters,
+    /// Which cores may have unread input.
+    pub probes: Probes,
     /// Held while a message to subscribers is put into several inboxes, so that all inboxes have the same order.
     messages: Mutex<()>,
     /// The stamps for all effects that are forwarded for replicas, in any stream.
@@ -218,6 +221,7 @@ impl<S, T: Sequenced> Links<S, T> {
             barrier: Padded::default(),
             commits: Commits::default(),
             waiters: CrossShardWaiters::default(),
+            probes: Probes::new(shards),
             messages: Mutex::new(()),
             stamps: Stamps::default(),
         }

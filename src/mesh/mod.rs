@@ -10,6 +10,7 @@
 //! - `links.rs`: every core as the others see it: its parking slot, its inbox, whether it sleeps and how to wake it
 //! - `message.rs`: everything that is sent to a data core, but for requests and what belongs to them
 //! - `place.rs`: where a connection is kept on its core, by which messages between cores refer to it
+//! - `probes.rs`: finds the cores that may have unread input, without waking the others
 //! - `ring.rs`: a bounded ring from one producing core to one consuming core, in shared memory
 //! - `sleep.rs`: how a core goes to sleep without missing messages
 //! - `sync.rs`: where the mesh's lock-free parts get their atomics
@@ -26,6 +27,7 @@ mod links;
 pub mod message;
 mod parking;
 mod place;
+mod probes;
 mod ring;
 mod sequencer;
 mod sleep;
@@ -39,5 +41,6 @@ pub use fragment::{Envelope, Fragment};
 pub use inbox::{Inbox, Node};
 pub use links::{CoreLink, Links, Sequenced};
 pub use place::Place;
+pub use probes::Probes;
 pub use sleep::Waiting;
 pub use time::SharedTime;

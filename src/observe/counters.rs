@@ -2,20 +2,22 @@
 
 use crate::persistence::Status;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use crate::acl::DenialLog;
 use crate::base::clock::{TickScale, unix_ms};
 use crate::script::Scripts;
 use crate::shard::Hottest;
 
+use super::allocator::AllocatorSampler;
+use super::commands::{CommandTotals, CountersByCommand};
 use super::errors::ErrorKinds;
-use super::histogram::Histogram;
 use super::keyspace::Histograms;
 use super::latency::LatencyEvents;
 use super::primary_link::LinkStats;
 use super::rates::{Look, Rates};
 use super::slowlog::SlowLog;
+use super::striped::StripedSum;
 use super::window::Window;
 
 /// A number that one core writes and any core may read.
@@ -54,72 +56,6 @@ impl Counter {
     }
 }
 
-/// What is counted of one command on one core.
-#[derive(Debug, Default)]
-pub struct CommandCounters {
-    /// Times run.
-    pub calls: Counter,
-    /// Clock ticks spent.
-    pub ticks: Counter,
-    /// Refused before running.
-    pub rejected: Counter,
-    /// Ended in an error.
-    pub failed: Counter,
-    /// Requests that needed several shards at once.
-    pub cross_shard: Counter,
-    /// Durations, from the first call on.
-    latency: OnceLock<Box<Histogram>>,
-}
-
-impl CommandCounters {
-    /// Counts a run that took `ticks`.
-    #[inline]
-    pub fn ran(&self, ticks: u64, scale: TickScale, track_latency: bool) {
-        self.calls.add(1);
-        self.ticks.add(ticks);
-        if track_latency {
-            self.latency
-                .get_or_init(Box::default)
-                .record(scale.ns(ticks));
-        }
-    }
-
-    /// The histogram of durations, if the command ever ran.
-    pub fn latency(&self) -> Option<&Histogram> {
-        self.latency.get().map(|boxed| &**boxed)
-    }
-
-    fn reset(&self) {
-        for counter in [
-            &self.calls,
-            &self.ticks,
-            &self.rejected,
-            &self.failed,
-            &self.cross_shard,
-        ] {
-            counter.set(0);
-        }
-        if let Some(latency) = self.latency() {
-            latency.reset();
-        }
-    }
-}
-
-/// What is counted of one command on all cores.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct CommandTotals {
-    /// Times run.
-    pub calls: u64,
-    /// Clock ticks spent.
-    pub ticks: u64,
-    /// Refused before running.
-    pub rejected: u64,
-    /// Ended in an error.
-    pub failed: u64,
-    /// Requests that needed several shards at once.
-    pub cross_shard: u64,
-}
-
 macro_rules! core_counters {
     ($($(#[$doc:meta])* $name:ident,)*) => {
         /// What one core counts.
@@ -128,13 +64,13 @@ macro_rules! core_counters {
         pub struct CoreCounters {
             $($(#[$doc])* pub $name: Counter,)*
             /// By place in the command table.
-            pub commands: Vec<CommandCounters>,
+            pub commands: CountersByCommand,
             /// Keys by database.
             pub keys: Vec<Counter>,
             /// Keys with an expiry by database.
             pub expires: Vec<Counter>,
-            /// Mean time to live by database in milliseconds, as active expiry estimates it from the keys it meets.
-            pub avg_ttl_ms: Vec<Counter>,
+            /// The mean deadline of those keys by database, in Unix milliseconds.
+            pub mean_expiry_ms: Vec<Counter>,
             /// Histograms of the sizes of values by database.
             pub(super) sizes: Vec<Histograms>,
             /// Each client that began a WATCH on this core holds a clone until the watch ends, wherever that happens.
@@ -155,7 +91,7 @@ macro_rules! core_counters {
                         counter.set(0);
                     }
                 }
-                self.commands.iter().for_each(CommandCounters::reset);
+                self.commands.reset();
                 self.error_kinds.reset();
                 self.paths.reset();
             }
@@ -166,6 +102,8 @@ macro_rules! core_counters {
 core_counters! {
     /// Commands run here, for any shard.
     processed,
+    /// Clock ticks that they took.
+    command_ticks,
     /// Commands run on this core's shard for another core's connection.
     remote,
     /// Commands run by this core on a borrowed shard.
@@ -250,11 +188,12 @@ core_counters! {
     lua_function_bytes,
     /// Bytes allocated by this core's thread since it began to serve, less what it freed, modulo 2^64 (a gauge).
     allocated,
-    /// Bytes of large replies that are not counted for a client at the moment: written here for clients of other cores,
-    /// or still held by the kernel after their client was closed.
-    replies_left,
-    /// Bytes of such replies that have reached their client's core, or have been freed.
-    replies_settled,
+    /// Bytes of the receive buffers that `allocated` leaves out (a gauge).
+    receive_buffer_bytes,
+    /// Bytes of the queues that are shared with io_uring (a gauge).
+    ring_queue_bytes,
+    /// One more than the index of the last database with keys (a gauge).
+    databases_used,
     /// Longest loop turn in nanoseconds, by the clock. On a core shared with other processes it includes their time.
     longest_turn_ns,
     /// Most commands in one loop turn. The engine raises.
@@ -321,8 +260,6 @@ core_counters! {
     expire_lag_ms,
     /// Size class of the largest client that `maxmemory-clients` may close, from 1; zero for none (a gauge).
     largest_client,
-    /// Bytes of memory for connections: input, output and the state of clients (a gauge). The engine sets.
-    client_bytes,
     /// Bytes that a key takes on average, estimated from some of them (a gauge). The engine sets it now and then.
     key_bytes,
     /// Bytes of memory of the hash tables themselves (a gauge). The engine sets it now and then.
@@ -345,13 +282,25 @@ core_counters! {
 
 impl CoreCounters {
     fn new(commands: usize, databases: usize) -> Self {
-        let mut counters = CoreCounters::default();
-        counters.commands.resize_with(commands, Default::default);
+        let mut counters = CoreCounters {
+            commands: CountersByCommand::new(commands),
+            ..Default::default()
+        };
         counters.keys.resize_with(databases, Default::default);
         counters.expires.resize_with(databases, Default::default);
-        counters.avg_ttl_ms.resize_with(databases, Default::default);
+        counters
+            .mean_expiry_ms
+            .resize_with(databases, Default::default);
         counters.sizes.resize_with(databases, Default::default);
         counters
+    }
+
+    /// Ends the startup of the calling core, whose ring has receive `buffers` and `queues` of these sizes. Returns what its
+    /// thread has allocated so far.
+    pub fn end_startup(&self, (buffers, queues): (usize, usize)) -> u64 {
+        self.receive_buffer_bytes.set(buffers as u64);
+        self.ring_queue_bytes.set(queues as u64);
+        crate::base::accounting::end_startup(buffers as u64)
     }
 
     fn is_gauge(&self, counter: &Counter) -> bool {
@@ -365,8 +314,9 @@ impl CoreCounters {
             &self.lua_eval_bytes,
             &self.lua_function_bytes,
             &self.allocated,
-            &self.replies_left,
-            &self.replies_settled,
+            &self.receive_buffer_bytes,
+            &self.ring_queue_bytes,
+            &self.databases_used,
             &self.watched,
             &self.tracking_clients,
             &self.tracking_keys,
@@ -379,7 +329,6 @@ impl CoreCounters {
             &self.changes,
             &self.expired_stale,
             &self.expire_lag_ms,
-            &self.client_bytes,
             &self.largest_client,
             &self.key_bytes,
             &self.table_bytes,
@@ -399,6 +348,17 @@ impl CoreCounters {
 #[derive(Debug)]
 pub struct Observatory {
     cores: Vec<CoreCounters>,
+    /// The sum of the cores' `allocated`.
+    allocated: StripedSum,
+    /// Bytes of memory for connections: input, output and the state of clients.
+    pub client_bytes: StripedSum,
+    /// Bytes of large replies that have ceased to count for a client: they were written for a client of another core, or the
+    /// kernel still held them when their client was closed.
+    pub replies_left: StripedSum,
+    /// Bytes of such replies that have reached their client's core, or have been freed.
+    pub replies_settled: StripedSum,
+    /// The allocator's statistics.
+    pub allocator: AllocatorSampler,
     /// Turns ticks into time.
     pub scale: TickScale,
     /// Unix milliseconds of the start.
@@ -464,6 +424,11 @@ impl Observatory {
             cores: (0..=shards)
                 .map(|_| CoreCounters::new(commands, databases))
                 .collect(),
+            allocated: StripedSum::new(shards + 1),
+            client_bytes: StripedSum::new(shards + 1),
+            replies_left: StripedSum::new(shards + 1),
+            replies_settled: StripedSum::new(shards + 1),
+            allocator: AllocatorSampler::default(),
             scale: TickScale::measured(),
             started_ms: now,
             run_id,
@@ -528,7 +493,12 @@ impl Observatory {
 
     /// Keys in all databases, as the cores last said.
     pub fn keys(&self) -> u64 {
-        self.sum(|core| core.keys.iter().map(|keys| keys.get()).sum())
+        self.sum(|core| {
+            core.keys[..core.databases_used.get() as usize]
+                .iter()
+                .map(Counter::get)
+                .sum()
+        })
     }
 
     /// Statistics of the link to the primary. The control core updates them.
@@ -551,18 +521,26 @@ impl Observatory {
             + self.snapshots.log.queued_memory.load(Ordering::Relaxed) as u64
     }
 
+    /// Publishes what a core's thread has allocated; only that core may.
+    #[inline]
+    pub fn set_allocated(&self, core: usize, bytes: u64) {
+        let counter = &self.cores[core].allocated;
+        self.allocated.add(core, bytes.wrapping_sub(counter.get()));
+        counter.set(bytes);
+    }
+
     /// Bytes allocated in all for data and clients, without what the cores had before they served. Cores free each
     /// other's memory, so single counters may be negative.
     pub fn used_memory(&self) -> u64 {
         let background = crate::base::accounting::background_bytes();
-        let cores = self.sum(|core| core.allocated.get());
+        let cores = self.allocated.get();
         (cores.wrapping_add(background) as i64).max(0) as u64 + crate::tls::library_bytes()
     }
 
     /// Bytes of large replies that are not counted for a client: they are on their way to one, or about to be freed.
     pub fn replies_under_way(&self) -> u64 {
-        let settled = self.sum(|core| core.replies_settled.get());
-        let left = self.sum(|core| core.replies_left.get());
+        let settled = self.replies_settled.get();
+        let left = self.replies_left.get();
         (left.wrapping_sub(settled) as i64).max(0) as u64
     }
 
@@ -580,6 +558,10 @@ impl Observatory {
     /// Records what rates and peaks are made of. The control core calls it every 100 milliseconds.
     pub fn look(&self, now_ms: i64) {
         self.memory_peak();
+        let is_defragmenting = self.max(|core| core.defrag_effort.get()) > 0;
+        let (used, shards) = (self.used_memory(), self.cores.len() - 1);
+        self.allocator
+            .refresh_if_due(now_ms, used, shards, is_defragmenting);
         let (bytes_in, bytes_out) = self.net_bytes();
         let (repl_bytes_in, repl_bytes_out) = self.repl_net_bytes();
         self.rates.record(Look {
@@ -610,17 +592,11 @@ impl Observatory {
     }
 
     /// What is counted of each command, by its place in the table.
-    ///
-    /// The counters of one core after those of another, as they lie in memory: with a hundred cores there are megabytes, and
-    /// going from core to core for each command takes many times as long.
     pub fn command_totals(&self) -> Vec<CommandTotals> {
-        let mut totals = Vec::new();
+        let mut totals = vec![CommandTotals::default(); self.cores[0].commands.len()];
         for core in &self.cores {
-            totals.resize(
-                core.commands.len().max(totals.len()),
-                CommandTotals::default(),
-            );
-            for (total, command) in totals.iter_mut().zip(&core.commands) {
+            for (index, command) in core.commands.used() {
+                let total = &mut totals[index];
                 total.calls += command.calls.get();
                 total.ticks += command.ticks.get();
                 total.rejected += command.rejected.get();

@@ -2,6 +2,7 @@
 //! The lock is there for the reader, and errors are rare enough not to be slowed down by it.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// Kinds that are counted apart. A script or a client that makes words up must not fill the memory: beyond it all count
@@ -13,6 +14,8 @@ const OVERFLOW: &[u8] = b"ERRORSTATS_OVERFLOW";
 #[derive(Debug, Default)]
 pub struct ErrorKinds {
     held: Mutex<BTreeMap<Box<[u8]>, u64>>,
+    /// Lets a reader skip the lock of a core that has never counted an error.
+    is_used: AtomicBool,
 }
 
 impl ErrorKinds {
@@ -23,6 +26,7 @@ impl ErrorKinds {
 
     /// Counts an error by its first word (`ErrorReply::code`).
     pub fn count(&self, code: &[u8]) {
+        self.is_used.store(true, Relaxed);
         let mut held = self.held();
         if let Some(count) = held.get_mut(code) {
             *count += 1;
@@ -35,8 +39,14 @@ impl ErrorKinds {
 
     /// Adds the counts to `total`.
     pub fn add_to(&self, total: &mut BTreeMap<Vec<u8>, u64>) {
+        if !self.is_used.load(Relaxed) {
+            return;
+        }
         for (code, count) in self.held().iter() {
-            *total.entry(code.to_vec()).or_default() += count;
+            match total.get_mut(&code[..]) {
+                Some(sum) => *sum += count,
+                None => _ = total.insert(code.to_vec(), *count),
+            }
         }
     }
 

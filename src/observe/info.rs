@@ -14,12 +14,13 @@ use crate::persistence::Status;
 use crate::replication::report::Report;
 
 use super::certificates;
-use super::counters::{CommandTotals, CoreCounters, Observatory};
+use super::commands::CommandTotals;
+use super::counters::{CoreCounters, Observatory};
 use super::keyspace::{keysizes, keyspace};
 use super::latencies::{self, Durations};
 pub(super) use super::lines::Lines;
 use super::lines::{FieldValue, Fixed, Human};
-use super::memory::{AllocatorFacts, MemoryFacts, STARTUP_BYTES, defrag_stats, ratio};
+use super::memory::{MemoryFacts, STARTUP_BYTES, defrag_stats, ratio};
 use super::rates::Rate;
 use super::sample::Sample;
 
@@ -115,8 +116,8 @@ pub struct Facts<'a> {
     pub system: &'static str,
     /// Where memory goes.
     pub memory: MemoryFacts,
-    /// CPU time of the process, its children, and its first thread.
-    pub cpu: [CpuTime; 3],
+    /// CPU time of the children of the process, and of its first thread.
+    pub cpu: [CpuTime; 2],
     /// The state of replication.
     pub replication: Option<&'a Report>,
     /// Durations that were added up less than a second ago, if they are at hand.
@@ -143,11 +144,7 @@ impl<'a> Facts<'a> {
             steady_ms,
             system: &SYSTEM_NAME,
             memory: MemoryFacts::of(observatory, &sample),
-            cpu: [
-                system::cpu_time(Whose::Process),
-                sample.children_cpu,
-                sample.main_thread_cpu,
-            ],
+            cpu: [sample.children_cpu, sample.main_thread_cpu],
             replication: None,
             durations: None,
             totals: OnceCell::new(),
@@ -405,7 +402,7 @@ fn memory(lines: &mut Lines, facts: &Facts<'_>) {
     lines.put("mem_cluster_links", cluster_links);
     let queued = &facts.observatory.snapshots.log.queued_memory;
     lines.put("mem_aof_buffer", queued.load(Relaxed));
-    lines.put("mem_allocator", AllocatorFacts::name());
+    lines.put("mem_allocator", crate::base::allocator::name());
     lines.put("mem_overhead_db_hashtable_rehashing", 0); // tables grow without a second copy
     let defrag_effort = facts.observatory.max(|core| core.defrag_effort.get());
     lines.put("active_defrag_running", defrag_effort);
@@ -417,6 +414,9 @@ fn memory(lines: &mut Lines, facts: &Facts<'_>) {
         "lazyfreed_objects",
         facts.observatory.sum(|core| core.lazy_freed.get()),
     );
+    for (name, bytes) in memory.outside_used_memory(facts.observatory) {
+        lines.put(name, bytes);
+    }
 }
 
 fn persistence(lines: &mut Lines, facts: &Facts<'_>) {
@@ -681,7 +681,7 @@ fn stats(lines: &mut Lines, facts: &Facts<'_>) {
         "eventloop_duration_sum",
         observatory.sum(|core| core.busy_ns.get()) / 1000,
     );
-    let ticks = observatory.sum(|core| core.commands.iter().map(|one| one.ticks.get()).sum());
+    let ticks = observatory.sum(|core| core.command_ticks.get());
     lines.put(
         "eventloop_duration_cmd_sum",
         observatory.scale.ns(ticks) / 1000,
@@ -726,7 +726,9 @@ fn replication(lines: &mut Lines, facts: &Facts<'_>) {
 }
 
 fn cpu(lines: &mut Lines, facts: &Facts<'_>) {
-    for (suffix, time) in ["", "_children", "_main_thread"].iter().zip(facts.cpu) {
+    // The kernel adds up all threads, so only this section asks.
+    let times = [system::cpu_time(Whose::Process), facts.cpu[0], facts.cpu[1]];
+    for (suffix, time) in ["", "_children", "_main_thread"].iter().zip(times) {
         lines.put_joined("used_cpu_sys", suffix, Fixed(time.system.as_secs_f64(), 6));
         lines.put_joined("used_cpu_user", suffix, Fixed(time.user.as_secs_f64(), 6));
     }
@@ -782,10 +784,11 @@ fn threads(lines: &mut Lines, facts: &Facts<'_>) {
     let cores = facts.observatory.cores();
     for (index, core) in cores[..cores.len() - 1].iter().enumerate() {
         let (clients, reads, writes) = (core.connected.get(), core.reads.get(), core.writes.get());
-        lines.put(
-            &format!("io_thread_{index}"),
-            format_args!("clients={clients},reads={reads},writes={writes}"),
+        let value = (
+            (("clients=", clients), (",reads=", reads)),
+            (",writes=", writes),
         );
+        lines.put_joined("io_thread_", itoa::Buffer::new().format(index), value);
     }
 }
 
@@ -899,8 +902,9 @@ mod tests {
             core.connected.set(2);
             core.keys[3].set(10);
             core.expires[3].set(4);
-            core.avg_ttl_ms[3].set(1000 * (index as u64 + 1));
-            core.allocated.set(1024 * 1024);
+            core.databases_used.set(4);
+            core.mean_expiry_ms[3].set(1_700_000_090_000 + 1000 * (index as u64 + 1));
+            observatory.set_allocated(index, 1024 * 1024);
             core.commands[1].ran(observatory.scale.ticks(2_000_000), observatory.scale, true);
             core.error_kinds.count(b"WRONGTYPE");
         }

@@ -1,7 +1,9 @@
 //! The INFO sections `keyspace` and `keysizes`, and the per-database counters that each shard publishes for them.
 
+use std::array::from_fn;
 use std::sync::OnceLock;
 
+use crate::base::bits::ones;
 use crate::keyspace::Keyspace;
 use crate::keyspace::sizes::{BUCKETS, GROUPS, Group};
 
@@ -10,7 +12,24 @@ use super::info::{Facts, Lines};
 use super::lines::FieldValue;
 
 /// The published size histograms of one database of a shard. Only valid while that database has keys.
-pub(super) type Histograms = OnceLock<Box<[Counter]>>;
+pub(super) type Histograms = OnceLock<Box<Buckets>>;
+
+/// Keys by group and bucket.
+#[derive(Debug)]
+pub(super) struct Buckets {
+    /// For each group, one bit per bucket that has ever had keys. Readers skip the others.
+    used: [Counter; GROUPS],
+    keys: [[Counter; BUCKETS]; GROUPS],
+}
+
+impl Default for Buckets {
+    fn default() -> Self {
+        Buckets {
+            used: Default::default(),
+            keys: from_fn(|_| from_fn(|_| Counter::default())),
+        }
+    }
+}
 
 /// The lines of `keysizes`, and the groups that each adds up.
 const DISTRIBUTIONS: [(&str, &[Group]); 5] = [
@@ -25,19 +44,34 @@ impl CoreCounters {
     /// Publishes the counts of a shard's databases. Only the core that holds the shard may call this.
     #[inline]
     pub fn publish_keyspace(&self, keyspace: &Keyspace) {
+        let mut databases_used = 0;
         for index in 0..keyspace.databases() {
             let db = keyspace.db(index);
             if db.keys() > 0 {
+                databases_used = index as u64 + 1;
                 db.report_sizes(|group, buckets| {
-                    let new = || (0..GROUPS * BUCKETS).map(|_| Counter::default()).collect();
-                    let published = &self.sizes[index].get_or_init(new)[group * BUCKETS..];
-                    for (counter, keys) in published.iter().zip(buckets) {
-                        counter.set(keys.get());
+                    let published = self.sizes[index].get_or_init(Box::default);
+                    let used = &published.used[group];
+                    for (bucket, (counter, keys)) in
+                        published.keys[group].iter().zip(buckets).enumerate()
+                    {
+                        if counter.get() != keys.get() {
+                            counter.set(keys.get());
+                            used.set(used.get() | 1 << bucket);
+                        }
                     }
                 });
             }
             self.keys[index].set(db.keys() as u64);
             self.expires[index].set(db.expires() as u64);
+        }
+        self.databases_used.set(databases_used);
+    }
+
+    /// The same for the mean deadlines, which take a division each.
+    pub fn publish_mean_expiry(&self, keyspace: &Keyspace) {
+        for (index, mean) in self.mean_expiry_ms.iter().enumerate() {
+            mean.set(keyspace.db(index).mean_expiry().unwrap_or(0).max(0) as u64);
         }
     }
 }
@@ -48,7 +82,10 @@ pub(super) fn keyspace(lines: &mut Lines, facts: &Facts<'_>) {
         let expires = observatory.sum(|core| core.expires[db].get());
         // Each core's estimate is weighted by its keys with a TTL.
         let weighted = |core: &CoreCounters| {
-            u128::from(core.avg_ttl_ms[db].get()) * u128::from(core.expires[db].get())
+            let ttl_ms = core.mean_expiry_ms[db]
+                .get()
+                .saturating_sub(facts.now_us as u64 / 1000);
+            u128::from(ttl_ms) * u128::from(core.expires[db].get())
         };
         let total_ttl: u128 = observatory.cores().iter().map(weighted).sum();
         let avg_ttl = total_ttl.checked_div(u128::from(expires)).unwrap_or(0);
@@ -79,7 +116,7 @@ pub(super) fn keysizes(lines: &mut Lines, facts: &Facts<'_>) {
 /// The index and number of keys of each database that is not empty.
 fn databases_in_use(facts: &Facts<'_>) -> impl Iterator<Item = (usize, u64)> {
     let observatory = facts.observatory;
-    (0..observatory.core(0).keys.len())
+    (0..observatory.max(|core| core.databases_used.get()) as usize)
         .map(move |db| (db, observatory.sum(|core| core.keys[db].get())))
         .filter(|(_, keys)| *keys > 0)
 }
@@ -91,9 +128,8 @@ fn histogram(facts: &Facts<'_>, db: usize, groups: &[Group]) -> [u64; BUCKETS] {
     let cores = cores.filter(|core| core.keys[db].get() > 0);
     for published in cores.filter_map(|core| core.sizes[db].get()) {
         for &group in groups {
-            let buckets = &published[group as usize * BUCKETS..];
-            for (total, keys) in totals.iter_mut().zip(buckets) {
-                *total += keys.get();
+            for bucket in ones([published.used[group as usize].get()]) {
+                totals[bucket] += published.keys[group as usize][bucket].get();
             }
         }
     }

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use crate::base::allocator;
+use crate::base::{accounting, allocator};
 
 use super::counters::Observatory;
 use super::sample::Sample;
@@ -10,44 +10,6 @@ use super::sample::Sample;
 /// The part of `used_memory` that the server needs for itself before it serves: nothing. So a small `maxmemory` is
 /// there for data, however many cores the server has.
 pub const STARTUP_BYTES: u64 = 0;
-
-/// What the allocator counts, in bytes.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct AllocatorFacts {
-    /// Handed out.
-    pub allocated: u64,
-    /// In pages that hold something.
-    pub active: u64,
-    /// In memory, its own structures included.
-    pub resident: u64,
-    /// In unused pages that the kernel may reclaim.
-    pub muzzy: u64,
-}
-
-impl AllocatorFacts {
-    /// Name and release of the allocator, as in `jemalloc-5.3.0`.
-    pub fn name() -> String {
-        let version = tikv_jemalloc_ctl::version::read().unwrap_or("unknown");
-        let release = version.split('-').next().unwrap_or(version);
-        format!("jemalloc-{release}")
-    }
-
-    /// Asks jemalloc; zeros when another allocator is in use.
-    pub fn now() -> Self {
-        use tikv_jemalloc_ctl::{epoch, stats};
-        // The numbers are those of the last epoch.
-        if epoch::advance().is_err() {
-            return Self::default();
-        }
-        let bytes = |read: Result<usize, tikv_jemalloc_ctl::Error>| read.unwrap_or(0) as u64;
-        AllocatorFacts {
-            allocated: bytes(stats::allocated::read()),
-            active: bytes(stats::active::read()),
-            resident: bytes(stats::resident::read()),
-            muzzy: allocator::muzzy_bytes(),
-        }
-    }
-}
 
 /// Where memory goes, in bytes unless said otherwise.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
@@ -66,16 +28,18 @@ pub struct MemoryFacts {
     pub tables: u64,
     /// In memory, as the system sees it.
     pub resident: u64,
+    /// The part of that which is mapped from files.
+    pub files: u64,
     /// Of the machine.
     pub machine: u64,
     /// The allocator's own statistics.
-    pub allocator: AllocatorFacts,
+    pub allocator: allocator::Statistics,
     /// Keys in all databases.
     pub keys: u64,
 }
 
 impl MemoryFacts {
-    /// Reads all counters, and asks the allocator and the system.
+    /// Reads all counters, and asks the system.
     pub fn now(observatory: &Observatory) -> Self {
         Self::of(observatory, &Sample::now())
     }
@@ -85,16 +49,35 @@ impl MemoryFacts {
         MemoryFacts {
             used: observatory.used_memory(),
             peak: observatory.memory_peak(),
-            clients: observatory.sum(|core| core.client_bytes.get()),
+            clients: observatory.client_bytes.get(),
             backlog: observatory.replication.backlog_bytes.load(Relaxed),
             replicas: observatory.replication.uncounted_bytes()
                 + observatory.replication.replica_bytes.load(Relaxed),
             tables: observatory.sum(|core| core.table_bytes.get()),
             resident: sample.resident_bytes,
+            files: sample.file_bytes,
             machine: sample.machine_bytes,
-            allocator: sample.allocator,
-            keys: observatory.sum(|core| core.keys.iter().map(|keys| keys.get()).sum()),
+            allocator: observatory.allocator.get(),
+            keys: observatory.keys(),
         }
+    }
+
+    /// The fields of INFO for memory that neither `used_memory` nor another field of Redis shows.
+    pub(super) fn outside_used_memory(&self, all: &Observatory) -> [(&'static str, u64); 6] {
+        [
+            ("mem_startup", accounting::startup_bytes()),
+            (
+                "mem_receive_buffers",
+                all.sum(|core| core.receive_buffer_bytes.get()),
+            ),
+            (
+                "mem_io_uring_queues",
+                all.sum(|core| core.ring_queue_bytes.get()),
+            ),
+            ("mem_mapped_files", self.files),
+            ("allocator_thread_caches", self.allocator.thread_caches),
+            ("allocator_metadata", self.allocator.metadata),
+        ]
     }
 
     /// Everything but the data.

@@ -1,6 +1,8 @@
 //! What the server counts. Each core writes only its own counters; a report reads those of all cores.
 //!
+//! - `allocator.rs`: the allocator's statistics, which the control core measures
 //! - `certificates.rs`: INFO's section `tls`: when the certificates in use expire
+//! - `commands.rs`: the counters of each command
 //! - `counters.rs`: counters with one writer: a plain load and store each, visible to every core
 //! - `errors.rs`: errors by their first word, as INFO errorstats counts them
 //! - `execution.rs`: the INFO section `execution`
@@ -17,13 +19,16 @@
 //! - `primary_link.rs`: statistics of a replica's link to its primary
 //! - `rates.rs`: rates: how much happens each second now
 //! - `replication.rs`: INFO's section on replication, from the report of the control core
-//! - `sample.rs`: the figures of INFO that come from /proc and from the allocator
+//! - `sample.rs`: the figures of INFO that come from /proc
 //! - `sentinel_metrics.rs`: the metrics that only a Sentinel has
 //! - `slowlog.rs`: the command logs: the last commands that took long, or whose request or reply was large
+//! - `striped.rs`: a sum that every core both changes and reads
 //! - `window.rs`: what the control core publishes for the thread that serves metrics and the web page
 //! - `latencies.rs`: INFO's section on latencies: percentiles of the durations of each command
 
+mod allocator;
 mod certificates;
+mod commands;
 mod counters;
 mod errors;
 mod execution;
@@ -44,9 +49,11 @@ mod replication;
 mod sample;
 mod sentinel_metrics;
 pub mod slowlog;
+mod striped;
 mod window;
 
-pub use counters::{About, CommandCounters, CommandTotals, CoreCounters, Counter, Observatory};
+pub use commands::{CommandCounters, CommandTotals};
+pub use counters::{About, CoreCounters, Counter, Observatory};
 pub use histogram::Histogram;
 pub use memory::{MemoryFacts, STARTUP_BYTES, ratio};
 pub use paths::{ExclusiveCause, Path, PathCounters, PathTotals, ScriptCause, most_frequent};

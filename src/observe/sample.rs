@@ -1,12 +1,10 @@
-//! The figures of INFO that come from /proc and from the allocator. Reading them takes several times as long as all the rest, so
+//! The figures of INFO that come from /proc. Reading them takes several times as long as all the rest, so
 //! a reading is reused for a short time. Redis samples its memory figures every 100 ms.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use crate::base::system::{self, CpuTime, Whose};
-
-use super::memory::AllocatorFacts;
 
 /// How long a sample is reused: one tick of the CPU times in /proc.
 const AGE_MAX: Duration = Duration::from_millis(10);
@@ -16,7 +14,7 @@ const AGE_MAX: Duration = Duration::from_millis(10);
 pub(super) struct Sample {
     pub resident_bytes: u64,
     pub machine_bytes: u64,
-    pub allocator: AllocatorFacts,
+    pub file_bytes: u64,
     pub children_cpu: CpuTime,
     pub main_thread_cpu: CpuTime,
 }
@@ -24,10 +22,11 @@ pub(super) struct Sample {
 impl Sample {
     /// A new reading.
     pub fn now() -> Self {
+        let (resident_bytes, file_bytes) = system::resident_and_file_bytes();
         Sample {
-            resident_bytes: system::resident_bytes(),
+            resident_bytes,
             machine_bytes: system::machine_bytes(),
-            allocator: AllocatorFacts::now(),
+            file_bytes,
             children_cpu: system::cpu_time(Whose::Children),
             main_thread_cpu: system::main_thread_cpu_time(),
         }

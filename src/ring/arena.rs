@@ -7,10 +7,12 @@
 use std::alloc::{Layout, alloc, handle_alloc_error};
 use std::ptr::NonNull;
 
+use crate::base::allocator::discard_pages;
+
 use super::completion::Received;
 
 /// Bytes of a chunk.
-const CHUNK_BYTES: usize = 256 * 1024;
+pub const CHUNK_BYTES: usize = 256 * 1024;
 /// Room for a receive at least: a pipeline of a hundred small commands fits.
 const ROOM_MIN: usize = 16 * 1024;
 /// Room for a receive at most: others have their turn, and what is copied on is still in the cache.
@@ -86,6 +88,18 @@ impl Arena {
         chunk.used = (chunk.used + length).next_multiple_of(LINE);
         chunk.lent += 1;
         received
+    }
+
+    /// Frees all chunks but one, and returns its pages to the kernel. False if some are in use.
+    pub fn release(&mut self) -> bool {
+        if self.chunks.iter().any(|chunk| chunk.lent > 0) {
+            return false;
+        }
+        self.chunks.truncate(1);
+        (self.current, self.empty) = (0, Vec::new());
+        // SAFETY: the chunk has this size, and nothing refers to its content.
+        unsafe { discard_pages(self.chunks[0].memory, CHUNK_BYTES) };
+        true
     }
 
     /// Takes the memory back.

@@ -139,7 +139,7 @@ impl Ring {
     /// Ends a connection's receive; its last completion says so.
     pub fn cancel_receive(&mut self, fd: RawFd, token: u64) {
         match self {
-            Ring::Uring(ring) => ring.cancel_receive(token),
+            Ring::Uring(ring) => ring.cancel_receive(fd, token),
             Ring::Epoll(ring) => ring.cancel_receive(fd, token),
             #[cfg(test)]
             Ring::Simulated(ring) => ring.cancel_receive(token),
@@ -157,6 +157,64 @@ impl Ring {
     #[inline]
     pub fn turn(&mut self, wait: Option<Duration>) {
         either!(self, ring => ring.turn(wait));
+    }
+
+    /// Like `turn` with a wait, for a few more system calls. Between `set_asleep(true)` and `set_asleep(false)`, the
+    /// probe is readable if input has arrived. Neither call is made if something is there already.
+    pub fn sleep_with_probe(&mut self, limit: Duration, set_asleep: impl FnMut(bool)) {
+        match self {
+            Ring::Uring(ring) => ring.sleep_with_probe(limit, set_asleep),
+            Ring::Epoll(ring) => ring.sleep_with_probe(limit, set_asleep),
+            #[cfg(test)]
+            Ring::Simulated(ring) => ring.turn(Some(limit)),
+        }
+    }
+
+    /// The probe for `sleep_with_probe`, if there can be one. `sockets` are those with a receive.
+    pub fn start_probe(&mut self, sockets: impl Iterator<Item = RawFd>) -> Option<RawFd> {
+        match self {
+            Ring::Uring(ring) => ring.start_probe(sockets),
+            Ring::Epoll(ring) => Some(ring.probe()),
+            #[cfg(test)]
+            Ring::Simulated(_) => None,
+        }
+    }
+
+    /// Saves what the probe costs while it is not used.
+    pub fn stop_probe(&mut self) {
+        if let Ring::Uring(ring) = self {
+            ring.stop_probe();
+        }
+    }
+
+    /// A descriptor that shows input during an ordinary `turn`, except for the microseconds in which the thread moves bytes
+    /// from a socket to the ring. So it is reliable only if the thread has a CPU of its own.
+    #[inline]
+    pub fn free_probe(&self) -> Option<RawFd> {
+        match self {
+            Ring::Uring(ring) => Some(ring.descriptor()),
+            _ => None,
+        }
+    }
+
+    /// Returns the pages of the receive buffers to the kernel, until they are used again. False if some are in use.
+    pub fn release_buffers(&mut self) -> bool {
+        match self {
+            Ring::Uring(ring) => ring.release_buffers(),
+            Ring::Epoll(ring) => ring.release_buffers(),
+            #[cfg(test)]
+            Ring::Simulated(_) => true,
+        }
+    }
+
+    /// Bytes of the receive buffers that are never freed, and of the queues that are shared with the kernel.
+    pub fn memory(&self) -> (usize, usize) {
+        match self {
+            Ring::Uring(ring) => ring.memory(),
+            Ring::Epoll(_) => (super::arena::CHUNK_BYTES, 0),
+            #[cfg(test)]
+            Ring::Simulated(_) => (0, 0),
+        }
     }
 
     /// Starts the queued sends and wake-ups before the next `turn`. Epoll starts them when they are queued.

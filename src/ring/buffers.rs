@@ -13,6 +13,7 @@ use std::sync::atomic::{AtomicU16, Ordering};
 
 use io_uring::{IoUring, types};
 
+use crate::base::allocator::discard_pages;
 use crate::base::sys::page_bytes;
 
 use super::completion::Received;
@@ -33,6 +34,8 @@ pub struct Buffers {
     entries: NonNull<types::BufRingEntry>,
     memory: Vec<NonNull<u8>>,
     tail: u16,
+    /// Buffers between `received` and `provide`.
+    in_use: usize,
     /// An estimate of the connections with input since the last `publish`: each one's last receive is short, or finds no buffer.
     connections: usize,
 }
@@ -74,6 +77,7 @@ impl Buffers {
             entries,
             memory: Vec::new(),
             tail: 0,
+            in_use: 0,
             connections: 0,
         };
         buffers.add(BUFFERS_START);
@@ -91,9 +95,24 @@ impl Buffers {
     }
 
     /// Number of buffers.
-    #[cfg(test)]
     pub fn count(&self) -> usize {
         self.memory.len()
+    }
+
+    /// Returns the pages of all buffers to the kernel. False if some are in use.
+    ///
+    /// # Safety
+    /// Each buffer that the kernel has filled must have been passed to `received`.
+    pub unsafe fn release(&mut self) -> bool {
+        if self.in_use > 0 {
+            return false;
+        }
+        // Buffers are allocated in multiples of this number.
+        for run in self.memory.chunks(BUFFERS_START.into()) {
+            // SAFETY: the run is contiguous, and none of its buffers holds input.
+            unsafe { discard_pages(run[0], run.len() * BUFFER_BYTES) };
+        }
+        true
     }
 
     fn add(&mut self, count: u16) {
@@ -117,6 +136,7 @@ impl Buffers {
     pub fn received(&mut self, id: u16, length: usize) -> Received {
         assert!(length <= BUFFER_BYTES, "the kernel fills a buffer at most");
         self.connections += usize::from(length < BUFFER_BYTES);
+        self.in_use += 1;
         let at = self.memory[usize::from(id)];
         // SAFETY: buffers are never freed, and the kernel writes to this one only after `provide` has taken this value.
         unsafe { Received::new(at, length as u32, id) }
@@ -125,6 +145,7 @@ impl Buffers {
     /// Gives a buffer back to the kernel; it learns of it with the next `publish`.
     #[inline]
     pub fn provide(&mut self, received: Received) {
+        self.in_use -= 1;
         self.provide_id(received.id);
     }
 

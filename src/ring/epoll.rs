@@ -16,8 +16,11 @@ use std::io;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
 use std::time::Duration;
 
+use hashbrown::HashMap;
+
 use super::arena::Arena;
 use super::completion::{Completion, Operation, Received};
+use super::readiness::readable;
 use super::syncs::Syncs;
 use super::wake::{self, WakeHandle};
 
@@ -73,7 +76,8 @@ struct Watched {
 pub struct Ring {
     epoll: OwnedFd,
     wake: WakeHandle,
-    watched: Vec<Watched>,
+    /// By descriptor. An array would make each core pay for the sockets of all cores.
+    watched: HashMap<RawFd, Watched>,
     events: Vec<libc::epoll_event>,
     /// Sockets that have something, and what.
     ready: Vec<(RawFd, u32)>,
@@ -108,7 +112,7 @@ impl Ring {
             epoll: unsafe { OwnedFd::from_raw_fd(epoll) },
             syncs: Syncs::new(wake.clone()),
             wake,
-            watched: Vec::new(),
+            watched: HashMap::new(),
             events: Vec::with_capacity(EVENTS_MAX),
             ready: Vec::new(),
             done: Vec::new(),
@@ -145,11 +149,18 @@ impl Ring {
 
     #[inline]
     fn of(&mut self, fd: RawFd) -> &mut Watched {
-        let at = usize::try_from(fd).expect("a descriptor is no negative number");
-        if at >= self.watched.len() {
-            self.watched.resize_with(at + 1, Watched::default);
+        if self.watched.len() == self.watched.capacity() {
+            self.drop_unused();
         }
-        &mut self.watched[at]
+        self.watched.entry(fd).or_default()
+    }
+
+    /// Makes room in `watched`. The entries of sockets without an operation hold only a guess.
+    #[cold]
+    fn drop_unused(&mut self) {
+        let is_used = |it: &Watched| it.reader != Reader::Nobody || it.writer != Writer::Nobody;
+        self.watched.retain(|_, socket| is_used(socket));
+        self.watched.reserve(self.watched.len() + 8);
     }
 
     /// Has the kernel tell of these events, and at once when there is something already. A failure is told like one of the
@@ -334,10 +345,7 @@ impl Ring {
     #[inline]
     pub fn turn(&mut self, wait: Option<Duration>) {
         let timeout = match wait {
-            // Rounded up: who wakes early would only sleep again.
-            Some(limit) if !self.has_completions() => {
-                i32::try_from(limit.as_micros().div_ceil(1000)).unwrap_or(i32::MAX)
-            }
+            Some(limit) if !self.has_completions() => timeout_ms(limit),
             _ => 0,
         };
         self.calls += 1;
@@ -363,6 +371,27 @@ impl Ring {
                 fd => self.ready.push((fd as RawFd, event.events)),
             }
         }
+    }
+
+    /// Waits without taking events, which `epoll_wait` would do before this thread can say that it is awake.
+    pub fn sleep_with_probe(&mut self, limit: Duration, mut set_asleep: impl FnMut(bool)) {
+        if !self.has_completions() {
+            self.calls += 1;
+            set_asleep(true);
+            drop(readable([self.probe()], timeout_ms(limit)));
+            set_asleep(false);
+        }
+        self.turn(None);
+    }
+
+    /// The descriptor that is readable while there are events.
+    pub fn probe(&self) -> RawFd {
+        self.epoll.as_raw_fd()
+    }
+
+    /// Returns the memory for receiving to the kernel. False if some is in use.
+    pub fn release_buffers(&mut self) -> bool {
+        self.arena.release()
     }
 
     /// Whether the last turn has left input in the kernel: one wait tells of [`EVENTS_MAX`] sockets at most.
@@ -527,6 +556,11 @@ impl Ring {
     pub fn enters(&self) -> u64 {
         self.calls
     }
+}
+
+/// Rounded up, because a thread that wakes early would only sleep again.
+fn timeout_ms(limit: Duration) -> i32 {
+    i32::try_from(limit.as_micros().div_ceil(1000)).unwrap_or(i32::MAX)
 }
 
 #[inline]

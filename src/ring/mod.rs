@@ -7,6 +7,7 @@
 //! - `buffers.rs`: the registered buffer ring: where the kernel puts what multishot receives bring
 //! - `completion.rs`: what a ring hands out: completions, and the bytes that came with them
 //! - `probe.rs`: is io_uring to be had here?
+//! - `readiness.rs`: tells other threads whether a sleeping ring has input
 //! - `syncs.rs`: runs fsync on a thread pool: with epoll, for cores bound to CPUs, and when io_uring cannot run it
 //! - `wake.rs`: how threads wake a ring that waits: by a counter of the kernel's (eventfd) that the ring watches
 
@@ -16,6 +17,7 @@ mod buffers;
 mod completion;
 mod epoll;
 mod probe;
+mod readiness;
 #[cfg(test)]
 mod simulated;
 mod syncs;
@@ -25,5 +27,6 @@ mod wake;
 pub use backend::{Backend, Ring};
 pub use completion::{Completion, Operation};
 pub use probe::probe;
+pub use readiness::{ProbeSet, readable};
 pub use syncs::start_sync_thread;
 pub use wake::WakeHandle;

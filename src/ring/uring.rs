@@ -15,15 +15,16 @@ use io_uring::{IoUring, cqueue, opcode, squeue, types};
 use crate::base::clock::{TickScale, ticks};
 use crate::base::seldom::Seldom;
 
-use super::buffers::{Buffers, GROUP};
+use super::buffers::{BUFFER_BYTES, Buffers, GROUP};
 use super::completion::{Completion, Operation, Received};
+use super::readiness::SocketProbe;
 use super::syncs::Syncs;
 use super::wake::{self, WakeHandle};
 
 /// Submission entries; a fuller turn submits in between.
-const SUBMISSIONS: u32 = 1024;
-/// Completion entries; the kernel keeps what overflows.
-const COMPLETIONS: u32 = 8192;
+const SUBMISSIONS: u32 = 256;
+/// Completion entries, twice the most receive buffers; the kernel keeps what overflows.
+const COMPLETIONS: u32 = 2048;
 
 /// A wait may outlast its time by so much before the timer is brought forward: limits come in whole milliseconds, and the
 /// same deadline seen from two waits differs by a part of one.
@@ -50,6 +51,7 @@ pub struct Ring {
     buffers: Buffers,
     event: Arc<OwnedFd>,
     event_armed: bool,
+    probe: SocketProbe,
     /// See `is_behind`.
     is_behind: bool,
     enters: u64,
@@ -77,7 +79,7 @@ impl Ring {
     /// Sets the ring up for the calling thread, which alone may drive it. A small one takes less of the memory that the
     /// user may lock; the kernel keeps what does not fit, in memory of its own.
     pub fn new(is_small: bool) -> io::Result<Self> {
-        let share = if is_small { 8 } else { 1 };
+        let share = if is_small { 2 } else { 1 };
         let mut builder = IoUring::builder();
         builder
             .setup_single_issuer()
@@ -99,6 +101,7 @@ impl Ring {
             buffers,
             event,
             event_armed: false,
+            probe: SocketProbe::new()?,
             is_behind: false,
             enters: 0,
             timer: Box::new(types::Timespec::new()),
@@ -125,6 +128,7 @@ impl Ring {
     /// Receives from `fd` until told otherwise. Ends with zero at end of stream, or an errno.
     #[inline]
     pub fn receive(&mut self, fd: RawFd, token: u64) {
+        self.probe.add(fd);
         self.push(
             opcode::RecvMulti::new(types::Fd(fd), GROUP)
                 .build()
@@ -151,12 +155,15 @@ impl Ring {
         let entry = if patient {
             send.flags(whole).build()
         } else {
-            self.quick.push((token, length));
             send.flags(whole | libc::MSG_DONTWAIT)
                 .build()
                 .flags(squeue::Flags::SKIP_SUCCESS)
         };
         self.push(entry.user_data(TAG_SEND << TAG_SHIFT | token));
+        // Only now: a full queue is submitted first, and all of `quick` then counts as taken.
+        if !patient {
+            self.quick.push((token, length));
+        }
     }
 
     /// The bytes of a send that is over.
@@ -220,7 +227,8 @@ impl Ring {
     }
 
     /// Ends a connection's multishot receive; its last completion says so.
-    pub fn cancel_receive(&mut self, token: u64) {
+    pub fn cancel_receive(&mut self, fd: RawFd, token: u64) {
+        self.probe.remove(fd);
         self.push(
             opcode::AsyncCancel::new(TAG_RECEIVE << TAG_SHIFT | token)
                 .build()
@@ -320,6 +328,59 @@ impl Ring {
         }
         self.note_taken();
         self.is_behind = self.uring.submission().taskrun();
+    }
+
+    /// Makes the probe watch these sockets, and those of later receives.
+    pub fn start_probe(&mut self, sockets: impl Iterator<Item = RawFd>) -> Option<RawFd> {
+        self.probe.start(self.event.as_raw_fd(), sockets);
+        self.probe.is_watching().then(|| self.probe.descriptor())
+    }
+
+    /// Ends that.
+    pub fn stop_probe(&mut self) {
+        self.probe.stop();
+    }
+
+    /// Resets the probe, and waits.
+    pub fn sleep_with_probe(&mut self, limit: Duration, mut set_asleep: impl FnMut(bool)) {
+        // Replies must not wait for the probe, and a new receive may find input at once.
+        self.buffers.publish();
+        self.submit();
+        self.enters += 1;
+        if !self.probe.reset() || self.has_unreaped() {
+            return self.turn(None);
+        }
+        set_asleep(true);
+        self.turn(Some(limit));
+        set_asleep(false);
+    }
+
+    /// Whether the kernel has completions, or work that leads to some.
+    fn has_unreaped(&mut self) -> bool {
+        let queue = self.uring.submission();
+        let is_in_kernel = queue.taskrun() || queue.cq_overflow();
+        drop(queue);
+        is_in_kernel || self.has_completions()
+    }
+
+    /// The ring's own descriptor.
+    #[inline]
+    pub fn descriptor(&self) -> RawFd {
+        self.uring.as_raw_fd()
+    }
+
+    /// Returns the pages of the receive buffers to the kernel. False if some are in use.
+    pub fn release_buffers(&mut self) -> bool {
+        // SAFETY: with DEFER_TASKRUN the kernel fills buffers only within this thread's calls, and all completions are taken.
+        !self.has_unreaped() && unsafe { self.buffers.release() }
+    }
+
+    /// Bytes of the receive buffers, and of the queues.
+    pub fn memory(&self) -> (usize, usize) {
+        let parameters = self.uring.params();
+        let queues = parameters.sq_entries() as usize * size_of::<squeue::Entry>()
+            + parameters.cq_entries() as usize * size_of::<cqueue::Entry>();
+        (self.buffers.count() * BUFFER_BYTES, queues)
     }
 
     /// Whether the last turn has left something for the next one: the kernel limits how many sockets it reads in one call.

@@ -5,8 +5,6 @@ use std::io;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
 use std::sync::Arc;
 
-use smallvec::SmallVec;
-
 /// How other threads reach a ring.
 #[derive(Clone, Debug)]
 pub struct WakeHandle {
@@ -34,24 +32,6 @@ impl WakeHandle {
         debug_assert!(
             written == 8 || io::Error::last_os_error().kind() == io::ErrorKind::WouldBlock
         );
-    }
-
-    /// Which of these rings may have something that their threads have not taken. Some system calls, which do not wait.
-    ///
-    /// Always one on epoll: what a wait has brought is the thread's before it says that it is awake. On io_uring the thread
-    /// itself moves the bytes, within its system call; meanwhile they are neither in the socket nor in the ring. That takes
-    /// microseconds, unless the thread is interrupted there. So the answer is reliable only if each thread has a CPU.
-    pub fn look_at(rings: &[&WakeHandle]) -> SmallVec<[bool; 16]> {
-        let look = |handle: &&WakeHandle| libc::pollfd {
-            fd: handle.ring.unwrap_or(-1), // the kernel passes over it
-            events: libc::POLLIN,
-            revents: 0,
-        };
-        let mut looks: SmallVec<[libc::pollfd; 16]> = rings.iter().map(look).collect();
-        // SAFETY: the kernel writes to as many entries as there are, before the call returns.
-        let found = unsafe { libc::poll(looks.as_mut_ptr(), looks.len() as libc::nfds_t, 0) };
-        let has_some = |look: &libc::pollfd| found < 0 || look.fd < 0 || look.revents != 0;
-        looks.iter().map(has_some).collect()
     }
 }
 

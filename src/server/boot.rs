@@ -265,7 +265,7 @@ fn serve(line: &CommandLine) -> Result<(), String> {
     }
     let backends = threads::backends(config.io_backend)?;
     let place = Placement::new(&config, &Host::detect())?;
-    Budget::of_server(&config, place.shards).apply(&mut config)?;
+    Budget::of_server(&config, place.shards, backends[0].name()).apply(&mut config)?;
     let tls = tls_context(&config)?;
     let listeners = listen(&config).map_err(|error| {
         // Scripts that start servers look for the second sentence.

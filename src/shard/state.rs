@@ -171,8 +171,8 @@ pub struct Shard {
     pub staged: Option<Box<Keyspace>>,
     /// The value for the RESTORE that runs next, if it was decoded in advance because of its size.
     pub decoded: Option<Box<Restoring>>,
-    /// The core sleeps longer because no key here has a TTL. Another core that sets one must wake it.
-    pub core_is_idle: bool,
+    /// Set while its core is idle: another core that sets a deadline before this Unix time in milliseconds must wake it.
+    pub wake_for_deadline_before: Option<i64>,
     /// When its own core last did background work on it, in milliseconds on the monotonic clock.
     pub maintained_ms: i64,
     /// Active expiry is on (DEBUG SET-ACTIVE-EXPIRE).
@@ -373,7 +373,7 @@ impl Shard {
             is_charging: false,
             staged: None,
             decoded: None,
-            core_is_idle: false,
+            wake_for_deadline_before: None,
             maintained_ms: 0,
             expires_actively: true,
             garbage: Vec::new(),
@@ -468,7 +468,19 @@ impl Shard {
         self.has_garbage()
             || self.blocked.has_ready()
             || self.snapshot_scan().is_some()
-            || (self.core_is_idle && self.keyspace.has_volatile())
+            || self
+                .wake_for_deadline_before
+                .is_some_and(|limit| self.next_deadline() < limit)
+    }
+
+    /// The Unix time in milliseconds before which no key, hash field or blocked client needs a tick of the core.
+    pub fn next_deadline(&self) -> i64 {
+        // A replica waits for its primary's deletions, and does not maintain the index of deadlines.
+        let expiry = match self.is_replica && self.local_expiries.is_empty() {
+            true => i64::MAX,
+            false => self.keyspace.earliest_deadline(),
+        };
+        expiry.min(self.blocked.next_retry().unwrap_or(i64::MAX))
     }
 
     /// The time for what runs next.

@@ -1,6 +1,6 @@
 //! Work that spans shards: the planner, and the transactions that stand in the shards' queues.
 //!
-//! A transaction enters the queues of all its participants under one latch (`mesh::Links::schedule`), so any two shards see
+//! A transaction enters the queues of all its participants with one sequence number (`mesh::Links::schedule`), so any two shards see
 //! the transactions they share in the same order: there is no deadlock and no starvation. At the head of its queue a
 //! participant either runs its own part at once (a split transaction), or lends its shard to the home core (an exclusive one).
 //!

@@ -164,22 +164,24 @@ def idle_share(pid, seconds):
     return (cpu_seconds(pid) - before) / (time.monotonic() - start)
 
 
+def wakeups(pid):
+    """How often the threads of a process have gone to sleep."""
+    return sum(int(re.search(r"\nvoluntary_ctxt_switches:\s*(\d+)", text)[1]) for text in support.of_threads(pid, "status"))
+
+
 def wait_until_idle(pid, what="the server"):
     """Waits for a period in which the process neither spins nor polls.
 
     A thread that spins is never asleep, and one that polls wakes up more often than timers require. Unlike CPU time, neither
     grows on a slow machine.
     """
-    def wakeups():
-        return sum(int(re.search(r"\nvoluntary_ctxt_switches:\s*(\d+)", text)[1]) for text in support.of_threads(pid, "status"))
-
     def is_idle():
-        start, before = time.monotonic(), wakeups()
+        start, before = time.monotonic(), wakeups(pid)
         for _ in range(5):
             time.sleep(0.06)
             if any(text.rsplit(")", 1)[1].split()[0] == "R" for text in support.of_threads(pid, "stat")):
                 return False
-        return wakeups() - before <= IDLE_WAKEUPS_MAX * cores * (time.monotonic() - start)
+        return wakeups(pid) - before <= IDLE_WAKEUPS_MAX * cores * (time.monotonic() - start)
 
     cores = len(threads_of(pid))
     wait_until(is_idle, 10, f"{what} to become idle")

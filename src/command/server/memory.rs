@@ -282,8 +282,9 @@ fn memory_malloc_stats(_: &mut Context<'_>, _: &Args<'_>, reply: &mut Reply<'_>)
     Ok(Step::Done)
 }
 
-fn memory_purge(_: &mut Context<'_>, _: &Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+fn memory_purge(context: &mut Context<'_>, _: &Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     crate::base::allocator::purge();
+    context.core.observatory.allocator.refresh();
     reply.ok();
     Ok(Step::Done)
 }

@@ -359,7 +359,9 @@ impl Clients {
         // The kernel keeps the block being sent until it handles the shutdown. Tell the other cores first what is still in use
         // and what was freed: they would evict keys for memory that counts for no client.
         connection.counted.left = connection.output.in_flight() as u64;
-        cx.counters().replies_left.add(connection.counted.left);
+        cx.observatory
+            .replies_left
+            .add(cx.index, connection.counted.left);
         cx.publish_memory();
         self.deregister_client(cx, connection);
         sys::shutdown_socket(connection.fd);

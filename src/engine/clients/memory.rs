@@ -25,8 +25,6 @@ const LIMIT_MIN: u64 = 128 * 1024;
 pub(crate) struct ClientMemory {
     /// Bytes for the clients of all cores; zero for no limit.
     limit: u64,
-    /// Bytes that this core's clients take.
-    bytes: u64,
     /// Clients that may be closed, by size class and place; empty without a limit.
     by_class: BTreeSet<(u8, u32)>,
     /// When another core was called last, in milliseconds on the steady clock.
@@ -81,9 +79,8 @@ impl ClientMemory {
             cx.counters().largest_client.set(largest);
         }
         if counted.bytes != bytes {
-            self.bytes = self.bytes - counted.bytes + bytes;
-            counted.bytes = bytes;
-            cx.counters().client_bytes.set(self.bytes);
+            let change = bytes.wrapping_sub(std::mem::replace(&mut counted.bytes, bytes));
+            cx.observatory.client_bytes.add(cx.index, change);
         }
     }
 
@@ -116,7 +113,7 @@ impl ClientMemory {
         }
         let under_way = cx.observatory.replies_under_way();
         let may_close = || cx.observatory.sum(|core| core.largest_client.get()) > 0;
-        let bytes = cx.observatory.sum(|core| core.client_bytes.get());
+        let bytes = cx.observatory.client_bytes.get();
         let beyond = bytes.saturating_sub(self.limit);
         if beyond > 0 && may_close() {
             under_way + beyond
@@ -179,9 +176,7 @@ impl Clients {
 
     /// Closes the largest clients while all together take more than the limit.
     pub fn limit_clients(&mut self, cx: &mut Context) {
-        while self.memory.are_limited()
-            && cx.observatory.sum(|core| core.client_bytes.get()) > self.memory.limit
-        {
+        while self.memory.are_limited() && cx.observatory.client_bytes.get() > self.memory.limit {
             let cores = cx.observatory.cores().iter();
             let largest = cores
                 .enumerate()

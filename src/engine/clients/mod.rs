@@ -52,16 +52,15 @@ pub(crate) struct Clients {
 }
 
 impl Clients {
-    /// `is_crowded` says that there are more shards than CPUs.
-    pub fn new(shards: usize, is_crowded: bool) -> Self {
+    pub fn new(shards: usize) -> Self {
         Clients {
             connections: Connections::default(),
             blocked: BlockedClients::default(),
             memory: ClientMemory::default(),
             moving: Departures::default(),
             subscribers: Subscribers::new(shards),
-            outbox: Outbox::new(shards),
-            barrier: PublishBarrier::new(is_crowded),
+            outbox: Outbox::default(),
+            barrier: PublishBarrier::default(),
             paused: Vec::new(),
         }
     }

@@ -191,6 +191,7 @@ impl CommandLog {
         let scale = cx.observatory.scale;
         let counters = cx.observatory.core(cx.index);
         counters.processed.add(1);
+        counters.command_ticks.add(spent);
         counters.commands[usize::from(command.id)].ran(spent, scale, cx.config.latency_tracking);
         if self.may_be_logged(args, spent, bytes) {
             self.log_run(cx, command, args, scale.ns(spent), bytes);

@@ -12,6 +12,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use smallvec::SmallVec;
+
 use crate::mesh::Place;
 use crate::mesh::control_message::ControlMessage;
 use crate::mesh::message::{BusMessage, CoreMessage, Push};
@@ -30,10 +32,10 @@ const BACKLOG_MAX: usize = 64 << 20;
 /// Outgoing messages of a core.
 #[derive(Default)]
 pub(crate) struct Outbox {
-    /// Messages for each core.
-    boxes: Vec<Vec<Push>>,
-    /// The lengths of the boxes when the running EXEC began. Empty if no earlier message can leave without those of the EXEC.
-    before_exec: Vec<usize>,
+    /// Messages by core, for the cores that have any.
+    boxes: BTreeMap<usize, Vec<Push>>,
+    /// The lengths of the boxes when the running EXEC began. `None` if no earlier message can leave without those of the EXEC.
+    before_exec: Option<SmallVec<[(usize, usize); 4]>>,
     /// The home core of the running fragment, and the number of messages in its box that are older.
     before_fragment: (usize, usize),
     /// Some message in the boxes goes to several cores.
@@ -76,11 +78,10 @@ impl Outbox {
         }
     }
 
-    pub fn new(shards: usize) -> Self {
-        Outbox {
-            boxes: (0..shards).map(|_| Vec::new()).collect(),
-            ..Outbox::default()
-        }
+    /// The number of messages for a core.
+    #[inline]
+    fn queued_for(&self, core: usize) -> usize {
+        self.boxes.get(&core).map_or(0, Vec::len)
     }
 
     /// Notes that the inbox is about to be read, with this core's messages to itself.
@@ -96,16 +97,17 @@ impl Outbox {
     /// Notes that the next messages belong to an EXEC.
     #[inline]
     pub fn begin_exec(&mut self) {
-        self.before_exec.clear();
+        self.before_exec = None;
         // Requests for acknowledgements must not overtake the keys that wait to be broadcast.
         if self.due && self.broadcast.is_empty() {
-            self.before_exec.extend(self.boxes.iter().map(Vec::len));
+            let lengths = self.boxes.iter().map(|(core, queue)| (*core, queue.len()));
+            self.before_exec = Some(lengths.collect());
         }
     }
 
     /// Notes that the next messages belong to a fragment whose client is served by core `home`.
     pub fn begin_fragment(&mut self, home: u16) {
-        self.before_fragment = (home.into(), self.boxes[usize::from(home)].len());
+        self.before_fragment = (home.into(), self.queued_for(home.into()));
     }
 
     /// Takes the messages for a core.
@@ -113,7 +115,7 @@ impl Outbox {
         if self.before_fragment.0 == core {
             self.before_fragment.1 = 0;
         }
-        std::mem::take(&mut self.boxes[core])
+        self.boxes.remove(&core).unwrap_or_default()
     }
 
     /// Removes the invalidations that the running fragment has caused for its client, and appends them to `out`. Earlier ones have
@@ -121,7 +123,9 @@ impl Outbox {
     #[cold]
     pub fn move_invalidations(&mut self, of: Place, out: &mut Vec<u8>) {
         let (home, earlier) = self.before_fragment;
-        let queue = &mut self.boxes[home];
+        let Some(queue) = self.boxes.get_mut(&home) else {
+            return;
+        };
         let mut recent = queue.split_off(earlier);
         recent.retain(|push| match push {
             Push::Invalidation {
@@ -229,7 +233,7 @@ impl Outbox {
     /// Sends something to a core at the end of the turn.
     pub fn push_to(&mut self, core: usize, push: Push) {
         self.due = true;
-        self.boxes[core].push(push);
+        self.boxes.entry(core).or_default().push(push);
     }
 
     /// Sends an invalidation to a tracking client, or to the client that it redirects to.
@@ -301,26 +305,22 @@ impl Clients {
     /// Sends the messages from before the running EXEC, and keeps those of the EXEC itself.
     #[cold]
     pub fn flush_pushes_before_exec(&mut self, cx: &mut Context) {
-        let lengths = std::mem::take(&mut self.outbox.before_exec);
-        if lengths.is_empty() {
+        let Some(lengths) = self.outbox.before_exec.take() else {
             return;
-        }
-        let split =
-            |(queue, length): (&mut Vec<Push>, usize)| queue.split_off(length.min(queue.len()));
-        let kept: Vec<_> = self
-            .outbox
-            .boxes
-            .iter_mut()
-            .zip(lengths)
-            .map(split)
-            .collect();
+        };
+        let split = |(core, queue): (&usize, &mut Vec<Push>)| {
+            let index = lengths.binary_search_by_key(core, |(core, _)| *core);
+            let length = index.map_or(0, |index| lengths[index].1);
+            (*core, queue.split_off(length.min(queue.len())))
+        };
+        let kept: Vec<_> = self.outbox.boxes.iter_mut().map(split).collect();
         let (broadcast, spread) = (
             std::mem::take(&mut self.outbox.broadcast),
             self.outbox.spread,
         );
         self.flush_pushes_due(cx);
-        for (queue, kept) in self.outbox.boxes.iter_mut().zip(kept) {
-            queue.extend(kept);
+        for (core, kept) in kept {
+            self.outbox.boxes.entry(core).or_default().extend(kept);
         }
         self.outbox.broadcast.extend(broadcast);
         (self.outbox.spread, self.outbox.due) = (spread, true);
@@ -346,14 +346,14 @@ impl Clients {
             self.deliver_own(cx, &mut None);
         }
         let spread = std::mem::take(&mut self.outbox.spread);
-        let links = cx.links.clone();
+        let links = &cx.links;
         let mut told = Vec::new();
         links.together(spread, || {
-            for core in 0..cx.shards {
-                if self.outbox.boxes[core].is_empty() {
+            while let Some(&core) = self.outbox.boxes.keys().next() {
+                let pushes = self.outbox.take_box(core);
+                if pushes.is_empty() {
                     continue;
                 }
-                let pushes = self.outbox.take_box(core);
                 let bytes = pushes.iter().map(Push::size).sum();
                 let link = links.core(core);
                 let before = link.push_backlog.fetch_add(bytes, Ordering::Relaxed);
@@ -522,13 +522,13 @@ impl Clients {
         if self.outbox.may_deliver_own(cx) {
             self.deliver_own(cx, &mut Some(connection));
         }
-        self.outbox.boxes[cx.index].is_empty()
+        self.outbox.queued_for(cx.index) == 0
     }
 
     /// Makes a connection that gets pushes wait until those which its last request may have caused are written.
     pub fn await_own_pushes(&mut self, cx: &Context, connection: &Connection) {
         let has_pushes =
-            || !self.outbox.boxes[cx.index].is_empty() || !self.outbox.may_deliver_own(cx);
+            || self.outbox.queued_for(cx.index) > 0 || !self.outbox.may_deliver_own(cx);
         if (connection.client.subscribed || connection.tracks) && has_pushes() {
             self.outbox.acks.note(connection.client.id, cx.index as u16);
         }

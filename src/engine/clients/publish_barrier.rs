@@ -3,8 +3,8 @@
 //! A client may subscribe on one connection and publish on another without reading the confirmation in between. In Redis the
 //! subscription comes first, since one thread handles requests in the order in which they arrive. Here another core reads the
 //! first connection, and may not have got to it yet. So a core that is about to run PUBLISH, or an EXEC with one, asks the
-//! others: each reads its pending input, announces new subscriptions and answers. A core that sleeps, with its shard in the
-//! parking slot and no input in the kernel, has nothing pending and is not asked; so on a quiet server no core is asked.
+//! others: each reads its pending input, announces new subscriptions and answers. A core that sleeps without input is
+//! not asked (`mesh/probes.rs`), so a PUBLISH on a quiet server wakes no core.
 //!
 //! A client may be on its way from one core to another (`migration.rs`). The core that it leaves answers when the client has
 //! settled on the other one, and is asked though it sleeps; the core that asks waits for its own such clients, too. This ends:
@@ -16,12 +16,9 @@
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering::SeqCst;
 
-use smallvec::SmallVec;
-
 use crate::mesh::Place;
 use crate::mesh::message::CoreMessage;
 use crate::net::{Awaited, Connection};
-use crate::ring::WakeHandle;
 
 use crate::engine::clients::Clients;
 use crate::engine::context::Context;
@@ -36,9 +33,6 @@ const BULK_GAP_MS: i64 = 20;
 /// Questions of this core, and answers that it owes to others.
 #[derive(Default)]
 pub(crate) struct PublishBarrier {
-    /// There are more shards than CPUs: a core may be preempted while it reads input, so every core is asked.
-    is_crowded: bool,
-
     /// The last turn in which this core has checked the others.
     looked_in: u64,
     /// The number of the question that it asked then; zero if no core had pending input.
@@ -64,13 +58,6 @@ struct Owed {
 }
 
 impl PublishBarrier {
-    pub fn new(is_crowded: bool) -> Self {
-        PublishBarrier {
-            is_crowded,
-            ..PublishBarrier::default()
-        }
-    }
-
     /// Whether other cores may have subscriptions that came before the connection's input. Then its next requests, of which
     /// one publishes, wait for them. The input has at least this many `requests`.
     pub fn must_wait(
@@ -112,40 +99,18 @@ impl PublishBarrier {
     /// Asks the other cores that may have pending input. Returns the number of the question, or zero if there is no such core.
     fn request_drain(&mut self, cx: &mut Context) -> u64 {
         let own = cx.index;
-        let links = cx.links.clone();
+        let links = &cx.links;
         let departs = |core: usize| links.core(core).departures.load(SeqCst) > 0;
         let has_clients = |core: usize| links.core(core).connections.load(SeqCst) > 0;
-        let mut whom = SmallVec::<[usize; 16]>::new();
-        let (mut asleep, mut rings) = (whom.clone(), SmallVec::<[&WakeHandle; 16]>::new());
-        for core in (0..cx.shards).filter(|core| *core != own) {
-            if !has_clients(core) && !departs(core) {
-                continue;
-            }
-            let link = links.core(core);
-            match link.wake_handle() {
-                Some(handle)
-                    if !self.is_crowded && link.sleep.is_asleep() && link.parking.is_filled() =>
-                {
-                    asleep.push(core);
-                    rings.push(handle);
-                }
-                _ => whom.push(core),
-            }
-        }
-        if !asleep.is_empty() {
-            let busy = WakeHandle::look_at(&rings);
-            // A core that has woken up since may have read the input that was looked for in the kernel.
-            let wakes = |core: usize| !links.core(core).sleep.is_asleep();
-            let looks = asleep.iter().zip(busy);
-            whom.extend(
-                looks
-                    .filter(|(core, busy)| *busy || wakes(**core) || departs(**core))
-                    .map(|(core, _)| *core),
-            );
-        }
+        let mut whom = links.probes.search(
+            cx.clock.steady_ms(),
+            |core| core != own && (has_clients(core) || departs(core)),
+            |core| links.core(core).sleep.is_asleep(),
+        );
         // Sleeping cores may have sent announcements first, which lie in this core's inbox. A message to itself comes after
         // them.
-        if cx.link().has_mail() || cx.mail.has_deferred() || departs(own) {
+        let has_departures = departs(own);
+        if cx.link().has_mail() || cx.mail.has_deferred() || has_departures {
             whom.push(own);
         }
         if whom.is_empty() {
@@ -159,8 +124,8 @@ impl PublishBarrier {
             connections: Vec::new(),
         });
         for core in whom {
-            if core == own && !departs(own) {
-                links.core(own).mail(CoreMessage::InputDrained { number });
+            if core == own && !has_departures {
+                cx.link().mail(CoreMessage::InputDrained { number });
                 continue;
             }
             let from = own as u16;

@@ -34,7 +34,7 @@ fn start() -> (Context, Clients) {
         observatory.into(),
         users.into(),
     );
-    (cx, Clients::new(2, false))
+    (cx, Clients::new(2))
 }
 
 /// A connection without a socket, which the ring never reads.
@@ -207,7 +207,7 @@ fn the_largest_client_is_evicted_first() {
         places.map(|it| stored(&mut clients, it).state.is_closed()),
         [false, true]
     );
-    assert!(cx.counters().client_bytes.get() < 1 << 20);
+    assert!(cx.observatory.client_bytes.get() < 1 << 20);
 }
 
 #[test]
@@ -219,7 +219,7 @@ fn a_client_that_was_killed_while_it_migrated_is_closed_on_arrival() {
     };
     clients.moving.note_kill(&cx, &filter);
     for id in [1, 2] {
-        let connection = connect(&cx, &mut Clients::new(2, false), id);
+        let connection = connect(&cx, &mut Clients::new(2), id);
         clients.take_over(&mut cx, 1, connection);
     }
     let closed: Vec<bool> = clients

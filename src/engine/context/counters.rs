@@ -105,7 +105,7 @@ impl Context {
 
     /// Marks the end of startup. Earlier allocations do not count as `used_memory`, or a small cache on many cores could hold nothing.
     pub fn begin_serving(&mut self) {
-        self.allocated_at_start = self.allocation.balance();
+        self.allocated_at_start = self.counters().end_startup(self.ring.memory());
     }
 
     /// Provides more receive buffers if they are needed. Like the first ones they are never freed, and must not displace keys.
@@ -114,6 +114,7 @@ impl Context {
         self.ring.grow_buffers();
         let grown = self.allocation.balance().wrapping_sub(before);
         self.allocated_at_start = self.allocated_at_start.wrapping_add(grown);
+        self.counters().receive_buffer_bytes.add(grown);
     }
 
     /// Publishes how much memory this thread has allocated for data and clients.
@@ -123,14 +124,14 @@ impl Context {
             .allocation
             .balance()
             .wrapping_sub(self.allocated_at_start);
-        self.counters().allocated.set(held);
+        self.observatory.set_allocated(self.index, held);
     }
 
     /// `bytes` bytes of large replies are now counted for their clients, or have been freed.
     #[cold]
     pub fn account_replies(&self, bytes: u64) {
         self.publish_memory(); // first, or other cores would evict keys for memory that was just freed
-        self.counters().replies_settled.add(bytes);
+        self.observatory.replies_settled.add(self.index, bytes);
     }
 
     /// Publishes what other cores read: key counts, memory.
@@ -183,5 +184,8 @@ impl Context {
         let policy = shard.config.maxmemory_policy;
         counters.evictable_policy.set(policy as u64);
         counters.publish_keyspace(&shard.keyspace);
+        if shard.wake_for_deadline_before.is_some() {
+            counters.publish_mean_expiry(&shard.keyspace); // its idle core will not do so soon
+        }
     }
 }

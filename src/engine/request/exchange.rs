@@ -299,6 +299,13 @@ impl Exchange {
         self.spare_lists.truncate(self.spare_lists.len() / 4);
     }
 
+    /// Frees all that is kept for reuse.
+    pub fn release_memory(&mut self) {
+        (self.pool, self.spare_envelopes, self.spare_lists) = Default::default();
+        self.inbound.shrink_to_fit();
+        self.received.shrink_to_fit();
+    }
+
     /// Keeps an empty list for reuse.
     pub(super) fn reuse(&mut self, list: Fragments) {
         if self.spare_lists.len() < SPARE_MAX {

@@ -119,7 +119,12 @@ impl Core {
         }
         for shard in held.iter_mut() {
             shard.replaying = false;
-            fragment.commit = fragment.commit.max(self.cx.uncommitted(shard));
+            // A split transaction that writes cannot have committed yet, which saves reading global state.
+            let commit = match is_split && fragment.writes {
+                true => shard.uncommitted,
+                false => self.cx.uncommitted(shard),
+            };
+            fragment.commit = fragment.commit.max(commit);
         }
         if self.clients.outbox.acks.is_noted() {
             let told = self.clients.outbox.acks.take(fragment.caller.client);
@@ -156,7 +161,10 @@ impl Core {
             .for_each(|text| shard.discard_string(text));
         // Until they arrive, large replies are counted for no client.
         fragment.counted = fragment.large_reply();
-        self.cx.counters().replies_left.add(fragment.counted);
+        self.cx
+            .observatory
+            .replies_left
+            .add(self.cx.index, fragment.counted);
         Progress::Done
     }
 }

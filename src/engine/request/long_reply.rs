@@ -329,7 +329,7 @@ impl Core {
 
 fn add_piece(cx: &Context, long: &mut LongReply, piece: Vec<u8>) {
     let bytes = piece.capacity() as u64;
-    cx.counters().replies_left.add(bytes);
+    cx.observatory.replies_left.add(cx.index, bytes);
     long.bytes += bytes;
     long.pieces.push(piece);
 }

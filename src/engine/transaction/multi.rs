@@ -4,6 +4,7 @@
 //! EXEC is an exclusive task on its home core (`transaction/schedule.rs`). If a command has to ask other cores, the queue continues
 //! after the answer, with the same shards.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::acl;
@@ -468,15 +469,14 @@ pub fn forget_watches(cx: &mut Context, connection: &mut Connection) {
 
 /// Tells the shards that own the keys to remove a watch.
 pub fn forget_watch(cx: &mut Context, token: Arc<WatchToken>, keys: Vec<(u32, Box<[u8]>)>) {
-    let mut by_owner: Vec<Vec<(u32, Box<[u8]>)>> = vec![Vec::new(); cx.shards];
+    let mut by_owner = BTreeMap::<usize, Vec<_>>::new();
     for (db, key) in keys {
-        let owner = cx.owner_of(&key);
-        by_owner[owner].push((db, key));
+        by_owner
+            .entry(cx.owner_of(&key))
+            .or_default()
+            .push((db, key));
     }
-    for (owner, keys) in by_owner.into_iter().enumerate() {
-        if keys.is_empty() {
-            continue;
-        }
+    for (owner, keys) in by_owner {
         let message = CoreMessage::Forget {
             token: token.clone(),
             keys,

@@ -60,7 +60,7 @@ def test_config_set_makes_room_for_all_clients_during_a_rewrite(servers, shards)
     with limited(servers.slotwise("--maxclients", "10"), 32) as server, server.client() as client, ExitStack() as stack:
         wait_for_clients(client, 1)
         idle = open_files(server.pid)
-        assert idle <= 2 * shards + 24, "without the AOF, a shard has only its event loop"
+        assert idle <= 3 * shards + 24, "without the AOF, a shard has only its event loop and its probe"
         client.must("MSET", *range(20000))
         client.must("CONFIG", "SET", "appendonly", "yes", "maxclients", 500)
         wait_for_rewrite(client)
