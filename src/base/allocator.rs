@@ -164,24 +164,20 @@ pub unsafe fn discard_pages(start: NonNull<u8>, bytes: usize) {
 }
 
 /// Returns the free pages within the slabs that the calling thread's arena fills next. jemalloc returns only empty slabs, so one
-/// survivor of a burst keeps 60 KB resident in each size class that [`OPTIONS`] enlarges.
+/// survivor of a burst can keep 64 KB resident in each size class.
 pub fn discard_free_regions() {
     const FLAGS: c_int = jemalloc::MALLOCX_TCACHE_NONE;
-    for class in size_classes()
-        .iter()
-        .filter(|it| (160..=1024).contains(&it.region_bytes))
-    {
+    let mut regions = Vec::with_capacity(8192); // too large for a slab, whose pages it would use
+    for class in size_classes().iter().filter(|it| it.region_bytes >= 48) {
         let size = class.region_bytes;
         // SAFETY: the size is not zero. Allocating a region does not touch it.
         let allocate = |_| NonNull::new(unsafe { jemalloc::mallocx(size, FLAGS) }.cast::<u8>());
-        let regions: Vec<_> = (0..2 * class.slab_bytes / size)
-            .map_while(allocate)
-            .collect();
+        regions.extend((0..2 * class.slab_bytes / size).map_while(allocate));
         for run in regions.chunk_by(|one, next| one.addr().get() + size == next.addr().get()) {
             // SAFETY: the regions are adjacent, and belong to this function.
             unsafe { discard_pages(run[0], run.len() * size) };
         }
-        for region in regions {
+        for region in regions.drain(..) {
             // SAFETY: it was allocated above with this size.
             unsafe { jemalloc::sdallocx(region.as_ptr().cast(), size, FLAGS) };
         }

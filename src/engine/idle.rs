@@ -15,6 +15,8 @@ const INTERVAL_MS: (i64, i64) = (1000, 10_000);
 const TICKS_PER_SECOND: i64 = 16;
 /// A busy core drops its probe after this time without a use. Setting it up again takes a system call per connection.
 const PROBE_UNUSED_MS: i64 = 2 * INTERVAL_MS.1;
+/// Returning the free pages in slabs takes most of a millisecond, which a few health checks must not cause.
+const DISCARD_ACTIVITY: u64 = 2048;
 
 /// Tracks a core's activity from tick to tick.
 #[derive(Default)]
@@ -25,6 +27,8 @@ pub(super) struct Idle {
     active_ms: i64,
     /// Memory was released after that.
     has_released: bool,
+    /// [`activity`] when free pages in slabs were last returned.
+    discarded_at: u64,
     /// When the core last joined the idle cores of `mesh/probes.rs`.
     pub joined_ms: i64,
     /// When it last slept with a probe.
@@ -116,7 +120,10 @@ impl Core {
         *self.clients.connections.spare_buffers() = Vec::new();
         let is_complete = self.cx.ring.release_buffers();
         allocator::flush_thread_caches();
-        allocator::discard_free_regions();
+        if self.idle.activity.abs_diff(self.idle.discarded_at) >= DISCARD_ACTIVITY {
+            self.idle.discarded_at = self.idle.activity;
+            allocator::discard_free_regions();
+        }
         is_complete
     }
 }

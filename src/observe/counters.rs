@@ -83,6 +83,23 @@ macro_rules! core_counters {
             pub paths: super::PathCounters,
         }
 
+        /// The sum of each counter over all cores.
+        #[derive(Debug, Default)]
+        pub struct Totals {
+            $($(#[$doc])* pub $name: u64,)*
+        }
+
+        impl Observatory {
+            /// Adds up all counters, core by core. With many cores that is several times faster than counter by counter.
+            pub fn totals(&self) -> Totals {
+                let mut totals = Totals::default();
+                for core in &self.cores {
+                    $(totals.$name = totals.$name.wrapping_add(core.$name.get());)*
+                }
+                totals
+            }
+        }
+
         impl CoreCounters {
             /// Sets to zero what CONFIG RESETSTAT does; gauges stay.
             pub fn reset(&self) {
@@ -583,9 +600,8 @@ impl Observatory {
             let Some(command) = core.commands.get(command) else {
                 continue;
             };
-            let calls = command.calls.get(); // read first: a call is counted before its duration
             if let Some(latency) = command.latency() {
-                latency.add_to(&mut total, calls);
+                latency.add_to(&mut total);
             }
         }
         total

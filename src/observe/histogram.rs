@@ -1,8 +1,9 @@
-//! A histogram of durations with a relative error below four percent, in eight kilobytes.
+//! A histogram of durations with a relative error below four percent.
 //!
 //! Log-linear: thirty-two equal steps to each power of two, the scheme of HDR histograms. Written by one core.
+//! There is one for each command on each core, so only the powers that occur take memory.
 
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::OnceLock;
 
 use super::counters::Counter;
 
@@ -10,25 +11,17 @@ const STEP_BITS: u32 = 5;
 const STEPS: usize = 1 << STEP_BITS;
 /// Powers of two above the linear start: up to some 70 seconds in nanoseconds.
 const POWERS: usize = 32;
-/// The place of about a microsecond, in or near the part that is in use.
-const USUAL: usize = 6 * STEPS;
 
 /// Counts of durations in nanoseconds.
 #[derive(Debug)]
 pub struct Histogram {
-    counts: Vec<Counter>,
-    /// The first place that readers have found in use, and the one after the last. Readers write these, never the core that
-    /// counts.
-    used: (AtomicUsize, AtomicUsize),
+    rows: [OnceLock<Box<[Counter; STEPS]>>; POWERS + 1],
 }
 
 impl Default for Histogram {
     fn default() -> Self {
-        let mut counts = Vec::new();
-        counts.resize_with(STEPS * (POWERS + 1), Counter::default);
         Histogram {
-            counts,
-            used: (USUAL.into(), USUAL.into()),
+            rows: [const { OnceLock::new() }; POWERS + 1],
         }
     }
 }
@@ -59,39 +52,26 @@ impl Histogram {
     /// Counts one duration.
     #[inline]
     pub fn record(&self, ns: u64) {
-        self.counts[Self::place(ns)].add(1);
+        let index = Self::place(ns);
+        self.rows[index / STEPS].get_or_init(Box::default)[index % STEPS].add(1);
     }
 
     /// Sets everything to zero.
     pub fn reset(&self) {
-        self.counts.iter().for_each(|count| count.set(0));
+        let rows = self.rows.iter().filter_map(OnceLock::get);
+        rows.flat_map(|row| row.iter())
+            .for_each(|count| count.set(0));
     }
 
-    /// Adds this histogram's counts to `total`, which has a place for each. `expected` is how many there are at least.
-    ///
-    /// Durations of one command fill a small part of the places, so this reads the part that was in use before, and the rest
-    /// only if counts are missing: with a hundred cores there are megabytes of places.
-    pub fn add_to(&self, total: &mut Vec<u64>, expected: u64) {
-        total.resize(self.counts.len(), 0);
-        let (from, to) = &self.used;
-        let used = from.load(Ordering::Relaxed)..to.load(Ordering::Relaxed);
-        let mut found = 0;
-        for (sum, count) in total[used.clone()]
-            .iter_mut()
-            .zip(&self.counts[used.clone()])
-        {
-            *sum += count.get();
-            found += count.get();
-        }
-        if found >= expected {
-            return;
-        }
-        for place in (0..used.start).chain(used.end..self.counts.len()) {
-            let count = self.counts[place].get();
-            if count > 0 {
-                total[place] += count;
-                from.fetch_min(place, Ordering::Relaxed);
-                to.fetch_max(place + 1, Ordering::Relaxed);
+    /// Adds this histogram's counts to `total`, which has a place for each.
+    pub fn add_to(&self, total: &mut Vec<u64>) {
+        total.resize(STEPS * self.rows.len(), 0);
+        for (sums, row) in total.chunks_mut(STEPS).zip(&self.rows) {
+            for (sum, count) in sums
+                .iter_mut()
+                .zip(row.get().map_or(&[][..], |row| &row[..]))
+            {
+                *sum += count.get();
             }
         }
     }
@@ -160,7 +140,7 @@ mod tests {
             histogram.record(us * 1000);
         }
         let mut total = Vec::new();
-        histogram.add_to(&mut total, 1000);
+        histogram.add_to(&mut total);
         let median = Histogram::percentile(&total, 50.0);
         assert!((490_000..=525_000).contains(&median), "{median}");
         let buckets = Histogram::by_power_of_two_us(&total);
@@ -169,19 +149,17 @@ mod tests {
     }
 
     #[test]
-    fn a_reading_finds_all_durations_in_and_beside_the_places_that_were_in_use() {
+    fn a_reading_finds_durations_of_every_magnitude() {
         let histogram = Histogram::default();
         let mut recorded = 0;
         for ns in [700_000, 2_000, 900_000, 1, 5_000, 60_000_000_000] {
             histogram.record(ns);
             histogram.record(2_000);
             recorded += 2;
-            for expected in [recorded, recorded + 1] {
-                let mut total = Vec::new();
-                histogram.add_to(&mut total, expected);
-                assert_eq!(total.iter().sum::<u64>(), recorded, "{ns}");
-                assert!(total[Histogram::place(ns)] > 0);
-            }
+            let mut total = Vec::new();
+            histogram.add_to(&mut total);
+            assert_eq!(total.iter().sum::<u64>(), recorded, "{ns}");
+            assert!(total[Histogram::place(ns)] > 0);
         }
     }
 }

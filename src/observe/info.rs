@@ -15,7 +15,7 @@ use crate::replication::report::Report;
 
 use super::certificates;
 use super::commands::CommandTotals;
-use super::counters::{CoreCounters, Observatory};
+use super::counters::{CoreCounters, Observatory, Totals};
 use super::keyspace::{keysizes, keyspace};
 use super::latencies::{self, Durations};
 pub(super) use super::lines::Lines;
@@ -124,6 +124,8 @@ pub struct Facts<'a> {
     pub durations: Option<&'a Durations>,
     /// What is counted of each command, added up when a section first asks for it.
     totals: OnceCell<Vec<CommandTotals>>,
+    /// The same for the counters of the cores.
+    sums: OnceCell<Totals>,
 }
 
 impl<'a> Facts<'a> {
@@ -148,12 +150,17 @@ impl<'a> Facts<'a> {
             replication: None,
             durations: None,
             totals: OnceCell::new(),
+            sums: OnceCell::new(),
         }
     }
 
     pub(super) fn command_totals(&self) -> &[CommandTotals] {
         self.totals
             .get_or_init(|| self.observatory.command_totals())
+    }
+
+    fn sums(&self) -> &Totals {
+        self.sums.get_or_init(|| self.observatory.totals())
     }
 
     fn rate(&self) -> Rate {
@@ -279,10 +286,7 @@ fn clients(lines: &mut Lines, facts: &Facts<'_>) {
     let observatory = facts.observatory;
     let largest =
         |of: fn(&super::CoreCounters) -> u64| observatory.cores().iter().map(of).max().unwrap_or(0);
-    lines.put(
-        "connected_clients",
-        observatory.sum(|core| core.connected.get()),
-    );
+    lines.put("connected_clients", facts.sums().connected);
     let links = &observatory.replication.cluster_links;
     lines.put("cluster_connections", links.load(Relaxed));
     lines.put("maxclients", facts.config.maxclients);
@@ -294,45 +298,27 @@ fn clients(lines: &mut Lines, facts: &Facts<'_>) {
         "client_recent_max_output_buffer",
         largest(|core| core.output_max.get()),
     );
-    lines.put(
-        "blocked_clients",
-        observatory.sum(|core| core.blocked.get()),
-    );
-    lines.put(
-        "tracking_clients",
-        observatory.sum(|core| core.tracking_clients.get()),
-    );
-    lines.put(
-        "pubsub_clients",
-        observatory.sum(|core| core.pubsub_clients.get()),
-    );
+    lines.put("blocked_clients", facts.sums().blocked);
+    lines.put("tracking_clients", facts.sums().tracking_clients);
+    lines.put("pubsub_clients", facts.sums().pubsub_clients);
     lines.put(
         "watching_clients",
         observatory.sum(|core| Arc::strong_count(&core.watchers) as u64 - 1),
     );
-    lines.put(
-        "clients_in_timeout_table",
-        observatory.sum(|core| core.timed.get()),
-    );
-    lines.put(
-        "total_watched_keys",
-        observatory.sum(|core| core.watched.get()),
-    );
-    lines.put(
-        "total_blocking_keys",
-        observatory.sum(|core| core.blocking_keys.get()),
-    );
+    lines.put("clients_in_timeout_table", facts.sums().timed);
+    lines.put("total_watched_keys", facts.sums().watched);
+    lines.put("total_blocking_keys", facts.sums().blocking_keys);
     lines.put(
         "total_blocking_keys_on_nokey",
-        observatory.sum(|core| core.blocking_keys_gone.get()),
+        facts.sums().blocking_keys_gone,
     );
 }
 
 /// Memory of scripts and functions: the interpreters of all cores, and the texts that all share.
 fn scripting(lines: &mut Lines, facts: &Facts<'_>) {
     let scripts = &facts.observatory.scripts;
-    let eval = facts.observatory.sum(|core| core.lua_eval_bytes.get());
-    let functions = facts.observatory.sum(|core| core.lua_function_bytes.get());
+    let eval = facts.sums().lua_eval_bytes;
+    let functions = facts.sums().lua_function_bytes;
     let libraries = scripts.libraries();
     let library_bytes = libraries.bytes() as u64;
     lines.put("used_memory_lua", eval);
@@ -406,15 +392,9 @@ fn memory(lines: &mut Lines, facts: &Facts<'_>) {
     lines.put("mem_overhead_db_hashtable_rehashing", 0); // tables grow without a second copy
     let defrag_effort = facts.observatory.max(|core| core.defrag_effort.get());
     lines.put("active_defrag_running", defrag_effort);
-    lines.put(
-        "lazyfree_pending_objects",
-        facts.observatory.sum(|core| core.garbage.get()),
-    );
-    lines.put(
-        "lazyfreed_objects",
-        facts.observatory.sum(|core| core.lazy_freed.get()),
-    );
-    for (name, bytes) in memory.outside_used_memory(facts.observatory) {
+    lines.put("lazyfree_pending_objects", facts.sums().garbage);
+    lines.put("lazyfreed_objects", facts.sums().lazy_freed);
+    for (name, bytes) in memory.outside_used_memory(facts.sums()) {
         lines.put(name, bytes);
     }
 }
@@ -439,7 +419,7 @@ fn persistence(lines: &mut Lines, facts: &Facts<'_>) {
     lines.put("current_save_keys_total", total);
     lines.put(
         "rdb_changes_since_last_save",
-        snapshots.unsaved(facts.observatory.sum(|core| core.changes.get())),
+        snapshots.unsaved(facts.sums().changes),
     );
     lines.put("rdb_bgsave_in_progress", u8::from(saves.is_saving()));
     lines.put("rdb_last_save_time", snapshots.saved_at.load(Relaxed));
@@ -485,16 +465,10 @@ fn persistence(lines: &mut Lines, facts: &Facts<'_>) {
         ("module_fork_last_cow_size", "0"),
     ]);
     if is_logged {
-        lines.put(
-            "aof_current_size",
-            facts.observatory.sum(|core| core.log_bytes.get()),
-        );
+        lines.put("aof_current_size", facts.sums().log_bytes);
         lines.put("aof_base_size", log.base_bytes.load(Relaxed));
         lines.put("aof_pending_rewrite", u8::from(rewrites.is_scheduled()));
-        lines.put(
-            "aof_buffer_length",
-            facts.observatory.sum(|core| core.log_buffer.get()),
-        );
+        lines.put("aof_buffer_length", facts.sums().log_buffer);
         lines.put("aof_pending_bio_fsync", log.pending_syncs.load(Relaxed));
         lines.put("aof_delayed_fsync", log.delayed_syncs.load(Relaxed));
     }
@@ -529,14 +503,8 @@ fn loading_progress(lines: &mut Lines, facts: &Facts<'_>, snapshots: &Status) {
 fn stats(lines: &mut Lines, facts: &Facts<'_>) {
     let observatory = facts.observatory;
     let rate = facts.rate();
-    lines.put(
-        "total_connections_received",
-        observatory.sum(|core| core.accepted.get()),
-    );
-    lines.put(
-        "total_commands_processed",
-        observatory.sum(|core| core.processed.get()),
-    );
+    lines.put("total_connections_received", facts.sums().accepted);
+    lines.put("total_commands_processed", facts.sums().processed);
     lines.put("instantaneous_ops_per_sec", rate.commands);
     let (bytes_in, bytes_out) = observatory.net_bytes();
     lines.put("total_net_input_bytes", bytes_in);
@@ -552,54 +520,37 @@ fn stats(lines: &mut Lines, facts: &Facts<'_>) {
     ] {
         lines.put(name, Fixed(kb, 2));
     }
-    lines.put(
-        "rejected_connections",
-        observatory.sum(|core| core.refused.get()),
-    );
+    lines.put("rejected_connections", facts.sums().refused);
     lines.put("sync_full", links.syncs_full.load(Relaxed));
     lines.put("sync_partial_ok", links.syncs_partial.load(Relaxed));
     lines.put(
         "sync_partial_err",
         links.syncs_partial_refused.load(Relaxed),
     );
-    lines.put(
-        "expired_subkeys",
-        observatory.sum(|core| core.expired_fields.get()),
-    );
-    lines.put("expired_keys", observatory.sum(|core| core.expired.get()));
-    let stale: Vec<u64> = observatory
-        .cores()
-        .iter()
-        .map(|core| core.expired_stale.get())
-        .collect();
+    lines.put("expired_subkeys", facts.sums().expired_fields);
+    lines.put("expired_keys", facts.sums().expired);
     // The control core expires nothing.
-    let shards = stale.len().saturating_sub(1).max(1);
-    let stale = stale.iter().sum::<u64>() as f64 / 100.0 / shards as f64;
+    let shards = observatory.cores().len().saturating_sub(1).max(1);
+    let stale = facts.sums().expired_stale as f64 / 100.0 / shards as f64;
     lines.put("expired_stale_perc", Fixed(stale, 2));
-    lines.put(
-        "expired_time_cap_reached_count",
-        observatory.sum(|core| core.expire_capped.get()),
-    );
+    lines.put("expired_time_cap_reached_count", facts.sums().expire_capped);
     lines.put(
         "expire_cycle_cpu_milliseconds",
-        observatory.sum(|core| core.expire_us.get()) / 1000,
+        facts.sums().expire_us / 1000,
     );
     let lags = observatory.cores().iter();
     let lag = lags.map(|core| core.expire_lag_ms.get()).max();
     lines.put("expire_lag_milliseconds", lag.unwrap_or(0));
-    lines.put("evicted_keys", observatory.sum(|core| core.evicted.get()));
-    lines.put(
-        "evicted_clients",
-        observatory.sum(|core| core.evicted_clients.get()),
-    );
+    lines.put("evicted_keys", facts.sums().evicted);
+    lines.put("evicted_clients", facts.sums().evicted_clients);
     lines.put("evicted_scripts", observatory.scripts.evicted());
     lines.put(
         "client_query_buffer_limit_disconnections",
-        observatory.sum(|core| core.input_limit_closed.get()),
+        facts.sums().input_limit_closed,
     );
     lines.put(
         "client_output_buffer_limit_disconnections",
-        observatory.sum(|core| core.output_limit_closed.get()),
+        facts.sums().output_limit_closed,
     );
     // Every core counts the time when it is awake; one that slept has missed some.
     let now_ms = facts.steady_ms;
@@ -626,48 +577,27 @@ fn stats(lines: &mut Lines, facts: &Facts<'_>) {
     let past = exceeded(|core, _| core.eviction_exceeded_ms.get());
     lines.put("total_eviction_exceeded_time", past + current);
     lines.put("current_eviction_exceeded_time", current);
-    lines.put("keyspace_hits", observatory.sum(|core| core.hits.get()));
-    lines.put("keyspace_misses", observatory.sum(|core| core.misses.get()));
+    lines.put("keyspace_hits", facts.sums().hits);
+    lines.put("keyspace_misses", facts.sums().misses);
     // Every core knows of all subscriptions.
     let known = observatory.core(0);
     lines.put("pubsub_channels", known.pubsub_channels.get());
     lines.put("pubsub_patterns", known.pubsub_patterns.get());
     lines.put("pubsubshard_channels", known.pubsub_shard_channels.get());
     lines.all(&[("latest_fork_usec", "0"), ("total_forks", "0")]);
-    lines.put(
-        "migrate_cached_sockets",
-        observatory.sum(|core| core.migrate_links.get()),
-    );
+    lines.put("migrate_cached_sockets", facts.sums().migrate_links);
     lines.put("slave_expires_tracked_keys", 0);
-    for (name, value) in defrag_stats(observatory) {
+    for (name, value) in defrag_stats(observatory, facts.sums()) {
         lines.put(name, value);
     }
-    lines.put(
-        "tracking_total_keys",
-        observatory.sum(|core| core.tracking_keys.get()),
-    );
-    lines.put(
-        "tracking_total_items",
-        observatory.sum(|core| core.tracking_items.get()),
-    );
+    lines.put("tracking_total_keys", facts.sums().tracking_keys);
+    lines.put("tracking_total_items", facts.sums().tracking_items);
     lines.put("tracking_total_prefixes", known.tracking_prefixes.get());
-    lines.put(
-        "unexpected_error_replies",
-        observatory.sum(|core| core.unexpected_errors.get()),
-    );
-    lines.put(
-        "total_error_replies",
-        observatory.sum(|core| core.errors.get()),
-    );
+    lines.put("unexpected_error_replies", facts.sums().unexpected_errors);
+    lines.put("total_error_replies", facts.sums().errors);
     lines.put("dump_payload_sanitizations", 0);
-    lines.put(
-        "total_reads_processed",
-        observatory.sum(|core| core.reads.get()),
-    );
-    lines.put(
-        "total_writes_processed",
-        observatory.sum(|core| core.writes.get()),
-    );
+    lines.put("total_reads_processed", facts.sums().reads);
+    lines.put("total_writes_processed", facts.sums().writes);
     lines.all(&[
         ("io_threaded_reads_processed", "0"),
         ("io_threaded_writes_processed", "0"),
@@ -676,42 +606,24 @@ fn stats(lines: &mut Lines, facts: &Facts<'_>) {
         ("reply_buffer_shrinks", "0"),
         ("reply_buffer_expands", "0"),
     ]);
-    lines.put("eventloop_cycles", observatory.sum(|core| core.turns.get()));
-    lines.put(
-        "eventloop_duration_sum",
-        observatory.sum(|core| core.busy_ns.get()) / 1000,
-    );
-    let ticks = observatory.sum(|core| core.command_ticks.get());
+    lines.put("eventloop_cycles", facts.sums().turns);
+    lines.put("eventloop_duration_sum", facts.sums().busy_ns / 1000);
+    let ticks = facts.sums().command_ticks;
     lines.put(
         "eventloop_duration_cmd_sum",
         observatory.scale.ns(ticks) / 1000,
     );
     lines.put("instantaneous_eventloop_cycles_per_sec", rate.turns);
     lines.put("instantaneous_eventloop_duration_usec", rate.turn_us);
-    lines.put(
-        "acl_access_denied_auth",
-        observatory.sum(|core| core.auth_denied.get()),
-    );
-    lines.put(
-        "acl_access_denied_cmd",
-        observatory.sum(|core| core.command_denied.get()),
-    );
-    lines.put(
-        "acl_access_denied_key",
-        observatory.sum(|core| core.key_denied.get()),
-    );
-    lines.put(
-        "acl_access_denied_channel",
-        observatory.sum(|core| core.channel_denied.get()),
-    );
+    lines.put("acl_access_denied_auth", facts.sums().auth_denied);
+    lines.put("acl_access_denied_cmd", facts.sums().command_denied);
+    lines.put("acl_access_denied_key", facts.sums().key_denied);
+    lines.put("acl_access_denied_channel", facts.sums().channel_denied);
     lines.put(
         "acl_access_denied_tls_cert",
-        observatory.sum(|core| core.certificate_denied.get()),
+        facts.sums().certificate_denied,
     );
-    lines.put(
-        "acl_access_denied_db",
-        observatory.sum(|core| core.database_denied.get()),
-    );
+    lines.put("acl_access_denied_db", facts.sums().database_denied);
 }
 
 fn replication(lines: &mut Lines, facts: &Facts<'_>) {
@@ -798,14 +710,8 @@ fn debug(lines: &mut Lines, facts: &Facts<'_>) {
     let worst = |of: fn(&CoreCounters) -> u64| -> u64 {
         observatory.cores().iter().map(of).max().unwrap_or(0)
     };
-    lines.put(
-        "eventloop_duration_aof_sum",
-        observatory.sum(|core| core.log_ns.get()) / 1000,
-    );
-    lines.put(
-        "eventloop_duration_cron_sum",
-        observatory.sum(|core| core.cron_ns.get()) / 1000,
-    );
+    lines.put("eventloop_duration_aof_sum", facts.sums().log_ns / 1000);
+    lines.put("eventloop_duration_cron_sum", facts.sums().cron_ns / 1000);
     lines.put(
         "eventloop_duration_max",
         worst(|core| core.longest_turn_ns.get()) / 1000,

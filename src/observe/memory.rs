@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use crate::base::{accounting, allocator};
 
-use super::counters::Observatory;
+use super::counters::{Observatory, Totals};
 use super::sample::Sample;
 
 /// The part of `used_memory` that the server needs for itself before it serves: nothing. So a small `maxmemory` is
@@ -63,17 +63,11 @@ impl MemoryFacts {
     }
 
     /// The fields of INFO for memory that neither `used_memory` nor another field of Redis shows.
-    pub(super) fn outside_used_memory(&self, all: &Observatory) -> [(&'static str, u64); 6] {
+    pub(super) fn outside_used_memory(&self, sums: &Totals) -> [(&'static str, u64); 6] {
         [
             ("mem_startup", accounting::startup_bytes()),
-            (
-                "mem_receive_buffers",
-                all.sum(|core| core.receive_buffer_bytes.get()),
-            ),
-            (
-                "mem_io_uring_queues",
-                all.sum(|core| core.ring_queue_bytes.get()),
-            ),
+            ("mem_receive_buffers", sums.receive_buffer_bytes),
+            ("mem_io_uring_queues", sums.ring_queue_bytes),
             ("mem_mapped_files", self.files),
             ("allocator_thread_caches", self.allocator.thread_caches),
             ("allocator_metadata", self.allocator.metadata),
@@ -107,21 +101,12 @@ impl MemoryFacts {
 }
 
 /// The fields of INFO stats about active defragmentation. Shards work in parallel, so times are those of the longest.
-pub(super) fn defrag_stats(all: &Observatory) -> [(&'static str, u64); 6] {
+pub(super) fn defrag_stats(all: &Observatory, sums: &Totals) -> [(&'static str, u64); 6] {
     [
-        ("active_defrag_hits", all.sum(|core| core.defrag_hits.get())),
-        (
-            "active_defrag_misses",
-            all.sum(|core| core.defrag_misses.get()),
-        ),
-        (
-            "active_defrag_key_hits",
-            all.sum(|core| core.defrag_key_hits.get()),
-        ),
-        (
-            "active_defrag_key_misses",
-            all.sum(|core| core.defrag_key_misses.get()),
-        ),
+        ("active_defrag_hits", sums.defrag_hits),
+        ("active_defrag_misses", sums.defrag_misses),
+        ("active_defrag_key_hits", sums.defrag_key_hits),
+        ("active_defrag_key_misses", sums.defrag_key_misses),
         (
             "total_active_defrag_time",
             all.max(|core| core.defrag_ms.get()),

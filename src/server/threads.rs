@@ -21,6 +21,9 @@ type Work = Box<dyn FnOnce(Ring) + Send>;
 /// In order of preference.
 const BACKENDS: [Backend; 3] = [Backend::IoUring, Backend::SmallIoUring, Backend::Epoll];
 
+/// With more shards the rings are small: each has fewer connections, and all must fit the usual 8 MB of locked memory.
+const LARGE_RINGS_MAX: usize = 64;
+
 /// The kernel frees a ring's memory some time after it is closed, and the next attempt needs that memory.
 const RELEASE_PAUSE: Duration = Duration::from_millis(100);
 
@@ -111,7 +114,8 @@ pub(super) fn start(
         affinity::set_helper_cpus(cpus.clone());
     }
     let mut failure = None;
-    for &backend in backends {
+    let is_too_large = |it: &&Backend| **it == Backend::IoUring && place.shards > LARGE_RINGS_MAX;
+    for &backend in backends.iter().skip_while(is_too_large) {
         if let Some(error) = &failure {
             log::debug!("Retrying startup with {backend:?} after: {error}");
             std::thread::sleep(RELEASE_PAUSE);
