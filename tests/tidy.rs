@@ -54,7 +54,6 @@ const UNSAFE: &[(&str, &str)] = &[
     ("bin/slotwise.rs", "a constructor that runs before `main`"),
     ("mesh/inbox.rs", "a lock-free linked stack"),
     ("mesh/parking.rs", "the cell in which a shard is lent"),
-    ("mesh/ring.rs", "slots that two cores hand to each other"),
     ("resp/encode.rs", "replies written into spare capacity"),
     ("ring/arena.rs", "memory that is received to"),
     ("ring/buffers.rs", "buffers that the kernel fills"),

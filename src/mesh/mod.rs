@@ -11,7 +11,6 @@
 //! - `message.rs`: everything that is sent to a data core, but for requests and what belongs to them
 //! - `place.rs`: where a connection is kept on its core, by which messages between cores refer to it
 //! - `probes.rs`: finds the cores that may have unread input, without waking the others
-//! - `ring.rs`: a bounded ring from one producing core to one consuming core, in shared memory
 //! - `sleep.rs`: how a core goes to sleep without missing messages
 //! - `sync.rs`: where the mesh's lock-free parts get their atomics
 //! - `time.rs`: the time that the fragments of a split transaction share
@@ -28,7 +27,6 @@ pub mod message;
 mod parking;
 mod place;
 mod probes;
-mod ring;
 mod sequencer;
 mod sleep;
 pub mod sync;

@@ -14,7 +14,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Weak};
 
-use super::sync::{AtomicU64, AtomicUsize, Mutex, Ordering, lock};
+use super::sync::{AtomicU64, AtomicUsize, Mutex, Ordering, Padded, lock};
 
 /// Enough that concurrent producers and the consumer rarely meet.
 const LANES: u64 = if cfg!(loom) { 2 } else { 64 };
@@ -46,16 +46,14 @@ pub trait Assembly: Default {
     fn finish(self) -> Self::Message;
 }
 
-#[derive(Default)]
-#[repr(align(128))]
-struct Padded<T>(Mutex<T>);
+type Stripes<T> = Box<[Padded<Mutex<T>>]>;
 
 struct Shared<A: Assembly> {
     stamps: Stamps,
     /// Each is sorted by stamp.
-    lanes: Box<[Padded<VecDeque<(u64, A::Message)>>]>,
+    lanes: Stripes<VecDeque<(u64, A::Message)>>,
     /// The groups that have not been sent, striped by ID.
-    groups: Box<[Padded<BTreeMap<u64, Arc<Group<A>>>>]>,
+    groups: Stripes<BTreeMap<u64, Arc<Group<A>>>>,
 }
 
 struct Group<A: Assembly> {

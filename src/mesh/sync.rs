@@ -4,18 +4,16 @@
 //! try every order in which threads may meet. In the server this module adds nothing.
 
 #[cfg(loom)]
-pub use loom::cell::UnsafeCell;
-#[cfg(loom)]
 pub use loom::sync::atomic::{AtomicBool, AtomicPtr, AtomicU64, AtomicUsize, Ordering, fence};
 #[cfg(loom)]
-pub use loom::sync::{Arc, Mutex, MutexGuard};
+pub use loom::sync::{Mutex, MutexGuard};
 
 #[cfg(not(any(loom, test)))]
 pub use std::sync::atomic::{AtomicBool, AtomicPtr, AtomicU64, AtomicUsize};
 #[cfg(not(loom))]
 pub use std::sync::atomic::{Ordering, fence};
 #[cfg(not(loom))]
-pub use std::sync::{Arc, Mutex, MutexGuard};
+pub use std::sync::{Mutex, MutexGuard};
 
 #[cfg(all(test, not(loom)))]
 pub use simulated::{AtomicBool, AtomicPtr, AtomicU64, AtomicUsize};
@@ -42,31 +40,6 @@ pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 pub fn total_order() {
     #[cfg(loom)]
     fence(Ordering::SeqCst);
-}
-
-/// The standard cell with loom's interface: access through closures.
-#[cfg(not(loom))]
-#[derive(Debug)]
-pub struct UnsafeCell<T>(std::cell::UnsafeCell<T>);
-
-#[cfg(not(loom))]
-impl<T> UnsafeCell<T> {
-    /// A cell.
-    pub fn new(value: T) -> Self {
-        UnsafeCell(std::cell::UnsafeCell::new(value))
-    }
-
-    /// Access for reading; following the pointer is the caller's responsibility.
-    #[inline(always)]
-    pub fn with<R>(&self, read: impl FnOnce(*const T) -> R) -> R {
-        read(self.0.get())
-    }
-
-    /// Access for writing; following the pointer is the caller's responsibility.
-    #[inline(always)]
-    pub fn with_mut<R>(&self, write: impl FnOnce(*mut T) -> R) -> R {
-        write(self.0.get())
-    }
 }
 
 /// Every access is a preemption point of the simulator.

@@ -10,9 +10,6 @@ mod inbox;
 #[path = "../../../src/mesh/parking.rs"]
 #[allow(dead_code)]
 mod parking;
-#[path = "../../../src/mesh/ring.rs"]
-#[allow(dead_code)]
-mod ring;
 #[path = "../../../src/mesh/sleep.rs"]
 #[allow(dead_code)]
 mod sleep;
@@ -22,13 +19,14 @@ mod sync;
 #[path = "../../../src/mesh/watermark.rs"]
 mod watermark;
 
+use std::collections::VecDeque;
+
 use loom::sync::atomic::{AtomicUsize, Ordering};
 use loom::sync::{Arc, Mutex, Notify};
 use loom::thread;
 
 use inbox::{Inbox, Node};
 use parking::ParkingSlot;
-use ring::{Receiver, channel};
 use sleep::{Sleep, Waiting};
 use watermark::Watermark;
 
@@ -50,6 +48,7 @@ fn work_on(shard: &Shard) {
 struct Core {
     parking: ParkingSlot<Shard>,
     sleep: Sleep,
+    inbox: Inbox<Shard>,
     wakes: Notify,
     /// Transactions that wait for the shard.
     scheduled: AtomicUsize,
@@ -63,6 +62,7 @@ impl Core {
         Arc::new(Core {
             parking: ParkingSlot::default(),
             sleep: Sleep::default(),
+            inbox: Inbox::default(),
             wakes: Notify::new(),
             scheduled: AtomicUsize::new(0),
             lent: Mutex::new(None),
@@ -95,8 +95,9 @@ impl Core {
     }
 
     /// The owner's turns until it has run `messages` and lent its shard `loans` times; then it holds its shard again.
-    fn run(&self, mut receiver: Receiver<usize>, mut messages: usize, mut loans: usize) -> usize {
+    fn run(&self, mut messages: usize, mut loans: usize) -> usize {
         let mut hand = Some(Box::new(Shard::new(0)));
+        let mut received = VecDeque::new();
         while messages > 0 || loans > 0 {
             if hand.is_none() {
                 hand = self.parking.take_or_want();
@@ -107,8 +108,9 @@ impl Core {
                 self.has_lent.notify();
                 loans -= 1;
             }
+            self.inbox.take_all(&mut received);
             while let Some(shard) = &hand
-                && receiver.pop().is_some()
+                && received.pop_front().is_some()
             {
                 work_on(shard);
                 messages -= 1;
@@ -119,10 +121,10 @@ impl Core {
             let sleeps = self
                 .sleep
                 .park(&self.parking, &mut hand, true, |waiting| match waiting {
-                    Waiting::ForCore => false,
+                    Waiting::ForCore => !self.inbox.is_empty(),
                     Waiting::ForShard => {
                         self.scheduled.load(Ordering::SeqCst) > 0 && self.parking.is_filled()
-                            || !receiver.is_empty()
+                            || !received.is_empty()
                     }
                 });
             if sleeps {
@@ -143,29 +145,6 @@ impl Core {
         // SAFETY: as in `work_on`.
         shard.with(|count| unsafe { *count })
     }
-}
-
-#[test]
-fn values_pass_the_ring_once_and_in_order() {
-    explore(|| {
-        let (mut sender, mut receiver) = channel(2);
-        let producer = thread::spawn(move || {
-            let mut refused = 0;
-            for value in 0..3 {
-                refused += usize::from(sender.push(Box::new(value)).is_err());
-            }
-            refused
-        });
-        let mut next = 0;
-        for _ in 0..3 {
-            if let Some(value) = receiver.pop() {
-                assert!(*value >= next);
-                next = *value + 1;
-            }
-        }
-        drop(receiver);
-        assert!(producer.join().unwrap() <= 1);
-    });
 }
 
 #[test]
@@ -202,17 +181,16 @@ fn a_shard_has_one_holder_and_its_owner_gets_it_back() {
 fn a_message_wakes_a_core_that_lies_down() {
     explore(|| {
         let core = Core::new();
-        let (mut sender, receiver) = channel(2);
         let producer = {
             let core = core.clone();
             thread::spawn(move || {
-                for value in 0..2 {
-                    assert!(sender.push(value).is_ok());
+                for _ in 0..2 {
+                    core.inbox.push(Box::default());
                     core.wake();
                 }
             })
         };
-        assert_eq!(core.run(receiver, 2, 0), 2);
+        assert_eq!(core.run(2, 0), 2);
         producer.join().unwrap();
     });
 }
@@ -221,11 +199,10 @@ fn a_message_wakes_a_core_that_lies_down() {
 fn a_message_is_run_though_the_shard_is_borrowed_when_it_comes() {
     explore(|| {
         let core = Core::new();
-        let (mut sender, receiver) = channel(2);
         let producer = {
             let core = core.clone();
             thread::spawn(move || {
-                assert!(sender.push(1).is_ok());
+                core.inbox.push(Box::default());
                 core.wake();
             })
         };
@@ -233,7 +210,7 @@ fn a_message_is_run_though_the_shard_is_borrowed_when_it_comes() {
             let core = core.clone();
             thread::spawn(move || core.try_borrow())
         };
-        let count = core.run(receiver, 1, 0);
+        let count = core.run(1, 0);
         producer.join().unwrap();
         let borrowed = borrower.join().unwrap();
         assert!(
@@ -247,7 +224,6 @@ fn a_message_is_run_though_the_shard_is_borrowed_when_it_comes() {
 fn a_core_that_has_lent_its_shard_runs_what_came_meanwhile() {
     explore(|| {
         let core = Core::new();
-        let (mut sender, receiver) = channel(2);
         let home = {
             let core = core.clone();
             thread::spawn(move || {
@@ -261,12 +237,12 @@ fn a_core_that_has_lent_its_shard_runs_what_came_meanwhile() {
                 };
                 work_on(&shard);
                 // A message of this core comes while the shard is with it.
-                assert!(sender.push(1).is_ok());
+                core.inbox.push(Box::default());
                 core.wake();
                 core.give_back(shard);
             })
         };
-        assert_eq!(core.run(receiver, 1, 1), 2);
+        assert_eq!(core.run(1, 1), 2);
         home.join().unwrap();
     });
 }
@@ -275,7 +251,6 @@ fn a_core_that_has_lent_its_shard_runs_what_came_meanwhile() {
 fn a_core_that_has_lent_its_shard_lends_it_again() {
     explore(|| {
         let core = Core::new();
-        let (_sender, receiver) = channel(2);
         let home = {
             let core = core.clone();
             thread::spawn(move || {
@@ -293,7 +268,7 @@ fn a_core_that_has_lent_its_shard_lends_it_again() {
                 }
             })
         };
-        assert_eq!(core.run(receiver, 0, 2), 2);
+        assert_eq!(core.run(0, 2), 2);
         home.join().unwrap();
     });
 }
@@ -302,7 +277,6 @@ fn a_core_that_has_lent_its_shard_lends_it_again() {
 fn what_the_holder_of_a_shard_schedules_wakes_the_owner_when_the_shard_returns() {
     explore(|| {
         let core = Core::new();
-        let (_sender, receiver) = channel(2);
         let home = {
             let core = core.clone();
             thread::spawn(move || {
@@ -321,7 +295,7 @@ fn what_the_holder_of_a_shard_schedules_wakes_the_owner_when_the_shard_returns()
                 }
             })
         };
-        assert_eq!(core.run(receiver, 0, 2), 2);
+        assert_eq!(core.run(0, 2), 2);
         home.join().unwrap();
     });
 }
@@ -351,24 +325,24 @@ fn wanting_the_shard_before_announcing_the_sleep_would_lose_the_wake_up() {
 #[test]
 fn nodes_of_two_senders_reach_a_core_that_goes_to_sleep() {
     explore(|| {
-        let (core, inbox) = (Core::new(), Arc::new(Inbox::<Shard>::default()));
+        let core = Core::new();
         let senders = [(); 2].map(|()| {
-            let (core, inbox) = (core.clone(), inbox.clone());
+            let core = core.clone();
             thread::spawn(move || {
                 let node = Box::<Node<Shard>>::default();
                 work_on(&node.value);
-                inbox.push(node);
+                core.inbox.push(node);
                 core.wake();
             })
         });
-        let mut received = std::collections::VecDeque::new();
+        let mut received = VecDeque::new();
         while received.len() < 2 {
             core.sleep.going_to_sleep();
-            if inbox.is_empty() {
+            if core.inbox.is_empty() {
                 core.wakes.wait();
             }
             core.sleep.awake();
-            inbox.take_all(&mut received);
+            core.inbox.take_all(&mut received);
         }
         received.iter().for_each(|node| work_on(&node.value));
         senders.into_iter().for_each(|it| it.join().unwrap());
