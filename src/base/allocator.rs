@@ -231,16 +231,19 @@ impl Drop for Uncounted {
 ///
 /// Empty pages stay resident for half a second instead of ten. Slabs of 160 to 1024 bytes have 14 to 16 pages, a multiple of
 /// the size class, instead of 1 to 7. On arm64 jemalloc's pages have 64 KB, whatever the kernel's, so one page is enough.
+/// Larger slabs would also enlarge every thread's cache of these classes, so that is set separately.
 #[used]
 // SAFETY: jemalloc declares the symbol as a weak `const char *`, and nothing else defines it.
 #[unsafe(export_name = "_rjem_malloc_conf")]
 static OPTIONS: &u8 = &if cfg!(target_arch = "aarch64") {
-    c"dirty_decay_ms:500,slab_sizes:1-1024:1"
+    c"dirty_decay_ms:500,tcache_ncached_max:129-1024:48,\
+    slab_sizes:1-1024:1"
 } else {
-    c"dirty_decay_ms:500,slab_sizes:160-192:15|224-224:14|256-256:16|320-384:15|448-448:14|512-512:16|\
+    c"dirty_decay_ms:500,tcache_ncached_max:129-1024:48,\
+    slab_sizes:160-192:15|224-224:14|256-256:16|320-384:15|448-448:14|512-512:16|\
     640-768:15|896-896:14|1024-1024:16"
 }
-    .to_bytes_with_nul()[0];
+.to_bytes_with_nul()[0];
 
 /// A second cache of the thread. jemalloc fills a cache with runs of neighbouring regions, so what is allocated through it shares
 /// few slabs with other data.

@@ -40,7 +40,12 @@ impl Keyspace {
     /// A time before which no key or hash field expires, apart from those in hidden slots.
     pub fn earliest_deadline(&self) -> i64 {
         let earliest = |db: &Db| db.earliest_expiry().min(db.earliest_field_expiry());
-        self.dbs.iter().map(earliest).min().unwrap_or(NEVER)
+        self.dbs
+            .iter()
+            .filter(|db| db.keys() > 0)
+            .map(earliest)
+            .min()
+            .unwrap_or(NEVER)
     }
 
     /// Whether any field of a hash may expire.

@@ -130,7 +130,11 @@ impl Probes {
             false => u64::MAX,
         };
         let words = before.into_iter().zip(&self.idle).map(unchecked);
-        ones(words).take_while(|core| *core < self.by_core.len())
+        let cores = |(index, word)| ones(word).map(move |bit| 64 * index + bit);
+        words
+            .enumerate()
+            .flat_map(cores)
+            .take_while(|core| *core < self.by_core.len())
     }
 }
 

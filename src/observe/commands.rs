@@ -3,43 +3,42 @@
 use std::ops::Index;
 use std::sync::OnceLock;
 
-use crate::base::bits::ones;
 use crate::base::clock::TickScale;
 
 use super::counters::Counter;
 use super::histogram::Histogram;
 
-/// One core's counters, by index in the command table. Indexing creates them, so only the owning core may.
+/// Neighbors in the command table whose counters are allocated together.
+const ROW: usize = 4;
+
+/// One core's counters, by index in the command table. Indexing creates them.
 #[derive(Debug, Default)]
 pub struct CountersByCommand {
-    counters: Box<[OnceLock<Box<CommandCounters>>]>,
-    /// One bit per command: its counters exist.
-    used: Box<[Counter]>,
+    rows: Box<[OnceLock<Box<[CommandCounters; ROW]>>]>,
+    len: usize,
 }
 
 impl CountersByCommand {
-    pub(super) fn new(commands: usize) -> Self {
-        CountersByCommand {
-            counters: (0..commands).map(|_| OnceLock::new()).collect(),
-            used: (0..commands.div_ceil(64))
-                .map(|_| Counter::default())
-                .collect(),
-        }
+    pub(super) fn new(len: usize) -> Self {
+        let rows = (0..len.div_ceil(ROW)).map(|_| OnceLock::new()).collect();
+        CountersByCommand { rows, len }
     }
 
     /// The number of commands in the table.
     pub(super) fn len(&self) -> usize {
-        self.counters.len()
+        self.len
     }
 
     /// A command's counters, if they exist.
     pub(super) fn get(&self, command: usize) -> Option<&CommandCounters> {
-        Some(self.counters.get(command)?.get()?)
+        Some(&self.rows.get(command / ROW)?.get()?[command % ROW])
     }
 
     /// The counters that exist, with their commands.
     pub(super) fn used(&self) -> impl Iterator<Item = (usize, &CommandCounters)> {
-        ones(self.used.iter().map(Counter::get)).filter_map(|it| Some((it, self.get(it)?)))
+        let rows = self.rows.iter().enumerate();
+        rows.filter_map(|(index, row)| Some((index * ROW..self.len).zip(row.get()?.iter())))
+            .flatten()
     }
 
     /// Sets all counters to zero.
@@ -53,10 +52,7 @@ impl Index<usize> for CountersByCommand {
 
     #[inline]
     fn index(&self, command: usize) -> &CommandCounters {
-        self.counters[command].get_or_init(|| {
-            self.used[command / 64].add(1 << (command % 64));
-            Box::default()
-        })
+        &self.rows[command / ROW].get_or_init(Box::default)[command % ROW]
     }
 }
 

@@ -694,14 +694,18 @@ fn error_stats(lines: &mut Lines, facts: &Facts<'_>) {
 /// The core of each shard is an I/O thread: it serves its own clients.
 fn threads(lines: &mut Lines, facts: &Facts<'_>) {
     let cores = facts.observatory.cores();
-    for (index, core) in cores[..cores.len() - 1].iter().enumerate() {
-        let (clients, reads, writes) = (core.connected.get(), core.reads.get(), core.writes.get());
-        let value = (
-            (("clients=", clients), (",reads=", reads)),
-            (",writes=", writes),
-        );
-        lines.put_joined("io_thread_", itoa::Buffer::new().format(index), value);
-    }
+    let rows = cores[..cores.len() - 1].iter().zip(0..);
+    lines.table(
+        ["io_thread_", ":clients=", ",reads=", ",writes="],
+        rows.map(|(core, index)| {
+            [
+                index,
+                core.connected.get(),
+                core.reads.get(),
+                core.writes.get(),
+            ]
+        }),
+    );
 }
 
 /// Not in Redis: one line for each shard, and one for the control core.

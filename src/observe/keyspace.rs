@@ -70,7 +70,8 @@ impl CoreCounters {
 
     /// The same for the mean deadlines, which take a division each.
     pub fn publish_mean_expiry(&self, keyspace: &Keyspace) {
-        for (index, mean) in self.mean_expiry_ms.iter().enumerate() {
+        let used = &self.mean_expiry_ms[..self.databases_used.get() as usize];
+        for (index, mean) in used.iter().enumerate() {
             mean.set(keyspace.db(index).mean_expiry().unwrap_or(0).max(0) as u64);
         }
     }
@@ -89,7 +90,9 @@ pub(super) fn keyspace(lines: &mut Lines, facts: &Facts<'_>) {
         };
         let total_ttl: u128 = observatory.cores().iter().map(weighted).sum();
         let avg_ttl = total_ttl.checked_div(u128::from(expires)).unwrap_or(0);
-        let subexpiry: u64 = histogram(facts, db, &[Group::ExpiringHashes]).iter().sum();
+        let subexpiry: u64 = histograms(facts, db, [&[Group::ExpiringHashes]])[0]
+            .iter()
+            .sum();
         lines.put(
             &format!("db{db}"),
             format_args!("keys={keys},expires={expires},avg_ttl={avg_ttl},subexpiry={subexpiry}"),
@@ -100,8 +103,8 @@ pub(super) fn keyspace(lines: &mut Lines, facts: &Facts<'_>) {
 pub(super) fn keysizes(lines: &mut Lines, facts: &Facts<'_>) {
     for (db, _) in databases_in_use(facts) {
         let stem = format!("db{db}_distrib_");
-        for (name, groups) in DISTRIBUTIONS {
-            let histogram = histogram(facts, db, groups);
+        let histograms = histograms(facts, db, DISTRIBUTIONS.map(|(_, groups)| groups));
+        for ((name, _), histogram) in DISTRIBUTIONS.iter().zip(&histograms) {
             let mut buckets = String::with_capacity(256);
             for (bucket, keys) in histogram.iter().enumerate().filter(|(_, keys)| **keys > 0) {
                 ((",", label(bucket)), ("=", keys)).append_to(&mut buckets);
@@ -121,15 +124,21 @@ fn databases_in_use(facts: &Facts<'_>) -> impl Iterator<Item = (usize, u64)> {
         .filter(|(_, keys)| *keys > 0)
 }
 
-/// The sum of these groups over all shards.
-fn histogram(facts: &Facts<'_>, db: usize, groups: &[Group]) -> [u64; BUCKETS] {
-    let mut totals = [0; BUCKETS];
+/// For each list of groups, their sum over all shards.
+fn histograms<const N: usize>(
+    facts: &Facts<'_>,
+    db: usize,
+    lists: [&[Group]; N],
+) -> [[u64; BUCKETS]; N] {
+    let mut totals = [[0; BUCKETS]; N];
     let cores = facts.observatory.cores().iter();
     let cores = cores.filter(|core| core.keys[db].get() > 0);
     for published in cores.filter_map(|core| core.sizes[db].get()) {
-        for &group in groups {
-            for bucket in ones([published.used[group as usize].get()]) {
-                totals[bucket] += published.keys[group as usize][bucket].get();
+        for (total, groups) in totals.iter_mut().zip(lists) {
+            for &group in groups {
+                for bucket in ones(published.used[group as usize].get()) {
+                    total[bucket] += published.keys[group as usize][bucket].get();
+                }
             }
         }
     }

@@ -143,6 +143,39 @@ impl Lines {
         self.put(suffix, value);
     }
 
+    /// Writes a line for each row, with a label of at most 16 bytes before each number. There may be a row for each shard, so
+    /// this avoids a call of `memcpy` for every piece.
+    pub fn table<const N: usize>(
+        &mut self,
+        labels: [&str; N],
+        rows: impl Iterator<Item = [u64; N]>,
+    ) {
+        const LABEL_MAX: usize = 16;
+        let labels = labels.map(|label| {
+            let mut padded = [0; LABEL_MAX];
+            padded[..label.len()].copy_from_slice(label.as_bytes());
+            (padded, label.len())
+        });
+        let (mut bytes, mut end) = (vec![0; USUAL_BYTES], 0);
+        for row in rows {
+            if bytes.len() - end < N * (LABEL_MAX + 20) + 2 {
+                bytes.resize(2 * bytes.len(), 0);
+            }
+            for ((label, length), mut number) in labels.iter().zip(row) {
+                bytes[end..end + LABEL_MAX].copy_from_slice(label);
+                let start = end + length;
+                end = start + 1 + number.checked_ilog10().unwrap_or(0) as usize;
+                for digit in bytes[start..end].iter_mut().rev() {
+                    (*digit, number) = (b'0' + (number % 10) as u8, number / 10);
+                }
+            }
+            bytes[end..end + 2].copy_from_slice(b"\r\n");
+            end += 2;
+        }
+        self.text
+            .push_str(str::from_utf8(&bytes[..end]).expect("labels and digits are text"));
+    }
+
     pub fn all(&mut self, fields: &[(&str, &str)]) {
         for (name, value) in fields {
             self.put(name, value);
@@ -169,6 +202,17 @@ impl Lines {
 mod tests {
     use super::*;
     use crate::base::random::Random;
+
+    #[test]
+    fn a_table_equals_formatted_lines() {
+        let (mut lines, rows) = (
+            Lines::default(),
+            (0..2000).map(|it| [it, u64::MAX >> (it % 64)]),
+        );
+        lines.table(["row_", ":value="], rows.clone());
+        let expected = rows.map(|[row, value]| format!("row_{row}:value={value}"));
+        assert!(lines.text().split_terminator("\r\n").eq(expected));
+    }
 
     #[test]
     fn fixed_decimals_are_rounded_as_by_the_standard_library() {

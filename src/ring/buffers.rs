@@ -24,6 +24,8 @@ pub const BUFFER_BYTES: usize = 16 * 1024;
 const BUFFERS_START: u16 = 64;
 /// Buffers at most: a burst past it ends in ENOBUFS and a re-armed receive, never in an error.
 const BUFFERS_MAX: u16 = 1024;
+/// The same for a small ring, whose entries then fit into one page.
+const SMALL_BUFFERS_MAX: u16 = 256;
 /// The ring grows only while it has fewer buffers than this for each connection with input.
 const BUFFERS_PER_CONNECTION: usize = 4;
 /// The only buffer group of a ring.
@@ -32,6 +34,8 @@ pub const GROUP: u16 = 0;
 /// The buffers and the ring that tells the kernel of them.
 pub struct Buffers {
     entries: NonNull<types::BufRingEntry>,
+    /// The number of entries, a power of two.
+    capacity: u16,
     memory: Vec<NonNull<u8>>,
     tail: u16,
     /// Buffers between `received` and `provide`.
@@ -44,8 +48,8 @@ pub struct Buffers {
 unsafe impl Send for Buffers {}
 
 /// The kernel refuses a ring that is not page aligned, and pins its whole pages.
-fn entries_layout() -> Layout {
-    let bytes = usize::from(BUFFERS_MAX) * size_of::<types::BufRingEntry>();
+fn entries_layout(capacity: u16) -> Layout {
+    let bytes = usize::from(capacity) * size_of::<types::BufRingEntry>();
     let layout = Layout::from_size_align(bytes, page_bytes()).expect("a few pages");
     layout.pad_to_align()
 }
@@ -57,24 +61,30 @@ fn buffers_layout(count: u16) -> Layout {
 
 impl Buffers {
     /// Registers the ring with `uring` and fills it.
-    pub fn register(uring: &IoUring) -> io::Result<Self> {
+    pub fn register(uring: &IoUring, is_small: bool) -> io::Result<Self> {
+        let capacity = if is_small {
+            SMALL_BUFFERS_MAX
+        } else {
+            BUFFERS_MAX
+        };
         // SAFETY: the layout is not empty; zeroed memory is what the kernel expects of a new ring.
-        let entries = unsafe { alloc_zeroed(entries_layout()) };
+        let entries = unsafe { alloc_zeroed(entries_layout(capacity)) };
         let Some(entries) = NonNull::new(entries.cast()) else {
-            handle_alloc_error(entries_layout());
+            handle_alloc_error(entries_layout(capacity));
         };
         // SAFETY: the memory is page aligned, as large as announced, and never freed while the process lives: the
         // kernel may write to it until the ring is gone, and rings live as long as their core.
         unsafe {
             uring.submitter().register_buf_ring_with_flags(
                 entries.as_ptr() as u64,
-                BUFFERS_MAX,
+                capacity,
                 GROUP,
                 0,
             )?;
         }
         let mut buffers = Buffers {
             entries,
+            capacity,
             memory: Vec::new(),
             tail: 0,
             in_use: 0,
@@ -90,7 +100,7 @@ impl Buffers {
         self.connections += 1;
         if self.connections * BUFFERS_PER_CONNECTION > self.memory.len() {
             let have = self.memory.len() as u16;
-            self.add(have.min(BUFFERS_MAX - have));
+            self.add(have.min(self.capacity - have));
         }
     }
 
@@ -151,7 +161,7 @@ impl Buffers {
 
     #[inline]
     fn provide_id(&mut self, id: u16) {
-        let place = usize::from(self.tail & (BUFFERS_MAX - 1));
+        let place = usize::from(self.tail & (self.capacity - 1));
         // SAFETY: `place` is below the number of entries, and the kernel reads an entry only after the tail has passed
         // it, which `publish` does.
         unsafe {

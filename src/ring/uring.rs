@@ -87,7 +87,7 @@ impl Ring {
             .setup_taskrun_flag()
             .setup_cqsize(COMPLETIONS / share);
         let mut uring: IoUring = builder.build(SUBMISSIONS / share)?;
-        let buffers = Buffers::register(&uring)?;
+        let buffers = Buffers::register(&uring, is_small)?;
         let event = wake::event()?;
         let _ = uring.completion();
         let pool = Syncs::new(WakeHandle {
