@@ -394,6 +394,10 @@ fn memory(lines: &mut Lines, facts: &Facts<'_>) {
     lines.put("active_defrag_running", defrag_effort);
     lines.put("lazyfree_pending_objects", facts.sums().garbage);
     lines.put("lazyfreed_objects", facts.sums().lazy_freed);
+    lines.put(
+        "mem_replication_unmerged",
+        links.unmerged_bytes.load(Relaxed),
+    );
     for (name, bytes) in memory.outside_used_memory(facts.sums()) {
         lines.put(name, bytes);
     }

@@ -31,6 +31,8 @@ pub struct Status {
     pub backlog_bytes: AtomicU64,
     /// Bytes that only slow replicas still need, which are kept beyond the backlog's size.
     pub beyond_backlog_bytes: AtomicU64,
+    /// Bytes on their way from the shards to the backlog, which `used_memory` leaves out.
+    pub unmerged_bytes: AtomicU64,
     /// Bytes of the buffers from which replicas are sent the stream.
     pub replica_buffer_bytes: AtomicU64,
     /// Bytes that the connections of replicas take beside that.

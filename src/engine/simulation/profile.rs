@@ -14,12 +14,12 @@ const DEPTH: usize = 100;
 /// Work per request.
 #[derive(Debug)]
 struct Profile {
-    /// Envelopes on the rings, and fragments in the queues of transactions.
+    /// Envelopes in the inboxes, and fragments in the queues of transactions.
     messages: f64,
     wake_ups: f64,
     /// Accesses to memory that all cores use.
     global: f64,
-    /// The share of the cores' work that is done under the latch that orders transactions.
+    /// The share of the cores' work that sequences transactions, which one core does at a time.
     serial: f64,
     /// See `Server::merge_work`.
     merge: [f64; 4],

@@ -50,6 +50,8 @@ impl Control {
         };
         status.backlog_bytes.store(within, Relaxed);
         status.beyond_backlog_bytes.store(bytes - within, Relaxed);
+        let unmerged = self.replication.unmerged_bytes();
+        status.unmerged_bytes.store(unmerged as u64, Relaxed);
         let buffers: usize = self.replicas.iter().map(Replica::buffers).sum();
         status.replica_buffer_bytes.store(buffers as u64, Relaxed);
     }

@@ -99,13 +99,16 @@ impl Replication {
             return;
         }
         self.moved = 0;
-        if self
-            .flows
-            .as_ref()
-            .is_none_or(|flows| flows.unmerged_bytes() < HURRY_FROM)
-        {
+        if self.unmerged_bytes() < HURRY_FROM {
             std::thread::yield_now();
         }
+    }
+
+    /// The approximate bytes that the shards have sent and the backlog does not have yet.
+    pub fn unmerged_bytes(&self) -> usize {
+        self.flows
+            .as_ref()
+            .map_or(0, |flows| flows.unmerged_bytes())
     }
 
     /// Whether the shards send their changes here.
