@@ -312,6 +312,18 @@ mod tests {
     }
 
     #[test]
+    fn only_a_deadline_before_its_next_tick_wakes_an_idle_core() {
+        let mut shard = filled("later", 10, |_| Some(9000));
+        shard.wake_for_deadline_before = Some(START + 8000);
+        assert!(!shard.has_background_work());
+        set(&mut shard, "soon", Some(START + 200));
+        assert!(shard.has_background_work());
+        assert_eq!(shard.next_deadline(), START + 200);
+        shard.is_replica = true;
+        assert!(!shard.has_background_work());
+    }
+
+    #[test]
     fn a_few_due_keys_are_found_without_scanning_the_others() {
         for prefix in ["key:", "{tag}"] {
             for others in [None, Some(1_000_000)] {

@@ -177,8 +177,10 @@ mod tests {
         input_shows_until_the_thread_is_awake(Backend::Epoll);
     }
 
-    #[test]
-    fn input_shows_until_the_thread_is_awake_on_io_uring() {
-        input_shows_until_the_thread_is_awake(Backend::IoUring);
+    mod io_uring {
+        #[test]
+        fn input_shows_until_the_thread_is_awake() {
+            super::input_shows_until_the_thread_is_awake(super::Backend::IoUring);
+        }
     }
 }
