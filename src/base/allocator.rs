@@ -30,7 +30,7 @@ pub struct Statistics {
     pub muzzy: u64,
     /// The allocator's own structures.
     pub metadata: u64,
-    /// Free regions that threads keep for their next allocations.
+    /// Free regions that threads keep for their next allocations, and the arrays that list them.
     pub thread_caches: u64,
     /// Free regions in slabs.
     pub unused_in_slabs: u64,
@@ -47,14 +47,16 @@ impl Statistics {
             (read_size(&class.slabs) * class.slab_bytes).saturating_sub(used) as u64
         };
         let read = |name| read_size(name) as u64;
+        // The arrays of the thread caches, which jemalloc counts both as allocated and as metadata.
+        let internal = read("stats.arenas.4096.internal\0");
         Statistics {
             allocated: read("stats.allocated\0"),
             active: read("stats.active\0"),
             resident: read("stats.resident\0"),
             // Arena 4096 stands for the sum of all arenas.
             muzzy: read("stats.arenas.4096.pmuzzy\0") * read("arenas.page\0"),
-            metadata: read("stats.metadata\0"),
-            thread_caches: read("stats.arenas.4096.tcache_bytes\0"),
+            metadata: read("stats.metadata\0").saturating_sub(internal),
+            thread_caches: read("stats.arenas.4096.tcache_bytes\0") + internal,
             unused_in_slabs: size_classes().iter().map(unused).sum(),
         }
     }

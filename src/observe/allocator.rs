@@ -1,7 +1,7 @@
 //! The allocator's statistics, which INFO, MEMORY STATS and defragmentation share.
 //!
 //! jemalloc adds up all its arenas to report them, and there is about one per thread. That takes milliseconds on a large host,
-//! so the control core does it, and only when memory use has changed.
+//! so the control core does it, and only when memory use has changed. With few shards it is quick, and reports measure too.
 
 use std::sync::Mutex;
 
@@ -11,6 +11,9 @@ use crate::mesh::sync::lock;
 
 /// The shortest time between two measurements for each shard, which keeps them below 1 % of a CPU.
 const INTERVAL_PER_SHARD_MS: i64 = 8;
+/// With up to this many shards, a report does not use statistics older than this.
+const FEW_SHARDS: usize = 8;
+const REPORT_AGE_MAX_MS: i64 = 10;
 /// A measurement is repeated after this time, or when used or resident memory has changed by this fraction of the latter.
 const AGE_MAX_MS: i64 = 60_000;
 const CHANGE_DIVISOR: u64 = 256;
@@ -40,10 +43,21 @@ impl Conditions {
 }
 
 impl AllocatorSampler {
-    /// The last statistics. They are measured here only if there are none yet.
-    pub fn get(&self) -> Statistics {
-        let last = *lock(&self.0);
-        last.map_or_else(|| self.refresh(), |(_, statistics)| statistics)
+    /// The statistics for a report that shows these `used` and `resident` bytes.
+    pub(super) fn for_report(&self, shards: usize, used: u64, resident: u64) -> Statistics {
+        let (last, steady_ms) = (*lock(&self.0), crate::base::clock::steady_ms());
+        match last {
+            Some((at, statistics))
+                if shards > FEW_SHARDS || steady_ms - at.steady_ms <= REPORT_AGE_MAX_MS =>
+            {
+                statistics
+            }
+            _ => self.measure(Conditions {
+                steady_ms,
+                used,
+                resident,
+            }),
+        }
     }
 
     /// The holes in slabs that can be resident. Each arena has slabs whose ends were never used, which add up on a large host.
@@ -59,9 +73,9 @@ impl AllocatorSampler {
     }
 
     /// Measures now.
-    pub fn refresh(&self) -> Statistics {
+    pub fn refresh(&self) {
         let conditions = lock(&self.0).unwrap_or_default().0;
-        self.measure(conditions)
+        self.measure(conditions);
     }
 
     /// Measures if the statistics may be outdated. Defragmentation changes them before it changes the resident size.

@@ -46,8 +46,9 @@ impl MemoryFacts {
 
     /// Reads all counters, and takes the rest from a sample.
     pub(super) fn of(observatory: &Observatory, sample: &Sample) -> Self {
+        let (used, shards) = (observatory.used_memory(), observatory.cores().len() - 1);
         MemoryFacts {
-            used: observatory.used_memory(),
+            used,
             peak: observatory.memory_peak(),
             clients: observatory.client_bytes.get(),
             backlog: observatory.replication.backlog_bytes.load(Relaxed),
@@ -57,7 +58,9 @@ impl MemoryFacts {
             resident: sample.resident_bytes,
             files: sample.file_bytes,
             machine: sample.machine_bytes,
-            allocator: observatory.allocator.get(),
+            allocator: observatory
+                .allocator
+                .for_report(shards, used, sample.resident_bytes),
             keys: observatory.keys(),
         }
     }
