@@ -436,7 +436,7 @@ mod tests {
         assert_eq!(next(ring, Operation::Writable)[0].token, 8);
         theirs.write_all(b"some").unwrap();
         for _ in 0..2 {
-            // What has not been read is told of again when somebody asks again.
+            // Unread input is reported again by the next wait.
             ring.await_readable(ours.as_raw_fd(), 8);
             assert_eq!(next(ring, Operation::Readable)[0].token, 8);
         }

@@ -6,7 +6,7 @@
 //! its connection.
 //!
 //! A connection has one writer at a time. Before the stream this core writes lines of a few bytes at once, and closes a socket
-//! that does not take even those. A full copy is written by its own thread. Then `sender.rs` sends the stream.
+//! that does not take even those. A full sync is written by its own thread. Then `sender.rs` sends the stream.
 
 use std::net::SocketAddr;
 use std::os::fd::{AsRawFd, RawFd};
