@@ -242,9 +242,18 @@ def of_threads(pid, file):
             continue
 
 
+def ready_sockets(sockets, seconds, event=select.POLLIN):
+    """Those of `sockets` that are ready within `seconds`. Unlike select(), poll() accepts descriptors above 1023."""
+    poller = select.poll()
+    for sock in sockets:
+        poller.register(sock, event)
+    ready = dict(poller.poll(1000 * seconds))
+    return [sock for sock in sockets if sock.fileno() in ready]
+
+
 def readable(client, seconds=0.0):
     """Whether something comes for a client within so long."""
-    return bool(select.select([client.socket], [], [], seconds)[0])
+    return bool(ready_sockets([client.socket], seconds))
 
 
 def wait_until(condition, seconds, what):
@@ -428,7 +437,7 @@ class Client:
             self.buffer += data
             # To parse a long reply again with each piece of it would take the square of its length.
             wanted = len(self.buffer) * 5 // 4 if len(self.buffer) > 1 << 17 else 0
-            while data and len(self.buffer) < wanted and select.select([self.socket], [], [], 0)[0]:
+            while data and len(self.buffer) < wanted and ready_sockets([self.socket], 0):
                 data = self.socket.recv(1 << 18)
                 self.buffer += data
 

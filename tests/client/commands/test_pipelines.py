@@ -1,8 +1,8 @@
 """Is what a client sends in one go done one after the other, whatever others do and whatever is refused in between?"""
 
-import select
 
 import pytest
+import support
 from process_kit import connect, exchange, read_exactly
 from support import WAIT_SECONDS_MIN, ErrorReply, drain, encode, wait_until
 
@@ -143,7 +143,7 @@ def test_reset_is_the_last_thing_that_a_monitor_reads(server):
                 drain(busy, 50 * len(b"+OK\r\n"))
                 after = found.split(b"+RESET\r\n")[1] + answers(sock, encode("PING"), 7)
                 assert after == b"+PONG\r\n"
-                assert select.select([sock], [], [], 0)[0] == [], "nothing more"
+                assert support.ready_sockets([sock], 0) == [], "nothing more"
 
 
 def test_a_question_about_slow_commands_knows_those_before_it_in_its_pipeline(servers):
@@ -231,7 +231,7 @@ def test_the_clients_of_one_core_do_not_starve_those_of_another(servers, command
         ready = list(due)
         for _ in range(20 * clients):
             while not ready:
-                readable = select.select(list(due), [], [], WAIT_SECONDS_MIN)[0]
+                readable = support.ready_sockets(list(due), WAIT_SECONDS_MIN)
                 assert readable, "no reply"
                 for sock in readable:
                     due[sock] -= len(sock.recv(65536))

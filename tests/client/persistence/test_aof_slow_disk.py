@@ -3,11 +3,11 @@
 import binascii
 import itertools
 import re
-import select
 import time
 from contextlib import ExitStack
 
 import pytest
+import support
 from persistence_kit import AOF, DEBUG, HOLD_US, files, info, kill, rewritten
 from support import ErrorReply, of_threads, readable, wait_until
 
@@ -273,7 +273,7 @@ def test_output_behind_two_gates_leaves_with_the_later_one(servers, shards, dire
             left, at_step, is_told, early = [], None, False, False
             while len(left) < 2 or not is_told:
                 waiting = [stepping.socket, telling.socket]
-                ready = select.select(waiting, [], [], 0 if stepping.buffer else 60)[0]
+                ready = support.ready_sockets(waiting, 0 if stepping.buffer else 60)
                 ready += [stepping.socket] if stepping.buffer and stepping.socket not in ready else []
                 assert ready, "nothing comes any more"
                 if telling.socket in ready:

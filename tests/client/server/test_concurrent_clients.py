@@ -139,10 +139,10 @@ def test_a_client_that_goes_on_writing_is_answered_while_others_cache_its_keys(s
             until = time.monotonic() + 2 * WAIT_SECONDS_MIN  # detects a hang
             while got < 5 * 10_000:
                 assert time.monotonic() < until, f"{got // 5} replies while {100 * sent} commands were sent"
-                if select.select([], [sock], [], 0.01)[1]:
+                if support.ready_sockets([sock], 0.01, select.POLLOUT):
                     sock.sendall(burst)
                     sent += 1
-                while select.select([sock], [], [], 0)[0]:
+                while support.ready_sockets([sock], 0):
                     data = sock.recv(1 << 16)
                     assert data, "the server closed"
                     got += len(data)

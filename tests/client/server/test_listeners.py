@@ -2,7 +2,6 @@
 
 import os
 import resource
-import select
 import socket
 import subprocess
 import time
@@ -145,23 +144,21 @@ def test_data_are_saved_when_clients_have_all_descriptors(servers):
 def test_idle_connections_cost_little(servers, size):
     count = size(2000, 10_000)
     support.raise_file_limit()
-    with servers.slotwise("--maxclients", "12000") as server:
-        warm = [connect(server) for _ in range(50)]
+    # Client migration starts at a time that depends on the host's load, and leaves reusable memory on the clients' old cores.
+    with servers.slotwise("--maxclients", "12000", "--move-clients", "no") as server, ExitStack() as sockets:
+        warm = [sockets.enter_context(connect(server)) for _ in range(50)]
         for sock in warm:
             sock.sendall(b"PING\r\n")
             sock.recv(10)
         before = resident_bytes(server.pid)
-        socks = []
         for _ in range(count):
-            sock = connect(server)
+            sock = sockets.enter_context(connect(server))
             sock.sendall(encode("SET", "k", "v"))
             assert sock.recv(10) == b"+OK\r\n"
-            socks.append(sock)
         each = (resident_bytes(server.pid) - before) / count
         assert each < 2048, f"an idle connection costs {each:.0f} bytes"
         wait_until_idle(server.pid)
-        for sock in socks + warm:
-            sock.close()
+        sockets.close()
         wait_until(lambda: open_files(server.pid) < 200, 20, "the descriptors")
 
 
@@ -169,7 +166,7 @@ def test_an_idle_client_is_closed_after_timeout_and_a_busy_one_is_not(servers):
     def ping_and_check_idle():
         """Returns whether the idle client had been closed before the PING."""
         nonlocal busy, active
-        is_closed, now = bool(select.select([idle], [], [], 0.1)[0]), time.monotonic()
+        is_closed, now = bool(support.ready_sockets([idle], 0.1)), time.monotonic()
         try:
             assert busy.call("PING") == b"PONG"
         except ConnectionError:  # correct only if this process has stalled
