@@ -444,21 +444,22 @@ impl Effects {
             return;
         }
         let body = self.bytes.len() - from;
-        let mut before = Vec::new();
+        // The header depends on the whole unit, so it is appended and then moved to the front.
         if commands > 0
             && let Some(Step { number, logged, .. }) = step
             && logged.len() > 1
         {
-            annotate_part(&mut before, number, logged.len());
+            annotate_part(&mut self.bytes, number, logged.len());
         }
         if commands > 1 {
-            before.extend_from_slice(MULTI);
-            self.bytes.extend_from_slice(EXEC);
+            self.bytes.extend_from_slice(MULTI);
         }
-        let head = before.len();
-        if !before.is_empty() {
-            // Only for a step over several shards or a unit of several commands: rare, and the unit is still in the cache.
-            self.bytes.splice(from..from, before);
+        let head = self.bytes.len() - from - body;
+        if head > 0 {
+            self.bytes[from..].rotate_right(head);
+        }
+        if commands > 1 {
+            self.bytes.extend_from_slice(EXEC);
         }
         self.unit_from = self.bytes.len();
         if self.streamed && (head > 0 || step.is_some() || asides > 0) {
