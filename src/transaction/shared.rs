@@ -1,11 +1,13 @@
 //! The state that the participants of a transaction share.
 
+use std::ops::Deref;
 use std::sync::{Arc, Mutex, OnceLock};
 
 use crate::effect::Step;
 use crate::mesh::sync::{AtomicBool, AtomicU64, AtomicUsize, Ordering, lock};
 use crate::mesh::{Commit, Commits, Fragment, Place, Sequenced, SharedTime};
 use crate::shard::Shard;
+use crate::structures::table::prefetch_all;
 
 /// What a participant does when the transaction is at the head of its queue.
 pub enum Work {
@@ -248,6 +250,16 @@ impl Transaction {
             Some(Outcome::Fragment(fragment)) => fragment,
             _ => unreachable!("each participant has one fragment"),
         }
+    }
+
+    /// Prefetches the entry that holds a participant's fragment.
+    pub fn prefetch_outcome(&self, shard: usize) {
+        prefetch_all(std::slice::from_ref(self.outcome_of(shard)));
+    }
+
+    /// Locks the entry that holds a participant's fragment. Only the core that holds the shard may keep several such locks.
+    pub fn outcome(&self, shard: usize) -> impl Deref<Target = Option<Outcome>> {
+        lock(self.outcome_of(shard))
     }
 
     /// A participant leaves its outcome; true when it was the last one.

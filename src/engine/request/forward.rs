@@ -27,7 +27,7 @@ const SMALL_BYTES_MAX: usize = 8 * 1024;
 const SMALL_ELEMENTS_MAX: usize = 8;
 
 /// Fragments that are prefetched together.
-const FRAGMENTS_AHEAD: usize = 16;
+pub(crate) const FRAGMENTS_AHEAD: usize = 16;
 
 /// Up to this many keys of a fragment are prefetched together with those of other fragments.
 pub(super) const FEW_KEYS: usize = 3;
@@ -51,7 +51,7 @@ impl Exchange {
 
 impl Reading {
     /// Prefetches the first of these fragments, and the next keys of those that have few for this shard. Returns how many it has covered.
-    fn prefetch_fragments<'a>(
+    pub(crate) fn prefetch_fragments<'a>(
         &mut self,
         shard: &Shard,
         fragments: impl Iterator<Item = &'a Box<Fragment>> + Clone,

@@ -181,7 +181,7 @@ impl Execution<'_> {
         let mut execs = fragment.execs.iter();
         let mut next_exec = execs.find(|unit| unit.requests.start >= first);
         let (mut prefetched, keys_end) = (fragment.keys_before(first), fragment.keys_before(end));
-        if keys_end - prefetched <= FEW_KEYS && !self.is_split {
+        if keys_end - prefetched <= FEW_KEYS {
             prefetched = keys_end; // together with those of other fragments
         }
         // The replies wait for a commit at their home core, so the other replies of this core need not.

@@ -39,7 +39,7 @@ impl Core {
     /// Runs the parts of this core's transactions that are next in the queue of a held shard, and returns the shard.
     fn serve_queue_of(&mut self, mut shard: Box<Shard>) {
         let owner = shard.index;
-        let (mut ran, mut budget) = (Vec::new(), BORROW_MAX);
+        let (mut ran, mut budget, mut prefetched) = (Vec::new(), BORROW_MAX, 0);
         while let Some(next) = self.cx.links.core(owner).first_scheduled()
             && next.home == self.cx.index
             && next.sequence() <= self.cx.links.barrier()
@@ -49,6 +49,10 @@ impl Core {
         {
             self.cx.links.core(owner).unschedule();
             budget -= split.weight();
+            if prefetched == 0 {
+                prefetched = self.prefetch_splits(&shard, &next, |it| it.home == next.home);
+            }
+            prefetched -= 1;
             let outcome;
             (shard, outcome) = self.run_split(shard, &next, split);
             ran.extend(outcome.map(|outcome| (next, outcome)));

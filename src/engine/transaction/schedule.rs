@@ -4,6 +4,8 @@
 
 use std::sync::Arc;
 
+use smallvec::SmallVec;
+
 use crate::command::spec::{Flags, Run};
 use crate::command::table::Registered;
 use crate::mesh::Place;
@@ -16,7 +18,7 @@ use crate::engine::core::Core;
 use crate::engine::persistence::log::Aof;
 use crate::engine::persistence::slow_disk::note_read_of;
 use crate::engine::replication::apply::replay_held;
-use crate::engine::request::forward::BORROW_MAX;
+use crate::engine::request::forward::{BORROW_MAX, FRAGMENTS_AHEAD};
 use crate::engine::transaction::pending::{AllShardsTask, Pending, ShardsTask, Transactions};
 
 impl Aof {
@@ -214,7 +216,7 @@ impl Core {
         if may_lend {
             self.catch_up();
         }
-        let (barrier, mut ran) = (self.cx.links.barrier(), Vec::new());
+        let (barrier, mut ran, mut prefetched) = (self.cx.links.barrier(), Vec::new(), 0);
         let horizon = self.exchange.horizon(barrier, self.cx.turn_ns());
         // Only who holds the shard changes its queue: another core may serve it.
         while (self.cx.shard.is_some() || self.cx.reserved_shard.is_some())
@@ -249,6 +251,11 @@ impl Core {
                 .or_else(|| self.cx.reserved_shard.take());
             let mut shard = shard.expect("the queue is served with the shard in hand");
             if let Work::Split(split) = &transaction.work {
+                if prefetched == 0 {
+                    prefetched =
+                        self.prefetch_splits(&shard, &transaction, |it| it.sequence() <= horizon);
+                }
+                prefetched -= 1;
                 let (shard, outcome) = self.run_split(shard, &transaction, split);
                 self.restore_home(shard);
                 ran.extend(outcome.map(|outcome| (transaction, outcome)));
@@ -296,15 +303,17 @@ impl Core {
     pub(crate) fn finish_splits(&mut self) {
         self.transactions.under_way.retain(|it| !it.is_taken());
         let is_done = |it: &mut Arc<Transaction>| it.is_split() && it.is_complete();
-        let done: Vec<_> = self
-            .transactions
-            .under_way
-            .extract_if(.., is_done)
-            .collect();
-        for transaction in done {
+        let mut fragments = SmallVec::<[_; 2 * FRAGMENTS_AHEAD]>::new();
+        for transaction in self.transactions.under_way.extract_if(.., is_done) {
             for &shard in &transaction.participants {
-                self.on_fragment(transaction.take_fragment(shard.into()));
+                let fragment = transaction.take_fragment(shard.into());
+                fragment.prefetch();
+                fragments.push(fragment);
             }
+        }
+        fragments.iter().for_each(|it| it.prefetch_replies());
+        for fragment in fragments.drain(..) {
+            self.on_fragment(fragment);
         }
     }
 
