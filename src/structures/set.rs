@@ -560,7 +560,11 @@ pub(super) fn table_allocated(table: &Members, samples: usize) -> usize {
     let all = (bytes as u128 * table.len() as u128)
         .checked_div(looked_at as u128)
         .unwrap_or(0);
-    size_of::<Members>() + table.heap_bytes() + all as usize
+    let buckets = match looked_at == table.len() {
+        true => table.exact_heap_bytes(),
+        false => table.heap_bytes(),
+    };
+    size_of::<Members>() + buckets + all as usize
 }
 
 #[cfg(test)]

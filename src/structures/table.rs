@@ -686,13 +686,23 @@ impl<E: Element> Table<E> {
     /// Bytes of heap that the table itself holds, elements excluded. Exact up to 64 buckets; above, the overflow nodes of
     /// 16 buckets stand for all.
     pub fn heap_bytes(&self) -> usize {
-        const EXACT_MAX: u64 = 64;
+        const EXACT_MAX: u32 = 64;
         const SAMPLES: u64 = 16;
+        match self.buckets {
+            0..=EXACT_MAX => self.exact_heap_bytes(),
+            _ => self.heap_bytes_from(SAMPLES),
+        }
+    }
+
+    /// Bytes of heap that the table itself holds, counted over all buckets.
+    pub fn exact_heap_bytes(&self) -> usize {
+        self.heap_bytes_from(self.buckets.into())
+    }
+
+    /// Extrapolates the table's heap bytes from `looked_at` evenly spaced buckets.
+    fn heap_bytes_from(&self, looked_at: u64) -> usize {
         let buckets = u64::from(self.buckets);
-        let (looked_at, stride) = match buckets {
-            0..=EXACT_MAX => (buckets, 1),
-            _ => (SAMPLES, buckets / SAMPLES),
-        };
+        let stride = buckets.checked_div(looked_at).unwrap_or(0);
         let overflow: usize = (0..looked_at)
             .map(|step| {
                 let bucket = self.bucket_at((step * stride) as u32);
@@ -701,8 +711,8 @@ impl<E: Element> Table<E> {
             })
             .sum();
         self.array_bytes()
-            + (overflow as u64 * buckets)
-                .checked_div(looked_at)
+            + (overflow as u128 * u128::from(buckets))
+                .checked_div(looked_at.into())
                 .unwrap_or(0) as usize
     }
 

@@ -315,3 +315,17 @@ fn a_large_set_takes_little_more_than_its_members() {
     let each = set.allocated(0) as f64 / set.len() as f64;
     assert!(each < 30.0, "{each} bytes for a member of 16");
 }
+
+#[test]
+fn without_sampling_sets_of_one_shape_report_nearly_the_same_memory() {
+    let bytes = |prefix: usize| {
+        let mut set = Set::new();
+        for i in 0..50_000 {
+            set.add(format!("set {prefix} {i:010}").as_bytes(), LIMITS);
+        }
+        set.allocated(0)
+    };
+    let mut sizes: [usize; 10] = std::array::from_fn(bytes);
+    sizes.sort_unstable();
+    assert!(sizes[9] - sizes[0] < sizes[0] / 50, "{sizes:?}");
+}
