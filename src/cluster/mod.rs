@@ -14,6 +14,7 @@
 //! - `simulation.rs`: whole clusters in one test
 //! - `slot_map.rs`: what shards know of the cluster: who owns which slot, as one immutable value behind an `Arc`
 //! - `slots.rs`: sets of hash slots as the bus writes them: one bit for each of 16384 slots, 2048 bytes
+//! - `lossless/`: the membership record of lossless failover, and its replication
 //! - `migration/`: the jobs, messages and status replies of atomic slot migration
 //! - `packet/`: the packets of the cluster bus, version 1
 //! - `render/`: what CLUSTER's subcommands show, from what the node knows (specification, 8.2 to 8.7)
@@ -22,6 +23,7 @@
 pub mod action;
 pub mod address;
 pub mod flags;
+pub mod lossless;
 pub mod migration;
 pub mod node_id;
 pub mod nodes_conf;

@@ -1,0 +1,5 @@
+//! Lossless failover (docs/design/failover.md).
+//!
+//! - `policy.rs`: the interface to replication
+
+pub mod policy;
