@@ -7,11 +7,16 @@ use std::sync::atomic::Ordering;
 use socket2::{SockAddr, Socket};
 
 use crate::acl::Users;
+use crate::base::seldom::Seldom;
 use crate::base::sys;
 use crate::config::Config;
 use crate::mesh::message::{Accepted, CoreMessage};
+use crate::ring::Completion;
 
-use super::core::Control;
+use super::balance::Balance;
+use super::context::Context;
+use super::listen::Acceptor;
+use super::replication::Replicas;
 use super::tls::Newcomer;
 
 /// The error for a client from another machine in protected mode.
@@ -19,70 +24,117 @@ const PROTECTED: &[u8] = b"-DENIED Redis is running in protected mode because pr
 /// The error for a connection beyond `maxclients`.
 const TOO_MANY: &[u8] = b"-ERR max number of clients reached\r\n";
 
-impl Control {
-    /// A connection has been accepted from a listener.
-    pub(super) fn on_accepted(&mut self, fd: OwnedFd, unix: bool, tls: bool) {
-        let socket = Socket::from(fd);
-        let refusal = refusal(&self.config, &self.users, self.connected(), &socket, unix);
-        // Over TLS nothing can be said before the handshake, and there is none for one connection too many.
-        if let Some(text) = refusal
-            && (!tls || text == TOO_MANY)
-        {
-            if !tls {
-                refuse(&socket, text);
-            }
-            self.counters().refused.add(1);
+/// Bounds the log lines about connections for which the system had no descriptor or memory: any client can cause many.
+static REFUSED_BY_SYSTEM: Seldom = Seldom::new();
+
+impl Acceptor {
+    /// Handles a completed accept on a client listener.
+    pub(super) fn on_accept_completion(
+        &self,
+        cx: &mut Context,
+        balance: &Balance,
+        replicas: &Replicas,
+        completion: Completion,
+    ) {
+        // A listener that has been closed has no entry: connections that it still accepted are dropped.
+        let Some(listener) = self.get(completion.token) else {
             return;
-        }
-        let (peer, local) = names(&socket, unix);
-        if !unix {
-            let _ = socket.set_tcp_nodelay(true);
-            keep_alive(&self.config, socket.as_raw_fd());
-        }
-        self.last_client_id += 1;
-        let core = self.least_connected();
-        let link = self.links.core(core);
-        link.connections.fetch_add(1, Ordering::Relaxed);
-        let mut accepted = Accepted {
-            fd: -1,
-            client: self.last_client_id,
-            peer,
-            local,
-            unix,
-            tls: None,
         };
-        if tls {
-            let newcomer = Newcomer {
-                accepted,
-                core,
-                refusal,
-            };
-            self.begin_handshake(socket.into(), newcomer);
-            return;
+        let (fd, unix, tls) = (listener.fd.as_raw_fd(), listener.unix, listener.tls);
+        if let Some(connection) = completion.connection {
+            on_accepted(cx, balance, replicas, connection, unix, tls);
+        } else {
+            let error = std::io::Error::from_raw_os_error(-completion.result);
+            if let Some(more) = REFUSED_BY_SYSTEM.due() {
+                log::warn!("Accepting client connection: {error}{more}");
+            }
         }
-        accepted.fd = socket.into_raw_fd();
-        link.mail(CoreMessage::Accept(accepted));
-        link.wake_by_event();
+        if !completion.more {
+            cx.restart_accept(fd, completion.token, completion.result);
+        }
     }
 
-    /// Connections served now.
-    pub(super) fn connected(&self) -> u64 {
-        self.links
-            .shard_cores()
-            .iter()
-            .map(|core| core.connections.load(Ordering::Relaxed) as u64)
-            .sum::<u64>()
-            + self.replicas.count() as u64
+    /// The socket of the listener with this token.
+    pub(super) fn listener(&self, token: u64) -> Option<RawFd> {
+        Some(self.get(token)?.fd.as_raw_fd())
     }
+}
 
-    /// The core with the fewest clients, of those that serve any.
-    fn least_connected(&self) -> usize {
-        let cores = self.links.shard_cores().iter().enumerate();
-        cores
-            .take(self.balance.serving())
-            .min_by_key(|(_, core)| core.connections.load(Ordering::Relaxed))
-            .map_or(0, |(index, _)| index)
+/// A connection has been accepted from a listener.
+pub(super) fn on_accepted(
+    cx: &mut Context,
+    balance: &Balance,
+    replicas: &Replicas,
+    fd: OwnedFd,
+    unix: bool,
+    tls: bool,
+) {
+    let socket = Socket::from(fd);
+    let refusal = refusal(
+        &cx.config,
+        &cx.users,
+        connected(cx, replicas),
+        &socket,
+        unix,
+    );
+    // Over TLS nothing can be said before the handshake, and there is none for one connection too many.
+    if let Some(text) = refusal
+        && (!tls || text == TOO_MANY)
+    {
+        if !tls {
+            refuse(&socket, text);
+        }
+        cx.counters().refused.add(1);
+        return;
     }
+    let (peer, local) = names(&socket, unix);
+    if !unix {
+        let _ = socket.set_tcp_nodelay(true);
+        keep_alive(&cx.config, socket.as_raw_fd());
+    }
+    let client = cx.next_client_id();
+    let core = least_connected(cx, balance);
+    let link = cx.links.core(core);
+    link.connections.fetch_add(1, Ordering::Relaxed);
+    let mut accepted = Accepted {
+        fd: -1,
+        client,
+        peer,
+        local,
+        unix,
+        tls: None,
+    };
+    if tls {
+        let newcomer = Newcomer {
+            accepted,
+            core,
+            refusal,
+        };
+        cx.begin_handshake(socket.into(), newcomer);
+        return;
+    }
+    accepted.fd = socket.into_raw_fd();
+    link.mail(CoreMessage::Accept(accepted));
+    link.wake_by_event();
+}
+
+/// Connections served now.
+fn connected(cx: &Context, replicas: &Replicas) -> u64 {
+    cx.links
+        .shard_cores()
+        .iter()
+        .map(|core| core.connections.load(Ordering::Relaxed) as u64)
+        .sum::<u64>()
+        + replicas.count() as u64
+}
+
+/// The core with the fewest clients, of those that serve any.
+fn least_connected(cx: &Context, balance: &Balance) -> usize {
+    let cores = cx.links.shard_cores().iter().enumerate();
+    cores
+        .take(balance.serving())
+        .min_by_key(|(_, core)| core.connections.load(Ordering::Relaxed))
+        .map_or(0, |(index, _)| index)
 }
 
 /// TCP keep-alive as `tcp-keepalive` says: first probe after that time, then three more in a third of it each.

@@ -13,7 +13,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use crate::base::sys;
 use crate::mesh::message::CoreMessage;
 
-use super::core::Control;
+use super::context::Context;
 
 /// How long a look at the CPUs takes while the load changes. The kernel counts in steps of 10 ms.
 const LOOK_MS: i64 = 200;
@@ -230,58 +230,57 @@ fn cpu_times(text: &str, cpus: &[usize]) -> CpuTimes {
     times
 }
 
-impl Control {
+impl Balance {
     /// Looks at the CPUs now and then, and moves clients where that serves them faster. To be called regularly.
-    pub(super) fn balance_clients(&mut self, now_ms: i64) {
-        if self.observatory.clients_wander.load(Relaxed) {
-            self.move_all_clients();
+    pub(super) fn balance_clients(&mut self, cx: &Context, now_ms: i64) {
+        if cx.observatory.clients_wander.load(Relaxed) {
+            move_all_clients(cx);
         }
-        let balance = &mut self.balance;
-        if !self.config.move_clients {
-            balance.serving = balance.shards;
+        if !cx.config.move_clients {
+            self.serving = self.shards;
             return;
         }
-        let commands = self.observatory.sum(|core| core.processed.get());
-        if balance.cpus.is_empty() || !balance.is_due(now_ms, commands) {
+        let commands = cx.observatory.sum(|core| core.processed.get());
+        if self.cpus.is_empty() || !self.is_due(now_ms, commands) {
             return;
         }
         let cpus = std::fs::read_to_string("/proc/stat")
-            .map(|text| cpu_times(&text, &balance.cpus))
+            .map(|text| cpu_times(&text, &self.cpus))
             .unwrap_or_default();
         let look = Look {
             time_ms: now_ms,
             own_ns: sys::process_cpu_ns(),
             cpus,
-            waits: self.observatory.sum(|core| core.waits.get()),
-            reads: self.observatory.sum(|core| core.reads.get()),
+            waits: cx.observatory.sum(|core| core.waits.get()),
+            reads: cx.observatory.sum(|core| core.reads.get()),
         };
-        if !balance.take(look) {
+        if !self.take(look) {
             return;
         }
-        let clients: Vec<usize> = self
+        let clients: Vec<usize> = cx
             .links
             .shard_cores()
             .iter()
             .map(|core| core.connections.load(Relaxed))
             .collect();
-        for (from, to, count) in moves(&clients, balance.serving) {
-            self.move_clients(from, to, count);
+        for (from, to, count) in moves(&clients, self.serving) {
+            move_clients(cx, from, to, count);
         }
     }
+}
 
-    fn move_clients(&self, from: usize, to: usize, count: usize) {
-        let link = self.links.core(from);
-        let (to, count) = (to as u16, count.min(u32::MAX as usize) as u32);
-        link.mail(CoreMessage::MoveClients { to, count });
-        link.wake_by_event();
-    }
+fn move_clients(cx: &Context, from: usize, to: usize, count: usize) {
+    let link = cx.links.core(from);
+    let (to, count) = (to as u16, count.min(u32::MAX as usize) as u32);
+    link.mail(CoreMessage::MoveClients { to, count });
+    link.wake_by_event();
+}
 
-    /// Moves every client to the next core.
-    fn move_all_clients(&self) {
-        let shards = self.links.shards();
-        for core in 0..shards {
-            self.move_clients(core, (core + 1) % shards, usize::MAX);
-        }
+/// Moves every client to the next core.
+fn move_all_clients(cx: &Context) {
+    let shards = cx.links.shards();
+    for core in 0..shards {
+        move_clients(cx, core, (core + 1) % shards, usize::MAX);
     }
 }
 

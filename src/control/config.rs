@@ -12,8 +12,35 @@ use crate::persistence::aof::rewrite::durability;
 use crate::persistence::aof::set;
 use crate::resp::ErrorReply;
 
+use super::context::Context;
 use super::core::Control;
 use super::descriptors::Budget;
+use super::tls::load_tls;
+use super::users::user_lines;
+
+impl Context {
+    /// `dir` has changed while the server runs, and the next start may look there: makes the append-only files known in
+    /// the new directory, into which the next rewrite brings them. True if they lie elsewhere now; an error if that start
+    /// would not find them.
+    pub(super) fn relocate_aof(&self) -> Result<bool, String> {
+        let status = &self.observatory.snapshots;
+        let place = set::directory(&self.config.dir, &self.config.appenddirname);
+        let mut set = status.log.lock_set();
+        let Some(set) = set.as_mut().filter(|set| set.directory() != place) else {
+            return Ok(false);
+        };
+        let moved = set.move_to(&place).map(|()| true);
+        moved.map_err(|error| {
+            let text = format!(
+                "Can't move the append-only files from '{}', so a restart in '{}' will not find them: {error}",
+                set.directory().display(),
+                self.config.dir.display()
+            );
+            log::warn!("{text}");
+            text
+        })
+    }
+}
 
 impl Control {
     /// CONFIG SET: applies the change here, then tells all cores; `asker` is answered when they know.
@@ -29,30 +56,45 @@ impl Control {
             .collect();
         let context = SetContext {
             client_is_local: local,
-            loading: self.is_loading(),
+            loading: self.replication.upstream.is_loading(&self.cx),
         };
-        let changed = self.config.set(&pairs, context);
+        let changed = self.cx.config.set(&pairs, context);
         let changed = changed.and_then(|changed| self.carry_out(changed));
         let changed = changed.and_then(|config| self.with_oom_score(config));
         match changed {
             Ok(config) => {
                 let config = Arc::new(config);
-                let old = std::mem::replace(&mut self.config, config);
-                self.note_weaker_durability(&old);
-                if old.requirepass != self.config.requirepass {
+                let old = std::mem::replace(&mut self.cx.config, config);
+                note_weaker_durability(&self.cx, &old);
+                if old.requirepass != self.cx.config.requirepass {
                     self.take_required_password();
                 }
-                super::logging::configure(&self.config);
+                super::logging::configure(&self.cx.config);
                 if let Some(title) = &mut self.title {
-                    title.show(&self.config);
+                    title.show(&self.cx.config);
                 }
-                self.publish_replicas();
-                self.bus_configured(old.dir != self.config.dir);
-                self.ask_all(CoreAsk::Configure(self.config.clone()), Some(asker));
+                self.replication
+                    .replicas
+                    .publish_replicas(&self.cx, &self.replication.stream);
+                let round = self
+                    .cx
+                    .ask_all(CoreAsk::Configure(self.cx.config.clone()), None);
+                let has_moved = old.dir != self.cx.config.dir;
+                if let Some(bus) = &mut self.bus {
+                    bus.reconfigure(&mut self.cx, has_moved);
+                }
+                match &mut self.bus {
+                    Some(bus) if has_moved => {
+                        bus.commit(&mut self.cx, &mut self.replication, move |_, cx, _| {
+                            cx.answer_after(round, asker, CoreAnswer::Done)
+                        });
+                    }
+                    _ => self.cx.answer_after(round, asker, CoreAnswer::Done),
+                }
             }
             Err(error) => {
                 let error = ErrorReply::from(error);
-                self.answer(
+                self.cx.answer(
                     asker.0,
                     asker.1,
                     CoreAnswer::Failed(error.as_bytes().to_vec()),
@@ -77,21 +119,21 @@ impl Control {
         let budget = |config: &Config| {
             Budget::of_server(
                 config,
-                self.links.shards(),
-                self.observatory.about.io_backend,
+                self.cx.links.shards(),
+                self.cx.observatory.about.io_backend,
             )
         };
-        if let Err(reason) = budget(&changed.config).replace(&budget(&self.config)) {
+        if let Err(reason) = budget(&changed.config).replace(&budget(&self.cx.config)) {
             let name = names.iter().find(|name| **name == "maxclients");
             return Err(SetError::failed(name.unwrap_or(&names[0]), reason));
         }
         let config = carry_out(changed)?;
-        let tls = self.renew_tls(&config, &names)?;
+        let tls = load_tls(&config, &names)?;
         let Some(name) = addresses else {
-            self.use_tls(tls);
+            self.cx.use_tls(tls);
             return Ok(config);
         };
-        if let Err(error) = self.listen_anew(&config) {
+        if let Err(error) = self.acceptor.rebind(&mut self.cx, &config) {
             log::warn!("{error}");
             if let Ok(directory) = directory {
                 let _ = std::env::set_current_dir(directory); // it was the working directory a moment ago
@@ -102,15 +144,18 @@ impl Control {
             };
             return Err(SetError::failed(name, reason));
         }
-        self.use_tls(tls);
+        self.cx.use_tls(tls);
         Ok(config)
     }
 
     /// Sets the process's out-of-memory score if `config` asks for another one.
     fn with_oom_score(&mut self, config: Config) -> Result<Config, SetError> {
         let asks = |config: &Config| (config.oom_score_adj, config.oom_score_adj_values);
-        if asks(&config) != asks(&self.config)
-            && let Err(error) = self.oom_score.apply(&config, self.is_replica())
+        if asks(&config) != asks(&self.cx.config)
+            && let Err(error) = self
+                .cx
+                .oom_score
+                .apply(&config, self.replication.upstream.is_replica())
         {
             log::warn!("Unable to write oom_score_adj: {error}");
             return Err(SetError::failed(
@@ -119,14 +164,6 @@ impl Control {
             ));
         }
         Ok(config)
-    }
-
-    /// Sets the out-of-memory score again after a change of the role, on which it depends.
-    pub(super) fn renew_oom_score(&mut self) {
-        let is_replica = self.is_replica();
-        if let Err(error) = self.oom_score.apply(&self.config, is_replica) {
-            log::warn!("Unable to write oom_score_adj: {error}");
-        }
     }
 
     /// CONFIG REWRITE.
@@ -141,56 +178,35 @@ impl Control {
         };
         // Before the file names the new `dir`: the next start reads only what it finds there.
         let have_moved = self
-            .take_logs_along()
+            .cx
+            .relocate_aof()
             .map_err(|error| format!("ERR Rewriting config file: {error}"))?;
-        let text = crate::config::rewrite(&old, &self.config, &self.user_lines(), all);
+        let text = crate::config::rewrite(&old, &self.cx.config, &user_lines(&self.cx), all);
         sys::replace_file(path, &text)
             .map_err(|error| format!("ERR Rewriting config file: {error}"))?;
         if have_moved {
-            let status = &self.observatory.snapshots;
+            let status = &self.cx.observatory.snapshots;
             status.log.rewrites.want(status.saves.under_way().is_some());
         }
         Ok(())
     }
+}
 
-    /// `dir` has changed while the server runs, and the next start may look there: makes the append-only files known in
-    /// the new directory, into which the next rewrite brings them. True if they lie elsewhere now; an error if that start
-    /// would not find them.
-    pub(super) fn take_logs_along(&self) -> Result<bool, String> {
-        let status = &self.observatory.snapshots;
-        let place = set::directory(&self.config.dir, &self.config.appenddirname);
-        let mut set = status.log.lock_set();
-        let Some(set) = set.as_mut().filter(|set| set.directory() != place) else {
-            return Ok(false);
-        };
-        let moved = set.move_to(&place).map(|()| true);
-        moved.map_err(|error| {
-            let text = format!(
-                "Can't move the append-only files from '{}', so a restart in '{}' will not find them: {error}",
-                set.directory().display(),
-                self.config.dir.display()
-            );
-            log::warn!("{text}");
-            text
-        })
-    }
-
-    /// If `appendfsync` is no longer `always`, notes that in the manifest. While logs are written, the first core does so after the
-    /// next epoch: until then, a rollback to an epoch would lose writes that were acknowledged under `always`.
-    fn note_weaker_durability(&self, old: &Config) {
-        let log = &self.observatory.snapshots.log;
-        let (before, now) = (durability(old), durability(&self.config));
-        let mut set = log.lock_set(); // startup reads `always` under this lock
-        log.always
-            .store(now == Durability::Always, Ordering::Relaxed);
-        if before == Durability::Always
-            && now != before
-            && !log.on.load(Ordering::Relaxed)
-            && let Some(set) = &mut *set
-            && let Err(error) = set.set_durability(Durability::Relaxed)
-        {
-            log::warn!("Can't record the appendfsync change in the AOF manifest: {error}");
-        }
+/// If `appendfsync` is no longer `always`, notes that in the manifest. While logs are written, the first core does so after the
+/// next epoch: until then, a rollback to an epoch would lose writes that were acknowledged under `always`.
+fn note_weaker_durability(cx: &Context, old: &Config) {
+    let log = &cx.observatory.snapshots.log;
+    let (before, now) = (durability(old), durability(&cx.config));
+    let mut set = log.lock_set(); // startup reads `always` under this lock
+    log.always
+        .store(now == Durability::Always, Ordering::Relaxed);
+    if before == Durability::Always
+        && now != before
+        && !log.on.load(Ordering::Relaxed)
+        && let Some(set) = &mut *set
+        && let Err(error) = set.set_durability(Durability::Relaxed)
+    {
+        log::warn!("Can't record the appendfsync change in the AOF manifest: {error}");
     }
 }
 

@@ -11,7 +11,8 @@
 
 use crate::base::clock::steady_ms;
 
-use super::core::{CRON, Control};
+use super::context::Context;
+use super::core::CRON;
 
 /// A core that has not turned for this fraction (1 / n) of the allowed time is woken.
 const ASKED_AT: i64 = 4;
@@ -74,25 +75,24 @@ pub(super) struct Heartbeat {
     rotation: usize,
 }
 
-impl Control {
-    /// Looks at every core. Called ten times a second.
-    pub(super) fn check_cores(&mut self) {
+impl Heartbeat {
+    /// Checks every core, and returns whether one hangs. Called ten times a second.
+    pub(super) fn check_cores(&mut self, cx: &Context) -> bool {
         let now = steady_ms();
         let cron_ms = CRON.as_millis() as i64;
-        let since_ms = now - std::mem::replace(&mut self.heartbeat.looked_ms, now);
+        let since_ms = now - std::mem::replace(&mut self.looked_ms, now);
         let elapsed_ms = since_ms.clamp(0, 2 * cron_ms);
         // Half of the node time-out: if the core turns again before the whole has passed, other nodes notice nothing,
         // as in Redis.
-        let bound_ms = (self.config.cluster_node_timeout_ms / 2).max(4 * cron_ms);
-        let shards = self.links.shards();
-        self.heartbeat.pulses.resize(shards, Pulse::default());
-        self.heartbeat.rotation = (self.heartbeat.rotation + 1) % shards;
+        let bound_ms = (cx.config.cluster_node_timeout_ms / 2).max(4 * cron_ms);
+        let shards = cx.links.shards();
+        self.pulses.resize(shards, Pulse::default());
+        self.rotation = (self.rotation + 1) % shards;
         for core in 0..shards {
-            let turns = self.observatory.core(core).turns.get();
-            let pulse = &mut self.heartbeat.pulses[core];
+            let turns = cx.observatory.core(core).turns.get();
+            let pulse = &mut self.pulses[core];
             // Any wakeup ends `is_asleep`, so time counts for a core that has been given work.
-            let is_spared =
-                core != self.heartbeat.rotation && self.links.core(core).sleep.is_asleep();
+            let is_spared = core != self.rotation && cx.links.core(core).sleep.is_asleep();
             let elapsed_ms = match is_spared && pulse.still_ms >= bound_ms / ASKED_AT {
                 true => 0,
                 false => elapsed_ms,
@@ -100,9 +100,9 @@ impl Control {
             match pulse.look(turns, elapsed_ms, bound_ms) {
                 Found::Alive => continue,
                 Found::Quiet if is_spared => continue,
-                Found::Quiet => self.links.core(core).wake_by_event(),
+                Found::Quiet => cx.links.core(core).wake_by_event(),
                 Found::Hangs => {
-                    let then = match self.bus.is_some() {
+                    let then = match cx.config.cluster_enabled {
                         true => {
                             " This node suspends its cluster bus traffic until the shard responds."
                         }
@@ -119,8 +119,7 @@ impl Control {
                 }
             }
         }
-        let hangs = self.heartbeat.pulses.iter().any(|pulse| pulse.hangs);
-        self.set_silence(hangs);
+        self.pulses.iter().any(|pulse| pulse.hangs)
     }
 }
 

@@ -12,7 +12,7 @@ use socket2::{Domain, SockAddr, Socket, Type};
 
 use crate::config::Config;
 
-use super::core::Control;
+use super::context::Context;
 
 /// How often an address in use is tried: for one second in all. The previous server may still be exiting.
 const BIND_TRIES: u32 = 21;
@@ -185,17 +185,36 @@ fn open_all(
     Ok(listeners)
 }
 
-impl Control {
+/// The listeners for clients.
+#[derive(Default)]
+pub(super) struct Acceptor {
+    /// The index of a listener is the token of its accept. Indexes are not reused.
+    listeners: Vec<Option<Listener>>,
+}
+
+impl Acceptor {
+    /// The listener with this token, unless it has been closed.
+    pub(super) fn get(&self, token: u64) -> Option<&Listener> {
+        self.listeners.get(token as usize)?.as_ref()
+    }
+
+    /// Refuses all further connections.
+    pub(super) fn stop_listening(&self) {
+        for listener in self.listeners.iter().flatten() {
+            crate::base::sys::shutdown_socket(listener.fd.as_raw_fd());
+        }
+    }
+
     /// Accepts from a listener.
-    pub(super) fn accept_from(&mut self, listener: Listener) {
-        self.ring
+    pub(super) fn accept_from(&mut self, cx: &mut Context, listener: Listener) {
+        cx.ring
             .accept(listener.fd.as_raw_fd(), self.listeners.len() as u64);
         self.listeners.push(Some(listener));
     }
 
     /// Replaces the addresses listened on by those of `config` (CONFIG SET port and bind). Sockets of addresses in both
     /// stay open, and clients stay connected. If an address cannot be opened the old ones stay in use.
-    pub(super) fn listen_anew(&mut self, config: &Config) -> Result<(), ListenError> {
+    pub(super) fn rebind(&mut self, cx: &mut Context, config: &Config) -> Result<(), ListenError> {
         let wanted = addresses(config);
         let is_at = |listener: &Listener, address: &Address| {
             let (word, port) = (&address.word, address.port);
@@ -220,8 +239,10 @@ impl Control {
             .collect();
         match open_all(&fresh, config, 1) {
             Ok(listeners) => {
-                self.close_listeners(&leaving);
-                listeners.into_iter().for_each(|one| self.accept_from(one));
+                self.close_listeners(cx, &leaving);
+                listeners
+                    .into_iter()
+                    .for_each(|one| self.accept_from(cx, one));
                 return Ok(());
             }
             Err(error) if leaving.is_empty() || !error.is_in_use() => return Err(error),
@@ -229,7 +250,7 @@ impl Control {
         }
         // A socket that is to be closed may be the obstacle: `*` and 127.0.0.1 exclude each other on one port.
         let before: Vec<Address> = self
-            .close_listeners(&leaving)
+            .close_listeners(cx, &leaving)
             .into_iter()
             .map(|((word, port), tls)| Address {
                 optional: false,
@@ -241,12 +262,16 @@ impl Control {
         let opened = open_all(&fresh, config, 1);
         match opened {
             Ok(listeners) => {
-                listeners.into_iter().for_each(|one| self.accept_from(one));
+                listeners
+                    .into_iter()
+                    .for_each(|one| self.accept_from(cx, one));
                 Ok(())
             }
             Err(error) => {
                 match open_all(&before, config, BIND_TRIES) {
-                    Ok(listeners) => listeners.into_iter().for_each(|one| self.accept_from(one)),
+                    Ok(listeners) => listeners
+                        .into_iter()
+                        .for_each(|one| self.accept_from(cx, one)),
                     Err(lost) => log::error!("Can't listen on the old address again: {lost}"),
                 }
                 Err(error)
@@ -255,14 +280,18 @@ impl Control {
     }
 
     /// Closes the listeners at these places and returns their addresses, each with whether TLS was spoken there.
-    fn close_listeners(&mut self, places: &[usize]) -> Vec<((String, u16), bool)> {
+    fn close_listeners(
+        &mut self,
+        cx: &mut Context,
+        places: &[usize],
+    ) -> Vec<((String, u16), bool)> {
         let mut addresses = Vec::new();
         for &place in places {
             if let Some(listener) = self.listeners[place].take() {
                 // The accept in the ring holds the socket for a while. The shutdown frees its address at once.
                 crate::base::sys::shutdown_socket(listener.fd.as_raw_fd());
                 let fd = listener.fd.as_raw_fd();
-                self.ring.cancel_accept(fd, place as u64);
+                cx.ring.cancel_accept(fd, place as u64);
                 addresses.extend(listener.address.map(|address| (address, listener.tls)));
             }
         }

@@ -3,6 +3,7 @@
 //! - `accept.rs`: accepted connections: limits, protected mode, and which core serves them
 //! - `balance.rs`: on how many cores clients are served, and which clients move for that
 //! - `config.rs`: CONFIG SET and CONFIG REWRITE: the process first, then all cores
+//! - `context.rs`: what all parts share: configuration, ring, broadcasts to the cores, the client pause
 //! - `core.rs`: the control core's own loop: accepted connections, questions from the cores, signals, the clock
 //! - `descriptors.rs`: the file descriptor budget and the open file limit
 //! - `heartbeat.rs`: detects cores that hang
@@ -11,7 +12,7 @@
 //! - `oom.rs`: the score by which the kernel picks a process to kill when the machine has no memory left
 //!   (`oom-score-adj`)
 //! - `retention.rs`: decides when retained AOF files are checked against their limits
-//! - `stopping.rs`: SHUTDOWN: waiting for replicas, the last snapshot, the stop
+//! - `shutdown.rs`: SHUTDOWN: waiting for replicas, the last snapshot, the stop
 //! - `title.rs`: the process's title, which follows the configuration (`set-proc-title`)
 //! - `tls.rs`: TLS on the control core
 //! - `users.rs`: changes of users
@@ -24,6 +25,7 @@ mod accept;
 mod balance;
 mod cluster;
 mod config;
+mod context;
 mod core;
 pub mod descriptors;
 mod heartbeat;
@@ -33,7 +35,7 @@ mod oom;
 mod replication;
 mod retention;
 mod sentinel;
-mod stopping;
+mod shutdown;
 mod title;
 mod tls;
 mod users;

@@ -9,7 +9,7 @@ use crate::base::affinity::Helper;
 use crate::base::clock::unix_ms;
 use crate::persistence::aof::retention::{self, Limits};
 
-use super::core::Control;
+use super::context::Context;
 
 /// Time between periodic checks.
 const PERIOD_MS: i64 = 10_000;
@@ -23,12 +23,12 @@ pub(super) struct Pruning {
     thread: Option<JoinHandle<()>>,
 }
 
-impl Control {
+impl Pruning {
     /// Starts a check if one is due. Called ten times a second.
-    pub(super) fn prune_retained(&mut self, now_ms: i64) {
-        let status = &self.observatory.snapshots.log;
+    pub(super) fn prune_retained(&mut self, cx: &Context, now_ms: i64) {
+        let status = &cx.observatory.snapshots.log;
         // Only a server that writes the AOF holds its lock.
-        let Some(limits) = Limits::of(&self.config).filter(|_| status.on.load(Relaxed)) else {
+        let Some(limits) = Limits::of(&cx.config).filter(|_| status.on.load(Relaxed)) else {
             return;
         };
         let rewrites = &status.rewrites;
@@ -37,17 +37,13 @@ impl Control {
             rewrites.begun.load(Relaxed),
             rewrites.is_under_way(),
         ));
-        let pruning = &mut self.pruning;
-        let is_running = pruning
-            .thread
-            .as_ref()
-            .is_some_and(|one| !one.is_finished());
-        if is_running || (pruning.seen == state && now_ms < pruning.next_ms) {
+        let is_running = self.thread.as_ref().is_some_and(|one| !one.is_finished());
+        if is_running || (self.seen == state && now_ms < self.next_ms) {
             return;
         }
-        (pruning.seen, pruning.next_ms) = (state, now_ms + PERIOD_MS);
-        let directory = self.config.dir.join(&self.config.appenddirname);
-        let prefix = self.config.appendfilename.clone();
+        (self.seen, self.next_ms) = (state, now_ms + PERIOD_MS);
+        let directory = cx.config.dir.join(&cx.config.appenddirname);
+        let prefix = cx.config.appendfilename.clone();
         let failed = |error: std::io::Error| {
             // After a change of `dir`, the directory is missing until the next rewrite.
             if error.kind() != ErrorKind::NotFound {
@@ -58,6 +54,6 @@ impl Control {
         let started = thread.spawn(move || {
             retention::prune(&directory, &prefix, limits, unix_ms()).unwrap_or_else(failed);
         });
-        pruning.thread = started.map_err(failed).ok();
+        self.thread = started.map_err(failed).ok();
     }
 }

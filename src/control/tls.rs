@@ -10,9 +10,9 @@ use crate::base::sys;
 use crate::config::{Config, SetError};
 use crate::engine::SharedLinks;
 use crate::mesh::message::{Accepted, CoreMessage};
-use crate::tls::{Context, Failure, Handshakes, Secured};
+use crate::tls::{self, Failure, Handshakes, Secured};
 
-use super::core::Control;
+use super::context::Context;
 
 /// One for each cause of a failed handshake: each is logged, however often the others come.
 static FAILED: [Seldom; Failure::CAUSES] = [const { Seldom::new() }; Failure::CAUSES];
@@ -25,26 +25,7 @@ pub(super) struct Newcomer {
     pub refusal: Option<&'static [u8]>,
 }
 
-impl Control {
-    /// Reads the files of the `tls-` directives, if one of `names` is such a directive.
-    pub(super) fn renew_tls(
-        &self,
-        config: &Config,
-        names: &[&str],
-    ) -> Result<Option<Renewed>, SetError> {
-        let Some(name) = names.iter().find(|name| name.starts_with("tls-")) else {
-            return Ok(None);
-        };
-        match Context::of(&Arc::new(config.clone())) {
-            Ok(context) => Ok(Some(Renewed(context))),
-            Err(error) => {
-                log::warn!("{error}");
-                let reason = "Unable to update TLS configuration. Check server logs.";
-                Err(SetError::failed(name, reason))
-            }
-        }
-    }
-
+impl Context {
     /// Takes a new context into use.
     pub(super) fn use_tls(&mut self, renewed: Option<Renewed>) {
         if let Some(Renewed(context)) = renewed {
@@ -96,8 +77,23 @@ impl Control {
     }
 }
 
+/// Reads the files of the `tls-` directives, if one of `names` is such a directive.
+pub(super) fn load_tls(config: &Config, names: &[&str]) -> Result<Option<Renewed>, SetError> {
+    let Some(name) = names.iter().find(|name| name.starts_with("tls-")) else {
+        return Ok(None);
+    };
+    match tls::Context::of(&Arc::new(config.clone())) {
+        Ok(context) => Ok(Some(Renewed(context))),
+        Err(error) => {
+            log::warn!("{error}");
+            let reason = "Unable to update TLS configuration. Check server logs.";
+            Err(SetError::failed(name, reason))
+        }
+    }
+}
+
 /// A context that is not in use yet.
-pub(super) struct Renewed(Option<Context>);
+pub(super) struct Renewed(Option<tls::Context>);
 
 /// Hands a client over to its core, or logs why its handshake has failed.
 fn deliver(links: &Arc<SharedLinks>, newcomer: Newcomer, secured: Secured) -> Result<(), ()> {

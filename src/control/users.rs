@@ -10,6 +10,7 @@ use crate::mesh::control_message::AclChange;
 use crate::mesh::message::{CoreAnswer, CoreAsk};
 use crate::resp::ErrorReply;
 
+use super::context::Context;
 use super::core::Control;
 
 /// Whether new users may use all channels.
@@ -38,70 +39,72 @@ impl Control {
     pub(super) fn change_users(&mut self, from: (u16, u64), change: AclChange, asker: u64) {
         let outcome = match change {
             AclChange::SetUser { name, rules } => self
+                .cx
                 .users
-                .with_rules(&name, &rules, all_channels(&self.config), catalog())
+                .with_rules(&name, &rules, all_channels(&self.cx.config), catalog())
                 .map(|users| (users, CoreAnswer::Done))
                 .map_err(ErrorReply::from),
             AclChange::DelUser(names) => {
-                let (users, removed) = self.users.without(&names);
+                let (users, removed) = self.cx.users.without(&names);
                 Ok((users, CoreAnswer::Count(removed)))
             }
-            AclChange::Load => load_users(&self.users, &self.config)
+            AclChange::Load => load_users(&self.cx.users, &self.cx.config)
                 .map(|users| (users, CoreAnswer::Done))
                 .map_err(|errors| ErrorReply::acl_file(&errors)),
             AclChange::Save => {
-                let answer = self.save_users();
-                self.answer(from.0, from.1, answer);
+                let answer = save_users(&self.cx);
+                self.cx.answer(from.0, from.1, answer);
                 return;
             }
         };
         match outcome {
             Ok((users, answer)) => {
-                self.users = Arc::new(users);
+                self.cx.users = Arc::new(users);
                 self.update_window();
-                let users = self.users.clone();
-                self.ask_all_then(CoreAsk::SetUsers { users, asker }, Some(from), answer);
-                self.replicas_take_over_users();
+                let users = self.cx.users.clone();
+                self.cx
+                    .ask_all_then(CoreAsk::SetUsers { users, asker }, Some(from), answer);
+                self.replication.apply_users(&self.cx);
             }
             Err(error) => {
                 let text = error.as_bytes().to_vec();
-                self.answer(from.0, from.1, CoreAnswer::Failed(text));
-            }
-        }
-    }
-
-    fn save_users(&self) -> CoreAnswer {
-        let Some(path) = &self.config.aclfile else {
-            return CoreAnswer::Failed(ErrorReply::NO_ACL_FILE.as_bytes().to_vec());
-        };
-        match sys::replace_file(path, &self.users.text()) {
-            Ok(()) => CoreAnswer::Done,
-            Err(error) => {
-                log::warn!("Writing the ACL file '{}': {error}", path.display());
-                CoreAnswer::Failed(ErrorReply::ACL_SAVE_FAILED.as_bytes().to_vec())
+                self.cx.answer(from.0, from.1, CoreAnswer::Failed(text));
             }
         }
     }
 
     /// Takes over a changed `requirepass`. The cores get the new users before the new configuration.
     pub(super) fn take_required_password(&mut self) {
-        let users = Users::clone(&self.users);
-        let users = users.with_default_password(&self.config.requirepass, catalog());
-        self.users = Arc::new(users);
+        let users = Users::clone(&self.cx.users);
+        let users = users.with_default_password(&self.cx.config.requirepass, catalog());
+        self.cx.users = Arc::new(users);
         self.update_window();
         let ask = CoreAsk::SetUsers {
-            users: self.users.clone(),
+            users: self.cx.users.clone(),
             asker: 0,
         };
-        self.ask_all_then(ask, None, CoreAnswer::Done);
-        self.replicas_take_over_users();
+        self.cx.ask_all_then(ask, None, CoreAnswer::Done);
+        self.replication.apply_users(&self.cx);
     }
+}
 
-    /// The `user` lines of the configuration file: none when users have a file of their own.
-    pub(super) fn user_lines(&self) -> Vec<Vec<u8>> {
-        match self.config.aclfile {
-            Some(_) => Vec::new(),
-            None => self.users.config_lines(&self.config.requirepass, catalog()),
+fn save_users(cx: &Context) -> CoreAnswer {
+    let Some(path) = &cx.config.aclfile else {
+        return CoreAnswer::Failed(ErrorReply::NO_ACL_FILE.as_bytes().to_vec());
+    };
+    match sys::replace_file(path, &cx.users.text()) {
+        Ok(()) => CoreAnswer::Done,
+        Err(error) => {
+            log::warn!("Writing the ACL file '{}': {error}", path.display());
+            CoreAnswer::Failed(ErrorReply::ACL_SAVE_FAILED.as_bytes().to_vec())
         }
+    }
+}
+
+/// The `user` lines of the configuration file: none when users have a file of their own.
+pub(super) fn user_lines(cx: &Context) -> Vec<Vec<u8>> {
+    match cx.config.aclfile {
+        Some(_) => Vec::new(),
+        None => cx.users.config_lines(&cx.config.requirepass, catalog()),
     }
 }

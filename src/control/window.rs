@@ -3,25 +3,33 @@
 
 use crate::observe::Shown;
 
+use super::accept::on_accepted;
 use super::core::Control;
 
 impl Control {
     /// Called ten times a second, and when the ACL users change.
     pub(super) fn update_window(&mut self) {
-        if self.config.http_port == 0 {
+        if self.cx.config.http_port == 0 {
             return;
         }
-        for connection in self.observatory.window.take_connections() {
-            self.on_accepted(connection, true, false);
+        for connection in self.cx.observatory.window.take_connections() {
+            on_accepted(
+                &mut self.cx,
+                &self.balance,
+                &self.replication.replicas,
+                connection,
+                true,
+                false,
+            );
         }
         let shown = Shown {
-            config: self.config.clone(),
-            users: self.users.clone(),
-            replication: Some(self.report()),
+            config: self.cx.config.clone(),
+            users: self.cx.users.clone(),
+            replication: Some(self.replication.report(&mut self.cx)),
             cluster_is_up: self.bus.as_ref().map(|bus| !bus.is_down()),
             cluster_info: self.bus.as_ref().map(|bus| bus.info()),
             sentinel: None,
         };
-        self.observatory.window.show(shown);
+        self.cx.observatory.window.show(shown);
     }
 }

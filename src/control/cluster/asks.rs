@@ -14,7 +14,11 @@ use crate::base::slot::{SLOTS, Slot};
 use crate::cluster::render;
 use crate::cluster::state::Failover;
 use crate::cluster::{Cluster, SlotSet};
-use crate::control::Control;
+use crate::control::cluster::setslot::can_replicate_setslot;
+use crate::control::cluster::setslot::propagate_setslot;
+use crate::control::cluster::setslot::replicates_first;
+use crate::control::context::Context;
+use crate::control::replication::Replication;
 use crate::mesh::control_message::{ClusterAsk, Replicated};
 use crate::mesh::message::{CoreAnswer, CoreAsk, CoreMessage};
 use crate::resp::{ErrorReply, Reply};
@@ -121,193 +125,186 @@ fn answer_of(outcome: Result<Vec<u8>, ErrorReply>) -> CoreAnswer {
     }
 }
 
-impl Control {
+impl Bus {
     /// CLUSTER.
-    pub(in crate::control) fn on_cluster_ask(&mut self, asker: Asker, ask: ClusterAsk) {
-        if let Some(reply) = self.cached_reply(&ask) {
-            self.answer_with_map(asker, CoreAnswer::Reply(reply));
+    pub fn on_cluster_ask(
+        &mut self,
+        cx: &mut Context,
+        replication: &mut Replication,
+        asker: Asker,
+        ask: ClusterAsk,
+    ) {
+        if let Some(reply) = self.cached_reply(cx, replication, &ask) {
+            self.defer(cx, move |bus, cx| {
+                bus.answer_with_map(cx, asker, CoreAnswer::Reply(reply))
+            });
             return;
         }
         if ask.from_primary && is_word(&ask, 1, "SETSLOT") {
             self.set_slot_of_primary(&ask);
-            return self.answer(asker.0, asker.1, CoreAnswer::Done);
+            return cx.answer(asker.0, asker.1, CoreAnswer::Done);
         }
-        match self.replicates_first(&ask) {
-            true => self.begin_replicated(Changes::one(asker, ask)),
-            false => self.run_ask(asker, ask),
+        match replicates_first(replication, &ask) {
+            true => self.begin_replicated(cx, replication, Changes::one(asker, ask)),
+            false => self.run_ask(cx, replication, asker, ask),
         }
     }
 
     /// Runs a subcommand, after counting the keys that it depends on.
-    pub(super) fn run_ask(&mut self, asker: Asker, ask: ClusterAsk) {
-        let done = self.with_bus(|control, bus| {
-            let Some(slot) = keys_needed(&bus.cluster, &ask) else {
-                return Some(control.run_cluster(bus, &ask, 0));
-            };
-            if ask.in_transaction {
-                // A transaction holds the shards, so they cannot be asked. Use the last published count of the whole
-                // node: it may see keys where the slot has none, not the other way round.
-                let keys = control.published_keys();
-                return Some(control.run_cluster(bus, &ask, keys));
-            }
-            let cluster = &bus.cluster;
-            let gains_keys =
-                !cluster.me().is_replica() && slot.is_none_or(|slot| cluster.may_gain_keys(slot));
-            let wanted = Wanted::Command(Box::new(ask.clone()));
-            let count = CoreAsk::CountKeys(slot);
-            match gains_keys {
-                true => control.hold_writes_and_count(bus, count, wanted, asker),
-                false => control.count_keys(bus, count, wanted, Some(asker), false),
-            }
-            None
-        });
-        match done {
-            Some(Some(outcome)) => self.finish_cluster(asker, answer_of(outcome)),
-            Some(None) => {}
-            None => {
-                let answer = answer_of(Err(ErrorReply::CLUSTER_DISABLED));
-                self.answer(asker.0, asker.1, answer);
-            }
+    pub(super) fn run_ask(
+        &mut self,
+        cx: &mut Context,
+        replication: &mut Replication,
+        asker: Asker,
+        ask: ClusterAsk,
+    ) {
+        let Some(slot) = keys_needed(&self.cluster, &ask) else {
+            let answer = answer_of(self.run_cluster(cx, replication, &ask, 0));
+            return self.finish_cluster(cx, replication, asker, answer);
+        };
+        if ask.in_transaction {
+            // A transaction holds the shards, so they cannot be asked. Use the last published count of the whole
+            // node: it may see keys where the slot has none, not the other way round.
+            let keys = published_keys(cx);
+            let answer = answer_of(self.run_cluster(cx, replication, &ask, keys));
+            return self.finish_cluster(cx, replication, asker, answer);
+        }
+        let cluster = &self.cluster;
+        let gains_keys =
+            !cluster.me().is_replica() && slot.is_none_or(|slot| cluster.may_gain_keys(slot));
+        let wanted = Wanted::Command(Box::new(ask.clone()));
+        let count = CoreAsk::CountKeys(slot);
+        match gains_keys {
+            true => self.hold_writes_and_count(cx, count, wanted, asker),
+            false => self.count_keys(cx, count, wanted, Some(asker), false),
         }
     }
 
     /// Changes of slots that a client has sent together.
-    pub(in crate::control) fn on_cluster_changes(&mut self, asker: Asker, asks: Vec<ClusterAsk>) {
-        match asks.iter().any(|ask| self.replicates_first(ask)) {
-            true => self.begin_replicated(Changes::pipelined(asker, asks)),
-            false => self.run_asks(asker, asks),
+    pub fn on_cluster_changes(
+        &mut self,
+        cx: &mut Context,
+        replication: &mut Replication,
+        asker: Asker,
+        asks: Vec<ClusterAsk>,
+    ) {
+        match asks.iter().any(|ask| replicates_first(replication, ask)) {
+            true => self.begin_replicated(cx, replication, Changes::pipelined(asker, asks)),
+            false => self.run_asks(cx, replication, asker, asks),
         }
     }
 
     /// Runs changes of slots, after counting the keys that they depend on.
-    pub(super) fn run_asks(&mut self, asker: Asker, asks: Vec<ClusterAsk>) {
-        let count = asks.len();
-        let done = self.with_bus(|control, bus| {
-            // An earlier change may make this node the owner of a slot that a later one gives away. So the cores are asked even
-            // if no slot with keys is given away now.
-            if bus.cluster.me().is_replica() || !asks.iter().any(|ask| slot_given(ask).is_some()) {
-                return Some(control.run_changes(bus, &asks, &SlotSet::default()));
-            }
-            let mut given = asks.iter().filter_map(slot_given);
-            let gains_keys = given.any(|slot| bus.cluster.may_gain_keys(slot));
-            let wanted = Wanted::Changes(asks, Box::default());
-            let count = CoreAsk::SlotsWithKeys;
-            match gains_keys {
-                true => control.hold_writes_and_count(bus, count, wanted, asker),
-                false => control.count_keys(bus, count, wanted, Some(asker), false),
-            }
-            None
-        });
-        match done {
-            Some(Some(answer)) => self.finish_cluster(asker, answer),
-            Some(None) => {}
-            None => {
-                let answer = answer_of(Err(ErrorReply::CLUSTER_DISABLED));
-                self.answer(asker.0, asker.1, CoreAnswer::Each(vec![answer; count]));
-            }
+    pub(super) fn run_asks(
+        &mut self,
+        cx: &mut Context,
+        replication: &mut Replication,
+        asker: Asker,
+        asks: Vec<ClusterAsk>,
+    ) {
+        // An earlier change may make this node the owner of a slot that a later one gives away. So the cores are asked even
+        // if no slot with keys is given away now.
+        if self.cluster.me().is_replica() || !asks.iter().any(|ask| slot_given(ask).is_some()) {
+            let answer = self.run_changes(cx, replication, &asks, &SlotSet::default());
+            return self.finish_cluster(cx, replication, asker, answer);
+        }
+        let mut given = asks.iter().filter_map(slot_given);
+        let gains_keys = given.any(|slot| self.cluster.may_gain_keys(slot));
+        let wanted = Wanted::Changes(asks, Box::default());
+        let count = CoreAsk::SlotsWithKeys;
+        match gains_keys {
+            true => self.hold_writes_and_count(cx, count, wanted, asker),
+            false => self.count_keys(cx, count, wanted, Some(asker), false),
         }
     }
 
     /// Runs changes of slots, each of which sees those before it. One that fails does not stop the others.
     fn run_changes(
         &mut self,
-        bus: &mut Bus,
+        cx: &mut Context,
+        replication: &mut Replication,
         asks: &[ClusterAsk],
         with_keys: &SlotSet,
     ) -> CoreAnswer {
         let mut run = |ask| {
             let has_keys = slot_given(ask).is_some_and(|slot| with_keys.contains(slot));
-            answer_of(self.run_cluster(bus, ask, usize::from(has_keys)))
+            answer_of(self.run_cluster(cx, replication, ask, usize::from(has_keys)))
         };
         CoreAnswer::Each(asks.iter().map(&mut run).collect())
     }
 
     /// Ends the turn in which subcommands have run, and answers when all cores have the new map.
-    fn finish_cluster(&mut self, asker: Asker, answer: CoreAnswer) {
-        if let Some(bus) = &mut self.bus {
-            bus.map_round = None;
-        }
-        self.bus_turn();
-        let round = self.bus.as_mut().and_then(|bus| bus.map_round.take());
-        match round {
+    fn finish_cluster(
+        &mut self,
+        cx: &mut Context,
+        replication: &mut Replication,
+        asker: Asker,
+        answer: CoreAnswer,
+    ) {
+        self.commit(cx, replication, move |bus, cx, round| match round {
             // With one core there is nothing to wait for: it reads its mail in order, so it has the map before the answer.
-            Some(round) if self.links.shards() > 1 => self.answer_after(round, asker, answer),
-            _ => self.answer_with_map(asker, answer),
-        }
+            Some(round) if cx.links.shards() > 1 => cx.answer_after(round, asker, answer),
+            _ => bus.answer_with_map(cx, asker, answer),
+        });
     }
 
     /// Answers a question about the cluster, once all cores have the map that the answer is about: a client that reads
     /// `cluster_state:ok` may write to any slot at once.
-    fn answer_with_map(&mut self, asker: Asker, answer: CoreAnswer) {
-        match &mut self.bus {
-            Some(bus) if self.links.shards() > 1 && bus.late.round.is_some() => {
-                bus.late.replies.push((asker, answer));
-            }
-            _ => self.answer(asker.0, asker.1, answer),
+    fn answer_with_map(&mut self, cx: &Context, asker: Asker, answer: CoreAnswer) {
+        if cx.links.shards() > 1 && self.late.round.is_some() {
+            self.late.replies.push((asker, answer));
+        } else {
+            cx.answer(asker.0, asker.1, answer);
         }
     }
 
     /// All cores have answered question `round`, which may have been that of the latest map.
-    pub(in crate::control) fn on_map_taken(&mut self, round: u64) {
-        if let Some(bus) = self.bus.as_mut()
-            && bus.late.round == Some(round)
-        {
-            self.send_late_replies();
+    pub fn on_map_taken(&mut self, cx: &Context, round: u64) {
+        if self.late.round == Some(round) {
+            self.send_late_replies(cx);
         }
     }
 
     /// Called ten times a second: no reply waits longer than [`LATE_MS_MAX`] for a core that is busy or hangs.
-    pub(super) fn bound_late_replies(&mut self, now: i64) {
-        if let Some(bus) = &self.bus
-            && bus.late.round.is_some()
-            && now - bus.late.since_ms >= LATE_MS_MAX
-        {
-            self.send_late_replies();
+    pub(super) fn bound_late_replies(&mut self, cx: &Context, now: i64) {
+        if self.late.round.is_some() && now - self.late.since_ms >= LATE_MS_MAX {
+            self.send_late_replies(cx);
         }
     }
 
-    fn send_late_replies(&mut self) {
-        let late = self.bus.as_mut().map(|bus| std::mem::take(&mut bus.late));
-        for ((core, ticket), answer) in late.into_iter().flat_map(|late| late.replies) {
-            self.answer(core, ticket, answer);
+    fn send_late_replies(&mut self, cx: &Context) {
+        for ((core, ticket), answer) in std::mem::take(&mut self.late).replies {
+            cx.answer(core, ticket, answer);
         }
-    }
-
-    fn published_keys(&self) -> usize {
-        let cores = 0..self.links.shards();
-        let keys = cores.map(|core| self.observatory.core(core).keys[0].get() as usize);
-        keys.sum()
     }
 
     /// Has all cores hold writes back, and asks them about their keys when no write runs any more.
-    fn hold_writes_and_count(&mut self, bus: &mut Bus, ask: CoreAsk, wanted: Wanted, asker: Asker) {
-        bus.next_count += 1;
-        let ticket = HOLD | bus.next_count;
-        bus.holding.insert(ticket, Holding { ask, wanted, asker });
-        self.writes_held += 1;
-        self.pause_cores(ticket);
-    }
-
-    /// Lets the writes go on that were held back for a subcommand. The cores get this after the new map.
-    fn release_writes(&mut self) {
-        self.writes_held -= 1;
-        if self.writes_held == 0 {
-            self.spread_pause();
-        }
+    fn hold_writes_and_count(
+        &mut self,
+        cx: &mut Context,
+        ask: CoreAsk,
+        wanted: Wanted,
+        asker: Asker,
+    ) {
+        self.next_count += 1;
+        let ticket = HOLD | self.next_count;
+        self.holding.insert(ticket, Holding { ask, wanted, asker });
+        cx.hold_writes();
+        cx.pause_cores(ticket);
     }
 
     /// Asks the cores about their keys: all of them, or the one to which the slot belongs.
     pub(super) fn count_keys(
         &mut self,
-        bus: &mut Bus,
+        cx: &mut Context,
         ask: CoreAsk,
         wanted: Wanted,
         asker: Option<Asker>,
         holds_writes: bool,
     ) {
-        bus.next_count += 1;
-        let ticket = COUNT | bus.next_count;
-        let shards = self.links.shards();
+        self.next_count += 1;
+        let ticket = COUNT | self.next_count;
+        let shards = cx.links.shards();
         let cores = match &ask {
             CoreAsk::CountKeys(Some(slot)) => {
                 let owner = usize::from(*slot) % shards;
@@ -315,7 +312,7 @@ impl Control {
             }
             _ => 0..shards,
         };
-        bus.counting.insert(
+        self.counting.insert(
             ticket,
             Counting {
                 missing: cores.len(),
@@ -325,37 +322,35 @@ impl Control {
                 holds_writes,
             },
         );
-        for core in cores {
-            let ask = CoreMessage::Ask {
-                from: shards as u16,
-                ticket,
-                ask: ask.clone(),
-            };
-            self.tell_core(core, ask);
-        }
+        // The cores must count under the latest slot map.
+        self.defer(cx, move |_, cx| {
+            for core in cores {
+                let ask = CoreMessage::Ask {
+                    from: shards as u16,
+                    ticket,
+                    ask: ask.clone(),
+                };
+                cx.tell_core(core, ask);
+            }
+        });
     }
 
     /// A core has counted, or all of them hold writes back; false if this answers something else.
-    pub(in crate::control) fn on_bus_answer(&mut self, ticket: u64, answer: &CoreAnswer) -> bool {
-        if self
-            .bus
-            .as_ref()
-            .is_some_and(|bus| bus.migration.on_drained(ticket))
-        {
+    pub fn on_answer(
+        &mut self,
+        cx: &mut Context,
+        replication: &mut Replication,
+        ticket: u64,
+        answer: &CoreAnswer,
+    ) -> bool {
+        if self.migration.on_drained(ticket) {
             return true;
         }
-        let held = self.with_bus(|control, bus| {
-            let Holding { ask, wanted, asker } = bus.holding.remove(&ticket)?;
-            control.count_keys(bus, ask, wanted, Some(asker), true);
-            Some(())
-        });
-        if held.flatten().is_some() {
+        if let Some(Holding { ask, wanted, asker }) = self.holding.remove(&ticket) {
+            self.count_keys(cx, ask, wanted, Some(asker), true);
             return true;
         }
-        let Some(bus) = self.bus.as_mut() else {
-            return false;
-        };
-        let Some(counting) = bus.counting.get_mut(&ticket) else {
+        let Some(counting) = self.counting.get_mut(&ticket) else {
             return false;
         };
         counting.missing -= 1;
@@ -374,7 +369,7 @@ impl Control {
         if counting.missing > 0 {
             return true;
         }
-        let Some(counting) = bus.counting.remove(&ticket) else {
+        let Some(counting) = self.counting.remove(&ticket) else {
             return true;
         };
         let Counting {
@@ -386,27 +381,28 @@ impl Control {
         } = counting;
         match wanted {
             Wanted::Adopt(slots) => {
-                let lost = bus.lost_at_startup.take().unwrap_or_default();
+                let lost = self.lost_at_startup.take().unwrap_or_default();
                 let slots = slots.iter().filter(|slot| !lost.contains(*slot));
-                bus.cluster.adopt_keys(steady_ms(), &slots.collect());
+                self.cluster.adopt_keys(steady_ms(), &slots.collect());
             }
-            Wanted::Replicate(changes, with_keys) => self.replicate_changes(changes, &with_keys),
+            Wanted::Replicate(changes, with_keys) => {
+                self.replicate_changes(cx, replication, changes, &with_keys)
+            }
             Wanted::Command(ask) => {
-                let outcome = self.with_bus(|control, bus| control.run_cluster(bus, &ask, keys));
-                if let (Some(asker), Some(outcome)) = (asker, outcome) {
-                    self.finish_cluster(asker, answer_of(outcome));
+                let outcome = self.run_cluster(cx, replication, &ask, keys);
+                if let Some(asker) = asker {
+                    self.finish_cluster(cx, replication, asker, answer_of(outcome));
                 }
             }
             Wanted::Changes(asks, with_keys) => {
-                let answer =
-                    self.with_bus(|control, bus| control.run_changes(bus, &asks, &with_keys));
-                if let (Some(asker), Some(answer)) = (asker, answer) {
-                    self.finish_cluster(asker, answer);
+                let answer = self.run_changes(cx, replication, &asks, &with_keys);
+                if let Some(asker) = asker {
+                    self.finish_cluster(cx, replication, asker, answer);
                 }
             }
         }
         if holds_writes {
-            self.release_writes();
+            self.defer(cx, |_, cx| cx.release_writes());
         }
         true
     }
@@ -414,13 +410,14 @@ impl Control {
     /// Runs a subcommand; `keys` is the number of keys that were counted for it.
     fn run_cluster(
         &mut self,
-        bus: &mut Bus,
+        cx: &mut Context,
+        replication: &mut Replication,
         ask: &ClusterAsk,
         keys: usize,
     ) -> Result<Vec<u8>, ErrorReply> {
         let args: Vec<&[u8]> = ask.args.iter().map(Vec::as_slice).collect();
         let name = args[1].to_ascii_uppercase();
-        let (now, cluster) = (steady_ms(), &mut bus.cluster);
+        let (now, cluster) = (steady_ms(), &mut self.cluster);
         let mut out = Vec::new();
         let mut reply = Reply::new(&mut out, ask.resp3);
         let is = |at: usize, word: &str| args[at].eq_ignore_ascii_case(word.as_bytes());
@@ -439,7 +436,7 @@ impl Control {
                 if cluster.me().is_replica() {
                     return Err(ErrorReply::SETSLOT_ON_REPLICA);
                 }
-                if self.observatory.snapshots.loading.blocks_data() {
+                if cx.observatory.snapshots.loading.blocks_data() {
                     return Err(ErrorReply::LOADING);
                 }
                 let request = setslot::parse(ask, keys)?;
@@ -447,8 +444,8 @@ impl Control {
                     return Err(ErrorReply::NO_REPLICAS);
                 }
                 cluster.set_slot(now, request.slot, request.action)?;
-                if ask.replication == Replicated::No && self.can_replicate_setslot() {
-                    self.propagate_setslot(ask);
+                if ask.replication == Replicated::No && can_replicate_setslot(cx, replication) {
+                    propagate_setslot(cx, replication, ask);
                 }
             }
             b"BUMPEPOCH" => {
@@ -513,13 +510,13 @@ impl Control {
                 return Ok(out);
             }
             b"LINKS" => {
-                render::links(&bus.cluster, &mut reply, |link| bus.usage(link));
+                render::links(&self.cluster, &mut reply, |link| self.usage(link));
                 return Ok(out);
             }
             // These two are subcommands of DEBUG.
             b"DROP-CLUSTER-PACKET-FILTER" => {
                 let kind = parse_i64(args[2]).ok_or(ErrorReply::NOT_INTEGER)?;
-                bus.dropped_kind = u16::try_from(kind).ok();
+                self.dropped_kind = u16::try_from(kind).ok();
             }
             b"CLUSTERLINK" => {
                 let (opened, accepted) = match args[3].to_ascii_lowercase().as_slice() {
@@ -532,9 +529,15 @@ impl Control {
             }
             _ => return Err(ErrorReply::subcommand_syntax(args[1], "CLUSTER")),
         }
-        bus.cache.clear();
+        self.cache.clear();
         Ok(OK.to_vec())
     }
+}
+
+fn published_keys(cx: &Context) -> usize {
+    let cores = 0..cx.links.shards();
+    let keys = cores.map(|core| cx.observatory.core(core).keys[0].get() as usize);
+    keys.sum()
 }
 
 fn singles(args: &[&[u8]]) -> Result<Vec<(Slot, Slot)>, ErrorReply> {

@@ -7,7 +7,8 @@
 
 use crate::cluster::address::Transport;
 use crate::cluster::{Cluster, render};
-use crate::control::Control;
+use crate::control::context::Context;
+use crate::control::replication::Replication;
 use crate::mesh::control_message::ClusterAsk;
 use crate::resp::Reply;
 
@@ -86,19 +87,20 @@ impl Bus {
         });
         Some(reply.clone())
     }
-}
 
-impl Control {
     /// The reply to one of these subcommands; `None` for others.
-    pub(super) fn cached_reply(&mut self, ask: &ClusterAsk) -> Option<Vec<u8>> {
+    pub(super) fn cached_reply(
+        &mut self,
+        cx: &mut Context,
+        replication: &mut Replication,
+        ask: &ClusterAsk,
+    ) -> Option<Vec<u8>> {
         let name = ask.args.get(1)?.to_ascii_uppercase();
         if name == b"SHARDS" {
-            self.merge_stream(); // it shows this node's offset
+            replication.merge_stream(cx); // it shows this node's offset
         }
-        self.with_bus(|control, bus| {
-            control.observe_for(bus);
-            bus.reply_to(ask, &name)
-        })?
+        self.observe_for(cx, replication);
+        self.reply_to(ask, &name)
     }
 }
 

@@ -1,4 +1,4 @@
-//! nodes.conf on the disk: locked while the server runs, replaced as a whole, and durable where it has to be.
+//! A state file such as nodes.conf: locked while the server runs, and replaced atomically.
 //!
 //! A new version is written beside the file and renamed, so that a crash leaves the old one or the new one. The lock is
 //! on the file itself: the new one is locked before it replaces the old one, so there is no moment without a lock.
@@ -9,11 +9,10 @@ use std::path::{Path, PathBuf};
 use std::sync::mpsc;
 
 use crate::base::affinity::Helper;
-use crate::cluster::Save;
 
-/// The file that holds what this node knows of the cluster.
+/// A file that only this process may write. Its methods block.
 #[derive(Debug)]
-pub struct NodesFile {
+pub struct LockedFile {
     path: PathBuf,
     /// The locked file.
     held: File,
@@ -22,9 +21,9 @@ pub struct NodesFile {
     replaced: mpsc::Sender<File>,
 }
 
-impl NodesFile {
+impl LockedFile {
     /// Opens the file, creating it if necessary, and locks it. Returns its text as well.
-    pub fn open(path: &Path) -> Result<(NodesFile, Vec<u8>), String> {
+    pub fn open(path: &Path) -> Result<(LockedFile, Vec<u8>), String> {
         let shown = path.display();
         let file = OpenOptions::new()
             .read(true)
@@ -46,7 +45,7 @@ impl NodesFile {
         }
         // Read by its path: the process that held the lock before may have replaced the file.
         let text = std::fs::read(path).map_err(|error| format!("Can't read {shown}: {error}"))?;
-        let file = NodesFile {
+        let file = LockedFile {
             path: path.to_owned(),
             held: file,
             replaced: closer()?,
@@ -54,24 +53,21 @@ impl NodesFile {
         Ok((file, text))
     }
 
-    /// Replaces the content.
-    pub fn save(&mut self, save: &Save) -> io::Result<()> {
-        let directory = match self.path.parent() {
-            Some(parent) if !parent.as_os_str().is_empty() => parent,
-            _ => Path::new("."),
-        };
-        let mut temporary = self.path.as_os_str().to_owned();
+    /// Replaces the content. A power loss may bring back the previous content unless `is_durable`.
+    pub fn save(&mut self, bytes: &[u8], is_durable: bool) -> io::Result<()> {
+        // CONFIG SET dir may change the working directory during the save.
+        let path = std::path::absolute(&self.path)?;
+        let directory = path.parent().unwrap_or(&path);
+        let mut temporary = path.as_os_str().to_owned();
         temporary.push(format!(".tmp-{}", std::process::id()));
         let temporary = PathBuf::from(temporary);
         let written = (|| {
             let mut file = File::create(&temporary)?;
             file.try_lock().map_err(io::Error::from)?;
-            file.write_all(save.text.as_bytes())?;
-            if save.is_durable {
-                file.sync_all()?;
-            }
-            std::fs::rename(&temporary, &self.path)?;
-            if save.is_durable {
+            file.write_all(bytes)?;
+            file.sync_all()?; // otherwise a power loss could leave an empty file
+            std::fs::rename(&temporary, &path)?;
+            if is_durable {
                 crate::base::sys::sync_directory(directory)?;
             }
             Ok(file)
@@ -93,7 +89,7 @@ impl NodesFile {
 /// Starts a thread that closes the files sent to it, and ends when the sender is dropped.
 fn closer() -> Result<mpsc::Sender<File>, String> {
     let (sender, receiver) = mpsc::channel::<File>();
-    Helper::named("nodes-conf")
+    Helper::named("file-close")
         .spawn(move || receiver.into_iter().for_each(drop))
         .map_err(|error| format!("Can't start a thread: {error}"))?;
     Ok(sender)
@@ -108,18 +104,17 @@ mod tests {
         let directory = std::env::temp_dir().join(format!("slotwise-nodes-{}", std::process::id()));
         std::fs::create_dir_all(&directory).unwrap();
         let path = directory.join("nodes.conf");
-        let (mut file, text) = NodesFile::open(&path).unwrap();
+        let (mut file, text) = LockedFile::open(&path).unwrap();
         assert!(text.is_empty());
         for is_durable in [false, true] {
             let text = format!("durable {is_durable}\n");
-            let save = Save { text, is_durable };
-            file.save(&save).unwrap();
-            assert_eq!(std::fs::read_to_string(&path).unwrap(), save.text);
-            let second = NodesFile::open(&path).unwrap_err();
+            file.save(text.as_bytes(), is_durable).unwrap();
+            assert_eq!(std::fs::read_to_string(&path).unwrap(), text);
+            let second = LockedFile::open(&path).unwrap_err();
             assert!(second.contains("already used by a different"), "{second}");
         }
         drop(file);
-        let (_, text) = NodesFile::open(&path).unwrap();
+        let (_, text) = LockedFile::open(&path).unwrap();
         assert_eq!(text, b"durable true\n");
         std::fs::remove_dir_all(directory).unwrap();
     }

@@ -21,7 +21,8 @@ use crate::cluster::LinkId;
 use crate::cluster::address::IpText;
 use crate::cluster::packet::{Frame, Kind, frame, layout};
 use crate::cluster::render::LinkUse;
-use crate::control::Control;
+use crate::control::context::Context;
+use crate::control::replication::Replication;
 use crate::engine::SharedLinks;
 use crate::mesh::control_message::ControlMessage;
 use crate::ring::{Completion, Operation, Ring};
@@ -220,9 +221,7 @@ impl Bus {
                 queued_bytes: wire.queued_bytes,
             })
     }
-}
 
-impl Bus {
     /// Whether the packet is a replica's request to pause writes for a manual failover (MFSTART).
     fn asks_for_pause(&self, link: LinkId, packet: &[u8]) -> bool {
         if layout::u16_at(packet, layout::TYPE) != Kind::MfStart.number() {
@@ -236,47 +235,45 @@ impl Bus {
         let primary = nodes[key].primary.filter(|_| nodes[key].is_replica());
         primary.is_some_and(|primary| nodes[primary].is_myself())
     }
-}
 
-impl Control {
     /// A replica wants to take over. The offset that it will be told must be the last, so all cores pause writes before
     /// the state machine gets the packet.
-    fn begin_handover(&mut self, bus: &mut Bus, link: LinkId, packet: &[u8]) {
-        bus.handover = Some((link, packet.to_vec()));
-        self.bus_pause_until_ms = steady_ms() + HAND_OVER_MS;
-        self.spread_pause();
+    fn begin_handover(&mut self, cx: &mut Context, link: LinkId, packet: &[u8]) {
+        self.handover = Some((link, packet.to_vec()));
+        cx.bus_pause_until_ms = steady_ms() + HAND_OVER_MS;
+        cx.spread_pause();
     }
 
     /// Passes that packet on, once all cores have paused writes and everything written before is in the stream.
-    pub(super) fn continue_handover(&mut self, bus: &mut Bus) {
-        if self.is_spreading_pause() {
+    pub(super) fn continue_handover(&mut self, cx: &mut Context, replication: &mut Replication) {
+        if cx.is_spreading_pause() {
             return;
         }
-        let Some((link, packet)) = bus.handover.take() else {
+        let Some((link, packet)) = self.handover.take() else {
             return;
         };
-        self.drain_stream();
-        self.observe_for(bus);
-        bus.cluster.packet(steady_ms(), link, &packet);
-        if !bus.cluster.pauses_writes() {
+        replication.drain_stream(cx);
+        self.observe_for(cx, replication);
+        self.cluster.packet(steady_ms(), link, &packet);
+        if !self.cluster.pauses_writes() {
             // The replica may not take over, or has gone.
-            self.bus_pause_until_ms = 0;
-            self.spread_pause();
+            cx.bus_pause_until_ms = 0;
+            cx.spread_pause();
         }
     }
 
     /// Accepts links from a listener.
-    pub(super) fn accept_links(&mut self, bus: &mut Bus, listener: Listener) {
-        let token = LISTENER | bus.listeners.len() as u64;
-        self.ring.accept(listener.fd.as_raw_fd(), token);
-        bus.listeners.push(Some(listener));
+    pub(super) fn accept_links(&mut self, cx: &mut Context, listener: Listener) {
+        let token = LISTENER | self.listeners.len() as u64;
+        cx.ring.accept(listener.fd.as_raw_fd(), token);
+        self.listeners.push(Some(listener));
     }
 
     /// Moves the bus when CONFIG SET has changed the port for clients. If that is impossible, the bus and the port that
     /// other nodes are told stay the same. Existing links stay in any case.
-    pub(super) fn listen_for_links_anew(&mut self, bus: &mut Bus) {
-        let stays = bus.port;
-        let Some(port) = bus_port(&self.config) else {
+    pub(super) fn rebind(&mut self, cx: &mut Context) {
+        let stays = self.port;
+        let Some(port) = bus_port(&cx.config) else {
             log::warn!(
                 "The cluster bus stays on port {stays}: the new client port plus 10000 is not a valid port"
             );
@@ -285,176 +282,155 @@ impl Control {
         if port == stays {
             return;
         }
-        match listen_bus_at_once(&self.config, port) {
+        match listen_bus_at_once(&cx.config, port) {
             Ok(listeners) => {
-                for (place, listener) in bus.listeners.iter_mut().enumerate() {
+                for (place, listener) in self.listeners.iter_mut().enumerate() {
                     if let Some(listener) = listener.take() {
                         let fd = listener.fd.as_raw_fd();
                         sys::shutdown_socket(fd);
-                        self.ring.cancel_accept(fd, LISTENER | place as u64);
+                        cx.ring.cancel_accept(fd, LISTENER | place as u64);
                     }
                 }
                 for listener in listeners {
-                    self.accept_links(bus, listener);
+                    self.accept_links(cx, listener);
                 }
-                bus.port = port;
+                self.port = port;
             }
             Err(error) => log::warn!("{error} The cluster bus stays on port {stays}."),
         }
     }
 
     /// Begins to connect.
-    pub(super) fn open_wire(&mut self, bus: &mut Bus, link: LinkId, ip: &IpText, port: u16) {
-        if bus.silence.is_some() {
-            bus.broken.push(link);
+    pub(super) fn open_wire(&mut self, cx: &mut Context, link: LinkId, ip: &IpText, port: u16) {
+        if self.silence.is_some() {
+            self.broken.push(link);
             return;
         }
-        match self.connect(ip, port) {
+        match connect(cx, ip, port) {
             Ok(socket) => {
                 let mut wire = Wire::new(socket, false);
-                bus.pending.await_writable(&mut self.ring, link, &mut wire);
-                bus.wires.insert(link, wire);
+                self.pending.await_writable(&mut cx.ring, link, &mut wire);
+                self.wires.insert(link, wire);
             }
             Err(error) => {
                 log::debug!("Unable to connect to the cluster node at {ip}:{port}: {error}");
-                bus.broken.push(link);
+                self.broken.push(link);
             }
-        }
-    }
-
-    fn connect(&self, ip: &IpText, port: u16) -> io::Result<Socket> {
-        let invalid = |_| io::Error::from(io::ErrorKind::InvalidInput);
-        let ip: IpAddr = ip.as_str().parse().map_err(invalid)?;
-        let address = SocketAddr::new(ip, port);
-        let socket = Socket::new(Domain::for_address(address), Type::STREAM.cloexec(), None)?;
-        let source = self.config.bind_source_addr.parse::<IpAddr>();
-        if let Ok(source) = source
-            && source.is_ipv4() == ip.is_ipv4()
-        {
-            socket.set_reuse_address(true)?;
-            socket.bind(&SocketAddr::new(source, 0).into())?;
-        }
-        socket.set_nonblocking(true)?;
-        match socket.connect(&address.into()) {
-            Err(error) if error.raw_os_error() != Some(libc::EINPROGRESS) => Err(error),
-            _ => Ok(socket),
         }
     }
 
     /// Sends a packet, after those that wait.
-    pub(super) fn send_on_wire(&mut self, bus: &mut Bus, link: LinkId, packet: Bytes) {
-        let Some(wire) = bus.wires.get_mut(&link) else {
+    pub(super) fn send_on_wire(&mut self, cx: &mut Context, link: LinkId, packet: Bytes) {
+        let Some(wire) = self.wires.get_mut(&link) else {
             return;
         };
         wire.queued_bytes += packet.len();
         wire.output.push_back(packet);
         if !wire.is_awaited {
-            self.send_wire(bus, link);
+            self.send_wire(cx, link);
         }
     }
 
-    fn send_wire(&mut self, bus: &mut Bus, link: LinkId) {
-        let Some(wire) = bus.wires.get_mut(&link) else {
+    fn send_wire(&mut self, cx: &mut Context, link: LinkId) {
+        let Some(wire) = self.wires.get_mut(&link) else {
             return;
         };
         match wire.send() {
             Ok(false) => {}
-            Ok(true) => bus.pending.await_writable(&mut self.ring, link, wire),
-            Err(_) => bus.broken.push(link),
+            Ok(true) => self.pending.await_writable(&mut cx.ring, link, wire),
+            Err(_) => self.broken.push(link),
         }
     }
 
     /// Handles a completion that belongs to the bus. False if it does not.
-    pub(in crate::control) fn on_bus_completion(&mut self, completion: &mut Completion) -> bool {
+    pub fn on_completion(&mut self, cx: &mut Context, completion: &mut Completion) -> bool {
         if completion.token & TOKEN != TOKEN {
             return false;
         }
-        self.with_bus(|control, bus| {
-            bus.cache.clear_live();
-            let link = LinkId(completion.token & LINK_MASK);
-            bus.pending.complete(link, completion);
-            match completion.operation {
-                Operation::Accept => control.on_bus_accepted(bus, completion),
-                Operation::Writable => control.on_wire_writable(bus, link),
-                Operation::Receive => control.on_wire_bytes(bus, link, completion),
-                _ => {}
-            }
-        });
+        self.cache.clear_live();
+        let link = LinkId(completion.token & LINK_MASK);
+        self.pending.complete(link, completion);
+        match completion.operation {
+            Operation::Accept => self.on_accepted(cx, completion),
+            Operation::Writable => self.on_wire_writable(cx, link),
+            Operation::Receive => self.on_wire_bytes(cx, link, completion),
+            _ => {}
+        }
         if let Some(received) = completion.received.take() {
-            self.ring.recycle(received);
+            cx.ring.recycle(received);
         }
         true
     }
 
     /// The socket of the bus's listener whose operations bear this token.
-    pub(in crate::control) fn bus_listener(&self, token: u64) -> Option<RawFd> {
+    pub fn listener(&self, token: u64) -> Option<RawFd> {
         let place = (token & LISTENER == LISTENER).then_some(token & (LINK_MASK >> 1))?;
-        let listener = self.bus.as_ref()?.listeners.get(place as usize)?.as_ref()?;
+        let listener = self.listeners.get(place as usize)?.as_ref()?;
         Some(listener.fd.as_raw_fd())
     }
 
-    fn on_bus_accepted(&mut self, bus: &mut Bus, completion: &mut Completion) {
+    fn on_accepted(&mut self, cx: &mut Context, completion: &mut Completion) {
         let place = (completion.token & (LINK_MASK >> 1)) as usize;
-        let Some(Some(listener)) = bus.listeners.get(place) else {
+        let Some(Some(listener)) = self.listeners.get(place) else {
             return; // it has been closed
         };
         if !completion.more {
             let fd = listener.fd.as_raw_fd();
-            self.restart_accept(fd, completion.token, completion.result);
+            cx.restart_accept(fd, completion.token, completion.result);
         }
         let Some(fd) = completion.connection.take() else {
             return;
         };
-        if let Some(silence) = &mut bus.silence {
+        if let Some(silence) = &mut self.silence {
             silence.keep(fd);
             return;
         }
         // A primary that is loading accepts no links, since it cannot say whether it works. Other nodes try again.
-        let is_loading = self.observatory.snapshots.loading.blocks_data();
-        if is_loading && !bus.cluster.me().is_replica() {
+        let is_loading = cx.observatory.snapshots.loading.blocks_data();
+        if is_loading && !self.cluster.me().is_replica() {
             return;
         }
-        if self.config.tls_cluster {
-            let Some(context) = self.observatory.tls.get() else {
+        if cx.config.tls_cluster {
+            let Some(context) = cx.observatory.tls.get() else {
                 return;
             };
-            let links = self.links.clone();
+            let links = cx.links.clone();
             let then = move |secured| report_secured(&links, None, secured);
             let serving = context.nodes.clone();
-            self.handshakes.accept(fd, serving, Some(SILENT_MAX), then);
+            cx.handshakes.accept(fd, serving, Some(SILENT_MAX), then);
             return;
         }
-        self.accept_or_log(bus, fd, None);
+        self.accept_or_log(cx, fd, None);
     }
 
-    fn accept_or_log(&mut self, bus: &mut Bus, fd: OwnedFd, peer: Option<Peer>) {
-        if let Err(error) = self.accept_wire(bus, fd, peer) {
+    fn accept_or_log(&mut self, cx: &mut Context, fd: OwnedFd, peer: Option<Peer>) {
+        if let Err(error) = self.accept_wire(cx, fd, peer) {
             log::debug!("Error accepting cluster node: {error}");
         }
     }
 
-    fn accept_wire(&mut self, bus: &mut Bus, fd: OwnedFd, peer: Option<Peer>) -> io::Result<()> {
+    fn accept_wire(&mut self, cx: &mut Context, fd: OwnedFd, peer: Option<Peer>) -> io::Result<()> {
         let socket = Socket::from(fd);
         socket.set_tcp_nodelay(true)?;
         let fd = socket.as_raw_fd();
-        let seconds = (bus.cluster.settings().timeout_ms() / 1000 * 2).clamp(1, 7200) as i32;
+        let seconds = (self.cluster.settings().timeout_ms() / 1000 * 2).clamp(1, 7200) as i32;
         sys::set_socket_option(fd, libc::SOL_SOCKET, libc::SO_KEEPALIVE, 1);
         sys::set_socket_option(fd, libc::IPPROTO_TCP, libc::TCP_KEEPIDLE, seconds);
         let (from, to) = (ip_of(socket.peer_addr()), ip_of(socket.local_addr()));
-        let link = bus.cluster.link_accepted(steady_ms(), from, to);
+        let link = self.cluster.link_accepted(steady_ms(), from, to);
         let mut wire = Wire::new(socket, true);
-        bus.pending.receive(&mut self.ring, link, &wire);
+        self.pending.receive(&mut cx.ring, link, &wire);
         if let Some(peer) = peer {
-            bus.broken.extend(peer.channel.ending().map(|_| link));
+            self.broken.extend(peer.channel.ending().map(|_| link));
             (wire.tls, wire.input) = (Some(peer.channel), peer.early);
         }
-        bus.wires.insert(link, wire);
-        self.take_packets(bus, link);
+        self.wires.insert(link, wire);
+        self.take_packets(cx, link);
         Ok(())
     }
 
     /// A TLS handshake of the bus is over.
-    pub(in crate::control) fn on_bus_secured(&mut self, link: Option<u64>, secured: Secured) {
+    pub fn on_secured(&mut self, cx: &mut Context, link: Option<u64>, secured: Secured) {
         let peer = match secured.outcome {
             Ok(peer) => Some(peer),
             Err(failure) => {
@@ -464,21 +440,19 @@ impl Control {
                 None
             }
         };
-        self.with_bus(|control, bus| {
-            bus.cache.clear_live();
-            match (link.map(LinkId), peer) {
-                (Some(link), Some(peer)) => control.begin_wire(bus, link, Some(peer)),
-                (Some(link), None) => bus.broken.push(link),
-                (None, Some(peer)) if bus.silence.is_none() => {
-                    control.accept_or_log(bus, secured.socket, Some(peer));
-                }
-                (None, _) => {}
+        self.cache.clear_live();
+        match (link.map(LinkId), peer) {
+            (Some(link), Some(peer)) => self.begin_wire(cx, link, Some(peer)),
+            (Some(link), None) => self.broken.push(link),
+            (None, Some(peer)) if self.silence.is_none() => {
+                self.accept_or_log(cx, secured.socket, Some(peer));
             }
-        });
+            (None, _) => {}
+        }
     }
 
-    fn on_wire_writable(&mut self, bus: &mut Bus, link: LinkId) {
-        let Some(wire) = bus.wires.get_mut(&link) else {
+    fn on_wire_writable(&mut self, cx: &mut Context, link: LinkId) {
+        let Some(wire) = self.wires.get_mut(&link) else {
             return;
         };
         wire.is_awaited = false;
@@ -486,64 +460,64 @@ impl Control {
             let failed = wire.socket.take_error().ok().flatten();
             let ready = wire.socket.set_nonblocking(false);
             if failed.is_some() || ready.is_err() {
-                bus.broken.push(link);
+                self.broken.push(link);
                 return;
             }
             let _ = wire.socket.set_tcp_nodelay(true); // it only makes packets faster
-            if !self.config.tls_cluster {
-                self.begin_wire(bus, link, None);
+            if !cx.config.tls_cluster {
+                self.begin_wire(cx, link, None);
                 return;
             }
             wire.is_awaited = true; // nothing is sent before the handshake is over
-            let (context, socket) = (self.observatory.tls.get(), wire.socket.try_clone());
+            let (context, socket) = (cx.observatory.tls.get(), wire.socket.try_clone());
             let (Some(context), Ok(socket)) = (context, socket) else {
-                bus.broken.push(link);
+                self.broken.push(link);
                 return;
             };
             let host = ip_of(socket.peer_addr()).to_string();
-            let links = self.links.clone();
+            let links = cx.links.clone();
             let then = move |secured| report_secured(&links, Some(link.0), secured);
             let config = context.outgoing.clone();
-            self.handshakes.connect(socket.into(), (config, host), then);
+            cx.handshakes.connect(socket.into(), (config, host), then);
             return;
         }
-        self.send_wire(bus, link);
+        self.send_wire(cx, link);
     }
 
     /// A link that this node has opened can be used.
-    fn begin_wire(&mut self, bus: &mut Bus, link: LinkId, peer: Option<Peer>) {
-        let Some(wire) = bus.wires.get_mut(&link) else {
+    fn begin_wire(&mut self, cx: &mut Context, link: LinkId, peer: Option<Peer>) {
+        let Some(wire) = self.wires.get_mut(&link) else {
             return; // it has been closed meanwhile
         };
         (wire.is_connected, wire.is_awaited) = (true, false);
         if let Some(peer) = peer {
-            bus.broken.extend(peer.channel.ending().map(|_| link));
+            self.broken.extend(peer.channel.ending().map(|_| link));
             (wire.tls, wire.input) = (Some(peer.channel), peer.early);
         }
         let local = ip_of(wire.socket.local_addr());
-        bus.pending.receive(&mut self.ring, link, wire);
-        bus.cluster.link_connected(steady_ms(), link, local);
-        self.take_packets(bus, link);
-        self.send_wire(bus, link);
+        self.pending.receive(&mut cx.ring, link, wire);
+        self.cluster.link_connected(steady_ms(), link, local);
+        self.take_packets(cx, link);
+        self.send_wire(cx, link);
     }
 
-    fn on_wire_bytes(&mut self, bus: &mut Bus, link: LinkId, completion: &mut Completion) {
-        let Some(wire) = bus.wires.get_mut(&link) else {
+    fn on_wire_bytes(&mut self, cx: &mut Context, link: LinkId, completion: &mut Completion) {
+        let Some(wire) = self.wires.get_mut(&link) else {
             return;
         };
         let bytes = completion.received.as_deref_mut().unwrap_or_default();
         if bytes.is_empty() {
             match -completion.result {
-                libc::ENOBUFS => self.ring.grow_buffers(),
+                libc::ENOBUFS => cx.ring.grow_buffers(),
                 libc::EINTR | libc::EAGAIN => {}
                 _ => {
-                    bus.broken.push(link);
+                    self.broken.push(link);
                     return;
                 }
             }
         }
         if !completion.more {
-            bus.pending.receive(&mut self.ring, link, wire);
+            self.pending.receive(&mut cx.ring, link, wire);
         }
         let mut has_ended = false;
         match &mut wire.tls {
@@ -557,15 +531,15 @@ impl Control {
                 has_ended = opened.ending.is_some();
             }
         }
-        self.take_packets(bus, link);
+        self.take_packets(cx, link);
         if has_ended {
-            bus.broken.push(link);
+            self.broken.push(link);
         }
     }
 
     /// Hands the whole packets of the input to the state machine.
-    fn take_packets(&mut self, bus: &mut Bus, link: LinkId) {
-        let Some(wire) = bus.wires.get_mut(&link) else {
+    fn take_packets(&mut self, cx: &mut Context, link: LinkId) {
+        let Some(wire) = self.wires.get_mut(&link) else {
             return;
         };
         if wire.input.is_empty() || wire.input.len() < wire.needs {
@@ -578,29 +552,48 @@ impl Control {
                 Ok(Frame::Whole(length)) => {
                     let packet = &input[at..at + length];
                     let kind = layout::u16_at(packet, layout::TYPE);
-                    if bus.dropped_kind == Some(kind) {
+                    if self.dropped_kind == Some(kind) {
                         log::warn!(
                             "Dropping a packet of type {kind} (DEBUG DROP-CLUSTER-PACKET-FILTER)"
                         );
-                    } else if bus.asks_for_pause(link, packet) {
-                        self.begin_handover(bus, link, packet);
+                    } else if self.asks_for_pause(link, packet) {
+                        self.begin_handover(cx, link, packet);
                     } else {
-                        bus.cluster.packet(now, link, packet);
+                        self.cluster.packet(now, link, packet);
                     }
                     at += length;
                 }
                 Ok(Frame::Incomplete { missing }) => break missing,
                 Err(bad) => {
-                    bus.cluster.bad_frame(now, link, bad);
+                    self.cluster.bad_frame(now, link, bad);
                     return;
                 }
             }
         };
-        if let Some(wire) = bus.wires.get_mut(&link) {
+        if let Some(wire) = self.wires.get_mut(&link) {
             let left = input.len() - at;
             wire.needs = left + missing;
             wire.input = input;
             wire.input.drain(..at);
         }
+    }
+}
+
+fn connect(cx: &Context, ip: &IpText, port: u16) -> io::Result<Socket> {
+    let invalid = |_| io::Error::from(io::ErrorKind::InvalidInput);
+    let ip: IpAddr = ip.as_str().parse().map_err(invalid)?;
+    let address = SocketAddr::new(ip, port);
+    let socket = Socket::new(Domain::for_address(address), Type::STREAM.cloexec(), None)?;
+    let source = cx.config.bind_source_addr.parse::<IpAddr>();
+    if let Ok(source) = source
+        && source.is_ipv4() == ip.is_ipv4()
+    {
+        socket.set_reuse_address(true)?;
+        socket.bind(&SocketAddr::new(source, 0).into())?;
+    }
+    socket.set_nonblocking(true)?;
+    match socket.connect(&address.into()) {
+        Err(error) if error.raw_os_error() != Some(libc::EINPROGRESS) => Err(error),
+        _ => Ok(socket),
     }
 }

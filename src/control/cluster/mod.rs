@@ -7,6 +7,8 @@
 //! the connections, `asks.rs` the subcommands of CLUSTER, `file.rs` nodes.conf.
 //!
 //! - `cached.rs`: CLUSTER SLOTS, SHARDS and NODES, which clients ask for by the thousand when they connect again
+//! - `held.rs`: the actions and replies that wait until nodes.conf is saved
+//! - `writer.rs`: the thread that saves a state file
 //! - `migration/`: atomic slot migration
 //! - `setslot.rs`: CLUSTER SETSLOT, which replicas apply before their primary does
 //! - `silence.rs`: a node with a shard that hangs is cut off from the bus in both directions, like one behind a broken
@@ -15,10 +17,12 @@
 mod asks;
 mod cached;
 mod file;
+mod held;
 mod links;
 mod migration;
 mod setslot;
 mod silence;
+mod writer;
 
 use std::collections::HashMap;
 use std::path::PathBuf;
@@ -31,28 +35,31 @@ use crate::cluster::nodes_conf::NodesConf;
 use crate::cluster::slot_map::Endpoint;
 use crate::cluster::{Action, Cluster, LinkId, NodeFlags, Observed, Settings, SlotSet};
 use crate::config::{Config, EndpointType};
+use crate::control::cluster::migration::trim_slots;
+use crate::control::context::Context;
+use crate::control::replication::Replication;
 use crate::mesh::message::{BusMessage, CoreAsk, CoreMessage};
 
-use super::core::Control;
 use super::listen::{Listener, listen_bus};
 use asks::{Counting, Holding, LateReplies};
 use cached::Cache;
-use file::NodesFile;
+use file::LockedFile;
+use held::Saves;
 use links::{PendingOperations, Wire};
 use setslot::Unacknowledged;
+pub(super) use setslot::is_setslot;
 use silence::Silence;
+use writer::FileWriter;
 
 /// The port of the bus is the port for clients plus this.
 const BUS_PORT_OFFSET: u16 = 10_000;
 /// Turns of the state machine in one turn of the core at most: an action may fail at once, which the machine has to handle.
 const ROUNDS_MAX: usize = 8;
-/// The exit status when nodes.conf cannot be written: votes and slot changes could be lost.
-const EXIT_UNSAVED: i32 = 1;
 
 /// What a node of a cluster has before it starts: its file, locked and read, and its sockets.
 #[derive(Debug)]
 pub struct ClusterBoot {
-    file: NodesFile,
+    file: LockedFile,
     conf: Option<NodesConf>,
     listeners: Vec<Listener>,
 }
@@ -68,7 +75,7 @@ impl ClusterBoot {
              55535, or set 'cluster-port'.",
         )?;
         let path = PathBuf::from(&config.cluster_config_file);
-        let (file, text) = NodesFile::open(&path)?;
+        let (file, text) = LockedFile::open(&path)?;
         let conf = match NodesConf::parse(&text, config.tls_cluster) {
             Ok(Some((conf, passed))) => {
                 for line in passed {
@@ -153,8 +160,8 @@ fn settings(config: &Config, bus_port: u16) -> Settings {
 
 /// This node's part in its cluster, with its links.
 pub(in crate::control) struct Bus {
-    pub(super) cluster: Cluster,
-    file: NodesFile,
+    cluster: Cluster,
+    saves: Saves,
     wires: HashMap<LinkId, Wire>,
     pending: PendingOperations,
     /// Sockets on which the bus listens, by the index in their tokens.
@@ -193,33 +200,33 @@ pub(in crate::control) struct Bus {
 
 impl Bus {
     /// Whether the cluster is down, as far as this node can tell.
-    pub(in crate::control) fn is_down(&self) -> bool {
+    pub fn is_down(&self) -> bool {
         self.cluster.is_down()
     }
 
     /// The text of CLUSTER INFO.
-    pub(in crate::control) fn info(&self) -> String {
+    pub fn info(&self) -> String {
         crate::cluster::render::info(&self.cluster)
     }
-}
 
-impl Control {
     /// Becomes a node of the cluster.
-    pub(in crate::control) fn begin_bus(&mut self, boot: ClusterBoot) {
+    pub fn new(cx: &mut Context, replication: &mut Replication, boot: ClusterBoot) -> Self {
         let (now, seed) = (steady_ms(), sys::entropy());
-        let port = bus_port(&self.config).unwrap_or_default();
-        let settings = settings(&self.config, port);
+        let port = bus_port(&cx.config).unwrap_or_default();
+        let settings = settings(&cx.config, port);
         let mut cluster = match &boot.conf {
             Some(conf) => Cluster::restore(settings, seed, now, conf),
             None => Cluster::fresh(settings, seed, now),
         };
-        cluster.configure_jobs(migration::limits(&self.config));
+        cluster.configure_jobs(migration::limits(&cx.config));
         let primary = cluster.me().primary.filter(|_| cluster.me().is_replica());
         let primary = primary.map(|key| cluster.nodes()[key].address);
         let seen = cluster.observed();
+        let waker = cx.waker.clone();
+        let writer = FileWriter::start("nodes-conf", boot.file, move || waker.wake());
         let mut bus = Bus {
             cluster,
-            file: boot.file,
+            saves: Saves::new(writer),
             wires: HashMap::new(),
             pending: PendingOperations::default(),
             listeners: Vec::new(),
@@ -241,146 +248,132 @@ impl Control {
             migration: migration::Driver::default(),
         };
         for listener in boot.listeners {
-            self.accept_links(&mut bus, listener);
+            bus.accept_links(cx, listener);
         }
-        self.bus = Some(Box::new(bus));
+
         match primary.filter(|address| !address.ip.is_empty()) {
             Some(primary) => {
-                let port = primary.client_port(self.config.tls_replication);
-                self.begin_as_replica(primary.ip.to_string(), port);
+                let port = primary.client_port(cx.config.tls_replication);
+                replication
+                    .upstream
+                    .begin_as_replica(cx, primary.ip.to_string(), port);
             }
-            None => self.begin_as_primary(),
+            None => cx.begin_as_primary(),
         }
         // The cores get the first map before they accept clients.
-        self.with_bus(|control, bus| {
-            let map = bus.cluster.shared_slot_map();
-            control.ask_all(CoreAsk::TakeSlotMap(map), None);
-        });
-        self.bus_turn();
-    }
-
-    /// Runs `work` with the bus taken out of this core, so that it can use both.
-    fn with_bus<R>(&mut self, work: impl FnOnce(&mut Control, &mut Bus) -> R) -> Option<R> {
-        let mut bus = self.bus.take()?;
-        let result = work(self, &mut bus);
-        self.bus = Some(bus);
-        Some(result)
+        cx.ask_all(CoreAsk::TakeSlotMap(bus.cluster.shared_slot_map()), None);
+        bus.end_turn(cx, replication);
+        bus.flush();
+        bus.release_saved(cx, replication);
+        bus
     }
 
     /// Called ten times a second.
-    pub(in crate::control) fn bus_cron(&mut self, now: i64) {
-        if self.bus.is_none() {
-            return;
+    pub fn cron(&mut self, cx: &mut Context, replication: &mut Replication, now: i64) {
+        replication.merge_stream(cx);
+        self.adopt_keys(cx);
+        self.bound_late_replies(cx, now);
+        self.continue_slot_changes(cx, replication);
+        self.observe_for(cx, replication);
+        self.close_overflowing(cx.config.cluster_link_sendbuf_limit, now);
+        // Pings that are held cannot be answered, so a tick would blame other nodes for this node's disk.
+        if !self.saves.check_stall() {
+            self.cluster.tick(now);
         }
-        self.merge_stream();
-        self.adopt_keys();
-        self.bound_late_replies(now);
-        self.continue_slot_changes();
-        self.with_bus(|control, bus| {
-            control.observe_for(bus);
-            bus.close_overflowing(control.config.cluster_link_sendbuf_limit, now);
-            bus.cluster.tick(now);
-            let links = &control.observatory.replication.cluster_links;
-            links.store(bus.wires.len() as u32, Relaxed);
-            control.count_wire_bytes(bus);
-            bus.cache.clear();
-        });
+        let links = &cx.observatory.replication.cluster_links;
+        links.store(self.wires.len() as u32, Relaxed);
+        self.count_wire_bytes(cx);
+        self.cache.clear();
     }
 
     /// Tells the state machine the state of replication, if that has changed.
-    fn observe_for(&mut self, bus: &mut Bus) {
-        let is_loading = self.is_loading();
-        let has_diverged = self.has_diverged();
-        let lacks_data = is_loading || has_diverged || !self.has_primarys_data();
+    fn observe_for(&mut self, cx: &Context, replication: &Replication) {
+        let is_loading = replication.upstream.is_loading(cx);
+        let has_diverged = cx.has_diverged();
+        let lacks_data = is_loading || has_diverged || !replication.upstream.has_primary_data(cx);
         let observed = Observed {
             // A replica that lacks data of its primary reports offset 0. Clients are then not sent to it, and in an
             // election replicas with data come first.
-            repl_offset: match self.is_replica() && lacks_data {
+            repl_offset: match replication.upstream.is_replica() && lacks_data {
                 true => 0,
-                false => self.replication.history.offset,
+                false => replication.stream.history.offset,
             },
-            is_replicating: self.is_replica(),
-            is_linked: self.is_linked(),
+            is_replicating: replication.upstream.is_replica(),
+            is_linked: replication.upstream.is_linked(),
             is_loading,
             has_diverged,
-            primary_seen_ms: self.primary_seen_ms(),
+            // Before a role change, the time refers to the old primary.
+            primary_seen_ms: replication
+                .upstream
+                .primary_seen_ms()
+                .filter(|_| !self.saves.holds_role_change()),
         };
-        if observed != bus.seen {
-            bus.seen = observed;
-            bus.cache.clear_live();
-            bus.cluster.observe(observed);
+        if observed != self.seen {
+            self.seen = observed;
+            self.cache.clear_live();
+            self.cluster.observe(observed);
         }
     }
 
     /// Once the data are loaded: this node takes over slots that have keys here and no owner.
-    fn adopt_keys(&mut self) {
-        let is_loading = self.observatory.snapshots.loading.blocks_data();
-        let waits = self.bus.as_ref().is_some_and(|bus| !bus.has_adopted);
-        if is_loading || !waits {
+    fn adopt_keys(&mut self, cx: &mut Context) {
+        let is_loading = cx.observatory.snapshots.loading.blocks_data();
+        if is_loading || self.has_adopted {
             return;
         }
-        self.with_bus(|control, bus| {
-            bus.has_adopted = true;
-            let what = asks::Wanted::Adopt(Box::default());
-            control.count_keys(bus, CoreAsk::SlotsWithKeys, what, None, false);
-        });
+        self.has_adopted = true;
+        let what = asks::Wanted::Adopt(Box::default());
+        self.count_keys(cx, CoreAsk::SlotsWithKeys, what, None, false);
     }
 
-    /// Ends a turn: saves nodes.conf if needed, then performs the actions of the state machine.
-    pub(in crate::control) fn bus_turn(&mut self) {
-        self.with_bus(|control, bus| {
-            // The handover announces the final offset, so it waits for a merge that is behind.
-            if bus.handover.is_some() && control.merge_stream() {
-                control.continue_handover(bus);
+    /// Ends a turn: submits nodes.conf if it has changed, and performs the actions whose saves are complete.
+    pub fn end_turn(&mut self, cx: &mut Context, replication: &mut Replication) {
+        self.release_saved(cx, replication);
+        // The handover announces the final offset, so it waits for held actions and for a merge that is behind.
+        if self.handover.is_some() && !self.saves.is_holding() && replication.merge_stream(cx) {
+            self.continue_handover(cx, replication);
+        }
+        for _ in 0..ROUNDS_MAX {
+            let now = steady_ms();
+            for link in std::mem::take(&mut self.broken) {
+                self.wires.remove(&link);
+                self.cluster.link_closed(now, link);
             }
-            for _ in 0..ROUNDS_MAX {
-                let now = steady_ms();
-                for link in std::mem::take(&mut bus.broken) {
-                    bus.wires.remove(&link);
-                    bus.cluster.link_closed(now, link);
-                }
-                control.observe_for(bus);
-                control.observe_transfers(bus);
-                let turn = bus.cluster.end_turn(now);
-                let is_quiet = turn.save.is_none() && turn.actions.is_empty();
-                if !is_quiet {
-                    bus.cache.clear_live();
-                }
-                if let Some(save) = &turn.save {
-                    bus.cache.clear();
-                    if let Err(error) = bus.file.save(save) {
-                        log::error!(
-                            "Fatal: can't update cluster config file: {error}. Stopping, because votes and slot \
-                             changes could be lost."
-                        );
-                        std::process::exit(EXIT_UNSAVED);
-                    }
-                }
-                for action in turn.actions {
-                    control.carry_out_action(bus, action);
-                }
-                if is_quiet && bus.broken.is_empty() {
-                    break;
-                }
+            self.observe_for(cx, replication);
+            self.observe_transfers(replication);
+            let turn = self.cluster.end_turn(now);
+            let mut is_quiet = turn.save.is_none() && turn.actions.is_empty();
+            if let Some(save) = turn.save {
+                self.cache.clear();
+                self.saves.submit(save);
             }
-        });
+            for action in turn.actions {
+                self.queue_action(action);
+            }
+            is_quiet &= !self.release_saved(cx, replication);
+            if !is_quiet {
+                self.cache.clear_live();
+            } else if self.broken.is_empty() {
+                break;
+            }
+        }
     }
 
-    fn count_wire_bytes(&self, bus: &Bus) {
-        let bytes = &self.observatory.replication.cluster_link_bytes;
-        bytes.store(bus.wire_bytes(), Relaxed);
+    fn count_wire_bytes(&self, cx: &Context) {
+        let bytes = &cx.observatory.replication.cluster_link_bytes;
+        bytes.store(self.wire_bytes(), Relaxed);
     }
 
-    fn carry_out_action(&mut self, bus: &mut Bus, action: Action) {
+    fn perform(&mut self, cx: &mut Context, replication: &mut Replication, action: Action) {
         match action {
-            Action::OpenLink { link, ip, port } => self.open_wire(bus, link, &ip, port),
-            Action::CloseLink(link) => bus.close_wire(link),
-            Action::Send { link, packet } => self.send_on_wire(bus, link, packet),
+            Action::OpenLink { link, ip, port } => self.open_wire(cx, link, &ip, port),
+            Action::CloseLink(link) => self.close_wire(link),
+            Action::Send { link, packet } => self.send_on_wire(cx, link, packet),
             Action::Deliver {
                 is_sharded,
                 channel,
                 message,
-            } => self.tell_core(
+            } => cx.tell_core(
                 0,
                 CoreMessage::BusDeliver(Box::new(BusMessage {
                     is_sharded,
@@ -393,81 +386,58 @@ impl Control {
                 address,
                 has_its_data,
             } => {
-                let port = address.client_port(self.config.tls_replication);
+                let port = address.client_port(cx.config.tls_replication);
                 let host = address.ip.to_string();
-                if !host.is_empty() && !self.is_following(&host, port) {
+                if !host.is_empty() && !replication.upstream.is_following(&host, port) {
                     log::info!("Replicating node {id} at {host}:{port}");
-                    self.follow(host, port, has_its_data);
+                    replication.follow(cx, host, port, has_its_data);
                 }
             }
             Action::StopReplicating => {
                 // The change that makes this node a replica may still be under way, or wait for an earlier one.
-                if self.will_be_replica() {
-                    self.promote("this node is a primary of its cluster");
+                if replication.upstream.will_be_replica() {
+                    replication.promote(cx, "this node is a primary of its cluster");
                 }
             }
-            Action::DropAllKeys => self.drop_all_keys(),
-            Action::DropKeys(slots) => {
-                if let Some(lost) = &mut bus.lost_at_startup {
-                    *lost = lost.iter().chain(slots.iter()).collect();
-                }
-                self.trim_slots(slots, None);
-            }
-            Action::Migration(step) => self.carry_out_step(bus, *step),
+            Action::DropAllKeys => replication.upstream.drop_all_keys(cx),
+            Action::DropKeys(slots) => trim_slots(cx, slots, None),
+            Action::Migration(step) => self.perform_step(cx, replication, *step),
             Action::PauseWrites { until_ms } => {
-                self.bus_pause_until_ms = until_ms;
-                self.spread_pause();
+                cx.bus_pause_until_ms = until_ms;
+                cx.spread_pause();
             }
+            Action::ResumeWrites if self.handover.is_some() => {} // the next handover needs the pause
             Action::ResumeWrites => {
-                self.bus_pause_until_ms = 0;
-                self.spread_pause();
+                cx.bus_pause_until_ms = 0;
+                cx.spread_pause();
             }
             Action::PublishMap(map) => {
-                bus.cache.clear();
-                let round = self.ask_all(CoreAsk::TakeSlotMap(map), None);
-                bus.map_round = Some(round);
-                bus.late.begin(round, steady_ms());
+                let round = cx.ask_all(CoreAsk::TakeSlotMap(map), None);
+                self.map_round = Some(round);
+                self.late.begin(round, steady_ms());
             }
             Action::Log(level, text) => log::log!(level, "{text}"),
         }
     }
 
-    /// Sends a message to a data core.
-    pub(in crate::control) fn tell_core(&mut self, core: usize, message: CoreMessage) {
-        let core = self.links.core(core);
-        core.mail(message);
-        core.wake_by_event();
-    }
-
-    fn tell_cores(&mut self, message: impl Fn() -> CoreMessage) {
-        for core in 0..self.links.shards() {
-            self.tell_core(core, message());
-        }
-    }
-
     /// Applies a CONFIG SET to the bus. If it has changed the directory, nodes.conf is written there at once: without
     /// it a start from there would be a new node.
-    pub(in crate::control) fn bus_configured(&mut self, has_moved: bool) {
-        self.with_bus(|control, bus| {
-            if has_moved {
-                bus.cluster.save_config(steady_ms());
-            }
-            control.listen_for_links_anew(bus);
-            bus.cluster
-                .configure_jobs(migration::limits(&control.config));
-            let settings = settings(&control.config, bus.port);
-            if *bus.cluster.settings() != settings {
-                bus.cluster.configure(steady_ms(), settings);
-            }
-            bus.cache.clear();
-        });
+    pub fn reconfigure(&mut self, cx: &mut Context, has_moved: bool) {
+        if has_moved {
+            self.cluster.save_config(steady_ms());
+        }
+        self.rebind(cx);
+        self.cluster.configure_jobs(migration::limits(&cx.config));
+        let settings = settings(&cx.config, self.port);
+        if *self.cluster.settings() != settings {
+            self.cluster.configure(steady_ms(), settings);
+        }
+        self.cache.clear();
     }
 
     /// A client here has published.
-    pub(in crate::control) fn publish_on_bus(&mut self, message: &BusMessage) {
-        self.with_bus(|_, bus| {
-            let (channel, text) = (&message.channel, &message.message);
-            bus.cluster.publish(message.is_sharded, channel, text);
-        });
+    pub fn publish(&mut self, message: &BusMessage) {
+        let (channel, text) = (&message.channel, &message.message);
+        self.cluster.publish(message.is_sharded, channel, text);
     }
 }

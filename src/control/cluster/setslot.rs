@@ -11,7 +11,9 @@ use crate::base::number::parse_i64;
 use crate::base::slot::Slot;
 use crate::cluster::SlotSet;
 use crate::cluster::state::SetSlot;
-use crate::control::Control;
+use crate::control::cluster::Bus;
+use crate::control::context::Context;
+use crate::control::replication::Replication;
 use crate::mesh::control_message::{ClusterAsk, Replicated};
 use crate::mesh::message::CoreAsk;
 use crate::replication::handshake;
@@ -28,6 +30,11 @@ pub(super) struct Request<'a> {
     pub action: SetSlot<'a>,
     /// TIMEOUT; 0 waits without limit.
     pub timeout_ms: Option<i64>,
+}
+
+/// Whether the subcommand is SETSLOT.
+pub(in crate::control) fn is_setslot(ask: &ClusterAsk) -> bool {
+    is_word(ask, 1, "SETSLOT")
 }
 
 /// Parses a CLUSTER SETSLOT. `keys` is the number of keys that this node has in the slot.
@@ -91,65 +98,46 @@ pub(super) struct Unacknowledged {
     deadline_ms: i64,
 }
 
-impl Control {
-    /// Whether a request goes to the replicas before it runs.
-    pub(super) fn replicates_first(&self, ask: &ClusterAsk) -> bool {
-        is_word(ask, 1, "SETSLOT") && !ask.in_transaction && self.has_setslot_replicas()
-    }
-
-    /// A Redis replica logs the command as an error, so beside one it is sent only if a Valkey replica needs it: that would
-    /// delete the keys of an importing slot when it is promoted.
-    fn has_setslot_replicas(&self) -> bool {
-        let online = || self.replicas.iter().filter(|replica| replica.is_online());
-        let mut takers = online().filter(|replica| replica.facts.takes_setslot);
-        let all_take_it = online().all(|replica| replica.facts.takes_setslot);
-        !self.is_replica() && takers.any(|replica| all_take_it || !replica.facts.is_slotwise)
-    }
-
-    /// During a manual failover the replication offset must not move.
-    pub(super) fn can_replicate_setslot(&self) -> bool {
-        self.has_setslot_replicas() && self.bus_pause_until_ms <= steady_ms()
-    }
-
-    /// Appends a CLUSTER SETSLOT to the stream, without its TIMEOUT.
-    pub(super) fn propagate_setslot(&mut self, ask: &ClusterAsk) {
-        let length = if is_word(ask, 3, "STABLE") { 4 } else { 5 };
-        let parts: Vec<&[u8]> = ask.args[..length].iter().map(Vec::as_slice).collect();
-        self.drain_stream();
-        self.append_to_stream(&handshake::command(&parts));
-    }
-
+impl Bus {
     /// Replicates changes, after finding out which slots have keys if a slot is given away.
-    pub(super) fn begin_replicated(&mut self, changes: Changes) {
+    pub(super) fn begin_replicated(
+        &mut self,
+        cx: &mut Context,
+        replication: &mut Replication,
+        changes: Changes,
+    ) {
         let mut given = changes.asks.iter().filter_map(slot_given);
-        let bus = self.bus.as_ref();
-        if !bus.is_some_and(|bus| given.any(|slot| bus.cluster.may_hold_keys(slot))) {
-            return self.replicate_changes(changes, &SlotSet::default());
+        if !given.any(|slot| self.cluster.may_hold_keys(slot)) {
+            return self.replicate_changes(cx, replication, changes, &SlotSet::default());
         }
         let wanted = Wanted::Replicate(changes, Box::default());
-        self.with_bus(|control, bus| {
-            control.count_keys(bus, CoreAsk::SlotsWithKeys, wanted, None, false)
-        });
+        self.count_keys(cx, CoreAsk::SlotsWithKeys, wanted, None, false);
     }
 
     /// Sends the valid SETSLOTs among `changes` to the replicas. A pipeline waits as long as its shortest timeout.
-    pub(super) fn replicate_changes(&mut self, mut changes: Changes, with_keys: &SlotSet) {
+    pub(super) fn replicate_changes(
+        &mut self,
+        cx: &mut Context,
+        replication: &mut Replication,
+        mut changes: Changes,
+        with_keys: &SlotSet,
+    ) {
         let mut deadline_ms = None;
         for ask in &mut changes.asks {
             let keys = usize::from(slot_given(ask).is_some_and(|slot| with_keys.contains(slot)));
-            let request = is_word(ask, 1, "SETSLOT").then(|| parse(ask, keys));
-            let (Some(Ok(request)), Some(bus)) = (request, &self.bus) else {
+            let request = is_setslot(ask).then(|| parse(ask, keys));
+            let Some(Ok(request)) = request else {
                 continue;
             };
-            if bus
+            if self
                 .cluster
                 .check_set_slot(request.slot, request.action)
                 .is_err()
-                || !self.has_setslot_replicas()
+                || !has_setslot_replicas(replication)
             {
                 continue;
             }
-            if !self.can_replicate_setslot() {
+            if !can_replicate_setslot(cx, replication) {
                 ask.replication = Replicated::TimedOut;
                 continue;
             }
@@ -158,31 +146,27 @@ impl Control {
                 timeout_ms => steady_ms().saturating_add(timeout_ms),
             };
             deadline_ms = Some(until_ms.min(deadline_ms.unwrap_or(i64::MAX)));
-            self.propagate_setslot(ask);
+            propagate_setslot(cx, replication, ask);
             ask.replication = Replicated::Yes;
         }
-        let (Some(deadline_ms), Some(bus)) = (deadline_ms, &mut self.bus) else {
-            return self.run_replicated(changes);
+        let Some(deadline_ms) = deadline_ms else {
+            return self.run_replicated(cx, replication, changes);
         };
-        let offset = self.replication.history.offset;
-        bus.unacknowledged.push(Unacknowledged {
+        let offset = replication.stream.history.offset;
+        self.unacknowledged.push(Unacknowledged {
             changes,
             offset,
             deadline_ms,
         });
-        self.replicas.ack_wanted = true;
+        replication.replicas.ack_wanted = true;
     }
 
     /// Runs the changes that the replicas have acknowledged, or that have timed out. Replicas that leave are not waited for.
-    pub(in crate::control) fn continue_slot_changes(&mut self) {
-        let Some(bus) = self
-            .bus
-            .as_mut()
-            .filter(|bus| !bus.unacknowledged.is_empty())
-        else {
+    pub fn continue_slot_changes(&mut self, cx: &mut Context, replication: &mut Replication) {
+        if self.unacknowledged.is_empty() {
             return;
-        };
-        let acknowledged = self
+        }
+        let acknowledged = replication
             .replicas
             .iter()
             .filter(|replica| {
@@ -192,7 +176,7 @@ impl Control {
         let now_ms = steady_ms();
         let is_over =
             |wait: &mut Unacknowledged| wait.offset <= acknowledged || wait.deadline_ms <= now_ms;
-        let over: Vec<_> = bus.unacknowledged.extract_if(.., is_over).collect();
+        let over: Vec<_> = self.unacknowledged.extract_if(.., is_over).collect();
         for Unacknowledged {
             mut changes,
             offset,
@@ -204,12 +188,14 @@ impl Control {
                     ask.replication = Replicated::TimedOut;
                 }
             }
-            self.run_replicated(changes);
+            self.run_replicated(cx, replication, changes);
         }
     }
 
     fn run_replicated(
         &mut self,
+        cx: &mut Context,
+        replication: &mut Replication,
         Changes {
             asker,
             mut asks,
@@ -217,17 +203,50 @@ impl Control {
         }: Changes,
     ) {
         match is_pipelined {
-            true => self.run_asks(asker, asks),
-            false => self.run_ask(asker, asks.swap_remove(0)),
+            true => self.run_asks(cx, replication, asker, asks),
+            false => self.run_ask(cx, replication, asker, asks.swap_remove(0)),
         }
     }
 
     /// Applies a CLUSTER SETSLOT from the replication stream.
     pub(super) fn set_slot_of_primary(&mut self, ask: &ClusterAsk) {
-        if let (Ok(request), Some(bus)) = (parse(ask, 0), &mut self.bus) {
-            bus.cluster
+        if let Ok(request) = parse(ask, 0) {
+            self.cluster
                 .set_slot_of_primary(steady_ms(), request.slot, request.action);
-            bus.cache.clear();
+            self.cache.clear();
         }
     }
+}
+
+/// Whether a request goes to the replicas before it runs.
+pub(super) fn replicates_first(replication: &Replication, ask: &ClusterAsk) -> bool {
+    is_setslot(ask) && !ask.in_transaction && has_setslot_replicas(replication)
+}
+
+/// A Redis replica logs the command as an error, so beside one it is sent only if a Valkey replica needs it: that would
+/// delete the keys of an importing slot when it is promoted.
+fn has_setslot_replicas(replication: &Replication) -> bool {
+    let online = || {
+        replication
+            .replicas
+            .iter()
+            .filter(|replica| replica.is_online())
+    };
+    let mut takers = online().filter(|replica| replica.facts.takes_setslot);
+    let all_take_it = online().all(|replica| replica.facts.takes_setslot);
+    !replication.upstream.is_replica()
+        && takers.any(|replica| all_take_it || !replica.facts.is_slotwise)
+}
+
+/// During a manual failover the replication offset must not move.
+pub(super) fn can_replicate_setslot(cx: &Context, replication: &Replication) -> bool {
+    has_setslot_replicas(replication) && cx.bus_pause_until_ms <= steady_ms()
+}
+
+/// Appends a CLUSTER SETSLOT to the stream, without its TIMEOUT.
+pub(super) fn propagate_setslot(cx: &mut Context, replication: &mut Replication, ask: &ClusterAsk) {
+    let length = if is_word(ask, 3, "STABLE") { 4 } else { 5 };
+    let parts: Vec<&[u8]> = ask.args[..length].iter().map(Vec::as_slice).collect();
+    replication.drain_stream(cx);
+    replication.append_to_stream(cx, &handshake::command(&parts));
 }

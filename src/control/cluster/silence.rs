@@ -11,7 +11,7 @@
 
 use std::os::fd::OwnedFd;
 
-use crate::control::Control;
+use crate::control::cluster::Bus;
 
 /// Connections kept during the silence; later ones are closed at once.
 const UNHEARD_MAX: usize = 1024;
@@ -31,17 +31,16 @@ impl Silence {
     }
 }
 
-impl Control {
+impl Bus {
     /// Begins or ends the silence.
-    pub(in crate::control) fn set_silence(&mut self, silent: bool) {
-        let differs = |is_silent: bool| is_silent != silent;
-        let Some(bus) = (self.bus.as_mut()).filter(|bus| differs(bus.silence.is_some())) else {
+    pub fn set_silence(&mut self, silent: bool) {
+        if self.silence.is_some() == silent {
             return;
-        };
+        }
         // What other nodes have sent during the silence is never read: they have to connect again.
-        bus.silence = silent.then(Silence::default);
-        bus.broken.extend(bus.wires.keys().copied());
-        bus.handover = None;
+        self.silence = silent.then(Silence::default);
+        self.broken.extend(self.wires.keys().copied());
+        self.handover = None;
         log::warn!(
             "The cluster bus {}.",
             match silent {

@@ -11,7 +11,8 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::atomic::Ordering::Relaxed;
 
-use crate::control::Control;
+use crate::control::context::Context;
+use crate::control::replication::Replication;
 use crate::persistence::file::{Disk, RealDisk};
 
 /// The state of the marker file.
@@ -24,33 +25,35 @@ pub(super) enum Marker {
     At(PathBuf),
 }
 
-impl Control {
+impl Context {
     /// Whether this replica failed to apply a write and has not completed a full sync since.
-    pub(in crate::control) fn has_diverged(&self) -> bool {
+    pub fn has_diverged(&self) -> bool {
         self.observatory.replication.diverged.load(Relaxed)
     }
+}
 
+impl Replication {
     /// Acts on changes of the flag. Runs in every event-loop iteration, and before a report or a PSYNC is answered.
-    pub(super) fn track_divergence(&mut self) {
-        if let Marker::Unknown = self.replication.marker {
-            self.replication.marker = Marker::Absent;
-            if self.marker_path().exists() {
-                self.observatory.replication.diverged.store(true, Relaxed);
+    pub(super) fn track_divergence(&mut self, cx: &Context) {
+        if let Marker::Unknown = self.marker {
+            self.marker = Marker::Absent;
+            if marker_path(cx).exists() {
+                cx.observatory.replication.diverged.store(true, Relaxed);
             }
         }
-        if self.has_diverged() && !matches!(self.replication.marker, Marker::At(_)) {
-            self.on_diverged();
+        if cx.has_diverged() && !matches!(self.marker, Marker::At(_)) {
+            self.on_diverged(cx);
         }
-        if self.has_diverged() && !self.is_replica() {
+        if cx.has_diverged() && !self.upstream.is_replica() {
             // The other replicas have the writes that are missing here, so they must not continue with a partial resync.
             log::warn!(
                 "This primary lacks writes that it failed to apply as a replica. Its replicas will need a full sync."
             );
-            self.replication.history.previous = None;
-            self.observatory.replication.diverged.store(false, Relaxed);
+            self.stream.history.previous = None;
+            cx.observatory.replication.diverged.store(false, Relaxed);
         }
-        if !self.has_diverged()
-            && let Marker::At(path) = &self.replication.marker
+        if !cx.has_diverged()
+            && let Marker::At(path) = &self.marker
         {
             if let Err(error) = RealDisk.remove(path)
                 && error.kind() != io::ErrorKind::NotFound
@@ -60,26 +63,26 @@ impl Control {
                     path.display()
                 );
             }
-            self.replication.marker = Marker::Absent;
+            self.marker = Marker::Absent;
         }
     }
 
-    fn on_diverged(&mut self) {
+    fn on_diverged(&mut self, cx: &Context) {
         log::warn!(
             "This replica failed to apply a write of its primary. It does not count for WAIT and will not be promoted \
              automatically until a full sync succeeds. Remove the cause, then run CLIENT KILL TYPE master here to start one."
         );
-        let path = self.marker_path();
+        let path = marker_path(cx);
         let created = RealDisk
             .create(&path)
-            .and_then(|_| RealDisk.sync_directory(&self.config.dir));
+            .and_then(|_| RealDisk.sync_directory(&cx.config.dir));
         if let Err(error) = created {
             log::warn!(
                 "Can't create {}: {error}. After a restart, do not promote this replica before it has synced.",
                 path.display()
             );
         }
-        self.replication.marker = Marker::At(path);
+        self.marker = Marker::At(path);
         // A full sync in progress may lack the write. Online replicas receive it in the primary's stream.
         let syncing = self
             .replicas
@@ -87,17 +90,13 @@ impl Control {
             .filter(|replica| !replica.is_online() && !replica.facts.copy_only);
         let syncing: Vec<u32> = syncing.map(|replica| replica.place).collect();
         for place in syncing {
-            self.close_replica(place);
+            self.replicas.close_replica(cx, &mut self.stream, place);
         }
     }
+}
 
-    fn marker_path(&self) -> PathBuf {
-        let mut path = self
-            .config
-            .dir
-            .join(&self.config.dbfilename)
-            .into_os_string();
-        path.push(".diverged");
-        path.into()
-    }
+fn marker_path(cx: &Context) -> PathBuf {
+    let mut path = cx.config.dir.join(&cx.config.dbfilename).into_os_string();
+    path.push(".diverged");
+    path.into()
 }

@@ -6,7 +6,9 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use crate::base::clock::steady_ms;
-use crate::control::Control;
+use crate::control::context::Context;
+use crate::control::replication::Replicas;
+use crate::control::replication::Replication;
 use crate::control::replication::replicas::replica::Replica;
 use crate::mesh::control_message::FailoverOrder;
 use crate::resp::ErrorReply;
@@ -25,10 +27,18 @@ pub(in crate::control) struct Failover {
     is_aborted: bool,
 }
 
-impl Control {
+impl Replicas {
+    fn replica_at(&self, host: &str, port: u16) -> Option<&Replica> {
+        let mut all = self.iter();
+        all.find(|replica| replica.facts.port == port && replica.ip() == host)
+    }
+}
+
+impl Replication {
     /// FAILOVER.
-    pub(in crate::control) fn order_failover(
+    pub fn order_failover(
         &mut self,
+        cx: &mut Context,
         order: FailoverOrder,
     ) -> Result<(), ErrorReply> {
         let FailoverOrder::Begin {
@@ -40,13 +50,13 @@ impl Control {
             if self.failover.is_none() {
                 return Err(ErrorReply::NO_FAILOVER);
             }
-            self.abort_failover("Failover manually aborted");
+            self.abort_failover(cx, "Failover manually aborted");
             return Ok(());
         };
         if self.failover.is_some() {
             return Err(ErrorReply::FAILOVER_UNDER_WAY);
         }
-        if self.is_replica() {
+        if self.upstream.is_replica() {
             return Err(ErrorReply::FAILOVER_OF_REPLICA);
         }
         if self.replicas.count() == 0 {
@@ -58,7 +68,7 @@ impl Control {
         let target = match target {
             Some((host, port)) => {
                 let port = u16::try_from(port).map_err(|_| ErrorReply::FAILOVER_TO_STRANGER)?;
-                let replica = self.replica_at(&host, port);
+                let replica = self.replicas.replica_at(&host, port);
                 let replica = replica.ok_or(ErrorReply::FAILOVER_TO_STRANGER)?;
                 if !replica.is_online() {
                     return Err(ErrorReply::FAILOVER_TO_NEWCOMER);
@@ -71,6 +81,7 @@ impl Control {
                 None
             }
         };
+        cx.hold_writes();
         self.failover = Some(Failover {
             target,
             until_ms: timeout_ms.map(|ms| steady_ms().saturating_add(ms)),
@@ -78,21 +89,13 @@ impl Control {
             in_progress: false,
             is_aborted: false,
         });
-        self.observatory
-            .replication
-            .failing_over
-            .store(true, Relaxed);
-        self.spread_pause();
+        cx.observatory.replication.failing_over.store(true, Relaxed);
+        cx.spread_pause();
         Ok(())
     }
 
-    fn replica_at(&self, host: &str, port: u16) -> Option<&Replica> {
-        let mut all = self.replicas.iter();
-        all.find(|replica| replica.facts.port == port && replica.ip() == host)
-    }
-
     /// `master_failover_state` of INFO.
-    pub(super) fn failover_word(&self) -> &'static str {
+    pub(super) fn failover_state(&self) -> &'static str {
         match &self.failover {
             None => "no-failover",
             Some(failover) if failover.is_aborted => "no-failover",
@@ -102,7 +105,7 @@ impl Control {
     }
 
     /// Hands over if a replica has caught up. Ends the wait when the time is over.
-    pub(super) fn continue_failover(&mut self, now: i64) {
+    pub(super) fn continue_failover(&mut self, cx: &mut Context, now: i64) {
         let Some(failover) = self.failover.as_ref().filter(|one| !one.in_progress) else {
             return;
         };
@@ -111,54 +114,54 @@ impl Control {
                 (Some((host, port)), true) => {
                     log::info!("FAILOVER to {host}:{port} time out exceeded, failing over.");
                     let target = (host.clone(), *port);
-                    self.hand_over_to(target);
+                    self.hand_over_to(cx, target);
                 }
-                _ => self.abort_failover("Replica never caught up before timeout"),
+                _ => self.abort_failover(cx, "Replica never caught up before timeout"),
             }
             return;
         }
-        if self.is_spreading_pause() {
+        if cx.is_spreading_pause() {
             return; // some core may still accept writes
         }
-        if !self.merge_stream() {
+        if !self.merge_stream(cx) {
             return; // the offset is not final yet
         }
-        let offset = self.replication.history.offset;
+        let offset = self.stream.history.offset;
         // A replica that has acknowledged nothing yet may still be reading its copy, whatever its offset is.
         let is_ready = |replica: &&Replica| {
             replica.is_online() && replica.has_acked && replica.acked == offset
         };
         let failover = self.failover.as_ref();
         let target = match failover.and_then(|failover| failover.target.as_ref()) {
-            Some((host, port)) => self.replica_at(host, *port).filter(is_ready),
+            Some((host, port)) => self.replicas.replica_at(host, *port).filter(is_ready),
             None => self.replicas.iter().find(is_ready),
         };
         if let Some(replica) = target {
             let target = (replica.ip(), replica.facts.port);
             let (host, port) = &target;
             log::info!("Failover target {host}:{port} is synced, failing over.");
-            self.hand_over_to(target);
+            self.hand_over_to(cx, target);
         }
     }
 
-    fn hand_over_to(&mut self, (host, port): (String, u16)) {
+    fn hand_over_to(&mut self, cx: &mut Context, (host, port): (String, u16)) {
         if let Some(failover) = &mut self.failover {
             failover.in_progress = true;
             failover.target = Some((host.clone(), port));
         }
-        self.change_places_with(host, port);
+        self.change_places_with(cx, host, port);
     }
 
     /// The replica has accepted to be the primary, or has refused.
-    pub(in crate::control) fn failover_ended(&mut self, outcome: Result<(), ()>) {
+    pub fn failover_ended(&mut self, cx: &mut Context, outcome: Result<(), ()>) {
         match outcome {
             Ok(()) if self.failover.as_ref().is_some_and(|one| one.is_aborted) => {}
-            Ok(()) => self.clear_failover(),
-            Err(()) => self.abort_failover("Failover target rejected psync request"),
+            Ok(()) => self.clear_failover(cx),
+            Err(()) => self.abort_failover(cx, "Failover target rejected psync request"),
         }
     }
 
-    fn abort_failover(&mut self, why: &str) {
+    fn abort_failover(&mut self, cx: &mut Context, why: &str) {
         let Some(failover) = &self.failover else {
             return;
         };
@@ -167,10 +170,10 @@ impl Control {
             None => log::info!("FAILOVER to any replica aborted: {why}"),
         }
         if !failover.in_progress {
-            self.clear_failover();
+            self.clear_failover(cx);
         } else if let Some(failover) = self.failover.as_mut().filter(|one| !one.is_aborted) {
             failover.is_aborted = true;
-            self.promote("failover aborted");
+            self.promote(cx, "failover aborted");
         }
     }
 
@@ -180,18 +183,20 @@ impl Control {
     }
 
     /// All role changes are complete. If they have ended a cancelled failover, writes are allowed again.
-    pub(super) fn role_has_changed(&mut self) {
+    pub(super) fn role_has_changed(&mut self, cx: &mut Context) {
         if self.failover.as_ref().is_some_and(|one| one.is_aborted) {
-            self.clear_failover();
+            self.clear_failover(cx);
         }
     }
 
-    fn clear_failover(&mut self) {
-        self.failover = None;
-        self.observatory
+    fn clear_failover(&mut self, cx: &mut Context) {
+        if self.failover.take().is_some() {
+            cx.release_write_hold();
+        }
+        cx.observatory
             .replication
             .failing_over
             .store(false, Relaxed);
-        self.spread_pause();
+        cx.spread_pause();
     }
 }

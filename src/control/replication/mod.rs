@@ -1,17 +1,58 @@
 //! Replication as the control core performs it. What is decided is decided in `replication/`.
 //!
 //! `role.rs` changes between primary and replica, `failover.rs` is FAILOVER. `replicas/` is for a server that others follow,
-//! `primary/` for one that follows another. `divergence.rs` handles a replica that failed to apply a write.
+//! `upstream/` for one that follows another. `divergence.rs` handles a replica that failed to apply a write.
 
 mod divergence;
 mod failover;
-mod primary;
 mod replicas;
 mod role;
+mod upstream;
 
-pub(in crate::control) use failover::Failover;
-pub(in crate::control) use primary::link::dial;
-pub(in crate::control) use replicas::full_sync::Copies;
+use std::collections::VecDeque;
+
+use crate::control::context::Context;
+use crate::mesh::flow::Position;
+use crate::replication::{History, Replid};
+
+use divergence::Marker;
+use failover::Failover;
 pub(in crate::control) use replicas::replica::Replicas;
-pub(in crate::control) use replicas::stream::Replication;
-pub(in crate::control) use replicas::wait::Waits;
+use replicas::stream::ReplicationStream;
+use replicas::wait::Waits;
+use role::Upstream;
+pub(in crate::control) use upstream::link::dial;
+
+/// Work that waits for the merge.
+type Continuation = Box<dyn FnOnce(&mut Replication, &mut Context)>;
+
+/// The parts of replication. Its methods are the operations that span them, such as a role change or the merge.
+pub(in crate::control) struct Replication {
+    pub stream: ReplicationStream,
+    pub upstream: Upstream,
+    pub replicas: Replicas,
+    waits: Waits,
+    failover: Option<Failover>,
+    /// The file that records that this replica has diverged.
+    marker: Marker,
+    /// Requests that wait until the merge has passed a position, oldest first.
+    waiting: VecDeque<(Option<Position>, Continuation)>,
+}
+
+impl Replication {
+    /// Starts in the configured role, without replicas.
+    pub fn new(cx: &Context) -> Self {
+        let id = Replid::parse(cx.observatory.about.replid.as_bytes()).unwrap_or(Replid::NONE);
+        let mut upstream = Upstream::default();
+        upstream.begin_role(cx);
+        Replication {
+            stream: ReplicationStream::new(History::new(id)),
+            upstream,
+            replicas: Replicas::default(),
+            waits: Waits::default(),
+            failover: None,
+            marker: Marker::default(),
+            waiting: VecDeque::new(),
+        }
+    }
+}

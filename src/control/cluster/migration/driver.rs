@@ -14,8 +14,9 @@ use crate::cluster::migration::transfer::{
 };
 use crate::cluster::migration::{ChannelId, Event, Job, Limits, Message, Step, Task, Ticket};
 use crate::config::{AppendFsync, Config};
-use crate::control::Control;
 use crate::control::cluster::Bus;
+use crate::control::context::Context;
+use crate::control::replication::Replication;
 use crate::mesh::message::{Accepted, CoreMessage};
 use crate::persistence::aof::log::LogPosition;
 use crate::persistence::rdb;
@@ -75,10 +76,14 @@ impl Driver {
     }
 }
 
-impl Control {
+impl Bus {
     /// Performs one step.
-    pub(in crate::control::cluster) fn carry_out_step(&mut self, bus: &mut Bus, step: Step) {
-        let driver = &mut bus.migration;
+    pub(in crate::control::cluster) fn perform_step(
+        &mut self,
+        cx: &mut Context,
+        replication: &mut Replication,
+        step: Step,
+    ) {
         match step {
             Step::Connect {
                 channel,
@@ -87,15 +92,15 @@ impl Control {
                 secret,
             } => {
                 let opened =
-                    self.open_channel(channel, Origin::Dialed(ip.to_string(), port, secret));
-                driver.channels.insert(channel, opened);
+                    open_channel(cx, channel, Origin::Dialed(ip.to_string(), port, secret));
+                self.migration.channels.insert(channel, opened);
             }
             Step::Send(channel, message) => {
-                if let Some(channel) = driver.channels.get(&channel) {
+                if let Some(channel) = self.migration.channels.get(&channel) {
                     channel.send(&message);
                 }
             }
-            Step::Close(channel) => driver.close(channel),
+            Step::Close(channel) => self.migration.close(channel),
             Step::Export {
                 ticket,
                 slots,
@@ -103,123 +108,86 @@ impl Control {
                 foreign,
                 with_functions,
             } => {
-                let outbox = driver
+                let outbox = self
+                    .migration
                     .channels
                     .get(&channel)
                     .map(|channel| channel.outbox.clone());
                 let outbox = outbox.unwrap_or_default();
                 outbox.push(
                     Cargo::Keys,
-                    self.functions_command().filter(|_| with_functions),
+                    functions_command(cx).filter(|_| with_functions),
                 );
                 let outbox = Mutex::new(outbox);
-                let peer = super::probe::describe(foreign, self.channel_surroundings());
-                self.begin_transfer(driver, ticket, slots, Way::Export { outbox, peer });
+                let peer = super::probe::describe(foreign, channel_surroundings(cx));
+                self.begin_transfer(cx, ticket, slots, Way::Export { outbox, peer });
             }
-            Step::Import(ticket, slots) => self.begin_transfer(driver, ticket, slots, Way::Import),
+            Step::Import(ticket, slots) => self.begin_transfer(cx, ticket, slots, Way::Import),
             Step::Redirect(ticket, channel) => {
-                if let Some((transfer, channel)) = driver
+                if let Some((transfer, channel)) = self
+                    .migration
                     .transfers
                     .get(&ticket)
-                    .zip(driver.channels.get(&channel))
+                    .zip(self.migration.channels.get(&channel))
                 {
                     transfer.redirect(channel.outbox.clone());
                 }
             }
             Step::Receive(ticket, channel) => {
-                if let Some((transfer, channel)) = driver
+                if let Some((transfer, channel)) = self
+                    .migration
                     .transfers
                     .get(&ticket)
-                    .zip(driver.channels.get(&channel))
+                    .zip(self.migration.channels.get(&channel))
                 {
                     transfer.begin_channel();
                     channel.receive(transfer.clone());
                 }
             }
             Step::Secure(ticket) => {
-                let transfer = driver.transfers.get(&ticket);
-                let transfer = transfer.filter(|_| self.config.appendfsync != AppendFsync::No);
+                let transfer = self.migration.transfers.get(&ticket);
+                let transfer = transfer.filter(|_| cx.config.appendfsync != AppendFsync::No);
                 let securing = Securing {
-                    offset: self.ask_replicas_for_offset(),
+                    offset: replication.ask_replicas_for_offset(cx),
                     positions: transfer.map(|it| it.log_positions()).unwrap_or_default(),
                 };
-                driver.securing.insert(ticket, securing);
+                self.migration.securing.insert(ticket, securing);
             }
-            Step::Seal(ticket) => match driver.transfers.get(&ticket) {
+            Step::Seal(ticket) => match self.migration.transfers.get(&ticket) {
                 Some(transfer) if matches!(transfer.way, Way::Import) => transfer.seal(),
                 // The cores have the map that holds writes back. They answer a pause when earlier commands have finished.
-                _ => self.pause_cores(DRAIN | ticket.0),
+                _ => cx.pause_cores(DRAIN | ticket.0),
             },
             Step::Stop(ticket) => {
-                driver.securing.remove(&ticket);
-                if let Some(transfer) = driver.transfers.remove(&ticket) {
+                self.migration.securing.remove(&ticket);
+                if let Some(transfer) = self.migration.transfers.remove(&ticket) {
                     transfer.stop();
                 }
             }
             Step::Trim(ticket, slots) => {
-                let done =
-                    Countdown::new(self.links.shards(), ticket, Event::Trimmed, &self.signals());
-                self.trim_slots(slots, Some(Arc::new(done)));
+                let done = Countdown::new(cx.links.shards(), ticket, Event::Trimmed, &signals(cx));
+                trim_slots(cx, slots, Some(Arc::new(done)));
             }
-            Step::Notify(message) => self.debug_stream(Some(message.encode())),
+            Step::Notify(message) => replication.debug_stream(cx, Some(message.encode())),
         }
     }
 
-    /// Makes the cores delete the keys of these slots.
-    pub(in crate::control::cluster) fn trim_slots(
-        &mut self,
-        slots: SlotSet,
-        done: Option<Arc<Countdown>>,
-    ) {
-        let slots = Arc::new(slots);
-        self.tell_cores(|| CoreMessage::Transfer(Order::Trim(slots.clone(), done.clone())));
-    }
-
-    fn signals(&self) -> Arc<dyn Signals> {
-        self.links.clone()
-    }
-
-    fn begin_transfer(&mut self, driver: &mut Driver, ticket: Ticket, slots: SlotSet, way: Way) {
+    fn begin_transfer(&mut self, cx: &Context, ticket: Ticket, slots: SlotSet, way: Way) {
         let transfer = Arc::new(Transfer::new(
             ticket,
             slots,
             way,
-            self.links.shards(),
-            &self.signals(),
+            cx.links.shards(),
+            &signals(cx),
         ));
-        self.tell_cores(|| CoreMessage::Transfer(Order::Begin(transfer.clone())));
-        driver.transfers.insert(ticket, transfer);
-    }
-
-    /// The command that gives a target this node's function libraries, if there are any.
-    fn functions_command(&self) -> Option<Vec<u8>> {
-        let sources = self.observatory.snapshots.functions.sources();
-        (!sources.is_empty()).then(|| {
-            let payload = rdb::dump_functions(sources.iter().map(|source| &source[..]), false);
-            let mut command = Vec::new();
-            write_command(
-                &mut command,
-                &[b"FUNCTION", b"RESTORE", &payload, b"REPLACE"],
-            );
-            command
-        })
-    }
-
-    fn open_channel(&self, id: ChannelId, origin: Origin) -> Arc<Channel> {
-        Channel::open(id, origin, self.channel_surroundings())
-    }
-
-    fn channel_surroundings(&self) -> Surroundings {
-        Surroundings {
-            links: self.links.clone(),
-            observatory: self.observatory.clone(),
-            config: self.config.clone(),
-        }
+        cx.tell_cores(|| CoreMessage::Transfer(Order::Begin(transfer.clone())));
+        self.migration.transfers.insert(ticket, transfer);
     }
 
     /// Takes over a client connection that another node has opened for a migration.
-    pub(in crate::control) fn on_migration_caller(
+    pub fn on_migration_caller(
         &mut self,
+        cx: &Context,
         connection: Accepted,
         input: Vec<u8>,
         request: SlotsRequest,
@@ -228,82 +196,117 @@ impl Control {
             Socket::from(sys::own(connection.fd)),
             connection.tls.map(|peer| *peer),
         );
-        self.with_bus(|control, bus| {
-            let now = steady_ms();
-            let id = match &request {
-                SlotsRequest::Auth(password) if !bus.cluster.knows_secret(password) => {
-                    Err(ErrorReply::WRONG_PASS)
-                }
-                _ => bus
-                    .cluster
-                    .channel_accepted(now)
-                    .ok_or(ErrorReply::TOO_MANY_MIGRATIONS),
-            };
-            let id = match id {
-                Ok(id) => id,
-                Err(error) => {
-                    stream.send_now(&Message::refusal(&error).encode());
-                    return;
-                }
-            };
-            let channel = control.open_channel(id, Origin::Accepted(stream, input));
-            match request {
-                SlotsRequest::Auth(_) => channel.send(&Message::Status("OK".to_owned())),
-                SlotsRequest::Message(message) => bus.cluster.channel_message(now, id, *message),
+        let now = steady_ms();
+        let id = match &request {
+            SlotsRequest::Auth(password) if !self.cluster.knows_secret(password) => {
+                Err(ErrorReply::WRONG_PASS)
             }
-            bus.migration.channels.insert(id, channel);
-        });
+            _ => self
+                .cluster
+                .channel_accepted(now)
+                .ok_or(ErrorReply::TOO_MANY_MIGRATIONS),
+        };
+        let id = match id {
+            Ok(id) => id,
+            Err(error) => {
+                stream.send_now(&Message::refusal(&error).encode());
+                return;
+            }
+        };
+        let channel = open_channel(cx, id, Origin::Accepted(stream, input));
+        match request {
+            SlotsRequest::Auth(_) => channel.send(&Message::Status("OK".to_owned())),
+            SlotsRequest::Message(message) => self.cluster.channel_message(now, id, *message),
+        }
+        self.migration.channels.insert(id, channel);
     }
 
     /// Handles a report of a core or a channel.
-    pub(in crate::control) fn on_migration_report(&mut self, report: Report) {
-        self.with_bus(|control, bus| {
-            control.observe_transfers(bus);
-            let now = steady_ms();
-            match report {
-                Report::Event(ticket, event) => bus.cluster.transfer_event(now, ticket, event),
-                Report::Message(channel, message) => {
-                    bus.cluster.channel_message(now, channel, message)
-                }
-                Report::Closed(channel, reason) => {
-                    bus.migration.close(channel);
-                    bus.cluster.channel_closed(now, channel, &reason);
-                }
-                Report::Progress => {}
+    pub fn on_migration_report(&mut self, replication: &Replication, report: Report) {
+        self.observe_transfers(replication);
+        let now = steady_ms();
+        match report {
+            Report::Event(ticket, event) => self.cluster.transfer_event(now, ticket, event),
+            Report::Message(channel, message) => {
+                self.cluster.channel_message(now, channel, message)
             }
-        });
+            Report::Closed(channel, reason) => {
+                self.migration.close(channel);
+                self.cluster.channel_closed(now, channel, &reason);
+            }
+            Report::Progress => {}
+        }
     }
 
     /// Tells the state machine the counters of the transfers, and which imports are secured. Called in every turn.
-    pub(in crate::control::cluster) fn observe_transfers(&mut self, bus: &mut Bus) {
-        let (driver, cluster) = (&mut bus.migration, &mut bus.cluster);
-        for (ticket, transfer) in &driver.transfers {
-            cluster.transfer_progress(steady_ms(), *ticket, transfer.progress());
+    pub(in crate::control::cluster) fn observe_transfers(&mut self, replication: &Replication) {
+        for (ticket, transfer) in &self.migration.transfers {
+            self.cluster
+                .transfer_progress(steady_ms(), *ticket, transfer.progress());
             transfer.watch(
-                cluster
+                self.cluster
                     .jobs()
                     .of_ticket(*ticket)
                     .is_some_and(Job::watches_progress),
             );
         }
-        driver.securing.retain(|ticket, securing| {
+        self.migration.securing.retain(|ticket, securing| {
             let is_secured = securing.positions.iter().all(LogPosition::is_synced)
-                && self.have_replicas_reached(securing.offset);
+                && replication.replicas.have_replicas_reached(securing.offset);
             if is_secured {
-                cluster.transfer_event(steady_ms(), *ticket, Event::Secured);
+                self.cluster
+                    .transfer_event(steady_ms(), *ticket, Event::Secured);
             }
             !is_secured
         });
     }
 
     /// A full sync has replaced the data. `tasks` are the migrations that its snapshot describes.
-    pub(in crate::control) fn on_migrations_of_full_sync(&mut self, tasks: &[Vec<u8>]) {
-        self.with_bus(|_, bus| {
-            bus.cluster.forget_tracked();
-            for task in tasks.iter().filter_map(|text| Task::parse(text)) {
-                bus.cluster
-                    .primary_notice(steady_ms(), Message::Task(Box::new(task)));
-            }
-        });
+    pub fn on_migrations_of_full_sync(&mut self, tasks: &[Vec<u8>]) {
+        self.cluster.forget_tracked();
+        for task in tasks.iter().filter_map(|text| Task::parse(text)) {
+            self.cluster
+                .primary_notice(steady_ms(), Message::Task(Box::new(task)));
+        }
+    }
+}
+
+/// Makes the cores delete the keys of these slots.
+pub(in crate::control::cluster) fn trim_slots(
+    cx: &Context,
+    slots: SlotSet,
+    done: Option<Arc<Countdown>>,
+) {
+    let slots = Arc::new(slots);
+    cx.tell_cores(|| CoreMessage::Transfer(Order::Trim(slots.clone(), done.clone())));
+}
+
+fn signals(cx: &Context) -> Arc<dyn Signals> {
+    cx.links.clone()
+}
+
+/// The command that gives a target this node's function libraries, if there are any.
+fn functions_command(cx: &Context) -> Option<Vec<u8>> {
+    let sources = cx.observatory.snapshots.functions.sources();
+    (!sources.is_empty()).then(|| {
+        let payload = rdb::dump_functions(sources.iter().map(|source| &source[..]), false);
+        let mut command = Vec::new();
+        write_command(
+            &mut command,
+            &[b"FUNCTION", b"RESTORE", &payload, b"REPLACE"],
+        );
+        command
+    })
+}
+
+fn open_channel(cx: &Context, id: ChannelId, origin: Origin) -> Arc<Channel> {
+    Channel::open(id, origin, channel_surroundings(cx))
+}
+
+fn channel_surroundings(cx: &Context) -> Surroundings {
+    Surroundings {
+        links: cx.links.clone(),
+        observatory: cx.observatory.clone(),
+        config: cx.config.clone(),
     }
 }

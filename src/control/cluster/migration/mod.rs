@@ -13,4 +13,4 @@ mod probe;
 mod reader;
 
 pub(super) use commands::run_subcommand;
-pub(super) use driver::{Driver, limits};
+pub(super) use driver::{Driver, limits, trim_slots};

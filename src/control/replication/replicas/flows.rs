@@ -9,9 +9,12 @@ use std::os::fd::{AsRawFd, RawFd};
 use socket2::Socket;
 
 use crate::base::sys;
-use crate::control::Control;
+use crate::control::context::Context;
+use crate::control::replication::Replicas;
 use crate::control::replication::replicas::replica::{Replica, SEND_MAX};
 use crate::control::replication::replicas::sender::Sender;
+use crate::control::replication::replicas::stream::ReplicationStream;
+use crate::control::replication::role::Upstream;
 use crate::mesh::control_message::Candidate;
 use crate::replication::handshake::Offer;
 use crate::replication::{Backlog, ChunkQueue, Replid, Spread, SyncRequest};
@@ -140,14 +143,18 @@ impl Flows {
     }
 }
 
-impl Control {
+impl Replicas {
     /// Offers flows to a replica. Returns the words to add to the line that tells it how it gets the stream.
-    pub(in crate::control::replication) fn offer_flows(&mut self, place: u32) -> String {
-        let is_wanted = self.config.repl_parallel_flows && !self.is_replica();
-        let name = self.new_replid();
-        let (Some(backlog), Some(replica)) =
-            (&mut self.replication.backlog, self.replicas.get_mut(place))
-        else {
+    pub(in crate::control::replication) fn offer_flows(
+        &mut self,
+        cx: &mut Context,
+        stream: &mut ReplicationStream,
+        upstream: &Upstream,
+        place: u32,
+    ) -> String {
+        let is_wanted = cx.config.repl_parallel_flows && !upstream.is_replica();
+        let name = cx.new_replid();
+        let (Some(backlog), Some(replica)) = (&mut stream.backlog, self.get_mut(place)) else {
             return String::new();
         };
         replica.flows = None;
@@ -155,7 +162,7 @@ impl Control {
         if !is_wanted || !facts.knows_two_histories || facts.copy_only {
             return String::new();
         }
-        let Some(spread) = Spread::between(self.links.shards(), facts.flows) else {
+        let Some(spread) = Spread::between(cx.links.shards(), facts.flows) else {
             return String::new();
         };
         backlog.note_sources();
@@ -171,7 +178,11 @@ impl Control {
     }
 
     /// A connection asks to be a flow.
-    pub(in crate::control::replication) fn on_flow_asked_for(&mut self, candidate: Candidate) {
+    pub(in crate::control::replication) fn on_flow_asked_for(
+        &mut self,
+        cx: &mut Context,
+        candidate: Candidate,
+    ) {
         let connection = candidate.connection;
         let socket = Socket::from(sys::own(connection.fd));
         let socket = Stream::new(socket, connection.tls.map(|peer| *peer));
@@ -183,19 +194,14 @@ impl Control {
             let flows = replica.flows.as_ref();
             flows.is_some_and(|flows| Some(flows.name) == name && flows.lacks(number))
         };
-        let Some(place) = self
-            .replicas
-            .iter()
-            .find(is_its)
-            .map(|replica| replica.place)
-        else {
+        let Some(place) = self.iter().find(is_its).map(|replica| replica.place) else {
             return; // its replica has gone, so the flow is closed
         };
         if !socket.send_now(b"+OK\r\n") {
             return;
         }
-        let token = self.replicas.flow_places.take(place, number);
-        let Some(replica) = self.replicas.get_mut(place) else {
+        let token = self.flow_places.take(place, number);
+        let Some(replica) = self.get_mut(place) else {
             return;
         };
         let replica_name = replica.name();
@@ -203,7 +209,7 @@ impl Control {
             return;
         };
         let _ = socket.socket().set_tcp_nodelay(true); // an optimization only
-        self.ring.receive(socket.as_raw_fd(), token);
+        cx.ring.receive(socket.as_raw_fd(), token);
         flows.connections[number] = Some(Connection {
             socket,
             receiving: true,
@@ -219,11 +225,13 @@ impl Control {
     /// Handles a completion of a flow's connection.
     pub(in crate::control::replication) fn on_flow_completion(
         &mut self,
+        cx: &mut Context,
+        stream: &mut ReplicationStream,
         place: u32,
         number: usize,
         completion: &mut Completion,
     ) {
-        let slot = self.replicas.places.get_mut(place as usize);
+        let slot = self.places.get_mut(place as usize);
         let Some(replica) = slot.and_then(Option::as_deref_mut) else {
             return;
         };
@@ -235,9 +243,9 @@ impl Control {
             return;
         };
         if completion.operation == Operation::Writable {
-            let result = flow.sender.on_writable(&mut self.ring, &flow.socket);
+            let result = flow.sender.on_writable(&mut cx.ring, &flow.socket);
             flows.queued -= result.as_ref().unwrap_or(&0);
-            return self.on_sent(place, result);
+            return self.on_sent(cx, stream, place, result);
         }
         let result = completion.result;
         let again = matches!(-result, libc::EAGAIN | libc::EINTR | libc::ENOBUFS);
@@ -249,30 +257,31 @@ impl Control {
             Some(received) => {
                 // A replica sends nothing over a flow, so only the end of the connection matters.
                 has_ended = received.is_empty() && result == 0;
-                self.ring.recycle(received);
+                cx.ring.recycle(received);
             }
-            None if -result == libc::ENOBUFS => self.ring.grow_buffers(),
+            None if -result == libc::ENOBUFS => cx.ring.grow_buffers(),
             None => has_ended = !again,
         }
         if !has_ended && !is_closed && !flow.receiving {
             flow.receiving = true;
-            self.ring.receive(flow.fd(), completion.token);
+            cx.ring.receive(flow.fd(), completion.token);
         }
         if has_ended {
-            self.close_replica(place);
+            self.close_replica(cx, stream, place);
         }
     }
 
     /// Closes replicas that follow over flows. This server becomes a replica, and a replica offers no flows.
-    pub(in crate::control::replication) fn drop_flows(&mut self) {
-        let with_flows = self
-            .replicas
-            .iter()
-            .filter(|replica| replica.flows.is_some());
+    pub(in crate::control::replication) fn drop_flows(
+        &mut self,
+        cx: &Context,
+        stream: &mut ReplicationStream,
+    ) {
+        let with_flows = self.iter().filter(|replica| replica.flows.is_some());
         let places: Vec<u32> = with_flows.map(|replica| replica.place).collect();
         places
             .into_iter()
-            .for_each(|place| self.close_replica(place));
+            .for_each(|place| self.close_replica(cx, stream, place));
     }
 }
 

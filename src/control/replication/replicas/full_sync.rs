@@ -1,6 +1,6 @@
-//! Full copies for replicas: which replicas share one, when it begins, and what follows it.
+//! Full syncs for replicas: which replicas share one, when it begins, and what follows it.
 //!
-//! One copy is made at a time. Replicas that wait for the same data when its cut is made share it. A copy through a
+//! One full sync is made at a time. Replicas that wait for the same data when its cut is made share it. A full sync through a
 //! file can be joined even later, while it is written, since the backlog still holds the stream from its offset on. If
 //! another snapshot is being written, the cut waits for its end (`engine/replication/cuts.rs`).
 
@@ -8,34 +8,38 @@ use std::fs::File;
 use std::sync::mpsc::Sender;
 
 use crate::base::clock::{steady_ms, unix_ms};
-use crate::control::Control;
-use crate::control::replication::replicas::copy::{self, Form, Reporter, Start, Target};
+use crate::control::context::Context;
+use crate::control::replication::Replicas;
+use crate::control::replication::Replication;
 use crate::control::replication::replicas::replica::{Replica, Stage};
+use crate::control::replication::replicas::stream::ReplicationStream;
+use crate::control::replication::replicas::transfer::{self, Form, Reporter, Start, Target};
+use crate::control::replication::role::Upstream;
 use crate::mesh::control_message::CopyOutcome;
 use crate::persistence::snapshot::{Header, StreamPlace};
 use crate::persistence::status::Purpose;
 use crate::replication::{Filter, Replid, Streaming, Wanted};
 use crate::resp::ErrorReply;
 
-/// A copy under way.
-struct Making {
+/// A full sync under way.
+struct FullSync {
     /// Its number.
     number: u64,
     /// The number of its cut.
     cut: u64,
     form: Form,
     wanted: Wanted,
-    /// Tells its thread to begin; `None` after that, and for copies without data.
+    /// Tells its thread to begin; `None` after that, and for full syncs without data.
     starter: Option<Sender<Start>>,
     mark: [u8; 40],
     /// The place of its cut in the stream, once that is known.
     place: Option<StreamPlace>,
 }
 
-/// The copy under way, and cuts that end or begin the stream.
+/// The full sync under way, and cuts that end or begin the stream.
 #[derive(Default)]
-pub(in crate::control) struct Copies {
-    making: Option<Making>,
+pub(in crate::control) struct FullSyncs {
+    running: Option<FullSync>,
     last: u64,
     /// The number of the cut under way that ends the stream.
     ending: Option<u64>,
@@ -43,57 +47,75 @@ pub(in crate::control) struct Copies {
     pub(in crate::control::replication) beginning: Option<(u64, Sender<()>)>,
 }
 
-impl Control {
-    /// A replica wants a full copy.
-    pub(in crate::control::replication) fn want_copy(&mut self, place: u32) {
-        if self.replication.backlog.is_none() {
-            self.begin_stream();
+impl Replicas {
+    /// A replica wants a full sync.
+    pub(in crate::control::replication) fn request_full_sync(
+        &mut self,
+        cx: &mut Context,
+        stream: &mut ReplicationStream,
+        upstream: &Upstream,
+        place: u32,
+    ) {
+        if stream.backlog.is_none() {
+            stream.begin_stream(cx);
             log::info!(
                 "Replication backlog created, my new replication IDs are '{}' and '{}'",
-                self.replication.history.id,
+                stream.history.id,
                 Replid::NONE
             );
         }
-        if let Some(replica) = self.replicas.get_mut(place) {
+        if let Some(replica) = self.get_mut(place) {
             replica.stage = Stage::Waits;
         }
-        if !self.join(place) {
-            self.begin_due_copy(steady_ms());
+        if !self.join(cx, stream, upstream, place) {
+            self.begin_due_full_sync(cx, stream, upstream, steady_ms());
         }
     }
 
-    /// Adds a replica to the copy under way, if that goes through a file and has the data that the replica wants.
-    fn join(&mut self, place: u32) -> bool {
-        let (Some(making), Some(replica)) = (&self.copies.making, self.replicas.get(place)) else {
+    /// Adds a replica to the full sync under way, if that goes through a file and has the data that the replica wants.
+    fn join(
+        &mut self,
+        cx: &mut Context,
+        stream: &mut ReplicationStream,
+        upstream: &Upstream,
+        place: u32,
+    ) -> bool {
+        let (Some(running), Some(replica)) = (&self.full_syncs.running, self.get(place)) else {
             return false;
         };
-        let (Some(stream), Form::Measured) = (making.place.clone(), making.form) else {
+        let (Some(point), Form::DiskBased) = (running.place.clone(), running.form) else {
             log::info!("Waiting for next BGSAVE for SYNC");
             return false;
         };
-        // The backlog must still hold the stream after the copy.
+        // The backlog must still hold the stream after the full sync.
         let is_held = |from| {
-            let backlog = self.replication.backlog.as_ref();
+            let backlog = stream.backlog.as_ref();
             backlog.is_some_and(|backlog| backlog.holds(from))
         };
-        if replica.facts.wanted() != making.wanted || !is_held(stream.offset + 1) {
+        if replica.facts.wanted() != running.wanted || !is_held(point.offset + 1) {
             log::info!(
                 "Can't attach the replica to the current BGSAVE. Waiting for next BGSAVE for SYNC"
             );
             return false;
         }
-        let number = making.number;
+        let number = running.number;
         log::info!("Waiting for end of BGSAVE for SYNC");
-        self.take_into(number, &stream, place);
+        self.attach_to_full_sync(cx, stream, upstream, number, &point, place);
         true
     }
 
-    /// Begins a copy if replicas wait for one and none is under way.
-    pub(in crate::control::replication) fn begin_due_copy(&mut self, now: i64) {
-        if self.copies.making.is_some() || self.copies.ending.is_some() || self.stopping {
+    /// Begins a full sync if replicas wait for one and none is under way.
+    pub(in crate::control::replication) fn begin_due_full_sync(
+        &mut self,
+        cx: &mut Context,
+        stream: &mut ReplicationStream,
+        upstream: &Upstream,
+        now: i64,
+    ) {
+        if self.full_syncs.running.is_some() || self.full_syncs.ending.is_some() || cx.stopping {
             return;
         }
-        let mut waiting: Vec<&Replica> = self.waiting_for_copy().collect();
+        let mut waiting: Vec<&Replica> = self.waiting_for_full_sync().collect();
         waiting.sort_unstable_by_key(|replica| replica.client.id);
         let Some(first) = waiting.first() else {
             return;
@@ -102,54 +124,62 @@ impl Control {
         waiting.retain(|replica| replica.facts.wanted() == wanted);
         let all_marked = waiting.iter().all(|replica| replica.facts.takes_marked);
         let is_marked =
-            all_marked && (self.config.repl_diskless_sync || !wanted.filter.is_everything());
-        let most = self.config.repl_diskless_sync_max_replicas as usize;
-        let delay = i64::from(self.config.repl_diskless_sync_delay_s) * 1000;
+            all_marked && (cx.config.repl_diskless_sync || !wanted.filter.is_everything());
+        let most = cx.config.repl_diskless_sync_max_replicas as usize;
+        let delay = i64::from(cx.config.repl_diskless_sync_delay_s) * 1000;
         let longest = waiting.iter().map(|replica| now - replica.client.active_ms);
-        // A copy to sockets waits a while, so that more replicas can share it. One through a file can be joined later.
-        let is_due = !self.config.repl_diskless_sync
+        // A full sync to sockets waits a while, so that more replicas can share it. One through a file can be joined later.
+        let is_due = !cx.config.repl_diskless_sync
             || !all_marked
             || (most > 0 && waiting.len() >= most)
             || longest.max().is_some_and(|longest| longest >= delay);
         if is_due {
             let form = if is_marked {
-                Form::Marked
+                Form::Diskless
             } else {
-                Form::Measured
+                Form::DiskBased
             };
-            self.begin_copy(form, wanted);
+            self.begin_full_sync(cx, stream, upstream, form, wanted);
         }
     }
 
-    fn waiting_for_copy(&self) -> impl Iterator<Item = &Replica> {
+    fn waiting_for_full_sync(&self) -> impl Iterator<Item = &Replica> {
         let waits = |replica: &&Replica| replica.stage == Stage::Waits;
-        self.replicas.iter().filter(waits)
+        self.iter().filter(waits)
     }
 
-    fn begin_copy(&mut self, form: Form, wanted: Wanted) {
-        self.copies.last += 1;
-        let number = self.copies.last;
+    fn begin_full_sync(
+        &mut self,
+        cx: &mut Context,
+        stream: &mut ReplicationStream,
+        upstream: &Upstream,
+        form: Form,
+        wanted: Wanted,
+    ) {
+        self.full_syncs.last += 1;
+        let number = self.full_syncs.last;
         let target = match form {
-            Form::Marked => "replicas sockets",
-            Form::Measured => "disk",
+            Form::Diskless => "replicas sockets",
+            Form::DiskBased => "disk",
         };
         log::info!("Starting BGSAVE for SYNC with target: {target}");
-        let streaming = match self.is_replica() {
+        let streaming = match upstream.is_replica() {
             true => Streaming::Same,
-            false => self.begin_stream(),
+            false => stream.begin_stream(cx),
         };
-        let mark = *self.new_replid().as_bytes();
+        let mark = *cx.new_replid().as_bytes();
         let (copy, starter) = match wanted.filter.data {
             true => {
-                let path = self.config.dir.join(&self.config.dbfilename);
+                let path = cx.config.dir.join(&cx.config.dbfilename);
                 let how = (form, wanted.dialect);
-                let (copy, starter) = copy::of_everything(how, mark, path, self.reporter(number));
+                let (copy, starter) =
+                    transfer::of_everything(how, mark, path, reporter(cx, number));
                 (Some(copy), Some(starter))
             }
             false => (None, None),
         };
-        let cut = self.cut_stream(streaming, copy);
-        self.copies.making = Some(Making {
+        let cut = stream.cut_stream(cx, streaming, copy);
+        self.full_syncs.running = Some(FullSync {
             number,
             cut,
             form,
@@ -160,196 +190,150 @@ impl Control {
         });
     }
 
-    fn reporter(&self, number: u64) -> Reporter {
-        Reporter {
-            links: self.links.clone(),
-            number,
-            status: self.observatory.replication.clone(),
-        }
-    }
-
-    /// A cut has been made, at this offset of the stream.
-    pub(in crate::control::replication) fn on_barrier(
+    fn send_without_data(
         &mut self,
+        cx: &mut Context,
+        stream: &mut ReplicationStream,
+        upstream: &Upstream,
         number: u64,
-        offset: u64,
-        db: u32,
+        filter: Filter,
+        mark: [u8; 40],
+        start: Start,
     ) {
-        let moments = &self.observatory.snapshots.moments;
-        let id = self.replication.history.id;
-        let place = || StreamPlace {
-            id: id.as_bytes().to_vec(),
-            offset,
-            db,
-        };
-        if moments.tell(number, place) || self.on_role_barrier(number) {
-            return;
-        }
-        if let Some((_, begun)) = self.copies.beginning.take_if(|(cut, _)| *cut == number) {
-            let _ = begun.send(()); // the receiver may have given up
-            return;
-        }
-        if self.copies.ending == Some(number) {
-            self.copies.ending = None;
-            self.on_stream_ended();
-            return;
-        }
-        let Some(making) = self.copies.making.as_mut().filter(|one| one.cut == number) else {
-            return;
-        };
-        let stream = place();
-        making.place = Some(stream.clone());
-        let (copy, form, wanted, mark) = (making.number, making.form, making.wanted, making.mark);
-        let starter = making.starter.take();
-        let places: Vec<u32> = self
-            .waiting_for_copy()
-            .filter(|replica| {
-                replica.facts.wanted() == wanted
-                    && (form == Form::Measured || replica.facts.takes_marked)
-            })
-            .map(|replica| replica.place)
-            .collect();
-        let mut targets = Vec::with_capacity(places.len());
-        for place in places {
-            let preamble = self.take_into(copy, &stream, place);
-            let Some(replica) = self.replicas.get(place).filter(|_| form == Form::Marked) else {
-                continue;
-            };
-            match replica.socket.try_clone() {
-                Ok(socket) => targets.push(Target {
-                    place,
-                    name: replica.name(),
-                    socket,
-                    preamble,
-                }),
-                Err(error) => {
-                    log::warn!("Can't send a full sync: {error}");
-                    self.close_replica(place);
-                }
-            }
-        }
-        if !self.is_wanted(copy) {
-            self.cancel_copy(); // without a starter its thread ends
-            return;
-        }
-        if form == Form::Marked {
-            let pid = std::process::id();
-            log::info!("Background RDB transfer started by pid {pid}");
-        }
-        let start = Start { stream, targets };
-        match starter {
-            // The thread may have failed already, and then reports that itself.
-            Some(starter) => drop(starter.send(start)),
-            None => self.send_without_data(copy, wanted.filter, mark, start),
-        }
-    }
-
-    fn send_without_data(&mut self, number: u64, filter: Filter, mark: [u8; 40], start: Start) {
         let functions = match filter.functions {
-            true => self.observatory.snapshots.functions.sources(),
+            true => cx.observatory.snapshots.functions.sources(),
             false => Vec::new(),
         };
         let about = Header {
             now: unix_ms(),
-            used_memory: self.observatory.used_memory(),
+            used_memory: cx.observatory.used_memory(),
             aof_base: false,
             aof_enabled: None,
             functions,
             stream: Some(start.stream.clone()),
         };
-        let reporter = self.reporter(number);
-        let sent = copy::send_without_data(about, self.config.rdbchecksum, mark, start, reporter);
+        let reporter = reporter(cx, number);
+        let sent = transfer::send_without_data(about, cx.config.rdbchecksum, mark, start, reporter);
         if let Err(error) = sent {
-            self.on_copy_ended(number, CopyOutcome::Failed(error.to_string()));
+            self.on_full_sync_ended(
+                cx,
+                stream,
+                upstream,
+                number,
+                CopyOutcome::Failed(error.to_string()),
+            );
         }
     }
 
-    /// Assigns the copy with this number to a replica, which gets the stream from its cut on. Returns what is to be
-    /// sent before the copy, for the thread that writes to sockets. If the copy goes through a file, that is sent here.
-    fn take_into(&mut self, number: u64, stream: &StreamPlace, place: u32) -> Vec<u8> {
-        let is_measured = self.is_measured(number);
-        let offer = self.offer_flows(place);
-        let Some(replica) = self.replicas.get_mut(place) else {
+    /// Assigns the full sync with this number to a replica, which gets the stream from its cut on. Returns what is to be
+    /// sent before the full sync, for the thread that writes to sockets. If the full sync goes through a file, that is sent here.
+    fn attach_to_full_sync(
+        &mut self,
+        cx: &mut Context,
+        stream: &mut ReplicationStream,
+        upstream: &Upstream,
+        number: u64,
+        point: &StreamPlace,
+        place: u32,
+    ) -> Vec<u8> {
+        let is_disk_based = self.is_disk_based(number);
+        let offer = self.offer_flows(cx, stream, upstream, place);
+        let Some(replica) = self.get_mut(place) else {
             return Vec::new();
         };
         replica.stage = Stage::Copied(number);
-        replica.next = stream.offset + 1;
+        replica.next = point.offset + 1;
         replica.has_acked = false;
-        let id = String::from_utf8_lossy(&stream.id);
+        let id = String::from_utf8_lossy(&point.id);
         let line = match replica.is_legacy {
             true => Vec::new(),
-            false => format!("+FULLRESYNC {id} {}{offer}\r\n", stream.offset).into_bytes(),
+            false => format!("+FULLRESYNC {id} {}{offer}\r\n", point.offset).into_bytes(),
         };
-        if is_measured {
+        if is_disk_based {
             if !replica.write(&line) {
-                self.close_replica(place);
+                self.close_replica(cx, stream, place);
             }
             return Vec::new();
         }
         line
     }
 
-    /// Whether the copy with this number goes through a file.
-    pub(in crate::control::replication) fn is_measured(&self, number: u64) -> bool {
-        let making = self.copies.making.as_ref();
-        making.is_some_and(|making| making.number == number && making.form == Form::Measured)
+    /// Whether the full sync with this number goes through a file.
+    pub(in crate::control::replication) fn is_disk_based(&self, number: u64) -> bool {
+        let running = self.full_syncs.running.as_ref();
+        running.is_some_and(|running| running.number == number && running.form == Form::DiskBased)
     }
 
     fn is_wanted(&self, number: u64) -> bool {
-        let mut all = self.replicas.iter();
+        let mut all = self.iter();
         all.any(|replica| replica.stage == Stage::Copied(number))
     }
 
-    /// A copy has ended, or a part of it.
-    pub(in crate::control) fn on_copy_ended(&mut self, number: u64, outcome: CopyOutcome) {
+    /// A full sync has ended, or a part of it.
+    pub fn on_full_sync_ended(
+        &mut self,
+        cx: &mut Context,
+        stream: &mut ReplicationStream,
+        upstream: &Upstream,
+        number: u64,
+        outcome: CopyOutcome,
+    ) {
         if !matches!(outcome, CopyOutcome::FileSent(..)) {
-            self.copies.making.take_if(|making| making.number == number);
+            self.full_syncs
+                .running
+                .take_if(|running| running.number == number);
         }
         match outcome {
             CopyOutcome::Sent(places) => {
-                for place in self.in_copy(number) {
+                for place in self.in_full_sync(number) {
                     match places.contains(&place) {
-                        true => self.has_copy(place, true),
-                        false => self.close_replica(place),
+                        true => self.on_snapshot_sent(cx, stream, place, true),
+                        false => self.close_replica(cx, stream, place),
                     }
                 }
             }
-            CopyOutcome::Written(file) => self.feed_file(number, &file),
+            CopyOutcome::Written(file) => self.feed_file(cx, stream, number, &file),
             CopyOutcome::FileSent(place, is_sent) => {
-                let replica = self.replicas.get(place);
+                let replica = self.get(place);
                 if replica.is_some_and(|replica| replica.stage == Stage::Fed(number)) {
                     match is_sent {
-                        true => self.has_copy(place, false),
-                        false => self.close_replica(place),
+                        true => self.on_snapshot_sent(cx, stream, place, false),
+                        false => self.close_replica(cx, stream, place),
                     }
-                    self.remove_sync_file();
+                    self.remove_sync_file(cx);
                 }
             }
             CopyOutcome::Failed(reason) => {
-                let places = self.in_copy(number);
+                let places = self.in_full_sync(number);
                 if !places.is_empty() {
                     log::warn!("SYNC failed. BGSAVE child returned an error: {reason}");
                 }
                 places
                     .into_iter()
-                    .for_each(|place| self.close_replica(place));
+                    .for_each(|place| self.close_replica(cx, stream, place));
             }
         }
-        self.publish_replicas();
-        self.begin_due_copy(steady_ms());
+        self.publish_replicas(cx, stream);
+        self.begin_due_full_sync(cx, stream, upstream, steady_ms());
     }
 
-    fn in_copy(&self, number: u64) -> Vec<u32> {
-        let all = self.replicas.iter();
+    fn in_full_sync(&self, number: u64) -> Vec<u32> {
+        let all = self.iter();
         let in_it = all.filter(|replica| replica.stage == Stage::Copied(number));
         in_it.map(|replica| replica.place).collect()
     }
 
-    /// The copy is in a file: for each replica a thread sends it.
-    fn feed_file(&mut self, number: u64, file: &File) {
-        for place in self.in_copy(number) {
-            let reporter = self.reporter(number);
-            let Some(replica) = self.replicas.get_mut(place) else {
+    /// The full sync is in a file: for each replica a thread sends it.
+    fn feed_file(
+        &mut self,
+        cx: &Context,
+        stream: &mut ReplicationStream,
+        number: u64,
+        file: &File,
+    ) {
+        for place in self.in_full_sync(number) {
+            let reporter = reporter(cx, number);
+            let Some(replica) = self.get_mut(place) else {
                 continue;
             };
             replica.stage = Stage::Fed(number);
@@ -357,19 +341,25 @@ impl Control {
             let own = std::fs::File::open(format!("/proc/self/fd/{}", raw(file)));
             let sent = own.and_then(|own| {
                 let socket = replica.socket.try_clone()?;
-                copy::send_file(own, place, socket, reporter)
+                transfer::send_file(own, place, socket, reporter)
             });
             if let Err(error) = sent {
                 log::warn!("Can't send a full sync: {error}");
-                self.close_replica(place);
+                self.close_replica(cx, stream, place);
             }
         }
     }
 
-    /// A replica has been sent its copy.
-    fn has_copy(&mut self, place: u32, is_marked: bool) {
+    /// A replica has been sent its full sync.
+    fn on_snapshot_sent(
+        &mut self,
+        cx: &mut Context,
+        stream: &mut ReplicationStream,
+        place: u32,
+        is_marked: bool,
+    ) {
         let now = steady_ms();
-        let Some(replica) = self.replicas.get_mut(place) else {
+        let Some(replica) = self.get_mut(place) else {
             return;
         };
         if replica.facts.copy_only {
@@ -377,25 +367,25 @@ impl Control {
                 "RDB transfer completed, rdb only replica ({}) should be disconnected asap",
                 replica.name()
             );
-            self.close_replica(place);
+            self.close_replica(cx, stream, place);
             return;
         }
         replica.acked_ms = now;
         replica.stage = Stage::Silent;
         let (name, has_acked) = (replica.name(), replica.has_acked);
         log::info!("Synchronization with replica {name} succeeded");
-        // After a marked copy the replica has to find the mark before it can read the stream. It acknowledges when it has.
+        // After a marked full sync the replica has to find the mark before it can read the stream. It acknowledges when it has.
         if !is_marked || has_acked {
-            self.begin_to_follow(place);
+            self.begin_to_follow(cx, stream, place);
         }
     }
 
     /// Removes a snapshot that was made for replicas only, if that is wanted and nothing else is saved.
-    fn remove_sync_file(&mut self) {
-        let config = &self.config;
+    fn remove_sync_file(&self, cx: &Context) {
+        let config = &cx.config;
         let is_kept = !config.rdb_del_sync_files || config.appendonly || !config.save.is_empty();
         let is_needed = |replica: &Replica| matches!(replica.stage, Stage::Fed(_));
-        if is_kept || self.replicas.iter().any(is_needed) {
+        if is_kept || self.iter().any(is_needed) {
             return;
         }
         let path = config.dir.join(&config.dbfilename);
@@ -407,73 +397,210 @@ impl Control {
         }
     }
 
-    /// The thread of a copy could not be started.
-    pub(in crate::control) fn on_copy_refused(&mut self, cut: u64) {
-        let Some(making) = self.copies.making.take_if(|making| making.cut == cut) else {
+    /// A replica has left: the full sync under way is cancelled if no other replica wants it.
+    pub(in crate::control::replication) fn replica_left(&mut self, cx: &Context) {
+        let Some(running) = &self.full_syncs.running else {
+            return;
+        };
+        // A full sync through a file continues where save points would write one anyway, as in Redis.
+        let is_useful = running.form == Form::DiskBased && !cx.config.save.is_empty();
+        if running.place.is_some() && !is_useful && !self.is_wanted(running.number) {
+            log::info!("Diskless rdb transfer, last replica dropped, killing fork child.");
+            self.cancel_full_sync(cx);
+        }
+    }
+
+    pub fn cancel_full_sync(&mut self, cx: &Context) {
+        self.full_syncs.running = None;
+        cx.observatory.snapshots.saves.cancel(Purpose::Sync);
+    }
+
+    /// Ends the stream, which no replica follows, and with it the history.
+    pub(in crate::control::replication) fn end_stream(
+        &mut self,
+        cx: &mut Context,
+        stream: &mut ReplicationStream,
+    ) {
+        let id = cx.new_replid();
+        stream.history.break_off(id);
+        stream.backlog = None;
+        self.full_syncs.ending = Some(stream.cut_stream(cx, Streaming::Off, None));
+    }
+
+    /// This core could not keep up, and an unknown part of the stream is missing. All replicas need a full sync.
+    pub(in crate::control::replication) fn on_stream_lost(
+        &mut self,
+        cx: &mut Context,
+        stream: &mut ReplicationStream,
+        upstream: &mut Upstream,
+    ) {
+        log::warn!(
+            "The control thread fell behind the replication stream: all replicas need a full sync"
+        );
+        let id = cx.new_replid();
+        stream.history.break_off(id);
+        let next = stream.history.offset + 1;
+        stream.backlog = Some(crate::replication::Backlog::new(next));
+        self.drop_replicas(cx, stream, upstream);
+        let restart = Streaming::Anew(cx.flow_limit());
+        stream.on_stream_ended();
+        let cut = stream.cut_stream(cx, restart, None);
+        // Barriers that were not merged yet have been dropped with the flows.
+        self.full_syncs.ending = None;
+        upstream.repeat_role_cut(cx, stream, cut);
+    }
+}
+
+impl Replication {
+    /// A cut has been made, at this offset of the stream.
+    pub(in crate::control::replication) fn on_barrier(
+        &mut self,
+        cx: &mut Context,
+        number: u64,
+        offset: u64,
+        db: u32,
+    ) {
+        let moments = &cx.observatory.snapshots.moments;
+        let id = self.stream.history.id;
+        let place = || StreamPlace {
+            id: id.as_bytes().to_vec(),
+            offset,
+            db,
+        };
+        if moments.tell(number, place) || self.on_role_barrier(cx, number) {
+            return;
+        }
+        if let Some((_, begun)) = self
+            .replicas
+            .full_syncs
+            .beginning
+            .take_if(|(cut, _)| *cut == number)
+        {
+            let _ = begun.send(()); // the receiver may have given up
+            return;
+        }
+        if self.replicas.full_syncs.ending == Some(number) {
+            self.replicas.full_syncs.ending = None;
+            self.stream.on_stream_ended();
+            return;
+        }
+        let Some(running) = self
+            .replicas
+            .full_syncs
+            .running
+            .as_mut()
+            .filter(|one| one.cut == number)
+        else {
+            return;
+        };
+        let point = place();
+        running.place = Some(point.clone());
+        let (copy, form, wanted, mark) =
+            (running.number, running.form, running.wanted, running.mark);
+        let starter = running.starter.take();
+        let places: Vec<u32> = self
+            .replicas
+            .waiting_for_full_sync()
+            .filter(|replica| {
+                replica.facts.wanted() == wanted
+                    && (form == Form::DiskBased || replica.facts.takes_marked)
+            })
+            .map(|replica| replica.place)
+            .collect();
+        let mut targets = Vec::with_capacity(places.len());
+        for place in places {
+            let preamble = self.replicas.attach_to_full_sync(
+                cx,
+                &mut self.stream,
+                &self.upstream,
+                copy,
+                &point,
+                place,
+            );
+            let Some(replica) = self.replicas.get(place).filter(|_| form == Form::Diskless) else {
+                continue;
+            };
+            match replica.socket.try_clone() {
+                Ok(socket) => targets.push(Target {
+                    place,
+                    name: replica.name(),
+                    socket,
+                    preamble,
+                }),
+                Err(error) => {
+                    log::warn!("Can't send a full sync: {error}");
+                    self.replicas.close_replica(cx, &mut self.stream, place);
+                }
+            }
+        }
+        if !self.replicas.is_wanted(copy) {
+            self.replicas.cancel_full_sync(cx); // without a starter its thread ends
+            return;
+        }
+        if form == Form::Diskless {
+            let pid = std::process::id();
+            log::info!("Background RDB transfer started by pid {pid}");
+        }
+        let start = Start {
+            stream: point,
+            targets,
+        };
+        match starter {
+            // The thread may have failed already, and then reports that itself.
+            Some(starter) => drop(starter.send(start)),
+            None => self.replicas.send_without_data(
+                cx,
+                &mut self.stream,
+                &self.upstream,
+                copy,
+                wanted.filter,
+                mark,
+                start,
+            ),
+        }
+    }
+
+    /// The thread of a full sync could not be started.
+    pub fn on_full_sync_refused(&mut self, cx: &Context, cut: u64) {
+        let Some(running) = self
+            .replicas
+            .full_syncs
+            .running
+            .take_if(|running| running.cut == cut)
+        else {
             return;
         };
         let line = [b"-", ErrorReply::SYNC_FAILED.as_bytes(), b"\r\n"].concat();
-        let mut places = self.in_copy(making.number);
-        places.extend(self.waiting_for_copy().map(|replica| replica.place));
+        let mut places = self.replicas.in_full_sync(running.number);
+        places.extend(
+            self.replicas
+                .waiting_for_full_sync()
+                .map(|replica| replica.place),
+        );
         for place in places {
             if let Some(replica) = self.replicas.get(place) {
                 replica.write(&line);
             }
-            self.close_replica(place);
+            self.replicas.close_replica(cx, &mut self.stream, place);
         }
-    }
-
-    /// A replica has left: the copy under way is cancelled if no other replica wants it.
-    pub(in crate::control::replication) fn replica_left(&mut self) {
-        let Some(making) = &self.copies.making else {
-            return;
-        };
-        // A copy through a file continues where save points would write one anyway, as in Redis.
-        let is_useful = making.form == Form::Measured && !self.config.save.is_empty();
-        if making.place.is_some() && !is_useful && !self.is_wanted(making.number) {
-            log::info!("Diskless rdb transfer, last replica dropped, killing fork child.");
-            self.cancel_copy();
-        }
-    }
-
-    pub(in crate::control) fn cancel_copy(&mut self) {
-        self.copies.making = None;
-        self.observatory.snapshots.saves.cancel(Purpose::Sync);
-    }
-
-    // The stream.
-
-    /// Ends the stream, which no replica follows, and with it the history.
-    pub(in crate::control::replication) fn end_stream(&mut self) {
-        let id = self.new_replid();
-        self.replication.history.break_off(id);
-        self.replication.backlog = None;
-        self.copies.ending = Some(self.cut_stream(Streaming::Off, None));
     }
 
     /// A cut was made while the shards sent no changes to the stream.
-    pub(in crate::control) fn on_cut_without_stream(&mut self, cut: u64, db: u32) {
-        self.copies.ending.take_if(|ending| *ending == cut);
-        let offset = self.replication.history.offset;
-        self.on_barrier(cut, offset, db);
+    pub fn on_cut_without_stream(&mut self, cx: &mut Context, cut: u64, db: u32) {
+        self.replicas
+            .full_syncs
+            .ending
+            .take_if(|ending| *ending == cut);
+        let offset = self.stream.history.offset;
+        self.on_barrier(cx, cut, offset, db);
     }
+}
 
-    /// This core could not keep up, and an unknown part of the stream is missing. All replicas need a full copy.
-    pub(in crate::control::replication) fn on_stream_lost(&mut self) {
-        log::warn!(
-            "The control thread fell behind the replication stream: all replicas need a full sync"
-        );
-        let id = self.new_replid();
-        self.replication.history.break_off(id);
-        let next = self.replication.history.offset + 1;
-        self.replication.backlog = Some(crate::replication::Backlog::new(next));
-        self.drop_replicas();
-        let restart = Streaming::Anew(self.flow_limit());
-        self.on_stream_ended();
-        let cut = self.cut_stream(restart, None);
-        // Barriers that were not merged yet have been dropped with the flows.
-        self.copies.ending = None;
-        self.repeat_role_cut(cut);
+fn reporter(cx: &Context, number: u64) -> Reporter {
+    Reporter {
+        links: cx.links.clone(),
+        number,
+        status: cx.observatory.replication.clone(),
     }
 }
 

@@ -1,7 +1,7 @@
 //! The replicas of this server: their connections, what they have acknowledged, what they are sent.
 //!
 //! A replica begins as a client of a data core, which hands over its connection (`engine/replication/handover.rs`). It
-//! gets a full copy (`replicas/full_sync.rs`) or continues where it stopped. Then it is sent the stream from the
+//! gets a full sync (`replicas/full_sync.rs`) or continues where it stopped. Then it is sent the stream from the
 //! backlog, from its own position there. It sends nothing but acknowledgements: a command that asks for a reply closes
 //! its connection.
 //!
@@ -10,7 +10,6 @@
 
 use std::net::SocketAddr;
 use std::os::fd::{AsRawFd, RawFd};
-use std::sync::atomic::Ordering::Relaxed;
 
 use socket2::Socket;
 
@@ -21,14 +20,16 @@ use crate::command::client::Client;
 use crate::command::connection::ConnectionFacts;
 use crate::command::spec::Flags;
 use crate::command::table::commands;
-use crate::control::Control;
+use crate::control::context::Context;
+use crate::control::replication::Replication;
 use crate::control::replication::replicas::flows::{FlowPlaces, Flows};
+use crate::control::replication::replicas::full_sync::FullSyncs;
 use crate::control::replication::replicas::sender::Sender;
+use crate::control::replication::replicas::stream::ReplicationStream;
+use crate::control::replication::role::Upstream;
 use crate::mesh::control_message::Candidate;
-use crate::replication::psync::{self, Refusal};
 use crate::replication::report::ReplicaState;
 use crate::replication::{ChunkQueue, PeerFacts, SyncRequest, Translator};
-use crate::resp::ErrorReply;
 use crate::resp::parser::{Limits, Parsed, Parser};
 use crate::resp::request::Args;
 use crate::ring::{Completion, Operation};
@@ -195,8 +196,7 @@ pub(in crate::control) struct Replicas {
     pub(in crate::control::replication) known: (usize, usize),
     /// These counts have changed: a new report is due at the end of the turn, for scripts, which cannot ask this core.
     pub(in crate::control::replication) report_due: bool,
-    /// Offsets before and after what this core itself has put at the end of the stream (PING, GETACK).
-    own: Option<(u64, u64)>,
+    pub(in crate::control::replication) full_syncs: FullSyncs,
 }
 
 impl Replicas {
@@ -253,18 +253,256 @@ impl Replicas {
         let needing = self.iter().filter(|replica| replica.needs_stream());
         needing.map(|replica| replica.next).min()
     }
+
+    pub(super) fn name_of(&self, place: u32) -> String {
+        self.get(place).map(Replica::name).unwrap_or_default()
+    }
+
+    /// Its line of CLIENT LIST.
+    pub(super) fn line_of(&self, place: u32) -> String {
+        let Some(replica) = self.get(place) else {
+            return String::new();
+        };
+        let facts = replica.facts_for_list();
+        let line = crate::command::connection::client_line(&replica.client, &facts, steady_ms());
+        String::from_utf8_lossy(&line).trim_end().to_owned()
+    }
+
+    /// The stream has grown: sends it to the replicas.
+    pub fn stream_grew(&mut self, cx: &mut Context, stream: &mut ReplicationStream) {
+        let places: Vec<u32> = self.iter().map(|replica| replica.place).collect();
+        for place in places {
+            self.send_more(cx, stream, place);
+            self.limit_replica(cx, stream, place);
+        }
+        self.trim_backlog(cx, stream);
+    }
+
+    /// Checks every replica against the limit of its output.
+    fn limit_replicas(&mut self, cx: &Context, stream: &mut ReplicationStream) {
+        let places: Vec<u32> = self.iter().map(|replica| replica.place).collect();
+        for place in places {
+            self.limit_replica(cx, stream, place);
+        }
+    }
+
+    pub(in crate::control::replication) fn trim_backlog(
+        &self,
+        cx: &Context,
+        stream: &mut ReplicationStream,
+    ) {
+        let (size, needed) = (cx.config.repl_backlog_size, self.needed());
+        stream.is_trimming = match &mut stream.backlog {
+            Some(backlog) => backlog.trim(size, needed),
+            None => false,
+        };
+        self.publish_backlog(cx, stream);
+    }
+
+    /// Sends a replica the next part of the stream, unless one is being sent.
+    pub(in crate::control::replication) fn send_more(
+        &mut self,
+        cx: &mut Context,
+        stream: &mut ReplicationStream,
+        place: u32,
+    ) {
+        let (Some(backlog), Some(replica)) = (&mut stream.backlog, self.get_mut(place)) else {
+            return;
+        };
+        if replica.stage != Stage::Follows
+            || replica.sender.is_waiting()
+            || replica.next >= backlog.next()
+        {
+            return;
+        }
+        let (mut bytes, mut sent) = (ChunkQueue::default(), 0);
+        match &mut replica.flows {
+            Some(flows) if flows.are_sending() => return,
+            Some(flows) => (bytes, sent) = flows.send(&mut cx.ring, backlog, &mut replica.next),
+            None => {
+                replica.next += backlog.read(replica.next, SEND_MAX, &mut bytes) as u64;
+                if let Some(translator) = &mut replica.translator {
+                    let mut commands = bytes.into_vec();
+                    translator.translate(&mut commands);
+                    bytes = commands.into();
+                }
+            }
+        }
+        sent += replica.sender.send(&mut cx.ring, &replica.socket, bytes);
+        if replica.next < backlog.next() {
+            replica.sender.wait(&mut cx.ring, &replica.socket); // continues in a later iteration
+        }
+        stream.count_sent(cx, sent);
+    }
+
+    /// Closes a replica that is too far behind, as `client-output-buffer-limit` says.
+    fn limit_replica(&mut self, cx: &Context, stream: &mut ReplicationStream, place: u32) {
+        let Some(backlog) = &stream.backlog else {
+            return;
+        };
+        let Some(replica) = self.get_mut(place).filter(|one| one.needs_stream()) else {
+            return;
+        };
+        let behind = backlog.next().saturating_sub(replica.next);
+        let limits = &cx.config.client_output_buffer_limit[1];
+        // A limit below the backlog's size would make no sense: that much is kept anyway.
+        let hard = match limits.hard_bytes {
+            0 => u64::MAX,
+            hard => hard.max(cx.config.repl_backlog_size),
+        };
+        let now = steady_ms();
+        if limits.soft_bytes == 0 || behind <= limits.soft_bytes {
+            replica.over_soft_ms = 0;
+        } else if replica.over_soft_ms == 0 {
+            replica.over_soft_ms = now;
+        }
+        let too_long = replica.over_soft_ms > 0
+            && now - replica.over_soft_ms > limits.soft_seconds as i64 * 1000;
+        if behind > hard || too_long {
+            let line = self.line_of(place);
+            log::warn!(
+                "Client {line} scheduled to be closed ASAP for overcoming of output buffer limits."
+            );
+            cx.counters().output_limit_closed.add(1);
+            self.close_replica(cx, stream, place);
+        }
+    }
+
+    fn on_replica_writable(
+        &mut self,
+        cx: &mut Context,
+        stream: &mut ReplicationStream,
+        place: u32,
+    ) {
+        if let Some(Some(replica)) = self.places.get_mut(place as usize) {
+            let result = replica.sender.on_writable(&mut cx.ring, &replica.socket);
+            self.on_sent(cx, stream, place, result);
+        }
+    }
+
+    /// Continues after a connection of a replica has taken more bytes, or has failed.
+    pub(in crate::control::replication) fn on_sent(
+        &mut self,
+        cx: &mut Context,
+        stream: &mut ReplicationStream,
+        place: u32,
+        result: std::io::Result<usize>,
+    ) {
+        let Ok(sent) = result else {
+            return self.close_replica(cx, stream, place);
+        };
+        stream.count_sent(cx, sent);
+        self.send_more(cx, stream, place);
+        self.trim_backlog(cx, stream); // some of it may have been kept for this replica only
+    }
+
+    /// Ends a replica's connection.
+    pub(in crate::control::replication) fn close_replica(
+        &mut self,
+        cx: &Context,
+        stream: &mut ReplicationStream,
+        place: u32,
+    ) {
+        let Some(replica) = self.get_mut(place) else {
+            return;
+        };
+        replica.is_closed = true;
+        sys::shutdown_socket(replica.fd());
+        if let Some(flows) = &replica.flows {
+            flows.shut_down();
+        }
+        log::info!("Connection with replica {} lost.", replica.name());
+        self.left_ms = steady_ms();
+        self.replica_left(cx);
+        self.free_replica(place);
+        self.trim_backlog(cx, stream); // frees what only this replica needed
+        self.publish_replicas(cx, stream);
+    }
+
+    /// Frees a closed replica when the ring has no operation of it under way.
+    fn free_replica(&mut self, place: u32) {
+        let slot = &mut self.places[place as usize];
+        let is_free = |replica: &Replica| {
+            let flows_are = replica.flows.as_ref().is_none_or(|flows| flows.are_free());
+            replica.is_closed && !replica.receiving && !replica.sender.is_waiting() && flows_are
+        };
+        if slot.as_deref().is_some_and(is_free) {
+            self.flow_places.free(place);
+            *slot = None;
+        }
+    }
+
+    /// Closes all replicas: this server's history is no longer theirs.
+    pub fn drop_replicas(
+        &mut self,
+        cx: &Context,
+        stream: &mut ReplicationStream,
+        upstream: &Upstream,
+    ) {
+        let parked: Vec<u32> = upstream.parked().collect();
+        let all = self.iter().map(|replica| replica.place);
+        let places: Vec<u32> = all.filter(|place| !parked.contains(place)).collect();
+        places
+            .into_iter()
+            .for_each(|place| self.close_replica(cx, stream, place));
+    }
+
+    /// A replica has its copy and is sent the stream from now on.
+    pub(in crate::control::replication) fn begin_to_follow(
+        &mut self,
+        cx: &mut Context,
+        stream: &mut ReplicationStream,
+        place: u32,
+    ) {
+        let Some(replica) = self.get_mut(place) else {
+            return;
+        };
+        replica.stage = Stage::Follows;
+        log::info!("Started streaming to replica {}", replica.name());
+        self.send_more(cx, stream, place);
+        self.publish_replicas(cx, stream);
+    }
+
+    /// Sends a sign of life to replicas that wait for a copy.
+    fn send_keep_alives(&mut self, cx: &Context, stream: &mut ReplicationStream) {
+        let waiting: Vec<u32> = self
+            .iter()
+            .filter(|replica| match replica.stage {
+                Stage::Waits => true,
+                Stage::Copied(number) => self.is_disk_based(number),
+                _ => false,
+            })
+            .filter(|replica| !replica.write(KEEP_ALIVE))
+            .map(|replica| replica.place)
+            .collect();
+        waiting
+            .into_iter()
+            .for_each(|place| self.close_replica(cx, stream, place));
+    }
+
+    /// Closes replicas that follow the stream and have not acknowledged for longer than `repl-timeout`.
+    fn close_silent_replicas(&mut self, cx: &Context, stream: &mut ReplicationStream, now: i64) {
+        let longest = i64::from(cx.config.repl_timeout_s);
+        let silent: Vec<u32> = self
+            .iter()
+            .filter(|replica| replica.is_online() && !replica.is_legacy)
+            .filter(|replica| now / 1000 - replica.acked_ms / 1000 > longest)
+            .map(|replica| replica.place)
+            .collect();
+        for place in silent {
+            let name = self.name_of(place);
+            log::warn!("Disconnecting timedout replica (streaming sync): {name}");
+            self.close_replica(cx, stream, place);
+        }
+    }
 }
 
-impl Control {
+impl Replication {
     /// A connection has asked for the stream.
-    pub(in crate::control) fn on_candidate(&mut self, candidate: Candidate) {
-        let candidate = match candidate.request {
-            SyncRequest::Flow { .. } => return self.on_flow_asked_for(candidate),
-            SyncRequest::Slots(request) => {
-                return self.on_migration_caller(candidate.connection, candidate.input, request);
-            }
-            _ => candidate,
-        };
+    pub fn on_candidate(&mut self, cx: &mut Context, candidate: Candidate) {
+        if let SyncRequest::Flow { .. } = candidate.request {
+            return self.replicas.on_flow_asked_for(cx, candidate);
+        }
         let Candidate {
             connection,
             facts,
@@ -280,7 +518,7 @@ impl Control {
         let (fd, peer, local) = (connection.fd, connection.peer, connection.local);
         let socket = Stream::new(Socket::from(sys::own(fd)), connection.tls.map(|peer| *peer));
         let unix = connection.unix;
-        let mut client = Client::new(connection.client, peer, local, unix, fd, now, &self.users);
+        let mut client = Client::new(connection.client, peer, local, unix, fd, now, &cx.users);
         client.become_user(user);
         (client.created_ms, client.name, client.db) = (created_ms, name, db);
         (client.resp3, client.is_replica) = (resp3, true);
@@ -320,304 +558,25 @@ impl Control {
             came: self.replicas.came,
             flows: None,
         }));
-        self.ring.receive(fd, token_of(place));
-        self.take_or_refuse(place, &request);
-        self.read_replica(place);
-        self.publish_replicas();
-    }
-
-    /// Grants the request of a new replica, or sends it the error and closes it.
-    pub(in crate::control::replication) fn take_or_refuse(
-        &mut self,
-        place: u32,
-        request: &SyncRequest,
-    ) {
-        if let Err(error) = self.take_request(place, request) {
-            if let Some(replica) = self.replicas.get(place) {
-                let line = [b"-", error.as_bytes(), b"\r\n"].concat();
-                replica.write(&line);
-            }
-            self.close_replica(place);
-        }
-    }
-
-    /// Decides whether a new replica continues or gets a full copy.
-    fn take_request(&mut self, place: u32, request: &SyncRequest) -> Result<(), ErrorReply> {
-        self.merge_stream();
-        self.track_divergence();
-        if let SyncRequest::Partial {
-            id,
-            takes_over: true,
-            from,
-        } = request
-        {
-            return self.take_over(place, id, *from);
-        }
-        if self.failover.is_some() {
-            return Err(ErrorReply::SYNC_WHILE_FAILING_OVER);
-        }
-        let status = self.observatory.replication.clone();
-        if self.is_cut_off() {
-            return Err(ErrorReply::SYNC_WITHOUT_PRIMARY);
-        }
-        let name = self.name_of(place);
-        log::info!("Replica {name} asks for synchronization");
-        if let SyncRequest::Partial { id, from, .. } = request {
-            match self.may_continue(&name, id, *from) {
-                Ok(next) => {
-                    self.accept_partial_sync(place, next);
-                    status.syncs_partial.fetch_add(1, Relaxed);
-                    return Ok(());
-                }
-                Err(Refusal::Asked) => {}
-                Err(_) => {
-                    status.syncs_partial_refused.fetch_add(1, Relaxed);
-                }
-            }
-        }
-        let is_backup = |replica: &Replica| replica.facts.copy_only;
-        if self.has_diverged() && !self.replicas.get(place).is_some_and(is_backup) {
-            return Err(ErrorReply::SYNC_FROM_DIVERGED);
-        }
-        status.syncs_full.fetch_add(1, Relaxed);
-        if self.config.repl_disable_tcp_nodelay
-            && let Some(replica) = self.replicas.get(place)
-        {
-            let _ = replica.socket.socket().set_tcp_nodelay(false);
-        }
-        self.want_copy(place);
-        Ok(())
-    }
-
-    /// PSYNC ... FAILOVER: this server's primary hands over to it.
-    fn take_over(&mut self, place: u32, id: &[u8], from: i64) -> Result<(), ErrorReply> {
-        log::info!(
-            "Failover request received for replid {}.",
-            String::from_utf8_lossy(id)
-        );
-        if !self.is_replica() {
-            return Err(ErrorReply::FAILOVER_OF_PRIMARY);
-        }
-        if !id.eq_ignore_ascii_case(self.replication.history.id.as_bytes()) {
-            return Err(ErrorReply::FAILOVER_OF_OTHERS);
-        }
-        let line = self.line_of(place);
-        // The request is answered when this server is a primary. Until then the replica is spared when others are
-        // closed because their history ends.
-        let request = SyncRequest::Partial {
-            id: id.to_vec(),
-            from,
-            takes_over: false,
-        };
-        self.park(place, request);
-        self.promote(&format!("failover request from '{line}'"));
-        Ok(())
-    }
-
-    fn name_of(&self, place: u32) -> String {
-        self.replicas
-            .get(place)
-            .map(Replica::name)
-            .unwrap_or_default()
-    }
-
-    /// Its line of CLIENT LIST.
-    fn line_of(&self, place: u32) -> String {
-        let Some(replica) = self.replicas.get(place) else {
-            return String::new();
-        };
-        let facts = replica.facts_for_list();
-        let line = crate::command::connection::client_line(&replica.client, &facts, steady_ms());
-        String::from_utf8_lossy(&line).trim_end().to_owned()
-    }
-
-    /// Whether a replica may continue from byte `from` of a history. Logs the reason if not.
-    fn may_continue(&self, name: &str, id: &[u8], from: i64) -> Result<u64, Refusal> {
-        let history = &self.replication.history;
-        let backlog = self.replication.backlog.as_ref();
-        let held = backlog.map(|backlog| (backlog.first(), backlog.next()));
-        let outcome = psync::may_continue(history, held, id, from);
-        match outcome {
-            Ok(_) => {}
-            Err(Refusal::Asked) => log::info!("Full resync requested by replica {name}"),
-            Err(Refusal::OtherHistory) => log::info!(
-                "Partial resynchronization not accepted: Replication ID mismatch (Replica asked for '{}', my replication \
-                 IDs are '{}' and '{}')",
-                String::from_utf8_lossy(id),
-                history.id,
-                history
-                    .previous
-                    .map_or(crate::replication::Replid::NONE, |(id, _)| id)
-            ),
-            Err(Refusal::BeyondCommon(until)) => log::info!(
-                "Partial resynchronization not accepted: Requested offset for second ID was {from}, but I can reply up to \
-                 {until}"
-            ),
-            Err(Refusal::NotHeld) => {
-                log::info!(
-                    "Unable to partial resync with replica {name} for lack of backlog (Replica request was: {from})."
-                );
-                if from > history.offset as i64 {
-                    log::warn!(
-                        "Warning: replica {name} tried to PSYNC with an offset that is greater than the master \
-                         replication offset."
-                    );
-                }
-            }
-        }
-        outcome
-    }
-
-    /// Accepts a partial sync: the replica continues from byte `next`.
-    fn accept_partial_sync(&mut self, place: u32, next: u64) {
-        let id = self.replication.history.id;
-        let left = (self.replication.history.offset + 1).saturating_sub(next);
-        let offer = self.offer_flows(place);
-        let Some(replica) = self.replicas.get_mut(place) else {
-            return;
-        };
-        let line = match replica.facts.knows_two_histories {
-            true => format!("+CONTINUE {id}{offer}\r\n"),
-            false => "+CONTINUE\r\n".to_owned(),
-        };
-        replica.stage = Stage::Follows;
-        replica.next = next;
-        log::info!(
-            "Partial resynchronization request from {} accepted. Sending {left} bytes of backlog starting from offset \
-             {next}.",
-            replica.name()
-        );
-        if replica.write(line.as_bytes()) {
-            self.send_more(place);
-        } else {
-            self.close_replica(place);
-        }
-    }
-
-    // The stream.
-
-    /// The stream has grown: sends it to the replicas.
-    pub(in crate::control) fn stream_grew(&mut self) {
-        let places: Vec<u32> = self.replicas.iter().map(|replica| replica.place).collect();
-        for place in places {
-            self.send_more(place);
-            self.limit_replica(place);
-        }
-        self.trim_backlog();
-    }
-
-    /// Checks every replica against the limit of its output.
-    fn limit_replicas(&mut self) {
-        let places: Vec<u32> = self.replicas.iter().map(|replica| replica.place).collect();
-        for place in places {
-            self.limit_replica(place);
-        }
-    }
-
-    pub(in crate::control::replication) fn trim_backlog(&mut self) {
-        let (size, needed) = (self.config.repl_backlog_size, self.replicas.needed());
-        self.replication.is_trimming = match &mut self.replication.backlog {
-            Some(backlog) => backlog.trim(size, needed),
-            None => false,
-        };
-        self.publish_backlog();
+        cx.ring.receive(fd, token_of(place));
+        self.take_or_refuse(cx, place, &request);
+        self.read_replica(cx, place);
+        self.replicas.publish_replicas(cx, &self.stream);
     }
 
     /// Continues a trim that was too much for one turn.
-    pub(in crate::control) fn continue_trim(&mut self) {
-        if self.replication.is_trimming {
-            self.trim_backlog();
+    pub fn continue_trim(&mut self, cx: &Context) {
+        if self.stream.is_trimming {
+            self.replicas.trim_backlog(cx, &mut self.stream);
         }
     }
-
-    /// Sends a replica the next part of the stream, unless one is being sent.
-    pub(in crate::control::replication) fn send_more(&mut self, place: u32) {
-        let (Some(backlog), Some(replica)) =
-            (&mut self.replication.backlog, self.replicas.get_mut(place))
-        else {
-            return;
-        };
-        if replica.stage != Stage::Follows
-            || replica.sender.is_waiting()
-            || replica.next >= backlog.next()
-        {
-            return;
-        }
-        let (mut bytes, mut sent) = (ChunkQueue::default(), 0);
-        match &mut replica.flows {
-            Some(flows) if flows.are_sending() => return,
-            Some(flows) => (bytes, sent) = flows.send(&mut self.ring, backlog, &mut replica.next),
-            None => {
-                replica.next += backlog.read(replica.next, SEND_MAX, &mut bytes) as u64;
-                if let Some(translator) = &mut replica.translator {
-                    let mut commands = bytes.into_vec();
-                    translator.translate(&mut commands);
-                    bytes = commands.into();
-                }
-            }
-        }
-        sent += replica.sender.send(&mut self.ring, &replica.socket, bytes);
-        if replica.next < backlog.next() {
-            replica.sender.wait(&mut self.ring, &replica.socket); // continues in a later iteration
-        }
-        self.count_sent(sent);
-    }
-
-    fn count_sent(&mut self, bytes: usize) {
-        self.replication.moved += bytes;
-        self.observatory
-            .replication
-            .bytes_out
-            .fetch_add(bytes as u64, Relaxed);
-    }
-
-    /// Closes a replica that is too far behind, as `client-output-buffer-limit` says.
-    fn limit_replica(&mut self, place: u32) {
-        let Some(backlog) = &self.replication.backlog else {
-            return;
-        };
-        let Some(replica) = self
-            .replicas
-            .get_mut(place)
-            .filter(|one| one.needs_stream())
-        else {
-            return;
-        };
-        let behind = backlog.next().saturating_sub(replica.next);
-        let limits = &self.config.client_output_buffer_limit[1];
-        // A limit below the backlog's size would make no sense: that much is kept anyway.
-        let hard = match limits.hard_bytes {
-            0 => u64::MAX,
-            hard => hard.max(self.config.repl_backlog_size),
-        };
-        let now = steady_ms();
-        if limits.soft_bytes == 0 || behind <= limits.soft_bytes {
-            replica.over_soft_ms = 0;
-        } else if replica.over_soft_ms == 0 {
-            replica.over_soft_ms = now;
-        }
-        let too_long = replica.over_soft_ms > 0
-            && now - replica.over_soft_ms > limits.soft_seconds as i64 * 1000;
-        if behind > hard || too_long {
-            let line = self.line_of(place);
-            log::warn!(
-                "Client {line} scheduled to be closed ASAP for overcoming of output buffer limits."
-            );
-            self.counters().output_limit_closed.add(1);
-            self.close_replica(place);
-        }
-    }
-
-    // Connections.
 
     /// Handles a completion that belongs to a replica's connection. False if it does not.
-    pub(in crate::control) fn on_replica_completion(
-        &mut self,
-        completion: &mut Completion,
-    ) -> bool {
+    pub fn on_replica_completion(&mut self, cx: &mut Context, completion: &mut Completion) -> bool {
         if let Some((place, number)) = self.replicas.flow_places.of(completion.token) {
-            self.on_flow_completion(place, number, completion);
-            self.free_replica(place);
+            self.replicas
+                .on_flow_completion(cx, &mut self.stream, place, number, completion);
+            self.replicas.free_replica(place);
             return true;
         }
         if completion.token >> 32 != TOKEN >> 32 {
@@ -625,15 +584,17 @@ impl Control {
         }
         let place = completion.token as u32 / 2;
         match completion.operation {
-            Operation::Receive => self.on_replica_bytes(place, completion),
-            Operation::Writable => self.on_replica_writable(place),
+            Operation::Receive => self.on_replica_bytes(cx, place, completion),
+            Operation::Writable => self
+                .replicas
+                .on_replica_writable(cx, &mut self.stream, place),
             _ => return false,
         }
-        self.free_replica(place);
+        self.replicas.free_replica(place);
         true
     }
 
-    fn on_replica_bytes(&mut self, place: u32, completion: &mut Completion) {
+    fn on_replica_bytes(&mut self, cx: &mut Context, place: u32, completion: &mut Completion) {
         let slot = self.replicas.places.get_mut(place as usize);
         let Some(replica) = slot.and_then(Option::as_deref_mut) else {
             return;
@@ -649,94 +610,30 @@ impl Control {
                     replica.client.active_ms = steady_ms();
                     has_ended = !replica.socket.receive(&mut received, &mut replica.input);
                 }
-                self.ring.recycle(received);
+                cx.ring.recycle(received);
             }
             None => match -completion.result {
-                libc::ENOBUFS => self.ring.grow_buffers(),
+                libc::ENOBUFS => cx.ring.grow_buffers(),
                 libc::EINTR | libc::EAGAIN => {}
                 _ => has_ended = true,
             },
         }
         if has_ended {
-            self.close_replica(place);
+            self.replicas.close_replica(cx, &mut self.stream, place);
             return;
         }
-        self.read_replica(place);
+        self.read_replica(cx, place);
         if let Some(replica) = self.replicas.get_mut(place)
             && !replica.receiving
         {
             replica.receiving = true;
             let fd = replica.fd();
-            self.ring.receive(fd, token_of(place));
+            cx.ring.receive(fd, token_of(place));
         }
     }
-
-    fn on_replica_writable(&mut self, place: u32) {
-        if let Some(Some(replica)) = self.replicas.places.get_mut(place as usize) {
-            let result = replica.sender.on_writable(&mut self.ring, &replica.socket);
-            self.on_sent(place, result);
-        }
-    }
-
-    /// Continues after a connection of a replica has taken more bytes, or has failed.
-    pub(in crate::control::replication) fn on_sent(
-        &mut self,
-        place: u32,
-        result: std::io::Result<usize>,
-    ) {
-        let Ok(sent) = result else {
-            return self.close_replica(place);
-        };
-        self.count_sent(sent);
-        self.send_more(place);
-        self.trim_backlog(); // some of it may have been kept for this replica only
-    }
-
-    /// Ends a replica's connection.
-    pub(in crate::control::replication) fn close_replica(&mut self, place: u32) {
-        let Some(replica) = self.replicas.get_mut(place) else {
-            return;
-        };
-        replica.is_closed = true;
-        sys::shutdown_socket(replica.fd());
-        if let Some(flows) = &replica.flows {
-            flows.shut_down();
-        }
-        log::info!("Connection with replica {} lost.", replica.name());
-        self.replicas.left_ms = steady_ms();
-        self.replica_left();
-        self.free_replica(place);
-        self.trim_backlog(); // frees what only this replica needed
-        self.publish_replicas();
-    }
-
-    /// Frees a closed replica when the ring has no operation of it under way.
-    fn free_replica(&mut self, place: u32) {
-        let slot = &mut self.replicas.places[place as usize];
-        let is_free = |replica: &Replica| {
-            let flows_are = replica.flows.as_ref().is_none_or(|flows| flows.are_free());
-            replica.is_closed && !replica.receiving && !replica.sender.is_waiting() && flows_are
-        };
-        if slot.as_deref().is_some_and(is_free) {
-            self.replicas.flow_places.free(place);
-            *slot = None;
-        }
-    }
-
-    /// Closes all replicas: this server's history is no longer theirs.
-    pub(in crate::control) fn drop_replicas(&mut self) {
-        let parked: Vec<u32> = self.parked().collect();
-        let all = self.replicas.iter().map(|replica| replica.place);
-        let places: Vec<u32> = all.filter(|place| !parked.contains(place)).collect();
-        places
-            .into_iter()
-            .for_each(|place| self.close_replica(place));
-    }
-
-    // Input.
 
     /// Reads the requests that a replica has sent.
-    fn read_replica(&mut self, place: u32) {
+    fn read_replica(&mut self, cx: &mut Context, place: u32) {
         let limits = Limits {
             bulk_max: INPUT_MAX as u64,
             authenticated: true,
@@ -752,16 +649,20 @@ impl Control {
             match parser.next(&input, at, limits, &mut spans) {
                 Parsed::Request(length) => {
                     at += length;
-                    self.on_replica_request(place, &Args::new(&input, &spans, Default::default()));
+                    self.on_replica_request(
+                        cx,
+                        place,
+                        &Args::new(&input, &spans, Default::default()),
+                    );
                 }
                 Parsed::Incomplete { .. } => break,
                 Parsed::Failed(text) => {
                     log::warn!(
                         "Protocol error ({}) from replica {}",
                         String::from_utf8_lossy(&text),
-                        self.name_of(place)
+                        self.replicas.name_of(place)
                     );
-                    self.close_replica(place);
+                    self.replicas.close_replica(cx, &mut self.stream, place);
                     break;
                 }
             }
@@ -770,13 +671,13 @@ impl Control {
             replica.input.extend_from_slice(&input[at..]);
             replica.parser = parser;
             if replica.input.len() > INPUT_MAX {
-                self.close_replica(place);
+                self.replicas.close_replica(cx, &mut self.stream, place);
             }
         }
     }
 
     /// Handles one request of a replica.
-    fn on_replica_request(&mut self, place: u32, args: &Args<'_>) {
+    fn on_replica_request(&mut self, cx: &mut Context, place: u32, args: &Args<'_>) {
         let now = steady_ms();
         let Some(replica) = self.replicas.get_mut(place) else {
             return;
@@ -804,9 +705,9 @@ impl Control {
                      keyspace' after processing the command '{name}'"
                 );
             }
-            let line = self.line_of(place);
+            let line = self.replicas.line_of(place);
             log::warn!("Replica generated a reply to command '{name}', disconnecting it: {line}");
-            self.close_replica(place);
+            self.replicas.close_replica(cx, &mut self.stream, place);
             return;
         }
         if args.is(1, "GETACK") {
@@ -826,143 +727,88 @@ impl Control {
         replica.acked_ms = now;
         replica.has_acked = true;
         if replica.stage == Stage::Silent {
-            self.begin_to_follow(place);
+            self.replicas.begin_to_follow(cx, &mut self.stream, place);
         }
-        self.publish_replicas();
-        self.on_acknowledged();
+        self.replicas.publish_replicas(cx, &self.stream);
+        self.on_acknowledged(cx);
     }
-
-    /// A replica has its copy and is sent the stream from now on.
-    pub(in crate::control::replication) fn begin_to_follow(&mut self, place: u32) {
-        let Some(replica) = self.replicas.get_mut(place) else {
-            return;
-        };
-        replica.stage = Stage::Follows;
-        log::info!("Started streaming to replica {}", replica.name());
-        self.send_more(place);
-        self.publish_replicas();
-    }
-
-    // Periodic work.
 
     /// Duties of every turn.
-    pub(in crate::control) fn replicas_turn(&mut self) {
-        self.track_divergence();
-        self.answer_waiting();
+    pub fn replicas_turn(&mut self, cx: &mut Context) {
+        self.track_divergence(cx);
+        self.waits
+            .answer_waiting(cx, &self.stream, &mut self.replicas);
         // No GETACK during a pause or a failover: it would move the offset that replicas have to reach.
-        let pauses = || self.failover.is_some() || self.pause_asked_for().0 > steady_ms();
+        let pauses = || self.failover.is_some() || cx.pause_asked_for().0 > steady_ms();
         let is_wanted = self.replicas.ack_wanted && !pauses();
         if is_wanted
             && std::mem::take(&mut self.replicas.ack_wanted)
             && self.replicas.iter().any(Replica::needs_stream)
-            && !self.is_replica()
+            && !self.upstream.is_replica()
         {
-            self.append_own(b"*3\r\n$8\r\nREPLCONF\r\n$6\r\nGETACK\r\n$1\r\n*\r\n");
+            self.append_own(cx, b"*3\r\n$8\r\nREPLCONF\r\n$6\r\nGETACK\r\n$1\r\n*\r\n");
         }
         if std::mem::take(&mut self.replicas.report_due) {
-            self.publish_report();
+            self.publish_report(cx);
         }
     }
 
     /// Publishes the replication report for readers that cannot ask the control core, such as INFO in a script.
-    fn publish_report(&mut self) {
-        let report = self.report();
-        self.observatory.replication.set_report(report);
+    fn publish_report(&mut self, cx: &mut Context) {
+        let report = self.report(cx);
+        cx.observatory.replication.set_report(report);
     }
 
     /// Appends bytes to the stream that change no data.
-    fn append_own(&mut self, bytes: &[u8]) {
-        if self.stopping_for.is_some() {
+    fn append_own(&mut self, cx: &mut Context, bytes: &[u8]) {
+        if cx.is_in_final_save {
             return; // the last snapshot holds the offset from which the next start continues
         }
-        self.merge_stream();
-        let from = self.offset_of_changes();
-        self.append_to_stream(bytes);
-        self.replicas.own = Some((from, self.replication.history.offset));
-    }
-
-    /// The offset of the last change: what follows it in the stream changes no data.
-    pub(in crate::control) fn offset_of_changes(&self) -> u64 {
-        let offset = self.replication.history.offset;
-        match self.replicas.own {
-            Some((from, to)) if to == offset => from,
-            _ => offset,
-        }
+        self.merge_stream(cx);
+        let from = self.stream.offset_of_changes();
+        self.append_to_stream(cx, bytes);
+        self.stream.own = Some((from, self.stream.history.offset));
     }
 
     /// Called ten times a second.
-    pub(in crate::control) fn replicas_cron(&mut self, now: i64) {
-        self.continue_failover(now);
-        self.continue_shutdown(now);
-        self.begin_due_copy(now);
-        let is_replica = self.is_replica();
-        let period = i64::from(self.config.repl_ping_replica_period_s).max(1) * 1000;
+    pub fn replicas_cron(&mut self, cx: &mut Context, now: i64) {
+        self.continue_failover(cx, now);
+        self.replicas
+            .begin_due_full_sync(cx, &mut self.stream, &self.upstream, now);
+        let is_replica = self.upstream.is_replica();
+        let period = i64::from(cx.config.repl_ping_replica_period_s).max(1) * 1000;
         if now - self.replicas.pinged_ms >= period {
             self.replicas.pinged_ms = now;
             let anybody = self.replicas.iter().any(Replica::needs_stream);
-            let pauses = self.failover.is_some() || self.bus_pause_until_ms > now;
+            let pauses = self.failover.is_some() || cx.bus_pause_until_ms > now;
             if anybody && !is_replica && !pauses {
-                self.append_own(b"*1\r\n$4\r\nping\r\n");
+                self.append_own(cx, b"*1\r\n$4\r\nping\r\n");
             }
         }
         if now / 1000 == self.replicas.looked_s {
             return;
         }
         self.replicas.looked_s = now / 1000;
-        self.send_keep_alives();
-        self.close_silent_replicas(now);
+        self.replicas.send_keep_alives(cx, &mut self.stream);
+        self.replicas
+            .close_silent_replicas(cx, &mut self.stream, now);
         // The soft limit is a limit of time, which passes while nothing is written, too.
-        self.limit_replicas();
+        self.replicas.limit_replicas(cx, &mut self.stream);
         if self.replicas.left_ms == 0 {
             self.replicas.left_ms = now; // replicas from before the start get as much time to come back
         }
-        let ttl = self.config.repl_backlog_ttl_s;
+        let ttl = cx.config.repl_backlog_ttl_s;
         if ttl > 0
             && !is_replica
-            && self.replication.backlog.is_some()
+            && self.stream.backlog.is_some()
             && self.replicas.count() == 0
             && now - self.replicas.left_ms > ttl * 1000
         {
-            self.end_stream();
+            self.replicas.end_stream(cx, &mut self.stream);
             log::info!("Replication backlog freed after {ttl} seconds without connected replicas.");
         }
-        self.trim_backlog();
-        self.publish_replicas();
-        self.publish_report();
-    }
-
-    /// Sends a sign of life to replicas that wait for a copy.
-    fn send_keep_alives(&mut self) {
-        let waiting: Vec<u32> = self
-            .replicas
-            .iter()
-            .filter(|replica| match replica.stage {
-                Stage::Waits => true,
-                Stage::Copied(number) => self.is_measured(number),
-                _ => false,
-            })
-            .filter(|replica| !replica.write(KEEP_ALIVE))
-            .map(|replica| replica.place)
-            .collect();
-        waiting
-            .into_iter()
-            .for_each(|place| self.close_replica(place));
-    }
-
-    /// Closes replicas that follow the stream and have not acknowledged for longer than `repl-timeout`.
-    fn close_silent_replicas(&mut self, now: i64) {
-        let longest = i64::from(self.config.repl_timeout_s);
-        let silent: Vec<u32> = self
-            .replicas
-            .iter()
-            .filter(|replica| replica.is_online() && !replica.is_legacy)
-            .filter(|replica| now / 1000 - replica.acked_ms / 1000 > longest)
-            .map(|replica| replica.place)
-            .collect();
-        for place in silent {
-            let name = self.name_of(place);
-            log::warn!("Disconnecting timedout replica (streaming sync): {name}");
-            self.close_replica(place);
-        }
+        self.replicas.trim_backlog(cx, &mut self.stream);
+        self.replicas.publish_replicas(cx, &self.stream);
+        self.publish_report(cx);
     }
 }

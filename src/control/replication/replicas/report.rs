@@ -4,63 +4,74 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use crate::base::clock::steady_ms;
 use crate::command::connection::list_lines;
-use crate::control::Control;
+use crate::control::context::Context;
+use crate::control::replication::Replicas;
+use crate::control::replication::Replication;
 use crate::control::replication::replicas::replica::Replica;
+use crate::control::replication::replicas::stream::ReplicationStream;
 use crate::mesh::message::ClientFilter;
 use crate::replication::Backlog;
 use crate::replication::report::{ReplicaReport, Report};
 
-impl Control {
+impl Replicas {
     /// Online replicas that lag no more than `min-replicas-max-lag`.
-    fn good_replicas(&self, now: i64) -> u32 {
-        let lag = u64::from(self.config.min_replicas_max_lag);
+    fn good_replicas(&self, cx: &Context, now: i64) -> u32 {
+        let lag = u64::from(cx.config.min_replicas_max_lag);
         let good = |replica: &&Replica| {
             replica.is_online() && !replica.diverged && replica.lag_s(now) <= lag
         };
-        self.replicas.iter().filter(good).count() as u32
+        self.iter().filter(good).count() as u32
     }
 
     /// Publishes the counts that every core reads.
-    pub(in crate::control) fn publish_replicas(&mut self) {
-        let status = self.observatory.replication.clone();
+    pub fn publish_replicas(&mut self, cx: &Context, stream: &ReplicationStream) {
+        let status = cx.observatory.replication.clone();
         let now = steady_ms();
-        status.good_replicas.store(self.good_replicas(now), Relaxed);
-        let count = self.replicas.count();
+        status
+            .good_replicas
+            .store(self.good_replicas(cx, now), Relaxed);
+        let count = self.count();
         status.replicas.store(count as u32, Relaxed);
-        let online = self.replicas.iter().filter(|replica| replica.is_online());
+        let online = self.iter().filter(|replica| replica.is_online());
         let known = (count, online.count());
-        self.replicas.report_due |= std::mem::replace(&mut self.replicas.known, known) != known;
+        self.report_due |= std::mem::replace(&mut self.known, known) != known;
         let own = |replica: &Replica| replica.memory() - replica.buffers();
-        let memory: usize = self.replicas.iter().map(own).sum();
+        let memory: usize = self.iter().map(own).sum();
         status.replica_bytes.store(memory as u64, Relaxed);
-        self.publish_backlog();
+        self.publish_backlog(cx, stream);
     }
 
     /// Publishes how much memory the backlog takes.
-    pub(in crate::control::replication) fn publish_backlog(&self) {
-        let status = &self.observatory.replication;
-        let backlog = self.replication.backlog.as_ref();
+    pub(in crate::control::replication) fn publish_backlog(
+        &self,
+        cx: &Context,
+        stream: &ReplicationStream,
+    ) {
+        let status = &cx.observatory.replication;
+        let backlog = stream.backlog.as_ref();
         let bytes = backlog.map_or(0, |backlog| {
             (size_of::<Backlog>() + backlog.memory()) as u64
         });
         // What is beyond the backlog's size is kept for replicas only.
-        let within = match self.replicas.count() {
+        let within = match self.count() {
             0 => bytes,
-            _ => bytes.min(self.config.repl_backlog_size),
+            _ => bytes.min(cx.config.repl_backlog_size),
         };
         status.backlog_bytes.store(within, Relaxed);
         status.beyond_backlog_bytes.store(bytes - within, Relaxed);
-        let unmerged = self.replication.unmerged_bytes();
+        let unmerged = stream.unmerged_bytes();
         status.unmerged_bytes.store(unmerged as u64, Relaxed);
-        let buffers: usize = self.replicas.iter().map(Replica::buffers).sum();
+        let buffers: usize = self.iter().map(Replica::buffers).sum();
         status.replica_buffer_bytes.store(buffers as u64, Relaxed);
     }
+}
 
+impl Replication {
     /// The state of replication, as far as the stream has been merged.
-    pub(in crate::control) fn report(&mut self) -> Report {
-        self.merge_stream();
-        self.notice_end_of_link();
-        self.track_divergence();
+    pub fn report(&mut self, cx: &mut Context) -> Report {
+        self.merge_stream(cx);
+        self.upstream.notice_end_of_link(cx);
+        self.track_divergence(cx);
         let now = steady_ms();
         let replicas = self
             .replicas
@@ -74,39 +85,38 @@ impl Control {
                 lag_s: replica.lag_s(now),
                 flows: replica.flows.as_ref().map_or(0, |flows| flows.in_use()),
             });
-        let backlog = self.replication.backlog.as_ref();
+        let backlog = self.stream.backlog.as_ref();
         Report {
-            link: self.link_report(),
-            diverged: self.has_diverged(),
+            link: self.upstream.link_report(cx, &self.stream),
+            diverged: cx.has_diverged(),
             replicas: replicas.collect(),
-            good_replicas: (self.config.min_replicas_to_write > 0
-                && self.config.min_replicas_max_lag > 0)
-                .then(|| self.good_replicas(now)),
-            failover: self.failover_word(),
-            history: self.replication.history,
+            good_replicas: (cx.config.min_replicas_to_write > 0
+                && cx.config.min_replicas_max_lag > 0)
+                .then(|| self.replicas.good_replicas(cx, now)),
+            failover: self.failover_state(),
+            history: self.stream.history,
             backlog: backlog.map(|backlog| (backlog.first(), backlog.len())),
         }
     }
 
     /// Lets INFO do without this core until its next turn, if there is no stream, no replica and no primary.
-    pub(in crate::control) fn publish_steady_report(&mut self) {
-        let has_stream = self.replication.has_flows() || self.replication.backlog.is_some();
-        if !has_stream && self.replicas.count() == 0 && self.link_report().is_none() {
-            let report = self.report();
-            self.observatory.replication.set_steady_report(Some(report));
+    pub fn publish_steady_report(&mut self, cx: &mut Context) {
+        let has_stream = self.stream.has_flows() || self.stream.backlog.is_some();
+        if !has_stream
+            && self.replicas.count() == 0
+            && self.upstream.link_report(cx, &self.stream).is_none()
+        {
+            let report = self.report(cx);
+            cx.observatory.replication.set_steady_report(Some(report));
         }
     }
 
     /// CLIENT LIST.
-    pub(in crate::control) fn list_replicas(
-        &self,
-        filter: &ClientFilter,
-        lines: &mut Vec<(u64, Vec<u8>)>,
-    ) {
+    pub fn list_replicas(&self, filter: &ClientFilter, lines: &mut Vec<(u64, Vec<u8>)>) {
         let now = steady_ms();
         for replica in self.replicas.iter() {
             let mut facts = replica.facts_for_list();
-            if let Some(backlog) = &self.replication.backlog
+            if let Some(backlog) = &self.stream.backlog
                 && replica.needs_stream()
             {
                 let behind = backlog.next().saturating_sub(replica.next) as usize;
@@ -118,7 +128,7 @@ impl Control {
     }
 
     /// CLIENT KILL: closes the replicas that match and returns their number.
-    pub(in crate::control) fn kill_replicas(&mut self, filter: &ClientFilter) -> usize {
+    pub fn kill_replicas(&mut self, cx: &Context, filter: &ClientFilter) -> usize {
         let fitting: Vec<u32> = self
             .replicas
             .iter()
@@ -126,14 +136,14 @@ impl Control {
             .map(|replica| replica.place)
             .collect();
         for &place in &fitting {
-            self.close_replica(place);
+            self.replicas.close_replica(cx, &mut self.stream, place);
         }
         fitting.len()
     }
 
     /// The users have changed: replicas whose user is gone are closed.
-    pub(in crate::control) fn replicas_take_over_users(&mut self) {
-        let users = self.users.clone();
+    pub fn apply_users(&mut self, cx: &Context) {
+        let users = cx.users.clone();
         let gone: Vec<u32> = self
             .replicas
             .iter_mut()
@@ -142,6 +152,7 @@ impl Control {
                 (!stays).then_some(replica.place)
             })
             .collect();
-        gone.into_iter().for_each(|place| self.close_replica(place));
+        gone.into_iter()
+            .for_each(|place| self.replicas.close_replica(cx, &mut self.stream, place));
     }
 }

@@ -3,17 +3,17 @@
 //!
 //! While this server is a replica the stream is its primary's, byte for byte.
 
-use std::collections::VecDeque;
+use std::sync::atomic::Ordering::Relaxed;
 
-use crate::control::Control;
-use crate::control::replication::divergence::Marker;
-use crate::control::replication::role::Following;
+use crate::control::context::Context;
+use crate::control::replication::Replication;
+
 use crate::mesh::flow::{FlowEnd, Item, Position};
 use crate::mesh::message::CoreMessage;
-use crate::replication::{Backlog, Copy, Cut, History, Merge, Milestones, Replid, Streaming};
+use crate::replication::{Backlog, Copy, Cut, History, Merge, Milestones, Streaming};
 
 /// Bytes of one shard's effects that may wait for this core, at least. Otherwise a replica that is fed through a short
-/// backlog would need a full copy whenever this core did not run for a moment.
+/// backlog would need a full sync whenever this core did not run for a moment.
 const FLOW_LIMIT_MIN: usize = 64 << 20;
 /// The work of the merge in one turn of this core, in bytes, so that replicas, the bus and other threads on its processor get their turn.
 const MERGED_AT_ONCE: usize = 256 * 1024;
@@ -22,11 +22,8 @@ const MOVED_AT_ONCE: usize = 256 * 1024;
 /// This core does not yield while this many bytes wait for it.
 const HURRY_FROM: usize = FLOW_LIMIT_MIN / 8;
 
-/// Work that waits for the merge.
-type Continuation = Box<dyn FnOnce(&mut Control)>;
-
-/// What the control core knows of replication.
-pub(in crate::control) struct Replication {
+/// The replication stream: its history, its backlog, and the merge that produces it.
+pub(in crate::control) struct ReplicationStream {
     /// Which history the data belongs to, and how far it is.
     pub history: History,
     /// The end of the stream, once there has been a replica.
@@ -35,38 +32,34 @@ pub(in crate::control) struct Replication {
     merge: Merge,
     /// Offsets of the merged stream at past moments.
     pub milestones: Milestones,
-    /// The link to a primary, if this server is a replica.
-    pub following: Following,
-    /// The file that records that this replica has diverged.
-    pub(in crate::control::replication) marker: Marker,
+    /// Offsets before and after what this core itself has put at the end of the stream (PING, GETACK).
+    pub(super) own: Option<(u64, u64)>,
     flows: Option<Box<FlowEnd>>,
     /// The work that the merge may still do in this turn.
     budget: usize,
-    /// Requests that wait until the merge has passed a position, oldest first.
-    waiting: VecDeque<(Option<Position>, Continuation)>,
+
     /// The cuts asked for so far leave the flows on. They may not have arrived here yet.
     wants_flows: bool,
     /// The number of the last cut asked for.
     last_cut: u64,
     /// Bytes merged and sent since this core last yielded the processor.
-    pub(in crate::control::replication) moved: usize,
+    moved: usize,
     /// The backlog has more to free than was done at once.
     pub(in crate::control::replication) is_trimming: bool,
 }
 
-impl Replication {
+impl ReplicationStream {
     /// A primary without replicas.
     pub fn new(history: History) -> Self {
-        Replication {
+        ReplicationStream {
             history,
             backlog: None,
             merge: Merge::default(),
             milestones: Milestones::default(),
-            following: Following::default(),
-            marker: Marker::default(),
+            own: None,
             flows: None,
             budget: MERGED_AT_ONCE,
-            waiting: VecDeque::new(),
+
             wants_flows: false,
             last_cut: 0,
             moved: 0,
@@ -76,9 +69,7 @@ impl Replication {
 
     /// Whether there is more to do, above all changes of the shards to merge. Asked before this core sleeps.
     pub fn has_work(&self) -> bool {
-        self.is_trimming
-            || !self.waiting.is_empty()
-            || self.flows.as_deref().is_some_and(FlowEnd::has_work)
+        self.is_trimming || self.flows.as_deref().is_some_and(FlowEnd::has_work)
     }
 
     /// The position after all changes that the shards have sent so far; `None` without a stream.
@@ -121,6 +112,14 @@ impl Replication {
         self.wants_flows || self.has_flows()
     }
 
+    pub(super) fn count_sent(&mut self, cx: &Context, bytes: usize) {
+        self.moved += bytes;
+        cx.observatory
+            .replication
+            .bytes_out
+            .fetch_add(bytes as u64, Relaxed);
+    }
+
     /// Appends to the stream.
     pub(in crate::control::replication) fn append(&mut self, bytes: &[u8]) {
         self.history.offset += bytes.len() as u64;
@@ -132,112 +131,31 @@ impl Replication {
     }
 }
 
-impl Control {
-    /// Called once in each turn: merges with a new budget, and continues the requests that have waited for the merge.
-    pub(in crate::control) fn stream_turn(&mut self) {
-        self.replication.budget = MERGED_AT_ONCE;
-        let is_merged = self.merge_stream();
-        while let Some((position, _)) = self.replication.waiting.front()
-            && (is_merged || self.replication.has_passed(position.as_ref()))
-            && let Some((_, then)) = self.replication.waiting.pop_front()
-        {
-            then(self);
-        }
+impl Context {
+    pub fn flow_limit(&self) -> usize {
+        (self.config.repl_backlog_size as usize).max(FLOW_LIMIT_MIN)
     }
+}
 
-    /// Calls `then` when the changes that the shards have sent so far are in the stream: at once, unless the merge is behind.
-    pub(in crate::control) fn when_merged(&mut self, then: impl FnOnce(&mut Control) + 'static) {
-        if self.merge_stream() {
-            return then(self);
-        }
-        let position = self.replication.position();
-        self.replication
-            .waiting
-            .push_back((position, Box::new(then)));
-    }
-
-    /// Merges all changes that the shards have sent so far, whatever the budget. The work is bounded only by the limit of the
-    /// flows, so this is for rare administrative commands that need an exact place in the stream.
-    pub(in crate::control) fn drain_stream(&mut self) {
-        self.merge_up_to(usize::MAX);
-    }
-
-    /// Merges as much as the budget of this turn allows. True if all changes that the shards have sent so far are in the stream.
-    /// The core does not sleep while something is left.
-    pub(in crate::control) fn merge_stream(&mut self) -> bool {
-        self.merge_up_to(self.replication.budget)
-    }
-
-    /// Merges about `most` bytes, and sends them to the replicas. True if nothing is left.
-    fn merge_up_to(&mut self, most: usize) -> bool {
-        let Replication {
-            history,
-            backlog,
-            merge,
-            flows,
-            budget,
-            ..
-        } = &mut self.replication;
-        let Some(flows) = flows else {
-            return true;
-        };
-        let (before, mut left, mut barriers) = (history.offset, most, Vec::new());
-        let is_merged = flows.receive(&mut left, |item| match item {
-            Item::Segment(segment) => history.offset += merge.append(segment, backlog.as_mut()),
-            Item::Barrier(number) => barriers.push((number, history.offset, merge.barrier())),
-        });
-        *budget = budget.saturating_sub(most - left);
-        if flows.is_lost() {
-            self.on_stream_lost();
-            return true;
-        }
-        let (stamp, offset) = (flows.progress().received_below(), self.offset_of_changes());
-        self.replication.milestones.note(stamp, offset);
-        for (number, offset, db) in barriers {
-            self.on_barrier(number, offset, db);
-        }
-        if self.replication.history.offset > before {
-            self.replication.moved += (self.replication.history.offset - before) as usize;
-            self.stream_grew();
-        }
-        is_merged
-    }
-
-    /// Appends bytes to the stream that no shard of this server has produced: PING and GETACK.
-    pub(in crate::control) fn append_to_stream(&mut self, bytes: &[u8]) {
-        self.replication.append(bytes);
-        self.stream_grew();
-    }
-
-    /// DEBUG REPLICATE and, without a command, DEBUG CHANGE-REPL-ID.
-    pub(in crate::control) fn debug_stream(&mut self, command: Option<Vec<u8>>) {
-        self.drain_stream();
-        match command {
-            Some(bytes) if !self.is_replica() && self.replication.backlog.is_some() => {
-                self.append_to_stream(&bytes);
-            }
-            Some(_) => {}
-            None => {
-                log::info!("Changing replication IDs after receiving change-repl-id");
-                let id = self.new_replid();
-                self.replication.history.break_off(id);
-            }
+impl ReplicationStream {
+    /// The offset of the last change: what follows it in the stream changes no data.
+    pub fn offset_of_changes(&self) -> u64 {
+        let offset = self.history.offset;
+        match self.own {
+            Some((from, to)) if to == offset => from,
+            _ => offset,
         }
     }
 
     /// Asks for a cut through all shards and returns its number. `on_barrier` or `on_cut_without_stream` is called when
     /// it is made.
-    pub(in crate::control) fn cut_stream(
-        &mut self,
-        streaming: Streaming,
-        copy: Option<Copy>,
-    ) -> u64 {
+    pub fn cut_stream(&mut self, cx: &Context, streaming: Streaming, copy: Option<Copy>) -> u64 {
         if streaming != Streaming::Same {
-            self.replication.wants_flows = streaming != Streaming::Off;
+            self.wants_flows = streaming != Streaming::Off;
         }
-        self.replication.last_cut += 1;
-        let number = self.replication.last_cut;
-        let first = self.links.core(0);
+        self.last_cut += 1;
+        let number = self.last_cut;
+        let first = cx.links.core(0);
         first.mail(CoreMessage::CutStream(Box::new(Cut {
             number,
             streaming,
@@ -248,36 +166,132 @@ impl Control {
     }
 
     /// Prepares the stream to begin with the next cut: creates the backlog if there is none. Returns the setting for the flows.
-    pub(in crate::control) fn begin_stream(&mut self) -> Streaming {
-        if self.replication.backlog.is_none() {
-            let id = self.new_replid();
-            self.replication.history.break_off(id);
-            let next = self.replication.history.offset + 1;
-            self.replication.backlog = Some(Backlog::new(next));
+    pub fn begin_stream(&mut self, cx: &mut Context) -> Streaming {
+        if self.backlog.is_none() {
+            let id = cx.new_replid();
+            self.history.break_off(id);
+            let next = self.history.offset + 1;
+            self.backlog = Some(Backlog::new(next));
         }
-        Streaming::On(self.flow_limit())
-    }
-
-    pub(in crate::control) fn flow_limit(&self) -> usize {
-        (self.config.repl_backlog_size as usize).max(FLOW_LIMIT_MIN)
-    }
-
-    /// A name for a new history.
-    pub(in crate::control) fn new_replid(&mut self) -> Replid {
-        Replid::new(&mut self.random)
+        Streaming::On(cx.flow_limit())
     }
 
     /// The shards have begun to send their changes over these flows.
-    pub(in crate::control) fn on_flows(&mut self, flows: Box<FlowEnd>) {
-        self.replication.merge = Merge::default();
-        self.replication.milestones.clear();
-        self.replication.flows = Some(flows);
+    pub fn on_flows(&mut self, flows: Box<FlowEnd>) {
+        self.merge = Merge::default();
+        self.milestones.clear();
+        self.flows = Some(flows);
     }
 
     /// The shards have stopped sending their changes.
-    pub(in crate::control) fn on_stream_ended(&mut self) {
-        self.replication.merge = Merge::default();
-        self.replication.milestones.clear();
-        self.replication.flows = None;
+    pub fn on_stream_ended(&mut self) {
+        self.merge = Merge::default();
+        self.milestones.clear();
+        self.flows = None;
+    }
+}
+
+impl Replication {
+    /// Whether the control core must not sleep yet.
+    pub fn has_work(&self) -> bool {
+        !self.waiting.is_empty() || self.stream.has_work()
+    }
+
+    /// Called once in each turn: merges with a new budget, and continues the requests that have waited for the merge.
+    pub fn stream_turn(&mut self, cx: &mut Context) {
+        self.stream.budget = MERGED_AT_ONCE;
+        let is_merged = self.merge_stream(cx);
+        while let Some((position, _)) = self.waiting.front()
+            && (is_merged || self.stream.has_passed(position.as_ref()))
+            && let Some((_, then)) = self.waiting.pop_front()
+        {
+            then(self, cx);
+        }
+    }
+
+    /// Calls `then` when the changes that the shards have sent so far are in the stream: at once, unless the merge is behind.
+    pub fn when_merged(
+        &mut self,
+        cx: &mut Context,
+        then: impl FnOnce(&mut Replication, &mut Context) + 'static,
+    ) {
+        if self.merge_stream(cx) {
+            return then(self, cx);
+        }
+        let position = self.stream.position();
+        self.waiting.push_back((position, Box::new(then)));
+    }
+
+    /// Merges all changes that the shards have sent so far, whatever the budget. The work is bounded only by the limit of the
+    /// flows, so this is for rare administrative commands that need an exact place in the stream.
+    pub fn drain_stream(&mut self, cx: &mut Context) {
+        self.merge_up_to(cx, usize::MAX);
+    }
+
+    /// Merges as much as the budget of this turn allows. True if all changes that the shards have sent so far are in the stream.
+    /// The core does not sleep while something is left.
+    pub fn merge_stream(&mut self, cx: &mut Context) -> bool {
+        self.merge_up_to(cx, self.stream.budget)
+    }
+
+    /// Merges about `most` bytes, and sends them to the replicas. True if nothing is left.
+    fn merge_up_to(&mut self, cx: &mut Context, most: usize) -> bool {
+        let ReplicationStream {
+            history,
+            backlog,
+            merge,
+            flows,
+            budget,
+            ..
+        } = &mut self.stream;
+        let Some(flows) = flows else {
+            return true;
+        };
+        let (before, mut left, mut barriers) = (history.offset, most, Vec::new());
+        let is_merged = flows.receive(&mut left, |item| match item {
+            Item::Segment(segment) => history.offset += merge.append(segment, backlog.as_mut()),
+            Item::Barrier(number) => barriers.push((number, history.offset, merge.barrier())),
+        });
+        *budget = budget.saturating_sub(most - left);
+        if flows.is_lost() {
+            self.replicas
+                .on_stream_lost(cx, &mut self.stream, &mut self.upstream);
+            return true;
+        }
+        let (stamp, offset) = (
+            flows.progress().received_below(),
+            self.stream.offset_of_changes(),
+        );
+        self.stream.milestones.note(stamp, offset);
+        for (number, offset, db) in barriers {
+            self.on_barrier(cx, number, offset, db);
+        }
+        if self.stream.history.offset > before {
+            self.stream.moved += (self.stream.history.offset - before) as usize;
+            self.replicas.stream_grew(cx, &mut self.stream);
+        }
+        is_merged
+    }
+
+    /// Appends bytes to the stream that no shard of this server has produced: PING and GETACK.
+    pub fn append_to_stream(&mut self, cx: &mut Context, bytes: &[u8]) {
+        self.stream.append(bytes);
+        self.replicas.stream_grew(cx, &mut self.stream);
+    }
+
+    /// DEBUG REPLICATE and, without a command, DEBUG CHANGE-REPL-ID.
+    pub fn debug_stream(&mut self, cx: &mut Context, command: Option<Vec<u8>>) {
+        self.drain_stream(cx);
+        match command {
+            Some(bytes) if !self.upstream.is_replica() && self.stream.backlog.is_some() => {
+                self.append_to_stream(cx, &bytes);
+            }
+            Some(_) => {}
+            None => {
+                log::info!("Changing replication IDs after receiving change-repl-id");
+                let id = cx.new_replid();
+                self.stream.history.break_off(id);
+            }
+        }
     }
 }

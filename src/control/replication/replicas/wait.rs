@@ -5,7 +5,10 @@
 //! transaction over several shards may arrive one by one. If the client had all its replies before it asked, the offset
 //! of that time is known, and what others have written since is not waited for.
 
-use crate::control::Control;
+use crate::control::context::Context;
+use crate::control::replication::Replicas;
+use crate::control::replication::Replication;
+use crate::control::replication::replicas::stream::ReplicationStream;
 use crate::mesh::Place;
 use crate::mesh::control_message::AwaitReplicas;
 use crate::mesh::flow::Position;
@@ -24,71 +27,28 @@ struct Wait {
 #[derive(Default)]
 pub(in crate::control) struct Waits(Vec<Wait>);
 
-impl Control {
-    /// A client begins to wait.
-    pub(in crate::control) fn await_replicas(&mut self, asked: AwaitReplicas) {
-        self.merge_stream();
-        let known = |stamp| self.replication.milestones.behind(stamp);
-        let offset = asked.offset.or_else(|| known(asked.stamp?));
-        self.waits.0.push(Wait {
-            position: offset.map_or_else(|| self.replication.position(), |_| None),
-            offset,
-            asked,
-        });
-        let before = self.waits.0.len();
-        self.on_acknowledged();
-        // Ask the replicas for acknowledgements, once a turn.
-        self.replicas.ack_wanted |= self.waits.0.len() == before;
-    }
-
-    /// Asks the replicas to acknowledge everything executed so far, and returns its offset.
-    pub(in crate::control) fn ask_replicas_for_offset(&mut self) -> u64 {
-        self.drain_stream();
-        self.replicas.ack_wanted = true;
-        self.offset_of_changes()
-    }
-
+impl Replicas {
     /// Whether every replica that follows the stream has acknowledged this offset.
-    pub(in crate::control) fn have_replicas_reached(&self, offset: u64) -> bool {
-        self.replicas.count_with(offset, false) == self.replicas.count_with(0, false)
+    pub fn have_replicas_reached(&self, offset: u64) -> bool {
+        self.count_with(offset, false) == self.count_with(0, false)
     }
+}
 
-    /// Ends a client's wait and answers how many replicas have its writes so far.
-    pub(in crate::control) fn stop_awaiting(&mut self, core: u16, place: Place, number: u64) {
-        self.merge_stream();
-        self.answer_waiting();
-        let same = |wait: &Wait| wait.asked.core == core && wait.asked.number == number;
-        let Some(at) = self.waits.0.iter().position(same) else {
-            return; // it has been answered
-        };
-        let wait = self.waits.0.swap_remove(at);
-        // Without an offset the writes are not in the stream yet, so no replica has them.
-        let (offset, on_disk) = (wait.offset, wait.asked.on_disk);
-        let replicas = offset.map_or(0, |offset| self.replicas.count_with(offset, on_disk));
-        self.tell_waiting(core, place, number, Have { replicas, offset });
-    }
-
-    /// Replicas have acknowledged something: continues the clients, the failover and the stop that may have waited for it.
-    pub(in crate::control) fn on_acknowledged(&mut self) {
-        self.answer_waiting();
-        self.continue_slot_changes();
-        if self.failover.is_some() || self.stop_waits() {
-            let now = crate::base::clock::steady_ms();
-            self.continue_failover(now);
-            self.continue_shutdown(now);
-        }
-    }
-
+impl Waits {
     /// Answers the clients whose writes enough replicas have acknowledged.
-    pub(in crate::control::replication) fn answer_waiting(&mut self) {
-        if self.waits.0.is_empty() {
+    pub(in crate::control::replication) fn answer_waiting(
+        &mut self,
+        cx: &Context,
+        stream: &ReplicationStream,
+        replicas: &mut Replicas,
+    ) {
+        if self.0.is_empty() {
             return;
         }
-        let offset = self.offset_of_changes();
+        let offset = stream.offset_of_changes();
         let mut answers = Vec::new();
-        let (replication, replicas) = (&self.replication, &mut self.replicas);
-        self.waits.0.retain_mut(|wait| {
-            let is_new = wait.offset.is_none() && replication.has_passed(wait.position.as_ref());
+        self.0.retain_mut(|wait| {
+            let is_new = wait.offset.is_none() && stream.has_passed(wait.position.as_ref());
             if is_new {
                 wait.offset = Some(offset);
             }
@@ -109,22 +69,74 @@ impl Control {
             !is_enough
         });
         for (core, place, number, have) in answers {
-            self.tell_waiting(core, place, number, have);
+            tell_waiting(cx, core, place, number, have);
+        }
+    }
+}
+
+impl Replication {
+    /// A client begins to wait.
+    pub fn await_replicas(&mut self, cx: &mut Context, asked: AwaitReplicas) {
+        self.merge_stream(cx);
+        let known = |stamp| self.stream.milestones.behind(stamp);
+        let offset = asked.offset.or_else(|| known(asked.stamp?));
+        self.waits.0.push(Wait {
+            position: offset.map_or_else(|| self.stream.position(), |_| None),
+            offset,
+            asked,
+        });
+        let before = self.waits.0.len();
+        self.on_acknowledged(cx);
+        // Ask the replicas for acknowledgements, once a turn.
+        self.replicas.ack_wanted |= self.waits.0.len() == before;
+    }
+
+    /// Asks the replicas to acknowledge everything executed so far, and returns its offset.
+    pub fn ask_replicas_for_offset(&mut self, cx: &mut Context) -> u64 {
+        self.drain_stream(cx);
+        self.replicas.ack_wanted = true;
+        self.stream.offset_of_changes()
+    }
+
+    /// Ends a client's wait and answers how many replicas have its writes so far.
+    pub fn stop_awaiting(&mut self, cx: &mut Context, core: u16, place: Place, number: u64) {
+        self.merge_stream(cx);
+        self.waits
+            .answer_waiting(cx, &self.stream, &mut self.replicas);
+        let same = |wait: &Wait| wait.asked.core == core && wait.asked.number == number;
+        let Some(at) = self.waits.0.iter().position(same) else {
+            return; // it has been answered
+        };
+        let wait = self.waits.0.swap_remove(at);
+        // Without an offset the writes are not in the stream yet, so no replica has them.
+        let (offset, on_disk) = (wait.offset, wait.asked.on_disk);
+        let replicas = offset.map_or(0, |offset| self.replicas.count_with(offset, on_disk));
+        tell_waiting(cx, core, place, number, Have { replicas, offset });
+    }
+
+    /// Replicas have acknowledged something: continues the clients and the failover that may have waited for it.
+    pub fn on_acknowledged(&mut self, cx: &mut Context) {
+        self.waits
+            .answer_waiting(cx, &self.stream, &mut self.replicas);
+        if self.failover.is_some() {
+            let now = crate::base::clock::steady_ms();
+            self.continue_failover(cx, now);
         }
     }
 
-    fn tell_waiting(&self, core: u16, place: Place, number: u64, have: Have) {
-        let core = self.links.core(usize::from(core));
-        core.mail(CoreMessage::ReplicasHave {
-            place,
-            number,
-            have,
-        });
-        core.wake_by_event();
-    }
-
     /// How many replicas have acknowledged all changes that have been merged.
-    pub(in crate::control) fn count_replicas(&self, on_disk: bool) -> usize {
-        self.replicas.count_with(self.offset_of_changes(), on_disk)
+    pub fn count_replicas(&self, on_disk: bool) -> usize {
+        self.replicas
+            .count_with(self.stream.offset_of_changes(), on_disk)
     }
+}
+
+fn tell_waiting(cx: &Context, core: u16, place: Place, number: u64, have: Have) {
+    let core = cx.links.core(usize::from(core));
+    core.mail(CoreMessage::ReplicasHave {
+        place,
+        number,
+        have,
+    });
+    core.wake_by_event();
 }

@@ -1,4 +1,4 @@
-//! A full copy of the primary's data: received into a file or straight from the socket, and loaded side by side by all
+//! A full sync of the primary's data: received into a file or straight from the socket, and loaded side by side by all
 //! cores into keyspaces of their own, which take the place of the data in one step when all of it is there.
 
 use std::io::{self, Read};
@@ -11,7 +11,7 @@ use crate::base::clock::unix_ms;
 use crate::base::number::parse_i64;
 use crate::base::slot::key_slot;
 use crate::config::{Config, DisklessLoad};
-use crate::control::replication::primary::link::{Failure, Incoming, Thread};
+use crate::control::replication::upstream::link::{Failure, Incoming, Thread};
 use crate::mesh::message::CoreMessage;
 use crate::persistence::background::Consumer;
 use crate::persistence::file::{Disk, RealDisk};

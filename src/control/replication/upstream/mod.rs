@@ -1,6 +1,6 @@
 //! The link to the primary that this server follows.
 //!
-//! `link.rs` connects and reads the stream; `full_sync.rs` takes in a full copy; `flows.rs` reads the stream of another
+//! `link.rs` connects and reads the stream; `full_sync.rs` takes in a full sync; `flows.rs` reads the stream of another
 //! Slotwise over several connections.
 
 pub(in crate::control::replication) mod flows;

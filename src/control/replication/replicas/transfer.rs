@@ -1,4 +1,4 @@
-//! A full copy on its way to replicas: what the thread that writes it does with the bytes.
+//! A full sync on its way to replicas: what the thread that writes it does with the bytes.
 //!
 //! The thread is that of `persistence/background.rs`, which may block. It first waits for the control core to say where
 //! the cut lies in the stream and which replicas get the copy. Then it writes straight to the sockets between two marks
@@ -67,9 +67,9 @@ pub(in crate::control::replication) struct Start {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::control::replication) enum Form {
     /// Straight to the sockets, up to a mark.
-    Marked,
+    Diskless,
     /// Through a file, with its length ahead.
-    Measured,
+    DiskBased,
 }
 
 /// Reports the outcome of a copy to the control core.
@@ -264,7 +264,7 @@ pub(in crate::control::replication) fn of_everything(
     let files = Files::one(disk.clone(), path.clone());
     let spill = files.spill();
     let copy = match form {
-        Form::Marked => {
+        Form::Diskless => {
             let alive = Alive::none_yet(&reporter);
             let told = alive.clone();
             let on_end: OnEnd = Box::new(move |ending| {
@@ -300,7 +300,7 @@ pub(in crate::control::replication) fn of_everything(
                 on_end,
             }
         }
-        Form::Measured => Copy {
+        Form::DiskBased => Copy {
             consumer: Box::new(Measured {
                 start,
                 files,

@@ -12,8 +12,11 @@ use std::time::{Duration, Instant};
 
 use crate::base::affinity::Helper;
 use crate::base::clock::steady_ms;
-use crate::control::Control;
-use crate::control::replication::primary::link::{
+use crate::control::context::Context;
+use crate::control::replication::Replicas;
+use crate::control::replication::replicas::stream::ReplicationStream;
+use crate::control::replication::role::Upstream;
+use crate::control::replication::upstream::link::{
     CHUNK, Failure, Incoming, Thread, UNAPPLIED_MAX, is_silence, send_all,
 };
 use crate::mesh::message::CoreMessage;
@@ -67,15 +70,16 @@ impl Dispatcher {
     }
 }
 
-impl Control {
+impl Upstream {
     /// Bytes have arrived over a connection of the link; `way` 0 is the main one, flows follow.
     pub(in crate::control::replication) fn on_arrived(
         &mut self,
+        cx: &Context,
         connection: u64,
         way: usize,
         bytes: Vec<u8>,
     ) {
-        let Some(dispatcher) = &mut self.replication.following.dispatcher else {
+        let Some(dispatcher) = &mut self.dispatcher else {
             return;
         };
         if dispatcher.connection != connection || dispatcher.ending {
@@ -86,16 +90,16 @@ impl Control {
             dispatcher.link.disconnect();
             return;
         }
-        self.give_pieces();
+        self.give_pieces(cx);
     }
 
     /// Gives the cores the pieces that they may execute. During a pause they get none, but finish those that they have.
-    pub(in crate::control::replication) fn give_pieces(&mut self) {
-        if self.replication.following.dispatcher.is_none() {
+    pub(in crate::control::replication) fn give_pieces(&mut self, cx: &Context) {
+        if self.dispatcher.is_none() {
             return;
         }
-        let pauses = self.pause_in_force().0 > steady_ms();
-        let Some(dispatcher) = &mut self.replication.following.dispatcher else {
+        let pauses = cx.pause_in_force().0 > steady_ms();
+        let Some(dispatcher) = &mut self.dispatcher else {
             return;
         };
         if dispatcher.ending {
@@ -117,29 +121,31 @@ impl Control {
         dispatcher.rests |= is_rest;
         for (core, batch) in batches {
             let pieces = FeedMessage::Pieces(link.generation, batch.pieces);
-            self.tell_core(core, CoreMessage::Feed(pieces));
+            cx.tell_core(core, CoreMessage::Feed(pieces));
         }
         if is_rest {
             let rests = FeedMessage::Rests(link.generation, db);
-            self.tell_core(0, CoreMessage::Feed(rests));
+            cx.tell_core(0, CoreMessage::Feed(rests));
         }
     }
 
     /// A core has executed some of its pieces.
-    pub(in crate::control) fn on_pieces_executed(
+    pub fn on_pieces_executed(
         &mut self,
+        cx: &mut Context,
+        stream: &mut ReplicationStream,
+        replicas: &mut Replicas,
         generation: u64,
         core: u16,
         told: (u64, u64, u32),
     ) {
-        let mut dispatcher = self.replication.following.dispatcher.take();
+        let mut dispatcher = self.dispatcher.take();
         if let Some(dispatcher) = dispatcher
             .as_mut()
             .filter(|one| one.link.generation == generation)
         {
             let before = dispatcher.reassembly.applied();
-            let replication = &mut self.replication;
-            let append = |bytes: &[u8]| replication.append(bytes);
+            let append = |bytes: &[u8]| stream.append(bytes);
             dispatcher
                 .reassembly
                 .executed(usize::from(core), told, append);
@@ -148,60 +154,63 @@ impl Control {
                 .applied
                 .store(dispatcher.reassembly.applied(), Release);
             if dispatcher.reassembly.applied() > before {
-                self.stream_grew();
+                replicas.stream_grew(cx, stream);
             }
         }
-        self.replication.following.dispatcher = dispatcher;
-        self.give_pieces();
+        self.dispatcher = dispatcher;
+        self.give_pieces(cx);
     }
 
     /// The first core wants the stream to pause between two commands, or to continue.
-    pub(in crate::control) fn on_wants_rest(&mut self, generation: u64, wants: bool) {
-        let dispatcher = self.replication.following.dispatcher.as_mut();
+    pub fn on_wants_rest(&mut self, cx: &Context, generation: u64, wants: bool) {
+        let dispatcher = self.dispatcher.as_mut();
         if let Some(dispatcher) = dispatcher.filter(|one| one.link.generation == generation) {
             dispatcher.wants_rest = wants;
             dispatcher.rests = false;
-            self.give_pieces();
+            self.give_pieces(cx);
         }
     }
 
     /// Ends the applying of a link's stream. The cores execute what they have been given, and the first core ends last:
     /// what waits there for the end needs the data of all shards at one offset.
-    pub(in crate::control::replication) fn end_feeds(&mut self, generation: u64) {
+    pub(in crate::control::replication) fn end_feeds(&mut self, cx: &Context, generation: u64) {
         let end = || CoreMessage::Feed(FeedMessage::End(generation));
-        let Some(dispatcher) = &mut self.replication.following.dispatcher else {
-            self.tell_core(0, end());
+        let Some(dispatcher) = &mut self.dispatcher else {
+            cx.tell_core(0, end());
             return;
         };
         if !std::mem::replace(&mut dispatcher.ending, true) {
             let ended = dispatcher.ended.clone();
             for core in (1..ended.len()).filter(|core| !ended[*core]) {
-                self.tell_core(core, end());
+                cx.tell_core(core, end());
             }
         }
-        self.end_first_feed();
+        self.end_first_feed(cx);
     }
 
-    fn end_first_feed(&mut self) {
-        let Some(dispatcher) = &mut self.replication.following.dispatcher else {
+    fn end_first_feed(&mut self, cx: &Context) {
+        let Some(dispatcher) = &mut self.dispatcher else {
             return;
         };
         let is_last = dispatcher.ended.iter().skip(1).all(|ended| *ended) && !dispatcher.ended[0];
         if dispatcher.ending && is_last && !std::mem::replace(&mut dispatcher.first_told, true) {
             let end = FeedMessage::End(dispatcher.link.generation);
-            self.tell_core(0, CoreMessage::Feed(end));
+            cx.tell_core(0, CoreMessage::Feed(end));
         }
     }
 
     /// A core has stopped. When all have: the database selected after the last command, and whether the stream was broken.
     pub(in crate::control::replication) fn end_of_feeds(
         &mut self,
+        cx: &mut Context,
+        stream: &mut ReplicationStream,
+        replicas: &mut Replicas,
         generation: u64,
         core: u16,
         (executed, db): (u64, u32),
         broken: bool,
     ) -> Option<(u32, bool)> {
-        let Some(dispatcher) = &mut self.replication.following.dispatcher else {
+        let Some(dispatcher) = &mut self.dispatcher else {
             return Some((db, broken));
         };
         let core_at = usize::from(core);
@@ -210,12 +219,18 @@ impl Control {
         }
         dispatcher.ended[core_at] = true;
         dispatcher.broken |= broken;
-        self.on_pieces_executed(generation, core, (executed, executed, db));
-        self.end_first_feed();
-        let following = &mut self.replication.following;
+        self.on_pieces_executed(
+            cx,
+            stream,
+            replicas,
+            generation,
+            core,
+            (executed, executed, db),
+        );
+        self.end_first_feed(cx);
         let has_ended =
             |dispatcher: &mut Box<Dispatcher>| dispatcher.ended.iter().all(|ended| *ended);
-        let dispatcher = following.dispatcher.take_if(has_ended)?;
+        let dispatcher = self.dispatcher.take_if(has_ended)?;
         Some((dispatcher.reassembly.db(), dispatcher.broken))
     }
 }

@@ -1,0 +1,155 @@
+//! The queue of actions and replies that wait until nodes.conf is saved.
+//!
+//! No node, client or data core may learn of a change that a crash could undo. So everything that the state machine decides
+//! after a durable save waits for that save, and then happens in its original order.
+
+use crate::cluster::{Action, Save};
+use crate::control::context::Context;
+use crate::control::replication::Replication;
+
+use super::Bus;
+use super::writer::{FileWriter, SaveQueue};
+
+type Call = Box<dyn FnOnce(&mut Bus, &mut Context)>;
+
+enum Held {
+    Action(Action),
+    /// A reply, or a message to the cores that must follow the slot maps before it.
+    Call(Call),
+}
+
+/// The saves of nodes.conf, and what waits for them.
+pub(super) struct Saves {
+    writer: FileWriter,
+    held: SaveQueue<Held>,
+    /// Replies that have passed `held` and wait for a save that is not durable, which holds nothing else.
+    replies: SaveQueue<Call>,
+    /// The sequence number of the last durable save.
+    last_durable: u64,
+    /// The number of held actions that change the role.
+    role_changes: usize,
+    /// The last completed save at the previous tick, if a durable one was pending then.
+    completed_at_tick: Option<u64>,
+}
+
+impl Saves {
+    pub fn new(writer: FileWriter) -> Self {
+        Saves {
+            writer,
+            held: SaveQueue::new(),
+            replies: SaveQueue::new(),
+            last_durable: 0,
+            role_changes: 0,
+            completed_at_tick: None,
+        }
+    }
+
+    pub fn submit(&mut self, save: Save) {
+        let sequence = self.writer.submit(save.text.into_bytes(), save.is_durable);
+        if save.is_durable {
+            self.last_durable = sequence;
+        }
+    }
+
+    /// Whether a new action would have to wait.
+    pub fn is_holding(&self) -> bool {
+        !self.held.is_empty() || self.writer.completed() < self.last_durable
+    }
+
+    /// Whether the state machine has a role that replication has not been told of.
+    pub fn holds_role_change(&self) -> bool {
+        self.role_changes > 0
+    }
+
+    /// Whether actions have been held since the previous call, with no save completing. Called once per tick.
+    pub fn check_stall(&mut self) -> bool {
+        let completed = Some(self.writer.completed()).filter(|done| *done < self.last_durable);
+        std::mem::replace(&mut self.completed_at_tick, completed) == completed
+            && completed.is_some()
+    }
+}
+
+fn changes_role(action: &Action) -> bool {
+    matches!(action, Action::Replicate { .. } | Action::StopReplicating)
+}
+
+impl Bus {
+    /// Queues an action of the state machine behind the last durable save.
+    pub(super) fn queue_action(&mut self, action: Action) {
+        if let (Action::DropKeys(slots), Some(lost)) = (&action, &mut self.lost_at_startup) {
+            *lost = lost.iter().chain(slots.iter()).collect();
+        }
+        if let Action::PublishMap(_) = action {
+            self.cache.clear();
+        }
+        let saves = &mut self.saves;
+        saves.role_changes += usize::from(changes_role(&action));
+        saves.held.push(saves.last_durable, Held::Action(action));
+    }
+
+    /// Calls `then` after the durable saves and the actions so far: at once if there are none.
+    pub(super) fn defer(
+        &mut self,
+        cx: &mut Context,
+        then: impl FnOnce(&mut Bus, &mut Context) + 'static,
+    ) {
+        let saves = &mut self.saves;
+        match saves.is_holding() {
+            true => saves
+                .held
+                .push(saves.last_durable, Held::Call(Box::new(then))),
+            false => then(self, cx),
+        }
+    }
+
+    /// Ends the turn in which a command has run. Calls `reply` when the turn's changes are saved and its actions performed,
+    /// with the broadcast of the new slot map if there is one.
+    pub fn commit(
+        &mut self,
+        cx: &mut Context,
+        replication: &mut Replication,
+        reply: impl FnOnce(&mut Bus, &mut Context, Option<u64>) + 'static,
+    ) {
+        self.defer(cx, |bus, _| bus.map_round = None);
+        let before = self.saves.writer.submitted();
+        self.end_turn(cx, replication);
+        let save = self.saves.writer.submitted();
+        self.defer(cx, move |bus, cx| {
+            let round = bus.map_round.take();
+            if save == before || save <= bus.saves.writer.completed() {
+                return reply(bus, cx, round);
+            }
+            bus.saves
+                .replies
+                .push(save, Box::new(move |bus, cx| reply(bus, cx, round)));
+        });
+    }
+
+    /// Performs everything whose save is complete. Returns whether there was anything.
+    pub(super) fn release_saved(
+        &mut self,
+        cx: &mut Context,
+        replication: &mut Replication,
+    ) -> bool {
+        let (completed, mut has_released) = (self.saves.writer.completed(), false);
+        while let Some(held) = self.saves.held.pop(completed) {
+            has_released = true;
+            match held {
+                Held::Action(action) => {
+                    self.saves.role_changes -= usize::from(changes_role(&action));
+                    self.perform(cx, replication, action);
+                }
+                Held::Call(then) => then(self, cx),
+            }
+        }
+        while let Some(reply) = self.saves.replies.pop(completed) {
+            reply(self, cx);
+        }
+        has_released
+    }
+
+    /// Blocks until nodes.conf is up to date. For startup and shutdown only.
+    pub fn flush(&self) {
+        self.saves.writer.flush();
+    }
+}

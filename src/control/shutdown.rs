@@ -1,0 +1,383 @@
+//! SHUTDOWN: waiting for replicas, the last snapshot, the stop.
+//!
+//! The server waits for replicas that lag, for `shutdown-timeout` seconds at most, and pauses writes meanwhile;
+//! SHUTDOWN ABORT cancels the stop. Then it writes the last snapshot, if one is wanted, and stops the cores.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use crate::base::clock::steady_ms;
+use crate::base::sys;
+use crate::config::Supervised;
+use crate::mesh::message::{CoreAnswer, CoreAsk, CoreMessage};
+use crate::persistence::file;
+use crate::persistence::status::Purpose;
+use crate::resp::ErrorReply;
+
+use super::context::Context;
+use super::core::FINAL_SAVE;
+use super::listen::Acceptor;
+use super::replication::Replication;
+
+/// A second Ctrl-C within this time ends the server at once, even if its data cannot be saved.
+const INSIST_MS: i64 = 1000;
+
+/// A stop that waits for replicas.
+struct Waiting {
+    save: Option<bool>,
+    force: bool,
+    askers: Vec<(u16, u64)>,
+    /// When to stop waiting, in milliseconds on the steady clock.
+    until_ms: i64,
+}
+
+/// The arguments of SHUTDOWN.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct ShutdownOrder {
+    /// `Some(true)` SAVE, `Some(false)` NOSAVE.
+    pub save: Option<bool>,
+    /// Do not wait for replicas.
+    pub now: bool,
+    /// Stop even if saving fails.
+    pub force: bool,
+}
+
+/// The progress of a shutdown, and the signals that request one.
+pub(super) struct Shutdown {
+    /// Set by SIGTERM and SIGINT.
+    signals: [Arc<AtomicBool>; 2],
+    /// When SIGINT came last, in milliseconds on the steady clock.
+    interrupted_ms: i64,
+    waiting_to_stop: Option<Waiting>,
+    /// The clients (core and ticket) that have asked for the shutdown, while the final snapshot is written.
+    stopping_for: Option<Vec<(u16, u64)>>,
+}
+
+impl Shutdown {
+    pub(super) fn new(signals: [Arc<AtomicBool>; 2]) -> Self {
+        Shutdown {
+            signals,
+            interrupted_ms: 0,
+            waiting_to_stop: None,
+            stopping_for: None,
+        }
+    }
+
+    /// Stops the server: waits for replicas first, then for the last snapshot, if one is wanted. If the snapshot cannot
+    /// be written `asker` gets an error.
+    pub(super) fn shut_down(
+        &mut self,
+        cx: &mut Context,
+        acceptor: &Acceptor,
+        replication: &mut Replication,
+        order: ShutdownOrder,
+        asker: Option<(u16, u64)>,
+    ) {
+        if order.save == Some(false) && self.waits_for_script(cx) {
+            let waiting = self.end_wait(cx);
+            let before = waiting.map(|waiting| waiting.askers);
+            let before = before.or(self.end_final_save(cx)).unwrap_or_default();
+            let askers = before.into_iter().chain(asker).collect();
+            self.finish_shutdown(cx, acceptor, replication, Some(false), order.force, askers);
+            return;
+        }
+        if let Some(askers) = &mut self.stopping_for {
+            askers.extend(asker);
+            return;
+        }
+        if let Some(waiting) = &mut self.waiting_to_stop {
+            waiting.askers.extend(asker);
+            return;
+        }
+        let ShutdownOrder { save, now, force } = order;
+        if save != Some(false)
+            && let Some((from, ticket)) = asker
+        {
+            // The changes of a script that runs too long would be lost. The client has to accept that with NOSAVE (7.2).
+            let busy = cx.observatory.scripts.busy_ones();
+            if let Some(running) = busy.first() {
+                let error = match running.is_eval {
+                    true => ErrorReply::BUSY_SCRIPT,
+                    false => ErrorReply::BUSY_FUNCTION,
+                };
+                cx.answer(from, ticket, CoreAnswer::Failed(error.as_bytes().to_vec()));
+                return;
+            }
+        }
+        log::info!("User requested shutdown...");
+        if cx.config.supervised != Supervised::No {
+            sys::notify_systemd("STOPPING=1\n");
+        }
+        let askers = asker.into_iter().collect();
+        let timeout = i64::from(cx.config.shutdown_timeout_s);
+        if now || timeout == 0 || replication.replicas.count() == 0 {
+            self.finish_shutdown(cx, acceptor, replication, save, force, askers);
+            return;
+        }
+        let until_ms = steady_ms().saturating_add(timeout * 1000);
+        cx.hold_writes();
+        self.waiting_to_stop = Some(Waiting {
+            save,
+            force,
+            askers,
+            until_ms,
+        });
+        let status = &cx.observatory.replication;
+        status
+            .stop_waits_until_ms
+            .store(until_ms, Ordering::Relaxed);
+        // Pause writes: replicas might not get what is acknowledged to a client from here on.
+        cx.spread_pause();
+        if !replicas_are_ready(cx, replication) {
+            replication.replicas.ack_wanted = true;
+            log::info!("Waiting for replicas before shutting down.");
+        }
+    }
+
+    /// Whether a stop that is under way, asked for by a signal, cannot save before a script ends that runs too long.
+    /// SHUTDOWN NOSAVE, which clients are told to send then, does not wait for the script.
+    fn waits_for_script(&self, cx: &Context) -> bool {
+        let is_under_way = self.stopping_for.is_some() || self.waiting_to_stop.is_some();
+        is_under_way && !cx.observatory.scripts.busy_ones().is_empty()
+    }
+
+    /// Ends the wait for replicas, if there is one.
+    fn end_wait(&mut self, cx: &mut Context) -> Option<Waiting> {
+        let waiting = self.waiting_to_stop.take()?;
+        cx.release_write_hold();
+        Some(waiting)
+    }
+
+    /// Ends the wait for the final snapshot, and returns the clients that asked for it.
+    fn end_final_save(&mut self, cx: &mut Context) -> Option<Vec<(u16, u64)>> {
+        cx.is_in_final_save = false;
+        self.stopping_for.take()
+    }
+
+    /// Continues a stop when all replicas have caught up, or when the time is over.
+    pub(super) fn continue_shutdown(
+        &mut self,
+        cx: &mut Context,
+        acceptor: &Acceptor,
+        replication: &mut Replication,
+        now: i64,
+    ) {
+        let Some(waiting) = &self.waiting_to_stop else {
+            return;
+        };
+        let is_over = waiting.until_ms <= now;
+        if !is_over && (cx.is_spreading_pause() || !replicas_are_ready(cx, replication)) {
+            return;
+        }
+        log_lagging_replicas(replication, now);
+        if let Some(Waiting {
+            save,
+            force,
+            askers,
+            ..
+        }) = self.end_wait(cx)
+        {
+            self.finish_shutdown(cx, acceptor, replication, save, force, askers);
+        }
+    }
+
+    /// Begins the stop that a signal has asked for.
+    pub(super) fn handle_signals(
+        &mut self,
+        cx: &mut Context,
+        acceptor: &Acceptor,
+        replication: &mut Replication,
+    ) {
+        if cx.observatory.cron_paused.load(Ordering::Relaxed) {
+            return;
+        }
+        for at in 0..self.signals.len() {
+            if !self.signals[at].swap(false, Ordering::Relaxed) {
+                continue;
+            }
+            let (name, way) = match at {
+                0 => ("SIGTERM", cx.config.shutdown_on_sigterm),
+                _ => ("SIGINT", cx.config.shutdown_on_sigint),
+            };
+            if name == "SIGINT" {
+                let now = steady_ms();
+                let last = std::mem::replace(&mut self.interrupted_ms, now);
+                let is_under_way = self.stopping_for.is_some() || self.waiting_to_stop.is_some();
+                if is_under_way || now - last < INSIST_MS {
+                    exit_at_once(cx);
+                }
+            }
+            log::warn!("Received {name} scheduling shutdown...");
+            let order = ShutdownOrder {
+                save: way.save,
+                now: way.now,
+                force: way.force,
+            };
+            self.shut_down(cx, acceptor, replication, order, None);
+        }
+    }
+
+    /// SHUTDOWN ABORT: false when there is no stop to cancel.
+    pub(super) fn abort_shutdown(&mut self, cx: &mut Context) -> bool {
+        // A signal that has not been handled yet is such a stop too.
+        let mut signalled = false;
+        for signal in &self.signals {
+            signalled |= signal.swap(false, Ordering::Relaxed);
+        }
+        self.interrupted_ms = 0;
+        let Some(waiting) = self.end_wait(cx) else {
+            if signalled {
+                log::info!("Shutdown manually aborted.");
+            }
+            return signalled;
+        };
+        cx.spread_pause();
+        log::info!("Shutdown manually aborted.");
+        refuse_shutdown(cx, waiting.askers);
+        true
+    }
+
+    fn finish_shutdown(
+        &mut self,
+        cx: &mut Context,
+        acceptor: &Acceptor,
+        replication: &mut Replication,
+        save: Option<bool>,
+        force: bool,
+        askers: Vec<(u16, u64)>,
+    ) {
+        let status = &cx.observatory.snapshots;
+        let loading = status.loading.blocks_data();
+        let log = &status.log;
+        let is_beginning = !log.complete.load(Ordering::Relaxed) && !log.rewrites.has_failed();
+        if cx.config.appendonly && !loading && is_beginning {
+            // A start would read the append-only files, which do not hold the data yet. After a failure there are none, and as in
+            // Redis nothing is waited for.
+            if force {
+                log::warn!("Writing initial AOF. Exit anyway.");
+            } else {
+                log::warn!("Writing initial AOF, can't exit.");
+                cx.spread_pause();
+                fail_shutdown(cx, askers);
+                return;
+            }
+        }
+        if !saves_at_end(cx, save) {
+            stop(cx, acceptor, replication);
+            return;
+        }
+        self.stopping_for = Some(askers);
+        cx.is_in_final_save = true;
+        let first = cx.links.core(0);
+        first.mail(CoreMessage::Ask {
+            from: cx.links.shards() as u16,
+            ticket: FINAL_SAVE,
+            ask: CoreAsk::FinalSave {
+                force,
+                followed: replication.followed_place(),
+            },
+        });
+        first.wake_by_event();
+    }
+
+    /// The last snapshot has been written, or has failed.
+    pub(super) fn on_final_save(
+        &mut self,
+        cx: &mut Context,
+        acceptor: &Acceptor,
+        replication: &mut Replication,
+        answer: &CoreAnswer,
+    ) {
+        let askers = self.end_final_save(cx).unwrap_or_default();
+        if !matches!(answer, CoreAnswer::Failed(_)) {
+            stop(cx, acceptor, replication);
+            return;
+        }
+        cx.spread_pause();
+        fail_shutdown(cx, askers);
+    }
+}
+
+fn saves_at_end(cx: &Context, save: Option<bool>) -> bool {
+    // Data that are only half loaded must not replace the file they come from.
+    let loading = cx.observatory.snapshots.loading.blocks_data();
+    !loading && save.unwrap_or(!cx.config.save.is_empty())
+}
+
+fn replicas_are_ready(cx: &mut Context, replication: &mut Replication) -> bool {
+    let is_merged = replication.merge_stream(cx);
+    let offset = replication.stream.offset_of_changes();
+    is_merged
+        && replication
+            .replicas
+            .iter()
+            .all(|replica| replica.acked >= offset)
+}
+
+fn log_lagging_replicas(replication: &Replication, now: i64) {
+    let offset = replication.stream.offset_of_changes();
+    let (mut all, mut ready) = (0, 0);
+    for replica in replication.replicas.iter() {
+        all += 1;
+        if replica.acked >= offset {
+            ready += 1;
+            continue;
+        }
+        log::info!(
+            "Lagging replica {} reported offset {} behind master, lag={}, state={}.",
+            replica.name(),
+            offset - replica.acked,
+            replica.lag_s(now),
+            replica.state().word()
+        );
+    }
+    if all > 0 {
+        log::info!("{ready} of {all} replicas are in sync when shutting down.");
+    }
+}
+
+/// Exits without waiting or saving: SIGINT has come again during a stop, or just after one that could not save.
+fn exit_at_once(cx: &Context) -> ! {
+    log::warn!("You insist... exiting now.");
+    file::remove_temporaries(&cx.config.dir);
+    std::process::exit(1);
+}
+
+fn fail_shutdown(cx: &Context, askers: Vec<(u16, u64)>) {
+    log::warn!("Errors trying to shut down the server. Check the logs for more information.");
+    refuse_shutdown(cx, askers);
+}
+
+fn refuse_shutdown(cx: &Context, askers: Vec<(u16, u64)>) {
+    let status = &cx.observatory.replication;
+    status.stop_waits_until_ms.store(0, Ordering::Relaxed);
+    for (core, ticket) in askers {
+        let text = ErrorReply::SHUTDOWN_FAILED.as_bytes().to_vec();
+        cx.answer(core, ticket, CoreAnswer::Failed(text));
+    }
+}
+
+pub(super) fn stop(cx: &mut Context, acceptor: &Acceptor, replication: &mut Replication) {
+    cx.stopping = true;
+    let _ = cx.relocate_aof(); // it logs its error, and cannot do more at the end
+    replication.replicas.cancel_full_sync(cx);
+    let saves = &cx.observatory.snapshots.saves;
+    if saves.cancel(Purpose::Rewrite) {
+        log::warn!("There is a child rewriting the AOF. Killing it!");
+    }
+    if saves.cancel(Purpose::Snapshot) {
+        log::warn!("There is a child saving an .rdb. Killing it!");
+    }
+    // Close the listeners before the first client is disconnected, so that clients cannot connect again.
+    acceptor.stop_listening();
+    cx.observatory
+        .snapshots
+        .stopping
+        .store(true, Ordering::Relaxed);
+    let uptime = steady_ms() - cx.observatory.started_ms;
+    log::info!("Shutting down after {} seconds of uptime", uptime / 1000);
+    for core in cx.links.shard_cores() {
+        core.mail(CoreMessage::Stop);
+        core.wake_by_event();
+    }
+}
