@@ -49,6 +49,22 @@ impl Moment {
     }
 }
 
+/// Milliseconds of `CLOCK_BOOTTIME`, which also advances while the machine is suspended. Leases use it.
+pub fn boot_ms() -> i64 {
+    #[cfg(test)]
+    if let Some(us) = super::sim_scheduler::unix_us() {
+        return us / 1000;
+    }
+    let mut time = libc::timespec {
+        tv_sec: 0,
+        tv_nsec: 0,
+    };
+    // SAFETY: `time` is valid for writes. The standard library does not expose this clock.
+    let result = unsafe { libc::clock_gettime(libc::CLOCK_BOOTTIME, &raw mut time) };
+    assert_eq!(result, 0, "the kernel has CLOCK_BOOTTIME");
+    time.tv_sec * 1000 + time.tv_nsec / 1_000_000
+}
+
 /// Milliseconds on the steady clock.
 pub fn steady_ms() -> i64 {
     steady_us() / 1000

@@ -8,14 +8,17 @@
 //! - `segment.rs`: effects in the form of the replication stream
 //! - `stream.rs`: the ordered effect stream of one shard, as the bytes its readers want
 //! - `tap.rs`: a copy of the effects for slot migrations
+//! - `write_stamps.rs`: the last write to each hash slot, for lossless mode
 
 mod block;
 mod segment;
 mod stream;
 mod tap;
+mod write_stamps;
 
 pub use block::Mark;
 pub use segment::{CHUNK_MAX, Encoded, SHARED_MIN, Segment, TransactionBody};
 pub use stream::{
     Audience, EPOCH_MARK, Effects, MOMENT_MARK, SEAL_MARK, Step, TIME_MARK, TRANSACTION_MARK,
 };
+pub use write_stamps::WriteStamps;

@@ -11,7 +11,9 @@
 
 use super::block::{Block, Mark, Marked, Part};
 use super::tap::Tap;
+use super::write_stamps::WriteStamps;
 use crate::base::number::format_i64;
+use crate::base::slot::key_slot;
 use crate::resp::request::{Args, write_parts};
 
 /// First word of the annotation of a part of a cross-shard step: `#TX:number/parts`.
@@ -130,6 +132,8 @@ pub struct Effects {
     savepoint: Option<Savepoint>,
     /// The copy for slot migrations, while there are any.
     tap: Option<Box<Tap>>,
+    /// Present on a primary in lossless mode.
+    pub write_stamps: Option<Box<WriteStamps>>,
 }
 
 impl Effects {
@@ -216,6 +220,23 @@ impl Effects {
     /// Whether the running command has changed data so far.
     pub fn has_changed(&self) -> bool {
         self.changes != self.before
+    }
+
+    /// Whether it has done so, or has recorded an effect.
+    #[inline]
+    pub fn has_written(&self) -> bool {
+        self.has_changed() | self.said
+    }
+
+    /// Whether a unit of several commands has begun and not ended.
+    pub fn is_in_unit(&self) -> bool {
+        self.in_unit
+    }
+
+    /// Whether writes have to be logged, forwarded or stamped.
+    #[inline]
+    pub fn needs_flush(&self) -> bool {
+        self.wanted | self.write_stamps.is_some()
     }
 
     /// Sets who gets the effects of commands from here on (redis.set_repl). What is recorded aside always goes to both.
@@ -305,8 +326,11 @@ impl Effects {
     }
 
     /// Records a deletion of a key that has expired or is evicted, which is not the effect of the running command, if
-    /// there is one.
+    /// there is one. `parts` name that key first, or no key if all are deleted.
     pub fn record_aside(&mut self, db: usize, parts: &[&[u8]]) {
+        if let Some(stamps) = &mut self.write_stamps {
+            stamps.note_write(parts.get(1).map(|key| key_slot(key)));
+        }
         if self.wanted {
             if let Some(tap) = &mut self.tap {
                 write_parts(&mut tap.bytes, parts.len(), parts.iter().copied());

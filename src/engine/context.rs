@@ -7,6 +7,7 @@ mod gates;
 mod round;
 mod shards;
 
+use std::cell::Cell;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -20,6 +21,7 @@ use crate::config::Config;
 use crate::mesh::CoreLink;
 use crate::mesh::message::{CoreMessage, Role};
 use crate::observe::Observatory;
+use crate::replication::commit::Dependency;
 use crate::ring::Ring;
 use crate::shard::Shard;
 use crate::transaction::Transaction;
@@ -29,6 +31,7 @@ use crate::engine::clock::Clock;
 use crate::engine::cluster::slots::Slots;
 use crate::engine::core::{Core, SharedLinks};
 use crate::engine::messages::Mail;
+use crate::engine::replication::commit_gates::CommitGates;
 use crate::engine::request::pause::Pause;
 use crate::engine::transaction::pending::AllShardsTask;
 use crate::engine::transaction::script::Scripting;
@@ -60,6 +63,9 @@ pub(crate) struct Context {
     pub clock: Clock,
     pub cron: Cron,
     pub round: round::Round,
+    /// In lossless mode: what the replies of the running requests need, and the output that waits.
+    pub dependency: Cell<Dependency>,
+    pub commit_gates: CommitGates,
     /// Exclusive batches for which this core has brought the last shard, and which it therefore runs.
     pub gathered: Vec<Arc<Transaction>>,
     /// Tasks that start at the end of the turn.
@@ -102,6 +108,8 @@ impl Context {
             clock: Clock::new(),
             cron: Cron::default(),
             round: round::Round::default(),
+            dependency: Cell::default(),
+            commit_gates: CommitGates::new(),
             gathered: Vec::new(),
             due_tasks: Vec::new(),
             tasks_after_loading: Vec::new(),

@@ -174,6 +174,7 @@ impl Core {
         if has_mail(&self.cx) {
             self.take_mail();
         }
+        self.open_commit_gates();
         if self.cx.shards > 1 {
             // Others wait for this work, while new input keeps only this core busy.
             self.serve_queue(false);
@@ -206,6 +207,7 @@ impl Core {
         if has_mail(&self.cx) {
             self.take_mail();
         }
+        self.open_commit_gates();
         self.schedule();
         self.take_from_cores();
         self.send_to_cores();
@@ -276,6 +278,8 @@ impl Core {
         self.clients.end_input(&mut self.cx);
         if self.following.is_on() {
             self.following.settle_feed(&mut self.cx, &mut self.clients);
+            self.following
+                .report_logged(&mut self.cx, &mut self.aof, &self.clients.connections);
         }
         if !self.pause_requests.is_empty() {
             self.report_pauses();
@@ -288,6 +292,7 @@ impl Core {
             self.clients.exchange_acks(&mut self.cx);
         }
         self.clients.connections.send_dirty(&mut self.cx);
+        self.clients.outbox.acks.follow_commit_gates(&mut self.cx);
         if self.clients.outbox.acks.has_released() {
             self.clients.resume_acknowledged(&mut self.cx);
         }
@@ -372,6 +377,7 @@ impl Core {
     /// Stops the core: sends the replies that are ready, then the sockets close.
     fn finish(&mut self) {
         self.sync_at_end();
+        self.open_commit_gates();
         self.clients.connections.send_dirty(&mut self.cx);
         self.cx.ring.turn(None);
     }

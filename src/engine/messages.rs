@@ -102,6 +102,7 @@ impl Core {
                 self.cx.deregister_on(self.cx.index, message)
             }
             CoreMessage::BusDeliver(_)
+            | CoreMessage::TermChanged
             | CoreMessage::Load(_)
             | CoreMessage::Rebase(_)
             | CoreMessage::KeepLog(_)
@@ -120,7 +121,9 @@ impl Core {
             } => self.clients.on_served(&mut self.cx, place, waiter, reply),
             CoreMessage::LongReply { part, bytes } => self.on_long_reply(part, bytes),
             CoreMessage::Complete | CoreMessage::Evict => {} // looked at every turn
-            CoreMessage::Push(pushes) => self.clients.on_pushes(&mut self.cx, pushes),
+            CoreMessage::Push(pushes, dependency) => {
+                self.clients.on_pushes(&mut self.cx, pushes, dependency)
+            }
             CoreMessage::PushAck(places) => self.clients.outbox.acks.receive(places),
             CoreMessage::Audience {
                 from,
@@ -374,9 +377,17 @@ impl Core {
                 } else {
                     Topic::Channel
                 };
+                let outbox = &mut self.clients.outbox;
+                if shard.pushes.has_some() {
+                    outbox.collect_pushes(&self.cx, &mut shard, 0);
+                }
+                // Another node's message depends on no write of this one.
                 shard.publish(topic, &message.channel, &message.message);
-                self.clients.outbox.collect_pushes(&self.cx, &mut shard, 0);
+                for (_, outgoing) in shard.pushes.take() {
+                    outbox.enqueue(&self.cx, outgoing, 0);
+                }
             }
+            CoreMessage::TermChanged => self.cx.adopt_term(&mut shard),
             CoreMessage::Load(shipment) => load_keys(&self.cx, &mut shard, shipment),
             CoreMessage::Adopt(keyspace) => {
                 assert_eq!(

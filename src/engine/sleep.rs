@@ -104,7 +104,8 @@ impl Core {
             || self.cx.mail.has_postponed()
             || self.cx.ring.has_completions()
             || awaited.is_some_and(|it| self.cx.links.commits.includes_or_watch(it, self.cx.index))
-            || self.migrations.spins(self.cx.clock.last())
+            || self.cx.is_commit_gate_due()
+|| self.migrations.spins(self.cx.clock.last())
     }
 
     /// How long the core may sleep if no event comes: until the first blocked client times out, or until the next tick.
@@ -206,6 +207,7 @@ impl Core {
         shard.configure(&self.cx.config);
         shard.expiry_paused = self.cx.pause.is_on() || self.cx.gates.loading;
         shard.is_replica = self.cx.role.is_replica;
+        self.cx.adopt_term(&mut shard);
         self.cx.slots.update(&mut shard);
         self.restore_home(shard);
     }

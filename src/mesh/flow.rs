@@ -43,9 +43,15 @@ struct Charge {
     bytes: usize,
 }
 
+enum Content {
+    Item(Item),
+    /// The writes for which this stamp was reserved precede this message.
+    Release(u64),
+}
+
 /// An item on its way.
 pub struct Message {
-    item: Item,
+    content: Content,
     charges: Vec<Charge>,
     /// Moves its memory from the sender's balance to that of the control core, which frees it.
     _memory: Uncounted,
@@ -59,7 +65,7 @@ impl Message {
             memory += segment.memory();
         }
         Message {
-            item,
+            content: Content::Item(item),
             charges,
             _memory: Uncounted::new(memory),
         }
@@ -106,6 +112,8 @@ pub struct Flow {
     is_lost: bool,
     /// A buffer for the marks of a block.
     marks: Vec<Mark>,
+    /// The stamp that stands for writes in an open unit.
+    reserved: Option<u64>,
 }
 
 /// The consuming end of all flows.
@@ -130,6 +138,7 @@ pub fn flows(shards: usize, limit: usize, stamps: Stamps) -> (Vec<Flow>, FlowEnd
         uncharged: 0,
         is_lost: false,
         marks: Vec::new(),
+        reserved: None,
     };
     let flows = producers.into_iter().enumerate().map(flow).collect();
     (flows, FlowEnd { consumer, unmerged })
@@ -140,6 +149,22 @@ impl Flow {
     #[inline]
     pub fn hand_on(&mut self, effects: &mut Effects) -> bool {
         effects.has_to_hand_on() && self.forward(effects)
+    }
+
+    /// Called after `hand_on` in lossless mode. Reserves a stamp for new writes that could not be sent: those of an open unit, behind
+    /// an unsent group, or in a lost stream. So nothing later is committed without them. True if the consuming end has something new.
+    pub fn cover(&mut self, stamps: &Stamps, has_writes: bool, is_in_unit: bool) -> bool {
+        if has_writes && (is_in_unit || self.is_lost || self.producer.is_held()) {
+            self.reserved.get_or_insert_with(|| stamps.reserve());
+        }
+        let sent = self.reserved.take_if(|_| !is_in_unit && !self.is_lost);
+        sent.is_some_and(|stamp| {
+            self.producer.send(Message {
+                content: Content::Release(stamp),
+                charges: Vec::new(),
+                _memory: Uncounted::new(0),
+            })
+        })
     }
 
     /// Forwards what has been recorded, and then a barrier. All shards must do so, and the caller wakes the control core.
@@ -208,18 +233,26 @@ impl FlowEnd {
     ///
     /// If the stream `is_lost` afterwards, the items may depend on dropped writes and must not reach a replica.
     pub fn receive(&mut self, budget: &mut usize, mut take: impl FnMut(Item)) -> bool {
-        self.consumer.receive(budget, |message| {
+        let mut released = Vec::new();
+        let is_done = self.consumer.receive(budget, |message| {
             for Charge { shard, bytes } in message.charges {
                 self.unmerged.by_shard[shard].fetch_sub(bytes, Ordering::Relaxed);
                 self.unmerged.total.fetch_sub(bytes, Ordering::Relaxed);
             }
-            let bytes = match &message.item {
-                Item::Segment(segment) => segment.len(),
-                Item::Barrier(_) => 0,
+            let bytes = match &message.content {
+                Content::Item(Item::Segment(segment)) => segment.len(),
+                _ => 0,
             };
-            take(message.item);
+            match message.content {
+                Content::Item(item) => take(item),
+                Content::Release(stamp) => released.push(stamp),
+            }
             size_of::<Message>() + bytes
-        })
+        });
+        for stamp in released {
+            self.consumer.release(stamp);
+        }
+        is_done
     }
 
     /// How far the items have been received.

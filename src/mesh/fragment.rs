@@ -12,6 +12,7 @@ use smallvec::SmallVec;
 use crate::keyspace::blocked::Waiter;
 use crate::keyspace::watch::WatchToken;
 use crate::pubsub::Outgoing;
+use crate::replication::commit::Dependency;
 use crate::resp::Lent;
 use crate::resp::request::{APART_FROM, Args, Caller, Key, KeyHash, Span};
 use crate::structures::entry::Text;
@@ -92,6 +93,8 @@ pub struct Fragment {
     pub is_over_budget: bool,
     /// The replies may be sent once this transaction is committed ([`Commits`](super::Commits)); zero for none.
     pub commit: u64,
+    /// What the replies need in lossless mode.
+    pub dependency: Dependency,
     /// Clock ticks spent on requests that are shares of a larger one, which the home core counts.
     pub share_ticks: u64,
     /// Published messages, which are sent when the batch has committed.
@@ -218,6 +221,7 @@ impl Fragment {
         self.shards.clear();
         self.watches.clear();
         self.published = Vec::new();
+        self.dependency = Dependency::default();
         (self.client, self.shown, self.blocked) = (None, None, None);
         (self.writes, self.is_over_budget, self.is_slow) = (false, false, false);
         (self.is_sequential, self.needs_several, self.stays_home) = (false, false, false);

@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 
 use smallvec::SmallVec;
 
+use crate::replication::commit::CommitState;
 use crate::ring::WakeHandle;
 
 use super::commits::Commits;
@@ -199,6 +200,8 @@ pub struct Links<S, T> {
     barrier: Padded<AtomicU64>,
     /// Which split transactions are committed.
     pub commits: Commits,
+    /// What the in-sync replicas have acknowledged, in lossless mode.
+    pub lossless: CommitState,
     /// Blocked clients whose keys are on several shards.
     pub waiters: CrossShardWaiters,
     /// Which cores may have unread input.
@@ -220,6 +223,7 @@ impl<S, T: Sequenced> Links<S, T> {
             next_time: Padded::default(),
             barrier: Padded::default(),
             commits: Commits::default(),
+            lossless: CommitState::new(shards),
             waiters: CrossShardWaiters::default(),
             probes: Probes::new(shards),
             messages: Mutex::new(()),

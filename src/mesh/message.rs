@@ -20,6 +20,7 @@ use crate::persistence::flow::Shipment;
 use crate::persistence::snapshot::StreamPlace;
 use crate::pubsub::{Change, Invalidation, Publication, Whereabouts};
 use crate::replication::Cut;
+use crate::replication::commit::Dependency;
 use crate::replication::report::Report;
 use crate::tls::Peer;
 
@@ -80,8 +81,8 @@ pub enum CoreMessage {
         place: Place,
         /// The waiter of the command that was blocked.
         waiter: Arc<Waiter>,
-        /// The reply.
-        reply: Vec<u8>,
+        /// The reply, and what it needs in lossless mode.
+        reply: (Vec<u8>, Dependency),
     },
     /// A long reply to a request of the receiver, whose batch was returned without it.
     LongReply {
@@ -95,7 +96,9 @@ pub enum CoreMessage {
     /// Memory is used up and the receiver has good candidates for eviction. It checks its memory every turn.
     Evict,
     /// Messages to clients of the receiver, in order.
-    Push(Vec<Push>),
+    Push(Vec<Push>, Dependency),
+    /// A new term of lossless mode has begun (`replication/commit.rs`).
+    TermChanged,
     /// The sender has passed on the pushes that these connections of the receiver have caused.
     PushAck(Vec<Place>),
     /// Changes of the subscriptions and tracked keys of another core's clients, for the receiver's shard.

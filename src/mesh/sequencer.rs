@@ -32,6 +32,11 @@ impl Counter {
     pub fn next(&self) -> u64 {
         self.0.load(Ordering::SeqCst)
     }
+
+    /// Draws a stamp without a message. [`Consumer::received_below`] does not pass it until [`Consumer::release`].
+    pub fn reserve(&self) -> u64 {
+        self.0.fetch_add(1, Ordering::SeqCst)
+    }
 }
 
 /// The shared counter. It outlives sequencers, but only one of them may send at a time.
@@ -85,7 +90,7 @@ pub struct Consumer<A: Assembly> {
     shared: Arc<Shared<A>>,
     /// The first stamp that has not been looked up.
     next: u64,
-    /// Lower stamps whose messages had not arrived, ascending. There is at most one per thread.
+    /// Lower stamps whose messages had not arrived, ascending. There is at most one per thread, besides reserved ones.
     missing: Vec<u64>,
     /// Number of lookups in the lanes.
     #[cfg(test)]
@@ -219,6 +224,13 @@ impl<A: Assembly> Producer<A> {
         true
     }
 
+    /// Whether an unsent group holds back what it has sent.
+    pub fn is_held(&self) -> bool {
+        self.last
+            .as_ref()
+            .is_some_and(|group| lock(&group.state).sent_below.is_none())
+    }
+
     /// Adds this producer's part to a group of `members` producers. True if the consumer has something new.
     pub fn join(&mut self, id: u64, members: usize, add: impl FnOnce(&mut A)) -> bool {
         let mut stripe = lock(self.shared.stripe(id));
@@ -276,6 +288,11 @@ impl<A: Assembly> Consumer<A> {
             lane.shrink_to(LANE_CAPACITY);
         }
         Some(message)
+    }
+
+    /// Stops waiting for a reserved stamp. A message with a higher one must have been received.
+    pub fn release(&mut self, reserved: u64) {
+        self.missing.retain(|stamp| *stamp != reserved);
     }
 
     /// Whether `receive` would make progress.

@@ -14,13 +14,14 @@ use crate::mesh::message::Have;
 use crate::persistence::rdb::Restoring;
 use crate::pubsub::Publication;
 use crate::replication::SyncRequest;
+use crate::replication::commit::Dependency;
 use crate::resp::parser::Parser;
 use crate::tls::Channel;
 
 use super::batch::Batch;
 use super::long_input::{LONG_MIN, LongInput};
 use super::output::Output;
-use super::state::State;
+use super::state::{Awaited, State};
 
 /// Kept input up to this size grows as vectors do; above it, only as far as the current request needs.
 const INPUT_EXACT: usize = 32 * 1024;
@@ -72,6 +73,8 @@ pub struct Connection {
     pub gates: u32,
     /// The last output block behind a gate.
     pub gated_to: u64,
+    /// In lossless mode: what the output after its last commit gate needs, including replies that are not written yet.
+    pub dependency: Dependency,
     /// While a log is slow: whether this turn's replies depend on unwritten data.
     pub unaffected: Unaffected,
     /// The value of the next RESTORE, as far as it is decoded.
@@ -157,6 +160,8 @@ impl Held {
     pub const DISK: Held = Held(1);
     /// Invalidations or messages that it has caused have not been passed on to their receivers.
     pub const PUSHES: Held = Held(2);
+    /// The in-sync replicas have not acknowledged that data, or there is no lease.
+    pub const REPLICAS: Held = Held(4);
 
     /// Whether there is any reason.
     #[inline]
@@ -300,6 +305,7 @@ impl Connection {
             held_to: 0,
             gates: 0,
             gated_to: 0,
+            dependency: Dependency::default(),
             unaffected: Unaffected::default(),
             blocked: None,
             leaving: None,
@@ -426,6 +432,21 @@ impl Connection {
     pub fn has_ungated_output(&self) -> bool {
         let gated = if self.gates > 0 { self.gated_to } else { 0 };
         self.output.has_uncleared(gated)
+    }
+
+    /// Whether it has output that must pass a commit gate.
+    #[inline]
+    pub fn needs_commit_gate(&self) -> bool {
+        self.dependency.is_some() && self.output.has_output_after_commit_gate()
+    }
+
+    /// Whether a request may have used data for a reply that is not in the output yet.
+    pub fn has_unwritten_reply(&self) -> bool {
+        self.batch.is_some()
+            || self.publication.is_some()
+            || self.state.waits_for(Awaited::Task)
+            || self.state.waits_for(Awaited::LongReply)
+            || self.blocked.as_ref().is_some_and(|it| it.waiter.is_some())
     }
 
     /// Whether it waits for something or for its turn: then its kept input may hold whole requests.

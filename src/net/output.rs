@@ -68,6 +68,10 @@ pub struct Output {
     taken: u64,
     /// Number of blocks that may be passed to the ring, counted from the same start; only set while gated.
     cleared: Option<u64>,
+    /// The same limit for the commit gates of lossless mode; only set while one of them is closed.
+    committed: Option<u64>,
+    /// Number of blocks up to the last of these gates.
+    commit_gated: u64,
 }
 
 impl Output {
@@ -124,6 +128,9 @@ impl Output {
         self.in_flight == 0
             && !self.held_back
             && self.cleared.is_none_or(|cleared| self.taken < cleared)
+            && self
+                .committed
+                .is_none_or(|committed| self.taken < committed)
             && (!self.current.is_empty() || !self.full.is_empty())
     }
 
@@ -172,6 +179,24 @@ impl Output {
         if let Some(cleared) = &mut self.cleared {
             *cleared = blocks.max(*cleared);
         }
+    }
+
+    /// Whether there is unsent output after the last commit gate.
+    pub fn has_output_after_commit_gate(&self) -> bool {
+        !self.current.is_empty()
+            || !self.full.is_empty() && self.taken + self.full.len() as u64 > self.commit_gated
+    }
+
+    /// Holds that output, and whatever follows. Returns the argument for `open_commit_gate`.
+    pub fn add_commit_gate(&mut self) -> u64 {
+        self.committed.get_or_insert(self.commit_gated);
+        self.commit_gated = self.close();
+        self.commit_gated
+    }
+
+    /// Opens the oldest commit gate.
+    pub fn open_commit_gate(&mut self, blocks: u64) {
+        self.committed = (blocks < self.commit_gated).then_some(blocks);
     }
 
     /// Whether there is output beside what is being sent.
@@ -255,7 +280,8 @@ impl Output {
     /// Whether the next block is a long string that `send_direct` can send.
     #[inline]
     pub fn starts_with_lent(&self) -> bool {
-        self.cleared.is_none() && matches!(self.full.front(), Some(Block::Lent { .. }))
+        self.cleared.or(self.committed).is_none()
+            && matches!(self.full.front(), Some(Block::Lent { .. }))
     }
 
     /// Offers the leading long strings to `write` without copying them, and drops the bytes that it takes. Returns their number, and
@@ -307,7 +333,7 @@ impl Output {
         } else {
             self.taken += 1;
             self.orphans.extend(Arc::into_inner(text));
-            if self.full.is_empty() && self.cleared.is_none() {
+            if self.full.is_empty() && self.cleared.or(self.committed).is_none() {
                 piece.append(&mut self.current); // saves a send for that line end
             }
         }

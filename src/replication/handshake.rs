@@ -3,6 +3,8 @@
 
 use super::history::Replid;
 use crate::base::number::parse_i64;
+use crate::cluster::NodeId;
+use crate::cluster::lossless::policy::{LinkToken, ReplicaId};
 
 /// What the conversation depends on.
 #[derive(Clone, Debug, Default)]
@@ -21,6 +23,42 @@ pub struct Settings {
     pub failover: bool,
     /// The number of parallel flows that this replica can use; 0 asks for none.
     pub flows: u16,
+    /// In lossless mode: the token that the primary must accept.
+    pub token: Option<LinkToken>,
+    /// The previous attempt failed a moment ago, so the steps of this one are not logged.
+    pub is_quiet: bool,
+}
+
+/// The REPLCONF option that carries a token, as `replica:lineage:primary:epoch`.
+pub const TOKEN_OPTION: &str = "lossless-token";
+
+fn format_token(token: &LinkToken) -> String {
+    let ReplicaId { node, lineage } = token.replica;
+    format!("{node}:{lineage}:{}:{}", token.primary, token.epoch)
+}
+
+/// Parses the value of that option.
+pub fn parse_token(value: &[u8]) -> Option<LinkToken> {
+    let fields: Vec<&str> = std::str::from_utf8(value).ok()?.splitn(4, ':').collect();
+    let [node, lineage, primary, epoch] = fields[..] else {
+        return None;
+    };
+    Some(LinkToken {
+        replica: ReplicaId {
+            node: NodeId::parse(node.as_bytes())?,
+            lineage: lineage.parse().ok()?,
+        },
+        primary: NodeId::parse(primary.as_bytes())?,
+        epoch: epoch.parse().ok()?,
+    })
+}
+
+/// The log level for the steps of an attempt to connect.
+pub fn step_level(is_quiet: bool) -> log::Level {
+    match is_quiet {
+        true => log::Level::Debug,
+        false => log::Level::Info,
+    }
 }
 
 /// The capability by which a replica asks for flows; their number follows. Other servers ignore it.
@@ -191,7 +229,10 @@ impl Handshake {
                 if line[0] != b'+' && !tolerated.iter().any(|start| line.starts_with(start)) {
                     return fatal(format!("Error reply to PING from master: '{}'", shown()));
                 }
-                log::info!("Master replied to PING, replication can continue...");
+                log::log!(
+                    step_level(self.settings.is_quiet),
+                    "Master replied to PING, replication can continue..."
+                );
                 let mut send = self.introduce();
                 if self.awaits.is_empty() {
                     send.extend(self.psync());
@@ -200,6 +241,12 @@ impl Handshake {
             }
             Await::Auth if is_error => {
                 return fatal(format!("Unable to AUTH to MASTER: {}", shown()));
+            }
+            Await::Option(TOKEN_OPTION) if line != b"+OK" => {
+                return fatal(format!(
+                    "The primary refused lossless replication: {}",
+                    shown()
+                ));
             }
             Await::Option("version") => {} // only Valkey knows it
             Await::Option(name) if is_error => {
@@ -253,6 +300,14 @@ impl Handshake {
         awaits.push(Await::Option("capa"));
         send.extend(command(&[b"REPLCONF", b"version", VALKEY_VERSION]));
         awaits.push(Await::Option("version"));
+        if let Some(token) = &settings.token {
+            send.extend(command(&[
+                b"REPLCONF",
+                TOKEN_OPTION.as_bytes(),
+                format_token(token).as_bytes(),
+            ]));
+            awaits.push(Await::Option(TOKEN_OPTION));
+        }
         awaits.reverse();
         self.awaits = awaits;
         send
@@ -262,7 +317,10 @@ impl Handshake {
         self.awaits.push(Await::Psync);
         match self.settings.position {
             Some((id, from)) => {
-                log::info!("Trying a partial resynchronization (request {id}:{from}).");
+                log::log!(
+                    step_level(self.settings.is_quiet),
+                    "Trying a partial resynchronization (request {id}:{from})."
+                );
                 let from = from.to_string();
                 let mut parts: Vec<&[u8]> = vec![b"PSYNC", id.as_bytes(), from.as_bytes()];
                 if self.settings.failover {
@@ -272,7 +330,10 @@ impl Handshake {
                 command(&parts)
             }
             None => {
-                log::info!("Partial resynchronization not possible (no cached master)");
+                log::log!(
+                    step_level(self.settings.is_quiet),
+                    "Partial resynchronization not possible (no cached master)"
+                );
                 command(&[b"PSYNC", b"?", b"-1"])
             }
         }
@@ -327,6 +388,12 @@ impl Handshake {
             let id = words.next().and_then(Replid::parse);
             self.offer = Offer::parse(words);
             return Ok(Next::begin(Beginning::Continue(id)));
+        }
+        if self.settings.token.is_some() {
+            return Err(Refused {
+                text: format!("The primary refused PSYNC: {shown}"),
+                is_passing: false,
+            });
         }
         if line[0] == b'-' {
             log::info!("Master does not support PSYNC or is in error state (reply: {shown})");

@@ -1,13 +1,14 @@
 //! The state of a replica's link, shared by the link's thread, the control core, and the core that applies the stream; and the
 //! messages between them.
 
-use std::sync::atomic::Ordering::{Acquire, Relaxed};
+use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU16, AtomicU64, fence};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, mpsc};
 use std::time::Duration;
 
 use socket2::Socket;
 
+use crate::cluster::lossless::policy::LinkToken;
 use crate::config::Config;
 use crate::persistence::snapshot::StreamPlace;
 use crate::replication::report::LinkState;
@@ -19,6 +20,10 @@ use crate::tls::Stream;
 pub struct PrimaryLink {
     /// Increases with each link; messages of earlier ones are ignored.
     pub generation: u64,
+    /// What it presents to the primary in lossless mode.
+    pub token: Option<LinkToken>,
+    /// With a token: the offset up to which the applied stream is in the AOF, which limits all acknowledgements.
+    pub logged: AtomicU64,
     /// The link has to end.
     pub stopped: AtomicBool,
     socket: Mutex<Option<Arc<Stream>>>,
@@ -60,9 +65,10 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 impl PrimaryLink {
     /// A link that has not begun yet.
-    pub fn new(generation: u64) -> Self {
+    pub fn new(generation: u64, token: Option<LinkToken>) -> Self {
         PrimaryLink {
             generation,
+            token,
             copy_total: AtomicI64::new(-1),
             state: AtomicU8::new(LinkState::Connect as u8),
             ..PrimaryLink::default()
@@ -174,6 +180,10 @@ impl PrimaryLink {
         if self.is_mute.load(Relaxed) {
             return;
         }
+        let offset = match self.token {
+            Some(_) => offset.min(self.logged.load(Relaxed)),
+            None => offset,
+        };
         let synced = self.synced.load(Relaxed);
         // Pairs with the stores of `applied` and `synced`: an offset past a failed write is never seen without the flag.
         fence(Acquire);
@@ -187,6 +197,13 @@ impl PrimaryLink {
             parts.extend([&b"FACK"[..], digits.as_bytes()]);
         }
         self.send_little(&crate::replication::handshake::command(&parts));
+    }
+
+    /// With a token: acknowledges that the stream is applied and logged up to `offset`, unless the primary knows that.
+    pub fn acknowledge_logged(&self, offset: u64, status: &Status) {
+        if self.logged.fetch_max(offset, Release) < offset {
+            self.acknowledge(offset, status);
+        }
     }
 
     /// Begins a stream over `ways` ways.

@@ -54,6 +54,12 @@ impl Milestones {
         self.moments.get(at).map(|(_, offset)| *offset)
     }
 
+    /// The highest stamp such that all changes with lower ones are known to precede `offset`.
+    pub fn stamp_at(&self, offset: u64) -> Option<u64> {
+        let count = self.moments.partition_point(|(_, known)| *known <= offset);
+        Some(self.moments[count.checked_sub(1)?].0)
+    }
+
     /// Forgets all moments: the stream has ended, or begins again.
     pub fn clear(&mut self) {
         self.moments.clear();

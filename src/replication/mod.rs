@@ -17,9 +17,13 @@
 //! - `standing.rs`: how a replica's data relate to its primary's
 //! - `status.rs`: what every core knows about this server's part in replication
 //! - `translate.rs`: rewrites the stream for Valkey replicas
+//! - `commit.rs`: what is committed in lossless mode, as the data cores see it
+//! - `commit_latency.rs`: how long that takes
 
 mod backlog;
 mod chunks;
+pub mod commit;
+pub mod commit_latency;
 mod cut;
 pub mod handshake;
 mod history;

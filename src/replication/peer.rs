@@ -1,6 +1,7 @@
 //! What a replica says of itself before it asks for the stream (REPLCONF), and what it then asks for (PSYNC, SYNC).
 
 use super::Replid;
+use crate::cluster::lossless::policy::LinkToken;
 use crate::cluster::migration::Message;
 use crate::persistence::rdb::Dialect;
 
@@ -61,6 +62,8 @@ pub struct PeerFacts {
     pub reads_valkey: bool,
     /// It accepts CLUSTER SETSLOT from its primary, as Valkey 8.0 does.
     pub takes_setslot: bool,
+    /// What it has presented in lossless mode.
+    pub token: Option<LinkToken>,
 }
 
 impl PeerFacts {

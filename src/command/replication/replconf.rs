@@ -77,6 +77,8 @@ fn replconf(context: &mut Context<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -
             };
         } else if args.is(at, "rdb-filter-only") {
             filter(facts, value)?;
+        } else if args.is(at, handshake::TOKEN_OPTION) {
+            facts.token = Some(handshake::parse_token(value).ok_or(ErrorReply::SYNTAX)?);
         } else if args.is(at, "version") {
             // Replicas of Redis do not tell theirs.
             let major = value.split(|byte| *byte == b'.').next();

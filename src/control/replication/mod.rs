@@ -2,9 +2,11 @@
 //!
 //! `role.rs` changes between primary and replica, `failover.rs` is FAILOVER. `replicas/` is for a server that others follow,
 //! `upstream/` for one that follows another. `divergence.rs` handles a replica that failed to apply a write.
+//! `lossless.rs` decides what is committed in lossless mode.
 
 mod divergence;
 mod failover;
+mod lossless;
 mod replicas;
 mod role;
 mod upstream;
@@ -17,6 +19,7 @@ use crate::replication::{History, Replid};
 
 use divergence::Marker;
 use failover::Failover;
+use lossless::Lossless;
 pub(in crate::control) use replicas::replica::Replicas;
 use replicas::stream::ReplicationStream;
 use replicas::wait::Waits;
@@ -32,6 +35,7 @@ pub(in crate::control) struct Replication {
     pub upstream: Upstream,
     pub replicas: Replicas,
     waits: Waits,
+    lossless: Lossless,
     failover: Option<Failover>,
     /// The file that records that this replica has diverged.
     marker: Marker,
@@ -50,6 +54,7 @@ impl Replication {
             upstream,
             replicas: Replicas::default(),
             waits: Waits::default(),
+            lossless: Lossless::default(),
             failover: None,
             marker: Marker::default(),
             waiting: VecDeque::new(),

@@ -13,6 +13,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::mpsc;
 
 use crate::base::clock::steady_ms;
+use crate::cluster::lossless::policy::LinkToken;
 use crate::control::context::Context;
 use crate::control::replication::Replicas;
 use crate::control::replication::Replication;
@@ -28,6 +29,15 @@ use crate::replication::report::{LinkReport, LinkState, TransferReport};
 use crate::replication::{Backlog, Replid, Standing, Streaming, SyncRequest};
 use crate::resp::ErrorReply;
 
+/// Which link to a primary the cluster allows.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum LinkPolicy {
+    #[default]
+    Plain,
+    Token(LinkToken),
+    Forbidden,
+}
+
 /// A replica's side of replication.
 #[derive(Default)]
 pub(in crate::control) struct Upstream {
@@ -39,6 +49,7 @@ pub(in crate::control) struct Upstream {
     pub(super) link: Option<Arc<PrimaryLink>>,
     /// The link's thread could not be started. The next tick allows another attempt.
     cannot_link: bool,
+    pub(super) link_policy: LinkPolicy,
     /// The last link's number.
     generation: u64,
     /// The selected database, if the data are at a known offset of the history, from which a partial sync can continue.
@@ -260,8 +271,13 @@ impl Upstream {
         let Some((host, port)) = self.primary.clone() else {
             return;
         };
+        let token = match self.link_policy {
+            LinkPolicy::Plain => None,
+            LinkPolicy::Token(token) => Some(token),
+            LinkPolicy::Forbidden => return,
+        };
         self.generation += 1;
-        let link = Arc::new(PrimaryLink::new(self.generation));
+        let link = Arc::new(PrimaryLink::new(self.generation, token));
         let status = &cx.observatory.replication;
         status.set_timeout(cx.config.repl_timeout_s);
         self.link = Some(link.clone());
@@ -278,9 +294,39 @@ impl Upstream {
         }
     }
 
+    /// Whether the policy no longer allows the link.
+    fn is_link_outdated(&self) -> bool {
+        self.link.as_ref().is_some_and(|link| {
+            link.token.map_or(LinkPolicy::Plain, LinkPolicy::Token) != self.link_policy
+        })
+    }
+
+    /// Ends such a link without waiting for its thread. A full sync that is being loaded completes first.
+    fn end_outdated_link(&mut self, cx: &mut Context) {
+        let is_stopped = self.link.as_ref().is_some_and(|link| link.is_stopped());
+        if self.loading || !(is_stopped || self.is_link_outdated()) {
+            return;
+        }
+        if !is_stopped {
+            self.unlink(cx);
+        }
+        if self.standing.lose(steady_ms()) {
+            cx.observatory.primary_link().on_down(steady_ms());
+            self.announce_role(cx, false);
+        }
+        if !self.feed {
+            self.link = None;
+        }
+    }
+
+    /// Whether a role change has been requested and is not complete.
+    pub fn is_changing_role(&self) -> bool {
+        !self.changes.is_empty()
+    }
+
     /// Lets the link's thread connect, once the old feed has ended and the offset of this replica is known.
     fn allow_attempt(&mut self, cx: &Context, stream: &ReplicationStream) {
-        if self.feed {
+        if self.feed || self.is_link_outdated() {
             return;
         }
         let Some(answer) = self.attempt_waits.take() else {
@@ -559,6 +605,7 @@ impl Replication {
         loop {
             let is_loading_files = cx.observatory.snapshots.loading.is_local();
             let Some(change) = self.upstream.changes.front_mut() else {
+                self.upstream.end_outdated_link(cx);
                 if self.upstream.link.is_none() && !self.upstream.cannot_link && !is_loading_files {
                     self.upstream.start_link(cx);
                 }
@@ -786,6 +833,7 @@ impl Replication {
         answer: &mpsc::Sender<()>,
     ) {
         link.applied.store(offset, Relaxed);
+        link.logged.store(0, Relaxed);
         let flows = link.flows.load(Relaxed);
         link.begin_ways(1 + usize::from(flows));
         for core in 0..usize::from(flows.max(1)) {

@@ -16,6 +16,7 @@ use crate::keyspace::blocked::{Wait, Waiter};
 use crate::mesh::Place;
 use crate::mesh::message::CoreMessage;
 use crate::net::{Awaited, Blocking, Connection};
+use crate::replication::commit::Dependency;
 use crate::resp::request::{Args, OwnedArgs};
 use crate::resp::{ErrorReply, Reply};
 use crate::shard::Shard;
@@ -27,11 +28,14 @@ use crate::engine::clients::wait::{ask_for_outcome, stop_awaiting};
 use crate::engine::context::{Context, find_shard, shard_for};
 use crate::engine::request::long_input::resume_reading;
 
+/// The reply to a blocked client, and what it needs in lossless mode.
+type ServedReply = (Vec<u8>, Dependency);
+
 /// Blocked clients of this core, and replies to those that have been served.
 #[derive(Default)]
 pub(crate) struct BlockedClients {
     /// Clients that were served in this turn.
-    served: Vec<(Place, Arc<Waiter>, Vec<u8>)>,
+    served: Vec<(Place, Arc<Waiter>, ServedReply)>,
     /// When blocked clients time out: milliseconds on the steady clock, index of the connection.
     deadlines: BTreeSet<(i64, u32)>,
 }
@@ -43,7 +47,7 @@ impl BlockedClients {
     }
 
     /// Queues the reply to a client of this core that was served.
-    pub fn add_served(&mut self, place: Place, waiter: Arc<Waiter>, reply: Vec<u8>) {
+    pub fn add_served(&mut self, place: Place, waiter: Arc<Waiter>, reply: ServedReply) {
         self.served.push((place, waiter, reply));
     }
 
@@ -219,6 +223,9 @@ impl Clients {
         match error {
             Some(error) => {
                 cx.counters_of(blocking.command).failed.add(1);
+                if !connection.needs_commit_gate() {
+                    connection.dependency = Dependency::default(); // the error reveals no data
+                }
                 self.write_error(cx, connection, error);
             }
             None => self.write_reply(connection, |reply| reply.null_array()),
@@ -242,11 +249,12 @@ impl Clients {
         cx: &mut Context,
         place: Place,
         waiter: Arc<Waiter>,
-        reply: Vec<u8>,
+        (reply, dependency): ServedReply,
     ) {
         let Some(mut connection) = self.connections.take(place) else {
             return; // it has disconnected after it was served
         };
+        connection.dependency.merge(dependency);
         if connection
             .waiter()
             .is_some_and(|it| Arc::ptr_eq(&it, &waiter))

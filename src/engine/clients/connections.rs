@@ -179,7 +179,7 @@ impl Connections {
             return;
         }
         let mut dirty = std::mem::take(&mut self.dirty);
-        let stamp = cx.links.stamps.next();
+        let (stamp, mut moment) = (cx.links.stamps.next(), None);
         for place in dirty.drain(..) {
             let Some(mut connection) = self.take(place) else {
                 if self.is_being_served(place) {
@@ -187,6 +187,9 @@ impl Connections {
                 }
                 continue;
             };
+            if connection.needs_commit_gate() {
+                cx.gate_until_committed(&mut connection, &mut moment);
+            }
             // Output that was written after this round's gate has to pass the next one.
             connection.dirty = connection.has_ungated_output();
             if connection.dirty {
@@ -287,7 +290,7 @@ impl Clients {
             }
             connection.output.has_more()
         } else {
-            connection.output.can_send()
+            connection.output.can_send() || connection.needs_commit_gate()
         };
         if sends && !connection.dirty && !connection.state.is_closed() {
             connection.dirty = true;

@@ -19,12 +19,14 @@ use crate::mesh::control_message::ControlMessage;
 use crate::mesh::message::{BusMessage, CoreMessage, Push};
 use crate::net::Connection;
 use crate::pubsub::{Form, Group, Invalidation, Message, Outgoing, Publication, Topic, Tracker};
+use crate::replication::commit::Dependency;
 use crate::resp::Reply;
 use crate::shard::{Shard, Shards};
 
 use crate::engine::clients::Clients;
 use crate::engine::clients::push_acks::{PushAcks, SEVERAL_WRITERS};
 use crate::engine::context::Context;
+use crate::engine::replication::commit_gates::Gated;
 
 /// Most bytes on their way to one core. Above that, this core executes no requests until that core has caught up.
 const BACKLOG_MAX: usize = 64 << 20;
@@ -55,7 +57,12 @@ pub(crate) struct Outbox {
     /// Buffer for a list of receivers, reused.
     receivers: Vec<Place>,
     /// Messages in RESP3 for the connection whose script is running.
-    postponed: Option<(Place, Vec<u8>)>,
+    postponed: Option<(Place, Vec<u8>, Dependency)>,
+    /// In lossless mode: what the collected messages need, and what those that are being delivered need.
+    collected: Dependency,
+    delivered: Dependency,
+    /// Collected messages for other nodes that have to pass a commit gate.
+    for_bus: Vec<Box<BusMessage>>,
     /// While a script runs: its messages, each with the client that caused it. They are dropped if it is rolled back.
     of_script: Option<Vec<(Outgoing, u64)>>,
     /// The cores that have to acknowledge pushes before a writer gets its reply.
@@ -72,7 +79,10 @@ impl Outbox {
     /// Writes the messages that arrived for a connection during its script.
     #[inline]
     pub fn write_postponed(&mut self, connection: &mut Connection) {
-        if let Some((_, bytes)) = self.postponed.take_if(|it| it.0 == connection.place) {
+        if let Some((_, bytes, dependency)) = self.postponed.take_if(|it| it.0 == connection.place)
+        {
+            connection.dependency.merge(dependency);
+
             // A RESP2 client that runs a script has no subscriptions, and gets no messages.
             write(connection, |it| it.client.resp3.then_some(&bytes));
         }
@@ -143,7 +153,14 @@ impl Outbox {
     }
 
     /// Queues a message of a pipelined PUBLISH by `client`.
-    pub fn publish(&mut self, cx: &Context, outgoing: Outgoing, client: u64) {
+    pub fn publish(
+        &mut self,
+        cx: &Context,
+        outgoing: Outgoing,
+        client: u64,
+        dependency: Dependency,
+    ) {
+        self.collected.merge(dependency);
         self.is_publishing = true;
         self.enqueue(cx, outgoing, client);
         (self.is_publishing, self.published) = (false, None);
@@ -160,6 +177,7 @@ impl Outbox {
     /// Takes the messages that a command of `client` has left on `shard`; `client` is zero if no client's command caused them.
     #[cold]
     pub fn collect_pushes(&mut self, cx: &Context, shard: &mut Shard, client: u64) {
+        self.depend_on_pushes(cx, shard);
         for (_, outgoing) in shard.pushes.take() {
             self.enqueue(cx, outgoing, client);
         }
@@ -171,12 +189,37 @@ impl Outbox {
         let mut all = Vec::new();
         for shard in shards.iter_mut() {
             shard.pushes.number_by(None);
+            self.depend_on_pushes(cx, shard);
             all.extend(shard.pushes.take());
         }
         all.sort_by_key(|(number, _)| *number);
         for (_, outgoing) in all {
             self.enqueue(cx, outgoing, client);
         }
+    }
+
+    fn depend_on_pushes(&mut self, cx: &Context, shard: &Shard) {
+        if shard.effects.write_stamps.is_some() && shard.pushes.has_some() {
+            self.collected.merge(cx.push_dependency(shard));
+            self.due = true;
+        }
+    }
+
+    /// Takes what the collected messages need. Their writes are forwarded first, so that any stamp that a receiver reads covers them.
+    fn take_dependency(&mut self, cx: &mut Context) -> Dependency {
+        let dependency = self.collected;
+        if dependency.is_some() {
+            let condition = dependency.at(cx.covering_stamp());
+            if !self.for_bus.is_empty() {
+                cx.commit_gates
+                    .push_back((condition, Gated::Bus(std::mem::take(&mut self.for_bus))));
+            }
+            // A running script, or its EXEC, keeps some messages.
+            if !cx.scripting.runs() {
+                self.collected = Dependency::default();
+            }
+        }
+        dependency
     }
 
     /// Queues a message that a command of `client` has caused.
@@ -208,8 +251,13 @@ impl Outbox {
                     channel,
                     message,
                 };
-                cx.links
-                    .tell_control(ControlMessage::BusPublish(Box::new(message)));
+                if self.collected.is_some() {
+                    self.due = true;
+                    self.for_bus.push(Box::new(message));
+                } else {
+                    cx.links
+                        .tell_control(ControlMessage::BusPublish(Box::new(message)));
+                }
             }
             Outgoing::Changed { group, key, aside } => {
                 self.acks.note_group(client, &group);
@@ -346,6 +394,7 @@ impl Clients {
             self.deliver_own(cx, &mut None);
         }
         let spread = std::mem::take(&mut self.outbox.spread);
+        let dependency = self.outbox.take_dependency(cx);
         let links = &cx.links;
         let mut told = Vec::new();
         links.together(spread, || {
@@ -358,7 +407,7 @@ impl Clients {
                 let link = links.core(core);
                 let before = link.push_backlog.fetch_add(bytes, Ordering::Relaxed);
                 self.outbox.choked |= before + bytes > BACKLOG_MAX;
-                link.mail(CoreMessage::Push(pushes));
+                link.mail(CoreMessage::Push(pushes, dependency));
                 told.push(core);
             }
         });
@@ -370,7 +419,8 @@ impl Clients {
     }
 
     /// Delivers messages from other cores to clients of this one.
-    pub fn on_pushes(&mut self, cx: &mut Context, pushes: Vec<Push>) {
+    pub fn on_pushes(&mut self, cx: &mut Context, pushes: Vec<Push>, dependency: Dependency) {
+        self.outbox.delivered = dependency;
         let bytes = pushes.iter().map(Push::size).sum();
         cx.link().push_backlog.fetch_sub(bytes, Ordering::Relaxed);
         for push in pushes {
@@ -381,6 +431,7 @@ impl Clients {
     /// Delivers this core's messages to its own clients. `current` is the connection that is being served.
     fn deliver_own(&mut self, cx: &mut Context, current: &mut Option<&mut Connection>) {
         let own = cx.index;
+        self.outbox.delivered = self.outbox.collected;
         for push in self.outbox.take_box(own) {
             self.deliver(cx, push, current);
         }
@@ -488,7 +539,11 @@ impl Clients {
     ) -> bool {
         let is_running = cx.scripting.runs() && self.connections.is_being_served(place);
         if is_running {
-            let (_, bytes) = self.outbox.postponed.get_or_insert((place, Vec::new()));
+            let (_, bytes, dependency) =
+                self.outbox
+                    .postponed
+                    .get_or_insert((place, Vec::new(), Dependency::default()));
+            dependency.merge(self.outbox.delivered);
             bytes.extend_from_slice(resp3());
         }
         is_running
@@ -505,11 +560,13 @@ impl Clients {
         if let Some(connection) = current
             && connection.place == place
         {
+            connection.dependency.merge(self.outbox.delivered);
             return write(connection, bytes); // the caller that serves it closes its block
         }
         let Some(mut connection) = self.connections.take(place) else {
             return false;
         };
+        connection.dependency.merge(self.outbox.delivered);
         let written = write(&mut connection, bytes);
         connection.output.close_reply();
         self.put_back(cx, connection);

@@ -24,6 +24,7 @@ use crate::pubsub::{Group, Tracker};
 use crate::engine::clients::Clients;
 use crate::engine::clients::outbox::Outbox;
 use crate::engine::context::Context;
+use crate::engine::replication::commit_gates::Gated;
 
 /// Cores by their numbers, each once.
 type Cores = SmallVec<[u16; 4]>;
@@ -44,6 +45,8 @@ pub(crate) struct PushAcks {
     asked: Vec<Writer>,
     /// The same of the turn before, whose output has left.
     due: Vec<Writer>,
+    /// Questions whose pushes have passed their commit gates in this turn.
+    committed: Vec<Writer>,
     /// Invalidations that wait for the end of a batch: the writer, and the connection with that batch.
     late: Vec<(u64, Place)>,
     /// Questions that wait for some of them, each with the connections that still have a batch.
@@ -145,6 +148,26 @@ impl PushAcks {
                 false => self.delayed.push((writer, late)),
             }
         }
+    }
+
+    /// Called after this turn's output was sent or gated. Answers wait for the gates, which may hold their pushes.
+    #[inline]
+    pub fn follow_commit_gates(&mut self, cx: &mut Context) {
+        if let Some(&(condition, _)) = cx.commit_gates.back()
+            && !self.due.is_empty()
+        {
+            cx.commit_gates
+                .push_back((condition, Gated::PushAcks(std::mem::take(&mut self.due))));
+        }
+        if !self.committed.is_empty() {
+            self.due.append(&mut self.committed);
+            cx.poll_again(true);
+        }
+    }
+
+    /// Those gates have opened.
+    pub fn on_committed(&mut self, writers: Vec<Writer>) {
+        self.committed.extend(writers);
     }
 
     /// Other cores have passed on the pushes that these connections have caused.

@@ -10,6 +10,7 @@ use crate::command::key_copy::{Answer, KeyCopy, Progress};
 use crate::command::table::Registered;
 use crate::mesh::Place;
 use crate::net::{Awaited, Connection};
+use crate::replication::commit::Dependency;
 use crate::resp::request::{Args, OwnedArgs};
 use crate::resp::{ErrorReply, Reply};
 use crate::transaction::Owners;
@@ -17,6 +18,7 @@ use crate::transaction::Owners;
 use crate::engine::context::{Held, begin_unit_on};
 use crate::engine::core::Core;
 use crate::engine::persistence::log::end_unit_on;
+use crate::engine::replication::commit_gates::Gated;
 use crate::engine::transaction::multi::Exec;
 use crate::engine::transaction::pending::ShardsTask;
 
@@ -66,6 +68,11 @@ pub(crate) struct Migrations {
 }
 
 impl Migrations {
+    /// The arguments of a connection's running MIGRATE.
+    pub fn request_of(&self, place: Place) -> &Migration {
+        self.under_way[&place.index].copy.request()
+    }
+
     /// Whether no MIGRATE is running.
     pub fn is_idle(&self) -> bool {
         self.under_way.is_empty()
@@ -152,15 +159,35 @@ impl Core {
                 end_unit_on(&self.cx, &mut held);
             }
         }
-        match copy.advance(&connection.client.caller(), &mut held) {
+        let progress = copy.advance(&connection.client.caller(), &mut held);
+        let mut dependency = Dependency::default();
+        for shard in &held {
+            dependency.merge(self.cx.read_dependency(shard, None));
+        }
+        connection.dependency.merge(dependency);
+        match progress {
             Progress::Done(outcome) => {
                 return self.end_migration(connection, migrating, held, outcome);
             }
             Progress::Copying => self.migrations.copying.push(place),
             Progress::Send(pieces, lines) => {
                 let (cx, connections) = (&mut self.cx, &mut self.clients.connections);
-                self.target_links
-                    .send_keys(cx, connections, place, copy.request(), pieces, lines);
+                // The writes of an EXEC cannot be committed before it ends.
+                if dependency.is_some() && migrating.exec.is_none() {
+                    self.aof.flush_all(cx, &mut held);
+                    let condition = dependency.at(cx.covering_stamp());
+                    cx.commit_gates
+                        .push_back((condition, Gated::Migration(place, pieces, lines)));
+                } else {
+                    self.target_links.send_keys(
+                        cx,
+                        connections,
+                        place,
+                        copy.request(),
+                        pieces,
+                        lines,
+                    );
+                }
                 if copy.keeps_shards() {
                     self.aof.flush_all(cx, &mut held);
                     migrating.held = std::mem::take(&mut held);

@@ -192,8 +192,13 @@ pub fn route_by_slot(
         Some(shard) => presence(shard, &keys),
         None => return Routing::Wait,
     };
-    route::decide(map, &placed, &request, there)
-        .map_or_else(Routing::Refused, |()| Routing::Proceed)
+    let Err(error) = route::decide(map, &placed, &request, there) else {
+        return Routing::Proceed;
+    };
+    if let Some(shard) = &cx.shard {
+        cx.note_redirection(shard, keys[0], &error);
+    }
+    Routing::Refused(error)
 }
 
 /// The redirection or error for commands that are about to run together on `held`, if any.
@@ -213,7 +218,9 @@ pub fn redirection_on_held<'a>(
     } else {
         of_transaction(request)
     };
-    route_on(shard, &keys, &request).err()
+    route_on(shard, &keys, &request)
+        .err()
+        .inspect(|error| cx.note_redirection(shard, keys[0], error))
 }
 
 /// The same for a blocked request that is about to run again. Its key may have changed because it was moved to another node,
@@ -244,5 +251,7 @@ pub fn redirection_on_shard(
 ) -> Option<ErrorReply> {
     shard.slot_map.as_ref().filter(|_| !args.caller.primary)?;
     let (keys, request) = routing_of(cx.scripting.scripts(), &args.caller, once((command, *args)));
-    route_on(shard, &keys, &request).err()
+    route_on(shard, &keys, &request)
+        .err()
+        .inspect(|error| cx.note_redirection(shard, keys[0], error))
 }

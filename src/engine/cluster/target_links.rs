@@ -47,6 +47,12 @@ impl TargetLinks {
         std::mem::take(&mut self.answered)
     }
 
+    /// Fails a batch that must not be sent.
+    pub fn fail_unsent(&mut self, client: Place) {
+        let (lines, failure) = (Vec::new(), Some(Failure::Timeout));
+        self.answered.push((client, Answer { lines, failure }));
+    }
+
     /// Puts a batch on the link to its server.
     pub fn send_keys(
         &mut self,

@@ -66,6 +66,8 @@ pub(crate) struct Aof {
     positions: Vec<LogPosition>,
     /// The same in this core's own log, as of the last time that the core had its shard.
     own: Vec<LogPosition>,
+    /// On a replica: the positions of earlier turns that may not be reached yet.
+    applied: Vec<LogPosition>,
 
     /// Outcomes of transaction parts that have run, to be handed in at the end of the turn.
     arrivals: Vec<Arrival>,
@@ -126,7 +128,7 @@ impl Aof {
     /// Writes what was recorded on a shard that this core holds.
     #[inline]
     pub fn flush(&mut self, cx: &mut Context, shard: &mut Shard) {
-        if shard.effects.wanted() {
+        if shard.effects.needs_flush() {
             self.append(cx, shard);
             self.depend_on(cx, shard);
         }
@@ -134,7 +136,7 @@ impl Aof {
 
     /// The same for the shards of a transaction, before any of them is returned.
     pub fn flush_all(&mut self, cx: &mut Context, held: &mut Held) {
-        if held.iter().all(|shard| !shard.effects.wanted()) {
+        if held.iter().all(|shard| !shard.effects.needs_flush()) {
             return;
         }
         // Earlier writes of the same connection can only be on this core's own shard.
@@ -556,6 +558,9 @@ pub fn replicate(cx: &mut Context, shard: &mut Shard) {
         if has_handed {
             cx.links.control().wake_by_event();
         }
+    }
+    if shard.effects.write_stamps.is_some() {
+        cx.stamp_writes(shard);
     }
 }
 

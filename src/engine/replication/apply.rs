@@ -24,6 +24,7 @@ use crate::mesh::Place;
 use crate::mesh::control_message::ControlMessage;
 use crate::net::Connection;
 use crate::persistence::Trouble;
+use crate::persistence::aof::log::LogPosition;
 use crate::persistence::snapshot::StreamPlace;
 use crate::replication::link::{FeedMessage, PrimaryLink};
 use crate::replication::{ChunkQueue, Piece, Replid};
@@ -34,7 +35,7 @@ use crate::engine::clients::connections::Connections;
 use crate::engine::clients::monitor::feed_monitors;
 use crate::engine::context::{Context, Held};
 use crate::engine::core::Core;
-use crate::engine::persistence::log::note_unlogged;
+use crate::engine::persistence::log::{Aof, note_unlogged};
 use crate::engine::transaction::pending::AllShardsTask;
 
 /// How often it is logged that the stream is applied although the disk accepts no data.
@@ -81,6 +82,23 @@ pub(crate) struct Feed {
     pieces: Option<VecDeque<Piece>>,
     /// The control core was asked to let the stream rest.
     rest_wanted: bool,
+    /// Bytes that had been executed when the running commands began.
+    checkpoint: u64,
+    /// In lossless mode: the last progress that was queued, and the progress that waits for the AOF, oldest first.
+    queued: Option<(u64, u64)>,
+    unlogged: VecDeque<Unlogged>,
+    /// The database that was selected after the applied pieces.
+    applied_db: u32,
+}
+
+/// Progress that is reported when the AOF has its writes.
+struct Unlogged {
+    executed: u64,
+    taken: u64,
+    db: u32,
+    positions: Vec<LogPosition>,
+    /// A split transaction that must be committed too; zero for none.
+    commit: u64,
 }
 
 impl Feed {
@@ -115,6 +133,38 @@ impl Feed {
         let is_new = executed > self.applied || taken > self.taken;
         (self.applied, self.taken) = (executed.max(self.applied), taken.max(self.taken));
         is_new
+    }
+
+    /// Called before more commands begin. Under constant load no turn ends without running ones, and acknowledgements must not wait for that.
+    fn set_checkpoint(&mut self, connection: &Connection) {
+        if self.link.token.is_some()
+            && connection.client.multi.is_none()
+            && connection.batch.is_none()
+        {
+            self.checkpoint = self.base;
+        }
+    }
+
+    /// Passes the bytes up to `executed` to the control core, if this core alone applies the stream.
+    fn report_applied(&mut self, cx: &Context, executed: u64) {
+        if executed > self.applied {
+            let bytes = self.take_applied(executed);
+            self.link.applied.store(self.start + executed, Release);
+            cx.links
+                .tell_control(ControlMessage::Applied(self.link.generation, bytes));
+        }
+    }
+
+    /// Reports the progress with its pieces, if several cores do.
+    fn report_pieces(&self, cx: &Context, executed: u64, taken: u64, db: u32) {
+        let (link, core) = (self.link.generation, cx.index as u16);
+        cx.links.tell_control(ControlMessage::PiecesExecuted {
+            link,
+            core,
+            executed,
+            taken,
+            db,
+        });
     }
 
     /// Takes the kept bytes up to `applied`.
@@ -291,12 +341,9 @@ impl Following {
                 self.settle_pieces(cx, clients, executed);
                 return;
             }
-            if executed > feed.applied {
-                let bytes = feed.take_applied(executed);
-                feed.link.applied.store(feed.start + executed, Release);
-                let message = ControlMessage::Applied(feed.link.generation, bytes);
-                cx.links.tell_control(message);
-            }
+            feed.report_applied(cx, executed);
+        } else if !feed.broken && feed.pieces.is_none() {
+            feed.report_applied(cx, feed.checkpoint);
         }
         let Some(feed) = &mut self.feed else {
             return;
@@ -340,6 +387,7 @@ impl Following {
         };
         let pending = connection.pending_input() as u64;
         let goes_on = connection.has_work() || feed.stalled;
+        let db = connection.client.db;
         let taken = if goes_on {
             feed.given - pending
         } else {
@@ -367,17 +415,52 @@ impl Following {
         };
         if feed.note(executed, taken) {
             note_unlogged(cx); // the next epoch reports these commands as synced
-            let db = self.feed_db(&clients.connections);
-            cx.links.tell_control(ControlMessage::PiecesExecuted {
-                link,
-                core: cx.index as u16,
-                executed,
-                taken,
-                db,
-            });
+            feed.applied_db = db;
+            if feed.link.token.is_none() {
+                feed.report_pieces(cx, executed, taken, db);
+            }
         }
         if is_over {
             self.end_feed(cx, clients);
+        }
+    }
+
+    /// In lossless mode: acknowledges what has been applied, as soon as the AOF has it. With pieces, the control core does so.
+    pub fn report_logged(&mut self, cx: &mut Context, aof: &mut Aof, connections: &Connections) {
+        let Some(feed) = self.feed.as_mut().filter(|it| it.link.token.is_some()) else {
+            return;
+        };
+        let (executed, taken, db) = (feed.applied, feed.taken, feed.applied_db);
+        let has_failed = |cx: &Context| cx.observatory.snapshots.log.write_error.load(Relaxed) != 0;
+        if feed.queued != Some((executed, taken))
+            && !has_failed(cx)
+            && let Some(connection) = connections.get(feed.place.index as usize)
+        {
+            let commit = connection.unlogged.commit;
+            let positions = aof.log_applied(cx, commit);
+            if !has_failed(cx) {
+                feed.queued = Some((executed, taken));
+                feed.unlogged.push_back(Unlogged {
+                    executed,
+                    taken,
+                    db,
+                    positions,
+                    commit,
+                });
+            }
+        }
+        let is_logged = |it: &&Unlogged| {
+            it.positions.iter().all(LogPosition::is_reached) && cx.links.commits.includes(it.commit)
+        };
+        let count = feed.unlogged.iter().take_while(is_logged).count();
+        let Some(last) = feed.unlogged.drain(..count).next_back() else {
+            return;
+        };
+        match feed.pieces {
+            Some(_) => feed.report_pieces(cx, last.executed, last.taken, last.db),
+            None => feed
+                .link
+                .acknowledge_logged(feed.start + last.executed, &cx.observatory.replication),
         }
     }
 
@@ -560,6 +643,7 @@ impl Core {
                     link,
                     history,
                     start: offset,
+                    applied_db: db,
                     pieces: in_pieces.then(VecDeque::new),
                     ..Feed::default()
                 };
@@ -651,6 +735,7 @@ impl Core {
             && connection.state.is_open()
             && !feed.holds(connection);
         if free {
+            feed.set_checkpoint(connection);
             connection.client.active_ms = self.cx.clock.steady_ms();
             self.following.replay_here(&mut self.cx, true);
             self.on_bytes(connection, bytes);
@@ -713,6 +798,7 @@ impl Core {
             return;
         }
         feed.base = feed.given - connection.pending_input() as u64;
+        feed.set_checkpoint(connection);
         if connection.pending_input() > 0 {
             self.following.replay_here(&mut self.cx, true);
             self.run_kept_input(connection);

@@ -334,6 +334,7 @@ impl Core {
         let counted = std::mem::take(&mut fragment.counted);
         self.command_log.add_slow_runs(&mut fragment.slow);
         if let Some(mut connection) = self.clients.connections.take(fragment.place) {
+            connection.dependency.merge(fragment.dependency);
             if !fragment.ack_cores.is_empty() {
                 let cores = std::mem::take(&mut fragment.ack_cores);
                 self.clients
@@ -386,7 +387,9 @@ impl Core {
         }
         let client = connection.client.caller().client;
         for message in batch.take_published() {
-            self.clients.outbox.publish(&self.cx, message, client);
+            self.clients
+                .outbox
+                .publish(&self.cx, message, client, connection.dependency);
         }
         connection
             .output

@@ -66,6 +66,7 @@ impl Core {
         if has_mail(&self.cx) {
             self.take_mail();
         }
+        self.open_commit_gates();
         self.receive_fragments();
         self.run_inbound();
         self.finish_splits();

@@ -73,6 +73,7 @@ impl Core {
             | shard.is_charging()
             | shard.snapshot_scan().is_some()
             | (shard.uncommitted != 0)
+            | shard.effects.write_stamps.is_some()
         {
             self.follow_up_on(shard, command, args, out.len() - start);
         }
@@ -88,6 +89,9 @@ impl Core {
         bytes: usize,
     ) {
         self.cx.round.depend_on_commit(shard.uncommitted);
+        if shard.effects.write_stamps.is_some() {
+            self.cx.note_command(shard, command, args);
+        }
         if shard.is_charging() {
             charge([&mut *shard], command, args, (self.cx.command_ns(), bytes));
         }
@@ -156,6 +160,9 @@ impl Core {
         for shard in shards.iter_mut() {
             shard.effects.end(args);
             self.cx.round.depend_on_commit(shard.uncommitted);
+            if shard.effects.write_stamps.is_some() {
+                self.cx.note_command(shard, command, args);
+            }
         }
         if is_step {
             end_unit_on(&self.cx, shards.all());

@@ -94,6 +94,7 @@ impl Core {
             blocked: None,
             shown: Vec::new(),
         };
+        let outer = self.cx.dependency.take();
         run.run(self);
         let Execution {
             out,
@@ -111,6 +112,7 @@ impl Core {
         (fragment.is_over_budget, fragment.share_ticks) = (is_over_budget, share_ticks);
         (fragment.published, fragment.blocked) = (published, blocked);
         fragment.client = client.map(|it| it as _);
+        fragment.dependency.merge(self.cx.dependency.replace(outer));
         if needs_all {
             let restarted = fragment.ends.len();
             fragment.requests[restarted].shard = SEVERAL_SHARDS;
@@ -392,7 +394,8 @@ impl Execution<'_> {
         let is_full = core.memory.is_short() && requests.iter().any(grows) && self.is_full(core);
         if unit.is_whole {
             let watch = unit.watch.as_deref();
-            let is_broken = watch.is_some_and(|it| end_watch_on(self.held, &it.token, &it.keys));
+            let is_broken =
+                watch.is_some_and(|it| end_watch_on(&core.cx, self.held, &it.token, &it.keys));
             let refusal = match () {
                 () if fragment.caller.primary || is_broken => None,
                 () if is_full => Some(ErrorReply::exec_abort(&ErrorReply::OUT_OF_MEMORY)),

@@ -157,6 +157,7 @@ impl Core {
         let mut spans = std::mem::take(&mut self.reading.spans);
         let mut items = std::mem::take(&mut self.reading.items);
         let mut done = 0;
+        let outer = self.cx.dependency.take();
         self.reading.earlier = 0;
         // Long arguments of the first request.
         let mut long = connection.long.take_if(|long| !long.is_coming());
@@ -289,6 +290,9 @@ impl Core {
         if long.is_some() {
             connection.long = long;
         }
+        connection
+            .dependency
+            .merge(self.cx.dependency.replace(outer));
         self.reading.spans = spans;
         self.reading.items = items;
         self.exchange.add_credit();

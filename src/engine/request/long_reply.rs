@@ -21,6 +21,7 @@ use crate::keyspace::watch::WatchToken;
 use crate::mesh::message::CoreMessage;
 use crate::mesh::{Fragment, Place};
 use crate::net::Awaited;
+use crate::replication::commit::Dependency;
 use crate::resp::request::{Args, Caller, OwnedArgs};
 use crate::resp::{ErrorReply, Lent, Reply};
 use crate::shard::{IncrementalReply, Shard, Shards};
@@ -55,6 +56,8 @@ pub(crate) struct LongReply {
     tries: u32,
     /// Clock ticks spent on it so far.
     spent: u64,
+    /// What the reruns of its command need in lossless mode.
+    dependency: Dependency,
 }
 
 /// Where its client is.
@@ -145,6 +148,7 @@ impl LongReplies {
             pieces: Vec::new(),
             bytes: 0,
             tries: 1,
+            dependency: Dependency::default(),
             spent: now.wrapping_sub(cx.clock.last()),
         };
         cx.clock.restart(now);
@@ -176,7 +180,9 @@ impl Core {
         };
         if let Some(mut long) = self.long_replies.0.pop_front() {
             let begun = ticks();
+            let outer = self.cx.dependency.take();
             let is_whole = self.write_steps(&mut shard, &mut long, begun);
+            long.dependency.merge(self.cx.dependency.replace(outer));
             let now = ticks();
             self.cx.clock.restart(now);
             long.spent += now.wrapping_sub(begun);
@@ -290,6 +296,7 @@ impl Core {
             Home::There(home, mut part) => {
                 let mut lent = long.finish(&mut part.out);
                 part.lent.append(&mut lent);
+                part.dependency.merge(long.dependency);
                 part.ends.push(part.out.len());
                 part.slow
                     .extend(self.command_log.take_slow_runs(slow_before));
@@ -300,6 +307,7 @@ impl Core {
                 long_reply_ended(&self.cx, command);
                 if let Some(mut connection) = self.clients.connections.take(place) {
                     connection.state.end_wait(Awaited::LongReply);
+                    connection.dependency.merge(long.dependency);
                     if !connection.state.is_closed() {
                         connection
                             .output

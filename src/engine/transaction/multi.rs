@@ -286,7 +286,7 @@ impl Core {
                 ReplyMode::Off | ReplyMode::Skip
             );
             if let Some(watching) = &exec.watching
-                && end_watch_on(&mut exec.held, &watching.token, &watching.keys)
+                && end_watch_on(&self.cx, &mut exec.held, &watching.token, &watching.keys)
             {
                 let resp3 = connection.client.resp3;
                 Reply::new(&mut exec.out, resp3).null_array();
@@ -418,7 +418,12 @@ impl Core {
         let start = exec.out.len();
         exec.out.extend_from_slice(reply);
         exec.mute(connection.client.reply_mode, start);
-        if let Some(held) = self.run_exec(connection, exec) {
+        let outer = self.cx.dependency.take();
+        let held = self.run_exec(connection, exec);
+        connection
+            .dependency
+            .merge(self.cx.dependency.replace(outer));
+        if let Some(held) = held {
             self.release_shards(held);
         }
     }
@@ -449,10 +454,16 @@ pub fn note_watched(cx: &Context, client: &mut Client, args: &Args<'_>) -> Arc<W
 }
 
 /// Removes a watch from the shards in `held`. True if it is broken, which includes that a watched key has expired.
-pub fn end_watch_on(held: &mut Held, token: &Arc<WatchToken>, keys: &[(u32, Box<[u8]>)]) -> bool {
+pub fn end_watch_on(
+    cx: &Context,
+    held: &mut Held,
+    token: &Arc<WatchToken>,
+    keys: &[(u32, Box<[u8]>)],
+) -> bool {
     for watched in keys {
         if let Some(shard) = shard_for(held, &watched.1) {
             shard.end_watch(token, std::slice::from_ref(watched));
+            cx.depend_on_key(shard, &watched.1);
         }
     }
     token.is_broken()

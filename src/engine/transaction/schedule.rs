@@ -382,6 +382,20 @@ impl Core {
     pub(crate) fn run_task(
         &mut self,
         connection: &mut Connection,
+        task: ShardsTask,
+        held: Held,
+    ) -> Option<Held> {
+        let outer = self.cx.dependency.take();
+        let held = self.execute_task(connection, task, held);
+        connection
+            .dependency
+            .merge(self.cx.dependency.replace(outer));
+        held
+    }
+
+    fn execute_task(
+        &mut self,
+        connection: &mut Connection,
         step: ShardsTask,
         mut held: Held,
     ) -> Option<Held> {

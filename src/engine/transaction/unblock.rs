@@ -159,6 +159,7 @@ impl Core {
                 .make_room_on(&mut self.cx, &mut self.clients, held);
         }
         self.cx.clock.restart(ticks());
+        let outer = self.cx.dependency.take();
         let refusal = redirection_of_waiter(&self.cx, held, waiter).or_else(|| {
             let is_mistyped = waiter.has_mistyped() && meets_other_type(&self.cx, held, waiter);
             is_mistyped.then_some(ErrorReply::WRONG_TYPE)
@@ -183,12 +184,16 @@ impl Core {
         for shard in shards.iter_mut() {
             shard.effects.end(&args);
             self.cx.round.depend_on_commit(shard.uncommitted);
+            if shard.effects.write_stamps.is_some() {
+                self.cx.note_command(shard, command, &args);
+            }
             if shard.pushes.has_some() {
                 self.clients
                     .outbox
                     .collect_pushes(&self.cx, shard, args.caller.client);
             }
         }
+        let dependency = self.cx.dependency.replace(outer);
         if is_step {
             end_unit_on(&self.cx, shards.all());
         }
@@ -218,7 +223,11 @@ impl Core {
         self.command_log
             .ran(&mut self.cx, command, &args, out.len());
         remove_waiter(&mut self.cx, held, waiter);
-        let (place, waiter, reply) = (Place::of_token(waiter.connection), waiter.clone(), out);
+        let (place, waiter, reply) = (
+            Place::of_token(waiter.connection),
+            waiter.clone(),
+            (out, dependency),
+        );
         match usize::from(waiter.home) {
             home if home == self.cx.index => self.clients.blocked.add_served(place, waiter, reply),
             home => self.aof.mail_later(

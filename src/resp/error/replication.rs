@@ -15,6 +15,8 @@ texts! {
     SYNC_WITH_OUTPUT = "ERR SYNC and PSYNC are invalid with pending output";
     /// PSYNC while this primary hands over.
     SYNC_WHILE_FAILING_OVER = "NOMASTERLINK Can't SYNC while failing over";
+    /// PSYNC to a node in lossless mode that does not know its role, or with a token for another node or epoch.
+    SYNC_FENCED = "NOMASTERLINK This node is not the primary of that epoch";
     /// PSYNC to a replica that has lost its primary.
     SYNC_WITHOUT_PRIMARY = "NOMASTERLINK Can't SYNC while not connected with my master";
     /// PSYNC ... FAILOVER to a primary.

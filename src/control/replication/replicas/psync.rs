@@ -72,6 +72,7 @@ impl Replicas {
         };
         replica.stage = Stage::Follows;
         replica.next = next;
+        replica.has_continued = true;
         log::info!(
             "Partial resynchronization request from {} accepted. Sending {left} bytes of backlog starting from offset \
              {next}.",
@@ -111,6 +112,9 @@ impl Replication {
     ) -> Result<(), ErrorReply> {
         self.merge_stream(cx);
         self.track_divergence(cx);
+        if !self.may_serve(self.replicas.get(place).and_then(|it| it.facts.token)) {
+            return Err(ErrorReply::SYNC_FENCED);
+        }
         if let SyncRequest::Partial {
             id,
             takes_over: true,

@@ -84,6 +84,8 @@ pub(in crate::control) struct Replica {
     pub acked_ms: i64,
     /// It has acknowledged something since its copy began.
     pub has_acked: bool,
+    /// It has needed no full sync.
+    pub has_continued: bool,
     /// It failed to apply a write, which it reports by acknowledging a negative offset.
     pub diverged: bool,
     /// Rewrites the stream, if the replica is a Valkey.
@@ -192,6 +194,8 @@ pub(in crate::control) struct Replicas {
     looked_s: i64,
     /// REPLCONF GETACK goes into the stream at the end of the turn.
     pub ack_wanted: bool,
+    /// In lossless mode: the number that count for `min-replicas-to-write`.
+    pub in_sync: Option<u32>,
     /// How many replicas there were, and how many of them online, when they were last counted.
     pub(in crate::control::replication) known: (usize, usize),
     /// These counts have changed: a new report is due at the end of the turn, for scripts, which cannot ask this core.
@@ -411,7 +415,10 @@ impl Replicas {
         if let Some(flows) = &replica.flows {
             flows.shut_down();
         }
-        log::info!("Connection with replica {} lost.", replica.name());
+        // A replica whose token is refused retries at short intervals.
+        if replica.facts.token.is_none() || replica.stage != Stage::Asks {
+            log::info!("Connection with replica {} lost.", replica.name());
+        }
         self.left_ms = steady_ms();
         self.replica_left(cx);
         self.free_replica(place);
@@ -548,6 +555,7 @@ impl Replication {
             acked_on_disk: 0,
             acked_ms: now,
             has_acked: false,
+            has_continued: false,
             diverged: false,
             parser: Parser::default(),
             input,
@@ -738,12 +746,17 @@ impl Replication {
         self.track_divergence(cx);
         self.waits
             .answer_waiting(cx, &self.stream, &mut self.replicas);
+        self.continue_role(cx); // the policy may have changed
+        self.publish_commits(cx);
         // No GETACK during a pause or a failover: it would move the offset that replicas have to reach.
         let pauses = || self.failover.is_some() || cx.pause_asked_for().0 > steady_ms();
         let is_wanted = self.replicas.ack_wanted && !pauses();
         if is_wanted
             && std::mem::take(&mut self.replicas.ack_wanted)
-            && self.replicas.iter().any(Replica::needs_stream)
+            && self
+                .replicas
+                .iter()
+                .any(|it| it.needs_stream() && it.facts.token.is_none())
             && !self.upstream.is_replica()
         {
             self.append_own(cx, b"*3\r\n$8\r\nREPLCONF\r\n$6\r\nGETACK\r\n$1\r\n*\r\n");
@@ -763,6 +776,9 @@ impl Replication {
     fn append_own(&mut self, cx: &mut Context, bytes: &[u8]) {
         if cx.is_in_final_save {
             return; // the last snapshot holds the offset from which the next start continues
+        }
+        if self.lossless.is_fenced() {
+            return; // the next primary would not have these bytes
         }
         self.merge_stream(cx);
         let from = self.stream.offset_of_changes();

@@ -16,6 +16,9 @@ use crate::replication::report::{ReplicaReport, Report};
 impl Replicas {
     /// Online replicas that lag no more than `min-replicas-max-lag`.
     fn good_replicas(&self, cx: &Context, now: i64) -> u32 {
+        if let Some(in_sync) = self.in_sync {
+            return in_sync;
+        }
         let lag = u64::from(cx.config.min_replicas_max_lag);
         let good = |replica: &&Replica| {
             replica.is_online() && !replica.diverged && replica.lag_s(now) <= lag

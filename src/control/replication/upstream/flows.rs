@@ -46,6 +46,8 @@ pub(in crate::control) struct Dispatcher {
     /// The cores that have stopped, and whether the first one has been told to.
     ended: Vec<bool>,
     first_told: bool,
+    /// In lossless mode: the cores that have not confirmed that their AOF has the data from before this stream.
+    unconfirmed: Vec<u16>,
     broken: bool,
 }
 
@@ -65,6 +67,7 @@ impl Dispatcher {
             ending: false,
             ended: vec![false; usize::from(flows)],
             first_told: false,
+            unconfirmed: (0..flows).collect(),
             broken: false,
         }
     }
@@ -153,6 +156,17 @@ impl Upstream {
                 .link
                 .applied
                 .store(dispatcher.reassembly.applied(), Release);
+            dispatcher.unconfirmed.retain(|it| *it != core);
+            // The last report of a core does not wait for the AOF.
+            if dispatcher.link.token.is_some()
+                && dispatcher.unconfirmed.is_empty()
+                && !dispatcher.ended.contains(&true)
+            {
+                dispatcher.link.acknowledge_logged(
+                    dispatcher.reassembly.applied(),
+                    &cx.observatory.replication,
+                );
+            }
             if dispatcher.reassembly.applied() > before {
                 replicas.stream_grew(cx, stream);
             }

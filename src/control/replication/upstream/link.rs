@@ -20,7 +20,7 @@ use crate::engine::SharedLinks;
 use crate::mesh::control_message::ControlMessage;
 use crate::mesh::message::CoreMessage;
 use crate::observe::Observatory;
-use crate::replication::handshake::{Beginning, Handshake, Offer, Settings};
+use crate::replication::handshake::{Beginning, Handshake, Offer, Settings, step_level};
 use crate::replication::link::{Attempt, FeedMessage, LinkEvent, PrimaryLink};
 use crate::replication::report::LinkState;
 use crate::tls::{self, Stream};
@@ -29,6 +29,8 @@ use crate::tls::{self, Stream};
 const SECOND: Duration = Duration::from_secs(1);
 /// The same after copies that could not be taken in: twice as long for each, up to so many seconds.
 const UNUSABLE_PAUSE_MAX_S: u32 = 60;
+/// With a token, commits wait for this link. The time between attempts begins at this and grows by a quarter, up to a second.
+const FIRST_RETRY: Duration = Duration::from_millis(20);
 /// Bytes read at a time.
 pub(in crate::control::replication) const CHUNK: usize = 128 * 1024;
 /// Bytes of the stream in the applying core's hands beyond which no more are read.
@@ -210,24 +212,28 @@ impl Thread {
     fn run(self) {
         let mut unusable_pause_s = 1;
         let mut ended = Ended::Failed;
+        let first_retry = self.link.token.map_or(SECOND, |_| FIRST_RETRY);
+        let mut retry = first_retry;
         while !self.is_over() {
             let begun = Instant::now();
-            ended = self.attempt(ended);
+            ended = self.attempt(ended, first_retry < retry && retry < SECOND);
             let (since, pause) = match ended {
                 // A link that was up is made again at once.
                 Ended::WasUp => (begun, Duration::ZERO),
-                Ended::Failed => (begun, SECOND),
+                Ended::Failed => (begun, retry),
                 Ended::Unusable => {
                     unusable_pause_s = (unusable_pause_s * 2).min(UNUSABLE_PAUSE_MAX_S);
                     log::info!("Retrying the full sync in {unusable_pause_s} seconds");
                     (Instant::now(), SECOND * unusable_pause_s)
                 }
             };
+            retry = (retry + retry / 4).min(SECOND);
             if pause.is_zero() {
                 unusable_pause_s = 1;
+                retry = first_retry;
             }
             while since.elapsed() < pause && !self.is_over() {
-                std::thread::sleep(Duration::from_millis(20));
+                std::thread::sleep(pause.saturating_sub(since.elapsed()).min(FIRST_RETRY));
             }
         }
         self.drop_connection();
@@ -278,7 +284,7 @@ impl Thread {
     }
 
     /// One connection from beginning to end.
-    fn attempt(&self, previous: Ended) -> Ended {
+    fn attempt(&self, previous: Ended, is_quiet: bool) -> Ended {
         self.link.set_state(LinkState::Connect);
         let Ok(mut attempt) = self.ask(|answer| self.tell(LinkEvent::Attempt(answer))) else {
             return Ended::Failed;
@@ -289,11 +295,14 @@ impl Thread {
             attempt.position = None;
         }
         let mut was_up = false;
-        let outcome = self.follow(&attempt, &mut was_up);
+        let outcome = self.follow(&attempt, is_quiet, &mut was_up);
         self.drop_connection();
         self.link.set_state(LinkState::Connect);
         self.link.is_syncing.store(false, Relaxed);
         match outcome {
+            Err(Failure::Told(ref text) | Failure::NotYet(ref text)) if is_quiet && !was_up => {
+                log::debug!("{text}")
+            }
             Err(Failure::Told(ref text)) => log::warn!("{text}"),
             Err(Failure::NotYet(ref text)) => log::info!("{text}"),
             Err(Failure::Refused(ref text) | Failure::Unusable(ref text)) => log::warn!("{text}"),
@@ -310,16 +319,21 @@ impl Thread {
         }
     }
 
-    fn follow(&self, attempt: &Attempt, was_up: &mut bool) -> Result<(), Failure> {
-        log::info!("Connecting to MASTER {}:{}", self.host, self.port);
+    fn follow(&self, attempt: &Attempt, is_quiet: bool, was_up: &mut bool) -> Result<(), Failure> {
+        log::log!(
+            step_level(is_quiet),
+            "Connecting to MASTER {}:{}",
+            self.host,
+            self.port
+        );
         self.link.set_state(LinkState::Connecting);
         let socket = Arc::new(self.connect(attempt)?);
-        log::info!("MASTER <-> REPLICA sync started");
+        log::log!(step_level(is_quiet), "MASTER <-> REPLICA sync started");
         self.link.set_socket(Some(socket.clone()));
         self.link.last_io_ms.store(steady_ms(), Relaxed);
         self.link.set_state(LinkState::Handshake);
         let mut incoming = Incoming::new(socket, self);
-        let (beginning, offer) = self.converse(attempt, &mut incoming)?;
+        let (beginning, offer) = self.converse(attempt, is_quiet, &mut incoming)?;
         let flows = offer.map_or(0, |offer| offer.flows);
         if usize::from(flows) > self.links.shards() {
             let text = format!("The primary offers {flows} flows, more than requested");
@@ -386,6 +400,7 @@ impl Thread {
     fn converse(
         &self,
         attempt: &Attempt,
+        is_quiet: bool,
         incoming: &mut Incoming,
     ) -> Result<(Beginning, Option<Offer>), Failure> {
         let config = &attempt.config;
@@ -404,6 +419,8 @@ impl Thread {
             position: attempt.position,
             failover: attempt.failover,
             flows: if flows { shards as u16 } else { 0 },
+            token: self.link.token,
+            is_quiet,
         };
         let (mut handshake, first) = Handshake::begin(settings);
         send_all(&incoming.socket, &first)?;

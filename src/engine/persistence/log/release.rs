@@ -6,7 +6,7 @@ use crate::base::clock::ticks;
 use crate::mesh::message::CoreMessage;
 use crate::mesh::{Fragment, Place};
 use crate::net::{Connection, Held as Waits};
-use crate::persistence::aof::log::{LogPosition, Need};
+use crate::persistence::aof::log::{LogPosition, Need, last_of_each_file};
 use crate::transaction::{Outcome, Transaction};
 
 use super::{Aof, Arrival, Behind};
@@ -106,6 +106,9 @@ impl Aof {
         if cx.shards == 1 && self.inline_sync.is_on() && self.gates.is_empty() {
             self.sync_here(cx, &mut positions);
         }
+        if cx.role.is_replica {
+            self.applied = unreached(self.applied.iter().chain(&positions));
+        }
         // Commits depend on these outcomes, so they wait for the disk only.
         let arrivals = std::mem::take(&mut self.arrivals);
         if positions.is_empty() {
@@ -140,6 +143,28 @@ impl Aof {
             self.await_writes(cx);
         }
         self.release(exchange);
+    }
+
+    /// Logs what this core has applied of a primary's stream, and returns the positions that must be reached before that is
+    /// acknowledged. The core is woken when they are, and the split transaction `commit` is committed.
+    pub fn log_applied(&mut self, cx: &mut Context, commit: u64) -> Vec<LogPosition> {
+        self.flush_home(cx);
+        let is_committed = cx.links.commits.includes(commit);
+        if is_committed && !cx.round.is_gating() && self.applied.is_empty() {
+            return Vec::new();
+        }
+        self.applied = unreached(self.applied.iter().chain(&self.positions).chain(&self.own));
+        if !(is_committed && self.applied.is_empty()) {
+            self.await_positions(Behind {
+                positions: self.applied.clone(),
+                commit,
+                ..Behind::default()
+            });
+            self.slow |= !cx.round.is_gating();
+            cx.round.begin_gating();
+            cx.poll_again(true); // the next round starts the syncs
+        }
+        self.applied.clone()
     }
 
     /// Puts the replies of the round that has just ended behind a gate.
@@ -270,6 +295,10 @@ impl Aof {
         }
         clients.put_back(cx, connection);
     }
+}
+
+fn unreached<'a>(positions: impl Iterator<Item = &'a LogPosition>) -> Vec<LogPosition> {
+    last_of_each_file(positions.filter(|position| !position.is_reached()))
 }
 
 fn arrive(cx: &mut Context, (transaction, shard, outcome): Arrival) {

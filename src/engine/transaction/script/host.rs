@@ -117,6 +117,9 @@ impl ScriptHost<'_> {
             false => self.core.clients.flush_pushes(&mut self.core.cx),
         }
         self.core.busy_turn(self.held);
+        for shard in self.held.iter_mut() {
+            self.core.cx.adopt_term(shard); // that turn may have brought the slot map of a promotion
+        }
         self.core.clients.outbox.buffer_script(messages);
     }
 

@@ -1,0 +1,296 @@
+//! Lossless mode: turns the cluster's policy and the replicas' acknowledgements into the state that the data cores read
+//! (`replication/commit.rs`).
+
+use std::sync::atomic::Ordering::SeqCst;
+
+use crate::base::clock::{boot_ms, uptime_us};
+use crate::cluster::lossless::policy::{
+    CommitRule, LinkToken, Policy, ReplicaId, ReplicaProgress, ReplicaState, ReplicationStatus,
+};
+use crate::control::context::Context;
+use crate::control::replication::Replication;
+use crate::control::replication::replicas::replica::Replica;
+use crate::control::replication::role::LinkPolicy;
+use crate::mesh::message::CoreMessage;
+use crate::replication::commit_latency::{CommitLatency, CommitStats};
+
+/// How long a deposed primary that needed no lease still answers reads that were running.
+const UNLEASED_GRACE_MS: i64 = 1000;
+
+/// The control core's own state for lossless mode.
+#[derive(Default)]
+pub(super) struct Lossless {
+    policy: Policy,
+    /// For replicas that commits wait for: a stamp that covers all data that may have become visible without them.
+    catch_up_stamps: Vec<(ReplicaId, u64)>,
+    latency: CommitLatency,
+}
+
+impl Lossless {
+    fn rule(&self) -> Option<&CommitRule> {
+        match &self.policy {
+            Policy::Primary(rule) => Some(rule),
+            _ => None,
+        }
+    }
+
+    fn accepts(&self, token: LinkToken) -> bool {
+        self.rule()
+            .is_some_and(|rule| (rule.primary, rule.epoch) == (token.primary, token.epoch))
+    }
+
+    /// Whether the cluster forbids this node to act as a primary.
+    pub fn is_fenced(&self) -> bool {
+        matches!(self.policy, Policy::Fenced | Policy::Replica(_))
+    }
+}
+
+impl Replication {
+    /// Applies the cluster's policy. `Primary` must be set before the cores get a slot map by which they serve.
+    pub fn set_policy(&mut self, cx: &mut Context, policy: Policy) {
+        let old = std::mem::replace(&mut self.lossless.policy, policy);
+        let Lossless {
+            policy,
+            catch_up_stamps,
+            ..
+        } = &mut self.lossless;
+        match (&old, &*policy) {
+            (Policy::Primary(old), Policy::Primary(new)) if old.epoch == new.epoch => {
+                catch_up_stamps.retain(|(id, _)| new.waits_for.contains(id))
+            }
+            _ => catch_up_stamps.clear(),
+        }
+        self.upstream.link_policy = match policy {
+            Policy::Asynchronous => LinkPolicy::Plain,
+            Policy::Replica(token) => LinkPolicy::Token(*token),
+            Policy::Fenced | Policy::Primary(_) => LinkPolicy::Forbidden,
+        };
+        if old == self.lossless.policy {
+            return;
+        }
+        let is_outdated = |it: &&Replica| {
+            it.facts
+                .token
+                .is_some_and(|token| !self.lossless.accepts(token))
+        };
+        let outdated: Vec<u32> = self
+            .replicas
+            .iter()
+            .filter(is_outdated)
+            .map(|it| it.place)
+            .collect();
+        // Turning the mode off waits for the end of the iteration, because the caller may still request a demotion.
+        if self.lossless.policy != Policy::Asynchronous {
+            for place in outdated {
+                self.replicas.close_replica(cx, &mut self.stream, place);
+            }
+            self.publish_commits(cx);
+        }
+        self.replicas.in_sync = self.lossless.rule().map(|rule| rule.in_sync as u32);
+        self.replicas.publish_replicas(cx, &self.stream);
+    }
+
+    /// What the cluster state machine needs to know about replication.
+    pub fn lossless_status(&self) -> ReplicationStatus {
+        let mut replicas: Vec<ReplicaProgress> = Vec::new();
+        // A replica that has reconnected may still have an older connection.
+        for replica in self.replicas.in_order().into_iter().rev() {
+            let token = replica
+                .facts
+                .token
+                .filter(|token| self.lossless.accepts(*token));
+            let Some(LinkToken { replica: id, .. }) = token else {
+                continue;
+            };
+            if replicas.iter().any(|newer| newer.id.node == id.node) {
+                continue;
+            }
+            let state = match () {
+                () if replica.diverged => ReplicaState::Diverged,
+                () if replica.is_online() && (replica.has_acked || replica.has_continued) => {
+                    ReplicaState::Online
+                }
+                () => ReplicaState::FullSync,
+            };
+            let reached = self.stream.milestones.stamp_at(replica.acked);
+            let mut targets = self.lossless.catch_up_stamps.iter();
+            let is_caught_up =
+                counts(replica) && targets.any(|&(of, stamp)| of == id && reached >= Some(stamp));
+            replicas.push(ReplicaProgress {
+                id,
+                state,
+                acked: replica.acked,
+                is_caught_up,
+            });
+        }
+        let link = self
+            .upstream
+            .link
+            .as_ref()
+            .filter(|link| self.upstream.is_linked() && !link.is_stopped());
+        ReplicationStatus {
+            offset: self.stream.offset_of_changes(),
+            replicas,
+            linked_epoch: link.and_then(|link| Some(link.token?.epoch)),
+        }
+    }
+
+    /// Whether all replicas that commits wait for have acknowledged this offset. Always true outside lossless mode.
+    pub fn is_committed(&self, offset: u64) -> bool {
+        match self.lossless.rule() {
+            Some(rule) => self.committed_offset(rule) >= Some(offset),
+            None => !self.lossless.is_fenced(),
+        }
+    }
+
+    /// The time from the merge of a batch of writes to its commit.
+    pub fn commit_stats(&self) -> CommitStats {
+        self.lossless.latency.stats()
+    }
+
+    /// Whether the policy allows a PSYNC with this token. A promotion must be complete, so that the history is this node's own.
+    pub(super) fn may_serve(&self, token: Option<LinkToken>) -> bool {
+        match token {
+            Some(token) => self.lossless.accepts(token) && self.is_settled_primary(),
+            None => self.lossless.policy != Policy::Fenced,
+        }
+    }
+
+    fn is_settled_primary(&self) -> bool {
+        !self.upstream.is_replica() && !self.upstream.is_changing_role()
+    }
+
+    /// The lowest offset of the replicas that commits wait for; `None` while one of them is missing.
+    fn committed_offset(&self, rule: &CommitRule) -> Option<u64> {
+        let (primary, epoch) = (rule.primary, rule.epoch);
+        rule.waits_for
+            .iter()
+            .try_fold(u64::MAX, |lowest, &replica| {
+                let token = Some(LinkToken {
+                    replica,
+                    primary,
+                    epoch,
+                });
+                let links = self
+                    .replicas
+                    .iter()
+                    .filter(|it| it.facts.token == token && counts(it));
+                Some(links.map(|it| it.acked).max()?.min(lowest))
+            })
+    }
+
+    /// Updates the published state, and wakes the cores whose output it concerns. Called at the end of each iteration.
+    pub(super) fn publish_commits(&mut self, cx: &Context) {
+        let state = &cx.links.lossless;
+        let will_be_replica = self.upstream.will_be_replica();
+        if state.tracked_term().is_none() {
+            if self.lossless.rule().is_none() && (will_be_replica || !self.lossless.is_fenced()) {
+                return;
+            }
+            if state.is_fenced.load(SeqCst) {
+                state.first_term.store(state.term.load(SeqCst), SeqCst);
+            }
+            state.discards.store(false, SeqCst);
+            state.is_fenced.store(self.lossless.is_fenced(), SeqCst);
+            state.bound.store(0, SeqCst);
+            state.lease_until_ms.store(0, SeqCst);
+            next_term(cx);
+        }
+        let is_off = self.lossless.policy == Policy::Asynchronous
+            && !will_be_replica
+            && !self.upstream.is_changing_role();
+        if self.lossless.rule().is_some() {
+            self.advance_commits(cx);
+        } else if is_off && !state.is_fenced.load(SeqCst) {
+            state.bound.store(u64::MAX, SeqCst);
+            state.lease_until_ms.store(i64::MAX, SeqCst);
+            self.lossless.latency.forget_pending();
+            next_term(cx);
+        } else {
+            self.lossless.latency.forget_pending();
+            fence(
+                cx,
+                is_off || will_be_replica && !self.upstream.is_changing_role(),
+            );
+        }
+        let bound = match () {
+            () if state.discards.load(SeqCst) => u64::MAX,
+            () if state.lease_until_ms.load(SeqCst) <= boot_ms() => 0,
+            () => state.bound.load(SeqCst),
+        };
+        for core in state.take_watchers(bound) {
+            cx.tell_core(core, CoreMessage::Complete);
+        }
+    }
+
+    fn advance_commits(&mut self, cx: &Context) {
+        let (state, Policy::Primary(rule)) = (&cx.links.lossless, &self.lossless.policy) else {
+            return;
+        };
+        if rule.waits_for.is_empty() {
+            state.bound.store(u64::MAX, SeqCst);
+        } else {
+            limit_bound(cx);
+            self.lossless
+                .latency
+                .on_merged(self.stream.offset_of_changes(), uptime_us());
+        }
+        if let Some(offset) = self.committed_offset(rule) {
+            self.lossless.latency.on_committed(offset, uptime_us());
+            if let Some(stamp) = self.stream.milestones.stamp_at(offset) {
+                state.bound.fetch_max(stamp + 1, SeqCst);
+            }
+        }
+        state.is_fenced.store(false, SeqCst);
+        state.lease_until_ms.store(rule.lease_until_ms, SeqCst);
+        state.discards.store(rule.is_stalled, SeqCst);
+        for id in &rule.waits_for {
+            let is_new = self.lossless.catch_up_stamps.iter().all(|(of, _)| of != id);
+            // From here on all output waits for the replica, and what did not wait has a stamp.
+            if is_new && state.is_adopted() && self.is_settled_primary() {
+                self.lossless
+                    .catch_up_stamps
+                    .push((*id, cx.links.stamps.next()));
+            }
+        }
+    }
+}
+
+/// Whether a replica's acknowledged offset describes its data.
+fn counts(replica: &Replica) -> bool {
+    replica.is_online() && replica.has_acked && !replica.diverged
+}
+
+/// Makes the shards start or stop tracking their writes.
+fn next_term(cx: &Context) {
+    cx.links.lossless.term.fetch_add(1, SeqCst);
+    for core in 0..cx.links.shards() {
+        cx.tell_core(core, CoreMessage::TermChanged);
+    }
+}
+
+/// Stops committing later writes in advance, as a primary without replicas does.
+fn limit_bound(cx: &Context) {
+    cx.links
+        .lossless
+        .bound
+        .fetch_min(cx.links.stamps.next() + 1, SeqCst);
+}
+
+/// Commits nothing more, and lets the lease run out. The term ends when the node's new role `is_settled`.
+fn fence(cx: &Context, is_settled: bool) {
+    let (state, now_ms) = (&cx.links.lossless, boot_ms());
+    state.is_fenced.store(true, SeqCst);
+    limit_bound(cx);
+    if state.lease_until_ms.load(SeqCst) == i64::MAX {
+        state
+            .lease_until_ms
+            .store(now_ms + UNLEASED_GRACE_MS, SeqCst);
+    }
+    if is_settled || state.lease_until_ms.load(SeqCst) <= now_ms {
+        state.discards.store(true, SeqCst);
+    }
+    if is_settled {
+        next_term(cx);
+    }
+}

@@ -1,0 +1,136 @@
+//! Lossless mode: holds output until the in-sync replicas have the writes that it depends on, and the lease is valid.
+//!
+//! This is the last stage before the socket, and runs concurrently with the gates of the AOF. Those hold a whole round, including
+//! its results for other cores. A commit gate holds one connection's output on its home core, so no shard waits for the network.
+//! The stream is committed in order, so the gates form a queue.
+
+use std::collections::VecDeque;
+
+use crate::base::clock::boot_ms;
+use crate::mesh::Place;
+use crate::mesh::control_message::ControlMessage;
+use crate::mesh::message::{BusMessage, Writer};
+use crate::net::{Connection, Held};
+use crate::replication::commit::{Condition, Verdict};
+
+use crate::engine::context::Context;
+use crate::engine::core::Core;
+
+/// What waits behind a gate.
+pub(crate) enum Gated {
+    /// The first `blocks` blocks of a connection's output. With `resumes`, its next requests wait too, which bounds the output.
+    Output {
+        place: Place,
+        blocks: u64,
+        resumes: bool,
+    },
+    /// Confirmations that the pushes behind earlier gates have been sent.
+    PushAcks(Vec<Writer>),
+    /// Published messages for other nodes.
+    Bus(Vec<Box<BusMessage>>),
+    /// The requests of a connection's MIGRATE, and the number of their replies.
+    Migration(Place, Vec<Vec<u8>>, usize),
+}
+
+/// The closed gates of a core, oldest first.
+pub(crate) type CommitGates = VecDeque<(Condition, Gated)>;
+
+impl Context {
+    /// Puts a connection's new output behind a gate, unless it may be sent. `moment` caches the stamp and the time for connections
+    /// between which no command runs.
+    #[inline(never)]
+    pub fn gate_until_committed(
+        &mut self,
+        connection: &mut Connection,
+        moment: &mut Option<(u64, i64)>,
+    ) {
+        let (stamp, now_ms) = *moment.get_or_insert_with(|| (self.covering_stamp(), boot_ms()));
+        let dependency = match connection.has_unwritten_reply() {
+            true => connection.dependency,
+            false => std::mem::take(&mut connection.dependency),
+        };
+        let condition = dependency.at(stamp);
+        if self.links.lossless.verdict(condition, now_ms) != Verdict::Release {
+            let output = Gated::Output {
+                place: connection.place,
+                blocks: connection.output.add_commit_gate(),
+                resumes: !connection.held.has(Held::REPLICAS),
+            };
+            connection.held.add(Held::REPLICAS);
+            self.commit_gates.push_back((condition, output));
+        }
+    }
+
+    /// Whether the oldest gate can be removed. If not, the control core wakes this one when that may have changed.
+    #[inline]
+    pub fn is_commit_gate_due(&self) -> bool {
+        self.commit_gates.front().is_some_and(|&(condition, _)| {
+            self.links.lossless.watch(self.index, condition);
+            self.links.lossless.verdict(condition, boot_ms()) != Verdict::Hold
+        })
+    }
+}
+
+impl Core {
+    /// Releases or discards what no longer has to wait.
+    #[inline]
+    pub(crate) fn open_commit_gates(&mut self) {
+        if !self.cx.commit_gates.is_empty() {
+            self.open_commit_gates_at(boot_ms());
+        }
+    }
+
+    #[inline(never)]
+    fn open_commit_gates_at(&mut self, now_ms: i64) {
+        while let Some((condition, gated)) = self.cx.commit_gates.pop_front() {
+            let verdict = self.cx.links.lossless.verdict(condition, now_ms);
+            let runs_script = matches!(gated, Gated::Output { place, .. } if self.clients.connections.is_being_served(place));
+            if verdict == Verdict::Hold || runs_script {
+                return self.cx.commit_gates.push_front((condition, gated));
+            }
+            self.open_commit_gate(gated, verdict == Verdict::Release);
+        }
+    }
+
+    fn open_commit_gate(&mut self, gated: Gated, is_released: bool) {
+        let (cx, clients) = (&mut self.cx, &mut self.clients);
+        match gated {
+            Gated::Output {
+                place,
+                blocks,
+                resumes,
+            } => {
+                let Some(mut connection) = clients.connections.take(place) else {
+                    return;
+                };
+                match is_released {
+                    true => connection.output.open_commit_gate(blocks),
+                    false => clients.shut_down(cx, &mut connection),
+                }
+                if resumes {
+                    connection.held.remove(Held::REPLICAS);
+                    clients.resume(cx, &mut connection);
+                }
+                clients.put_back(cx, connection);
+            }
+            Gated::PushAcks(writers) => clients.outbox.acks.on_committed(writers),
+            Gated::Bus(messages) => {
+                for message in messages.into_iter().filter(|_| is_released) {
+                    cx.links.tell_control(ControlMessage::BusPublish(message));
+                }
+            }
+            Gated::Migration(place, pieces, lines) if is_released => {
+                let request = self.migrations.request_of(place);
+                self.target_links.send_keys(
+                    cx,
+                    &mut clients.connections,
+                    place,
+                    request,
+                    pieces,
+                    lines,
+                );
+            }
+            Gated::Migration(place, ..) => self.target_links.fail_unsent(place),
+        }
+    }
+}

@@ -1,0 +1,161 @@
+//! Lossless mode: finds out what the output of a command depends on.
+//!
+//! Commands add their needs to `Context::dependency`. The code that runs them for a connection or a fragment collects the result.
+
+use std::sync::atomic::Ordering::SeqCst;
+
+use crate::base::slot::{Slot, key_slot};
+use crate::command::keys::key_places;
+use crate::command::spec::{Flags, Run};
+use crate::command::table::Registered;
+use crate::effect::WriteStamps;
+use crate::replication::commit::Dependency;
+use crate::resp::ErrorReply;
+use crate::resp::request::Args;
+use crate::shard::Shard;
+
+use crate::engine::context::Context;
+use crate::engine::persistence::log::replicate;
+
+impl Context {
+    /// Starts or stops tracking the writes of the home shard, as the control core has published.
+    #[inline]
+    pub fn adopt_term(&mut self, shard: &mut Shard) {
+        let term = self.links.lossless.tracked_term();
+        if term != shard.effects.write_stamps.as_ref().map(|it| it.term) {
+            self.change_term(shard, term);
+        }
+    }
+
+    #[cold]
+    fn change_term(&mut self, shard: &mut Shard, term: Option<u32>) {
+        replicate(self, shard);
+        shard.effects.write_stamps = term.map(|term| Box::new(WriteStamps::new(term, self.shards)));
+        if let Some(term) = term {
+            replicate(self, shard);
+            self.links.lossless.adopt(shard.index, term);
+            self.links.control().wake_by_event();
+        }
+    }
+
+    /// Gives a stamp to the writes that a shard has just forwarded.
+    pub fn stamp_writes(&self, shard: &mut Shard) {
+        let (stamps, is_in_unit) = (&self.links.stamps, shard.effects.is_in_unit());
+        let Some(writes) = &mut shard.effects.write_stamps else {
+            return;
+        };
+        if let Some(flow) = &mut shard.flow {
+            if flow.cover(stamps, writes.has_pending(), is_in_unit) {
+                self.links.control().wake_by_event();
+            }
+        } else if writes.has_pending() {
+            stamps.reserve(); // only a later stream passes it, whose full sync includes these writes
+        }
+        if writes.has_pending() {
+            writes.assign(stamps.next());
+        }
+    }
+
+    /// A stamp that covers all writes that this core has seen. Other shards were flushed before their results came here.
+    pub fn covering_stamp(&mut self) -> u64 {
+        if let Some(mut shard) = self.shard.take() {
+            replicate(self, &mut shard);
+            self.shard = Some(shard);
+        } else if let Some(mut shard) = self.reserved_shard.take() {
+            replicate(self, &mut shard);
+            self.reserved_shard = Some(shard);
+        }
+        self.links.stamps.next()
+    }
+
+    /// What a read of one slot, or of the whole shard, depends on.
+    #[inline]
+    pub fn read_dependency(&self, shard: &Shard, slot: Option<Slot>) -> Dependency {
+        let Some(writes) = &shard.effects.write_stamps else {
+            return Dependency::default();
+        };
+        let bound = self.links.lossless.bound.load(SeqCst);
+        Dependency::new(writes.term, !writes.are_below(slot, bound))
+    }
+
+    /// What the pushes from a shard depend on: all earlier writes.
+    pub fn push_dependency(&self, shard: &Shard) -> Dependency {
+        let state = &self.links.lossless;
+        match &shard.effects.write_stamps {
+            Some(writes)
+                if !state.is_fenced.load(SeqCst)
+                    || !writes.are_below(None, state.bound.load(SeqCst)) =>
+            {
+                Dependency::new(writes.term, true)
+            }
+            _ => Dependency::default(),
+        }
+    }
+
+    #[inline]
+    fn depend_on(&self, mut dependency: Dependency) {
+        dependency.merge(self.dependency.get());
+        self.dependency.set(dependency);
+    }
+
+    /// Records that the current reply depends on a key of `shard`.
+    pub fn depend_on_key(&self, shard: &Shard, key: &[u8]) {
+        if shard.effects.write_stamps.is_some() {
+            self.depend_on(self.read_dependency(shard, Some(key_slot(key))));
+        }
+    }
+
+    /// The same for a redirection, if it reveals that a key is missing.
+    pub fn note_redirection(&self, shard: &Shard, key: &[u8], error: &ErrorReply) {
+        if error.as_bytes().starts_with(b"ASK ") || error.as_bytes().starts_with(b"TRYAGAIN ") {
+            self.depend_on_key(shard, key);
+        }
+    }
+
+    /// Records the slots that a command has just read or written on a shard that tracks its writes.
+    #[inline]
+    pub fn note_command(&self, shard: &mut Shard, command: &Registered, args: &Args<'_>) {
+        match command.spec.run {
+            Run::Shard(_) if command.first_key > 0 => {
+                let slot = args.key(command.first_key.into()).slot;
+                self.note_access(shard, Some(slot), shard.effects.has_written());
+            }
+            _ => self.note_wide_command(shard, command, args),
+        }
+    }
+
+    #[inline(never)]
+    fn note_wide_command(&self, shard: &mut Shard, command: &Registered, args: &Args<'_>) {
+        let (spec, has_written) = (command.spec, shard.effects.has_written());
+        match spec.run {
+            Run::Any(_) => return,
+            Run::Publish(_) => return self.depend_on(self.push_dependency(shard)),
+            Run::Reach { everything, .. } if everything(args) => {
+                self.note_access(shard, None, false)
+            }
+            _ => {}
+        }
+        let places = key_places(spec, args).unwrap_or_default();
+        for (place, _) in &places {
+            let slot = key_slot(args.get(*place as usize));
+            if shard.has_slot(slot) {
+                self.note_access(shard, Some(slot), has_written);
+            }
+        }
+        if places.is_empty() {
+            let writes = has_written || spec.keys.is_empty() && spec.flags.has(Flags::WRITE);
+            let reads = spec.flags.has(Flags::READONLY) || matches!(spec.run, Run::Every { .. });
+            if writes || reads && !self.links.lossless.is_fenced.load(SeqCst) {
+                self.note_access(shard, None, writes);
+            }
+        }
+    }
+
+    #[inline]
+    fn note_access(&self, shard: &mut Shard, slot: Option<Slot>, is_write: bool) {
+        if is_write && let Some(writes) = &mut shard.effects.write_stamps {
+            writes.note_write(slot);
+        }
+        self.depend_on(self.read_dependency(shard, slot));
+    }
+}
