@@ -103,6 +103,7 @@ def test_nobody_waits_for_a_large_key_that_moves(clusters: Clusters) -> None:
 @pytest.mark.parametrize("by_cable", [False, True], ids=["bridge", "cable"])
 def test_a_minority_refuses_writes_soon_after_the_timeout(servers: Servers, by_cable: bool) -> None:
     with cluster_on_hosts(servers, "ssss") as (network, hosts):
-        _, accepted_for = one_round(network, hosts, hosts[0], hosts[3], by_cable, 0, PARTITION_TIMEOUT_MS)
+        # Each side counts from its first unanswered ping, and pings are half a timeout apart.
+        _, accepted_for = one_round(network, hosts, hosts[0], hosts[3], by_cable, 0, PARTITION_TIMEOUT_MS * 3 // 2)
     # A node notices within a tick or two of 100 ms, and a request may be under way.
     assert accepted_for < PARTITION_TIMEOUT_MS / 1000 + 1.0

@@ -4,11 +4,14 @@
 //! `SLOTWISE_SIM_SEED=n` runs one seed of every test with chance in it, `SLOTWISE_SIM_SEEDS=from-to` a range instead of
 //! the few of an ordinary run (tools/soak.sh); a failure prints its seed. `world.rs` is the network and the
 //! machines, `checks.rs` what must hold after every event, `chaos.rs` what goes wrong. `migration.rs` adds keys and moves slots.
+//! `failover.rs` tests election delays and primaries that restart with less data.
 
 #[cfg(test)]
 mod chaos;
 #[cfg(test)]
 mod checks;
+#[cfg(test)]
+mod failover;
 #[cfg(test)]
 mod migration;
 #[cfg(test)]

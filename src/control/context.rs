@@ -69,6 +69,8 @@ pub(super) struct Context {
     pub stopping: bool,
     /// Until when a manual cluster failover pauses writes, in milliseconds on the steady clock.
     pub bus_pause_until_ms: i64,
+    /// This cluster primary has restarted and a replica may have newer data, so no sync may begin.
+    pub may_be_stale: bool,
     /// CLIENT PAUSE: until when (milliseconds on the steady clock), and whether it is for writes only.
     pause: (i64, bool),
     /// Pauses that were sent to the cores and that not all of them have confirmed yet.
@@ -110,6 +112,7 @@ impl Context {
             is_in_final_save: false,
             stopping: false,
             bus_pause_until_ms: 0,
+            may_be_stale: false,
             pause: (0, false),
             pauses_under_way: 0,
             reads_paused_until_ms: 0,

@@ -22,6 +22,19 @@ pub enum Load {
     AsyncFullSync,
 }
 
+/// What the server loaded at startup.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StartupData {
+    /// It is still loading.
+    Loading,
+    /// It had no data files.
+    Nothing,
+    /// Files that may lack the last writes, with their replication offset, or 0 if they have none.
+    UpTo(u64),
+    /// An AOF with every acknowledged write.
+    Complete,
+}
+
 /// The value of the state without a load.
 const NONE: u8 = 0;
 

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use super::aof::status::LogStatus;
 use super::background::{Feed, Wake};
+use super::loading::{Load, StartupData};
 use super::snapshot::StreamPlace;
 use crate::base::clock::steady_ms;
 use crate::config::Config;
@@ -281,6 +282,8 @@ pub struct Status {
     pub begun: AtomicU64,
     /// The load in progress.
     pub loading: super::loading::Loading,
+    /// What startup has loaded, if it found files.
+    startup_data: OnceLock<StartupData>,
     /// Unix seconds when loading began.
     pub load_started_at: AtomicI64,
     /// Size of the file, in bytes.
@@ -310,6 +313,20 @@ impl Status {
             saved_at: AtomicI64::new(started_ms / 1000),
             saved_steady_s: AtomicI64::new(steady_ms() / 1000),
             ..Status::default()
+        }
+    }
+
+    /// Records what startup has loaded.
+    pub fn set_startup_data(&self, data: StartupData) {
+        let first = self.startup_data.set(data);
+        first.expect("startup loads either a snapshot or the AOF");
+    }
+
+    /// What startup has loaded.
+    pub fn startup_data(&self) -> StartupData {
+        match self.loading.current() {
+            Some(Load::Startup) => StartupData::Loading,
+            _ => *self.startup_data.get().unwrap_or(&StartupData::Nothing),
         }
     }
 

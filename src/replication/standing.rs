@@ -86,7 +86,7 @@ impl Standing {
         }
     }
 
-    /// Whether this server has data of its primary. `keys` is the number of its keys.
+    /// Whether this server has data of its primary. `keys` is the number of keys that it loaded.
     pub fn has_data(&self, keys: u64) -> bool {
         match self.origin {
             Origin::Elsewhere => false,

@@ -18,6 +18,7 @@ use crate::persistence::aof::manifest::{Durability, FileKind, Manifest};
 use crate::persistence::aof::rewrite::{NUMBERS_OF_A_RUN, durability};
 use crate::persistence::aof::set::{Set, boot_id, is_full, latest, settle_name};
 use crate::persistence::file::{Disk, RealDisk};
+use crate::persistence::loading::StartupData;
 use crate::recovery::{self, Choice, Recovered, Skipped, export};
 
 use super::recover;
@@ -65,6 +66,21 @@ fn cannot_open(directory: &Path, error: &io::Error) -> String {
     )
 }
 
+/// How much of what the previous run acknowledged is in the chosen files.
+fn startup_data(choice: &Choice) -> StartupData {
+    let is_complete = match choice {
+        Choice::Nothing => return StartupData::Nothing,
+        Choice::Own { manifest, .. } => {
+            manifest.durability == Durability::Always || manifest.boot == boot_id()
+        }
+        Choice::Foreign(files) => !files.is_snapshot,
+    };
+    match is_complete {
+        true => StartupData::Complete,
+        false => StartupData::UpTo(0),
+    }
+}
+
 /// Brings back the data set that was chosen, opens the files that it goes on in, and hands both to the cores. The text
 /// of an error is for whoever started the server.
 pub(super) fn start(
@@ -93,9 +109,15 @@ pub(super) fn start(
         other => (other, Vec::new()),
     };
     Skipped::with_aof(config, &choice).preserve();
+    let mut data = startup_data(&choice);
     let Some(recovered) = recover::bring_back(choice, config, shards, observatory)? else {
         return Ok(()); // told to stop meanwhile
     };
+    // An empty AOF may have been created by a previous start that had lost the data.
+    if data == StartupData::Complete && recovered.keys == 0 {
+        data = StartupData::UpTo(0);
+    }
+    observatory.snapshots.set_startup_data(data);
     let Recovered {
         manifest,
         mut keyspaces,

@@ -20,7 +20,7 @@ use crate::persistence::Status;
 use crate::persistence::file::RealDisk;
 use crate::persistence::flow::Sender;
 use crate::persistence::load::{self, LoadError, Plan, Report, StreamFacts};
-use crate::persistence::loading::Load;
+use crate::persistence::loading::{Load, StartupData};
 use crate::persistence::parts;
 use crate::persistence::rdb::Limits;
 use crate::recovery::Skipped;
@@ -62,6 +62,7 @@ pub(super) fn load(
         }
     }
     add_libraries(&functions, &observatory.scripts)?;
+    status.set_startup_data(StartupData::UpTo(stream.offset.unwrap_or(0)));
     restore_history(&stream, ends.commands, links, status);
     log::info!(
         "DB loaded from disk: {:.3} seconds, {keys} keys",

@@ -105,6 +105,12 @@ def kill(node):
     node.process.wait()
 
 
+def shut_down(node):
+    """Stops a node cleanly, and keeps its directory."""
+    node.process.terminate()
+    assert node.process.wait(support.STOP_SECONDS_MAX) == 0
+
+
 def log_of(server):
     return Path(server.log_path).read_text(errors="replace")
 

@@ -17,6 +17,10 @@ impl MessageFlags {
     pub const FORCE_ACK: u8 = 0x02;
     /// Extensions may follow; the sender reads them.
     pub const EXTENSIONS: u8 = 0x04;
+    /// The sender is a replica that is loading its files. Only Slotwise sets and reads it.
+    pub const LOADING: u8 = 0x40;
+    /// The sender is a replica with data from its files, and has not synced since its startup. Only Slotwise sets and reads it.
+    pub const FROM_FILES: u8 = 0x80;
 
     /// Whether `flag` is set.
     pub fn has(self, flag: u8) -> bool {

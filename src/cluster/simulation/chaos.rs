@@ -2,6 +2,7 @@
 
 use super::super::state::Failover;
 use super::world::{Faults, World};
+use crate::persistence::loading::StartupData;
 
 impl World {
     /// Causes faults for `ms`, then repairs everything.
@@ -47,7 +48,12 @@ impl World {
             5 if down * 3 < self.machines.len() => self.crash(at),
             6 | 7 => {
                 if self.machines[at].cluster.is_none() {
-                    self.start(at);
+                    let data = match self.random.below(4) {
+                        0 => StartupData::Nothing,
+                        1 => StartupData::UpTo(self.machines[at].offset / 2),
+                        _ => StartupData::Complete,
+                    };
+                    self.start_with(at, data);
                 }
             }
             8 => drop(self.act_on(at, |cluster, now_ms| {

@@ -83,13 +83,13 @@ pub(super) fn cluster_after(
 }
 
 /// Asserts that everything is settled within `ms`.
-fn settled(world: &mut World, ms: i64) {
+pub(super) fn settled(world: &mut World, ms: i64) {
     let done = world.run_until(ms, World::is_settled);
     assert!(done, "after {ms} ms: {:?}", world.why_not_settled());
 }
 
 /// The machine that serves the slot, if one does.
-fn server(world: &World, slot: Slot) -> Option<usize> {
+pub(super) fn server(world: &World, slot: Slot) -> Option<usize> {
     (0..world.machines.len()).find(|at| world.accepts_writes(*at, slot))
 }
 
@@ -203,7 +203,7 @@ fn a_cluster_comes_about_over_tls_on_a_machine_too_busy_for_it() {
 }
 
 #[test]
-fn a_replica_takes_over_within_the_time_out_a_second_and_its_own_delay() {
+fn a_replica_takes_over_within_half_a_second_after_the_node_timeout() {
     for (seed, primaries) in seeds(6).zip([3, 3, 5, 9, 20, 3].into_iter().cycle()) {
         let _seed = Seed(seed);
         let node_timeout_ms = 5000;
@@ -214,8 +214,7 @@ fn a_replica_takes_over_within_the_time_out_a_second_and_its_own_delay() {
         assert!(taken, "{:?}", world.why_not_settled());
         assert_eq!(server(&world, 0), Some(primaries));
         let took_ms = world.now_ms() - killed_ms;
-        // The delay of an election is half a second, and up to half a second of chance.
-        let most_ms = node_timeout_ms + 1000 + 1000;
+        let most_ms = node_timeout_ms + 500;
         assert!(
             took_ms <= most_ms,
             "it took {took_ms} ms with {primaries} primaries"
@@ -251,7 +250,7 @@ fn of_two_replicas_the_one_with_more_data_takes_over() {
 }
 
 /// Settings under which the age of a replica's data matters.
-fn settings_with_validity(node_timeout_ms: i64) -> Settings {
+pub(super) fn settings_with_validity(node_timeout_ms: i64) -> Settings {
     Settings {
         replica_validity_factor: 10,
         ..settings(node_timeout_ms)

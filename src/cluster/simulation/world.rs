@@ -22,6 +22,7 @@ use super::super::state::{Cluster, Observed};
 use super::checks::{Checks, SAMPLES};
 use crate::base::random::Random;
 use crate::base::slot::Slot;
+use crate::persistence::loading::StartupData;
 
 /// When the world begins, Unix milliseconds.
 pub(super) const START_MS: i64 = 1_700_000_000_000;
@@ -58,6 +59,8 @@ pub(super) struct Machine {
     pub(super) serves: u32,
     pub(super) replicates: Option<NodeId>,
     pub(super) offset: u64,
+    /// What its last start has loaded.
+    startup: StartupData,
     /// Its primary does not let it in, as with a wrong password: the bus works, replication does not.
     pub(super) is_refused: bool,
     /// It follows the primary that it replicates.
@@ -153,6 +156,7 @@ impl World {
                 serves: 0,
                 replicates: None,
                 offset: 0,
+                startup: StartupData::Complete,
                 is_refused: false,
                 is_linked: false,
                 seen_ms: None,
@@ -177,8 +181,25 @@ impl World {
         START_MS + machine.clock_ms + elapsed_ms + elapsed_ms * machine.drift_ppm / 1_000_000
     }
 
-    /// Starts a machine that is down, with the file that it has.
+    /// Starts a machine that is down, with its nodes.conf and all of its data.
     pub(super) fn start(&mut self, at: usize) {
+        self.start_with(at, StartupData::Complete);
+    }
+
+    /// Ends the load of a machine that starts.
+    pub(super) fn load(&mut self, at: usize, data: StartupData) {
+        let machine = &mut self.machines[at];
+        machine.startup = data;
+        match data {
+            StartupData::Loading | StartupData::Nothing => machine.offset = 0,
+            StartupData::UpTo(offset) => machine.offset = offset,
+            StartupData::Complete => {}
+        }
+    }
+
+    /// Starts a machine that is down, with its nodes.conf and this data.
+    pub(super) fn start_with(&mut self, at: usize, data: StartupData) {
+        self.load(at, data);
         let (seed, now_ms) = (self.random.next_u64(), self.clock_ms(at));
         let machine = &mut self.machines[at];
         assert!(machine.cluster.is_none());
@@ -354,7 +375,7 @@ impl World {
             && primary
                 .cluster
                 .as_ref()
-                .is_some_and(|cluster| cluster.me().is_primary())
+                .is_some_and(|cluster| cluster.me().is_primary() && !cluster.may_be_stale())
         {
             let offset = primary.offset;
             // One of four ticks finds a replica that lags.
@@ -395,7 +416,9 @@ impl World {
             repl_offset: machine.offset,
             is_replicating: machine.replicates.is_some(),
             is_linked: machine.is_linked,
-            is_loading: false,
+            is_loading: machine.startup == StartupData::Loading,
+            has_data: machine.offset > 0,
+            startup: machine.startup,
             has_diverged: false,
             primary_seen_ms: machine.seen_ms,
         };

@@ -1,21 +1,28 @@
 //! A replica takes the place of its primary: when it stands for election, how it asks, what it does when it has won
 //! (specification, 5.1).
 //!
-//! The replica with the most data stands first: a replica waits a second for each other one with a greater offset.
-//! Votes count for one epoch and a limited time; after that a new election begins under another epoch.
+//! A replica stands at once if it knows that it is the best of its group, that the voters know of the failure, and that
+//! no other group goes first. Otherwise it waits for a time that scales with the node timeout. A request without a
+//! majority is repeated under a new epoch. Votes count for one epoch and a limited time.
 
 use super::super::action::Action;
+use super::super::flags::NodeFlags;
 use super::super::packet::{self, Header, Kind, MessageFlags};
 use super::Cluster;
+use super::node::Node;
 use super::table::NodeKey;
 use crate::base::slot::Slot;
 
-/// Delay of every election, in which FAIL spreads, in milliseconds.
-const DELAY_MS: i64 = 500;
-/// A random delay below this is added, so that replicas do not stand at the same time.
-const SCATTER_MS: u64 = 500;
-/// Delay for each replica with more data.
+/// The base delay is the node timeout divided by this, as in Valkey.
+const TIMEOUT_PER_DELAY: i64 = 30;
+/// The longest base delay, which Redis always uses, in milliseconds.
+const DELAY_MS_MAX: i64 = 500;
+/// Delay for each replica with more data. It is not scaled, because that replica may be a Redis, which waits up to this long.
 const RANK_MS: i64 = 1000;
+/// The least time before a request is repeated.
+const RETRY_MS_MIN: i64 = 100;
+/// The most requests in one election.
+const REQUESTS_MAX: usize = 4;
 /// Time before the same reason is logged again.
 const LOG_AGAIN_MS: i64 = 10_000;
 /// Time after the node time-out in which a slow failover is not logged.
@@ -24,17 +31,42 @@ const LOG_QUIET_MS: i64 = 5000;
 /// The state of this node's election.
 #[derive(Debug, Default)]
 pub(super) struct Election {
-    /// When this node asks for votes, or has asked; `None` before the first time.
-    at_ms: Option<i64>,
-    /// The nodes that have voted for this one. Redis counts packets; here one that comes twice counts once.
-    votes: Vec<NodeKey>,
-    /// Votes have been asked for.
-    is_sent: bool,
-    rank: usize,
-    epoch: u64,
+    /// When the delay began.
+    scheduled_ms: Option<i64>,
+    /// The random part of the delay.
+    jitter_ms: i64,
+    /// The requests for votes, oldest first. A repeated request does not cancel the earlier ones, since Redis does not vote again.
+    requests: Vec<Request>,
+    /// When the request is repeated.
+    retry_ms: i64,
+    /// The voters receive the FAIL about the primary before any request of this node.
+    pub(super) is_announced: bool,
+    /// The primary has declared itself failed, because this replica has newer data.
+    pub(super) is_invited: bool,
     /// What it is waiting for, and when that was logged.
     hindrance: Option<Hindrance>,
     logged_ms: i64,
+}
+
+impl Election {
+    /// Whether this node waits for its turn, which news from another node may bring forward.
+    pub(super) fn is_delayed(&self) -> bool {
+        self.scheduled_ms.is_some() && self.requests.is_empty()
+    }
+
+    /// The request with the most votes.
+    fn best(&self) -> Option<&Request> {
+        self.requests.iter().max_by_key(|it| it.votes.len())
+    }
+}
+
+/// A request for votes.
+#[derive(Debug)]
+struct Request {
+    epoch: u64,
+    sent_ms: i64,
+    /// The nodes that have granted it. Redis counts packets; here a duplicate counts once.
+    votes: Vec<NodeKey>,
 }
 
 /// Why a replica of a primary that has failed does not take its place.
@@ -68,11 +100,12 @@ impl Hindrance {
 impl Cluster {
     /// A vote has come.
     pub(super) fn on_auth_ack(&mut self, sender: NodeKey, header: &Header) {
-        let counts = self.nodes[sender].is_voter()
-            && self.election.is_sent
-            && header.current_epoch >= self.election.epoch;
-        if counts && !self.election.votes.contains(&sender) {
-            self.election.votes.push(sender);
+        let mut requests = self.election.requests.iter_mut();
+        if let Some(request) = requests.rfind(|request| request.epoch <= header.current_epoch)
+            && self.nodes[sender].is_voter()
+            && !request.votes.contains(&sender)
+        {
+            request.votes.push(sender);
             self.todo.election = true;
         }
     }
@@ -86,8 +119,7 @@ impl Cluster {
         let is_due =
             is_manual || self.nodes[primary].has_failed() && !self.settings.replica_no_failover;
         if !is_due || self.nodes[primary].slot_count == 0 {
-            self.election.hindrance = None;
-            return;
+            return self.drop_election();
         }
         // As in Redis, a node that is loading does not stand for election.
         if self.observed.is_loading {
@@ -96,34 +128,36 @@ impl Cluster {
         if !is_manual && self.observed.has_diverged {
             return self.hinder(Hindrance::Diverged);
         }
-        if !is_manual && self.data_is_too_old() {
+        if !is_manual && !self.election.is_invited && self.data_is_too_old() {
             return self.hinder(Hindrance::DataAge);
         }
         let timeout_ms = self.settings.election_ms();
-        let age_ms = self.election.at_ms.map(|at_ms| self.now_ms - at_ms);
-        let Some(age_ms) = age_ms.filter(|age_ms| *age_ms <= 2 * timeout_ms) else {
-            return self.schedule();
+        let first = self.election.requests.first();
+        let age_ms = first.map_or(0, |request| self.now_ms - request.sent_ms);
+        if self.election.scheduled_ms.is_none() || age_ms > 2 * timeout_ms {
+            return self.schedule(primary);
+        }
+        let Some(best) = self.election.best() else {
+            return match self.election.scheduled_ms <= Some(self.now_ms - self.delay_ms(primary)) {
+                true => self.ask(),
+                false => self.hinder(Hindrance::Delay),
+            };
         };
-        if !self.election.is_sent && !self.manual.is_running() {
-            self.wait_for_better_replicas();
-        }
-        if self.election.at_ms > Some(self.now_ms) {
-            return self.hinder(Hindrance::Delay);
-        }
+        let (epoch, votes) = (best.epoch, best.votes.len());
         if age_ms > timeout_ms {
             return self.hinder(Hindrance::Expired);
         }
-        if !self.election.is_sent {
-            return self.ask();
-        }
-        if self.election.votes.len() < self.health.quorum() {
-            return self.hinder(Hindrance::Votes);
+        if votes < self.health.quorum() {
+            let may_retry = !is_manual && self.election.requests.len() < REQUESTS_MAX;
+            return match may_retry && self.now_ms >= self.election.retry_ms {
+                true => self.ask(),
+                false => self.hinder(Hindrance::Votes),
+            };
         }
         self.note(
             log::Level::Info,
             "Failover election won: I'm the new master.".to_owned(),
         );
-        let epoch = self.election.epoch;
         if self.me().config_epoch < epoch {
             self.me_mut().config_epoch = epoch;
             self.note(
@@ -131,6 +165,8 @@ impl Cluster {
                 format!("configEpoch set to {epoch} after successful failover"),
             );
         }
+        // A majority has just confirmed this node's slots, so it need not wait as after a partition.
+        self.health.minority_ms = None;
         self.take_over();
     }
 
@@ -152,64 +188,92 @@ impl Cluster {
         age_ms > max_ms
     }
 
-    fn schedule(&mut self) {
-        let rank = self.rank();
-        let delay_ms = match self.manual.is_running() {
-            true => 0,
-            false => DELAY_MS + self.random.below(SCATTER_MS) as i64 + rank as i64 * RANK_MS,
-        };
-        let rank = if delay_ms == 0 { 0 } else { rank };
-        self.election = Election {
-            at_ms: Some(self.now_ms + delay_ms),
-            rank,
-            epoch: self.election.epoch,
-            ..Election::default()
-        };
-        let offset = self.observed.repl_offset;
+    fn schedule(&mut self, primary: NodeKey) {
+        // After an expired election, the random delay keeps two candidates from colliding again.
+        self.election.is_announced &= self.election.requests.is_empty();
+        self.election.requests.clear();
+        self.election.scheduled_ms = Some(self.now_ms);
+        self.election.jitter_ms = self.random.below(self.base_delay_ms() as u64) as i64;
+        let (delay_ms, (ahead, tied)) = (self.delay_ms(primary), self.rank(primary));
+        let (rank, offset) = (ahead + tied, self.observed.repl_offset);
         self.note(
             log::Level::Info,
             format!("Start of election delayed for {delay_ms} milliseconds (rank #{rank}, offset {offset})."),
         );
-        if delay_ms == 0 {
-            self.todo.election = true;
+        self.todo.election = true;
+        for key in self.nodes[primary].replicas.clone() {
+            self.exchange_state(key);
         }
-        // Other replicas learn this node's offset, and may find that they have to wait longer.
-        self.broadcast_pong(true);
     }
 
-    /// How many replicas of the same primary have more data and stand for election.
-    fn rank(&self) -> usize {
-        let Some(primary) = self.me().primary else {
+    fn base_delay_ms(&self) -> i64 {
+        (self.settings.timeout_ms() / TIMEOUT_PER_DELAY).clamp(1, DELAY_MS_MAX)
+    }
+
+    /// The delay of the election, by what is known now.
+    fn delay_ms(&self, primary: NodeKey) -> i64 {
+        if self.manual.is_running() {
             return 0;
-        };
-        let others = self.nodes[primary].replicas.iter();
-        let better = others.filter(|key| {
-            let other = &self.nodes[**key];
-            !other.is_myself()
-                && !other.flags.has(super::super::flags::NodeFlags::NO_FAILOVER)
-                && other.repl_offset > self.observed.repl_offset
-        });
-        better.count()
+        }
+        let (ahead, tied) = self.rank(primary);
+        let failed_ms = self.nodes[primary].fail_ms;
+        let knows_offsets = (self.candidates(primary))
+            .all(|other| other.data_received_ms >= failed_ms || other.flags.has(NodeFlags::PFAIL));
+        let turn = 2 * tied + self.groups_ahead(primary);
+        let base_ms = self.base_delay_ms();
+        let wait_ms = self.election.jitter_ms + turn * base_ms;
+        if ahead > 0 || !knows_offsets {
+            DELAY_MS_MAX + ahead * RANK_MS + wait_ms
+        } else if turn > 0 || !self.election.is_announced {
+            base_ms + wait_ms
+        } else {
+            0
+        }
     }
 
-    /// Delays the election if other replicas have turned out to have more data.
-    fn wait_for_better_replicas(&mut self) {
-        let rank = self.rank();
-        if rank <= self.election.rank {
-            return;
+    /// The replicas of `primary` that may stand for election, except this node.
+    fn candidates(&self, primary: NodeKey) -> impl Iterator<Item = &Node> {
+        let excluded = NodeFlags::MYSELF | NodeFlags::NO_FAILOVER | NodeFlags::FAIL;
+        let replicas = self.nodes[primary].replicas.iter();
+        replicas
+            .map(|key| &self.nodes[*key])
+            .filter(move |node| !node.flags.has(excluded))
+    }
+
+    /// How many other candidates have more data, and how many have the same data and a smaller node ID.
+    fn rank(&self, primary: NodeKey) -> (i64, i64) {
+        let (offset, id) = (self.observed.repl_offset, self.my_id());
+        let (mut ahead, mut tied) = (0, 0);
+        for other in self.candidates(primary) {
+            ahead += i64::from(other.repl_offset > offset);
+            tied += i64::from(other.repl_offset == offset && other.id < id);
         }
-        let added_ms = (rank - self.election.rank) as i64 * RANK_MS;
-        self.election.at_ms = self.election.at_ms.map(|at_ms| at_ms + added_ms);
-        self.election.rank = rank;
-        self.note(
-            log::Level::Info,
-            format!("Replica rank updated to #{rank}, added {added_ms} milliseconds of delay."),
-        );
+        (ahead, tied)
+    }
+
+    /// How many other groups are about to hold an election and go first, since simultaneous elections split the votes.
+    /// Groups are ordered by shard ID, as in Valkey.
+    fn groups_ahead(&self, primary: NodeKey) -> i64 {
+        let shard_id = self.nodes[primary].shard_id;
+        let ahead = self.nodes.iter().filter(|(key, node)| {
+            node.is_voter()
+                && node.shard_id < shard_id
+                && (node.has_failed() || self.is_overdue(*key))
+                && self.candidates(*key).next().is_some()
+        });
+        ahead.count() as i64
     }
 
     fn ask(&mut self) {
         let epoch = self.next_epoch();
-        (self.election.epoch, self.election.is_sent) = (epoch, true);
+        let backoff_ms = self.base_delay_ms().max(RETRY_MS_MIN) << self.election.requests.len();
+        let jitter_ms = self.random.below(backoff_ms as u64) as i64;
+        self.election.retry_ms = self.now_ms + backoff_ms + jitter_ms;
+        self.election.requests.push(Request {
+            epoch,
+            sent_ms: self.now_ms,
+            votes: Vec::new(),
+        });
         self.note(
             log::Level::Info,
             format!("Starting a failover election for epoch {epoch}."),
@@ -237,8 +301,9 @@ impl Cluster {
         self.check_health();
         self.save_durably();
         // As in Redis, these packets have the flag PAUSED, so the manual failover ends after them.
-        self.broadcast_pong(false);
+        self.broadcast_pong();
         self.end_manual_failover();
+        self.drop_election();
     }
 
     fn hinder(&mut self, hindrance: Hindrance) {
@@ -261,7 +326,8 @@ impl Cluster {
             format!("Currently unable to failover: {}", hindrance.text()),
         );
         if matches!(hindrance, Hindrance::Votes | Hindrance::Expired) {
-            let (quorum, votes) = (self.health.quorum(), self.election.votes.len());
+            let quorum = self.health.quorum();
+            let votes = self.election.best().map_or(0, |best| best.votes.len());
             self.note(
                 log::Level::Info,
                 format!("Needed quorum: {quorum}. Number of votes received so far: {votes}"),
@@ -269,7 +335,7 @@ impl Cluster {
         }
     }
 
-    /// Forgets the election, so that another begins without waiting for its time to run out (CLUSTER RESET).
+    /// Forgets the election, so that another begins without waiting for its time to run out.
     pub(super) fn drop_election(&mut self) {
         self.election = Election::default();
     }

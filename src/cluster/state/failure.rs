@@ -68,16 +68,32 @@ impl Cluster {
             log::Level::Info,
             format!("Marking node {name} as failing (quorum reached)."),
         );
-        let id = self.mark_failed(about);
-        let packet = packet::fail(&self.header(), id);
-        self.broadcast(Kind::Fail, packet);
+        self.mark_failed(about);
+        self.announce_failure(about);
     }
 
-    /// FAIL: another node has found a majority that cannot reach `id`.
+    fn announce_failure(&mut self, about: NodeKey) {
+        let packet = packet::fail(&self.header(), self.nodes[about].id);
+        self.broadcast(Kind::Fail, packet);
+        self.election.is_announced |= self.me().primary == Some(about);
+    }
+
+    /// Whether `key` has left a ping unanswered, and been silent, for half of the node timeout.
+    pub(super) fn is_overdue(&self, key: NodeKey) -> bool {
+        let node = &self.nodes[key];
+        let silent_ms = self.now_ms - node.ping_sent_ms.max(node.data_received_ms);
+        node.ping_sent_ms != 0 && silent_ms > self.settings.timeout_ms() / 2
+    }
+
+    /// FAIL: another node has found a majority that cannot reach `id`, or a restarted primary yields (`restart.rs`).
     pub(super) fn on_fail(&mut self, sender: NodeKey, id: NodeId) {
         let Some(about) = self.nodes.find(&id) else {
             return;
         };
+        let is_my_primary = self.me().primary == Some(about);
+        if is_my_primary && sender == about {
+            (self.election.is_invited, self.election.is_announced) = (true, true);
+        }
         let node = &self.nodes[about];
         if node.has_failed() || node.is_myself() {
             return;
@@ -89,22 +105,25 @@ impl Cluster {
         );
         self.note(log::Level::Info, text);
         self.mark_failed(about);
+        // A request for votes could overtake the sender's FAIL, but not one on the same link. Without evidence of its
+        // own, this node might spread an outdated FAIL.
+        if is_my_primary && self.is_overdue(about) {
+            self.announce_failure(about);
+        }
     }
 
-    fn mark_failed(&mut self, key: NodeKey) -> NodeId {
+    fn mark_failed(&mut self, key: NodeKey) {
         let now_ms = self.now_ms;
         let node = &mut self.nodes[key];
         node.flags.put(NodeFlags::PFAIL, false);
         node.flags.put(NodeFlags::FAIL, true);
         node.fail_ms = now_ms;
-        let id = node.id;
         self.save_soon();
         self.check_health_soon();
         // This node may stand for election. The sooner that begins, the sooner the slots are served again.
         if self.me().primary == Some(key) {
             self.todo.election = true;
         }
-        id
     }
 
     /// `key` has answered on the link that this node opened to it.

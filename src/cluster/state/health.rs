@@ -4,7 +4,7 @@ use super::super::flags::NodeFlags;
 use super::Cluster;
 
 /// How long a primary does not serve clients after its start, in milliseconds: it may have been replaced.
-const WRITABLE_MS: i64 = 2000;
+pub(super) const WRITABLE_MS: i64 = 2000;
 /// Bounds of the time after a partition during which a primary does not serve either.
 const REJOIN_MS: (i64, i64) = (500, 5000);
 
@@ -18,7 +18,7 @@ pub(in crate::cluster) struct Health {
     /// When the health was first checked.
     first_ms: Option<i64>,
     /// When this node last reached only a minority.
-    minority_ms: Option<i64>,
+    pub(super) minority_ms: Option<i64>,
 }
 
 impl Default for Health {
@@ -57,6 +57,7 @@ impl Cluster {
         }
         self.health.size = size;
         let mut is_down = self.settings.require_full_coverage && !self.is_covered();
+        is_down |= self.may_be_stale();
         if reachable < self.health.quorum() {
             is_down = true;
             self.health.minority_ms = Some(now_ms);

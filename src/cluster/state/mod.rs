@@ -20,6 +20,7 @@
 //! - `migration.rs`: replicas move to primaries that have lost all of theirs (specification, 5.5)
 //! - `node.rs`: one node as this one knows it (specification, 2.2)
 //! - `order.rs`: the order of a turn's actions, in which the cores get them
+//! - `restart.rs`: a primary that restarts with less data than a replica yields to it
 //! - `restore.rs`: from nodes.conf and back, and what changes with the settings (specification, section 6 and 4.5)
 //! - `roles.rs`: primaries and their replicas, and replica groups (specification, 4.2 and 5.4)
 //! - `send.rs`: packets to send: the header, the gossip in a ping, and the receivers
@@ -42,6 +43,7 @@ mod migration;
 mod node;
 mod order;
 mod receive;
+mod restart;
 mod restore;
 mod roles;
 mod send;
@@ -70,6 +72,7 @@ use super::slots::SlotSet;
 use crate::base::random::Random;
 use crate::base::seldom::Seldom;
 use crate::base::slot::{SLOTS, Slot};
+use crate::persistence::loading::StartupData;
 
 /// Most nodes that are kept, those in handshake included. Further ones in gossip are ignored.
 pub const NODES_MAX: usize = 65_000;
@@ -90,6 +93,10 @@ pub struct Observed {
     pub is_loading: bool,
     /// This replica failed to apply a write of its primary.
     pub has_diverged: bool,
+    /// This replica has data of its primary, from its stream or from files.
+    pub has_data: bool,
+    /// What this node loaded at startup.
+    pub startup: StartupData,
     /// When a replica last heard of its primary: the last byte on a link that is up, or the moment it went down, in
     /// milliseconds. `None` before it has followed that primary: the age of its data, if it has any, is not known.
     pub primary_seen_ms: Option<i64>,
@@ -136,6 +143,7 @@ pub struct Cluster {
     pub(in crate::cluster) health: health::Health,
     election: election::Election,
     manual: manual::Manual,
+    restart: Option<restart::Restart>,
     jobs: Jobs,
     /// Nodes that gossip must not add again before the given time.
     forgotten: BTreeMap<NodeId, i64>,
@@ -224,6 +232,7 @@ impl Cluster {
     /// Ends a turn and returns all that is to be done, in the order in which it has to be done.
     pub fn end_turn(&mut self, now_ms: i64) -> Turn {
         self.now_ms = now_ms;
+        self.restart_step();
         // A step may make the next one due at once. Steps that have to wait are tried again in a later turn.
         for _ in 0..3 {
             let (manual, election) = (self.todo.manual, self.todo.election);
@@ -245,7 +254,7 @@ impl Cluster {
             self.check_health();
         }
         if self.todo.pong {
-            self.broadcast_pong(false);
+            self.broadcast_pong();
         }
         if self.todo.map {
             self.publish_map();

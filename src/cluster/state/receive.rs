@@ -208,6 +208,8 @@ impl Cluster {
         }
         self.on_role(sender, header);
         self.on_claims(sender, header);
+        self.on_replica_report(sender, header);
+        self.todo.election |= self.election.is_delayed();
         self.resolve_collision(sender, header.config_epoch);
         self.on_gossip(Some(sender), gossip);
         self.on_extensions(sender, extensions);

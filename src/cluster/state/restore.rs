@@ -7,11 +7,13 @@ use super::super::nodes_conf::{NodeLine, NodesConf, Open};
 use super::super::settings::Settings;
 use super::super::slots::SlotSet;
 use super::node::Node;
+use super::restart::Restart;
 use super::table::{NodeKey, Nodes};
 use super::{Cluster, Counters, Observed};
 use crate::base::random::Random;
 use crate::base::seldom::Seldom;
 use crate::base::slot::{SLOTS, Slot};
+use crate::persistence::loading::StartupData;
 use std::collections::BTreeMap;
 
 impl Cluster {
@@ -47,6 +49,7 @@ impl Cluster {
             cluster.relate(line);
         }
         cluster.current_epoch = conf.current_epoch.max(cluster.highest_epoch());
+        cluster.restart = Some(Restart::new(now_ms));
         cluster.last_vote_epoch = conf.last_vote_epoch;
         cluster.restore_migrated_slots(conf.migrated_slots.clone());
         let id = cluster.my_id();
@@ -76,6 +79,7 @@ impl Cluster {
             health: Default::default(),
             election: Default::default(),
             manual: Default::default(),
+            restart: None,
             forgotten: BTreeMap::new(),
             counters: Counters::default(),
             observed: Observed {
@@ -84,6 +88,8 @@ impl Cluster {
                 is_linked: false,
                 is_loading: false,
                 has_diverged: false,
+                has_data: false,
+                startup: StartupData::Complete,
                 primary_seen_ms: None,
             },
             random,

@@ -72,9 +72,10 @@ impl Cluster {
             has_its_data,
         });
         self.end_manual_failover();
+        self.drop_election();
         self.save_soon();
         self.check_health_soon();
-        self.broadcast_pong(false);
+        self.broadcast_pong();
     }
 
     /// Sets the replica group of `key`, and also of this node if it is a replica of `key`.

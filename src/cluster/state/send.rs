@@ -21,7 +21,7 @@ impl Cluster {
         let primary = me.primary.map(|key| &self.nodes[key]);
         let owner = primary.filter(|_| me.is_replica()).unwrap_or(me);
         let (port, other_port) = me.address.wire_ports(self.settings.tls);
-        let mut message = MessageFlags::default();
+        let mut message = MessageFlags(self.restart_flags());
         if me.is_primary() && self.manual.is_running() {
             message.0 |= MessageFlags::PAUSED;
         }
@@ -70,22 +70,28 @@ impl Cluster {
         }
     }
 
-    /// Tells all nodes, or only the replicas of this node's group, the state of this node.
-    pub(super) fn broadcast_pong(&mut self, only_my_replicas: bool) {
-        let my_primary = self.me().primary;
+    /// Tells all nodes the state of this node.
+    pub(super) fn broadcast_pong(&mut self) {
         let links: Vec<LinkId> = self
             .nodes
             .iter()
             .filter(|(_, node)| !node.is_myself() && !node.is_in_handshake())
-            .filter(|(_, node)| {
-                let primary = node.primary.filter(|_| node.is_replica());
-                !only_my_replicas
-                    || primary.is_some() && (primary == Some(self.myself) || primary == my_primary)
-            })
             .filter_map(|(_, node)| node.outbound)
             .collect();
         for link in links {
             self.send_gossip(link, Kind::Pong);
+        }
+    }
+
+    /// Tells a node the state of this one, and asks for its state unless a ping is pending.
+    pub(super) fn exchange_state(&mut self, key: NodeKey) {
+        let node = &self.nodes[key];
+        let kind = match node.ping_sent_ms {
+            0 => Kind::Ping,
+            _ => Kind::Pong,
+        };
+        if let Some(link) = node.outbound.filter(|link| self.links[link].is_connected) {
+            self.send_gossip(link, kind);
         }
     }
 

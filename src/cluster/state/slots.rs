@@ -129,7 +129,7 @@ impl Cluster {
             is_handing_off: self.jobs.is_handing_off(),
             hidden: self.hidden_slots(),
             is_down: self.health.is_down,
-            reads_when_down: self.settings.reads_when_down,
+            reads_when_down: self.settings.reads_when_down && !self.may_be_stale(),
             pubsubshard_when_down: self.settings.pubsubshard_when_down,
             endpoint: self.settings.endpoint,
         };

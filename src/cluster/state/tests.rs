@@ -186,9 +186,9 @@ fn votes_are_refused_for_the_reasons_of_redis() {
     assert!(
         !granted(&|cluster, _| {
             let key = primary(cluster);
-            cluster.nodes[key].voted_ms = Some(NOW);
+            cluster.nodes[key].last_vote = Some((id(D), NOW));
         }),
-        "voted about this primary a moment ago"
+        "voted for another replica of this primary a moment ago"
     );
     assert!(
         !granted(&|_, request| request.config_epoch = 1),

@@ -7,7 +7,7 @@ use super::super::packet::{self, Header, Kind, MessageFlags};
 use super::Cluster;
 use super::table::NodeKey;
 
-/// Node time-outs between two votes about one primary.
+/// Node time-outs between votes for different replicas of one primary.
 const TIMEOUTS: i64 = 2;
 
 impl Cluster {
@@ -37,7 +37,7 @@ impl Cluster {
         let primary = self.nodes[sender].primary;
         let primary = primary.expect("only replicas with a primary get a vote");
         self.last_vote_epoch = self.current_epoch;
-        self.nodes[primary].voted_ms = Some(self.now_ms);
+        self.nodes[primary].last_vote = Some((self.nodes[sender].id, self.now_ms));
         self.save_durably();
         let packet = packet::plain(Kind::AuthAck, &self.header());
         self.send_to(sender, Kind::AuthAck, packet);
@@ -67,11 +67,13 @@ impl Cluster {
         let Some(primary) = node.primary.map(|key| &self.nodes[key]) else {
             return Some("I don't know its master".to_owned());
         };
-        if !primary.has_failed() && !header.message.has(MessageFlags::FORCE_ACK) {
+        let has_failed = primary.has_failed() || primary.is_myself() && self.is_yielding();
+        if !has_failed && !header.message.has(MessageFlags::FORCE_ACK) {
             return Some("its master is up".to_owned());
         }
         let wait_ms = self.settings.timeout_ms() * TIMEOUTS;
-        if let Some(voted_ms) = primary.voted_ms
+        if let Some((candidate, voted_ms)) = primary.last_vote
+            && candidate != node.id
             && self.now_ms - voted_ms < wait_ms
         {
             let left_ms = wait_ms - (self.now_ms - voted_ms);

@@ -288,6 +288,8 @@ impl Bus {
 
     /// Tells the state machine the state of replication, if that has changed.
     fn observe_for(&mut self, cx: &Context, replication: &Replication) {
+        // Read first: if the load ends in between, a replica must not appear to have finished it without data.
+        let startup = cx.observatory.snapshots.startup_data();
         let is_loading = replication.upstream.is_loading(cx);
         let has_diverged = cx.has_diverged();
         let lacks_data = is_loading || has_diverged || !replication.upstream.has_primary_data(cx);
@@ -302,6 +304,8 @@ impl Bus {
             is_linked: replication.upstream.is_linked(),
             is_loading,
             has_diverged,
+            has_data: !lacks_data,
+            startup,
             // Before a role change, the time refers to the old primary.
             primary_seen_ms: replication
                 .upstream
@@ -342,6 +346,9 @@ impl Bus {
             self.observe_for(cx, replication);
             self.observe_transfers(replication);
             let turn = self.cluster.end_turn(now);
+            // After yielding, the role changes only once nodes.conf is saved.
+            let is_demoting = self.cluster.me().is_replica() && !replication.upstream.is_replica();
+            cx.may_be_stale = self.cluster.may_be_stale() || cx.may_be_stale && is_demoting;
             let mut is_quiet = turn.save.is_none() && turn.actions.is_empty();
             if let Some(save) = turn.save {
                 self.cache.clear();

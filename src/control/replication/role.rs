@@ -435,7 +435,7 @@ impl Upstream {
     /// Whether a replica holds data of its primary, of whatever age.
     pub fn has_primary_data(&self, cx: &Context) -> bool {
         let standing = &self.standing;
-        standing.has_data(cx.observatory.keys())
+        standing.has_data(cx.observatory.snapshots.keys_loaded.load(Relaxed))
     }
 
     /// Whether this server is a replica whose link is down.

@@ -8,6 +8,11 @@ impl ErrorReply {
         "NOMASTERLINK Can't SYNC while diverged from my master: this replica needs a full sync first",
     );
 
+    /// A sync requested from a restarted cluster primary, which could overwrite newer data. The code makes the requester retry.
+    pub const SYNC_FROM_STALE: ErrorReply = ErrorReply::fixed(
+        "NOMASTERLINK Can't SYNC yet: this master has restarted, and a replica may have newer data",
+    );
+
     /// An option that REPLCONF does not have.
     pub fn unrecognized_replconf(option: &[u8]) -> Self {
         Self::text(

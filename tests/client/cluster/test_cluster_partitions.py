@@ -14,7 +14,7 @@ import pytest
 from partition_kit import NODE_TIMEOUT_MS, cluster_on_hosts, one_round
 
 # The majority waits longer than the minority, so that scheduling delays cannot reorder them.
-# bench/timing/test_cluster_timing.py gives both the same timeout.
+# bench/timing/test_cluster_timing.py checks how soon the minority stops.
 MAJORITY_TIMEOUT_MS = 3 * NODE_TIMEOUT_MS
 
 

@@ -127,6 +127,9 @@ impl Replication {
             return Err(ErrorReply::SYNC_WHILE_FAILING_OVER);
         }
         let status = cx.observatory.replication.clone();
+        if cx.may_be_stale {
+            return Err(ErrorReply::SYNC_FROM_STALE);
+        }
         if self.upstream.is_cut_off() {
             return Err(ErrorReply::SYNC_WITHOUT_PRIMARY);
         }

@@ -1,0 +1,214 @@
+//! A primary that restarts with less data than one of its replicas yields its slots to that replica.
+//!
+//! Until it has compared its data with its replicas', it serves neither clients nor replicas, since a full sync would
+//! overwrite the better copy. To yield, it sends FAIL about itself and votes for the replica. Redis and Valkey accept that
+//! packet from any known node, so an ordinary election follows, whatever the other nodes are.
+
+use std::collections::BTreeMap;
+
+use super::super::flags::NodeFlags;
+use super::super::node_id::NodeId;
+use super::super::packet::{self, Header, Kind, MessageFlags};
+use super::Cluster;
+use super::health::WRITABLE_MS;
+use super::table::NodeKey;
+use crate::persistence::loading::StartupData;
+
+/// The interval at which FAIL is repeated, because other nodes clear the flag of a node that answers.
+const REPEAT_MS: i64 = 1000;
+/// The least time that a replica gets to take over.
+const YIELD_MS_MIN: i64 = 5000;
+
+/// The state of a restarted primary that does not serve yet.
+#[derive(Debug)]
+pub(super) struct Restart {
+    started_ms: i64,
+    /// The offset and flags in the last ping of each replica.
+    reports: BTreeMap<NodeId, (u64, MessageFlags)>,
+    /// When each node was first and last sent FAIL.
+    told_ms: BTreeMap<NodeId, (i64, i64)>,
+    is_yielding: bool,
+    /// When it stops yielding. Set once a majority of the voters has confirmed the FAIL: it could not serve without one.
+    deadline_ms: Option<i64>,
+}
+
+impl Restart {
+    pub(super) fn new(now_ms: i64) -> Self {
+        Restart {
+            started_ms: now_ms,
+            reports: BTreeMap::new(),
+            told_ms: BTreeMap::new(),
+            is_yielding: false,
+            deadline_ms: None,
+        }
+    }
+}
+
+impl Cluster {
+    /// Whether this node compares its data with its replicas' after a restart.
+    fn checks_restart(&self) -> bool {
+        self.me().is_voter() && !self.me().replicas.is_empty()
+    }
+
+    /// Whether this primary has restarted and a replica may have newer data. It must serve neither clients nor replicas.
+    pub fn may_be_stale(&self) -> bool {
+        self.restart.is_some() && self.checks_restart()
+    }
+
+    /// Whether this primary wants a replica to take over.
+    pub(super) fn is_yielding(&self) -> bool {
+        self.may_be_stale() && self.restart.as_ref().is_some_and(|it| it.is_yielding)
+    }
+
+    /// The message flags by which a replica describes its data to a restarted primary.
+    pub(super) fn restart_flags(&self) -> u8 {
+        let observed = &self.observed;
+        if !self.me().is_replica() {
+            0
+        } else if observed.startup == StartupData::Loading {
+            MessageFlags::LOADING
+        } else if observed.has_data && observed.primary_seen_ms.is_none() {
+            MessageFlags::FROM_FILES
+        } else {
+            0
+        }
+    }
+
+    /// Records what a ping says about the data of a replica.
+    pub(super) fn on_replica_report(&mut self, sender: NodeKey, header: &Header) {
+        let node = &self.nodes[sender];
+        if let Some(restart) = &mut self.restart
+            && node.primary == Some(self.myself)
+        {
+            let report = (header.offset, header.message);
+            restart.reports.insert(node.id, report);
+        }
+    }
+
+    /// Keeps the reports current. Called in every tick.
+    pub(super) fn poll_replicas(&mut self) {
+        if self.may_be_stale() {
+            for key in self.me().replicas.clone() {
+                self.exchange_state(key);
+            }
+        }
+    }
+
+    /// Decides whether to wait, yield or serve. Called in every turn.
+    pub(super) fn restart_step(&mut self) {
+        let Some(mut restart) = self.restart.take() else {
+            return;
+        };
+        match self.checks_restart() && self.continue_restart(&mut restart) {
+            true => self.restart = Some(restart),
+            false => self.check_health_soon(),
+        }
+    }
+
+    /// Returns false when this node may serve its own data.
+    fn continue_restart(&mut self, restart: &mut Restart) -> bool {
+        match self.observed.startup {
+            StartupData::Loading => return true,
+            StartupData::Complete => return false,
+            StartupData::Nothing | StartupData::UpTo(_) => {}
+        }
+        let replicas = || self.me().replicas.iter().copied();
+        let (barred, successors): (Vec<_>, Vec<_>) = replicas()
+            .filter(|key| self.has_newer_data(restart, *key))
+            .partition(|key| self.nodes[*key].flags.has(NodeFlags::NO_FAILOVER));
+        let reason = if !successors.is_empty() {
+            if restart.deadline_ms.is_none_or(|end| self.now_ms < end) {
+                self.yield_to(restart, &successors);
+                return true;
+            }
+            "did not take over in time"
+        } else if replicas().any(|key| self.awaits_report(restart, key)) {
+            return true;
+        } else if !barred.is_empty() {
+            "has cluster-replica-no-failover set"
+        } else {
+            return false;
+        };
+        self.note(
+            log::Level::Warn,
+            format!("A replica has newer data, but {reason}. This node remains the primary, and a full sync will discard that data."),
+        );
+        false
+    }
+
+    fn has_newer_data(&self, restart: &Restart, key: NodeKey) -> bool {
+        let Some((offset, flags)) = restart.reports.get(&self.nodes[key].id) else {
+            return false;
+        };
+        let is_from_files = flags.has(MessageFlags::FROM_FILES);
+        match self.observed.startup {
+            // If both have started from files, the primary's win: they may be a restored backup.
+            StartupData::UpTo(own) => *offset > own && !is_from_files,
+            _ => *offset > 0 || is_from_files,
+        }
+    }
+
+    /// Whether a replica may still turn out to have newer data.
+    fn awaits_report(&self, restart: &Restart, key: NodeKey) -> bool {
+        let node = &self.nodes[key];
+        let is_empty = self.observed.startup == StartupData::Nothing;
+        let is_reachable = !node.flags.has(NodeFlags::PFAIL | NodeFlags::FAIL);
+        if let Some((_, flags)) = restart.reports.get(&node.id) {
+            return is_empty && is_reachable && flags.has(MessageFlags::LOADING);
+        }
+        // A replica that is not running does not delay a primary that has data.
+        let is_running = (node.outbound).is_some_and(|link| self.links[&link].is_connected);
+        let waited_ms = self.now_ms - restart.started_ms;
+        waited_ms < WRITABLE_MS
+            || is_reachable && (is_empty || is_running) && waited_ms < self.settings.timeout_ms()
+    }
+
+    /// Sends FAIL to the voters, and to the successors once a majority has it, so that no vote request overtakes it.
+    fn yield_to(&mut self, restart: &mut Restart, successors: &[NodeKey]) {
+        if !std::mem::replace(&mut restart.is_yielding, true) {
+            let name = self.nodes[successors[0]].name_for_log();
+            self.note(
+                log::Level::Warn,
+                format!("This primary restarted with less data than its replica {name}. Requesting a failover."),
+            );
+        }
+        let voters = self.nodes.iter().filter(|(_, node)| node.is_voter());
+        let voters: Vec<NodeKey> = voters.map(|(key, _)| key).collect();
+        let mut confirmed = 0;
+        for key in &voters {
+            confirmed += usize::from(*key == self.myself || self.send_own_failure(restart, *key));
+        }
+        if confirmed <= voters.len() / 2 {
+            return;
+        }
+        // With everything at stake there is time for a second election, which Redis begins after two election timeouts.
+        let elections = match self.observed.startup {
+            StartupData::Nothing => 3,
+            _ => 1,
+        };
+        let wait_ms = (elections * self.settings.election_ms()).max(YIELD_MS_MIN);
+        restart.deadline_ms.get_or_insert(self.now_ms + wait_ms);
+        for key in successors {
+            self.send_own_failure(restart, *key);
+        }
+    }
+
+    /// Sends FAIL about this node if that is due. Returns whether the receiver has answered a ping that followed one.
+    fn send_own_failure(&mut self, restart: &mut Restart, key: NodeKey) -> bool {
+        let (node, now_ms) = (&self.nodes[key], self.now_ms);
+        let told = restart.told_ms.get(&node.id).copied();
+        let is_due = told.is_none_or(|(_, last_ms)| now_ms - last_ms >= REPEAT_MS);
+        let is_idle = node.ping_sent_ms == 0;
+        let is_linked = (node.outbound).is_some_and(|link| self.links[&link].has_spoken);
+        let is_confirmed =
+            told.is_some_and(|(first_ms, _)| is_idle || node.answered_ping_ms > first_ms);
+        if is_due && is_idle && is_linked {
+            let first_ms = told.map_or(now_ms, |(first_ms, _)| first_ms);
+            restart.told_ms.insert(node.id, (first_ms, now_ms));
+            let packet = packet::fail(&self.header(), self.my_id());
+            self.send_to(key, Kind::Fail, packet);
+            self.exchange_state(key);
+        }
+        is_confirmed
+    }
+}
