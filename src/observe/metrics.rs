@@ -12,6 +12,7 @@ use std::fmt::Write;
 use crate::sentinel;
 
 use super::execution::LISTED_MAX;
+use super::lossless::LosslessInfo;
 use super::metric_names::Kind::{Counter, Gauge};
 use super::metric_names::{FIELDS, Field, Kind, NEWER_FIELDS, OF_PRIMARY, OF_SHARD, OWN_FIELDS};
 use super::paths::{ExclusiveCause, Path};
@@ -247,7 +248,7 @@ fn pairs(value: &str) -> impl Iterator<Item = (&str, &str)> {
 }
 
 /// What stands under `name` in `a=1,b=2`.
-fn word<'a>(value: &'a str, name: &str) -> Option<&'a str> {
+pub(super) fn word<'a>(value: &'a str, name: &str) -> Option<&'a str> {
     let found = pairs(value).find(|(known, _)| *known == name);
     found.map(|(_, value)| value)
 }
@@ -322,6 +323,7 @@ pub fn render(
     form: Form,
     durations: impl Fn(&str) -> Vec<(u64, u64)>,
 ) -> String {
+    let lossless = LosslessInfo::parse(info);
     let info = Info::read(info);
     let mut metrics = Metrics::new(form);
     let mut plain = |fields: &[Field], maker: &str, labels: &[(&str, &str)]| {
@@ -386,6 +388,9 @@ pub fn render(
         metrics.line("", &[("err", code)], Text(part(value, "count")));
     }
     replicas(&mut metrics, &info);
+    if info.fields.contains_key("cluster_state") {
+        lossless.write_metrics(&mut metrics);
+    }
     shards(&mut metrics, &info);
     execution(&mut metrics, &info);
     commands(&mut metrics, &info, durations); // last: they get the room that is left
@@ -650,6 +655,8 @@ mod tests {
         requests_split:5\r\nrequests_split_perc:50.00\r\nexclusive_cause_disk:2\r\ncross_shard_cmd_copy:calls=3\r\n\
         cross_shard_script_job:calls=4,declared_keys=0,undeclared_keys=4,library_state=0\r\n\
         eventloop_duration_aof_sum:2000\r\ncluster_state:fail\r\n\
+        cluster_lossless_state:on\r\ncluster_lossless_reason:no lease\r\ncluster_lossless_commit_p99_usec:1500\r\n\
+        cluster_lossless_groups:1\r\ncluster_lossless_group0:primary=a,epoch=3,slots=9,copies=2,in_sync=a+b\r\n\
         expire_cycle_cpu_milliseconds:1500\r\ninstantaneous_eventloop_duration_usec:7\r\nexpired_subkeys:3\r\n";
 
     fn rendered(form: Form) -> String {
@@ -691,6 +698,10 @@ mod tests {
             "redis_instantaneous_eventloop_duration_usec 7",
             "redis_expired_subkeys_total 3",
             "redis_cluster_state 0",
+            "slotwise_lossless_info{state=\"on\",role=\"none\",reason=\"no lease\"} 1",
+            "slotwise_lossless_unavailable 1",
+            "slotwise_lossless_commit_p99_seconds 0.0015",
+            "slotwise_lossless_group_copies{primary=\"a\",in_sync=\"a+b\"} 2",
             "redis_commands_latencies_usec_bucket{cmd=\"get\",le=\"1\"} 0",
             "redis_commands_latencies_usec_bucket{cmd=\"get\",le=\"4\"} 1",
             "redis_commands_latencies_usec_bucket{cmd=\"get\",le=\"16\"} 4",
@@ -725,8 +736,12 @@ mod tests {
 
     #[test]
     fn what_users_store_stays_within_its_label_and_its_bound() {
-        let mut info = "errorstat_A\"\\B:count=1\r\n".to_owned();
+        let mut info = "errorstat_A\"\\B:count=1\r\ncluster_state:ok\r\n".to_owned();
         for number in 0..5000 {
+            let copies = 5000 - number;
+            info += &format!(
+                "cluster_lossless_group{number}:primary=p{number},slots=1,copies={copies},in_sync=a\r\n"
+            );
             info += &format!("cmdstat_c{number}:calls={number},usec=1\r\n");
             info += &format!("cross_shard_cmd_x{number}:calls=1\r\n");
             info += &format!("cross_shard_script_s{number}:calls=1,declared_keys=1\r\n");
@@ -743,6 +758,7 @@ mod tests {
         let text = render(&info, &beside, 0.0, Form::Plain, |_| vec![(1, 1)]);
         assert!(text.contains("{err=\"A\\\"\\\\B\"} 1"));
         assert!(text.contains("{cmd=\"c4999\"}") && !text.contains("{cmd=\"c0\"}"));
+        assert!(text.contains("p4999"), "the group with a single copy");
         let series = text.lines().filter(|line| !line.starts_with('#')).count();
         assert!((1900..=SERIES_MAX).contains(&series), "{series}");
     }

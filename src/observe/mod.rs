@@ -11,6 +11,7 @@
 //! - `keyspace.rs`: the INFO sections `keyspace` and `keysizes`
 //! - `latency.rs`: latency events
 //! - `lines.rs`: the text of INFO as it is written
+//! - `lossless.rs`: the state of lossless mode, for the metrics and the dashboard
 //! - `memory.rs`: where memory goes, for INFO and MEMORY STATS
 //! - `metric_names.rs`: which field of INFO becomes which metric
 //! - `metrics.rs`: metrics for Prometheus, with the names and labels of the widely used Redis exporter
@@ -38,6 +39,7 @@ mod keyspace;
 pub mod latencies;
 pub mod latency;
 mod lines;
+mod lossless;
 mod memory;
 mod metric_names;
 pub mod metrics;
@@ -55,6 +57,7 @@ mod window;
 pub use commands::{CommandCounters, CommandTotals};
 pub use counters::{About, CoreCounters, Counter, Observatory};
 pub use histogram::Histogram;
+pub use lossless::LosslessInfo;
 pub use memory::{MemoryFacts, STARTUP_BYTES, ratio};
 pub use paths::{ExclusiveCause, Path, PathCounters, PathTotals, ScriptCause, most_frequent};
 pub(crate) use popular::Popular;

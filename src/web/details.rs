@@ -3,6 +3,7 @@
 
 use serde_json::{Map, Value as Json, json};
 
+use crate::observe::LosslessInfo;
 use crate::observe::slowlog::SlowEntry;
 use crate::sentinel::{Status, Value};
 use crate::shard::Hot;
@@ -50,6 +51,22 @@ pub(super) fn nodes(text: &[u8]) -> Json {
         }))
     });
     nodes.collect()
+}
+
+/// The state of lossless mode in the text of CLUSTER INFO, or null unless the mode is on.
+pub(super) fn lossless(info: &str) -> Json {
+    let info = LosslessInfo::parse(info);
+    if info.state() != "on" {
+        return Json::Null;
+    }
+    let groups = info.groups().into_iter().take(ROWS_MAX).map(|group| {
+        json!({ "primary": group.primary, "slots": group.slots, "copies": group.copies, "in_sync": group.in_sync })
+    });
+    json!({
+        "role": info.text("role"), "keepers": info.count("keepers"), "reachable": info.count("keepers_reachable"),
+        "p50_us": info.count("commit_p50_usec"), "p99_us": info.count("commit_p99_usec"),
+        "groups": groups.collect::<Json>(),
+    })
 }
 
 /// The first jobs of CLUSTER GETSLOTMIGRATIONS as objects.

@@ -10,7 +10,7 @@ use serde_json::{Value as Json, json};
 use crate::base::sys;
 use crate::config::Config;
 use crate::observe::info::human;
-use crate::observe::{MemoryFacts, Observatory, Shown};
+use crate::observe::{LosslessInfo, MemoryFacts, Observatory, Shown};
 use crate::replication::report::{LinkState, Report};
 use crate::sentinel::Status;
 
@@ -50,6 +50,7 @@ pub(super) fn find(observatory: &Observatory, shown: &Shown, memory: &MemoryFact
     let config = &*shown.config;
     let mut clients = observatory.sum(|core| core.connected.get());
     if let Some(info) = &shown.cluster_info {
+        problems.check_lossless(&LosslessInfo::parse(info));
         problems.check_cluster(info);
     }
     if let Some(report) = &shown.replication {
@@ -117,7 +118,7 @@ impl Problems {
                 format!("{unassigned} of {SLOTS} slots are not assigned"),
                 "Assign them with redis-cli --cluster create for a new cluster, or redis-cli --cluster fix for an existing one.",
             )
-        } else if is_down {
+        } else if is_down && field("cluster_lossless_reason").is_none() {
             (
                 "this node is waiting to hear from the other nodes".to_owned(),
                 "This takes a few seconds after a restart or a network partition. If it lasts, check CLUSTER NODES and the log.",
@@ -132,6 +133,49 @@ impl Problems {
                 format!("The cluster serves only some keys: {cause}."),
                 remedy,
             ),
+        }
+    }
+
+    fn check_lossless(&mut self, info: &LosslessInfo<'_>) {
+        let reason = info.text("reason").map(|text| text.trim_end_matches('.'));
+        match (info.state(), reason) {
+            ("starting", Some(reason)) => self.add(
+                Critical,
+                format!("Lossless mode is not on yet: {reason}."),
+                "Every node must be reachable and have cluster-lossless yes. All slots must be assigned, and none migrating.",
+            ),
+            (_, Some(reason)) => self.add(
+                Critical,
+                format!("This node cannot serve its slots: {reason}."),
+                "Start the missing nodes and check the network. CLUSTER FAILOVER TAKEOVER is the last resort: it can lose writes.",
+            ),
+            _ if info.count("in_sync") == Some(0) => self.add(
+                Warning,
+                "This node is not in sync, so it cannot take over.",
+                "It rejoins the in-sync set when it has caught up. If this lasts, check INFO replication and the log.",
+            ),
+            _ => {}
+        }
+        let count = |name| info.count(name).unwrap_or(0);
+        let (keepers, reachable) = (count("keepers"), count("keepers_reachable"));
+        if reachable < keepers {
+            let (severity, consequence) = match reachable > keepers / 2 {
+                true => (Warning, "Failovers need a majority of them."),
+                false => (Critical, "Failovers and slot changes are impossible."),
+            };
+            self.add(
+                severity,
+                format!("Reachable keepers: {reachable} of {keepers}. {consequence}"),
+                "Start the missing nodes and check the network, including the cluster bus port.",
+            );
+        }
+        let (single, groups) = (count("single_copy_groups"), count("groups"));
+        if single > 0 {
+            self.add(
+                Warning,
+                format!("Groups with a single copy of their data: {single} of {groups}. They cannot fail over."),
+                "Start or add a replica for each. The table of in-sync sets lists them first.",
+            );
         }
     }
 
@@ -368,6 +412,27 @@ mod tests {
                 problem.0 == severity && problem.1.contains(cause),
                 "{problem:?}"
             );
+        }
+    }
+
+    #[test]
+    fn a_lossless_problem_names_its_cause() {
+        let of = |fields: &str| {
+            let info = format!(" {fields}").replace(' ', "\r\ncluster_lossless_");
+            found(|problems| problems.check_lossless(&LosslessInfo::parse(&info)))
+        };
+        assert_eq!(of(""), None);
+        assert_eq!(of("state:on in_sync:1 keepers:3 keepers_reachable:3"), None);
+        for (fields, severity, cause) in [
+            ("state:starting reason:why", Critical, "not on yet: why"),
+            ("state:on reason:why", Critical, "its slots: why"),
+            ("state:on in_sync:0", Warning, "not in sync"),
+            ("keepers:3 keepers_reachable:2", Warning, "2 of 3"),
+            ("keepers:3 keepers_reachable:1", Critical, "1 of 3"),
+            ("groups:4 single_copy_groups:1", Warning, "1 of 4"),
+        ] {
+            let (level, summary) = of(fields).expect(cause);
+            assert!(level == severity && summary.contains(cause), "{summary}");
         }
     }
 

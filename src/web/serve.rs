@@ -428,6 +428,7 @@ impl Site {
             "work": work,
             "info": fields.collect::<Map<_, _>>(),
             "problems": problems::find(&self.observatory, &shown, &memory),
+            "lossless": shown.cluster_info.as_deref().map(details::lossless),
             "primaries": shown.sentinel.as_ref().map(details::primaries),
         })
     }
