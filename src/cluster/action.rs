@@ -5,6 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::address::{Address, IpText};
+use super::lossless::policy::Policy;
 use super::migration::Step;
 use super::node_id::NodeId;
 use super::slot_map::SlotMap;
@@ -54,6 +55,17 @@ pub enum Action {
         /// The packet; several links may share it.
         packet: Bytes,
     },
+    /// Send a packet of lossless failover. It does not wait for a save of nodes.conf.
+    SendNow {
+        /// A connected link.
+        link: LinkId,
+        /// The packet.
+        packet: Bytes,
+    },
+    /// Replace the file of lossless failover durably, and then call `lossless_saved`. It does not wait for a save of nodes.conf.
+    SaveLossless(Vec<u8>),
+    /// Pass this to replication. It does not wait for a save of nodes.conf.
+    SetPolicy(Box<Policy>),
     /// Deliver this message, which came from another node, to subscribers here.
     Deliver {
         /// It goes to subscribers of sharded channels (SSUBSCRIBE).

@@ -108,6 +108,9 @@ pub fn decide(
     presence: Presence,
 ) -> Result<(), ErrorReply> {
     let (facts, slot) = (map.facts(), placed.slot);
+    if let Some(error) = map.outage(slot) {
+        return Err(error.clone());
+    }
     if facts.is_down {
         if request.is_pubsubshard {
             if !facts.pubsubshard_when_down {
@@ -161,6 +164,9 @@ pub fn decide(
 /// cluster is down. `request` is that of the command that blocks.
 pub fn unblock(map: &SlotMap, slot: Slot, request: &Request) -> Option<ErrorReply> {
     let facts = map.facts();
+    if let Some(error) = map.outage(slot) {
+        return Some(error.clone());
+    }
     if facts.is_down {
         return Some(ErrorReply::CLUSTER_DOWN);
     }

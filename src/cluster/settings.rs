@@ -50,6 +50,12 @@ pub struct Settings {
     pub hostname: String,
     /// cluster-announce-human-nodename; empty if there is none.
     pub node_name: String,
+    /// cluster-lossless.
+    pub lossless: bool,
+    /// cluster-lossless-timeout, milliseconds.
+    pub lossless_timeout_ms: i64,
+    /// min-replicas-to-write.
+    pub replicas_min: usize,
     /// tls-cluster.
     pub tls: bool,
 }
@@ -76,6 +82,9 @@ impl Default for Settings {
             client_address: ClientAddress::default(),
             hostname: String::new(),
             node_name: String::new(),
+            lossless: false,
+            lossless_timeout_ms: 400,
+            replicas_min: 0,
             tls: false,
         }
     }

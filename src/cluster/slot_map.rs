@@ -8,6 +8,7 @@ use super::address::{Address, ClientAddress};
 use super::node_id::NodeId;
 use super::slots::SlotSet;
 use crate::base::slot::{SLOTS, Slot};
+use crate::resp::ErrorReply;
 
 /// The entry of a slot without an owner.
 const NOBODY: u16 = u16::MAX;
@@ -65,6 +66,10 @@ pub struct MapFacts {
     pub held: SlotSet,
     /// Some of these are being handed off, so that no write may reach them by any way.
     pub is_handing_off: bool,
+    /// The held slots whose readers wait too, because the membership record may already have another owner.
+    pub frozen: SlotSet,
+    /// The reply for this node's slots, while lossless failover keeps it from serving them.
+    pub outage: Option<ErrorReply>,
     /// Slots whose keys are only copies, which an atomic migration imports or has to delete.
     pub hidden: SlotSet,
     /// The cluster is down.
@@ -102,7 +107,7 @@ impl SlotMap {
             };
             assert!(usize::from(at) < nodes, "an owner is among the nodes");
             owners[usize::from(slot)] = at;
-            if at == facts.myself && !facts.is_down {
+            if at == facts.myself && !facts.is_down && facts.outage.is_none() {
                 serves.insert(slot);
             }
         }
@@ -140,6 +145,11 @@ impl SlotMap {
             .open(slot)
             .is_some_and(|open| open.importing_from.is_some());
         comes || self.owner_at(slot) == Some(self.facts.myself)
+    }
+
+    /// The reply for a slot that this node would serve, if lossless failover prevents that.
+    pub(super) fn outage(&self, slot: Slot) -> Option<&ErrorReply> {
+        self.facts.outage.as_ref().filter(|_| self.is_here(slot))
     }
 
     /// The slot's owner.

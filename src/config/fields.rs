@@ -591,6 +591,10 @@ fields! {
     cluster_require_full_coverage: bool = "cluster-require-full-coverage";
     /// Whether a replica never takes over by itself.
     cluster_replica_no_failover: bool = "cluster-replica-no-failover";
+    /// Whether this node agrees to lossless failover.
+    cluster_lossless: bool = "cluster-lossless";
+    /// The length of a primary's lease in that mode, in milliseconds.
+    cluster_lossless_timeout_ms: i64 = "cluster-lossless-timeout";
     /// Whether reads are answered while the cluster is down.
     cluster_allow_reads_when_down: bool = "cluster-allow-reads-when-down";
     /// Whether sharded channels work while the cluster is down.

@@ -116,6 +116,14 @@ impl Control {
             .find(|name| matches!(**name, "port" | "tls-port" | "bind"))
             .copied();
         let names = changed.names.clone();
+        if let Some(bus) = self
+            .bus
+            .as_ref()
+            .filter(|_| changed.config.cluster_lossless && !self.cx.config.cluster_lossless)
+        {
+            bus.check_lossless_support()
+                .map_err(|reason| SetError::failed("cluster-lossless", reason))?;
+        }
         let budget = |config: &Config| {
             Budget::of_server(
                 config,

@@ -25,7 +25,7 @@ use crate::ring::{Operation, Ring};
 
 use super::balance::Balance;
 use super::cluster::is_setslot;
-use super::cluster::{Bus, ClusterBoot};
+use super::cluster::{Bus, ClusterBoot, FinalState};
 use super::context::Context;
 use super::context::PAUSE_SPREAD;
 use super::heartbeat::Heartbeat;
@@ -143,8 +143,8 @@ impl Control {
         }
     }
 
-    /// Serves until the server stops.
-    pub fn run(mut self) {
+    /// Serves until the server stops. Returns what a lossless node has to save when its data files are complete.
+    pub fn run(mut self) -> Option<FinalState> {
         self.held_before = self.cx.counters().end_startup(self.cx.ring.memory());
         while !self.cx.stopping {
             self.cx.observatory.replication.set_steady_report(None);
@@ -156,14 +156,16 @@ impl Control {
                 || !self.mail.is_empty()
                 || self.cx.links.control().has_mail()
                 || self.replication.has_work();
-            let left_ms = self.next_cron_ms.saturating_sub(steady_ms());
+            let bus_ms = self.bus.as_ref().and_then(|bus| bus.due_ms());
+            let left_ms = self
+                .next_cron_ms
+                .min(bus_ms.unwrap_or(i64::MAX))
+                .saturating_sub(steady_ms());
             let limit = Duration::from_millis(left_ms.max(1) as u64).min(CRON);
             self.cx.ring.turn((!is_wanted).then_some(limit));
             self.cx.links.control().sleep.awake();
         }
-        if let Some(bus) = &self.bus {
-            bus.flush();
-        }
+        self.bus?.finish(&self.cx, self.shutdown.has_snapshot())
     }
 
     fn turn(&mut self) {
@@ -193,6 +195,19 @@ impl Control {
         }
         let portion = self.mail.len().min(MAIL_MAX);
         for message in self.mail.drain(..portion).collect::<Vec<_>>() {
+            let admitted = match &mut self.bus {
+                Some(bus) => bus.admit(&self.replication, message),
+                None => Some(message),
+            };
+            if let Some(message) = admitted {
+                self.on_message(message);
+            }
+        }
+        while let Some(message) = self
+            .bus
+            .as_mut()
+            .and_then(|bus| bus.next_deferred(&self.replication))
+        {
             self.on_message(message);
         }
         self.replication.stream_turn(&mut self.cx);

@@ -44,6 +44,7 @@ pub(super) struct ShutdownOrder {
 
 /// The progress of a shutdown, and the signals that request one.
 pub(super) struct Shutdown {
+    has_snapshot: bool,
     /// Set by SIGTERM and SIGINT.
     signals: [Arc<AtomicBool>; 2],
     /// When SIGINT came last, in milliseconds on the steady clock.
@@ -56,6 +57,7 @@ pub(super) struct Shutdown {
 impl Shutdown {
     pub(super) fn new(signals: [Arc<AtomicBool>; 2]) -> Self {
         Shutdown {
+            has_snapshot: false,
             signals,
             interrupted_ms: 0,
             waiting_to_stop: None,
@@ -217,6 +219,11 @@ impl Shutdown {
         }
     }
 
+    /// Whether the final snapshot has been saved.
+    pub fn has_snapshot(&self) -> bool {
+        self.has_snapshot
+    }
+
     /// SHUTDOWN ABORT: false when there is no stop to cancel.
     pub(super) fn abort_shutdown(&mut self, cx: &mut Context) -> bool {
         // A signal that has not been handled yet is such a stop too.
@@ -289,6 +296,7 @@ impl Shutdown {
         answer: &CoreAnswer,
     ) {
         let askers = self.end_final_save(cx).unwrap_or_default();
+        self.has_snapshot = matches!(answer, CoreAnswer::Count(1));
         if !matches!(answer, CoreAnswer::Failed(_)) {
             stop(cx, acceptor, replication);
             return;

@@ -27,7 +27,7 @@ impl Control {
             users: self.cx.users.clone(),
             replication: Some(self.replication.report(&mut self.cx)),
             cluster_is_up: self.bus.as_ref().map(|bus| !bus.is_down()),
-            cluster_info: self.bus.as_ref().map(|bus| bus.info()),
+            cluster_info: self.bus.as_ref().map(|bus| bus.info(&self.replication)),
             sentinel: None,
         };
         self.cx.observatory.window.show(shown);

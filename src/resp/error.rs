@@ -28,6 +28,7 @@ mod hash;
 mod hotkeys;
 mod hyperloglog;
 mod json;
+mod lossless;
 mod migration;
 mod producers;
 mod replconf;

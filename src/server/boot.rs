@@ -210,6 +210,10 @@ pub(super) fn read_config_in(
     );
     let loaded =
         image::load_with_defaults(&sources, surroundings).map_err(|error| error.to_string())?;
+    loaded
+        .config
+        .check_lossless()
+        .map_err(|reason| format!("Can't use 'cluster-lossless yes': {reason}"))?;
     let absolute = path.map(|path| std::fs::canonicalize(&path).unwrap_or(path));
     Ok((loaded, absolute))
 }
@@ -536,11 +540,12 @@ fn run(
     };
     let mut lets_in = begins_empty.then_some(lets_in);
     let (ready, started) = std::sync::mpsc::channel::<()>();
+    let (hand_over, final_state) = std::sync::mpsc::channel();
     let control = control.run(move |ring| {
         let control = Control::new(parts, ring);
         drop(ready);
         let _ = let_in.recv(); // nothing is ever sent: it ends
-        control.run();
+        let _ = hand_over.send(control.run());
     })?;
     let _ = started.recv();
     accounting::begin(shards);
@@ -571,7 +576,10 @@ fn run(
         core.join()?;
     }
     observatory.snapshots.saves.wait_for_writers(WRITERS_WAIT);
-    logs::end(&observatory);
+    let has_complete_aof = logs::end(&observatory);
+    if let Ok(Some(state)) = final_state.try_recv() {
+        state.save(has_complete_aof);
+    }
     if outcome.is_ok() {
         logs::tell_way_back(&config);
     }

@@ -231,16 +231,18 @@ pub(super) fn tell_way_back(config: &Config) {
 }
 
 /// The cores have ended, each with its log on disk: a start after the machine has gone down as well can rely on all of it.
-pub(super) fn end(observatory: &Observatory) {
+/// Returns whether the files are complete.
+pub(super) fn end(observatory: &Observatory) -> bool {
     let log = &observatory.snapshots.log;
     if !log.complete.load(Relaxed) || log.trouble().is_some() {
-        return;
+        return false;
     }
-    if let Some(set) = &mut *log.lock_set()
-        && let Err(error) = set.end()
-    {
-        log::warn!("Can't record in the manifest that the files are complete: {error}");
-    }
+    let warn = |error: &io::Error| {
+        log::warn!("Can't record in the manifest that the files are complete: {error}")
+    };
+    log.lock_set()
+        .as_mut()
+        .is_some_and(|set| set.end().inspect_err(warn).is_ok())
 }
 
 /// Each core gets its log. What earlier files hold is counted with the first.

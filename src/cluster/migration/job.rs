@@ -166,6 +166,10 @@ pub(in crate::cluster) struct Attempt {
     pub confirmed_ms: Option<i64>,
     /// The target has applied everything.
     pub is_sealed: bool,
+    /// This node has proposed its part of the handoff to the membership record, which now decides the outcome.
+    pub is_recorded: bool,
+    /// Why it has asked the record to cancel the handoff.
+    pub failure: Option<String>,
     /// The offset that the target has acknowledged.
     pub applied: u64,
     /// The source is Slotwise, and can be told that the target gives up.

@@ -89,6 +89,8 @@ pub enum Step {
     Receive(Ticket, ChannelId),
     /// Report [`Event::Secured`] when the data imported so far is on disk and on the replicas.
     Secure(Ticket),
+    /// In a lossless cluster: report [`Event::Committed`] when the in-sync set has all writes that have been executed.
+    Commit(Ticket),
     /// End the transfer once no admitted write is running. Reports [`Event::Sealed`].
     Seal(Ticket),
     /// Abandon the transfer.
@@ -106,6 +108,8 @@ pub enum Event {
     Copied,
     /// See [`Step::Secure`].
     Secured,
+    /// See [`Step::Commit`].
+    Committed,
     /// Every write has been queued or applied, and no data was flushed.
     Sealed,
     /// The slots are empty.

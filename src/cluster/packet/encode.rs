@@ -82,6 +82,18 @@ pub fn publish(header: &Header, is_sharded: bool, channel: &[u8], message: &[u8]
 /// PUBLISH or PUBLISHSHARD under a light header, for nodes that have said that they read it.
 pub fn light_publish(is_sharded: bool, channel: &[u8], message: &[u8]) -> Vec<u8> {
     let length = layout::LIGHT_PUBLISH + channel.len() + message.len();
+    let mut bytes = light_header(publish_kind(is_sharded), length);
+    append_message(&mut bytes, channel, message);
+    bytes
+}
+
+/// MODULE under a light header.
+pub fn light_module(module: [u8; 8], kind: u8, payload: &[u8]) -> Vec<u8> {
+    let header = light_header(Kind::Module, layout::LIGHT_MODULE + payload.len());
+    with_module(header, module, kind, payload)
+}
+
+fn light_header(kind: Kind, length: usize) -> Vec<u8> {
     assert!(
         length <= PACKET_BYTES_MAX,
         "the caller has checked the length"
@@ -91,16 +103,23 @@ pub fn light_publish(is_sharded: bool, channel: &[u8], message: &[u8]) -> Vec<u8
     bytes.extend_from_slice(&(length as u32).to_be_bytes());
     bytes.extend_from_slice(&VERSION.to_be_bytes());
     bytes.extend_from_slice(&[0, 0]);
-    bytes.extend_from_slice(&(publish_kind(is_sharded).number() | LIGHT).to_be_bytes());
+    bytes.extend_from_slice(&(kind.number() | LIGHT).to_be_bytes());
     bytes.extend_from_slice(&[0, 0]);
-    append_message(&mut bytes, channel, message);
     bytes
 }
 
-/// MODULE. This server has no modules and sends none; tests play nodes that do.
+/// MODULE under a full header. Only tests send it, in the role of nodes with modules.
 pub fn module(header: &Header, module: [u8; 8], kind: u8, payload: &[u8]) -> Vec<u8> {
     let length = layout::MODULE + payload.len();
-    let mut bytes = header.write(Kind::Module.number(), length, 0, 0);
+    with_module(
+        header.write(Kind::Module.number(), length, 0, 0),
+        module,
+        kind,
+        payload,
+    )
+}
+
+fn with_module(mut bytes: Vec<u8>, module: [u8; 8], kind: u8, payload: &[u8]) -> Vec<u8> {
     bytes.extend_from_slice(&module);
     bytes.extend_from_slice(&(payload.len() as u32).to_be_bytes());
     bytes.push(kind);

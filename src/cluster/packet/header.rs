@@ -15,6 +15,8 @@ impl MessageFlags {
     pub const PAUSED: u8 = 0x01;
     /// The vote is asked for although the primary is up.
     pub const FORCE_ACK: u8 = 0x02;
+    /// The sender reads the messages of lossless failover. Only Slotwise sets it.
+    pub const LOSSLESS: u8 = 0x20;
     /// Extensions may follow; the sender reads them.
     pub const EXTENSIONS: u8 = 0x04;
     /// The sender is a replica that is loading its files. Only Slotwise sets and reads it.

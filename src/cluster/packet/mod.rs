@@ -19,7 +19,9 @@ pub mod layout;
 mod tests;
 
 pub use decode::{Body, Ignored, Light, Message, ModuleMessage, Packet, decode};
-pub use encode::{fail, gossip, light_publish, module, plain, publish, publish_fits, update};
+pub use encode::{
+    fail, gossip, light_module, light_publish, module, plain, publish, publish_fits, update,
+};
 pub use extension::{Extension, Extensions};
 pub use frame::{BadFrame, Frame, frame};
 pub use gossip::{GossipEntry, GossipSection, Told};

@@ -88,5 +88,6 @@ pub fn info(cluster: &Cluster) -> String {
     for (name, value) in crate::cluster::migration::status::info_fields(cluster.jobs()) {
         put(name, &value);
     }
+    cluster.lossless_info(put);
     text
 }

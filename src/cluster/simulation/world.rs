@@ -511,6 +511,9 @@ impl World {
             Action::Migration(step) => self.machines[at].steps.push_back(*step),
             Action::DropKeys(_) => self.machines[at].drops_keys = true,
             Action::Deliver { .. } => {}
+            Action::SendNow { .. } | Action::SaveLossless(_) | Action::SetPolicy(_) => {
+                panic!("lossless failover acts although it is off")
+            }
         }
     }
 

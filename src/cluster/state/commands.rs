@@ -14,7 +14,7 @@ use crate::base::slot::Slot;
 use crate::resp::ErrorReply;
 
 /// How long CLUSTER FORGET keeps gossip from bringing a node back, milliseconds.
-const FORGET_MS: i64 = 60_000;
+pub(super) const FORGET_MS: i64 = 60_000;
 
 /// CLUSTER SETSLOT.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,6 +48,10 @@ pub enum Failover {
 impl Cluster {
     /// CLUSTER ADDSLOTS and ADDSLOTSRANGE, with ranges of first and last slot.
     pub fn add_slots(&mut self, now_ms: i64, ranges: &[(Slot, Slot)]) -> Result<(), ErrorReply> {
+        if self.is_lossless() {
+            self.now_ms = now_ms;
+            return self.record_added_slots(self.checked_slots(ranges, |_, _| None)?);
+        }
         let is_busy = |cluster: &Self, slot| {
             let owner = cluster.owner(slot);
             owner.is_some().then(|| ErrorReply::slot_is_busy(slot))
@@ -67,7 +71,16 @@ impl Cluster {
                 .is_none()
                 .then(|| ErrorReply::slot_is_unassigned(slot))
         };
-        for slot in self.checked_slots(ranges, is_nobodys)?.iter() {
+        self.delete_slots(now_ms, self.checked_slots(ranges, is_nobodys)?)
+    }
+
+    fn delete_slots(&mut self, now_ms: i64, slots: SlotSet) -> Result<(), ErrorReply> {
+        self.now_ms = now_ms;
+        if self.is_lossless() {
+            self.record_deleted_slots(slots);
+            return Ok(());
+        }
+        for slot in slots.iter() {
             self.importing.remove(&slot);
             self.unbind(slot);
         }
@@ -102,8 +115,7 @@ impl Cluster {
         if has_keys {
             return Err(ErrorReply::FLUSHSLOTS_NOT_EMPTY);
         }
-        self.unbind_all(self.myself);
-        self.changed(now_ms)
+        self.delete_slots(now_ms, self.me().slots.clone())
     }
 
     /// Whether SETSLOT NODE depends on the slot's keys here: this node owns the slot, or is moving it away.
@@ -134,6 +146,9 @@ impl Cluster {
     ) -> Result<(), ErrorReply> {
         self.now_ms = now_ms;
         self.check_set_slot(slot, action)?;
+        if self.is_lossless() {
+            return self.record_set_slot(slot, action, self.set_slot_peer(slot, action)?);
+        }
         self.apply_set_slot(slot, action)?;
         self.changed(now_ms)
     }
@@ -141,7 +156,10 @@ impl Cluster {
     /// CLUSTER SETSLOT from this replica's primary. It is ignored if it does not fit this node's view, which the bus corrects.
     pub fn set_slot_of_primary(&mut self, now_ms: i64, slot: Slot, action: SetSlot<'_>) {
         self.now_ms = now_ms;
-        if self.me().primary.is_some() && self.apply_set_slot(slot, action).is_ok() {
+        if !self.is_lossless()
+            && self.me().primary.is_some()
+            && self.apply_set_slot(slot, action).is_ok()
+        {
             self.save_by_tick();
             self.check_health_soon();
         }
@@ -151,9 +169,15 @@ impl Cluster {
     fn set_slot_peer(&self, slot: Slot, action: SetSlot<'_>) -> Result<NodeKey, ErrorReply> {
         let primary = self.primary_of(self.myself);
         let is_ours = self.owner(slot) == Some(primary);
+        // The membership record checks the owner itself, since this node's copy may be behind.
+        let checks_owner = !self.is_lossless();
         match action {
-            SetSlot::Migrating(_) if !is_ours => Err(ErrorReply::not_the_owner(slot)),
-            SetSlot::Importing(_) if is_ours => Err(ErrorReply::already_the_owner(slot)),
+            SetSlot::Migrating(_) if checks_owner && !is_ours => {
+                Err(ErrorReply::not_the_owner(slot))
+            }
+            SetSlot::Importing(_) if checks_owner && is_ours => {
+                Err(ErrorReply::already_the_owner(slot))
+            }
             SetSlot::Migrating(id) | SetSlot::Importing(id) => {
                 let key = self.find(id);
                 self.only_primary(key.ok_or_else(|| ErrorReply::setslot_unknown_node(id))?)
@@ -233,7 +257,10 @@ impl Cluster {
     /// CLUSTER BUMPEPOCH: whether the epoch has changed, and the epoch that this node has now.
     pub fn bump(&mut self, now_ms: i64) -> (bool, u64) {
         self.now_ms = now_ms;
-        (self.bump_epoch(), self.me().config_epoch)
+        (
+            !self.is_lossless() && self.bump_epoch(),
+            self.me().config_epoch,
+        )
     }
 
     /// CLUSTER SET-CONFIG-EPOCH.
@@ -261,6 +288,7 @@ impl Cluster {
     pub fn save_config(&mut self, now_ms: i64) {
         self.now_ms = now_ms;
         self.save_durably();
+        self.save_lossless_again();
     }
 
     /// CLUSTER MEET. `port_text` is the port as the client wrote it.
@@ -300,7 +328,10 @@ impl Cluster {
         if self.me().is_replica() && self.me().primary == Some(key) {
             return Err(ErrorReply::FORGET_PRIMARY);
         }
-        self.forget(key, FORGET_MS);
+        match self.is_lossless() {
+            true => self.record_forget(self.nodes[key].id),
+            false => self.forget(key, FORGET_MS),
+        }
         Ok(())
     }
 
@@ -315,8 +346,13 @@ impl Cluster {
             return Err(ErrorReply::REPLICATE_REPLICA);
         }
         let me = self.me();
-        if me.is_primary() && (me.slot_count > 0 || has_keys) {
+        if me.is_primary()
+            && (me.slot_count > 0 || has_keys || self.is_recorded_primary(self.myself))
+        {
             return Err(ErrorReply::REPLICATE_NOT_EMPTY);
+        }
+        if me.primary != Some(key) {
+            self.leave_group();
         }
         self.replicate_from(key);
         self.changed(now_ms)
@@ -325,8 +361,14 @@ impl Cluster {
     /// CLUSTER FAILOVER.
     pub fn failover(&mut self, now_ms: i64, how: Failover) -> Result<(), ErrorReply> {
         self.now_ms = now_ms;
+        if how == Failover::Takeover && self.record_takeover() {
+            return Ok(());
+        }
         if !self.me().is_replica() {
             return Err(ErrorReply::CLUSTER_FAILOVER_OF_PRIMARY);
+        }
+        if how == Failover::Force {
+            self.check_in_sync()?;
         }
         let primary = self.me().primary;
         let primary = primary.ok_or(ErrorReply::FAILOVER_UNKNOWN_PRIMARY)?;
@@ -374,6 +416,7 @@ impl Cluster {
             }
         }
         self.clear_forgotten();
+        self.reset_lossless();
         if is_hard {
             (self.current_epoch, self.last_vote_epoch) = (0, 0);
             let id = NodeId::random(&mut self.random);

@@ -113,6 +113,12 @@ impl Cluster {
     /// Continues the election as far as possible.
     pub(super) fn election_step(&mut self) {
         let is_manual = self.manual.can_start();
+        if self.is_lossless() {
+            if is_manual {
+                self.seek_promotion("manual failover");
+            }
+            return;
+        }
         let Some(primary) = self.me().primary.filter(|_| self.me().is_replica()) else {
             return;
         };

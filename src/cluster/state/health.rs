@@ -50,9 +50,10 @@ impl Cluster {
             size += 1;
             reachable += usize::from(!node.flags.has(NodeFlags::PFAIL | NodeFlags::FAIL));
         }
-        let is_primary = self.me().is_primary();
+        // Without a lease, a primary waits after a start or a partition to hear whether it has been replaced.
+        let must_wait = self.me().is_primary() && !self.is_lossless();
         let first_ms = *self.health.first_ms.get_or_insert(now_ms);
-        if is_primary && self.health.is_down && now_ms - first_ms < WRITABLE_MS {
+        if must_wait && self.health.is_down && now_ms - first_ms < WRITABLE_MS {
             return;
         }
         self.health.size = size;
@@ -68,7 +69,7 @@ impl Cluster {
         let rejoin_ms = self.settings.timeout_ms().clamp(REJOIN_MS.0, REJOIN_MS.1);
         let since_ms = self.health.minority_ms;
         let too_soon = since_ms.is_some_and(|since_ms| now_ms - since_ms < rejoin_ms);
-        if !is_down && is_primary && too_soon {
+        if !is_down && must_wait && too_soon {
             return;
         }
         self.health.is_down = is_down;

@@ -269,7 +269,8 @@ impl Cluster {
             self.close_link(link);
         }
         self.manual_replica_gone(key);
-        self.nodes.remove(key);
+        let id = self.nodes.remove(key).id;
+        self.remove_lossless_peer(id);
         self.todo.map = true;
     }
 }

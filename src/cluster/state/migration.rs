@@ -13,7 +13,7 @@ impl Cluster {
         let Some(primary) = self.me().primary.filter(|_| self.me().is_replica()) else {
             return;
         };
-        if !self.settings.allow_replica_migration {
+        if !self.settings.allow_replica_migration || !self.is_spare_copy() {
             return;
         }
         let mut any_orphan = false;
@@ -86,6 +86,7 @@ impl Cluster {
                 log::Level::Info,
                 format!("Migrating to orphaned master {name}"),
             );
+            self.leave_group();
             self.replicate_from(target);
         }
     }

@@ -15,6 +15,7 @@
 //! - `health.rs`: whether the cluster is up, which decides what clients get (specification, 5.6)
 //! - `jobs/`: atomic slot migration
 //! - `links.rs`: links
+//! - `lossless/`: lossless failover
 //! - `manual.rs`: manual failover: the primary pauses writes until the replica has all of them (specification, 5.3)
 //! - `membership.rs`: members of the cluster
 //! - `migration.rs`: replicas move to primaries that have lost all of theirs (specification, 5.5)
@@ -37,6 +38,7 @@ mod gossip;
 mod health;
 mod jobs;
 mod links;
+mod lossless;
 mod manual;
 mod membership;
 mod migration;
@@ -145,6 +147,7 @@ pub struct Cluster {
     manual: manual::Manual,
     restart: Option<restart::Restart>,
     jobs: Jobs,
+    lossless: lossless::Lossless,
     /// Nodes that gossip must not add again before the given time.
     forgotten: BTreeMap<NodeId, i64>,
     pub(in crate::cluster) counters: Counters,
@@ -199,7 +202,7 @@ impl Cluster {
 
     /// Whether the cluster is down as this node sees it.
     pub fn is_down(&self) -> bool {
-        self.health.is_down
+        self.health.is_down || self.outage().is_some()
     }
 
     /// The slot's owner.
@@ -220,7 +223,11 @@ impl Cluster {
     /// Takes over the state of replication.
     pub fn observe(&mut self, observed: Observed) {
         // A replica that needs a full sync may have missed the CLUSTER SETSLOT that closed a slot.
-        if observed.is_loading && !self.observed.is_loading && self.me().is_replica() {
+        if observed.is_loading
+            && !self.observed.is_loading
+            && self.me().is_replica()
+            && !self.is_lossless()
+        {
             self.close_slots();
         }
         self.observed = observed;
@@ -247,6 +254,7 @@ impl Cluster {
                 self.election_step();
             }
         }
+        self.end_lossless_turn();
         if self.todo.map {
             self.check_jobs();
         }

@@ -46,6 +46,8 @@ pub struct Node {
     pub shard_id: NodeId,
     /// The internal secret that it announces, if it is a Redis 8.
     pub secret: Option<Secret>,
+    /// Whether it can take part in lossless failover; `None` before its first packet.
+    pub supports_lossless: Option<bool>,
     /// When it came into the table.
     pub created_ms: i64,
     /// When the ping that has no answer yet was sent.
@@ -93,6 +95,7 @@ impl Node {
             node_name: String::new(),
             shard_id,
             secret: None,
+            supports_lossless: None,
             created_ms: now_ms,
             ping_sent_ms: 0,
             answered_ping_ms: 0,

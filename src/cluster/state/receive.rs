@@ -2,6 +2,7 @@
 
 use super::super::action::{Action, LinkId};
 use super::super::flags::NodeFlags;
+use super::super::lossless::message::Envelope;
 use super::super::packet::{
     self, Body, Extensions, GossipSection, Header, Kind, Light, Message, MessageFlags, Packet,
 };
@@ -42,6 +43,11 @@ impl Cluster {
     }
 
     fn on_light(&mut self, link: LinkId, light: Light<'_>) {
+        if let Light::Module(message) = &light
+            && let Some(envelope) = Envelope::from_packet(message)
+        {
+            return self.on_envelope(envelope);
+        }
         let bound = self.links.get(&link).and_then(|of| of.node);
         let Some(sender) = bound.filter(|key| !self.nodes[*key].is_in_handshake()) else {
             // A light header names no sender, so the link must be one whose node is known.
@@ -56,6 +62,9 @@ impl Cluster {
     }
 
     fn on_full(&mut self, link: LinkId, header: &Header, body: Body<'_>) {
+        if self.refuses_node(link, header) {
+            return;
+        }
         let sender = self.sender(link, header);
         if let Some(sender) = sender {
             self.on_header(sender, header);
@@ -71,6 +80,8 @@ impl Cluster {
             ) => self.on_ping(link, kind, header, sender, gossip, extensions),
             // All other packets count only if the sender is known.
             (_, None) => {}
+            // The membership record replaces elections and claims.
+            (Body::AuthRequest | Body::AuthAck | Body::Update { .. }, _) if self.is_lossless() => {}
             (Body::Fail(id), Some(sender)) => self.on_fail(sender, id),
             (Body::Publish(message), Some(_)) => self.deliver(message),
             (Body::AuthRequest, Some(sender)) => self.on_auth_request(sender, header),
@@ -135,13 +146,17 @@ impl Cluster {
             return;
         }
         self.current_epoch = self.current_epoch.max(header.current_epoch);
-        let now_ms = self.now_ms;
+        let (now_ms, has_recorded_epoch) = (self.now_ms, self.is_recorded_primary(sender));
         let node = &mut self.nodes[sender];
+        node.supports_lossless = Some(header.message.has(MessageFlags::LOSSLESS));
         node.data_received_ms = now_ms;
         node.repl_offset = header.offset;
         // A replica sends its primary's epoch, which says nothing of the replica and is no reason to save. Otherwise a
         // large cluster that starts would write as many files as it has replicas.
-        if header.primary.is_none() && header.config_epoch > node.config_epoch {
+        if header.primary.is_none()
+            && header.config_epoch > node.config_epoch
+            && !has_recorded_epoch
+        {
             node.config_epoch = header.config_epoch;
             self.save_durably();
         }
@@ -207,10 +222,12 @@ impl Cluster {
             self.update_address(sender, link, header);
         }
         self.on_role(sender, header);
-        self.on_claims(sender, header);
-        self.on_replica_report(sender, header);
-        self.todo.election |= self.election.is_delayed();
-        self.resolve_collision(sender, header.config_epoch);
+        if !self.is_lossless() {
+            self.on_claims(sender, header);
+            self.on_replica_report(sender, header);
+            self.todo.election |= self.election.is_delayed();
+            self.resolve_collision(sender, header.config_epoch);
+        }
         self.on_gossip(Some(sender), gossip);
         self.on_extensions(sender, extensions);
     }
@@ -229,7 +246,7 @@ impl Cluster {
 
     /// Takes over whether the sender is a primary, or whose replica it is.
     fn on_role(&mut self, sender: NodeKey, header: &Header) {
-        if header.primary.is_none() {
+        if header.primary.is_none() || self.is_recorded_primary(sender) {
             self.set_as_primary(sender);
             return;
         }

@@ -47,7 +47,7 @@ impl Restart {
 impl Cluster {
     /// Whether this node compares its data with its replicas' after a restart.
     fn checks_restart(&self) -> bool {
-        self.me().is_voter() && !self.me().replicas.is_empty()
+        self.me().is_voter() && !self.me().replicas.is_empty() && !self.is_lossless()
     }
 
     /// Whether this primary has restarted and a replica may have newer data. It must serve neither clients nor replicas.

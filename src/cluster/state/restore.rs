@@ -76,6 +76,7 @@ impl Cluster {
             current_epoch: 0,
             last_vote_epoch: 0,
             jobs: Default::default(),
+            lossless: Default::default(),
             health: Default::default(),
             election: Default::default(),
             manual: Default::default(),
@@ -196,6 +197,7 @@ impl Cluster {
         let announced_before = self.settings.announce_ip;
         self.settings = settings;
         self.nodes.set_all_due();
+        self.configure_lossless();
         let settings = &self.settings;
         let (no_failover, announced) = (settings.replica_no_failover, settings.announce_ip);
         let (hostname, node_name) = (settings.hostname.clone(), settings.node_name.clone());
@@ -242,6 +244,9 @@ impl Cluster {
                 continue;
             }
             let text = match owner {
+                _ if self.is_lossless() => format!(
+                    "This node has keys in slot {slot}, which it does not own. Move them with MIGRATE after CLUSTER SETSLOT {slot} IMPORTING."
+                ),
                 None => {
                     self.bind(slot, self.myself);
                     format!("I have keys for unassigned slot {slot}. Taking responsibility for it.")

@@ -25,6 +25,7 @@ impl Cluster {
         if me.is_primary() && self.manual.is_running() {
             message.0 |= MessageFlags::PAUSED;
         }
+        message.0 |= MessageFlags::LOSSLESS;
         Header {
             sender: me.id,
             current_epoch: self.current_epoch,
@@ -115,6 +116,9 @@ impl Cluster {
         };
         let bytes = packet::gossip(kind, &self.header(), &entries, &extensions);
         self.send(link, kind, bytes.into());
+        if let Some(key) = receiver {
+            self.send_status(key);
+        }
     }
 
     /// Gossip about some random nodes, and about all that cannot be reached.

@@ -119,13 +119,24 @@ impl Cluster {
             client_address: node.client_address,
             hostname: node.hostname.as_str().into(),
         };
+        let handoffs = self
+            .jobs
+            .active()
+            .iter()
+            .filter(|job| job.is_handing_off() && self.is_lossless());
+        let frozen: SlotSet = handoffs
+            .flat_map(|job| job.slots.iter())
+            .chain(self.departing_slots())
+            .collect();
         let facts = MapFacts {
             nodes: keys.iter().map(|key| node(&self.nodes[*key])).collect(),
             myself,
             primary,
             is_replica: self.me().is_replica(),
             open,
-            held: self.jobs.held(),
+            held: self.jobs.held().iter().chain(frozen.iter()).collect(),
+            frozen,
+            outage: self.outage().cloned(),
             is_handing_off: self.jobs.is_handing_off(),
             hidden: self.hidden_slots(),
             is_down: self.health.is_down,

@@ -152,6 +152,22 @@ pub(super) const DIRECTIVES: &[Directive] = &[
         Honoured,
     ),
     Directive::new(
+        "cluster-lossless",
+        None,
+        Kind::YesNo,
+        "no",
+        AtRunTime,
+        Honoured,
+    ),
+    Directive::new(
+        "cluster-lossless-timeout",
+        None,
+        Kind::Number(100, 60_000),
+        "400",
+        AtRunTime,
+        Honoured,
+    ),
+    Directive::new(
         "cluster-allow-reads-when-down",
         None,
         Kind::YesNo,

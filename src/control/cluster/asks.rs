@@ -144,7 +144,7 @@ impl Bus {
             self.set_slot_of_primary(&ask);
             return cx.answer(asker.0, asker.1, CoreAnswer::Done);
         }
-        match replicates_first(replication, &ask) {
+        match !self.cluster.is_lossless() && replicates_first(replication, &ask) {
             true => self.begin_replicated(cx, replication, Changes::one(asker, ask)),
             false => self.run_ask(cx, replication, asker, ask),
         }
@@ -188,7 +188,9 @@ impl Bus {
         asker: Asker,
         asks: Vec<ClusterAsk>,
     ) {
-        match asks.iter().any(|ask| replicates_first(replication, ask)) {
+        match !self.cluster.is_lossless()
+            && asks.iter().any(|ask| replicates_first(replication, ask))
+        {
             true => self.begin_replicated(cx, replication, Changes::pipelined(asker, asks)),
             false => self.run_asks(cx, replication, asker, asks),
         }
@@ -226,11 +228,15 @@ impl Bus {
         asks: &[ClusterAsk],
         with_keys: &SlotSet,
     ) -> CoreAnswer {
-        let mut run = |ask| {
+        let mut run = |(at, ask)| {
             let has_keys = slot_given(ask).is_some_and(|slot| with_keys.contains(slot));
-            answer_of(self.run_cluster(cx, replication, ask, usize::from(has_keys)))
+            let outcome = self.run_cluster(cx, replication, ask, usize::from(has_keys));
+            self.lossless
+                .tickets
+                .extend(self.cluster.take_ticket().map(|ticket| (ticket, at)));
+            answer_of(outcome)
         };
-        CoreAnswer::Each(asks.iter().map(&mut run).collect())
+        CoreAnswer::Each(asks.iter().enumerate().map(&mut run).collect())
     }
 
     /// Ends the turn in which subcommands have run, and answers when all cores have the new map.
@@ -241,6 +247,9 @@ impl Bus {
         asker: Asker,
         answer: CoreAnswer,
     ) {
+        let Some(answer) = self.hold_for_record(asker, answer) else {
+            return self.end_turn(cx, replication);
+        };
         self.commit(cx, replication, move |bus, cx, round| match round {
             // With one core there is nothing to wait for: it reads its mail in order, so it has the map before the answer.
             Some(round) if cx.links.shards() > 1 => cx.answer_after(round, asker, answer),
@@ -250,7 +259,7 @@ impl Bus {
 
     /// Answers a question about the cluster, once all cores have the map that the answer is about: a client that reads
     /// `cluster_state:ok` may write to any slot at once.
-    fn answer_with_map(&mut self, cx: &Context, asker: Asker, answer: CoreAnswer) {
+    pub(super) fn answer_with_map(&mut self, cx: &Context, asker: Asker, answer: CoreAnswer) {
         if cx.links.shards() > 1 && self.late.round.is_some() {
             self.late.replies.push((asker, answer));
         } else {
@@ -444,7 +453,10 @@ impl Bus {
                     return Err(ErrorReply::NO_REPLICAS);
                 }
                 cluster.set_slot(now, request.slot, request.action)?;
-                if ask.replication == Replicated::No && can_replicate_setslot(cx, replication) {
+                if ask.replication == Replicated::No
+                    && !cluster.is_lossless()
+                    && can_replicate_setslot(cx, replication)
+                {
                     propagate_setslot(cx, replication, ask);
                 }
             }
@@ -506,7 +518,7 @@ impl Bus {
                 return Ok(out);
             }
             b"INFO" => {
-                reply.verbatim("txt", render::info(cluster).as_bytes());
+                reply.verbatim("txt", self.info(replication).as_bytes());
                 return Ok(out);
             }
             b"LINKS" => {

@@ -14,14 +14,23 @@ use crate::base::affinity::Helper;
 #[derive(Debug)]
 pub struct LockedFile {
     path: PathBuf,
-    /// The locked file.
-    held: File,
+    /// The locked file, once it exists.
+    held: Option<File>,
     /// Takes the file that was replaced, and a thread closes it. Closing the last handle deletes the file, which waits for
     /// the disk: measured, as long as the rest of a save when saves follow each other, as they do while slots are moved.
-    replaced: mpsc::Sender<File>,
+    replaced: Option<mpsc::Sender<File>>,
 }
 
 impl LockedFile {
+    /// A file that the first save creates. Until then the lock of nodes.conf protects it. This call does not block.
+    pub fn new(path: &Path) -> Self {
+        LockedFile {
+            path: path.to_owned(),
+            held: None,
+            replaced: closer().ok(),
+        }
+    }
+
     /// Opens the file, creating it if necessary, and locks it. Returns its text as well.
     pub fn open(path: &Path) -> Result<(LockedFile, Vec<u8>), String> {
         let shown = path.display();
@@ -46,9 +55,8 @@ impl LockedFile {
         // Read by its path: the process that held the lock before may have replaced the file.
         let text = std::fs::read(path).map_err(|error| format!("Can't read {shown}: {error}"))?;
         let file = LockedFile {
-            path: path.to_owned(),
-            held: file,
-            replaced: closer()?,
+            held: Some(file),
+            ..LockedFile::new(path)
         };
         Ok((file, text))
     }
@@ -74,8 +82,10 @@ impl LockedFile {
         })();
         match written {
             Ok(file) => {
-                // If the thread has ended, the file is closed here.
-                let _ = self.replaced.send(std::mem::replace(&mut self.held, file));
+                // Without the thread, the file is closed here.
+                if let (Some(old), Some(closer)) = (self.held.replace(file), &self.replaced) {
+                    let _ = closer.send(old);
+                }
                 Ok(())
             }
             Err(error) => {
@@ -87,11 +97,9 @@ impl LockedFile {
 }
 
 /// Starts a thread that closes the files sent to it, and ends when the sender is dropped.
-fn closer() -> Result<mpsc::Sender<File>, String> {
+fn closer() -> io::Result<mpsc::Sender<File>> {
     let (sender, receiver) = mpsc::channel::<File>();
-    Helper::named("file-close")
-        .spawn(move || receiver.into_iter().for_each(drop))
-        .map_err(|error| format!("Can't start a thread: {error}"))?;
+    Helper::named("file-close").spawn(move || receiver.into_iter().for_each(drop))?;
     Ok(sender)
 }
 

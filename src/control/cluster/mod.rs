@@ -8,6 +8,8 @@
 //!
 //! - `cached.rs`: CLUSTER SLOTS, SHARDS and NODES, which clients ask for by the thousand when they connect again
 //! - `held.rs`: the actions and replies that wait until nodes.conf is saved
+//! - `lossless.rs`: the driver of lossless failover
+//! - `raft_file.rs`: its file at startup and shutdown
 //! - `writer.rs`: the thread that saves a state file
 //! - `migration/`: atomic slot migration
 //! - `setslot.rs`: CLUSTER SETSLOT, which replicas apply before their primary does
@@ -19,7 +21,9 @@ mod cached;
 mod file;
 mod held;
 mod links;
+mod lossless;
 mod migration;
+mod raft_file;
 mod setslot;
 mod silence;
 mod writer;
@@ -31,6 +35,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use crate::base::clock::steady_ms;
 use crate::base::sys;
 use crate::cluster::address::{ClientAddress, IpText};
+use crate::cluster::lossless::file::DurableState;
 use crate::cluster::nodes_conf::NodesConf;
 use crate::cluster::slot_map::Endpoint;
 use crate::cluster::{Action, Cluster, LinkId, NodeFlags, Observed, Settings, SlotSet};
@@ -39,6 +44,7 @@ use crate::control::cluster::migration::trim_slots;
 use crate::control::context::Context;
 use crate::control::replication::Replication;
 use crate::mesh::message::{BusMessage, CoreAsk, CoreMessage};
+use crate::persistence::aof::set::boot_id;
 
 use super::listen::{Listener, listen_bus};
 use asks::{Counting, Holding, LateReplies};
@@ -46,6 +52,7 @@ use cached::Cache;
 use file::LockedFile;
 use held::Saves;
 use links::{PendingOperations, Wire};
+pub use raft_file::FinalState;
 use setslot::Unacknowledged;
 pub(super) use setslot::is_setslot;
 use silence::Silence;
@@ -61,6 +68,8 @@ const ROUNDS_MAX: usize = 8;
 pub struct ClusterBoot {
     file: LockedFile,
     conf: Option<NodesConf>,
+    lossless: Option<DurableState>,
+    boot_id: String,
     listeners: Vec<Listener>,
 }
 
@@ -99,6 +108,8 @@ impl ClusterBoot {
         Ok(ClusterBoot {
             file,
             conf,
+            lossless: raft_file::load(config)?,
+            boot_id: boot_id(),
             listeners,
         })
     }
@@ -154,6 +165,12 @@ fn settings(config: &Config, bus_port: u16) -> Settings {
         },
         hostname: config.cluster_announce_hostname.clone(),
         node_name: config.cluster_announce_human_nodename.clone(),
+        lossless: config.cluster_lossless,
+        lossless_timeout_ms: config.cluster_lossless_timeout_ms,
+        replicas_min: match config.min_replicas_max_lag {
+            0 => 0,
+            _ => config.min_replicas_to_write as usize,
+        },
         tls: config.tls_cluster,
     }
 }
@@ -196,6 +213,7 @@ pub(in crate::control) struct Bus {
     /// Set while a shard hangs: nothing is sent and nothing is read.
     silence: Option<Silence>,
     migration: migration::Driver,
+    lossless: lossless::Driver,
 }
 
 impl Bus {
@@ -205,8 +223,12 @@ impl Bus {
     }
 
     /// The text of CLUSTER INFO.
-    pub fn info(&self) -> String {
-        crate::cluster::render::info(&self.cluster)
+    pub fn info(&self, replication: &Replication) -> String {
+        let mut text = crate::cluster::render::info(&self.cluster);
+        if self.cluster.is_lossless() {
+            lossless::write_commit_stats(&mut text, replication);
+        }
+        text
     }
 
     /// Becomes a node of the cluster.
@@ -221,6 +243,7 @@ impl Bus {
         cluster.configure_jobs(migration::limits(&cx.config));
         let primary = cluster.me().primary.filter(|_| cluster.me().is_replica());
         let primary = primary.map(|key| cluster.nodes()[key].address);
+        cluster.start_lossless(boot.lossless);
         let seen = cluster.observed();
         let waker = cx.waker.clone();
         let writer = FileWriter::start("nodes-conf", boot.file, move || waker.wake());
@@ -246,6 +269,7 @@ impl Bus {
             handover: None,
             silence: None,
             migration: migration::Driver::default(),
+            lossless: lossless::Driver::new(boot.boot_id),
         };
         for listener in boot.listeners {
             bus.accept_links(cx, listener);
@@ -322,7 +346,7 @@ impl Bus {
     /// Once the data are loaded: this node takes over slots that have keys here and no owner.
     fn adopt_keys(&mut self, cx: &mut Context) {
         let is_loading = cx.observatory.snapshots.loading.blocks_data();
-        if is_loading || self.has_adopted {
+        if is_loading || self.has_adopted || self.cluster.awaits_confirmation() {
             return;
         }
         self.has_adopted = true;
@@ -333,8 +357,13 @@ impl Bus {
     /// Ends a turn: submits nodes.conf if it has changed, and performs the actions whose saves are complete.
     pub fn end_turn(&mut self, cx: &mut Context, replication: &mut Replication) {
         self.release_saved(cx, replication);
-        // The handover announces the final offset, so it waits for held actions and for a merge that is behind.
-        if self.handover.is_some() && !self.saves.is_holding() && replication.merge_stream(cx) {
+        // The handover announces the final offset, so it waits for held actions and for a merge that is behind. In lossless
+        // mode it also waits for the commit, since the demotion closes connections with uncommitted replies.
+        if self.handover.is_some()
+            && !self.saves.is_holding()
+            && replication.merge_stream(cx)
+            && replication.is_committed(replication.stream.offset_of_changes())
+        {
             self.continue_handover(cx, replication);
         }
         for _ in 0..ROUNDS_MAX {
@@ -345,6 +374,7 @@ impl Bus {
             }
             self.observe_for(cx, replication);
             self.observe_transfers(replication);
+            self.drive_lossless(cx, replication, now);
             let turn = self.cluster.end_turn(now);
             // After yielding, the role changes only once nodes.conf is saved.
             let is_demoting = self.cluster.me().is_replica() && !replication.upstream.is_replica();
@@ -355,8 +385,14 @@ impl Bus {
                 self.saves.submit(save);
             }
             for action in turn.actions {
-                self.queue_action(action);
+                match action {
+                    Action::SendNow { .. } | Action::SaveLossless(_) | Action::SetPolicy(_) => {
+                        self.perform(cx, replication, action)
+                    }
+                    _ => self.queue_action(action),
+                }
             }
+            self.answer_from_record(cx);
             is_quiet &= !self.release_saved(cx, replication);
             if !is_quiet {
                 self.cache.clear_live();
@@ -375,7 +411,11 @@ impl Bus {
         match action {
             Action::OpenLink { link, ip, port } => self.open_wire(cx, link, &ip, port),
             Action::CloseLink(link) => self.close_wire(link),
-            Action::Send { link, packet } => self.send_on_wire(cx, link, packet),
+            Action::Send { link, packet } | Action::SendNow { link, packet } => {
+                self.send_on_wire(cx, link, packet)
+            }
+            Action::SaveLossless(bytes) => self.lossless.save(cx, bytes),
+            Action::SetPolicy(policy) => self.lossless.set_policy(cx, replication, *policy),
             Action::Deliver {
                 is_sharded,
                 channel,

@@ -203,6 +203,12 @@ impl Upstream {
             .is_some_and(|link| link.generation == generation)
     }
 
+    /// Whether the link with this number has neither been replaced nor told to stop.
+    pub fn is_live_link(&self, generation: u64) -> bool {
+        let link = self.link.as_ref();
+        link.is_some_and(|link| link.generation == generation && !link.is_stopped())
+    }
+
     /// Ends the old link.
     fn unlink(&mut self, cx: &Context) {
         self.attempt_waits = None;

@@ -293,23 +293,22 @@ fn run_imported(
     outcome
 }
 
-/// Whether a request has to wait, because it may write to a slot whose export is throttled or being handed off.
+/// Whether a request has to wait, because it may write to a slot whose export is throttled or being handed off, or uses a frozen slot.
 pub fn holds_back(cx: &Context, command: &Registered, args: &Args<'_>, client: &Client) -> bool {
-    let map = cx
-        .slots
-        .map()
-        .filter(|map| map.holds_writes() && may_write(cx, command, args, client));
+    let map = cx.slots.map().filter(|map| map.holds_writes());
     let Some(facts) = map.map(|map| map.facts()) else {
         return false;
     };
+    let is_write = may_write(cx, command, args, client);
+    let held = if is_write { &facts.held } else { &facts.frozen };
     let is_held = |command: &Registered, args: &Args<'_>| {
         let mut keys = Keys::new();
         keys_of(command, args, &mut keys);
         // The handoff must see every write. A script may use undeclared keys, and FLUSHALL has none.
         let may_reach_any = matches!(command.spec.run, Run::Script { .. })
             || keys.is_empty() && command.spec.flags.has(Flags::WRITE);
-        facts.is_handing_off && may_reach_any
-            || keys.iter().any(|key| facts.held.contains(key_slot(key)))
+        is_write && facts.is_handing_off && may_reach_any
+            || keys.iter().any(|key| held.contains(key_slot(key)))
     };
     match &client.multi {
         None => is_held(command, args),

@@ -233,7 +233,7 @@ pub fn save_finally(
         let answer = if saved || force {
             // The process ends, so the time to free them would be wasted.
             held.drain(..).for_each(std::mem::forget);
-            CoreAnswer::Done
+            CoreAnswer::Count(usize::from(saved))
         } else {
             CoreAnswer::Failed(Vec::new())
         };

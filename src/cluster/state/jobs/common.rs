@@ -213,7 +213,10 @@ impl Cluster {
         let before = self.jobs.active.len();
         for at in (0..before).rev() {
             let job = &self.jobs.active[at];
-            if is_meant(job) && !(job.is_handing_off() && job.stage == Stage::Granted) {
+            if is_meant(job)
+                && !job.attempt.is_recorded
+                && !(job.is_handing_off() && job.stage == Stage::Granted)
+            {
                 self.end_job(at, Outcome::Cancelled, "Cancelled due to user request");
             }
         }
@@ -250,7 +253,7 @@ impl Cluster {
         let job = &self.jobs.active[at];
         // A target closes the snapshot channel when it has read it, and the main channel when it has taken the slots.
         let is_expected = job.direction == Direction::Export
-            && (job.stage == Stage::Granted
+            && (job.stage == Stage::Granted && !job.attempt.is_recorded
                 || job.attempt.snapshot == Some(channel) && job.stage != Stage::Snapshot);
         if !is_expected {
             self.fail_job(at, reason);
@@ -419,6 +422,9 @@ impl Cluster {
     /// Called when the owners or this node's role may have changed: ends the jobs that this decides.
     pub(in crate::cluster::state) fn check_jobs(&mut self) {
         for at in (0..self.jobs.active.len()).rev() {
+            if self.follow_record(at) {
+                continue;
+            }
             let job = &self.jobs.active[at];
             let owner = self.sole_owner(&job.slots).ok();
             let owner = owner.map(|key| self.nodes[key].id);
@@ -443,6 +449,9 @@ impl Cluster {
     /// Fails the current attempt. A Redis-dialect import starts again; a source that has granted its slots must wait for the
     /// outcome.
     pub(super) fn fail_job(&mut self, at: usize, reason: &str) {
+        if self.defers_failure(at, reason) {
+            return;
+        }
         let job = &self.jobs.active[at];
         let still_owns = || {
             self.sole_owner(&job.slots)
@@ -459,6 +468,9 @@ impl Cluster {
     }
 
     pub(super) fn end_job(&mut self, at: usize, outcome: Outcome, reason: &str) {
+        if self.defers_failure(at, reason) {
+            return;
+        }
         match self.jobs.active[at].is_running() {
             true => self.end_attempt(at, outcome, reason),
             false => self.jobs.active[at].error = reason.to_owned(),
@@ -568,6 +580,7 @@ impl Cluster {
             Dialect::Valkey if !self.importing.is_empty() => ErrorReply::MANUALLY_IMPORTED,
             Dialect::Valkey if is_open => ErrorReply::MANUALLY_MIGRATED,
             _ if self.observed.is_loading => ErrorReply::LOADING,
+            _ if self.awaits_confirmation() => ErrorReply::LOSSLESS_OUTDATED,
             _ if self.jobs.active.len() + jobs > JOBS_MAX => ErrorReply::TOO_MANY_MIGRATIONS,
             _ => return Ok(()),
         })

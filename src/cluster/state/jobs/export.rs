@@ -180,10 +180,14 @@ impl Cluster {
                 }
                 self.enter(at, Stage::Streaming);
             }
-            (Stage::Pausing, Event::Sealed) if job.dialect == Dialect::Redis => {
+            // A promoted replica must know of the job, in order to delete the keys.
+            (Stage::Pausing, Event::Sealed) if self.is_lossless() => {
+                self.step(Step::Commit(self.ticket_of(at)))
+            }
+            (Stage::Pausing, Event::Sealed | Event::Committed) if job.dialect == Dialect::Redis => {
                 self.grant(at, Message::StreamEnd)?;
             }
-            (Stage::Pausing, Event::Sealed) => {
+            (Stage::Pausing, Event::Sealed | Event::Committed) => {
                 self.send_on_main(at, Message::Paused);
                 self.enter(at, Stage::Paused);
             }
@@ -240,6 +244,9 @@ impl Cluster {
         }
         self.send_on_main(at, message);
         self.enter(at, Stage::Granted);
+        if self.is_lossless() {
+            self.open_handoff(at);
+        }
         Ok(())
     }
 
@@ -247,7 +254,7 @@ impl Cluster {
         let (now_ms, limits) = (self.now_ms, self.jobs.limits);
         let job = &self.jobs.active[at];
         let is_over = |since_ms: Option<i64>, ms| since_ms.is_some_and(|since| now_ms - since > ms);
-        if job.stage == Stage::Granted {
+        if job.stage == Stage::Granted && !job.attempt.is_recorded {
             self.await_takeover(at, reminds);
         } else if is_over(job.attempt.held_ms, limits.pause_timeout_ms) {
             self.fail_job(

@@ -120,7 +120,10 @@ impl Cluster {
                 }
             }
             (Stage::Securing, Event::Secured) => self.request_pause(at),
-            (Stage::Granted, Event::Sealed) => self.take_over_slots(at)?,
+            (Stage::Granted, Event::Sealed) if self.is_lossless() => {
+                self.step(Step::Commit(ticket))
+            }
+            (Stage::Granted, Event::Sealed | Event::Committed) => self.take_over_slots(at)?,
             _ => {}
         }
         Ok(())
@@ -262,6 +265,9 @@ impl Cluster {
         self.jobs.active[at].attempt.is_sealed = true;
         if self.jobs.prevents_takeover {
             return Ok(());
+        }
+        if self.is_lossless() {
+            return self.complete_handoff(at);
         }
         self.check_can_hand_off()?;
         // A new epoch would beat the claim of a node to which this one has granted other slots.

@@ -7,11 +7,13 @@
 //! - `common.rs`: what both sides share: events, timeouts, the end of a job, trimming
 //! - `export.rs`: the source
 //! - `import.rs`: the target
+//! - `recorded.rs`: the handoff in a lossless cluster
 //! - `replica.rs`: replicas of either
 
 mod common;
 mod export;
 mod import;
+mod recorded;
 mod replica;
 
 pub use common::{JOBS_MAX, Jobs, Totals};

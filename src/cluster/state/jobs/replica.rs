@@ -145,6 +145,9 @@ impl Cluster {
 
     /// Passes the responsibility for copies on after a role change.
     pub(super) fn follow_role(&mut self) {
+        if self.awaits_confirmation() {
+            return;
+        }
         if !self.me().is_replica() {
             for job in std::mem::take(&mut self.jobs.tracked) {
                 self.inherit(job);
@@ -176,7 +179,7 @@ impl Cluster {
         for slot in task.slots.iter() {
             let is_abandoned =
                 is_import && self.owner(slot) != Some(self.myself) && self.is_free(slot);
-            if is_abandoned && completed_ms.is_some() {
+            if is_abandoned && completed_ms.is_some() && !self.is_lossless() {
                 self.unbind(slot);
                 self.bind(slot, self.myself);
                 self.todo.pong = true;

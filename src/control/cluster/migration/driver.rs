@@ -17,6 +17,7 @@ use crate::config::{AppendFsync, Config};
 use crate::control::cluster::Bus;
 use crate::control::context::Context;
 use crate::control::replication::Replication;
+use crate::mesh::flow::Position;
 use crate::mesh::message::{Accepted, CoreMessage};
 use crate::persistence::aof::log::LogPosition;
 use crate::persistence::rdb;
@@ -49,12 +50,21 @@ struct Securing {
     positions: Vec<LogPosition>,
 }
 
+/// What a handoff in a lossless cluster waits for.
+struct Committing {
+    /// What has to be merged before the replication offset is known.
+    position: Option<Position>,
+    offset: Option<u64>,
+    logs: Vec<LogPosition>,
+}
+
 /// The channels and transfers of the running migrations.
 #[derive(Default)]
 pub(in crate::control::cluster) struct Driver {
     channels: HashMap<ChannelId, Arc<Channel>>,
     transfers: BTreeMap<Ticket, Arc<Transfer>>,
     securing: BTreeMap<Ticket, Securing>,
+    committing: BTreeMap<Ticket, Committing>,
 }
 
 impl Driver {
@@ -153,6 +163,15 @@ impl Bus {
                 };
                 self.migration.securing.insert(ticket, securing);
             }
+            Step::Commit(ticket) => {
+                let transfer = self.migration.transfers.get(&ticket);
+                let committing = Committing {
+                    position: replication.stream.position(),
+                    offset: None,
+                    logs: transfer.map(|it| it.log_positions()).unwrap_or_default(),
+                };
+                self.migration.committing.insert(ticket, committing);
+            }
             Step::Seal(ticket) => match self.migration.transfers.get(&ticket) {
                 Some(transfer) if matches!(transfer.way, Way::Import) => transfer.seal(),
                 // The cores have the map that holds writes back. They answer a pause when earlier commands have finished.
@@ -160,6 +179,7 @@ impl Bus {
             },
             Step::Stop(ticket) => {
                 self.migration.securing.remove(&ticket);
+                self.migration.committing.remove(&ticket);
                 if let Some(transfer) = self.migration.transfers.remove(&ticket) {
                     transfer.stop();
                 }
@@ -252,12 +272,29 @@ impl Bus {
         }
         self.migration.securing.retain(|ticket, securing| {
             let is_secured = securing.positions.iter().all(LogPosition::is_synced)
-                && replication.replicas.have_replicas_reached(securing.offset);
+                && replication.replicas.have_replicas_reached(securing.offset)
+                && !self.cluster.lacks_group();
             if is_secured {
                 self.cluster
                     .transfer_event(steady_ms(), *ticket, Event::Secured);
             }
             !is_secured
+        });
+        self.migration.committing.retain(|ticket, committing| {
+            if replication.stream.has_passed(committing.position.as_ref()) {
+                committing
+                    .offset
+                    .get_or_insert(replication.stream.offset_of_changes());
+            }
+            let is_committed = committing
+                .offset
+                .is_some_and(|offset| replication.is_committed(offset))
+                && committing.logs.iter().all(LogPosition::is_reached);
+            if is_committed {
+                self.cluster
+                    .transfer_event(steady_ms(), *ticket, Event::Committed);
+            }
+            !is_committed
         });
     }
 

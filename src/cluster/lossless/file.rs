@@ -1,0 +1,72 @@
+//! The state of lossless failover that survives a restart, and its file format (docs/formats.md).
+
+use std::sync::Arc;
+
+use borsh::{BorshDeserialize, BorshSerialize};
+
+use super::keeper::RaftLog;
+use super::record::{Member, Record, encode};
+use crate::base::crc64::crc64;
+
+const HEADER: &[u8] = b"slotwise-raft 1\n";
+
+/// Why a node that restarts has every write that it has acknowledged.
+#[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub enum Proof {
+    /// It may not have them.
+    #[default]
+    None,
+    /// The AOF has them, unless the kernel has restarted.
+    WrittenAof {
+        /// The kernel's boot ID.
+        boot_id: String,
+    },
+    /// The AOF has them on disk.
+    SyncedAof,
+    /// The snapshot that was saved at shutdown has them.
+    Snapshot {
+        /// The length of the file.
+        bytes: u64,
+        /// Its last eight bytes.
+        checksum: [u8; 8],
+    },
+}
+
+/// The content of the file.
+#[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub struct DurableState {
+    pub(in crate::cluster) member: Member,
+    /// The condition under which the node keeps its incarnation.
+    pub proof: Proof,
+    pub(in crate::cluster) disk: u64,
+    pub(in crate::cluster) record: Option<Arc<Record>>,
+    pub(in crate::cluster) raft: Option<RaftLog>,
+}
+
+impl DurableState {
+    /// The bytes of the file.
+    pub fn to_bytes(&self) -> Vec<u8> {
+        let mut bytes = [HEADER, &encode(self)].concat();
+        bytes.extend(crc64(&bytes).to_le_bytes());
+        bytes
+    }
+
+    /// Reads the file. The error describes its defect.
+    pub fn parse(bytes: &[u8]) -> Result<Self, &'static str> {
+        let (content, checksum) = bytes.split_last_chunk().ok_or("it is truncated")?;
+        let body = content
+            .strip_prefix(HEADER)
+            .ok_or("its format is not 'slotwise-raft 1'")?;
+        if crc64(content) != u64::from_le_bytes(*checksum) {
+            return Err("its checksum is wrong");
+        }
+        let is_valid = |state: &Self| {
+            state.record.as_deref().is_none_or(Record::is_valid)
+                && state.raft.as_ref().is_none_or(RaftLog::is_valid)
+        };
+        borsh::from_slice(body)
+            .ok()
+            .filter(is_valid)
+            .ok_or("its content is invalid")
+    }
+}

@@ -1,0 +1,112 @@
+//! The handoff of an atomic migration in a lossless cluster, where the membership record decides it instead of timeouts.
+//!
+//! The source stops serving the slots and opens a handoff in the record. The target completes it once its in-sync replicas have the
+//! keys. The source can cancel it until then, and a promotion on either side does so too. From its proposal on, neither side resumes
+//! service or deletes keys before the record shows the outcome.
+
+use super::common::Handled;
+use crate::cluster::Cluster;
+use crate::cluster::lossless::change::Change;
+use crate::cluster::lossless::record::Handoff;
+use crate::cluster::migration::{Direction, Job, Outcome, Stage};
+
+impl Cluster {
+    fn is_handoff_open(&self, job: &Job) -> bool {
+        self.record()
+            .is_some_and(|record| record.handoffs.iter().any(|open| open.job == job.id))
+    }
+
+    /// Whether an import has to wait before it asks for the handoff, because the record has no group for this node yet.
+    pub fn lacks_group(&self) -> bool {
+        self.is_lossless() && self.led_group().is_none()
+    }
+
+    /// On the source, with its grant.
+    pub(super) fn open_handoff(&mut self, at: usize) {
+        let job = &mut self.jobs.active[at];
+        job.attempt.is_recorded = true;
+        let handoff = Handoff {
+            job: job.id,
+            source: job.source,
+            target: job.target,
+            slots: job.slots.clone(),
+        };
+        self.propose(Change::OpenHandoff(handoff));
+    }
+
+    /// On the target, when its group has all keys.
+    pub(super) fn complete_handoff(&mut self, at: usize) -> Handled {
+        let job = &self.jobs.active[at];
+        if job.attempt.is_recorded {
+            return Ok(());
+        }
+        if self.is_handoff_open(job) {
+            self.propose(Change::CompleteHandoff(job.id));
+            self.jobs.active[at].attempt.is_recorded = true;
+        } else if self.now_ms - job.changed_ms > self.jobs.limits.pause_timeout_ms {
+            return Err("The source has not recorded the handoff".to_owned());
+        }
+        Ok(())
+    }
+
+    /// Returns true if the job cannot fail yet, because the record decides its outcome. The handoff is cancelled if it is still open.
+    pub(super) fn defers_failure(&mut self, at: usize, reason: &str) -> bool {
+        let job = &mut self.jobs.active[at];
+        if !job.attempt.is_recorded {
+            return false;
+        }
+        if job.attempt.failure.is_none() {
+            job.attempt.failure = Some(reason.to_owned());
+            let id = job.id;
+            self.propose(Change::CancelHandoff(id));
+        }
+        true
+    }
+
+    /// Continues a job after a change of the record. Returns false if the record has no part in it.
+    pub(super) fn follow_record(&mut self, at: usize) -> bool {
+        let job = &self.jobs.active[at];
+        if !job.attempt.is_recorded {
+            if job.stage == Stage::Granted
+                && job.attempt.is_sealed
+                && !self.jobs.prevents_takeover
+                && self.is_handoff_open(job)
+            {
+                let handled = self.complete_handoff(at);
+                self.conclude(at, handled);
+                return true;
+            }
+            return false;
+        }
+        let is_undecided = self.is_pending(|change| match change {
+            Change::OpenHandoff(handoff) => handoff.job == job.id,
+            Change::CompleteHandoff(id) => *id == job.id,
+            _ => false,
+        });
+        if (is_undecided || self.is_handoff_open(job)) && self.led_group().is_some() {
+            return true;
+        }
+        let group = self.primary_of(self.myself);
+        let is_here = self
+            .sole_owner(&job.slots)
+            .is_ok_and(|owner| owner == group);
+        let is_import = job.direction == Direction::Import;
+        let attempt = &mut self.jobs.active[at].attempt;
+        attempt.is_recorded = false;
+        let reason = attempt
+            .failure
+            .take()
+            .unwrap_or("The handoff was cancelled by a failover or a timeout".to_owned());
+        if is_here && !is_import && !self.is_lossless() {
+            return false; // the mode was turned off, so the target may take the slots by gossip
+        }
+        if is_here == is_import {
+            self.end_job(at, Outcome::Completed, "");
+        } else if is_import && self.me().is_primary() {
+            self.fail_job(at, &reason);
+        } else {
+            self.end_job(at, Outcome::Failed, &reason);
+        }
+        true
+    }
+}

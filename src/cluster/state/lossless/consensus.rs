@@ -1,0 +1,282 @@
+//! Running this node's keeper, proposing changes, and learning new records.
+
+use std::sync::Arc;
+
+use crate::cluster::lossless::change::{Command, Proposal};
+use crate::cluster::lossless::keeper::{Keeper, RaftMessage};
+use crate::cluster::lossless::message::Message;
+use crate::cluster::lossless::placement::{self, Candidate};
+use crate::cluster::lossless::record::{Generation, Phase, Record, Voter};
+use crate::cluster::state::Cluster;
+use crate::cluster::{NodeFlags, NodeId};
+
+/// An unreachable keeper is replaced after this long, which leaves time for a restart.
+const REPLACE_MS: i64 = 10_000;
+/// The leader reviews the keepers once in this many ticks.
+const REVIEW_TICKS: u64 = 4;
+/// Changes of slots reach uninvolved nodes after this delay per known node. It bounds the leader's traffic during resharding.
+const BROADCAST_MS_PER_NODE: i64 = 2;
+
+impl Cluster {
+    pub(super) fn is_raft_leader(&self) -> bool {
+        self.lossless
+            .keeper
+            .as_deref()
+            .is_some_and(Keeper::is_leader)
+    }
+
+    /// The generation that follows the latest one.
+    pub(super) fn next_generation(&mut self) -> Generation {
+        let last = self
+            .lossless
+            .latest
+            .as_ref()
+            .map_or(0, |record| record.version.generation.number);
+        Generation {
+            number: last + 1,
+            nonce: self.random.next_u64(),
+        }
+    }
+
+    /// Publishes the first record of a generation, and stands for election as its leader.
+    pub(super) fn begin_generation(&mut self, record: Record) {
+        let record = Arc::new(record);
+        self.learn(record.clone());
+        self.tell_all(Message::Record(record));
+        if let Some(keeper) = &mut self.lossless.keeper {
+            keeper.campaign();
+        }
+    }
+
+    /// Takes note of a committed record, from this node's keeper or from any other node.
+    pub(super) fn learn(&mut self, record: Arc<Record>) {
+        if let Some(known) = self
+            .lossless
+            .latest
+            .as_ref()
+            .filter(|known| !record.supersedes(known))
+        {
+            if record.cluster != known.cluster && record.phase == Phase::On {
+                self.note_stranger("A known node belongs to another lossless cluster. Use CLUSTER RESET on a node before adding it.");
+            }
+            return;
+        }
+        self.lossless.latest = Some(record.clone());
+        self.lossless.is_dirty = true;
+        self.update_keeper(&record);
+        self.adopt_when_durable();
+    }
+
+    /// Starts or stops this node's keeper, as `record` demands.
+    pub(super) fn update_keeper(&mut self, record: &Arc<Record>) {
+        let (node, state) = (self.my_id(), &mut self.lossless);
+        Keeper::update(&mut state.keeper, record, node, state.storage.disk);
+    }
+
+    /// Returns false if the sender and this node disagree about the keepers.
+    pub(super) fn on_raft_message(&mut self, message: RaftMessage) -> bool {
+        let Some(keeper) = self
+            .lossless
+            .keeper
+            .as_mut()
+            .filter(|keeper| keeper.id() == message.to)
+        else {
+            return false;
+        };
+        let is_known = keeper.record().keeper(message.from).is_some();
+        if keeper.receive(message).is_err() {
+            let text = "The Raft file of this node is older than what it has acknowledged. It rejoins as a new keeper.";
+            self.note(log::Level::Warn, text.to_owned());
+            self.renew_disk();
+        }
+        is_known
+    }
+
+    /// Sends the keeper's messages, and spreads what it has committed.
+    pub(super) fn advance_keeper(&mut self) {
+        let (Some(keeper), Some(known)) = (&mut self.lossless.keeper, self.lossless.latest.clone())
+        else {
+            return;
+        };
+        let messages = keeper.advance();
+        let (record, is_leader) = (keeper.record().clone(), keeper.is_leader());
+        for message in messages {
+            if let Some(voter) = record.keeper(message.to).or(known.keeper(message.to)) {
+                self.tell(voter.node, Message::Raft(message));
+            }
+        }
+        if record.version <= known.version {
+            return;
+        }
+        self.learn(record.clone());
+        if is_leader {
+            self.spread(&known, &record);
+        }
+    }
+
+    /// On the leader: sends a new record to the nodes that wait for it, and schedules it for the others.
+    fn spread(&mut self, old: &Record, new: &Arc<Record>) {
+        let is_same = |a: &Record, b: &Record| {
+            (a.last_epoch, a.phase, &a.keepers, &a.handoffs)
+                == (b.last_epoch, b.phase, &b.keepers, &b.handoffs)
+                && a.groups
+                    .iter()
+                    .map(|group| &group.replicas)
+                    .eq(b.groups.iter().map(|group| &group.replicas))
+        };
+        if !is_same(old, new) {
+            self.lossless.broadcast_ms = None;
+            return self.tell_all(Message::Record(new.clone()));
+        }
+        let changed = new
+            .groups
+            .iter()
+            .zip(&old.groups)
+            .filter(|(new, old)| new != old);
+        let mut waiting: Vec<NodeId> = changed.map(|(group, _)| group.primary_node()).collect();
+        waiting.extend(
+            new.receipts
+                .keys()
+                .filter(|node| old.last_proposal(**node) != new.last_proposal(**node)),
+        );
+        waiting.dedup();
+        for node in waiting {
+            self.tell(node, Message::Record(new.clone()));
+        }
+        let delay_ms = self.nodes.len() as i64 * BROADCAST_MS_PER_NODE;
+        self.lossless
+            .broadcast_ms
+            .get_or_insert(self.now_ms + delay_ms);
+    }
+
+    pub(super) fn send_proposal(&mut self) {
+        let (timing, state) = (self.timing(), &mut self.lossless);
+        // A newer record may contain the receipt of the proposal in flight.
+        let is_latest = |record: &Arc<Record>| {
+            state
+                .latest
+                .as_ref()
+                .is_some_and(|latest| latest.version == record.version)
+        };
+        let Some(record) = state.adopted.clone().filter(is_latest) else {
+            return;
+        };
+        if let Some((proposal, relay)) =
+            state
+                .proposals
+                .next(&record, state.clock.now_ms, timing, &mut self.random)
+        {
+            for voter in &record.keepers {
+                self.tell(
+                    voter.node,
+                    Message::Propose {
+                        proposal: proposal.clone(),
+                        relay,
+                    },
+                );
+            }
+        }
+    }
+
+    pub(super) fn on_proposal(&mut self, proposal: Proposal, relay: bool) {
+        match &mut self.lossless.keeper {
+            Some(keeper) if keeper.is_leader() => keeper.propose(proposal),
+            Some(keeper) if relay => {
+                if let Some(leader) = keeper.record().keeper(keeper.leader()).copied() {
+                    self.tell(
+                        leader.node,
+                        Message::Propose {
+                            proposal,
+                            relay: false,
+                        },
+                    );
+                }
+            }
+            _ => {}
+        }
+    }
+
+    pub(super) fn tick_keeper(&mut self) {
+        let Some(record) = self.lossless.latest.clone() else {
+            return;
+        };
+        if self
+            .lossless
+            .broadcast_ms
+            .take_if(|due_ms| *due_ms <= self.now_ms)
+            .is_some()
+        {
+            self.tell_all(Message::Record(record.clone()));
+        }
+        // The Raft library requires that earlier input has been processed before a lone keeper elects itself.
+        self.advance_keeper();
+        if let Some(keeper) = &mut self.lossless.keeper {
+            keeper.observe(&record);
+            keeper.tick(&mut self.random);
+        }
+        if self.is_raft_leader()
+            && self.lossless.clock.ticks.is_multiple_of(REVIEW_TICKS)
+            && let Some(command) = self.next_keeper_change(&record)
+            && let Some(keeper) = &mut self.lossless.keeper
+        {
+            keeper.reconfigure(&command);
+        }
+    }
+
+    /// The best keepers, given the current ones and the `disk` numbers that are excluded.
+    pub(super) fn choose_keepers(&self, current: &[Voter], retired: &[u64]) -> Vec<(NodeId, u64)> {
+        let candidates = self.nodes.iter().filter_map(|(_, node)| {
+            let voter = current.iter().rfind(|voter| voter.node == node.id);
+            let disk = self
+                .status_of(node.id)
+                .map(|status| status.disk)
+                .or(voter.map(|voter| voter.disk))?;
+            let is_keeper = voter.is_some_and(|voter| voter.disk == disk);
+            let is_unreachable = node
+                .flags
+                .has(NodeFlags::PFAIL | NodeFlags::FAIL | NodeFlags::NO_ADDRESS);
+            (!retired.contains(&disk) && (is_keeper || !is_unreachable)).then_some(Candidate {
+                node: node.id,
+                disk,
+                host: node.address.ip,
+                is_keeper,
+                has_failed: is_unreachable && !self.was_heard(node.id, REPLACE_MS),
+            })
+        });
+        placement::choose(candidates.collect())
+    }
+
+    /// Whether a keeper has been heard in the last `ms` milliseconds, and still has its file.
+    pub(super) fn is_running(&self, voter: &Voter, ms: i64) -> bool {
+        self.was_heard(voter.node, ms)
+            && self
+                .status_of(voter.node)
+                .is_none_or(|status| status.disk == voter.disk)
+    }
+
+    /// The next step toward the best keepers. No step leaves the running keepers without a majority.
+    fn next_keeper_change(&mut self, record: &Record) -> Option<Command> {
+        let wanted = self.choose_keepers(&record.keepers, &record.retired);
+        let lease_ms = self.timing().lease_ms;
+        let is_missing =
+            |(_, disk): &&(NodeId, u64)| record.keepers.iter().all(|voter| voter.disk != *disk);
+        if let Some(&(node, disk)) = wanted.iter().find(is_missing) {
+            self.tell(node, Message::Probe { epoch: 0 });
+            return self
+                .was_heard(node, lease_ms)
+                .then_some(Command::AddKeeper { node, disk });
+        }
+        let is_running = |voter: &Voter| self.is_running(voter, lease_ms);
+        let surplus = record
+            .keepers
+            .iter()
+            .filter(|voter| !wanted.contains(&(voter.node, voter.disk)));
+        let surplus =
+            surplus.min_by_key(|voter| (is_running(voter), voter.node == self.my_id()))?;
+        let running = record
+            .keepers
+            .iter()
+            .filter(|voter| *voter != surplus && is_running(voter));
+        (2 * running.count() >= record.keepers.len()).then_some(Command::RemoveKeeper(surplus.id))
+    }
+}

@@ -1,0 +1,472 @@
+//! Heartbeats and promotions in this node's group, and the replication policy that results from them.
+
+use crate::cluster::lossless::change::Change;
+use crate::cluster::lossless::message::{Grant, Heartbeat, Message};
+use crate::cluster::lossless::policy::{
+    CommitRule, LinkToken, Policy, ReplicaState, ReplicationStatus,
+};
+use crate::cluster::lossless::record::{Group, Record};
+use crate::cluster::lossless::suspicion::{Probes, Suspicion};
+use crate::cluster::lossless::tenure::{Inputs, Tenure};
+use crate::cluster::state::Cluster;
+use crate::cluster::{Action, NodeId};
+use crate::resp::ErrorReply;
+
+/// The leases for which a restarted primary waits before it seeks promotion. A replica that kept running goes first, since its data
+/// does not depend on files.
+const RESTARTED_PRIMARY_LEASES: i64 = 2;
+/// The same for a restarted replica, so that restarting a whole group does not swap its roles.
+const RESTARTED_REPLICA_LEASES: i64 = 5;
+/// How long a primary that loses its group without becoming a replica keeps closing connections with held output.
+const ENDING_MS: i64 = 1000;
+
+/// This node's part in its group.
+#[derive(Default)]
+pub(super) struct Role {
+    /// See `Identity::run`.
+    pub run: u64,
+    tenure: Option<Tenure>,
+    /// The rule of a tenure that has ended, and until when it applies.
+    ending: Option<(CommitRule, i64)>,
+    heartbeat_ms: i64,
+    suspicion: Suspicion,
+    probes: Probes,
+    /// The primaries to which this node has granted a lease, with its end on the driver's clock.
+    granted: Vec<(NodeId, i64)>,
+    linked_epoch: Option<u64>,
+    /// This process has been a primary, or has applied the stream of one.
+    has_served: bool,
+    /// When this node last was loading.
+    loaded_ms: i64,
+    /// The last change that was logged, so that repeating it adds no line.
+    logged: Vec<Change>,
+    policy: Policy,
+    outage: Option<ErrorReply>,
+}
+
+impl Role {
+    pub fn is_ending(&self) -> bool {
+        self.ending.is_some()
+    }
+}
+
+impl Cluster {
+    /// What replication has to do. Changes are reported as [`Action::SetPolicy`].
+    pub fn policy(&self) -> &Policy {
+        &self.lossless.role.policy
+    }
+
+    /// The reply for this node's slots while lossless failover keeps it from serving them.
+    pub(in crate::cluster) fn outage(&self) -> Option<&ErrorReply> {
+        self.lossless.role.outage.as_ref()
+    }
+
+    /// Whether this node has restarted as a primary, and its view of the slots may be outdated.
+    pub fn awaits_confirmation(&self) -> bool {
+        self.me().is_primary() && self.own_group().is_some() && self.led_group().is_none()
+    }
+
+    /// Whether this node is or may soon be a primary, so that a full sync must not replace its data.
+    pub fn is_being_promoted(&self) -> bool {
+        self.me().is_primary()
+            || self.is_pending(|change| {
+                matches!(change, Change::Promote { .. } | Change::TakeOver { .. })
+            })
+    }
+
+    /// At startup: the previous run may have granted a lease just before it ended.
+    pub(super) fn assume_granted_lease(&mut self) {
+        let until_ms = self.now_ms + self.timing().lease_ms;
+        self.lossless.role.granted.push((NodeId::NONE, until_ms));
+    }
+
+    /// Stops being the primary of a group. Held output is discarded unless `releases`.
+    pub(super) fn end_tenure(&mut self, releases: bool) {
+        let role = &mut self.lossless.role;
+        if role.tenure.take().is_none() {
+            return;
+        }
+        role.run = self.random.next_u64();
+        if let (Policy::Primary(rule), false) = (&role.policy, releases) {
+            let rule = CommitRule {
+                lease_until_ms: 0,
+                is_stalled: true,
+                ..rule.clone()
+            };
+            role.ending = Some((rule, self.now_ms + ENDING_MS));
+        }
+    }
+
+    /// Begins a tenure if a new record has promoted this node. `previous` is its group in the record before.
+    pub(super) fn update_role(&mut self, previous: Option<&Group>) {
+        let Some(group) = self.led_group() else {
+            return;
+        };
+        let (epoch, is_first) = (group.epoch, group.id == group.epoch);
+        if previous
+            .is_some_and(|previous| previous.epoch == epoch && previous.replicas != group.replicas)
+        {
+            let (level, text) = match group.replicas.len() {
+                0 => (
+                    log::Level::Warn,
+                    "No replica is in sync: this node has the only copy of new writes".to_owned(),
+                ),
+                count => (log::Level::Info, format!("Replicas in sync: {count}")),
+            };
+            self.note(level, text);
+        }
+        let (timing, now_ms, role) = (
+            self.timing(),
+            self.lossless.clock.now_ms,
+            &mut self.lossless.role,
+        );
+        if role
+            .tenure
+            .as_ref()
+            .is_some_and(|tenure| tenure.epoch == epoch)
+        {
+            return;
+        }
+        let tenure = role.tenure.insert(Tenure::new(epoch, is_first, now_ms));
+        let has_failed =
+            |group: &&Group| group.epoch == role.suspicion.epoch && role.suspicion.is_confirmed();
+        if let Some(previous) = previous.filter(has_failed) {
+            tenure.assume_failed(previous.primary_node(), now_ms, timing);
+        }
+        (role.has_served, role.heartbeat_ms) = (true, now_ms);
+    }
+
+    pub(super) fn tick_role(&mut self, boot_ms: i64, replication: &ReplicationStatus) {
+        let (now_ms, role) = (self.lossless.clock.now_ms, &mut self.lossless.role);
+        role.ending
+            .take_if(|(_, until_ms)| *until_ms <= self.now_ms);
+        role.linked_epoch = replication.linked_epoch;
+        role.has_served |= replication.linked_epoch.is_some();
+        if self.observed.is_loading {
+            role.loaded_ms = now_ms;
+        }
+        // A primary that replicates this node has stopped using its lease.
+        let follows = |node: NodeId| {
+            replication
+                .replicas
+                .iter()
+                .any(|link| link.id.node == node && link.state == ReplicaState::Online)
+        };
+        let is_primary = role.tenure.is_some();
+        role.granted
+            .retain(|(node, until_ms)| *until_ms >= self.now_ms && !(is_primary && follows(*node)));
+        let Some(record) = self.record().cloned() else {
+            return;
+        };
+        match record.group_of(&self.identity().member) {
+            Some(group) if group.primary == self.identity() => {
+                self.tick_primary(group, boot_ms, replication)
+            }
+            Some(group) => self.tick_standby(&record, group),
+            None => self.lossless.role.suspicion.on_contact(now_ms),
+        }
+    }
+
+    fn tick_primary(&mut self, group: &Group, boot_ms: i64, replication: &ReplicationStatus) {
+        // The status describes the policy in force, which lags behind a promotion by one turn.
+        if !matches!(self.policy(), Policy::Primary(rule) if rule.epoch == group.epoch) {
+            if !self.lossless.storage.has_old_proof {
+                self.tick_soon();
+            }
+            return;
+        }
+        let inputs = Inputs {
+            group,
+            replication,
+            timing: self.timing(),
+            now_ms: self.lossless.clock.now_ms,
+            boot_ms,
+            replicas_min: self.settings.replicas_min,
+            is_sole_primary: self.lossless.role.granted.is_empty(),
+            is_proposing: self.is_pending(|change| {
+                matches!(change, Change::AddReplica(_) | Change::RemoveReplica(_))
+            }),
+        };
+        let role = &mut self.lossless.role;
+        let tenure = role.tenure.as_mut().expect("a promotion begins a tenure");
+        let changes = tenure.tick(&inputs);
+        if inputs.now_ms >= role.heartbeat_ms {
+            role.heartbeat_ms =
+                inputs.now_ms + inputs.timing.heartbeat_ms() - inputs.timing.tick_ms() / 2;
+            for (node, heartbeat) in tenure.heartbeats(inputs.now_ms, boot_ms) {
+                self.tell(node, Message::Heartbeat(heartbeat));
+            }
+        }
+        let described = changes
+            .into_iter()
+            .filter_map(|(change, state)| match change {
+                Change::AddReplica(member) => Some((
+                    change,
+                    format!(
+                        "Replica {} {state}: adding it to the in-sync set",
+                        member.node
+                    ),
+                )),
+                Change::RemoveReplica(member) => Some((
+                    change,
+                    format!(
+                        "Replica {} {state}: removing it from the in-sync set",
+                        member.node
+                    ),
+                )),
+                _ => None,
+            });
+        self.propose_and_log(described.collect());
+    }
+
+    fn propose_and_log(&mut self, changes: Vec<(Change, String)>) {
+        if changes.is_empty() {
+            return;
+        }
+        let logged = std::mem::take(&mut self.lossless.role.logged);
+        for (change, text) in changes {
+            if !logged.contains(&change) {
+                self.note(log::Level::Info, text);
+            }
+            self.lossless.role.logged.push(change.clone());
+            self.propose(change);
+        }
+    }
+
+    /// On a member that is not the running primary: a replica, or a primary that has restarted with its data.
+    fn tick_standby(&mut self, record: &Record, group: &Group) {
+        let (timing, now_ms, epoch) = (self.timing(), self.lossless.clock.now_ms, group.epoch);
+        let (was_primary, offset) = (
+            group.primary_node() == self.my_id(),
+            self.observed.repl_offset,
+        );
+        // After a crash, the promotion can then complete while the lease runs out.
+        let patience_ms = match self.has_link_from(group.primary_node()) {
+            true => timing.suspicion_ms(),
+            false => timing.suspicion_ms() / 2,
+        };
+        let role = &mut self.lossless.role;
+        if role.suspicion.epoch != epoch {
+            role.suspicion = Suspicion::new(epoch, now_ms);
+        }
+        let leases = match (was_primary, role.has_served) {
+            (true, _) if !group.replicas.is_empty() => RESTARTED_PRIMARY_LEASES,
+            (false, false) => RESTARTED_REPLICA_LEASES,
+            _ => 0,
+        };
+        if group.is_empty()
+            || self.observed.is_loading
+            || self.observed.has_diverged
+            || now_ms - role.loaded_ms < leases * timing.lease_ms
+        {
+            return;
+        }
+        let silence_ms = role.suspicion.silence_ms(now_ms);
+        if was_primary {
+            return self.seek_promotion("this primary has restarted with all its data");
+        }
+        if self.settings.replica_no_failover || silence_ms < patience_ms {
+            return;
+        }
+        if role.suspicion.is_due(record, offset, now_ms, timing) {
+            self.seek_promotion(&format!(
+                "the primary has been silent for {silence_ms} ms, and the keepers cannot reach it"
+            ));
+        }
+        let rivals = group
+            .replicas
+            .iter()
+            .map(|member| member.node)
+            .filter(|node| !record.is_keeper(*node));
+        for node in record.keepers.iter().map(|voter| voter.node).chain(rivals) {
+            self.tell(node, Message::Suspect { epoch, offset });
+        }
+    }
+
+    fn has_link_from(&self, node: NodeId) -> bool {
+        self.nodes
+            .find(&node)
+            .is_some_and(|key| key == self.myself || self.nodes[key].inbound.is_some())
+    }
+
+    /// The group in which this node is in sync and could be promoted.
+    pub(super) fn promotable_group(&self) -> Option<&Group> {
+        self.record()?
+            .group_of(&self.identity().member)
+            .filter(|_| !self.observed.is_loading && !self.observed.has_diverged)
+    }
+
+    /// Proposes this node as the primary of its group, if it is in sync.
+    pub(in crate::cluster::state) fn seek_promotion(&mut self, reason: &str) {
+        if let Some(epoch) = self.promotable_group().map(|group| group.epoch) {
+            self.propose_and_log(vec![(
+                Change::Promote { epoch },
+                format!("Requesting promotion: {reason}"),
+            )]);
+        }
+    }
+
+    pub(super) fn on_heartbeat(&mut self, sender: NodeId, heartbeat: Heartbeat) {
+        let epoch = heartbeat.epoch;
+        let is_current = |group: Option<&Group>| {
+            group.is_some_and(|group| (group.primary_node(), group.epoch) == (sender, epoch))
+        };
+        if !is_current(self.own_group())
+            || !is_current(
+                self.lossless
+                    .latest
+                    .as_ref()
+                    .and_then(|record| record.led_by(sender)),
+            )
+        {
+            return;
+        }
+        let (timing, state) = (self.timing(), &mut self.lossless);
+        // A lease that cannot reach the primary would only delay its replacement. So would one for a heartbeat that has waited
+        // out a pause of this node.
+        let is_heard = i64::from(heartbeat.unanswered_ms) < timing.suspicion_ms()
+            && self.now_ms - state.clock.ticked_ms < timing.suspicion_ms();
+        if is_heard {
+            state.role.suspicion = Suspicion::new(epoch, state.clock.now_ms);
+            let until_ms = self.now_ms + timing.lease_ms;
+            state
+                .role
+                .granted
+                .retain(|earlier| earlier.0 != sender || earlier.1 > until_ms);
+            state.role.granted.push((sender, until_ms));
+        }
+        let grant = Grant {
+            epoch,
+            sent_ms: heartbeat.sent_ms,
+            lease_ms: if is_heard { timing.lease_ms as u32 } else { 0 },
+            incarnation: state.storage.incarnation,
+            is_linked: state.role.linked_epoch == Some(epoch)
+                && self.observed.is_linked
+                && !self.observed.is_loading,
+        };
+        self.tell(sender, Message::Grant(grant));
+    }
+
+    pub(super) fn on_grant(&mut self, sender: NodeId, grant: Grant) {
+        if let Some(tenure) = &mut self.lossless.role.tenure {
+            tenure.on_grant(sender, grant, self.lossless.clock.now_ms);
+        }
+    }
+
+    pub(super) fn on_suspect(&mut self, sender: NodeId, epoch: u64, offset: u64) {
+        if self.lossless.role.suspicion.epoch == epoch && sender != self.my_id() {
+            self.lossless.role.suspicion.on_rival(sender, offset);
+        }
+        let record = self
+            .lossless
+            .latest
+            .as_ref()
+            .filter(|_| self.lossless.keeper.is_some());
+        let Some(group) =
+            record.and_then(|record| record.groups.iter().find(|group| group.epoch == epoch))
+        else {
+            return;
+        };
+        let (primary, timing) = (group.primary_node(), self.timing());
+        let is_connected = self.has_link_from(primary);
+        self.tell(primary, Message::Probe { epoch });
+        if self.lossless.role.probes.on_request(
+            epoch,
+            is_connected,
+            self.lossless.clock.now_ms,
+            timing,
+        ) {
+            self.tell(sender, Message::Confirm { epoch });
+        }
+    }
+
+    pub(super) fn on_confirm(&mut self, sender: NodeId, epoch: u64) {
+        if self.lossless.role.suspicion.epoch == epoch {
+            self.lossless
+                .role
+                .suspicion
+                .on_confirmation(sender, self.lossless.clock.now_ms);
+        }
+    }
+
+    pub(super) fn on_probe(&mut self, sender: NodeId, epoch: u64) {
+        // A node that has not heard of the epoch is about to learn of its promotion.
+        let is_serving = self.lossless.latest.as_ref().is_some_and(|record| {
+            record.last_epoch < epoch
+                || record
+                    .led_by(self.my_id())
+                    .is_some_and(|group| group.primary == self.identity())
+        });
+        self.tell(sender, Message::ProbeReply { epoch, is_serving });
+    }
+
+    pub(super) fn on_probe_reply(&mut self, epoch: u64, is_serving: bool) {
+        self.lossless
+            .role
+            .probes
+            .on_reply(epoch, is_serving, self.lossless.clock.now_ms);
+    }
+
+    /// The policy for replication, and the reply to clients if this node cannot serve its slots.
+    fn derive_policy(&self) -> (Policy, Option<ErrorReply>) {
+        let (role, identity) = (&self.lossless.role, self.identity());
+        let Some(group) = self.own_group() else {
+            let policy = match &role.ending {
+                Some((rule, _)) if self.me().is_primary() => Policy::Primary(rule.clone()),
+                // The primary of its group is not in the node table.
+                _ if self
+                    .record()
+                    .is_some_and(|record| record.group_of(&identity.member).is_some()) =>
+                {
+                    Policy::Fenced
+                }
+                _ => Policy::Asynchronous,
+            };
+            return (policy, self.lossless.switch.outage());
+        };
+        let is_fenced = self.lossless.storage.has_old_proof;
+        if group.primary_node() != identity.member.node {
+            let token = LinkToken {
+                replica: identity.member.replica_id(),
+                primary: group.primary_node(),
+                epoch: group.epoch,
+            };
+            return (
+                if is_fenced {
+                    Policy::Fenced
+                } else {
+                    Policy::Replica(token)
+                },
+                None,
+            );
+        }
+        match &role.tenure {
+            Some(tenure) if group.primary == identity && !is_fenced => {
+                (Policy::Primary(tenure.rule(group)), tenure.outage.clone())
+            }
+            _ if group.is_empty() => (Policy::Fenced, None),
+            _ if group.has_member(&identity.member) => {
+                (Policy::Fenced, Some(ErrorReply::LOSSLESS_RESTARTED))
+            }
+            _ => (Policy::Fenced, Some(ErrorReply::LOSSLESS_NO_COPY)),
+        }
+    }
+
+    pub(super) fn publish_policy(&mut self) {
+        let (policy, outage) = self.derive_policy();
+        if policy != self.lossless.role.policy {
+            self.lossless.role.policy = policy.clone();
+            self.act(Action::SetPolicy(Box::new(policy)));
+        }
+        if outage != self.lossless.role.outage {
+            if let Some(error) = outage.as_ref().filter(|_| self.is_lossless()) {
+                self.note(
+                    log::Level::Warn,
+                    String::from_utf8_lossy(error.as_bytes()).into_owned(),
+                );
+            }
+            self.lossless.role.outage = outage;
+            self.todo.map = true;
+        }
+    }
+}

@@ -1,0 +1,87 @@
+//! The fields that lossless failover adds to CLUSTER INFO. No value contains a colon, since clients split the lines there.
+
+use std::fmt::Display;
+
+use crate::cluster::state::Cluster;
+use crate::cluster::{NodeFlags, NodeId};
+
+impl Cluster {
+    pub(super) fn is_reachable(&self, node: NodeId) -> bool {
+        let unreachable = NodeFlags::PFAIL | NodeFlags::FAIL | NodeFlags::NO_ADDRESS;
+        self.nodes
+            .find(&node)
+            .is_some_and(|key| !self.nodes[key].flags.has(unreachable))
+    }
+
+    /// Calls `put` with the name and value of each field. A node that has never seen the mode has none.
+    pub(in crate::cluster) fn lossless_info(&self, mut put: impl FnMut(&str, &dyn Display)) {
+        let mut put =
+            |name: &str, value: &dyn Display| put(&format!("cluster_lossless_{name}"), value);
+        let Some(record) = self.record() else {
+            if self.settings.lossless {
+                put("state", &"starting");
+                put("reason", &self.lossless.switch.obstacle);
+            } else if self.lossless.is_used {
+                put("state", &"off");
+            }
+            return;
+        };
+        put("state", &"on");
+        if let Some(error) = self.outage() {
+            let text = String::from_utf8_lossy(error.as_bytes());
+            put(
+                "reason",
+                &text.split_once(' ').map_or(&*text, |(_code, text)| text),
+            );
+        }
+        put("record_version", &record.version.index);
+        put("keepers", &record.keepers.len());
+        put(
+            "keepers_reachable",
+            &record
+                .keepers
+                .iter()
+                .filter(|voter| self.is_reachable(voter.node))
+                .count(),
+        );
+        let role = match &self.lossless.keeper {
+            Some(keeper) if keeper.is_leader() => "leader",
+            Some(_) => "keeper",
+            None => "none",
+        };
+        put("role", &role);
+        let is_in_sync = match self.me().is_replica() {
+            true => self.promotable_group().is_some(),
+            false => !self.awaits_confirmation(),
+        };
+        put("in_sync", &u8::from(is_in_sync));
+        let mut groups: Vec<_> = record
+            .groups
+            .iter()
+            .filter(|group| !group.slots.is_empty())
+            .collect();
+        groups.sort_by_key(|group| group.slots.iter().next());
+        put("groups", &groups.len());
+        put(
+            "single_copy_groups",
+            &groups
+                .iter()
+                .filter(|group| group.replicas.is_empty())
+                .count(),
+        );
+        for (at, group) in groups.iter().enumerate() {
+            let members: Vec<String> = group
+                .members()
+                .map(|member| member.node.to_string())
+                .collect();
+            let (primary, epoch, slots) = (group.primary_node(), group.epoch, group.slots.len());
+            let (copies, members) = (members.len(), members.join("+"));
+            put(
+                &format!("group{at}"),
+                &format!(
+                    "primary={primary},epoch={epoch},slots={slots},copies={copies},in_sync={members}"
+                ),
+            );
+        }
+    }
+}

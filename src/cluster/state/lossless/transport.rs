@@ -1,0 +1,172 @@
+//! Sending and dispatching the messages of lossless failover. Any of them may be lost, and each tells the version of its sender's record.
+
+use bytes::Bytes;
+
+use crate::cluster::lossless::message::{Envelope, Message, Status};
+use crate::cluster::lossless::record::Version;
+use crate::cluster::packet::Kind;
+use crate::cluster::state::{Cluster, NodeKey};
+use crate::cluster::{Action, NodeFlags, NodeId};
+
+/// Another node.
+#[derive(Default)]
+pub(super) struct Peer {
+    pub status: Option<Status>,
+    /// When its last message arrived.
+    pub heard_ms: i64,
+    /// The version of this node's record when the two last compared theirs, and the time.
+    compared: (Version, i64),
+}
+
+impl Cluster {
+    fn record_position(&self) -> (u64, Version) {
+        self.lossless
+            .latest
+            .as_ref()
+            .map(|record| (record.cluster, record.version))
+            .unwrap_or_default()
+    }
+
+    fn packet_of(&self, message: Message) -> Bytes {
+        Envelope {
+            sender: self.my_id(),
+            record: self.record_position(),
+            message,
+        }
+        .to_packet()
+        .into()
+    }
+
+    /// Prefers the link that the other node has opened, since published messages can queue up on the other one.
+    fn send_lossless_packet(&mut self, key: NodeKey, packet: Bytes) {
+        let node = &self.nodes[key];
+        let link = node
+            .inbound
+            .or(node.outbound.filter(|link| self.links[link].is_connected));
+        if let Some(link) = link.filter(|_| node.supports_lossless == Some(true)) {
+            self.counters.sent[usize::from(Kind::Module.number())] += 1;
+            self.act(Action::SendNow { link, packet });
+        }
+    }
+
+    pub(super) fn tell(&mut self, node: NodeId, message: Message) {
+        if node == self.my_id() {
+            self.lossless.loopback.push_back(message);
+            self.lossless.is_dirty = true;
+        } else if let Some(key) = self.nodes.find(&node) {
+            self.send_lossless_packet(key, self.packet_of(message));
+        }
+    }
+
+    /// Sends a message to all other nodes that are reachable.
+    pub(super) fn tell_all(&mut self, message: Message) {
+        let packet = self.packet_of(message);
+        for key in self.nodes.keys() {
+            if !self.nodes[key]
+                .flags
+                .has(NodeFlags::MYSELF | NodeFlags::PFAIL | NodeFlags::FAIL)
+            {
+                self.send_lossless_packet(key, packet.clone());
+            }
+        }
+    }
+
+    /// Sends this node's status along with a ping or pong.
+    pub(in crate::cluster::state) fn send_status(&mut self, key: NodeKey) {
+        if self.lossless.is_used {
+            self.send_lossless_packet(key, self.packet_of(Message::Status(self.status())));
+        }
+    }
+
+    /// The last status of a node, which may be this one.
+    pub(super) fn status_of(&self, node: NodeId) -> Option<Status> {
+        match node == self.my_id() {
+            true => Some(self.status()),
+            false => self.lossless.peers.get(&node)?.status,
+        }
+    }
+
+    /// Whether `node` is this node, or has sent a message in the last `ms` milliseconds.
+    pub(super) fn was_heard(&self, node: NodeId, ms: i64) -> bool {
+        let peer = self.lossless.peers.get(&node);
+        node == self.my_id()
+            || peer.is_some_and(|peer| self.lossless.clock.now_ms - peer.heard_ms <= ms)
+    }
+
+    /// Handles a message from the bus.
+    pub(in crate::cluster::state) fn on_envelope(
+        &mut self,
+        Envelope {
+            sender,
+            record: theirs,
+            message,
+        }: Envelope,
+    ) {
+        let Some(key) = self.nodes.find(&sender).filter(|key| *key != self.myself) else {
+            return;
+        };
+        self.nodes.aside(key).supports_lossless = Some(true);
+        self.begin_using_lossless();
+        self.lossless.is_dirty = true;
+        self.lossless.peers.entry(sender).or_default().heard_ms = self.lossless.clock.now_ms;
+        let is_same_generation = theirs.1.generation == self.record_position().1.generation;
+        match message {
+            Message::Record(record) => return self.learn(record),
+            Message::Raft(message) if is_same_generation => {
+                if self.on_raft_message(message) {
+                    return;
+                }
+            }
+            message if is_same_generation || matches!(message, Message::Status(_)) => {
+                self.dispatch(sender, message)
+            }
+            _ => {}
+        }
+        self.compare_records(sender, theirs);
+    }
+
+    /// Sends the record to a node that lacks it, or prompts a node with a newer one to do so.
+    fn compare_records(&mut self, node: NodeId, theirs: (u64, Version)) {
+        let (ours, interval_ms) = (self.record_position(), self.timing().heartbeat_ms());
+        let compared = &mut self.lossless.peers.entry(node).or_default().compared;
+        if ours == theirs || compared.0 == ours.1 && self.now_ms - compared.1 < interval_ms {
+            return;
+        }
+        *compared = (ours.1, self.now_ms);
+        let newer = self
+            .lossless
+            .latest
+            .clone()
+            .filter(|_| ours.0 != theirs.0 || ours.1 > theirs.1);
+        self.tell(
+            node,
+            newer.map_or(Message::Status(self.status()), Message::Record),
+        );
+    }
+
+    /// Handles a message of a node in the same generation, which may be this node.
+    pub(super) fn dispatch(&mut self, sender: NodeId, message: Message) {
+        match message {
+            Message::Status(status) if status.identity.member.node == sender => {
+                let old = self
+                    .lossless
+                    .peers
+                    .entry(sender)
+                    .or_default()
+                    .status
+                    .replace(status);
+                if old != Some(status) {
+                    self.tick_soon();
+                }
+            }
+            Message::Status(_) | Message::Record(_) | Message::Raft(_) => {}
+            Message::Propose { proposal, relay } => self.on_proposal(proposal, relay),
+            Message::Heartbeat(heartbeat) => self.on_heartbeat(sender, heartbeat),
+            Message::Grant(grant) => self.on_grant(sender, grant),
+            Message::Suspect { epoch, offset } => self.on_suspect(sender, epoch, offset),
+            Message::Confirm { epoch } => self.on_confirm(sender, epoch),
+            Message::Probe { epoch } => self.on_probe(sender, epoch),
+            Message::ProbeReply { epoch, is_serving } => self.on_probe_reply(epoch, is_serving),
+        }
+    }
+}

@@ -1,0 +1,95 @@
+//! The file of lossless failover at startup and shutdown: whether the data files prove that this node has all its writes.
+//!
+//! These functions block. They run on the main thread, before the control core starts and after it has ended.
+
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::FileExt;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use super::file::LockedFile;
+use crate::cluster::lossless::file::{DurableState, Proof};
+use crate::config::Config;
+use crate::persistence::aof::set::boot_id;
+use crate::persistence::file::RealDisk;
+use crate::persistence::parts;
+use crate::recovery::choice::{Places, own_manifest};
+
+/// The file lies beside nodes.conf.
+pub(super) fn path(config: &Config) -> PathBuf {
+    format!("{}.raft", config.cluster_config_file).into()
+}
+
+fn write(config: &Config, state: &DurableState) -> Result<(), String> {
+    let path = path(config);
+    let saved = LockedFile::new(&path).save(&state.to_bytes(), true);
+    saved.map_err(|error| format!("Can't write {}: {error}", path.display()))
+}
+
+/// Reads the file, if there is one, and removes a proof that does not hold.
+pub(super) fn load(config: &Config) -> Result<Option<DurableState>, String> {
+    let path = path(config);
+    let shown = path.display();
+    let mut state = match std::fs::read(&path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        Err(error) => return Err(format!("Can't read {shown}: {error}")),
+        Ok(bytes) => DurableState::parse(&bytes).map_err(|defect| {
+            format!("Can't use {shown}: {defect}. If you delete it, this node rejoins as one that has lost its data.")
+        })?,
+    };
+    let has_aof = || {
+        let manifest = own_manifest(&Places::of(config).manifest());
+        config.appendonly
+            && manifest.is_ok_and(|found| found.is_some_and(|it| !it.generations.is_empty()))
+    };
+    let holds = match &state.proof {
+        Proof::None => true,
+        Proof::WrittenAof { boot_id: then } => !then.is_empty() && *then == boot_id() && has_aof(),
+        Proof::SyncedAof => has_aof(),
+        Proof::Snapshot { .. } => {
+            !config.appendonly && snapshot_proof(config).as_ref() == Some(&state.proof)
+        }
+    };
+    if !holds {
+        log::warn!(
+            "The data files may lack acknowledged writes, so this node is no longer in sync."
+        );
+        // Startup may create an empty AOF, which the next start must not take for the proven one.
+        state.proof = Proof::None;
+        write(config, &state)?;
+    }
+    Ok(Some(state))
+}
+
+/// Identifies the snapshot that a start would load.
+fn snapshot_proof(config: &Config) -> Option<Proof> {
+    let files = parts::find(&RealDisk, &config.dir.join(&config.dbfilename)).ok()?;
+    let file = File::open(files.first()?).ok()?;
+    let (bytes, mut checksum) = (file.metadata().ok()?.len(), [0; 8]);
+    file.read_exact_at(&mut checksum, bytes.checked_sub(8)?)
+        .ok()?;
+    Some(Proof::Snapshot { bytes, checksum })
+}
+
+/// The state of a lossless node whose control core has ended.
+pub struct FinalState {
+    pub(super) state: DurableState,
+    pub(super) config: Arc<Config>,
+    /// The shutdown has saved a snapshot.
+    pub(super) has_snapshot: bool,
+}
+
+impl FinalState {
+    /// Records that the data files are complete, if they are, so that the node is still in sync when it returns.
+    pub fn save(mut self, has_complete_aof: bool) {
+        let proof = match self.config.appendonly {
+            true => has_complete_aof.then_some(Proof::SyncedAof),
+            false => snapshot_proof(&self.config).filter(|_| self.has_snapshot),
+        };
+        if let Some(proof) = proof {
+            self.state.proof = proof;
+            write(&self.config, &self.state).unwrap_or_else(|error| log::warn!("{error}"));
+        }
+    }
+}

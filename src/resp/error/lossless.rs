@@ -1,0 +1,31 @@
+//! Errors of lossless failover. Those about outages also appear in CLUSTER INFO, and so contain no colon.
+
+use super::ErrorReply;
+
+texts! {
+    /// A restarted primary that has its data.
+    LOSSLESS_RESTARTED = "CLUSTERDOWN This primary has restarted, and waits for a majority of the keepers to confirm or replace it";
+    /// A restarted primary that may lack data.
+    LOSSLESS_NO_COPY = "CLUSTERDOWN This primary has restarted without all acknowledged writes, and no in-sync replica has taken over. Start one, or accept the loss with CLUSTER FAILOVER TAKEOVER on the node of this group with the most data";
+    /// An isolated primary.
+    LOSSLESS_NO_LEASE = "CLUSTERDOWN This primary can reach neither all its in-sync replicas nor a majority of the keepers. Restore them, or use CLUSTER FAILOVER TAKEOVER if they are lost for good";
+    /// `min-replicas-to-write` keeps a failed replica in the in-sync set.
+    LOSSLESS_NO_REPLICAS = "NOREPLICAS Not enough good replicas to write. An in-sync replica is unavailable. Restore or replace it, or lower min-replicas-to-write";
+    /// A command has timed out.
+    LOSSLESS_NO_MAJORITY = "CLUSTERDOWN No majority of the keepers has answered. The change may still take effect when they return";
+    /// A command was rejected by the record.
+    LOSSLESS_OUTDATED = "TRYAGAIN The role of a node has changed or is not confirmed yet. Check CLUSTER NODES and repeat the command";
+    /// CLUSTER FAILOVER FORCE.
+    LOSSLESS_NOT_IN_SYNC = "ERR This replica is not in sync and may lack acknowledged writes. Wait until it is, or accept the loss with CLUSTER FAILOVER TAKEOVER";
+    /// CLUSTER ADDSLOTS.
+    LOSSLESS_SLOTS_ON_REPLICA = "ERR Slots can only be added to a master";
+}
+
+impl ErrorReply {
+    /// A node that was started with `cluster-lossless yes`, before the mode is on.
+    pub fn lossless_not_started(obstacle: &str) -> Self {
+        Self::text(format!(
+            "CLUSTERDOWN Lossless failover is not on yet, because {obstacle}"
+        ))
+    }
+}
