@@ -116,6 +116,14 @@ impl Cluster {
         self.settle(claimer, my_owner, taken, taken_from_us, claimed_count);
     }
 
+    /// Another node of this replica group that owns slots. They may differ from those that it took over in a failover.
+    fn successor(&self) -> Option<NodeKey> {
+        let mut owners = self.nodes.iter().filter(|(_, node)| node.slot_count > 0);
+        let found =
+            owners.find(|(key, node)| *key != self.myself && node.shard_id == self.me().shard_id);
+        found.map(|(key, _)| key)
+    }
+
     /// Decides what this node does after `claimer` has taken slots: become a replica, or drop the keys.
     fn settle(
         &mut self,
@@ -127,15 +135,20 @@ impl Cluster {
     ) {
         let may_follow = self.settings.allow_replica_migration || claimed_count == taken_from_us;
         let grand = self.me().primary.and_then(|key| self.nodes[key].primary);
-        if taken_from_us > 0 && self.nodes[my_owner].slot_count == 0 && may_follow {
-            let name = self.nodes[claimer].name_for_log();
+        let heir = if taken_from_us == 0 || self.nodes[my_owner].slot_count > 0 {
+            None
+        } else {
+            self.successor().or(may_follow.then_some(claimer))
+        };
+        if let Some(heir) = heir {
+            let name = self.nodes[heir].name_for_log();
             self.note(
                 log::Level::Info,
                 format!(
                     "Configuration change detected. Reconfiguring myself as a replica of {name}"
                 ),
             );
-            self.replicate_from(claimer);
+            self.replicate_from(heir);
             self.save_durably();
         } else if let Some(grand) = grand.filter(|key| *key != self.myself) {
             let name = self.nodes[grand].name_for_log();

@@ -343,3 +343,33 @@ def test_a_replica_that_restarts_during_an_import_deletes_the_keys_when_it_is_pr
     assert ask(replica, "CLUSTER", "FAILOVER", "TAKEOVER") == b"OK"
     wait_until(lambda: stored(replica) == 0, 10, "the cleanup")
     assert_serves(source, data)
+
+
+def test_an_idle_target_syncs_its_import_under_appendfsync_always(clusters):
+    # Without the fsync, the target would wait for it in silence for longer than repl-timeout, in every attempt.
+    source, target = form(clusters, "ss", (*AOF, "--appendfsync", "always", "--repl-timeout", "4"))
+    data = fill(source)
+    start(REDIS, source, target)
+    wait_until(lambda: ask(source, "DBSIZE") == 0, 60, "the handoff")  # a request to the target would start the fsync
+    assert_serves(target, data)
+
+
+def test_a_failed_primary_follows_its_successor_although_that_has_imported_slots(clusters):
+    source, old, new = form(clusters, "ss", ("--cluster-allow-replica-migration", "no"), replicas=[("s", 1)])
+    data = fill(source)
+    kill(old)
+    assert ask(new, "CLUSTER", "FAILOVER", "TAKEOVER") == b"OK"
+    wait_until(lambda: ask(source, "GET", key(OTHER)).endswith(b":%d" % new.port), 20, "the takeover")
+    migrate(REDIS, source, new)
+    old.start()
+    wait_until(lambda: ask(old, "DBSIZE") == len(data), 30, "the old primary to replicate its successor")
+
+
+def test_a_slot_can_return_key_by_key_right_after_its_import(clusters):
+    source, target = form(clusters, "ss", LONG_PAUSE)
+    configure([source, target], "cluster-ping-interval", 5000)  # so that the target hears nothing from the source in between
+    migrate(REDIS, source, target)
+    wait_until(lambda: ask(source, "CLUSTER", "SETSLOT", 0, "IMPORTING", node_id(target)) == b"OK", 20, "the source to import")
+    assert ask(target, "CLUSTER", "SETSLOT", 0, "MIGRATING", node_id(source)) == b"OK"
+    assert ask(source, "CLUSTER", "SETSLOT", 0, "NODE", node_id(source)) == b"OK"
+    wait_until(lambda: ask(target, "GET", key(0)).startswith(b"MOVED"), 10, "the target to accept the claim")

@@ -331,6 +331,7 @@ impl Cluster {
             claimed.contains(slot)
                 && self.owner(slot) == Some(self.myself)
                 && !self.jobs.includes(slot)
+                && !self.migrating.contains_key(&slot)
         };
         let must_win = self.jobs.takeovers.iter().any(|it| {
             it.source == self.nodes[claimer].id
