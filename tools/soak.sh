@@ -2,7 +2,7 @@
 # The long tests, with fresh seeds: for a night or a release. See docs/testing.md.
 #
 #   tools/soak.sh              all stages
-#   tools/soak.sh STAGE...     some of them: client, outside, image, simulations, fuzz, asan, arm64
+#   tools/soak.sh STAGE...     some of them: client, outside, image, simulations, servers, fuzz, asan, arm64
 #
 # Each step's output, with the seed of any failure, is in target/soak-logs.
 set -u
@@ -13,12 +13,13 @@ PATH="$PWD/target/venv/bin:$PATH"
 STEP_TIMEOUT=36000
 workers=$(($(nproc) + 2))
 seed=$(($(date +%s) % 100000000 * 10000))
+release=${SLOTWISE:-${CARGO_TARGET_DIR:-target}/release/slotwise}
 image_build=tests/client/operations/test_image_build.py # a whole release build, so it does not run beside other tests
 
-stages=${*:-client outside image simulations fuzz asan arm64}
+stages=${*:-client outside image simulations servers fuzz asan arm64}
 for stage in $stages; do
     case $stage in
-    client | outside | image | simulations | fuzz | asan | arm64) ;;
+    client | outside | image | simulations | servers | fuzz | asan | arm64) ;;
     *) sed -n '2,7s/^# \{0,1\}//p' "$0" >&2 && exit 2 ;;
     esac
 done
@@ -32,7 +33,7 @@ release_pytest() {
     name=$1
     shift
     [ -n "${SLOTWISE:-}" ] || step "$name-build" cargo build --release --locked --bins || return
-    step "$name" pytest -q --soak --seed random --timeout 3600 --slotwise "${SLOTWISE:-${CARGO_TARGET_DIR:-target}/release/slotwise}" "$@"
+    step "$name" pytest -q --soak --seed random --timeout 3600 --slotwise "$release" "$@"
 }
 
 # AddressSanitizer checks every access to memory from the system allocator, which `--cfg asan` selects in place of jemalloc.
@@ -80,6 +81,10 @@ for stage in $stages; do
     simulations)
         step power-loss env SLOTWISE_POWER_SEEDS="$seed-$((seed + 3000))" cargo test --locked --lib recovery::power_tests
         step simulations env SLOTWISE_SIM_SEEDS="$seed-$((seed + 150))" cargo test --locked --lib -- simulation structures::table
+        ;;
+    servers)
+        [ -n "${SLOTWISE:-}" ] || step servers-build cargo build --release --locked --bins || continue
+        step servers tools/simulate.sh "$release" "$seed-$((seed + 10000))" --covering
         ;;
     fuzz) step fuzz env SLOTWISE_FUZZ_SEED="$seed" SLOTWISE_FUZZ_SECONDS=60 cargo test --locked --test fuzz_smoke ;;
     asan) asan ;;

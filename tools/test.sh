@@ -1,7 +1,7 @@
 #!/bin/sh
 # Installs what the tests need and runs them. See docs/testing.md.
 #
-#   tools/test.sh                  linters, Rust tests, loom and all black-box tests
+#   tools/test.sh                  linters, Rust tests, loom, the simulation and all black-box tests
 #   tools/test.sh ARGUMENT...      builds the server and runs only pytest, with these arguments: -k acl, tests/client/cluster -n 6
 #
 # With CI=true a skip fails the run. Each step's output is in target/test-logs.
@@ -20,6 +20,21 @@ if [ $# -gt 0 ]; then
     exec pytest ${strict:+"$strict"} "$@"
 fi
 
+simulation() {
+    if [ "$(uname -m)" != x86_64 ]; then
+        record simulation "not run: it needs an x86-64 host"
+        return
+    fi
+    set -- --manifest-path tests/simulation/Cargo.toml
+    step simulation-rustfmt cargo fmt --check --all "$@"
+    set -- "$@" --locked --target-dir target/simulation
+    step simulation-clippy cargo clippy "$@" --all-targets -- -D warnings
+    step simulation-checker cargo test "$@"
+    server=${SLOTWISE:-${CARGO_TARGET_DIR:-target}/debug/slotwise}
+    step simulation tools/simulate.sh "$server" 0-160 --mode default
+    step simulation-determinism tools/simulate.sh "$server" 160-170 --mode default --twice
+}
+
 start_steps target/test-logs
 {
     step install tools/install-test-deps.sh
@@ -37,6 +52,7 @@ fi
 step ruff ruff check --no-cache bench tests tools
 step mypy mypy --config-file tools/mypy.ini
 step rustfmt cargo fmt --check
+simulation
 
 # The black-box tests mostly wait, so they run beside the compiler, and with more workers than CPUs.
 {

@@ -1,0 +1,45 @@
+//! Counts what a run has exercised, so that a set of seeds cannot pass by reaching nothing.
+
+use kernel::{SECOND, with};
+
+use crate::executor::now;
+use crate::faults::FAULTS;
+use crate::world::World;
+
+/// Events, each with a text that identifies its log line.
+const EVENTS: &[(&str, &str)] = &[
+    ("rounds that must not lose writes", "must not lose writes"),
+    ("rounds that may lose writes", "may lose writes"),
+    ("full syncs", "Full resync from master"),
+    ("partial syncs", "Successful partial resynchronization"),
+    ("links with parallel flows", "parallel flows"),
+    ("elections won", "election won"),
+    ("halves of completed atomic migrations", " completed"),
+    ("loads of a snapshot", "DB loaded from disk"),
+    ("loads of an AOF", "DB loaded from append only file"),
+    (
+        "switches to the slow-disk writer",
+        "until the disk is fast again",
+    ),
+];
+
+/// Prints one count and its name per line.
+pub fn print(world: &World) {
+    let count =
+        |text: &str| with(|kernel| kernel.log.iter().filter(|it| it.2.contains(text)).count());
+    for (event, text) in EVENTS {
+        println!("{} {event}", count(text));
+    }
+    for (fault, _) in FAULTS {
+        println!(
+            "{} faults: {fault:?}",
+            count(&format!("fault {fault:?} begins"))
+        );
+    }
+    let history = world.history.borrow();
+    println!(
+        "{} acknowledged operations",
+        history.iter().filter(|it| it.is_acknowledged()).count()
+    );
+    println!("{} virtual seconds", now() / SECOND);
+}

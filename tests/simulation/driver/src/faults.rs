@@ -1,0 +1,269 @@
+//! The faults and operator actions of a round. Each one heals itself before it returns.
+
+use kernel::random::Random;
+use kernel::{MS, SECOND, Time, with};
+
+use crate::executor::{now, sleep, until};
+use crate::health::Node;
+use crate::operator::{attempt, migrate, promote, replace, standalone_primary};
+use crate::setup::Mode;
+use crate::world::{World, note};
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Fault {
+    Crash,
+    PowerLoss,
+    /// A crash after which only the cluster's files remain.
+    DiskLoss,
+    /// The machine is lost with all its files, and a new node takes its address.
+    Replacement,
+    Shutdown,
+    Pause,
+    /// A pause during which `CLOCK_MONOTONIC` stops.
+    Suspend,
+    Partition,
+    OneWayPartition,
+    BrokenConnections,
+    SlowDisk,
+    ClockJump,
+    Snapshot,
+    Failover,
+    ForcedFailover,
+    AtomicMigration,
+    KeyMigration,
+}
+
+use Fault::*;
+
+/// Each fault with its relative frequency.
+pub const FAULTS: [(Fault, usize); 17] = [
+    (Replacement, 1),
+    (Crash, 5),
+    (PowerLoss, 3),
+    (DiskLoss, 2),
+    (Shutdown, 2),
+    (Pause, 2),
+    (Suspend, 1),
+    (Partition, 4),
+    (OneWayPartition, 3),
+    (BrokenConnections, 2),
+    (SlowDisk, 3),
+    (ClockJump, 1),
+    (Snapshot, 2),
+    (Failover, 3),
+    (ForcedFailover, 2),
+    (AtomicMigration, 4),
+    (KeyMigration, 2),
+];
+
+/// Chooses the faults of a round.
+pub fn choose(world: &World, random: &mut Random) -> Vec<Fault> {
+    let setup = &world.setup;
+    let weighted: Vec<_> = FAULTS
+        .iter()
+        .flat_map(|&(fault, weight)| vec![fault; weight])
+        .collect();
+    let count = random.pick(&[1, 2, 2, 3, 3, 4]);
+    let mut faults: Vec<Fault> = Vec::new();
+    while faults.len() < count {
+        match (random.pick(&weighted), setup.mode) {
+            (AtomicMigration | KeyMigration, _)
+                if setup.groups.len() == 1
+                    || faults.contains(&AtomicMigration)
+                    || faults.contains(&KeyMigration) => {}
+            // In the default mode, a failover forgets open slots.
+            (KeyMigration, Mode::Cluster) => return vec![KeyMigration],
+            (Replacement, Mode::Lossless) => return vec![Replacement],
+            (Replacement, _) | (Failover, Mode::Standalone) => {}
+            (ForcedFailover, Mode::Standalone) if faults.contains(&ForcedFailover) => {}
+            (fault, _) => faults.push(fault),
+        }
+    }
+    faults
+}
+
+/// Injects a fault, within a burst of requests. `cluster` is the state before the round.
+pub async fn inject(world: &World, cluster: &[Node], fault: Fault, random: &mut Random) {
+    let limit = random.pick(&[30 * MS, 600 * MS, 1500 * MS]);
+    let delay = random.range(0..limit);
+    sleep(delay..delay).await;
+    let host = victim(world, cluster, fault, random);
+    let machine = world.machine(host);
+    let is_exclusive = matches!(
+        fault,
+        Replacement | Crash | PowerLoss | DiskLoss | Shutdown | Pause | Suspend
+    );
+    while is_exclusive && machine.is_busy.replace(true) {
+        sleep(0..300 * MS).await;
+    }
+    burst(world);
+    sleep(0..8 * MS).await;
+    if is_exclusive && fault != Shutdown {
+        pause_at_work(host).await;
+    }
+    note(format!("fault {fault:?} begins on node {host}"));
+    let duration = random.pick(&[100 * MS, 800 * MS, 1500 * MS, 2200 * MS]);
+    let duration = random.range(duration / 2..duration);
+    match fault {
+        Crash | PowerLoss | DiskLoss | Shutdown => {
+            restart(world, host, fault, duration, random).await
+        }
+        Replacement => replace(world, &cluster[host - 1]).await,
+        Pause | Suspend => {
+            sleep(duration..duration).await;
+            burst(world);
+            sleep(0..4 * MS).await;
+            with(|kernel| {
+                kernel.hosts[host].clock.suspended += if fault == Suspend { duration } else { 0 };
+                kernel.resume_process(host);
+            });
+        }
+        Partition | OneWayPartition => partition(world, host, fault, duration, random).await,
+        BrokenConnections => {
+            for _ in 0..3 {
+                with(|kernel| kernel.break_connections(host));
+                sleep(0..duration / 3).await;
+            }
+        }
+        SlowDisk => slow_disk(host, duration, random).await,
+        ClockJump => with(|kernel| {
+            kernel.hosts[host].clock.wall_offset +=
+                kernel.random.pick(&[-2, 2, 3600]) * SECOND as i64
+        }),
+        Snapshot => attempt(world, host, random.pick(&["BGSAVE", "BGREWRITEAOF"])).await,
+        Failover => attempt(world, host, "CLUSTER FAILOVER").await,
+        ForcedFailover => match world.setup.mode {
+            Mode::Standalone => promote(world, host).await,
+            Mode::Cluster if random.one_in(2) => {
+                attempt(world, host, "CLUSTER FAILOVER TAKEOVER").await
+            }
+            _ => attempt(world, host, "CLUSTER FAILOVER FORCE").await,
+        },
+        AtomicMigration | KeyMigration => migrate(world, cluster, fault == AtomicMigration).await,
+    }
+    note(format!("fault {fault:?} ends on node {host}"));
+    if is_exclusive {
+        machine.is_busy.set(false);
+    }
+}
+
+fn burst(world: &World) {
+    world.burst_end.set(now() + 15 * MS);
+}
+
+/// Prefers the first group, so that faults combine, and its primary.
+fn victim(world: &World, cluster: &[Node], fault: Fault, random: &mut Random) -> usize {
+    let primary = cluster
+        .iter()
+        .find(|it| it.is_primary)
+        .map_or_else(|| standalone_primary(world), |it| it.host);
+    let replicas: Vec<_> = world
+        .setup
+        .group_of(primary)
+        .filter(|&it| it != primary)
+        .collect();
+    let (replica, any) = (random.pick(&replicas), world.setup.random_host(random));
+    match fault {
+        Failover | ForcedFailover => replica,
+        Replacement => random.pick(&[primary, replica]),
+        _ => random.pick(&[primary, primary, replica, any]),
+    }
+}
+
+/// Pauses a process at one of its next system calls. At a random time it would nearly always be idle.
+async fn pause_at_work(host: usize) {
+    with(|kernel| kernel.hosts[host].process.pause_after = Some(kernel.random.range(0..40)));
+    until(now() + 200 * MS, || {
+        with(|kernel| kernel.hosts[host].process.is_paused.then_some(()))
+    })
+    .await;
+    with(|kernel| {
+        let process = &mut kernel.hosts[host].process;
+        (process.pause_after, process.is_paused) = (None, true);
+    });
+}
+
+async fn restart(world: &World, host: usize, fault: Fault, downtime: Time, random: &mut Random) {
+    let machine = world.machine(host);
+    // After a full sync, the AOF is incomplete until it has been rewritten.
+    let has_synced_lately = with(|kernel| {
+        kernel.hosts[host]
+            .resets
+            .iter()
+            .any(|it| it + 3 * SECOND > kernel.now)
+    });
+    let keeps_data = match (fault, world.setup.appendfsync) {
+        (Shutdown, _) | (Crash, Some(_)) | (PowerLoss, Some("always")) => !has_synced_lately,
+        _ => false,
+    };
+    machine
+        .has_lost_data
+        .set(machine.has_lost_data.get() || !keeps_data);
+    match fault {
+        Shutdown => {
+            machine.is_stopping.set(true);
+            let stop = async || {
+                let reply = world.call(host, "SHUTDOWN SAVE").await;
+                if machine.is_running() {
+                    Err(format!("node {host} does not stop: {reply:?}"))
+                } else {
+                    Ok(())
+                }
+            };
+            world.eventually(stop).await;
+        }
+        PowerLoss => machine.cut_power(),
+        _ => machine.kill(),
+    }
+    sleep(downtime..downtime).await;
+    match fault {
+        PowerLoss => machine.boot(),
+        DiskLoss => machine.delete_files(|path| !path.contains("nodes.conf")),
+        _ => {}
+    }
+    world.start(host);
+    // A cold cache makes a small data set load as long as a large one.
+    let latency = random.pick(&[0, 50 * MS, SECOND, SECOND]);
+    with(|kernel| kernel.hosts[host].disk.next_read_latency = latency);
+}
+
+/// Cuts the links between two sets of servers, or only some of those links. Clients still reach every server.
+async fn partition(world: &World, host: usize, fault: Fault, duration: Time, random: &mut Random) {
+    let companion = world.setup.random_host(random);
+    let side = [host, random.pick(&[host, host, companion])];
+    let (is_partial, is_outbound) = (random.one_in(3), random.one_in(2));
+    let (inside, outside): (Vec<_>, Vec<_>) = world.setup.hosts().partition(|it| side.contains(it));
+    let mut links = Vec::new();
+    for &a in &inside {
+        for &b in outside.iter().filter(|_| !is_partial || random.one_in(2)) {
+            links.extend((fault == Partition || is_outbound).then_some((a, b)));
+            links.extend((fault == Partition || !is_outbound).then_some((b, a)));
+        }
+    }
+    note(format!("blocked links: {links:?}"));
+    with(|kernel| kernel.network.blocked.extend(&links));
+    sleep(duration..duration).await;
+    with(|kernel| {
+        for link in links {
+            kernel
+                .network
+                .blocked
+                .extract_if(.., |it| *it == link)
+                .next();
+        }
+        kernel.retransmit();
+    });
+}
+
+async fn slow_disk(host: usize, duration: Time, random: &mut Random) {
+    let latency = random.pick(&[30 * MS, 150 * MS, 500 * MS]);
+    with(|kernel| {
+        kernel.hosts[host].disk.write_latency += latency;
+        kernel.hosts[host].disk.sync_latency += latency;
+    });
+    sleep(duration..duration).await;
+    with(|kernel| {
+        kernel.hosts[host].disk.write_latency -= latency;
+        kernel.hosts[host].disk.sync_latency -= latency;
+    });
+}

@@ -1,0 +1,184 @@
+//! The real side of a host: its server process and its directory.
+
+use std::cell::{Cell, RefCell};
+use std::os::unix::fs::{MetadataExt, symlink};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, ExitStatus};
+use std::{env, fs};
+
+use kernel::host::address;
+use kernel::with;
+
+use crate::connection::{Connection, PORT};
+use crate::executor::random;
+
+/// Sets up what the servers inherit: a fixed address layout, and one CPU, on which thread switches are cheapest.
+pub fn prepare(directory: &Path, server: &Path) {
+    env::set_current_dir(directory).unwrap();
+    // The lengths of the real paths would shift the stack, whose address seeds some hash maps.
+    symlink(server, "slotwise").unwrap();
+    symlink(
+        env::current_exe().unwrap().with_file_name("libpreload.so"),
+        "preload.so",
+    )
+    .unwrap();
+    assert!(
+        Path::new("preload.so").exists(),
+        "libpreload.so has not been built"
+    );
+    // SAFETY: the pointers are to live values, for which zeros are valid.
+    unsafe {
+        assert!(
+            libc::personality(libc::ADDR_NO_RANDOMIZE as _) >= 0,
+            "cannot disable ASLR; a seccomp filter may forbid personality(2)"
+        );
+        let mut cpus = std::mem::zeroed();
+        libc::CPU_SET(libc::sched_getcpu() as usize, &mut cpus);
+        libc::sched_setaffinity(0, size_of_val(&cpus), &cpus);
+        // With this policy a woken thread does not preempt its waker, which is about to sleep anyway.
+        libc::sched_setscheduler(0, libc::SCHED_BATCH, &std::mem::zeroed());
+        libc::setrlimit(libc::RLIMIT_CORE, &std::mem::zeroed());
+        libc::setrlimit(
+            libc::RLIMIT_NOFILE,
+            &libc::rlimit {
+                rlim_cur: 1024,
+                rlim_max: 1024,
+            },
+        );
+    }
+}
+
+#[derive(Default)]
+pub struct Machine {
+    pub host: usize,
+    /// Without cluster mode, the host that this one is meant to replicate.
+    pub upstream: Cell<Option<usize>>,
+    /// A fault that stops or pauses the process is in progress.
+    pub is_busy: Cell<bool>,
+    /// It has been sent SHUTDOWN.
+    pub is_stopping: Cell<bool>,
+    /// A fault of this round may have destroyed data.
+    pub has_lost_data: Cell<bool>,
+    /// An idle connection for administrative commands.
+    pub connection: Cell<Option<Connection>>,
+    process: RefCell<Option<Child>>,
+}
+
+impl Machine {
+    pub fn new(host: usize) -> Self {
+        let machine = Machine {
+            host,
+            ..Machine::default()
+        };
+        fs::create_dir_all(machine.path("data")).unwrap();
+        fs::write(machine.path("status"), "Seccomp:\t0\n").unwrap();
+        // Beside this much resident memory, changes are too small for the server to sample its allocator again, which is slow.
+        fs::write(machine.path("statm"), "1000000 1000000 1000000\n").unwrap();
+        machine.boot();
+        machine
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        format!("{}/{name}", self.host).into()
+    }
+
+    pub fn boot(&self) {
+        let id = format!(
+            "00000000-0000-4000-8000-{:012x}\n",
+            random(|it| it.bits() >> 16)
+        );
+        fs::write(self.path("boot_id"), id).unwrap();
+        with(|kernel| {
+            let host = &mut kernel.hosts[self.host];
+            (host.clock.booted_at, host.clock.suspended) = (kernel.now, 0);
+            host.is_powered_off = false;
+            kernel.retransmit();
+        });
+    }
+
+    pub fn start(&self, arguments: &str) {
+        let mut arguments = format!("{arguments} --bind {} --port {PORT}", address(self.host));
+        if let Some(upstream) = self.upstream.get() {
+            arguments += &format!(" --replicaof {} {PORT}", address(upstream));
+        }
+        let thread = with(|kernel| kernel.start_process(self.host));
+        let process = Command::new("../../slotwise")
+            .args(arguments.split(' '))
+            .current_dir(self.path("data"))
+            .env_clear()
+            .env("LD_PRELOAD", "../../preload.so")
+            .env("SIMULATED_THREAD", thread.to_string())
+            .env("TZ", "UTC0")
+            .env("_RJEM_MALLOC_CONF", "narenas:1,dirty_decay_ms:-1") // fewer page faults
+            .stdin(kernel::shared::memory().try_clone_to_owned().unwrap())
+            .spawn();
+        assert!(
+            self.process
+                .replace(Some(process.expect("cannot start the server")))
+                .is_none()
+        );
+        self.is_stopping.set(false);
+    }
+
+    pub fn is_running(&self) -> bool {
+        self.process.borrow().is_some()
+    }
+
+    pub fn kill(&self) {
+        if let Some(process) = &mut *self.process.borrow_mut() {
+            process.kill().unwrap();
+            process.wait().unwrap();
+        }
+        self.reap();
+    }
+
+    /// If the process has ended, tells the kernel and returns its status.
+    pub fn reap(&self) -> Option<ExitStatus> {
+        let status = self.process.borrow_mut().as_mut()?.try_wait().unwrap()?;
+        self.process.take();
+        with(|kernel| kernel.end_process(self.host));
+        Some(status)
+    }
+
+    /// Kills the process. Each file keeps its synced bytes and a random part of the rest.
+    pub fn cut_power(&self) {
+        self.kill();
+        with(|kernel| kernel.power_off(self.host));
+        for path in files(&self.path("data")) {
+            let file = fs::File::options().write(true).open(path).unwrap();
+            let metadata = file.metadata().unwrap();
+            with(|kernel| {
+                let synced = kernel.hosts[self.host]
+                    .disk
+                    .synced
+                    .entry(metadata.ino())
+                    .or_default();
+                if kernel.random.one_in(2) {
+                    *synced = kernel.random.range(*synced..metadata.len() + 1);
+                }
+                file.set_len(*synced).unwrap();
+            });
+            file.set_modified(metadata.modified().unwrap()).unwrap();
+        }
+    }
+
+    pub fn delete_files(&self, is_lost: fn(&str) -> bool) {
+        for path in files(&self.path("data")) {
+            if is_lost(&path.to_string_lossy()) {
+                fs::remove_file(path).unwrap();
+            }
+        }
+    }
+}
+
+/// All files below a directory, sorted.
+fn files(directory: &Path) -> Vec<PathBuf> {
+    let entries = fs::read_dir(directory)
+        .unwrap()
+        .map(|it| it.unwrap().path());
+    let mut paths: Vec<_> = entries
+        .flat_map(|it| if it.is_dir() { files(&it) } else { vec![it] })
+        .collect();
+    paths.sort();
+    paths
+}

@@ -1,0 +1,219 @@
+//! What an operator does: creating the deployment, manual failovers and slot migrations.
+
+use std::ops::Range;
+
+use kernel::MS;
+use kernel::host::address;
+
+use crate::connection::{PORT, Reply};
+use crate::executor::{random, sleep};
+use crate::health::{Node, nodes};
+use crate::setup::Mode;
+use crate::workload::TAGS;
+use crate::world::{Result, World, note};
+
+const SLOTS: usize = 16384;
+
+pub async fn deploy(world: &World) {
+    let is_standalone = world.setup.mode == Mode::Standalone;
+    for host in world.setup.hosts() {
+        if is_standalone && host > 1 {
+            world
+                .machine(host)
+                .upstream
+                .set(Some(1 + random(|it| it.index(host - 1))));
+        }
+        world.start(host);
+    }
+    if is_standalone {
+        return;
+    }
+    let groups = &world.setup.groups;
+    for (index, group) in groups.iter().enumerate() {
+        let [first, end] = [index, index + 1].map(|it| it * SLOTS / groups.len());
+        insist(
+            world,
+            group.start,
+            &format!("CLUSTER SET-CONFIG-EPOCH {}", index + 1),
+        )
+        .await;
+        insist(
+            world,
+            group.start,
+            &format!("CLUSTER ADDSLOTSRANGE {first} {}", end - 1),
+        )
+        .await;
+    }
+    for host in world.setup.hosts().skip(1) {
+        insist(world, host, &format!("CLUSTER MEET {} {PORT}", address(1))).await;
+    }
+    for group in groups {
+        let id = insist(world, group.start, "CLUSTER MYID").await;
+        for host in group.clone().skip(1) {
+            insist(world, host, &format!("CLUSTER REPLICATE {}", id.text())).await;
+        }
+    }
+}
+
+/// Repeats a command until it succeeds.
+async fn insist(world: &World, host: usize, command: &str) -> Reply {
+    world
+        .eventually(async || world.call(host, command).await)
+        .await
+}
+
+/// Sends a command that a concurrent fault may defeat, and logs the result.
+pub async fn attempt(world: &World, host: usize, command: &str) {
+    note(match world.call(host, command).await {
+        Ok(_) => format!("node {host} accepts {command}"),
+        Err(error) => error,
+    });
+}
+
+pub fn standalone_primary(world: &World) -> usize {
+    let primary = world.machines.iter().find(|it| it.upstream.get().is_none());
+    primary.expect("one server replicates no other").host
+}
+
+/// Makes a standalone server the primary of all others.
+pub async fn promote(world: &World, primary: usize) {
+    for machine in &world.machines {
+        machine
+            .upstream
+            .set(Some(primary).filter(|&it| it != machine.host));
+    }
+    insist(world, primary, "REPLICAOF NO ONE").await;
+    kernel::with(|kernel| kernel.hosts[primary].resets.push(kernel.now));
+    for host in world.setup.hosts().filter(|&it| it != primary) {
+        insist(
+            world,
+            host,
+            &format!("REPLICAOF {} {PORT}", address(primary)),
+        )
+        .await;
+    }
+}
+
+/// Destroys a node, removes it from the cluster, and adds an empty replica in its place.
+pub async fn replace(world: &World, node: &Node) {
+    let (machine, group) = (world.machine(node.host), world.setup.group_of(node.host));
+    machine.cut_power();
+    machine.delete_files(|_| true);
+    let primary = world
+        .eventually(async || primary_of(world, &group).await)
+        .await;
+    for host in world.setup.hosts().filter(|&it| it != node.host) {
+        let forget = async || match world
+            .call(host, &format!("CLUSTER FORGET {}", node.id))
+            .await
+        {
+            Err(error) if !error.contains("Unknown node") => Err(error),
+            _ => Ok(()),
+        };
+        world.eventually(forget).await;
+    }
+    machine.boot();
+    world.start(node.host);
+    insist(
+        world,
+        node.host,
+        &format!("CLUSTER MEET {} {PORT}", address(primary.host)),
+    )
+    .await;
+    insist(
+        world,
+        node.host,
+        &format!("CLUSTER REPLICATE {}", primary.id),
+    )
+    .await;
+}
+
+/// Moves the slot of a random tag to another group. `cluster` is the state before the round.
+pub async fn migrate(world: &World, cluster: &[Node], is_atomic: bool) {
+    let tag = random(|it| it.index(TAGS.len()));
+    let slot = TAGS[tag].1;
+    let (owners, others): (Vec<_>, Vec<_>) = cluster
+        .iter()
+        .filter(|it| it.is_primary)
+        .partition(|it| it.owns(slot));
+    let (source, target) = (owners[0], random(|it| it.pick(&others)));
+    world.migrating.set(Some(tag));
+    note(format!(
+        "slot {slot} (tag {tag}) moves from node {} to node {}",
+        source.host, target.host
+    ));
+    if !is_atomic {
+        let [from, to] = [source, target].map(|it| world.setup.group_of(it.host));
+        world
+            .eventually(async || {
+                move_keys(world, slot, &from, &to)
+                    .await
+                    .inspect_err(|it| note(it.clone()))
+            })
+            .await;
+        note(format!("all keys of slot {slot} have moved"));
+    } else if random(|it| it.one_in(2)) {
+        attempt(
+            world,
+            target.host,
+            &format!("CLUSTER MIGRATION IMPORT {slot} {slot}"),
+        )
+        .await;
+    } else {
+        attempt(
+            world,
+            source.host,
+            &format!(
+                "CLUSTER MIGRATESLOTS SLOTSRANGE {slot} {slot} NODE {}",
+                target.id
+            ),
+        )
+        .await;
+    }
+}
+
+/// A node of the group that considers itself primary.
+async fn primary_of(world: &World, group: &Range<usize>) -> Result<Node> {
+    for host in group.clone() {
+        let mut nodes = nodes(world, host).await.unwrap_or_default().into_iter();
+        if let Some(node) = nodes.find(|it| it.host == host && it.is_primary) {
+            return Ok(node);
+        }
+    }
+    Err(format!("nodes {group:?} have no primary"))
+}
+
+/// The steps of `redis-cli --cluster reshard`, in a form that can be repeated after an error.
+async fn move_keys(world: &World, slot: usize, from: &Range<usize>, to: &Range<usize>) -> Result {
+    let (source, target) = (primary_of(world, from).await?, primary_of(world, to).await?);
+    let set_slot = async |node: &Node, state, other: &Node| {
+        world
+            .call(
+                node.host,
+                &format!("CLUSTER SETSLOT {slot} {state} {}", other.id),
+            )
+            .await
+    };
+    if !target.owns(slot) {
+        set_slot(&target, "IMPORTING", &source).await?;
+        set_slot(&source, "MIGRATING", &target).await?;
+        loop {
+            let keys = world
+                .call(source.host, &format!("CLUSTER GETKEYSINSLOT {slot} 4"))
+                .await?;
+            let keys: Vec<_> = keys.items().iter().map(Reply::text).collect();
+            if keys.is_empty() {
+                break;
+            }
+            let command = format!(
+                "MIGRATE {} {PORT}  0 10000 REPLACE KEYS {}",
+                address(target.host),
+                keys.join(" ")
+            );
+            world.call(source.host, &command).await?;
+            sleep(0..60 * MS).await;
+        }
+        set_slot(&target, "NODE", &target).await?;
+    }
+    set_slot(&source, "NODE", &target).await.map(drop)
+}

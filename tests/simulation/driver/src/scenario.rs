@@ -1,0 +1,199 @@
+//! The course of one seed: rounds of faults under load, each followed by recovery and the checks.
+
+use std::cell::Cell;
+use std::collections::BTreeMap;
+
+use kernel::random::Random;
+use kernel::{MS, with};
+
+use crate::checker::{self, Operation, Outcome, Token};
+use crate::executor::{self, Task, join, random, sleep};
+use crate::faults::{self, Fault};
+use crate::health::{self, Node};
+use crate::machine::Machine;
+use crate::setup::Mode;
+use crate::workload::{Client, KINDS, Kind, Role, TAGS};
+use crate::world::{Result, World, note};
+use crate::{coverage, operator};
+
+const ROUNDS: usize = 2;
+const CLIENTS: [Role; 5] = [
+    Role::Writer,
+    Role::Writer,
+    Role::Writer,
+    Role::Reader,
+    Role::ReplicaReader,
+];
+
+pub fn run(world: &World) {
+    // With generators of their own, a seed has the same faults after a change to the server.
+    let seeds = [(); ROUNDS].map(|()| random(Random::bits));
+    executor::run(world, async {
+        operator::deploy(world).await;
+        let mut clients = CLIENTS.map(|role| Client::new(world, role));
+        let mut cluster = world
+            .eventually(async || health::converged(world).await)
+            .await;
+        for seed in seeds {
+            cluster = round(world, &mut clients, &cluster, Random(seed)).await;
+        }
+    });
+    world.machines.iter().for_each(Machine::kill);
+    if world.is_verbose {
+        world.print_log();
+    }
+    println!("{:016x}", with(|kernel| kernel.trace_hash()));
+    coverage::print(world);
+}
+
+/// Takes the state of the cluster before the round, and returns the one after it.
+async fn round(
+    world: &World,
+    clients: &mut [Client<'_>],
+    before: &[Node],
+    mut random: Random,
+) -> Vec<Node> {
+    let first = world.history.borrow().len();
+    access_all_keys(world, &mut clients[0]).await;
+    let faults = faults::choose(world, &mut random);
+    let (pending, is_done) = (Cell::new(faults.len()), Cell::new(false));
+    let mut takeovers = Vec::new();
+    let mut tasks: Vec<Task> = Vec::new();
+    for &fault in &faults {
+        let (pending, seed) = (&pending, random.bits());
+        tasks.push(Box::pin(async move {
+            faults::inject(world, before, fault, &mut Random(seed)).await;
+            pending.set(pending.get() - 1);
+        }));
+    }
+    tasks.push(Box::pin(async {
+        while pending.get() > 0 {
+            sleep(300 * MS..600 * MS).await;
+            // A key migration cannot end while its slot is down.
+            if faults.contains(&Fault::KeyMigration) {
+                take_over_if_needed(world, &mut takeovers).await.ok();
+            }
+        }
+        sleep(100 * MS..400 * MS).await;
+        is_done.set(true);
+    }));
+    tasks.extend(
+        clients
+            .iter_mut()
+            .map(|it| Box::pin(it.run(&is_done)) as Task),
+    );
+    join(tasks).await;
+
+    let recovered = async || {
+        take_over_if_needed(world, &mut takeovers).await?;
+        health::converged(world).await
+    };
+    let after = world.eventually(recovered).await;
+    access_all_keys(world, &mut clients[0]).await;
+
+    let has_lost_data = world.machines.iter().any(|it| it.has_lost_data.get());
+    let is_lossless = match (world.setup.mode, &faults[..]) {
+        (Mode::Lossless, _)
+        | (_, [Fault::Failover | Fault::AtomicMigration | Fault::KeyMigration]) => true,
+        _ => before == after && !has_lost_data && !faults.contains(&Fault::ForcedFailover),
+    };
+    note(format!(
+        "the round ends, and {} lose writes",
+        if is_lossless && takeovers.is_empty() {
+            "must not"
+        } else {
+            "may"
+        }
+    ));
+    if let Err(violation) = check(world, first, is_lossless, &takeovers, before) {
+        world.fail(&violation);
+    }
+    world.migrating.take();
+    world
+        .machines
+        .iter()
+        .for_each(|it| it.has_lost_data.set(false));
+    after
+}
+
+/// Reads every key, and writes to every slot.
+async fn access_all_keys(world: &World, client: &mut Client<'_>) {
+    let mut accesses = KINDS.map(|kind| (kind, false)).to_vec();
+    accesses.push((Kind::Compound, true));
+    for tag in 0..TAGS.len() {
+        let access = async || match client.request(tag, &accesses).await {
+            outcome @ (Outcome::Unknown | Outcome::Refused(_)) => {
+                Err(format!("a write to tag {tag} ends as {outcome:?}"))
+            }
+            _ => Ok(()),
+        };
+        world.eventually(access).await;
+    }
+}
+
+/// The operator's acceptance that a group has lost its data.
+struct Takeover {
+    host: usize,
+    time: kernel::Time,
+}
+
+async fn take_over_if_needed(world: &World, takeovers: &mut Vec<Takeover>) -> Result {
+    if let Some(primary) = health::awaiting_takeover(world).await? {
+        let group = world.setup.group_of(primary);
+        let host = group.start + random(|it| it.index(group.len()));
+        note(format!("no in-sync copy is left on nodes {group:?}"));
+        takeovers.push(Takeover {
+            host,
+            time: executor::now(),
+        });
+        operator::attempt(world, host, "CLUSTER FAILOVER TAKEOVER").await;
+        sleep(300 * MS..600 * MS).await;
+    }
+    Ok(())
+}
+
+/// Checks the operations from `first` on. Where writes may be lost, each node must still be linearizable between two resets.
+fn check(
+    world: &World,
+    first: Token,
+    is_lossless: bool,
+    takeovers: &[Takeover],
+    before: &[Node],
+) -> Result {
+    let history = world.history.borrow();
+    let mut sets: BTreeMap<_, Vec<&Operation>> = BTreeMap::new();
+    for operation in history[first..].iter().filter(|it| it.is_acknowledged()) {
+        let Operation {
+            key,
+            host,
+            start,
+            end,
+            ..
+        } = *operation;
+        let is_migrating = world.migrating.get() == Some(key.tag);
+        let owner = before.iter().find(|it| it.owns(TAGS[key.tag].1));
+        let is_affected = |it: &Takeover| {
+            is_migrating
+                || owner.is_some_and(|owner| world.setup.group_of(it.host).contains(&owner.host))
+        };
+        let may_lose = !is_lossless || takeovers.iter().any(|it| it.time < end && is_affected(it));
+        // A replica receives and deletes the keys of a migrating slot one by one.
+        if !(is_migrating
+            && operation.allows_stale
+            && matches!(operation.outcome, Outcome::Torn(_)))
+        {
+            checker::check_integrity(&history, operation)?;
+        }
+        let resets_until =
+            |time| with(|kernel| kernel.hosts[host].resets.partition_point(|&it| it <= time));
+        if operation.allows_stale
+            || may_lose && (is_migrating || resets_until(start) != resets_until(end))
+        {
+            continue;
+        }
+        let scope = may_lose.then(|| (host, resets_until(end)));
+        sets.entry((key, scope)).or_default().push(operation);
+    }
+    sets.values()
+        .try_for_each(|set| checker::check_linearizable(&history, set))
+}
