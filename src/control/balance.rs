@@ -10,10 +10,12 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
+use crate::base::clock::steady_ms;
 use crate::base::sys;
 use crate::mesh::message::CoreMessage;
 
 use super::context::Context;
+use super::worker::Pending;
 
 /// How long a look at the CPUs takes while the load changes. The kernel counts in steps of 10 ms.
 const LOOK_MS: i64 = 200;
@@ -73,6 +75,8 @@ pub(super) struct Balance {
     last_time: (i64, u64),
     /// The last look; none if there was no traffic.
     last: Option<Look>,
+    /// The look that the sampler is taking.
+    next: Option<Pending<Look>>,
     /// The last look has changed nothing.
     is_steady: bool,
     /// The last look has found that fewer cores should serve. Clients move only if the next one confirms that.
@@ -95,6 +99,7 @@ impl Balance {
             serving,
             last_time: (0, 0),
             last: None,
+            next: None,
             is_steady: false,
             was_crowded: false,
             commands: 0,
@@ -241,20 +246,23 @@ impl Balance {
             return;
         }
         let commands = cx.observatory.sum(|core| core.processed.get());
-        if self.cpus.is_empty() || !self.is_due(now_ms, commands) {
-            return;
+        let look = self.next.as_ref().and_then(Pending::take);
+        let is_compared = look.is_some_and(|look| self.take(look));
+        if !self.cpus.is_empty() && self.is_due(now_ms, commands) {
+            let (cpus, observatory) = (self.cpus.clone(), cx.observatory.clone());
+            self.next = Some(cx.sampler.compute(move || {
+                Look {
+                    time_ms: steady_ms(),
+                    own_ns: sys::process_cpu_ns(),
+                    cpus: std::fs::read_to_string("/proc/stat")
+                        .map(|text| cpu_times(&text, &cpus))
+                        .unwrap_or_default(),
+                    waits: observatory.sum(|core| core.waits.get()),
+                    reads: observatory.sum(|core| core.reads.get()),
+                }
+            }));
         }
-        let cpus = std::fs::read_to_string("/proc/stat")
-            .map(|text| cpu_times(&text, &self.cpus))
-            .unwrap_or_default();
-        let look = Look {
-            time_ms: now_ms,
-            own_ns: sys::process_cpu_ns(),
-            cpus,
-            waits: cx.observatory.sum(|core| core.waits.get()),
-            reads: cx.observatory.sum(|core| core.reads.get()),
-        };
-        if !self.take(look) {
+        if !is_compared {
             return;
         }
         let clients: Vec<usize> = cx

@@ -1,159 +1,124 @@
 //! CONFIG SET and CONFIG REWRITE: the process first, then all cores.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use crate::base::{allocator, sys};
 use crate::config::{Changed, Config, SetContext, SetError};
 use crate::mesh::message::{CoreAnswer, CoreAsk};
+use crate::observe::Observatory;
 use crate::persistence::aof::manifest::Durability;
 use crate::persistence::aof::rewrite::durability;
 use crate::persistence::aof::set;
 use crate::resp::ErrorReply;
 
+use super::admin::Admin;
 use super::context::Context;
 use super::core::Control;
 use super::descriptors::Budget;
+use super::listen::Hosts;
+use super::tls::Renewed;
 use super::tls::load_tls;
 use super::users::user_lines;
 
-impl Context {
-    /// `dir` has changed while the server runs, and the next start may look there: makes the append-only files known in
-    /// the new directory, into which the next rewrite brings them. True if they lie elsewhere now; an error if that start
-    /// would not find them.
-    pub(super) fn relocate_aof(&self) -> Result<bool, String> {
-        let status = &self.observatory.snapshots;
-        let place = set::directory(&self.config.dir, &self.config.appenddirname);
-        let mut set = status.log.lock_set();
-        let Some(set) = set.as_mut().filter(|set| set.directory() != place) else {
-            return Ok(false);
-        };
-        let moved = set.move_to(&place).map(|()| true);
-        moved.map_err(|error| {
-            let text = format!(
-                "Can't move the append-only files from '{}', so a restart in '{}' will not find them: {error}",
-                set.directory().display(),
-                self.config.dir.display()
-            );
-            log::warn!("{text}");
-            text
-        })
-    }
+/// The core and ticket of a client's request.
+type Asker = (u16, u64);
+
+/// A change whose blocking steps are done.
+struct Prepared {
+    config: Config,
+    tls: Option<Renewed>,
+    /// The directive that changes the listeners, and the addresses of `bind`.
+    listeners: Option<(&'static str, Hosts)>,
 }
 
 impl Control {
-    /// CONFIG SET: applies the change here, then tells all cores; `asker` is answered when they know.
-    pub(super) fn set_config(
-        &mut self,
-        asker: (u16, u64),
-        pairs: &[(Vec<u8>, Vec<u8>)],
-        local: bool,
-    ) {
-        let pairs: Vec<(&[u8], &[u8])> = pairs
-            .iter()
-            .map(|(name, value)| (&name[..], &value[..]))
-            .collect();
+    /// CONFIG SET: applies the change to the process, then tells all cores; `asker` is answered when they know. If one part fails,
+    /// the whole change is refused.
+    pub(super) fn set_config(&mut self, asker: Asker, pairs: &[(Vec<u8>, Vec<u8>)], local: bool) {
         let context = SetContext {
             client_is_local: local,
             loading: self.replication.upstream.is_loading(&self.cx),
         };
-        let changed = self.cx.config.set(&pairs, context);
-        let changed = changed.and_then(|changed| self.carry_out(changed));
-        let changed = changed.and_then(|config| self.with_oom_score(config));
-        match changed {
-            Ok(config) => {
-                let config = Arc::new(config);
-                let old = std::mem::replace(&mut self.cx.config, config);
-                note_weaker_durability(&self.cx, &old);
-                if old.requirepass != self.cx.config.requirepass {
-                    self.take_required_password();
-                }
-                super::logging::configure(&self.cx.config);
-                if let Some(title) = &mut self.title {
-                    title.show(&self.cx.config);
-                }
-                self.replication
-                    .replicas
-                    .publish_replicas(&self.cx, &self.replication.stream);
-                let round = self
-                    .cx
-                    .ask_all(CoreAsk::Configure(self.cx.config.clone()), None);
-                let has_moved = old.dir != self.cx.config.dir;
-                if let Some(bus) = &mut self.bus {
-                    bus.reconfigure(&mut self.cx, has_moved);
-                }
-                match &mut self.bus {
-                    Some(bus) if has_moved => {
-                        bus.commit(&mut self.cx, &mut self.replication, move |_, cx, _| {
-                            cx.answer_after(round, asker, CoreAnswer::Done)
-                        });
-                    }
-                    _ => self.cx.answer_after(round, asker, CoreAnswer::Done),
-                }
-            }
-            Err(error) => {
-                let error = ErrorReply::from(error);
-                self.cx.answer(
-                    asker.0,
-                    asker.1,
-                    CoreAnswer::Failed(error.as_bytes().to_vec()),
-                );
-            }
+        let changed = match validate(&self.cx, pairs, context) {
+            Ok(changed) => changed,
+            Err(error) => return refuse(&self.cx, asker, error),
+        };
+        if let Some(bus) = &self.bus
+            && changed.config.cluster_lossless
+            && !self.cx.config.cluster_lossless
+            && let Err(reason) = bus.check_lossless_support()
+        {
+            return refuse(
+                &self.cx,
+                asker,
+                SetError::failed("cluster-lossless", reason),
+            );
         }
+        let moves = changed.names.contains(&"dir");
+        if !changed.names.iter().any(|name| blocks(name)) {
+            return self.apply_config(asker, prepare(changed), None);
+        }
+        let job = move || {
+            let directory = std::env::current_dir().ok().filter(|_| moves);
+            (directory, prepare(changed))
+        };
+        self.admin
+            .offload(&self.cx, job, move |control, (directory, prepared)| {
+                control.apply_config(asker, prepared, directory)
+            });
     }
 
-    /// Applies a change of the configuration to the process, before the new values are in force. If one part fails the
-    /// whole change is refused, and nothing of it stays.
-    fn carry_out(&mut self, changed: Changed) -> Result<Config, SetError> {
-        for warning in &changed.warnings {
-            log::warn!("{warning}");
-        }
-        let directory = std::env::current_dir();
-        let addresses = changed
-            .names
-            .iter()
-            .find(|name| matches!(**name, "port" | "tls-port" | "bind"))
-            .copied();
-        let names = changed.names.clone();
-        if let Some(bus) = self
-            .bus
-            .as_ref()
-            .filter(|_| changed.config.cluster_lossless && !self.cx.config.cluster_lossless)
-        {
-            bus.check_lossless_support()
-                .map_err(|reason| SetError::failed("cluster-lossless", reason))?;
-        }
-        let budget = |config: &Config| {
-            Budget::of_server(
-                config,
-                self.cx.links.shards(),
-                self.cx.observatory.about.io_backend,
-            )
-        };
-        if let Err(reason) = budget(&changed.config).replace(&budget(&self.cx.config)) {
-            let name = names.iter().find(|name| **name == "maxclients");
-            return Err(SetError::failed(name.unwrap_or(&names[0]), reason));
-        }
-        let config = carry_out(changed)?;
-        let tls = load_tls(&config, &names)?;
-        let Some(name) = addresses else {
-            self.cx.use_tls(tls);
-            return Ok(config);
-        };
-        if let Err(error) = self.acceptor.rebind(&mut self.cx, &config) {
-            log::warn!("{error}");
-            if let Ok(directory) = directory {
-                let _ = std::env::set_current_dir(directory); // it was the working directory a moment ago
+    /// Continues after `prepare`. `old_directory` is restored if the change fails.
+    fn apply_config(
+        &mut self,
+        asker: Asker,
+        prepared: Result<Prepared, SetError>,
+        old_directory: Option<PathBuf>,
+    ) {
+        let config = prepared
+            .and_then(|prepared| self.apply_to_listeners(prepared))
+            .and_then(|config| self.with_oom_score(config));
+        let config = match (config, old_directory) {
+            (Ok(config), _) => config,
+            (Err(error), None) => return refuse(&self.cx, asker, error),
+            (Err(error), Some(directory)) => {
+                let restore = move || std::env::set_current_dir(directory);
+                return self.admin.offload(&self.cx, restore, move |control, _| {
+                    // nodes.conf may have been saved in the other directory meanwhile.
+                    if let Some(bus) = &mut control.bus {
+                        bus.reconfigure(&mut control.cx, true);
+                    }
+                    refuse(&control.cx, asker, error);
+                });
             }
-            let reason = match name {
-                "port" | "tls-port" => "Unable to listen on this port. Check server logs.",
-                _ => "Failed to bind to specified addresses.",
-            };
-            return Err(SetError::failed(name, reason));
+        };
+        let (before, now) = (durability(&self.cx.config), durability(&config));
+        if before == now {
+            return self.commit_config(asker, config);
         }
-        self.cx.use_tls(tls);
-        Ok(config)
+        let observatory = self.cx.observatory.clone();
+        let record = move || note_weaker_durability(&observatory, before, now);
+        self.admin.offload(&self.cx, record, move |control, ()| {
+            control.commit_config(asker, config)
+        });
+    }
+
+    fn apply_to_listeners(&mut self, prepared: Prepared) -> Result<Config, SetError> {
+        if let Some((name, hosts)) = prepared.listeners {
+            if let Err(error) = self.acceptor.rebind(&mut self.cx, &prepared.config, &hosts) {
+                log::warn!("{error}");
+                let reason = match name {
+                    "port" | "tls-port" => "Unable to listen on this port. Check server logs.",
+                    _ => "Failed to bind to specified addresses.",
+                };
+                return Err(SetError::failed(name, reason));
+            }
+            self.cx.hosts = hosts;
+        }
+        self.cx.use_tls(prepared.tls);
+        Ok(prepared.config)
     }
 
     /// Sets the process's out-of-memory score if `config` asks for another one.
@@ -174,37 +139,154 @@ impl Control {
         Ok(config)
     }
 
-    /// CONFIG REWRITE.
-    pub(super) fn rewrite(&self, all: bool) -> Result<(), String> {
-        let Some(path) = &self.config_file else {
-            return Err("ERR The server is running without a config file".to_owned());
-        };
-        let old = match std::fs::read(path) {
-            Ok(text) => text,
+    /// Puts the new configuration in force.
+    fn commit_config(&mut self, asker: Asker, mut config: Config) {
+        // The role may have changed while the worker was busy.
+        if config.replicaof != self.cx.config.replicaof {
+            config = config.with_primary(self.cx.config.replicaof.clone());
+        }
+        let config = Arc::new(config);
+        let old = std::mem::replace(&mut self.cx.config, config);
+
+        if old.requirepass != self.cx.config.requirepass {
+            self.take_required_password();
+        }
+        super::logging::configure(&self.cx.config);
+        self.admin.update_title(&self.cx.config);
+        self.replication
+            .replicas
+            .publish_replicas(&self.cx, &self.replication.stream);
+        let round = self
+            .cx
+            .ask_all(CoreAsk::Configure(self.cx.config.clone()), None);
+        let has_moved = old.dir != self.cx.config.dir;
+        if let Some(bus) = &mut self.bus {
+            bus.reconfigure(&mut self.cx, has_moved);
+        }
+        match &mut self.bus {
+            Some(bus) if has_moved => {
+                bus.commit(&mut self.cx, &mut self.replication, move |_, cx, _| {
+                    cx.answer_after(round, asker, CoreAnswer::Done)
+                });
+            }
+            _ => self.cx.answer_after(round, asker, CoreAnswer::Done),
+        }
+    }
+}
+
+fn refuse(cx: &Context, (core, ticket): Asker, error: SetError) {
+    cx.answer(
+        core,
+        ticket,
+        CoreAnswer::Failed(ErrorReply::from(error).as_bytes().to_vec()),
+    );
+}
+
+/// Parses a change, and raises the open file limit for it.
+fn validate(
+    cx: &Context,
+    pairs: &[(Vec<u8>, Vec<u8>)],
+    context: SetContext,
+) -> Result<Changed, SetError> {
+    let pairs: Vec<(&[u8], &[u8])> = pairs
+        .iter()
+        .map(|(name, value)| (&name[..], &value[..]))
+        .collect();
+    let changed = cx.config.set(&pairs, context)?;
+    for warning in &changed.warnings {
+        log::warn!("{warning}");
+    }
+    let budget =
+        |config| Budget::of_server(config, cx.links.shards(), cx.observatory.about.io_backend);
+    if let Err(reason) = budget(&changed.config).replace(&budget(&cx.config)) {
+        let name = changed.names.iter().find(|name| **name == "maxclients");
+        return Err(SetError::failed(name.unwrap_or(&changed.names[0]), reason));
+    }
+    Ok(changed)
+}
+
+/// Whether `prepare` has work to do for this directive.
+fn blocks(name: &str) -> bool {
+    matches!(name, "dir" | "jemalloc-bg-thread" | "port" | "bind") || name.starts_with("tls-")
+}
+
+/// The blocking steps of a change: joining jemalloc's threads, changing the directory, reading certificates, resolving names.
+fn prepare(changed: Changed) -> Result<Prepared, SetError> {
+    let Changed {
+        mut config, names, ..
+    } = changed;
+    if names.contains(&"jemalloc-bg-thread") {
+        allocator::free_in_background(config.jemalloc_bg_thread);
+    }
+    if names.contains(&"dir") {
+        let failed = |error: std::io::Error| SetError::failed("dir", error.to_string());
+        if config.cluster_enabled {
+            may_write_in(&config.dir).map_err(failed)?;
+        }
+        std::env::set_current_dir(&config.dir).map_err(failed)?;
+        if let Ok(directory) = std::env::current_dir() {
+            config = config.with_directory(directory.as_os_str().as_encoded_bytes());
+        }
+    }
+    let rebinds = names
+        .iter()
+        .find(|name| matches!(**name, "port" | "tls-port" | "bind"));
+    Ok(Prepared {
+        tls: load_tls(&config, &names)?,
+        listeners: rebinds.map(|name| (*name, Hosts::resolve(&config))),
+        config,
+    })
+}
+
+/// CONFIG REWRITE.
+pub(super) fn rewrite_config(cx: &Context, admin: &Admin, asker: Asker, all: bool) {
+    let (path, users) = (admin.config_file(), user_lines(cx));
+    let (observatory, config) = (cx.observatory.clone(), cx.config.clone());
+    admin.save(cx, asker, move || {
+        let path = path.ok_or("ERR The server is running without a config file")?;
+        let failed = |error: &dyn std::fmt::Display| format!("ERR Rewriting config file: {error}");
+        let old = match std::fs::read(&path) {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Vec::new(),
-            Err(error) => return Err(format!("ERR Rewriting config file: {error}")),
+            read => read.map_err(|error| failed(&error))?,
         };
         // Before the file names the new `dir`: the next start reads only what it finds there.
-        let have_moved = self
-            .cx
-            .relocate_aof()
-            .map_err(|error| format!("ERR Rewriting config file: {error}"))?;
-        let text = crate::config::rewrite(&old, &self.cx.config, &user_lines(&self.cx), all);
-        sys::replace_file(path, &text)
-            .map_err(|error| format!("ERR Rewriting config file: {error}"))?;
-        if have_moved {
-            let status = &self.cx.observatory.snapshots;
+        let has_moved = relocate_aof(&observatory, &config).map_err(|error| failed(&error))?;
+        let text = crate::config::rewrite(&old, &config, &users, all);
+        sys::replace_file(&path, &text).map_err(|error| failed(&error))?;
+        if has_moved {
+            let status = &observatory.snapshots;
             status.log.rewrites.want(status.saves.under_way().is_some());
         }
         Ok(())
-    }
+    });
+}
+
+/// `dir` has changed while the server runs, and the next start may look there: makes the append-only files known in
+/// the new directory, into which the next rewrite brings them. True if they lie elsewhere now; an error if that start
+/// would not find them.
+pub(super) fn relocate_aof(observatory: &Observatory, config: &Config) -> Result<bool, String> {
+    let status = &observatory.snapshots;
+    let place = set::directory(&config.dir, &config.appenddirname);
+    let mut set = status.log.lock_set();
+    let Some(set) = set.as_mut().filter(|set| set.directory() != place) else {
+        return Ok(false);
+    };
+    let moved = set.move_to(&place).map(|()| true);
+    moved.map_err(|error| {
+        let text = format!(
+            "Can't move the append-only files from '{}', so a restart in '{}' will not find them: {error}",
+            set.directory().display(),
+            config.dir.display()
+        );
+        log::warn!("{text}");
+        text
+    })
 }
 
 /// If `appendfsync` is no longer `always`, notes that in the manifest. While logs are written, the first core does so after the
 /// next epoch: until then, a rollback to an epoch would lose writes that were acknowledged under `always`.
-fn note_weaker_durability(cx: &Context, old: &Config) {
-    let log = &cx.observatory.snapshots.log;
-    let (before, now) = (durability(old), durability(&cx.config));
+fn note_weaker_durability(observatory: &Observatory, before: Durability, now: Durability) {
+    let log = &observatory.snapshots.log;
     let mut set = log.lock_set(); // startup reads `always` under this lock
     log.always
         .store(now == Durability::Always, Ordering::Relaxed);
@@ -223,27 +305,4 @@ fn may_write_in(directory: &Path) -> std::io::Result<()> {
     let probe = directory.join(format!("temp-{}.probe", std::process::id()));
     std::fs::write(&probe, b"x")?;
     std::fs::remove_file(probe)
-}
-
-/// Applies a change to the process, except for the addresses to listen on.
-fn carry_out(changed: Changed) -> Result<Config, SetError> {
-    let mut config = changed.config;
-    for name in changed.names {
-        match name {
-            "jemalloc-bg-thread" => allocator::free_in_background(config.jemalloc_bg_thread),
-            "dir" => {
-                if config.cluster_enabled {
-                    may_write_in(&config.dir)
-                        .map_err(|error| SetError::failed(name, error.to_string()))?;
-                }
-                std::env::set_current_dir(&config.dir)
-                    .map_err(|error| SetError::failed(name, error.to_string()))?;
-                if let Ok(directory) = std::env::current_dir() {
-                    config = config.with_directory(directory.as_os_str().as_encoded_bytes());
-                }
-            }
-            _ => {}
-        }
-    }
-    Ok(config)
 }

@@ -19,7 +19,9 @@ use crate::replication::Replid;
 use crate::ring::Ring;
 use crate::tls::Handshakes;
 
+use super::listen::Hosts;
 use super::oom::OomScore;
+use super::worker::Worker;
 
 /// The ticket of the answer that says that all cores have taken over a pause.
 pub(super) const PAUSE_SPREAD: u64 = u64::MAX - 1;
@@ -60,6 +62,12 @@ pub(super) struct Context {
     pub users: Arc<Users>,
     pub ring: Ring,
     pub waker: Waker,
+    /// Creates, closes and removes the files of replication, and notifies systemd.
+    pub files: Worker,
+    /// Takes measurements that are slow on a large host. It never waits for a disk.
+    pub sampler: Worker,
+    /// The addresses of `bind`.
+    pub hosts: Hosts,
     /// The threads that perform TLS handshakes.
     pub handshakes: Handshakes,
     pub oom_score: OomScore,
@@ -98,6 +106,9 @@ impl Context {
         ring: Ring,
     ) -> Self {
         Context {
+            files: Worker::new("files"),
+            sampler: Worker::new("sampler"),
+            hosts: Hosts::resolve(&config),
             waker: Waker {
                 links: links.clone(),
                 is_requested: Arc::default(),

@@ -23,14 +23,17 @@ use crate::replication::link::LinkEvent;
 use crate::resp::ErrorReply;
 use crate::ring::{Operation, Ring};
 
+use super::admin::Admin;
 use super::balance::Balance;
 use super::cluster::is_setslot;
 use super::cluster::{Bus, ClusterBoot, FinalState};
+use super::config::{relocate_aof, rewrite_config};
 use super::context::Context;
 use super::context::PAUSE_SPREAD;
 use super::heartbeat::Heartbeat;
 use super::listen::Acceptor;
 use super::listen::Listener;
+use super::logging;
 use super::oom::OomScore;
 use super::replication::Replication;
 use super::retention::Pruning;
@@ -90,8 +93,7 @@ pub struct Control {
     shutdown: Shutdown,
     heartbeat: Heartbeat,
     pruning: Pruning,
-    pub(super) config_file: Option<PathBuf>,
-    pub(super) title: Option<ProcessTitle>,
+    pub(super) admin: Admin,
     terminate: Arc<AtomicBool>,
     allocation: Allocation,
     /// What this thread had allocated before it served: no part of `used_memory`.
@@ -131,9 +133,8 @@ impl Control {
             bus,
             shutdown: Shutdown::new(parts.signals),
             heartbeat: Heartbeat::default(),
-            pruning: Pruning::default(),
-            config_file: parts.config_file,
-            title: parts.title,
+            pruning: Pruning::new(),
+            admin: Admin::new(parts.config_file, parts.title),
             terminate: parts.terminate,
             allocation: Allocation::of_this_thread(),
             held_before: 0,
@@ -146,6 +147,7 @@ impl Control {
     /// Serves until the server stops. Returns what a lossless node has to save when its data files are complete.
     pub fn run(mut self) -> Option<FinalState> {
         self.held_before = self.cx.counters().end_startup(self.cx.ring.memory());
+        logging::begin_offload();
         while !self.cx.stopping {
             self.cx.observatory.replication.set_steady_report(None);
             self.turn();
@@ -165,6 +167,10 @@ impl Control {
             self.cx.ring.turn((!is_wanted).then_some(limit));
             self.cx.links.control().sleep.awake();
         }
+        self.admin.flush();
+        self.cx.files.flush();
+        logging::end_offload();
+        let _ = relocate_aof(&self.cx.observatory, &self.cx.config); // it logs its error
         self.bus?.finish(&self.cx, self.shutdown.has_snapshot())
     }
 
@@ -210,6 +216,11 @@ impl Control {
         {
             self.on_message(message);
         }
+        while !self.cx.stopping
+            && let Some(step) = self.admin.next_step()
+        {
+            step(self);
+        }
         self.replication.stream_turn(&mut self.cx);
         self.replication.continue_trim(&self.cx);
         if let Some(bus) = &mut self.bus {
@@ -222,9 +233,17 @@ impl Control {
             let begun = ticks();
             self.next_cron_ms = now + CRON.as_millis() as i64;
             self.follow_clock();
-            self.cx.observatory.look(now);
+            if let Some(due) = self.cx.observatory.look(now)
+                && self.cx.sampler.unfinished() == 0
+            {
+                let observatory = self.cx.observatory.clone();
+                self.cx.sampler.submit(move || {
+                    observatory.allocator.measure(due);
+                });
+            }
             self.balance.balance_clients(&self.cx, now);
             self.retry_accepts();
+            self.acceptor.restore(&mut self.cx);
             file::keep_spares(super::descriptors::spares(
                 &self.cx.config,
                 self.cx.links.shards(),
@@ -433,17 +452,17 @@ impl Control {
         let no_cluster = || CoreAnswer::Failed(ErrorReply::CLUSTER_DISABLED.as_bytes().to_vec());
         match ask {
             ControlAsk::ConfigSet { pairs, local } => {
-                self.set_config((from, ticket), &pairs, local);
+                self.admin
+                    .enqueue(move |control| control.set_config((from, ticket), &pairs, local));
             }
             ControlAsk::ChangeUsers { change, asker } => {
-                self.change_users((from, ticket), change, asker);
+                self.admin
+                    .enqueue(move |control| control.change_users((from, ticket), change, asker));
             }
             ControlAsk::ConfigRewrite { all } => {
-                let answer = match self.rewrite(all) {
-                    Ok(()) => CoreAnswer::Done,
-                    Err(text) => CoreAnswer::Failed(text.into_bytes()),
-                };
-                self.cx.answer(from, ticket, answer);
+                self.admin.enqueue(move |control| {
+                    rewrite_config(&control.cx, &control.admin, (from, ticket), all)
+                });
             }
             ControlAsk::SetPause {
                 until_ms,

@@ -18,6 +18,8 @@ use super::context::Context;
 const BIND_TRIES: u32 = 21;
 /// Time between two tries.
 const BIND_PAUSE: Duration = Duration::from_millis(50);
+/// How often a running server tries to reopen an address, once per tick.
+const RESTORE_TRIES: u32 = 11;
 
 /// A listening socket.
 #[derive(Debug)]
@@ -28,8 +30,8 @@ pub struct Listener {
     pub unix: bool,
     /// Clients speak TLS.
     pub tls: bool,
-    /// The word of `bind` and the port that this socket listens on; none for a unix socket.
-    address: Option<(String, u16)>,
+    /// `None` for a unix socket.
+    address: Option<Address>,
 }
 
 /// Why an address cannot be listened on.
@@ -99,7 +101,11 @@ impl std::error::Error for ListenError {}
 
 /// Opens all sockets that the configuration names.
 pub fn listen(config: &Config) -> Result<Vec<Listener>, ListenError> {
-    let mut listeners = open_all(&addresses(config), config, BIND_TRIES)?;
+    let mut listeners = open_all(
+        &Hosts::resolve(config).for_clients(config),
+        config,
+        BIND_TRIES,
+    )?;
     if let Some(path) = &config.unixsocket {
         listeners.push(unix(path, config).map_err(|error| ListenError {
             address: path.display().to_string(),
@@ -112,13 +118,13 @@ pub fn listen(config: &Config) -> Result<Vec<Listener>, ListenError> {
 
 /// Opens the sockets of the cluster's bus, on the addresses on which clients are listened to.
 pub fn listen_bus(config: &Config, port: u16) -> Result<Vec<Listener>, ListenError> {
-    let addresses = addresses_at(config, port);
+    let addresses = Hosts::resolve(config).at(port);
     open_all(&addresses, config, BIND_TRIES)
 }
 
 /// Like `listen_bus`, for a running server, which must not wait for an address that is in use.
-pub(super) fn listen_bus_at_once(config: &Config, port: u16) -> Result<Vec<Listener>, ListenError> {
-    open_all(&addresses_at(config, port), config, 1)
+pub(super) fn listen_bus_at_once(cx: &Context, port: u16) -> Result<Vec<Listener>, ListenError> {
+    open_all(&cx.hosts.at(port), &cx.config, 1)
 }
 
 /// An address to listen on.
@@ -127,36 +133,52 @@ struct Address {
     /// A '-' stood before the word: the machine may lack this address.
     optional: bool,
     word: String,
+    /// What the word resolves to, or the error.
+    ip: Result<IpAddr, String>,
     port: u16,
     /// Clients speak TLS there.
     tls: bool,
 }
 
-/// The TCP addresses that the configuration names.
-fn addresses(config: &Config) -> Vec<Address> {
-    let at = |port, tls| {
-        let all = addresses_at(config, port).into_iter();
-        all.filter(|address| address.port != 0)
-            .map(move |address| Address { tls, ..address })
-    };
-    at(config.port, false)
-        .chain(at(config.tls_port, true))
-        .collect()
-}
+/// The resolved addresses of `bind`, without a port.
+pub(super) struct Hosts(Vec<Address>);
 
-fn addresses_at(config: &Config, port: u16) -> Vec<Address> {
-    let words = config.bind.iter();
-    words
-        .map(|word| {
+impl Hosts {
+    /// Blocks if `bind` has a host name.
+    pub(super) fn resolve(config: &Config) -> Self {
+        let host = |word: &String| {
             let bare = word.strip_prefix('-');
+            let word = bare.unwrap_or(word);
             Address {
                 optional: bare.is_some(),
-                word: bare.unwrap_or(word).to_owned(),
-                port,
+                word: word.to_owned(),
+                ip: resolve(word).map_err(|error| error.to_string()),
+                port: 0,
                 tls: false,
             }
-        })
-        .collect()
+        };
+        Hosts(config.bind.iter().map(host).collect())
+    }
+
+    fn at(&self, port: u16) -> Vec<Address> {
+        self.0
+            .iter()
+            .cloned()
+            .map(|host| Address { port, ..host })
+            .collect()
+    }
+
+    /// The TCP addresses for clients.
+    fn for_clients(&self, config: &Config) -> Vec<Address> {
+        let at = |port, tls| {
+            let all = self.at(port).into_iter();
+            all.filter(|address| address.port != 0)
+                .map(move |address| Address { tls, ..address })
+        };
+        at(config.port, false)
+            .chain(at(config.tls_port, true))
+            .collect()
+    }
 }
 
 /// Opens all addresses or none. One that is in use is tried `tries` times.
@@ -167,11 +189,8 @@ fn open_all(
 ) -> Result<Vec<Listener>, ListenError> {
     let mut listeners = Vec::with_capacity(addresses.len());
     for address in addresses {
-        match tcp(&address.word, address.port, config.tcp_backlog, tries) {
-            Ok(listener) => listeners.push(Listener {
-                tls: address.tls,
-                ..listener
-            }),
+        match tcp(address, config.tcp_backlog, tries) {
+            Ok(listener) => listeners.push(listener),
             Err(error) if address.optional && may_be_missing(&error) => {}
             Err(error) => {
                 return Err(ListenError {
@@ -190,6 +209,9 @@ fn open_all(
 pub(super) struct Acceptor {
     /// The index of a listener is the token of its accept. Indexes are not reused.
     listeners: Vec<Option<Listener>>,
+    /// Addresses that a failed `rebind` has closed, and how many attempts to reopen them are left.
+    lost: Vec<Address>,
+    restore_tries: u32,
 }
 
 impl Acceptor {
@@ -214,14 +236,20 @@ impl Acceptor {
 
     /// Replaces the addresses listened on by those of `config` (CONFIG SET port and bind). Sockets of addresses in both
     /// stay open, and clients stay connected. If an address cannot be opened the old ones stay in use.
-    pub(super) fn rebind(&mut self, cx: &mut Context, config: &Config) -> Result<(), ListenError> {
-        let wanted = addresses(config);
+    pub(super) fn rebind(
+        &mut self,
+        cx: &mut Context,
+        config: &Config,
+        hosts: &Hosts,
+    ) -> Result<(), ListenError> {
+        self.lost.clear();
+        let wanted = hosts.for_clients(config);
         let is_at = |listener: &Listener, address: &Address| {
             let (word, port) = (&address.word, address.port);
             listener
                 .address
                 .as_ref()
-                .is_some_and(|known| known.0 == *word && known.1 == port)
+                .is_some_and(|known| known.word == *word && known.port == port)
                 && listener.tls == address.tls
         };
         let open = self.listeners.iter().flatten();
@@ -249,16 +277,7 @@ impl Acceptor {
             Err(_) => {}
         }
         // A socket that is to be closed may be the obstacle: `*` and 127.0.0.1 exclude each other on one port.
-        let before: Vec<Address> = self
-            .close_listeners(cx, &leaving)
-            .into_iter()
-            .map(|((word, port), tls)| Address {
-                optional: false,
-                word,
-                port,
-                tls,
-            })
-            .collect();
+        let before = self.close_listeners(cx, &leaving);
         let opened = open_all(&fresh, config, 1);
         match opened {
             Ok(listeners) => {
@@ -268,23 +287,30 @@ impl Acceptor {
                 Ok(())
             }
             Err(error) => {
-                match open_all(&before, config, BIND_TRIES) {
-                    Ok(listeners) => listeners
-                        .into_iter()
-                        .for_each(|one| self.accept_from(cx, one)),
-                    Err(lost) => log::error!("Can't listen on the old address again: {lost}"),
-                }
+                (self.lost, self.restore_tries) = (before, RESTORE_TRIES);
+                self.restore(cx);
                 Err(error)
             }
         }
     }
 
-    /// Closes the listeners at these places and returns their addresses, each with whether TLS was spoken there.
-    fn close_listeners(
-        &mut self,
-        cx: &mut Context,
-        places: &[usize],
-    ) -> Vec<((String, u16), bool)> {
+    /// Tries to reopen the addresses that a failed `rebind` has closed. Called ten times a second.
+    pub(super) fn restore(&mut self, cx: &mut Context) {
+        match open_all(&self.lost, &cx.config, 1) {
+            Ok(listeners) => listeners
+                .into_iter()
+                .for_each(|one| self.accept_from(cx, one)),
+            Err(error) if error.is_in_use() && self.restore_tries > 1 => {
+                self.restore_tries -= 1;
+                return;
+            }
+            Err(error) => log::error!("Can't listen on the old address again: {error}"),
+        }
+        self.lost.clear();
+    }
+
+    /// Closes the listeners at these places and returns their addresses.
+    fn close_listeners(&mut self, cx: &mut Context, places: &[usize]) -> Vec<Address> {
         let mut addresses = Vec::new();
         for &place in places {
             if let Some(listener) = self.listeners[place].take() {
@@ -292,7 +318,7 @@ impl Acceptor {
                 crate::base::sys::shutdown_socket(listener.fd.as_raw_fd());
                 let fd = listener.fd.as_raw_fd();
                 cx.ring.cancel_accept(fd, place as u64);
-                addresses.extend(listener.address.map(|address| (address, listener.tls)));
+                addresses.extend(listener.address);
             }
         }
         addresses
@@ -314,16 +340,8 @@ fn may_be_missing(error: &io::Error) -> bool {
     )
 }
 
-fn tcp(word: &str, port: u16, backlog: i32, mut tries: u32) -> io::Result<Listener> {
-    let address: IpAddr = match word {
-        "*" => Ipv4Addr::UNSPECIFIED.into(),
-        "::*" => Ipv6Addr::UNSPECIFIED.into(),
-        other => match other.parse() {
-            Ok(address) => address,
-            Err(_) => resolve(other)?,
-        },
-    };
-    let address = SocketAddr::new(address, port);
+fn tcp(wanted: &Address, backlog: i32, mut tries: u32) -> io::Result<Listener> {
+    let address = SocketAddr::new(wanted.ip.clone().map_err(io::Error::other)?, wanted.port);
     let socket = Socket::new(Domain::for_address(address), Type::STREAM.cloexec(), None)?;
     socket.set_reuse_address(true)?;
     if address.is_ipv6() {
@@ -340,13 +358,18 @@ fn tcp(word: &str, port: u16, backlog: i32, mut tries: u32) -> io::Result<Listen
     Ok(Listener {
         fd: socket.into(),
         unix: false,
-        tls: false,
-        address: Some((word.to_owned(), port)),
+        tls: wanted.tls,
+        address: Some(wanted.clone()),
     })
 }
 
 fn resolve(name: &str) -> io::Result<IpAddr> {
     use std::net::ToSocketAddrs;
+    match name {
+        "*" => return Ok(Ipv4Addr::UNSPECIFIED.into()),
+        "::*" => return Ok(Ipv6Addr::UNSPECIFIED.into()),
+        _ => {}
+    }
     (name, 0)
         .to_socket_addrs()?
         .next()

@@ -1,19 +1,22 @@
 //! The log, in Redis's line format: `pid:role date time level message`, with the name of the core before the message.
 
+use std::cell::Cell;
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, AtomicU8, Ordering::Relaxed};
-use std::sync::{Mutex, PoisonError};
-use std::time::{Duration, Instant};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicUsize, Ordering::Relaxed};
+use std::sync::{LazyLock, Mutex, PoisonError};
+use std::time::{Duration, Instant, SystemTime};
 
-use log::{Level, LevelFilter};
+use log::{Level, LevelFilter, Log, Metadata, Record};
 
 use syslog::{Facility, Formatter3164, LoggerBackend};
 
 use crate::base::fault;
 use crate::config::{Config, LogFormat, LogLevel, LogTimestampFormat, SyslogFacility};
+
+use super::worker::Worker;
 
 /// How often the file's name is looked up again: a rotated log is followed within this time.
 const REOPEN: Duration = Duration::from_secs(1);
@@ -178,6 +181,84 @@ pub fn set_sentinel() {
     IS_SENTINEL.store(true, Relaxed);
 }
 
+/// How long the control core waits for its lines in total, per second. With a healthy disk a line is therefore in the log before its
+/// event is visible, and is not lost in a crash.
+const WAIT_PER_SECOND: Duration = Duration::from_millis(50);
+/// The control core's lines are dropped while this many are unwritten.
+const QUEUED_MAX: usize = 4096;
+
+static WRITER: LazyLock<Worker> = LazyLock::new(|| Worker::new("logger"));
+static DROPPED: AtomicUsize = AtomicUsize::new(0);
+
+thread_local! {
+    /// On the control core: when the current second began, and how long it may still wait in it.
+    static ALLOWANCE: Cell<Option<(Instant, Duration)>> = const { Cell::new(None) };
+    /// On the worker: when the control core logged the line that is being written.
+    static LOGGED_AT: Cell<Option<SystemTime>> = const { Cell::new(None) };
+}
+
+/// Called by the control core: from now on a worker writes its lines.
+pub(super) fn begin_offload() {
+    ALLOWANCE.set(Some((Instant::now(), WAIT_PER_SECOND)));
+}
+
+/// Undoes `begin_offload`, and blocks until the queued lines are written.
+pub(super) fn end_offload() {
+    ALLOWANCE.set(None);
+    WRITER.flush();
+}
+
+/// Passes the control core's lines to the worker, and writes all others directly.
+struct Logger(env_logger::Logger);
+
+impl Log for Logger {
+    fn enabled(&self, metadata: &Metadata<'_>) -> bool {
+        self.0.enabled(metadata)
+    }
+
+    fn log(&self, record: &Record<'_>) {
+        let Some((mut since, mut left)) = ALLOWANCE.get().filter(|_| !std::thread::panicking())
+        else {
+            return self.0.log(record);
+        };
+        let queued = WRITER.unfinished();
+        if queued >= QUEUED_MAX {
+            DROPPED.fetch_add(1, Relaxed);
+            return;
+        }
+        let (level, text, time) = (record.level(), record.args().to_string(), SystemTime::now());
+        WRITER.submit(move || write_queued(level, &text, time));
+        if queued > 0 {
+            return; // the log is behind already
+        }
+        let now = Instant::now();
+        if now - since >= Duration::from_secs(1) {
+            (since, left) = (now, WAIT_PER_SECOND);
+        }
+        WRITER.wait(left);
+        ALLOWANCE.set(Some((since, left.saturating_sub(now.elapsed()))));
+    }
+
+    fn flush(&self) {
+        self.0.flush();
+    }
+}
+
+fn write_queued(level: Level, text: &str, time: SystemTime) {
+    LOGGED_AT.set(Some(time));
+    log::logger().log(
+        &Record::builder()
+            .level(level)
+            .args(format_args!("{text}"))
+            .build(),
+    );
+    LOGGED_AT.set(None);
+    let dropped = DROPPED.swap(0, Relaxed);
+    if dropped > 0 {
+        log::warn!("Dropped {dropped} log lines because the log could not be written fast enough");
+    }
+}
+
 /// Begins to log: to `file`, or to standard output.
 pub fn start(level: LogLevel, file: Option<&Path>) -> io::Result<()> {
     let mut started = STARTED
@@ -195,9 +276,13 @@ pub fn start(level: LogLevel, file: Option<&Path>) -> io::Result<()> {
             Level::Debug => '-',
             Level::Trace => '.',
         };
-        let now = stamp(chrono::Local::now(), TIMES.load(Relaxed));
+        let logged_at = LOGGED_AT.get();
+        let now = stamp(
+            logged_at.unwrap_or_else(SystemTime::now).into(),
+            TIMES.load(Relaxed),
+        );
         let thread = std::thread::current();
-        let core = thread.name().unwrap_or("main");
+        let core = logged_at.map_or(thread.name().unwrap_or("main"), |_| "control");
         tell_syslog(record.level(), &format!("{core}: {}", record.args()));
         let format = FORMAT.load(Relaxed);
         if format != LogFormat::Legacy as u8 {
@@ -228,7 +313,7 @@ pub fn start(level: LogLevel, file: Option<&Path>) -> io::Result<()> {
             builder.target(env_logger::Target::Stdout);
         }
     }
-    if builder.try_init().is_ok() {
+    if log::set_boxed_logger(Box::new(Logger(builder.build()))).is_ok() {
         *started = true;
     }
     set_level(level);

@@ -1,6 +1,7 @@
 //! The control core at work: it owns no keys and does what concerns all cores.
 //!
 //! - `accept.rs`: accepted connections: limits, protected mode, and which core serves them
+//! - `admin.rs`: runs changes of the configuration and of the users one at a time
 //! - `balance.rs`: on how many cores clients are served, and which clients move for that
 //! - `config.rs`: CONFIG SET and CONFIG REWRITE: the process first, then all cores
 //! - `context.rs`: what all parts share: configuration, ring, broadcasts to the cores, the client pause
@@ -17,11 +18,13 @@
 //! - `tls.rs`: TLS on the control core
 //! - `users.rs`: changes of users
 //! - `window.rs`: what the control core publishes for the thread that serves metrics and the web page
+//! - `worker.rs`: runs blocking work on other threads
 //! - `cluster/`: the cluster bus
 //! - `replication/`: replication as the control core performs it
 //! - `sentinel/`: a Sentinel at work: one thread, which does what `sentinel/` decides
 
 mod accept;
+mod admin;
 mod balance;
 mod cluster;
 mod config;
@@ -40,6 +43,7 @@ mod title;
 mod tls;
 mod users;
 mod window;
+mod worker;
 
 pub use self::core::{Control, ControlParts};
 pub use cluster::ClusterBoot;

@@ -3,27 +3,33 @@
 
 use std::io::ErrorKind;
 use std::sync::atomic::Ordering::Relaxed;
-use std::thread::JoinHandle;
 
-use crate::base::affinity::Helper;
 use crate::base::clock::unix_ms;
 use crate::persistence::aof::retention::{self, Limits};
 
 use super::context::Context;
+use super::worker::Worker;
 
 /// Time between periodic checks.
 const PERIOD_MS: i64 = 10_000;
 
 /// The state of the last check.
-#[derive(Debug, Default)]
 pub(super) struct Pruning {
     /// Its limits, the number of rewrites begun before it, and whether one was running.
     seen: Option<(Limits, u64, bool)>,
     next_ms: i64,
-    thread: Option<JoinHandle<()>>,
+    worker: Worker,
 }
 
 impl Pruning {
+    pub(super) fn new() -> Self {
+        Pruning {
+            seen: None,
+            next_ms: 0,
+            worker: Worker::new("retention"),
+        }
+    }
+
     /// Starts a check if one is due. Called ten times a second.
     pub(super) fn prune_retained(&mut self, cx: &Context, now_ms: i64) {
         let status = &cx.observatory.snapshots.log;
@@ -37,7 +43,7 @@ impl Pruning {
             rewrites.begun.load(Relaxed),
             rewrites.is_under_way(),
         ));
-        let is_running = self.thread.as_ref().is_some_and(|one| !one.is_finished());
+        let is_running = self.worker.unfinished() > 0;
         if is_running || (self.seen == state && now_ms < self.next_ms) {
             return;
         }
@@ -50,10 +56,8 @@ impl Pruning {
                 log::warn!("Can't remove old retained AOF files: {error}");
             }
         };
-        let thread = Helper::named("retention");
-        let started = thread.spawn(move || {
+        self.worker.submit(move || {
             retention::prune(&directory, &prefix, limits, unix_ms()).unwrap_or_else(failed);
         });
-        self.thread = started.map_err(failed).ok();
     }
 }

@@ -108,7 +108,7 @@ impl Shutdown {
         }
         log::info!("User requested shutdown...");
         if cx.config.supervised != Supervised::No {
-            sys::notify_systemd("STOPPING=1\n");
+            cx.files.submit(|| sys::notify_systemd("STOPPING=1\n"));
         }
         let askers = asker.into_iter().collect();
         let timeout = i64::from(cx.config.shutdown_timeout_s);
@@ -346,6 +346,7 @@ fn log_lagging_replicas(replication: &Replication, now: i64) {
 
 /// Exits without waiting or saving: SIGINT has come again during a stop, or just after one that could not save.
 fn exit_at_once(cx: &Context) -> ! {
+    super::logging::end_offload();
     log::warn!("You insist... exiting now.");
     file::remove_temporaries(&cx.config.dir);
     std::process::exit(1);
@@ -367,7 +368,6 @@ fn refuse_shutdown(cx: &Context, askers: Vec<(u16, u64)>) {
 
 pub(super) fn stop(cx: &mut Context, acceptor: &Acceptor, replication: &mut Replication) {
     cx.stopping = true;
-    let _ = cx.relocate_aof(); // it logs its error, and cannot do more at the end
     replication.replicas.cancel_full_sync(cx);
     let saves = &cx.observatory.snapshots.saves;
     if saves.cancel(Purpose::Rewrite) {

@@ -48,15 +48,33 @@ impl Control {
                 let (users, removed) = self.cx.users.without(&names);
                 Ok((users, CoreAnswer::Count(removed)))
             }
-            AclChange::Load => load_users(&self.cx.users, &self.cx.config)
-                .map(|users| (users, CoreAnswer::Done))
-                .map_err(|errors| ErrorReply::acl_file(&errors)),
+            AclChange::Load => {
+                let (users, config) = (self.cx.users.clone(), self.cx.config.clone());
+                let load = move || {
+                    load_users(&users, &config)
+                        .map(|users| (users, CoreAnswer::Done))
+                        .map_err(|errors| ErrorReply::acl_file(&errors))
+                };
+                return self.admin.offload(&self.cx, load, move |control, outcome| {
+                    control.commit_users(from, asker, outcome)
+                });
+            }
             AclChange::Save => {
-                let answer = save_users(&self.cx);
-                self.cx.answer(from.0, from.1, answer);
-                return;
+                let (users, config) = (self.cx.users.clone(), self.cx.config.clone());
+                let save =
+                    move || save_users(&users, &config).map_err(|error| error.as_bytes().to_vec());
+                return self.admin.save(&self.cx, from, save);
             }
         };
+        self.commit_users(from, asker, outcome);
+    }
+
+    fn commit_users(
+        &mut self,
+        from: (u16, u64),
+        asker: u64,
+        outcome: Result<(Users, CoreAnswer), ErrorReply>,
+    ) {
         match outcome {
             Ok((users, answer)) => {
                 self.cx.users = Arc::new(users);
@@ -88,17 +106,12 @@ impl Control {
     }
 }
 
-fn save_users(cx: &Context) -> CoreAnswer {
-    let Some(path) = &cx.config.aclfile else {
-        return CoreAnswer::Failed(ErrorReply::NO_ACL_FILE.as_bytes().to_vec());
-    };
-    match sys::replace_file(path, &cx.users.text()) {
-        Ok(()) => CoreAnswer::Done,
-        Err(error) => {
-            log::warn!("Writing the ACL file '{}': {error}", path.display());
-            CoreAnswer::Failed(ErrorReply::ACL_SAVE_FAILED.as_bytes().to_vec())
-        }
-    }
+fn save_users(users: &Users, config: &Config) -> Result<(), ErrorReply> {
+    let path = config.aclfile.as_ref().ok_or(ErrorReply::NO_ACL_FILE)?;
+    sys::replace_file(path, &users.text()).map_err(|error| {
+        log::warn!("Writing the ACL file '{}': {error}", path.display());
+        ErrorReply::ACL_SAVE_FAILED
+    })
 }
 
 /// The `user` lines of the configuration file: none when users have a file of their own.

@@ -1,7 +1,7 @@
 //! The allocator's statistics, which INFO, MEMORY STATS and defragmentation share.
 //!
 //! jemalloc adds up all its arenas to report them, and there is about one per thread. That takes milliseconds on a large host,
-//! so the control core does it, and only when memory use has changed. With few shards it is quick, and reports measure too.
+//! so a helper thread does it, and only when memory use has changed. With few shards it is quick, and reports measure too.
 
 use std::sync::Mutex;
 
@@ -26,7 +26,7 @@ pub struct AllocatorSampler(Mutex<Option<(Conditions, Statistics)>>);
 
 /// The state of the process at a measurement.
 #[derive(Clone, Copy, Debug, Default)]
-struct Conditions {
+pub struct Conditions {
     steady_ms: i64,
     used: u64,
     resident: u64,
@@ -78,17 +78,17 @@ impl AllocatorSampler {
         self.measure(conditions);
     }
 
-    /// Measures if the statistics may be outdated. Defragmentation changes them before it changes the resident size.
-    pub(super) fn refresh_if_due(
+    /// The current conditions, if the statistics may be outdated. Defragmentation changes them before it changes the resident size.
+    pub(super) fn due(
         &self,
         steady_ms: i64,
         used: u64,
         shards: usize,
         is_defragmenting: bool,
-    ) {
+    ) -> Option<Conditions> {
         let last = lock(&self.0).unwrap_or_default().0;
         if steady_ms - last.steady_ms < INTERVAL_PER_SHARD_MS * shards as i64 {
-            return;
+            return None;
         }
         let resident = system::resident_bytes();
         let now = Conditions {
@@ -96,12 +96,11 @@ impl AllocatorSampler {
             used,
             resident,
         };
-        if is_defragmenting || now.differ_from(&last) {
-            self.measure(now);
-        }
+        (is_defragmenting || now.differ_from(&last)).then_some(now)
     }
 
-    fn measure(&self, conditions: Conditions) -> Statistics {
+    /// Measures now, and records the conditions.
+    pub fn measure(&self, conditions: Conditions) -> Statistics {
         let statistics = Statistics::measure();
         *lock(&self.0) = Some((conditions, statistics));
         statistics

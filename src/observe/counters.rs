@@ -573,12 +573,13 @@ impl Observatory {
     }
 
     /// Records what rates and peaks are made of. The control core calls it every 100 milliseconds.
-    pub fn look(&self, now_ms: i64) {
+    ///
+    /// Returns the conditions with which the caller is to measure the allocator, if that is due.
+    pub fn look(&self, now_ms: i64) -> Option<super::allocator::Conditions> {
         self.memory_peak();
         let is_defragmenting = self.max(|core| core.defrag_effort.get()) > 0;
         let (used, shards) = (self.used_memory(), self.cores.len() - 1);
-        self.allocator
-            .refresh_if_due(now_ms, used, shards, is_defragmenting);
+        let due = self.allocator.due(now_ms, used, shards, is_defragmenting);
         let (bytes_in, bytes_out) = self.net_bytes();
         let (repl_bytes_in, repl_bytes_out) = self.repl_net_bytes();
         self.rates.record(Look {
@@ -591,6 +592,7 @@ impl Observatory {
             turns: self.sum(|core| core.turns.get()),
             busy_us: self.sum(|core| core.busy_ns.get()) / 1000,
         });
+        due
     }
 
     /// One command's durations over all cores, as `Histogram` counts them; empty when it never ran.

@@ -282,7 +282,7 @@ impl Bus {
         if port == stays {
             return;
         }
-        match listen_bus_at_once(&cx.config, port) {
+        match listen_bus_at_once(cx, port) {
             Ok(listeners) => {
                 for (place, listener) in self.listeners.iter_mut().enumerate() {
                     if let Some(listener) = listener.take() {

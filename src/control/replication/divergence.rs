@@ -16,13 +16,19 @@ use crate::control::replication::Replication;
 use crate::persistence::file::{Disk, RealDisk};
 
 /// The state of the marker file.
-#[derive(Default)]
 pub(super) enum Marker {
-    /// Not checked since startup.
-    #[default]
-    Unknown,
     Absent,
     At(PathBuf),
+}
+
+impl Marker {
+    /// At startup: restores the flag from the file. The first `track_divergence` then acts on it.
+    pub(super) fn restore(cx: &Context) -> Self {
+        if marker_path(cx).exists() {
+            cx.observatory.replication.diverged.store(true, Relaxed);
+        }
+        Marker::Absent
+    }
 }
 
 impl Context {
@@ -35,12 +41,6 @@ impl Context {
 impl Replication {
     /// Acts on changes of the flag. Runs in every event-loop iteration, and before a report or a PSYNC is answered.
     pub(super) fn track_divergence(&mut self, cx: &Context) {
-        if let Marker::Unknown = self.marker {
-            self.marker = Marker::Absent;
-            if marker_path(cx).exists() {
-                cx.observatory.replication.diverged.store(true, Relaxed);
-            }
-        }
         if cx.has_diverged() && !matches!(self.marker, Marker::At(_)) {
             self.on_diverged(cx);
         }
@@ -55,14 +55,17 @@ impl Replication {
         if !cx.has_diverged()
             && let Marker::At(path) = &self.marker
         {
-            if let Err(error) = RealDisk.remove(path)
-                && error.kind() != io::ErrorKind::NotFound
-            {
-                log::warn!(
-                    "Can't remove {}: {error}. Delete it manually.",
-                    path.display()
-                );
-            }
+            let path = path.clone();
+            cx.files.submit(move || {
+                if let Err(error) = RealDisk.remove(&path)
+                    && error.kind() != io::ErrorKind::NotFound
+                {
+                    log::warn!(
+                        "Can't remove {}: {error}. Delete it manually.",
+                        path.display()
+                    );
+                }
+            });
             self.marker = Marker::Absent;
         }
     }
@@ -73,16 +76,18 @@ impl Replication {
              automatically until a full sync succeeds. Remove the cause, then run CLIENT KILL TYPE master here to start one."
         );
         let path = marker_path(cx);
-        let created = RealDisk
+        self.marker = Marker::At(path.clone());
+        let directory = cx.config.dir.clone();
+        cx.files.submit(move || { let created = RealDisk
             .create(&path)
-            .and_then(|_| RealDisk.sync_directory(&cx.config.dir));
+            .and_then(|_| RealDisk.sync_directory(&directory));
         if let Err(error) = created {
             log::warn!(
                 "Can't create {}: {error}. After a restart, do not promote this replica before it has synced.",
                 path.display()
             );
         }
-        self.marker = Marker::At(path);
+        });
         // A full sync in progress may lack the write. Online replicas receive it in the primary's stream.
         let syncing = self
             .replicas

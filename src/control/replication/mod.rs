@@ -56,7 +56,7 @@ impl Replication {
             waits: Waits::default(),
             lossless: Lossless::default(),
             failover: None,
-            marker: Marker::default(),
+            marker: Marker::restore(cx),
             waiting: VecDeque::new(),
         }
     }

@@ -177,7 +177,9 @@ impl SentinelProcess {
                     let timeout_ms = i64::from(self.config.timeout_seconds) * 1000;
                     self.clients.close_idle(self.steady_ms - timeout_ms);
                 }
-                self.observatory.look(self.steady_ms);
+                if let Some(due) = self.observatory.look(self.steady_ms) {
+                    self.observatory.allocator.measure(due);
+                }
                 self.certificates.look();
                 for connection in self.observatory.window.take_connections() {
                     self.add_client(Socket::from(connection), true, false);

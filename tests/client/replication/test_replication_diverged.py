@@ -89,12 +89,15 @@ def test_the_state_survives_a_restart(topology):
     diverge(primary, replica)
     replica.must("SAVE")
     assert b"repl-id" not in Path(replica.server.dir, "dump.rdb").read_bytes(), "the snapshot allows a partial resync"
+    marker = Path(replica.server.dir, "dump.rdb.diverged")
+    wait_until(marker.exists, 10, "the marker file")
     replica.end(signal.SIGKILL)
     primary.stop_running()
     assert (state(replica.start()), replica.must("DBSIZE")) == (DIVERGED, 1)
     primary.go_on()
     kit.wait_same(primary, replica)
-    assert (state(replica), list(Path(replica.server.dir).glob("*.diverged"))) == (HEALTHY, [])
+    assert state(replica) == HEALTHY
+    wait_until(lambda: not marker.exists(), 10, "the removal of the marker file")
 
 
 def test_an_unreadable_snapshot_causes_no_sync_loop(topology):

@@ -49,8 +49,11 @@ def node_per_cpu(cpus):
 
 @pytest.mark.shards(24, "24-epoll")
 def test_a_shard_has_one_thread(server, shards):
-    names = [name for name, _ in threads(server) if not name.startswith("jemalloc")]
-    assert len(names) == shards + len(["main", "control", "report", "reserve", "sync"]), names
+    def count():
+        return sum(not name.startswith("jemalloc") for name, _ in threads(server))
+
+    expected = shards + len(["main", "control", "report", "reserve", "sync"])
+    wait_until(lambda: count() == expected, 5, f"{expected} threads, once the idle workers have ended")
 
 
 @pytest.mark.shards(2, "2-epoll")

@@ -4,8 +4,11 @@
 //! file can be joined even later, while it is written, since the backlog still holds the stream from its offset on. If
 //! another snapshot is being written, the cut waits for its end (`engine/replication/cuts.rs`).
 
-use std::fs::File;
+use std::fs::{File, Metadata};
+use std::os::unix::fs::MetadataExt;
+use std::sync::Arc;
 use std::sync::mpsc::Sender;
+use std::time::SystemTime;
 
 use crate::base::clock::{steady_ms, unix_ms};
 use crate::control::context::Context;
@@ -15,6 +18,7 @@ use crate::control::replication::replicas::replica::{Replica, Stage};
 use crate::control::replication::replicas::stream::ReplicationStream;
 use crate::control::replication::replicas::transfer::{self, Form, Reporter, Start, Target};
 use crate::control::replication::role::Upstream;
+use crate::control::worker::Pending;
 use crate::mesh::control_message::CopyOutcome;
 use crate::persistence::snapshot::{Header, StreamPlace};
 use crate::persistence::status::Purpose;
@@ -41,6 +45,8 @@ struct FullSync {
 pub(in crate::control) struct FullSyncs {
     running: Option<FullSync>,
     last: u64,
+    /// Identifies the file of the last disk-based full sync.
+    file: Option<Pending<Option<FileVersion>>>,
     /// The number of the cut under way that ends the stream.
     ending: Option<u64>,
     /// The cut that begins the stream at start, and the channel to notify when it is done.
@@ -292,7 +298,7 @@ impl Replicas {
                     }
                 }
             }
-            CopyOutcome::Written(file) => self.feed_file(cx, stream, number, &file),
+            CopyOutcome::Written(file) => self.feed_file(cx, stream, number, Arc::new(file)),
             CopyOutcome::FileSent(place, is_sent) => {
                 let replica = self.get(place);
                 if replica.is_some_and(|replica| replica.stage == Stage::Fed(number)) {
@@ -329,7 +335,7 @@ impl Replicas {
         cx: &Context,
         stream: &mut ReplicationStream,
         number: u64,
-        file: &File,
+        file: Arc<File>,
     ) {
         for place in self.in_full_sync(number) {
             let reporter = reporter(cx, number);
@@ -337,17 +343,17 @@ impl Replicas {
                 continue;
             };
             replica.stage = Stage::Fed(number);
-            // Each thread reads from the beginning, so they cannot share a file position.
-            let own = std::fs::File::open(format!("/proc/self/fd/{}", raw(file)));
-            let sent = own.and_then(|own| {
-                let socket = replica.socket.try_clone()?;
-                transfer::send_file(own, place, socket, reporter)
-            });
+            let sent = replica
+                .socket
+                .try_clone()
+                .and_then(|socket| transfer::send_file(file.clone(), place, socket, reporter));
             if let Err(error) = sent {
                 log::warn!("Can't send a full sync: {error}");
                 self.close_replica(cx, stream, place);
             }
         }
+        // The worker also drops this handle: closing the last one of a deleted file blocks.
+        self.full_syncs.file = Some(cx.files.compute(move || version(file.metadata())));
     }
 
     /// A replica has been sent its full sync.
@@ -381,7 +387,7 @@ impl Replicas {
     }
 
     /// Removes a snapshot that was made for replicas only, if that is wanted and nothing else is saved.
-    fn remove_sync_file(&self, cx: &Context) {
+    fn remove_sync_file(&mut self, cx: &Context) {
         let config = &cx.config;
         let is_kept = !config.rdb_del_sync_files || config.appendonly || !config.save.is_empty();
         let is_needed = |replica: &Replica| matches!(replica.stage, Stage::Fed(_));
@@ -389,12 +395,14 @@ impl Replicas {
             return;
         }
         let path = config.dir.join(&config.dbfilename);
-        if std::fs::remove_file(&path).is_ok() {
-            log::info!(
-                "Removing the RDB file {} used to feed replicas in a persistence-less instance",
-                path.display()
-            );
-        }
+        let Some(sent) = self.full_syncs.file.take() else {
+            return;
+        };
+        cx.files.submit(move || {
+// A later snapshot may have replaced the file.
+let is_same = sent.take() == Some(version(std::fs::metadata(&path)));
+if is_same && std::fs::remove_file(&path).is_ok() { let path = path.display();
+log::info!("Removing the RDB file {path} used to feed replicas in a persistence-less instance"); } });
     }
 
     /// A replica has left: the full sync under way is cancelled if no other replica wants it.
@@ -604,6 +612,10 @@ fn reporter(cx: &Context, number: u64) -> Reporter {
     }
 }
 
-fn raw(file: &File) -> std::os::fd::RawFd {
-    std::os::fd::AsRawFd::as_raw_fd(file)
+/// An inode number and a modification time.
+type FileVersion = (u64, SystemTime);
+
+fn version(metadata: std::io::Result<Metadata>) -> Option<FileVersion> {
+    let metadata = metadata.ok()?;
+    Some((metadata.ino(), metadata.modified().ok()?))
 }

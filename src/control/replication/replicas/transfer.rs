@@ -6,7 +6,8 @@
 //! (`$length`). A replica that takes nothing for `repl-timeout` is disconnected; the others continue.
 
 use std::fs::File;
-use std::io::{self, Read, Write};
+use std::io::{self, Write};
+use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::mpsc::{Receiver, Sender, channel};
@@ -374,7 +375,7 @@ pub(in crate::control::replication) fn send_without_data(
 
 /// Sends a file to a replica on a thread of its own.
 pub(in crate::control::replication) fn send_file(
-    mut file: File,
+    file: Arc<File>,
     place: u32,
     socket: Stream,
     reporter: Reporter,
@@ -384,13 +385,14 @@ pub(in crate::control::replication) fn send_file(
         sys::be_background();
         let _ = socket.socket().set_write_timeout(Some(LOOK_EVERY));
         let sent: io::Result<()> = (|| {
-            let mut left = file.metadata()?.len();
+            let length = file.metadata()?.len();
+            let mut left = length;
             let status = &reporter.status;
             write_all(&socket, format!("${left}\r\n").as_bytes(), status)?;
             let mut chunk = vec![0; CHUNK];
             while left > 0 {
                 let most = left.min(CHUNK as u64) as usize;
-                let count = file.read(&mut chunk[..most])?;
+                let count = file.read_at(&mut chunk[..most], length - left)?;
                 if count == 0 {
                     return Err(io::ErrorKind::UnexpectedEof.into());
                 }
