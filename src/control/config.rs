@@ -160,16 +160,15 @@ impl Control {
             .cx
             .ask_all(CoreAsk::Configure(self.cx.config.clone()), None);
         let has_moved = old.dir != self.cx.config.dir;
-        if let Some(bus) = &mut self.bus {
-            bus.reconfigure(&mut self.cx, has_moved);
-        }
-        match &mut self.bus {
-            Some(bus) if has_moved => {
-                bus.commit(&mut self.cx, &mut self.replication, move |_, cx, _| {
-                    cx.answer_after(round, asker, CoreAnswer::Done)
-                });
-            }
-            _ => self.cx.answer_after(round, asker, CoreAnswer::Done),
+        if let Some(bus) = &mut self.bus
+            && bus.reconfigure(&mut self.cx, has_moved)
+        {
+            // The cores get a new slot map after the configuration.
+            bus.commit(&mut self.cx, &mut self.replication, move |_, cx, map| {
+                cx.answer_after(map.unwrap_or(round), asker, CoreAnswer::Done);
+            });
+        } else {
+            self.cx.answer_after(round, asker, CoreAnswer::Done);
         }
     }
 }

@@ -217,8 +217,8 @@ impl Log for Logger {
     }
 
     fn log(&self, record: &Record<'_>) {
-        let Some((mut since, mut left)) = ALLOWANCE.get().filter(|_| !std::thread::panicking())
-        else {
+        let is_direct = std::thread::panicking() || LOGGED_AT.get().is_some();
+        let Some((mut since, mut left)) = ALLOWANCE.get().filter(|_| !is_direct) else {
             return self.0.log(record);
         };
         let queued = WRITER.unfinished();

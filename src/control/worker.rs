@@ -61,8 +61,10 @@ impl Worker {
             return self.shared.submitted.notify_one();
         }
         let (name, shared) = (self.name, self.shared.clone());
-        reserve_thread::spawn(name, move || shared.serve(name))
-            .expect("the reserve thread starts before the control core");
+        if reserve_thread::spawn(name, move || shared.serve(name)).is_err() {
+            // The server started at its thread limit, and has warned about that.
+            self.shared.serve(name);
+        }
     }
 
     /// Queues a job that has a result.
@@ -99,7 +101,7 @@ impl Worker {
 
 impl Shared {
     fn serve(&self, name: &str) {
-        // At the thread limit this is the reserve thread, which other work may be waiting for.
+        // At the thread limit this is a borrowed thread, which has other work.
         let linger = match std::thread::current().name() == Some(name) {
             true => LINGER,
             false => Duration::ZERO,

@@ -468,18 +468,20 @@ impl Bus {
     }
 
     /// Applies a CONFIG SET to the bus. If it has changed the directory, nodes.conf is written there at once: without
-    /// it a start from there would be a new node.
-    pub fn reconfigure(&mut self, cx: &mut Context, has_moved: bool) {
+    /// it a start from there would be a new node. Returns whether the reply must wait for `commit`.
+    pub fn reconfigure(&mut self, cx: &mut Context, has_moved: bool) -> bool {
         if has_moved {
             self.cluster.save_config(steady_ms());
         }
         self.rebind(cx);
         self.cluster.configure_jobs(migration::limits(&cx.config));
         let settings = settings(&cx.config, self.port);
-        if *self.cluster.settings() != settings {
+        let differs = *self.cluster.settings() != settings;
+        if differs {
             self.cluster.configure(steady_ms(), settings);
         }
         self.cache.clear();
+        has_moved || differs
     }
 
     /// A client here has published.
