@@ -50,7 +50,9 @@ impl Cluster {
                 self.remove_report(key, reporter);
             }
         }
-        let is_quiet = !is_failing && self.nodes[key].ping_sent_ms == 0;
+        // A failed node must be pinged, since only its own answer clears the flag.
+        let node = &self.nodes[key];
+        let is_quiet = !is_failing && !node.has_failed() && node.ping_sent_ms == 0;
         if is_quiet && self.report_count(key) == 0 {
             // Pongs to other nodes count as well, so not every node has to be pinged every second.
             let pong_ms = i64::from(told.pong_received_s()) * 1000;

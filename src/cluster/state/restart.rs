@@ -99,9 +99,16 @@ impl Cluster {
         let Some(mut restart) = self.restart.take() else {
             return;
         };
-        match self.checks_restart() && self.continue_restart(&mut restart) {
-            true => self.restart = Some(restart),
-            false => self.check_health_soon(),
+        if self.checks_restart() && self.continue_restart(&mut restart) {
+            self.restart = Some(restart);
+            return;
+        }
+        self.check_health_soon();
+        // A node clears FAIL only when its own ping is answered. Gossip can postpone that ping, but a new link cannot.
+        for id in restart.told_ms.keys() {
+            if let Some(link) = self.nodes.find(id).and_then(|key| self.nodes[key].inbound) {
+                self.close_link(link);
+            }
         }
     }
 
