@@ -123,4 +123,7 @@ pub(in crate::cluster) enum Message {
         epoch: u64,
         is_serving: bool,
     },
+    /// A primary checks that it can hear a keeper.
+    Ping,
+    Pong,
 }

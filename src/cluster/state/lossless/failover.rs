@@ -160,14 +160,20 @@ impl Cluster {
         };
         match record.group_of(&self.identity().member) {
             Some(group) if group.primary == self.identity() => {
-                self.tick_primary(group, boot_ms, replication)
+                self.tick_primary(&record, group, boot_ms, replication)
             }
             Some(group) => self.tick_standby(&record, group),
             None => self.lossless.role.suspicion.on_contact(now_ms),
         }
     }
 
-    fn tick_primary(&mut self, group: &Group, boot_ms: i64, replication: &ReplicationStatus) {
+    fn tick_primary(
+        &mut self,
+        record: &Record,
+        group: &Group,
+        boot_ms: i64,
+        replication: &ReplicationStatus,
+    ) {
         // The status describes the policy in force, which lags behind a promotion by one turn.
         if !matches!(self.policy(), Policy::Primary(rule) if rule.epoch == group.epoch) {
             if !self.lossless.storage.has_old_proof {
@@ -189,12 +195,23 @@ impl Cluster {
         };
         let role = &mut self.lossless.role;
         let tenure = role.tenure.as_mut().expect("a promotion begins a tenure");
-        let changes = tenure.tick(&inputs);
+        let mut changes = tenure.tick(&inputs);
         if inputs.now_ms >= role.heartbeat_ms {
             role.heartbeat_ms =
                 inputs.now_ms + inputs.timing.heartbeat_ms() - inputs.timing.tick_ms() / 2;
             for (node, heartbeat) in tenure.heartbeats(inputs.now_ms, boot_ms) {
                 self.tell(node, Message::Heartbeat(heartbeat));
+            }
+        }
+        // A primary that can send but not receive would remove the replicas that could replace it, and never learn the outcome.
+        let is_removal = |(change, _): &(Change, _)| matches!(change, Change::RemoveReplica(_));
+        let recent_ms = inputs.timing.lease_ms;
+        if changes.iter().any(is_removal)
+            && !record.has_majority(|keeper| self.was_heard(keeper.node, recent_ms))
+        {
+            changes.retain(|change| !is_removal(change));
+            for keeper in &record.keepers {
+                self.tell(keeper.node, Message::Ping);
             }
         }
         let described = changes

@@ -159,7 +159,8 @@ impl Cluster {
                     self.tick_soon();
                 }
             }
-            Message::Status(_) | Message::Record(_) | Message::Raft(_) => {}
+            Message::Status(_) | Message::Record(_) | Message::Raft(_) | Message::Pong => {}
+            Message::Ping => self.tell(sender, Message::Pong),
             Message::Propose { proposal, relay } => self.on_proposal(proposal, relay),
             Message::Heartbeat(heartbeat) => self.on_heartbeat(sender, heartbeat),
             Message::Grant(grant) => self.on_grant(sender, grant),
