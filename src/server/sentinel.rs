@@ -143,6 +143,10 @@ fn read(line: &CommandLine) -> Result<Read, String> {
     ];
     let mut collector = Collector::default();
     let loaded = load(&sources, &mut collector).map_err(|error| error.to_string())?;
+    if loaded.config.cluster_lossless {
+        return Err("Can't use 'cluster-lossless yes' in a Sentinel, which can promote a replica that lacks writes. Use three \
+            servers with 'cluster-enabled yes' instead".to_owned());
+    }
     Ok(Read {
         config: loaded.config,
         users: loaded.users,
