@@ -2,7 +2,7 @@
 # The long tests, with fresh seeds: for a night or a release. See docs/testing.md.
 #
 #   tools/soak.sh              all stages
-#   tools/soak.sh STAGE...     some of them: client, outside, image, simulations, servers, fuzz, asan, arm64
+#   tools/soak.sh STAGE...     some of them: client, kills, hogs, outside, image, simulations, servers, fuzz, asan, arm64
 #
 # Each step's output, with the seed of any failure, is in target/soak-logs.
 set -u
@@ -15,11 +15,12 @@ workers=$(($(nproc) + 2))
 seed=$(($(date +%s) % 100000000 * 10000))
 release=${SLOTWISE:-${CARGO_TARGET_DIR:-target}/release/slotwise}
 image_build=tests/client/operations/test_image_build.py # a whole release build, so it does not run beside other tests
+lossless=tests/client/lossless/test_lossless_soak.py    # these control the machine's load themselves
 
-stages=${*:-client outside image simulations servers fuzz asan arm64}
+stages=${*:-client kills hogs outside image simulations servers fuzz asan arm64}
 for stage in $stages; do
     case $stage in
-    client | outside | image | simulations | servers | fuzz | asan | arm64) ;;
+    client | kills | hogs | outside | image | simulations | servers | fuzz | asan | arm64) ;;
     *) sed -n '2,7s/^# \{0,1\}//p' "$0" >&2 && exit 2 ;;
     esac
 done
@@ -75,7 +76,8 @@ arm64() {
 
 for stage in $stages; do
     case $stage in
-    client) release_pytest client -n "$workers" -m "not outside" --ignore "$image_build" ;;
+    client) release_pytest client -n "$workers" -m "not outside" --ignore "$image_build" --ignore "$lossless" ;;
+    kills | hogs) release_pytest "$stage" -s "$lossless" -k "$stage" ;;
     outside) release_pytest outside -m outside ;;
     image) release_pytest image "$image_build" ;;
     simulations)

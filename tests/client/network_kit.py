@@ -1,5 +1,6 @@
 """Hosts in network namespaces, joined by bridges, for tests that partition a network. Needs root and iproute2."""
 
+import contextlib
 import os
 import subprocess
 
@@ -47,6 +48,19 @@ class Network:
     def cable(self, number, state):
         """Takes a host's interface down, or up again."""
         ip("link", "set", self.hosts[number][1], state)
+
+    @contextlib.contextmanager
+    def dropping(self, pairs):
+        """Silently drops the packets of each (sender, receiver), in that direction only, by sending them to an unused MAC address."""
+        def change(verb, *words):
+            for sender, receiver in pairs:
+                ip("-n", self.hosts[sender][0], "neigh", verb, self.address(receiver), "dev", f"{self.tag}i{sender}", *words)
+
+        change("replace", "lladdr", "02:00:00:00:00:01", "nud", "permanent")
+        try:
+            yield
+        finally:
+            change("del")
 
     def close(self):
         for words in ([["netns", "del", name] for name, _ in self.hosts]

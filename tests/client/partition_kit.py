@@ -25,11 +25,11 @@ PORT = 7000  # each host has its own ports
 class Host(support.Server):
     """A server on a host of the network, spoken to through its unix socket."""
 
-    def __init__(self, network, kind, servers):
+    def __init__(self, network, kind, servers, options):
         self.number = network.add()
         self.address = network.address(self.number)
         extra = ["--port", str(PORT), "--bind", "0.0.0.0", "--protected-mode", "no", "--cluster-enabled", "yes",
-                 "--repl-diskless-sync-delay", "0", "--cluster-require-full-coverage", "no"]
+                 "--repl-diskless-sync-delay", "0", "--cluster-require-full-coverage", "no", *options]
         like = servers.of_kind(kind, *extra)
         support.SERVERS[support.SERVERS.index(like)] = self
         self.__dict__.update(like.__dict__, number=self.number, address=self.address)
@@ -69,18 +69,25 @@ class Host(support.Server):
 @contextlib.contextmanager
 def cluster_on_hosts(servers, kinds):
     """A network and its hosts. `kinds` names three primaries and then the replica of the first."""
+    with running_hosts(servers, kinds) as (network, hosts):
+        form(hosts)
+        yield network, hosts
+
+
+@contextlib.contextmanager
+def running_hosts(servers, kinds, options=()):
+    """A network and its hosts, which do not know each other yet."""
     programs.require("ip")
     network, hosts = Network(), []
     try:
         try:
             network.open()
             for kind in kinds:
-                hosts.append(Host(network, kind, servers))
+                hosts.append(Host(network, kind, servers, options))
         except OSError as problem:
             programs.skip(f"cannot create network namespaces: {problem}")
         for host in hosts:
             host.start()
-        form(hosts)
         yield network, hosts
     finally:
         for host in hosts:

@@ -1,0 +1,86 @@
+"""Clusters in lossless mode: forming them, their state according to CLUSTER INFO, and restarts without data."""
+
+import shutil
+from pathlib import Path
+
+from cluster_kit import DEBUG, SLOTS, ask, gossip_quickly, is_primary, know_each_other, node_id
+from support import wait_until
+
+LOSSLESS = ("--cluster-lossless", "yes")
+#: Five times the default. A replica that a saturated machine stalls for too long leaves the in-sync set, and the next fault
+#: would then destroy the only copy.
+PATIENT = ("--cluster-lossless-timeout", "2000")
+AOF = ("--appendonly", "yes")
+
+
+def status(node):
+    """CLUSTER INFO, without the prefix of the lossless fields."""
+    lines = ask(node, "CLUSTER", "INFO").decode().splitlines()
+    return {"state": "off", **dict(line.removeprefix("cluster_lossless_").split(":", 1) for line in lines)}
+
+
+def groups(node):
+    """The fields of each group that has slots."""
+    lines = [text for name, text in status(node).items() if name.removeprefix("group").isdigit()]
+    return [group for group in (dict(pair.split("=") for pair in text.split(",")) for text in lines) if group["slots"] != "0"]
+
+
+def in_sync(node):
+    """The IDs of all nodes that `node` knows to be in sync."""
+    return {name for group in groups(node) for name in group["in_sync"].split("+")}
+
+
+def wait_until_in_sync(nodes):
+    """Waits until these nodes agree on the record, are in sync and serve, and until all keepers are chosen."""
+    seen = []
+
+    def agreed():
+        seen[:] = map(status, nodes)
+        is_ready = all(one.get("in_sync") == "1" and one["cluster_state"] == "ok" and "reason" not in one for one in seen)
+        keepers = min(5, (int(seen[0]["cluster_known_nodes"]) - 1) | 1)
+        return is_ready and len({one["record_version"] for one in seen}) == 1 and int(seen[0]["keepers"]) == keepers
+
+    try:
+        wait_until(agreed, 20, "all nodes to be in sync")
+    except TimeoutError as error:
+        shown = [{name: text for name, text in one.items() if name == "cluster_state" or "cluster" not in name} for one in seen]
+        raise AssertionError("\n".join(map(str, [error, *shown]))) from None
+
+
+def primary_first(group):
+    """The nodes of a group, once exactly one is a primary."""
+    def ordered():
+        primaries = list(filter(is_primary, group))
+        return len(primaries) == 1 and [*primaries, *(node for node in group if node not in primaries)]
+    return wait_until(ordered, 20, "one primary")
+
+
+def join(nodes, primaries, address=lambda node: ("127.0.0.1", node.port)):
+    """Gives the first nodes equal shares of the slots. Group N is nodes[N::primaries]."""
+    for number, node in enumerate(nodes):
+        ask(node, "CLUSTER", "SET-CONFIG-EPOCH", number + 1)
+        for other in nodes[:number]:
+            ask(node, "CLUSTER", "MEET", *address(other))
+    wait_until(lambda: know_each_other(nodes), 20, "the nodes to meet")
+    for number, node in enumerate(nodes):
+        if number < primaries:
+            reply = ask(node, "CLUSTER", "ADDSLOTSRANGE", SLOTS * number // primaries, SLOTS * (number + 1) // primaries - 1)
+        else:
+            reply = ask(node, "CLUSTER", "REPLICATE", node_id(nodes[number % primaries]))
+        assert reply == b"OK", reply
+
+
+def lossless_cluster(clusters, primaries=1, replicas=2, extra=()):
+    """A cluster in which every node is in sync."""
+    options = (*LOSSLESS, *PATIENT, *DEBUG, "--cluster-allow-replica-migration", "no", *extra)
+    nodes = [clusters.node(extra=options) for _ in range(primaries * (1 + replicas))]
+    gossip_quickly(nodes, 500)
+    join(nodes, primaries)
+    wait_until_in_sync(nodes)
+    return nodes
+
+
+def delete_data(node):
+    """Deletes the snapshot and the AOF of a stopped node. It keeps its identity."""
+    Path(node.dir, "dump.rdb").unlink(missing_ok=True)
+    shutil.rmtree(Path(node.dir, "appendonlydir"), ignore_errors=True)
