@@ -105,3 +105,61 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has a shard that is over 90% busy"
           description: "If only shard {{ $labels.shard }} is busy, look for hot keys. Otherwise add cores."
+
+      - alert: SlotwiseLosslessNotOn
+        expr: slotwise_lossless_starting{job=~".*slotwise.*"} == 1
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} has cluster-lossless yes, but the mode is not on"
+          description: "Writes are refused or unprotected. See cluster_lossless_reason in CLUSTER INFO."
+
+      - alert: SlotwiseLosslessUnavailable
+        expr: slotwise_lossless_unavailable{job=~".*slotwise.*"} == 1
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} cannot serve its slots"
+          description: "See cluster_lossless_reason in CLUSTER INFO, and start the missing nodes."
+
+      - alert: SlotwiseLosslessSingleCopy
+        expr: max by (job) (slotwise_lossless_single_copy_groups{job=~".*slotwise.*"}) > 0
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.job }} has groups with a single copy of their data"
+          description: "They cannot fail over. Find copies=1 in CLUSTER INFO, and start or add a replica."
+
+      - alert: SlotwiseLosslessNotInSync
+        expr: slotwise_lossless_in_sync{job=~".*slotwise.*"} == 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} is not in its in-sync set"
+          description: "It cannot take over. Check INFO replication and its log."
+
+      - alert: SlotwiseLosslessKeeperUnreachable
+        expr: >-
+          slotwise_lossless_keepers_reachable{job=~".*slotwise.*"} < slotwise_lossless_keepers
+          and slotwise_lossless_keepers_reachable * 2 > slotwise_lossless_keepers
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} cannot reach all keepers"
+          description: "Failovers need a majority of them. Start the missing nodes, or remove them with CLUSTER FORGET."
+
+      - alert: SlotwiseLosslessNoMajority
+        expr: slotwise_lossless_keepers_reachable{job=~".*slotwise.*"} * 2 <= slotwise_lossless_keepers
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} cannot reach a majority of the keepers"
+          description: "Failovers and slot changes are impossible. Start the missing nodes and check the network."
+
+      - alert: SlotwiseLosslessSlowCommits
+        expr: rate(slotwise_lossless_commit_seconds_total{job=~".*slotwise.*"}[5m]) / rate(slotwise_lossless_commits_total[5m]) > 0.05
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} waits over 50 ms on average for its replicas"
+          description: "Every write waits for the slowest in-sync replica. Check their load, disks and network."

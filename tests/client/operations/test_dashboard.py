@@ -22,6 +22,8 @@ from pathlib import Path
 import programs
 import pytest
 import support
+from cluster_kit import ask, kill
+from lossless_kit import LOSSLESS, PATIENT, join, wait_until_in_sync
 from support import wait_until
 from web_kit import SentinelSite
 
@@ -308,6 +310,26 @@ def test_a_cluster_shows_its_nodes_and_slots(servers, browser):
         browser.show(port, PHONE)
         browser.wait_for("10923-16383")
         browser.picture("cluster-phone")
+
+
+def test_a_lossless_cluster_shows_its_in_sync_sets_keepers_and_commit_latency(clusters, browser, port):
+    nodes = [clusters.node(extra=(*LOSSLESS, *PATIENT, *extra)) for extra in (("--http-port", str(port)), (), (), ())]
+    browser.show(port)
+    browser.wait_for("Lossless mode is not on yet: ")
+    join(nodes, 2)
+    wait_until_in_sync(nodes)
+    browser.wait_for("No problems detected")
+    browser.wait_for("3 of 3 keepers reachable")
+    wait_until(lambda: f":{nodes[3].port}" in "".join(browser.texts("#groups td")), 20, "the replica's address")
+    kill(nodes[3])
+    browser.wait_for("Groups with a single copy of their data: 1 of 2")
+    primary = f"127.0.0.1:{nodes[1].port}"
+    wait_until(lambda: browser.texts("#groups .single td") == [primary, "8192", "1", primary], 20, "the group with a single copy")
+    wait_until(lambda: ask(nodes[0], "INCR", "b") and "commit latency p50" in browser.text(), 20, "the commit latency")
+    browser.picture("lossless")
+    browser.show(port, PHONE)
+    browser.wait_for("In-sync sets")
+    browser.picture("lossless-phone")
 
 
 def test_loading_shows_how_far_it_is(servers, browser, port):

@@ -1,6 +1,6 @@
 """The alerting rules and the Grafana dashboard in deploy/ work on the metrics that real servers export.
 
-promtool evaluates them on series made from two scrapes each of a primary, its replica and a cluster node.
+promtool evaluates them on series made from two scrapes each of a primary, its replica and a node of a lossless cluster.
 """
 
 import json
@@ -11,6 +11,8 @@ import programs
 import pytest
 import support
 import yaml
+from cluster_kit import ask
+from lossless_kit import LOSSLESS, PATIENT, join, wait_until_in_sync
 from packaging_kit import run
 from support import wait_until
 
@@ -33,6 +35,13 @@ FAULTS = {
     "SlotwiseRejectingConnections": {"redis_rejected_connections_total": "0+1"},
     "SlotwiseHighFragmentation": {"redis_allocator_frag_ratio": "2", "redis_allocator_frag_bytes": "1000000000"},
     "SlotwiseShardSaturated": {"slotwise_shard_busy_seconds_total": "0+58"},
+    "SlotwiseLosslessNotOn": {"slotwise_lossless_starting": "1"},
+    "SlotwiseLosslessUnavailable": {"slotwise_lossless_unavailable": "1"},
+    "SlotwiseLosslessSingleCopy": {"slotwise_lossless_single_copy_groups": "1"},
+    "SlotwiseLosslessNotInSync": {"slotwise_lossless_in_sync": "0"},
+    "SlotwiseLosslessKeeperUnreachable": {"slotwise_lossless_keepers_reachable": "2"},
+    "SlotwiseLosslessNoMajority": {"slotwise_lossless_keepers_reachable": "1"},
+    "SlotwiseLosslessSlowCommits": {"slotwise_lossless_commit_seconds_total": "0+1000"},
 }
 
 
@@ -44,16 +53,23 @@ def scrape(name, port):
     return {f'{metric}{{job="slotwise",instance="{name}",{labels}}}': float(value) for metric, labels, value in samples}
 
 
+def is_protected(samples):
+    values = {series.split("{")[0].removeprefix("slotwise_lossless_"): value for series, value in samples.items()}
+    return [values.get(name) for name in ("keepers_reachable", "group_copies", "unavailable")] == [3, 3, 0]
+
+
 @pytest.fixture
-def healthy(servers):
+def healthy(servers, clusters):
     """Series as "START+STEP". Counters keep growing as they did between the two scrapes."""
     ports = {name: support.free_port() for name in ("primary", "replica", "node")}
     primary = servers.slotwise("--http-port", str(ports["primary"]), "--appendonly", "yes", "--maxmemory", "1gb", "--repl-diskless-sync-delay", "0").start()
     servers.slotwise("--http-port", str(ports["replica"]), "--replicaof", f"127.0.0.1 {primary.port}").start()
-    with servers.slotwise("--http-port", str(ports["node"]), "--cluster-enabled", "yes").start().client() as client:
-        client.must("CLUSTER", "ADDSLOTSRANGE", 0, 16383)
+    nodes = [clusters.node(extra=(*LOSSLESS, *PATIENT, *extra)) for extra in (("--http-port", str(ports["node"])), (), ())]
+    join(nodes, 1)
+    wait_until_in_sync(nodes)
 
     def scrape_after_traffic():
+        ask(nodes[0], "INCR", "key")
         with primary.client() as client:
             client.pipeline([("SET", "key", "value"), ("GET", "key"), ("GET", "missing"), ("INCR", "key")])
             client.must("EVAL", "return redis.call('mget', unpack(KEYS))", 20, *(f"key:{number}" for number in range(20)))  # needs several shards
@@ -67,12 +83,14 @@ def healthy(servers):
 
     def histograms_advanced():  # they are refreshed once per second
         found = scrape_after_traffic()
-        return found if any(found[series] > value for series, value in before.items() if '"set",le="+Inf"' in series and series in found) else None
+        grown = " ".join(series for series, value in before.items() if found.get(series, 0) > value)
+        return found if '"set",le="+Inf"' in grown and "lossless_commits_total" in grown and is_protected(found) else None
 
     before = wait_until(settled, 30, "the replica and the cluster")
     after = wait_until(histograms_advanced, 30, "the latency histograms")
     steps = {series: after[series] - before.get(series, 0) for series in after if re.match(r"\w+_(total|bucket)\{", series)}
-    steps = {series: min(step, 1) if "busy_seconds" in series else max(step, 0) for series, step in steps.items()}  # even on a loaded machine
+    steps = {series: min(step, 0.01) if re.search("(busy|commit)_seconds", series) else max(step, 0)  # even on a loaded machine
+             for series, step in steps.items()}
     return {series: f"{value:f}+{steps.get(series, 0):f}" for series, value in after.items()}
 
 
@@ -104,6 +122,8 @@ def test_alerts_fire_on_their_fault_only_and_every_dashboard_query_has_data(heal
     for target in targets:
         query = target["expr"].replace("$instance", ".+").replace("$__rate_interval", "5m")
         for label in re.findall(r"\{\{(\w+)\}\}", target["legendFormat"]):  # a number, not NaN, with this label
+            if label == "reason":
+                continue  # a healthy node has none
             queries[f'label_replace(({query}) >= 0, "found", "yes", "{label}", ".+") and on (found) label_replace(vector(1), "found", "yes", "", "")'] = True
     variable = next(one for one in dashboard["templating"]["list"] if one["name"] == "instance")
     queries[re.fullmatch(r"label_values\((\w+), instance\)", variable["query"])[1]] = True
