@@ -1,7 +1,7 @@
 #!/bin/sh
 # A cluster of six nodes on one machine, for looking at how one works: three primaries, each with a replica.
 #
-#   tools/create-cluster.sh start    starts the nodes
+#   tools/create-cluster.sh start    starts the nodes; further arguments are their options
 #   tools/create-cluster.sh create   makes them a cluster (redis-cli --cluster create)
 #   tools/create-cluster.sh watch    shows the nodes, once a second
 #   tools/create-cluster.sh stop     stops them; their data stays
@@ -31,11 +31,13 @@ each() {
     done
 }
 
-start_one() {
-    mkdir -p "$dir/$1"
-    "$slotwise" --port "$1" --dir "$dir/$1" --shards "$shards" --cluster-enabled yes --cluster-node-timeout "$timeout" \
-        --appendonly yes --daemonize yes --pidfile "$dir/$1/slotwise.pid" --logfile "$dir/$1/slotwise.log"
-    echo "node on port $1: $dir/$1"
+start_all() {
+    for at in $(seq "$port" "$last"); do
+        mkdir -p "$dir/$at"
+        "$slotwise" --port "$at" --dir "$dir/$at" --shards "$shards" --cluster-enabled yes --cluster-node-timeout "$timeout" \
+            --appendonly yes --daemonize yes --pidfile "$dir/$at/slotwise.pid" --logfile "$dir/$at/slotwise.log" "$@"
+        echo "node on port $at: $dir/$at"
+    done
 }
 
 stop_one() {
@@ -47,7 +49,7 @@ address_of() {
 }
 
 case "${1:-}" in
-start) each start_one ;;
+start) shift && start_all "$@" ;;
 create)
     addresses=""
     each address_of

@@ -4,10 +4,12 @@ A procedure is the `sh` blocks under one heading, run line by line. Only ports a
 and the server under test stands in for the build of tools/run.sh.
 """
 
+import contextlib
 import functools
 import os
 import re
 import shlex
+import signal
 import subprocess
 from pathlib import Path
 from urllib.parse import unquote
@@ -17,6 +19,7 @@ import programs
 import pytest
 import support
 import tls_kit
+from lossless_kit import PATIENT
 from support import ROOT, wait_until
 
 PAGES = ["README.md", *sorted(str(page.relative_to(ROOT)) for page in (ROOT / "docs").rglob("*.md"))]
@@ -235,6 +238,29 @@ def test_the_example_of_the_probabilistic_types_prints_what_it_shows(machine):
     lines = commands("docs/probabilistic.md")
     for line, output in zip(lines, machine.run(lines)):
         assert "#" not in line or output == line.split("# ")[1], line
+
+
+def test_the_lossless_example_reads_a_write_of_the_killed_primary(scratch):
+    programs.require("redis-cli")
+    first = ports.free_range(6)
+    server = scratch / "slotwise"  # returns when the daemon listens, as it does by the time that a user has typed the next command
+    server.write_text(f'#!/bin/sh -e\n{shlex.quote(support.default_slotwise())} "$@" --bind 127.0.0.1 {shlex.join(PATIENT)}\n'
+                      'until redis-cli -p "$2" PING; do sleep 0.1; done\n')
+    server.chmod(0o755)
+    script = re.sub(r"\b3000(\d)\b", lambda port: str(first + int(port[1]) - 1), "\n".join(commands("docs/failover.md")))
+    environment = dict(os.environ, SLOTWISE=str(server), PORT=str(first), DIR=str(scratch / "cluster"))
+    try:
+        done = subprocess.run(["timeout", "240", "sh", "-ec", script.replace("target/cluster", '"$DIR"')], cwd=ROOT, env=environment,
+                              stdin=subprocess.DEVNULL, capture_output=True, text=True)
+        assert done.returncode == 0 and done.stdout.split()[-2:] == ["OK", "paid"], done.stdout + done.stderr
+        with support.Client(("127.0.0.1", first + 1)) as client:
+            assert client.call("CLUSTER", "KEYSLOT", "order:2") <= 5460, "the key was on the first node"
+    finally:
+        for path in scratch.glob("cluster/*/slotwise.pid"):
+            pid = int(path.read_text())
+            with contextlib.suppress(OSError):
+                if path.parent.samefile(f"/proc/{pid}/cwd"):
+                    os.kill(pid, signal.SIGKILL)
 
 
 def test_the_json_example_gives_the_replies_in_its_comments(machine):
