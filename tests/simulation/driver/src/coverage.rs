@@ -14,6 +14,15 @@ const EVENTS: &[(&str, &str)] = &[
     ("partial syncs", "Successful partial resynchronization"),
     ("links with parallel flows", "parallel flows"),
     ("elections won", "election won"),
+    ("lossless promotions", "Promoted to primary"),
+    (
+        "removals from an in-sync set",
+        "removing it from the in-sync set",
+    ),
+    (
+        "groups without an in-sync copy",
+        "no in-sync copy is left on",
+    ),
     ("halves of completed atomic migrations", " completed"),
     ("loads of a snapshot", "DB loaded from disk"),
     ("loads of an AOF", "DB loaded from append only file"),

@@ -3,9 +3,9 @@
 use kernel::random::Random;
 use kernel::{MS, SECOND, Time, with};
 
-use crate::executor::{now, sleep, until};
+use crate::executor::{Task, join, now, sleep, until};
 use crate::health::Node;
-use crate::operator::{attempt, migrate, promote, replace, standalone_primary};
+use crate::operator::{attempt, migrate, promote, replace, set_lossless, standalone_primary};
 use crate::setup::Mode;
 use crate::world::{World, note};
 
@@ -17,6 +17,8 @@ pub enum Fault {
     DiskLoss,
     /// The machine is lost with all its files, and a new node takes its address.
     Replacement,
+    /// All nodes of a group stop at once.
+    GroupOutage,
     Shutdown,
     Pause,
     /// A pause during which `CLOCK_MONOTONIC` stops.
@@ -31,12 +33,16 @@ pub enum Fault {
     ForcedFailover,
     AtomicMigration,
     KeyMigration,
+    /// The lossless mode is turned off and on again.
+    ModeSwitch,
 }
 
 use Fault::*;
 
 /// Each fault with its relative frequency.
-pub const FAULTS: [(Fault, usize); 17] = [
+pub const FAULTS: [(Fault, usize); 19] = [
+    (GroupOutage, 2),
+    (ModeSwitch, 1),
     (Replacement, 1),
     (Crash, 5),
     (PowerLoss, 3),
@@ -74,7 +80,9 @@ pub fn choose(world: &World, random: &mut Random) -> Vec<Fault> {
             // In the default mode, a failover forgets open slots.
             (KeyMigration, Mode::Cluster) => return vec![KeyMigration],
             (Replacement, Mode::Lossless) => return vec![Replacement],
-            (Replacement, _) | (Failover, Mode::Standalone) => {}
+            (ModeSwitch, Mode::Lossless) if faults.is_empty() => faults.push(ModeSwitch),
+            (KeyMigration, _) if faults.contains(&ModeSwitch) => {}
+            (Replacement | ModeSwitch, _) | (Failover, Mode::Standalone) => {}
             (ForcedFailover, Mode::Standalone) if faults.contains(&ForcedFailover) => {}
             (fault, _) => faults.push(fault),
         }
@@ -88,17 +96,19 @@ pub async fn inject(world: &World, cluster: &[Node], fault: Fault, random: &mut 
     let delay = random.range(0..limit);
     sleep(delay..delay).await;
     let host = victim(world, cluster, fault, random);
-    let machine = world.machine(host);
-    let is_exclusive = matches!(
-        fault,
-        Replacement | Crash | PowerLoss | DiskLoss | Shutdown | Pause | Suspend
-    );
-    while is_exclusive && machine.is_busy.replace(true) {
-        sleep(0..300 * MS).await;
+    let stopped = match fault {
+        GroupOutage => world.setup.group_of(host),
+        Replacement | Crash | PowerLoss | DiskLoss | Shutdown | Pause | Suspend => host..host + 1,
+        _ => host..host,
+    };
+    for host in stopped.clone() {
+        while world.machine(host).is_busy.replace(true) {
+            sleep(0..300 * MS).await;
+        }
     }
     burst(world);
     sleep(0..8 * MS).await;
-    if is_exclusive && fault != Shutdown {
+    if !stopped.is_empty() && !matches!(fault, Shutdown | GroupOutage) {
         pause_at_work(host).await;
     }
     note(format!("fault {fault:?} begins on node {host}"));
@@ -107,6 +117,12 @@ pub async fn inject(world: &World, cluster: &[Node], fault: Fault, random: &mut 
     match fault {
         Crash | PowerLoss | DiskLoss | Shutdown => {
             restart(world, host, fault, duration, random).await
+        }
+        GroupOutage => group_outage(world, host, duration, random).await,
+        ModeSwitch => {
+            set_lossless(world, "no").await;
+            sleep(duration..duration).await;
+            set_lossless(world, "yes").await;
         }
         Replacement => replace(world, &cluster[host - 1]).await,
         Pause | Suspend => {
@@ -142,9 +158,7 @@ pub async fn inject(world: &World, cluster: &[Node], fault: Fault, random: &mut 
         AtomicMigration | KeyMigration => migrate(world, cluster, fault == AtomicMigration).await,
     }
     note(format!("fault {fault:?} ends on node {host}"));
-    if is_exclusive {
-        machine.is_busy.set(false);
-    }
+    stopped.for_each(|host| world.machine(host).is_busy.set(false));
 }
 
 fn burst(world: &World) {
@@ -190,7 +204,7 @@ async fn restart(world: &World, host: usize, fault: Fault, downtime: Time, rando
         kernel.hosts[host]
             .resets
             .iter()
-            .any(|it| it + 3 * SECOND > kernel.now)
+            .any(|it| *it > world.round_start.get() || it + SECOND > kernel.now)
     });
     let keeps_data = match (fault, world.setup.appendfsync) {
         (Shutdown, _) | (Crash, Some(_)) | (PowerLoss, Some("always")) => !has_synced_lately,
@@ -225,6 +239,23 @@ async fn restart(world: &World, host: usize, fault: Fault, downtime: Time, rando
     // A cold cache makes a small data set load as long as a large one.
     let latency = random.pick(&[0, 50 * MS, SECOND, SECOND]);
     with(|kernel| kernel.hosts[host].disk.next_read_latency = latency);
+}
+
+/// One node may also lose its disk, so that the group depends on the files of the others.
+async fn group_outage(world: &World, victim: usize, duration: Time, random: &mut Random) {
+    let common = random.pick(&[Crash, PowerLoss, Shutdown]);
+    let task = |host| {
+        let fault = if host == victim && random.one_in(2) {
+            DiskLoss
+        } else {
+            common
+        };
+        note(format!("{fault:?} on node {host}"));
+        let (downtime, seed) = (random.range(20 * MS..duration), random.bits());
+        Box::pin(async move { restart(world, host, fault, downtime, &mut Random(seed)).await })
+            as Task
+    };
+    join(world.setup.group_of(victim).map(task).collect()).await;
 }
 
 /// Cuts the links between two sets of servers, or only some of those links. Clients still reach every server.

@@ -157,6 +157,16 @@ pub async fn awaiting_takeover(world: &World) -> Result<Option<usize>> {
         if !info.field("cluster_lossless_reason").contains("TAKEOVER") {
             continue;
         }
+        // The node's own record may be outdated.
+        for host in world.setup.hosts() {
+            let field = "cluster_lossless_record_version";
+            expect(
+                host,
+                &world.call(host, "CLUSTER INFO").await?,
+                field,
+                info.field(field),
+            )?;
+        }
         let group = world.setup.group_of(machine.host);
         let is_intact_copy = |node: &Node| {
             let mut sets = info

@@ -94,6 +94,12 @@ pub async fn promote(world: &World, primary: usize) {
     }
 }
 
+pub async fn set_lossless(world: &World, value: &str) {
+    for host in world.setup.hosts() {
+        insist(world, host, &format!("CONFIG SET cluster-lossless {value}")).await;
+    }
+}
+
 /// Destroys a node, removes it from the cluster, and adds an empty replica in its place.
 pub async fn replace(world: &World, node: &Node) {
     let (machine, group) = (world.machine(node.host), world.setup.group_of(node.host));

@@ -53,6 +53,7 @@ async fn round(
     before: &[Node],
     mut random: Random,
 ) -> Vec<Node> {
+    world.round_start.set(executor::now());
     let first = world.history.borrow().len();
     access_all_keys(world, &mut clients[0]).await;
     let faults = faults::choose(world, &mut random);
@@ -93,6 +94,7 @@ async fn round(
 
     let has_lost_data = world.machines.iter().any(|it| it.has_lost_data.get());
     let is_lossless = match (world.setup.mode, &faults[..]) {
+        (_, [Fault::ModeSwitch, _, ..]) => false,
         (Mode::Lossless, _)
         | (_, [Fault::Failover | Fault::AtomicMigration | Fault::KeyMigration]) => true,
         _ => before == after && !has_lost_data && !faults.contains(&Fault::ForcedFailover),

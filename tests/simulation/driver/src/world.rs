@@ -26,6 +26,7 @@ pub struct World {
     pub history: RefCell<Vec<Operation>>,
     /// Clients send without pausing until this time.
     pub burst_end: Cell<Time>,
+    pub round_start: Cell<Time>,
     /// The hash tag whose slot migrates in this round.
     pub migrating: Cell<Option<usize>>,
     pub is_verbose: bool,
@@ -41,6 +42,7 @@ impl World {
             setup,
             history: RefCell::default(),
             burst_end: Cell::default(),
+            round_start: Cell::default(),
             migrating: Cell::default(),
             is_verbose,
         }
