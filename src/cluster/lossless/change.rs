@@ -213,7 +213,7 @@ impl Record {
                         return Err(Rejection::Busy(slot));
                     }
                 }
-                let at = self.ensure_group(by)?;
+                let at = self.position(|group| group.primary == *by)?;
                 slots.iter().for_each(|slot| self.assign(slot, at));
             }
             Change::DeleteSlots(slots) => {
@@ -370,11 +370,11 @@ impl Record {
             SlotChange::Migrating(_) if !is_owner => return Err(Rejection::NotOwner(slot)),
             SlotChange::Importing(_) if is_owner => return Err(Rejection::AlreadyOwner(slot)),
             SlotChange::Migrating(to) => {
-                let at = self.ensure_group(by)?;
+                let at = self.position(|group| group.primary == *by)?;
                 self.groups[at].migrating.insert(slot, to);
             }
             SlotChange::Importing(from) => {
-                let at = self.ensure_group(by)?;
+                let at = self.position(|group| group.primary == *by)?;
                 self.groups[at].importing.insert(slot, from);
                 self.groups[at].successor = None;
             }
@@ -397,13 +397,21 @@ impl Record {
                 }
                 // A restarted owner may lack keys that its replicas have.
                 if is_owner || target == node {
-                    self.ensure_group(by)?;
+                    self.position(|group| group.primary == *by)?;
                 }
                 let is_drained = is_owner
                     || self
                         .owner(slot)
                         .is_some_and(|group| group.migrating.contains_key(&slot));
                 let at = self.position(|group| group.primary_node() == target);
+                // If a group imports the slot, a target without a group may be its deposed primary.
+                require(
+                    at.is_ok()
+                        || self
+                            .groups
+                            .iter()
+                            .all(|group| !group.importing.contains_key(&slot)),
+                )?;
                 let at = at.or_else(|_| self.ensure_group(&to))?;
                 self.assign(slot, at);
                 if let Some(source) = owner.filter(|_| is_drained) {

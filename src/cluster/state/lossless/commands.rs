@@ -6,7 +6,7 @@ use crate::base::slot::Slot;
 use crate::cluster::lossless::Ticket;
 use crate::cluster::lossless::change::{Change, Outcome, SlotChange};
 use crate::cluster::lossless::message::Message;
-use crate::cluster::lossless::record::{Phase, Record};
+use crate::cluster::lossless::record::{Group, Phase, Record};
 use crate::cluster::state::commands::FORGET_MS;
 use crate::cluster::state::{Cluster, NodeKey, SetSlot};
 use crate::cluster::{NodeId, SlotSet};
@@ -92,6 +92,14 @@ impl Cluster {
         state.is_dirty = true;
     }
 
+    /// Precedes a change that gives this node a slot. That change cannot create the group itself: it may be applied after a failover
+    /// has deposed this node, and would then make it a primary again.
+    fn create_group_if_none(&mut self) {
+        if self.led_group().is_none() && self.own_group().is_none_or(Group::is_empty) {
+            self.propose(Change::CreateGroup);
+        }
+    }
+
     /// The slots that this node has proposed to give away. They are not served until the outcome is known.
     pub(in crate::cluster::state) fn departing_slots(&self) -> impl Iterator<Item = Slot> {
         let departing = self.lossless.proposals.pending().flat_map(|change| {
@@ -134,6 +142,7 @@ impl Cluster {
         for slot in released.iter() {
             self.lossless.commands.released.0.remove(slot);
         }
+        self.create_group_if_none();
         self.begin_command(Goal::Commit, Change::AddSlots { slots, released });
         Ok(())
     }
@@ -188,6 +197,11 @@ impl Cluster {
                 }
             }
         };
+        if matches!(change, SlotChange::Importing(_))
+            || matches!(change, SlotChange::Owner { .. }) && peer == self.myself
+        {
+            self.create_group_if_none();
+        }
         self.begin_command(Goal::Commit, Change::SetSlot(slot, change));
         Ok(())
     }

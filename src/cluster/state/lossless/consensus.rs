@@ -271,8 +271,14 @@ impl Cluster {
             .keepers
             .iter()
             .filter(|voter| !wanted.contains(&(voter.node, voter.disk)));
-        let surplus =
-            surplus.min_by_key(|voter| (is_running(voter), voter.node == self.my_id()))?;
+        // A forgotten keeper goes before other running ones, because it may have just been stopped.
+        let surplus = surplus.min_by_key(|voter| {
+            (
+                is_running(voter),
+                !record.retired.contains(&voter.disk),
+                voter.node == self.my_id(),
+            )
+        })?;
         let running = record
             .keepers
             .iter()
