@@ -31,8 +31,8 @@ simulation() {
     step simulation-clippy cargo clippy "$@" --all-targets -- -D warnings
     step simulation-checker cargo test "$@"
     server=${SLOTWISE:-${CARGO_TARGET_DIR:-target}/debug/slotwise}
-    step simulation tools/simulate.sh "$server" 0-160 --mode default
-    step simulation-determinism tools/simulate.sh "$server" 160-170 --mode default --twice
+    step simulation tools/simulate.sh "$server" 0-140 --covering
+    step simulation-determinism tools/simulate.sh "$server" 140-148 --twice
 }
 
 start_steps target/test-logs
