@@ -13,7 +13,7 @@ use crate::shard::Shard;
 
 use crate::engine::core::{Core, TICK_MS};
 
-/// How long a core sleeps while its clients wait for another core to free memory or read its messages.
+/// How long a core sleeps while its clients wait for another core to free memory or read its messages, or have corked output.
 const NAP: Duration = Duration::from_millis(1);
 /// After this long a core that is awake asks for its lent shard, even without work for it.
 const LENT_MAX_NS: u64 = 30_000_000;
@@ -115,10 +115,15 @@ impl Core {
         if let Some(deadline) = self.clients.blocked.first_deadline() {
             until = until.min(deadline);
         }
+        until = until.min(self.following.report_deadline().unwrap_or(until));
         let limit = Duration::from_millis((until - self.cx.clock.steady_ms()).max(0) as u64);
         // commands that need no data run, and the others are refused
         let refuses = self.cx.gates.loading && self.clients.connections.ready() > 0;
-        let naps = refuses || self.memory.has_waiting() || self.clients.outbox.is_choked();
+        let has_corked_output = self.clients.connections.dirty() > 0;
+        let naps = refuses
+            || has_corked_output
+            || self.memory.has_waiting()
+            || self.clients.outbox.is_choked();
         let limit = match naps {
             true => limit.min(NAP),
             false => limit,

@@ -202,6 +202,8 @@ pub struct Links<S, T> {
     pub commits: Commits,
     /// What the in-sync replicas have acknowledged, in lossless mode.
     pub lossless: CommitState,
+    /// The control core has work for which it has not been woken.
+    is_control_due: Padded<AtomicBool>,
     /// Blocked clients whose keys are on several shards.
     pub waiters: CrossShardWaiters,
     /// Which cores may have unread input.
@@ -224,6 +226,7 @@ impl<S, T: Sequenced> Links<S, T> {
             barrier: Padded::default(),
             commits: Commits::default(),
             lossless: CommitState::new(shards),
+            is_control_due: Padded::default(),
             waiters: CrossShardWaiters::default(),
             probes: Probes::new(shards),
             messages: Mutex::new(()),
@@ -251,6 +254,21 @@ impl<S, T: Sequenced> Links<S, T> {
     pub fn tell_control(&self, message: ControlMessage) {
         self.control.mail(message);
         self.control.wake_by_event();
+    }
+
+    /// Has the control core woken when any core next sends replies, so that it gets the writes and WAITs of an iteration together.
+    #[inline]
+    pub fn wake_control_later(&self) {
+        self.is_control_due.0.store(true, Ordering::SeqCst);
+    }
+
+    /// Delivers that wakeup.
+    #[inline]
+    pub fn wake_control_if_due(&self) {
+        let is_due = &self.is_control_due.0;
+        if is_due.load(Ordering::SeqCst) && is_due.swap(false, Ordering::SeqCst) {
+            self.control().wake_by_event();
+        }
     }
 
     /// The shards' cores.

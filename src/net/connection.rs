@@ -120,6 +120,8 @@ pub struct Connection {
     pub commands: u64,
     /// When its output was last passed to the ring.
     pub sent: Sent,
+    /// Until when its unsent replies may wait for the reply to WAIT, in milliseconds on the steady clock.
+    pub corked_until_ms: Option<i64>,
     /// It has run commands that may have changed data since `written` was determined.
     pub has_written: bool,
     /// The position of its last change, as determined by WAIT and WAITAOF.
@@ -328,6 +330,7 @@ impl Connection {
             bytes_out: 0,
             commands: 0,
             sent: Sent::default(),
+            corked_until_ms: None,
             has_written: false,
             written: Written::default(),
             counted: Counted::default(),
@@ -432,6 +435,14 @@ impl Connection {
     pub fn has_ungated_output(&self) -> bool {
         let gated = if self.gates > 0 { self.gated_to } else { 0 };
         self.output.has_uncleared(gated)
+    }
+
+    /// Whether its output waits briefly for the reply to WAIT. Pushes never do.
+    #[inline]
+    pub fn is_corked(&self, now_ms: i64) -> bool {
+        self.blocked.is_some()
+            && self.corked_until_ms.is_some_and(|until| now_ms < until)
+            && !(self.tracks || self.client.subscribed || self.client.is_known)
     }
 
     /// Whether it has output that must pass a commit gate.

@@ -175,6 +175,7 @@ impl Connections {
 
     /// Passes every connection's output to the ring.
     pub fn send_dirty(&mut self, cx: &mut Context) {
+        cx.links.wake_control_if_due();
         if self.dirty.is_empty() {
             return;
         }
@@ -197,7 +198,14 @@ impl Connections {
                 cx.poll_again(true);
             }
             let mut sends = connection.output.can_send() && !connection.state.is_closed();
+            if sends && !cx.stopping && connection.is_corked(cx.clock.steady_ms()) {
+                sends = false;
+                if !std::mem::replace(&mut connection.dirty, true) {
+                    self.dirty.push(place);
+                }
+            }
             if sends {
+                connection.corked_until_ms = None;
                 connection.client.active_ms = cx.clock.steady_ms();
             }
             if sends && connection.output.starts_with_lent() && connection.tls.is_none() {

@@ -16,6 +16,9 @@ use crate::engine::clients::Clients;
 use crate::engine::context::Context;
 use crate::engine::core::Core;
 
+/// How long the replies before a WAIT may wait for its own, which saves a send and a wakeup of the client.
+const CORK_MS: i64 = 2;
+
 impl Clients {
     /// Notes whether what the client has written is on this server's disk.
     pub fn on_sync_status(&mut self, cx: &mut Context, waiter: SyncWaiter, is_synced: bool) {
@@ -66,6 +69,27 @@ impl Clients {
 }
 
 impl Core {
+    /// After a batch: runs a WAIT that ends the pipeline now instead of in the next iteration, so that it shares the batch's sends.
+    /// No other request may run here, because the round may have been logged already.
+    pub(crate) fn run_final_wait(&mut self, connection: &mut Connection) {
+        const START: &[u8] = b"*3\r\n$4\r\nWAIT\r\n";
+        const LINES: usize = 7;
+        let input = connection
+            .input
+            .get(connection.input_at..)
+            .unwrap_or_default();
+        if input
+            .get(..START.len())
+            .is_some_and(|it| it.eq_ignore_ascii_case(START))
+            && memchr::memchr_iter(b'\n', input).nth(LINES).is_none()
+            && !(connection.has_work()
+                || self.cx.scripting.runs()
+                || self.clients.outbox.acks.is_noted())
+        {
+            self.run_buffered(connection);
+        }
+    }
+
     /// Begins to wait. All that the connection has written has been answered, or ran here in this turn.
     pub(crate) fn begin_awaiting(
         &mut self,
@@ -110,7 +134,8 @@ impl Core {
             .block(&mut self.cx, connection, blocking);
         self.cx
             .links
-            .tell_control(ControlMessage::AwaitReplicas(Box::new(AwaitReplicas {
+            .control()
+            .mail(ControlMessage::AwaitReplicas(Box::new(AwaitReplicas {
                 core: self.cx.index as u16,
                 place,
                 number,
@@ -119,6 +144,10 @@ impl Core {
                 offset: (!connection.has_written).then_some(connection.written.offset),
                 stamp: connection.stamp_behind(1),
             })));
+        self.cx.links.wake_control_later();
+        connection
+            .corked_until_ms
+            .get_or_insert(self.cx.clock.steady_ms() + CORK_MS);
     }
 }
 

@@ -556,7 +556,7 @@ pub fn replicate(cx: &mut Context, shard: &mut Shard) {
         });
         has_handed |= flow.hand_on(&mut shard.effects);
         if has_handed {
-            cx.links.control().wake_by_event();
+            cx.links.wake_control_later();
         }
     }
     if shard.effects.write_stamps.is_some() {

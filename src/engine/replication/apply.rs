@@ -41,6 +41,9 @@ use crate::engine::transaction::pending::AllShardsTask;
 /// How often it is logged that the stream is applied although the disk accepts no data.
 const TROUBLE_LOGGED_EVERY_MS: i64 = 10_000;
 
+/// Without sub-replicas, the control core is woken for applied bytes at most this often. Any question to it finds them first.
+const REPORT_EVERY_MS: i64 = 5;
+
 /// The stream being applied.
 #[derive(Default)]
 pub(crate) struct Feed {
@@ -89,6 +92,9 @@ pub(crate) struct Feed {
     unlogged: VecDeque<Unlogged>,
     /// The database that was selected after the applied pieces.
     applied_db: u32,
+    /// The control core has not been woken for the last applied bytes, and when it may be next.
+    is_report_due: bool,
+    next_report_ms: i64,
 }
 
 /// Progress that is reported when the AOF has its writes.
@@ -151,7 +157,17 @@ impl Feed {
             let bytes = self.take_applied(executed);
             self.link.applied.store(self.start + executed, Release);
             cx.links
-                .tell_control(ControlMessage::Applied(self.link.generation, bytes));
+                .control()
+                .mail(ControlMessage::Applied(self.link.generation, bytes));
+            self.is_report_due = true;
+        }
+        let now_ms = cx.clock.steady_ms();
+        if self.is_report_due
+            && (now_ms >= self.next_report_ms
+                || cx.observatory.replication.replicas.load(Relaxed) > 0)
+        {
+            (self.is_report_due, self.next_report_ms) = (false, now_ms + REPORT_EVERY_MS);
+            cx.links.control().wake_by_event();
         }
     }
 
@@ -200,6 +216,15 @@ pub(crate) struct Following {
 }
 
 impl Following {
+    /// When the control core has to be woken for applied bytes, in milliseconds on the steady clock.
+    pub fn report_deadline(&self) -> Option<i64> {
+        let feed = self
+            .feed
+            .as_ref()
+            .filter(|it| it.is_report_due && !it.broken)?;
+        Some(feed.next_report_ms)
+    }
+
     /// Whether a stream is applied here.
     pub fn is_on(&self) -> bool {
         self.feed.is_some()

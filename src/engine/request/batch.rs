@@ -412,6 +412,7 @@ impl Core {
             self.clients
                 .on_blocked_remotely(&mut self.cx, connection, waiter);
         } else if !connection.state.is_closed() {
+            self.run_final_wait(connection);
             self.clients.resume(&mut self.cx, connection);
             if !self.clients.outbox.acks.is_noted() {
                 self.clients.moving.leave_if_due(&mut self.cx, connection);

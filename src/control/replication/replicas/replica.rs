@@ -194,6 +194,8 @@ pub(in crate::control) struct Replicas {
     looked_s: i64,
     /// REPLCONF GETACK goes into the stream at the end of the turn.
     pub ack_wanted: bool,
+    /// The stream is not sent before then, so that the writes and GETACK share a packet.
+    pub(super) is_corked: bool,
     /// In lossless mode: the number that count for `min-replicas-to-write`.
     pub in_sync: Option<u32>,
     /// How many replicas there were, and how many of them online, when they were last counted.
@@ -274,6 +276,9 @@ impl Replicas {
 
     /// The stream has grown: sends it to the replicas.
     pub fn stream_grew(&mut self, cx: &mut Context, stream: &mut ReplicationStream) {
+        if self.is_corked {
+            return;
+        }
         let places: Vec<u32> = self.iter().map(|replica| replica.place).collect();
         for place in places {
             self.send_more(cx, stream, place);
@@ -760,6 +765,9 @@ impl Replication {
             && !self.upstream.is_replica()
         {
             self.append_own(cx, b"*3\r\n$8\r\nREPLCONF\r\n$6\r\nGETACK\r\n$1\r\n*\r\n");
+        }
+        if std::mem::take(&mut self.replicas.is_corked) {
+            self.replicas.stream_grew(cx, &mut self.stream);
         }
         if std::mem::take(&mut self.replicas.report_due) {
             self.publish_report(cx);

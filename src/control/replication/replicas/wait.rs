@@ -21,6 +21,8 @@ struct Wait {
     position: Option<Position>,
     /// The offset.
     offset: Option<u64>,
+    /// The replicas have not been asked for that offset.
+    is_new: bool,
 }
 
 /// All clients that wait.
@@ -48,8 +50,7 @@ impl Waits {
         let offset = stream.offset_of_changes();
         let mut answers = Vec::new();
         self.0.retain_mut(|wait| {
-            let is_new = wait.offset.is_none() && stream.has_passed(wait.position.as_ref());
-            if is_new {
+            if wait.offset.is_none() && stream.has_passed(wait.position.as_ref()) {
                 wait.offset = Some(offset);
             }
             let Some(offset) = wait.offset else {
@@ -65,18 +66,17 @@ impl Waits {
                 answers.push((wait.asked.core, wait.asked.place, wait.asked.number, have));
             }
             // An earlier GETACK may precede the writes in the stream.
-            replicas.ack_wanted |= is_new && !is_enough;
+            replicas.ack_wanted |= std::mem::take(&mut wait.is_new) && !is_enough;
             !is_enough
         });
-        for (core, place, number, have) in answers {
-            tell_waiting(cx, core, place, number, have);
-        }
+        tell_waiting(cx, &answers);
     }
 }
 
 impl Replication {
-    /// A client begins to wait.
+    /// A client begins to wait. It is answered, or the replicas are asked, at the end of the iteration.
     pub fn await_replicas(&mut self, cx: &mut Context, asked: AwaitReplicas) {
+        self.replicas.is_corked = true;
         self.merge_stream(cx);
         let known = |stamp| self.stream.milestones.behind(stamp);
         let offset = asked.offset.or_else(|| known(asked.stamp?));
@@ -84,11 +84,8 @@ impl Replication {
             position: offset.map_or_else(|| self.stream.position(), |_| None),
             offset,
             asked,
+            is_new: true,
         });
-        let before = self.waits.0.len();
-        self.on_acknowledged(cx);
-        // Ask the replicas for acknowledgements, once a turn.
-        self.replicas.ack_wanted |= self.waits.0.len() == before;
     }
 
     /// Asks the replicas to acknowledge everything executed so far, and returns its offset.
@@ -111,7 +108,7 @@ impl Replication {
         // Without an offset the writes are not in the stream yet, so no replica has them.
         let (offset, on_disk) = (wait.offset, wait.asked.on_disk);
         let replicas = offset.map_or(0, |offset| self.replicas.count_with(offset, on_disk));
-        tell_waiting(cx, core, place, number, Have { replicas, offset });
+        tell_waiting(cx, &[(core, place, number, Have { replicas, offset })]);
     }
 
     /// Replicas have acknowledged something: continues the clients and the failover that may have waited for it.
@@ -131,12 +128,16 @@ impl Replication {
     }
 }
 
-fn tell_waiting(cx: &Context, core: u16, place: Place, number: u64, have: Have) {
-    let core = cx.links.core(usize::from(core));
-    core.mail(CoreMessage::ReplicasHave {
-        place,
-        number,
-        have,
-    });
-    core.wake_by_event();
+/// Sends all answers before it wakes a core, which may preempt this one.
+fn tell_waiting(cx: &Context, answers: &[(u16, Place, u64, Have)]) {
+    for &(core, place, number, have) in answers {
+        cx.links.core(core.into()).mail(CoreMessage::ReplicasHave {
+            place,
+            number,
+            have,
+        });
+    }
+    for &(core, ..) in answers {
+        cx.links.core(core.into()).wake_by_event();
+    }
 }
