@@ -156,3 +156,28 @@ impl CommitState {
         })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn output_needs_its_commit_the_lease_and_its_own_term() {
+        let state = CommitState::new(1);
+        state.bound.store(8, SeqCst);
+        state.lease_until_ms.store(100, SeqCst);
+        let (read, write) = (Dependency::new(1, false), Dependency::new(3, true));
+        assert_eq!(state.verdict(write.at(7), 99), Verdict::Release);
+        assert_eq!(state.verdict(write.at(8), 99), Verdict::Hold);
+        assert_eq!(state.verdict(read.at(8), 99), Verdict::Release);
+        assert_eq!(state.verdict(read.at(0), 100), Verdict::Hold);
+        let mut both = write;
+        both.merge(read);
+        assert_eq!(state.verdict(both.at(8), 99), Verdict::Hold);
+        state.first_term.store(2, SeqCst);
+        assert_eq!(state.verdict(both.at(7), 99), Verdict::Discard);
+        state.discards.store(true, SeqCst);
+        assert_eq!(state.verdict(write.at(7), 99), Verdict::Release);
+        assert_eq!(state.verdict(write.at(8), 99), Verdict::Discard);
+    }
+}

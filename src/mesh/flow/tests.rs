@@ -425,3 +425,24 @@ fn random_histories_keep_order_databases_whole_steps_and_whole_cuts() {
         assert_eq!(passed, expected, "seed {seed}");
     }
 }
+
+#[test]
+fn a_write_that_was_not_sent_holds_back_later_stamps() {
+    for is_lost in [false, true] {
+        let stamps = Stamps::default();
+        let (mut flows, mut end) = flows(1, if is_lost { 1 } else { usize::MAX }, stamps.clone());
+        let mut effects = Effects::default();
+        effects.set_streamed(true);
+        let mut is_merged = |effects: &mut Effects, has_writes| {
+            flows[0].hand_on(effects);
+            flows[0].cover(&stamps, has_writes, effects.is_in_unit());
+            end.receive(&mut { usize::MAX }, drop);
+            end.progress().received_below() == stamps.next()
+        };
+        assert!(effects.begin_unit());
+        effects.record(0, &[b"SET", b"key", &[0; CHARGE_MIN]]);
+        assert!(!is_merged(&mut effects, true), "the unit is open");
+        effects.end_unit(None);
+        assert_eq!(is_merged(&mut effects, false), !is_lost);
+    }
+}
