@@ -265,8 +265,15 @@ impl Output {
     #[inline]
     pub fn take(&mut self, spare: impl FnOnce() -> Vec<u8>) -> Vec<u8> {
         let block = match self.full.pop_front() {
-            Some(Block::Written(block)) => {
+            Some(Block::Written(mut block)) => {
                 self.full_bytes -= block.len();
+                // What was written behind a commit gate, such as the reply to WAIT, needs no send of its own.
+                if self.taken + 1 == self.commit_gated
+                    && self.full.is_empty()
+                    && self.cleared.is_none()
+                {
+                    block.append(&mut self.current);
+                }
                 block
             }
             Some(Block::Lent { before, text, at }) => return self.take_piece(before, text, at),
