@@ -106,6 +106,9 @@ pub async fn inject(world: &World, cluster: &[Node], fault: Fault, random: &mut 
             sleep(0..300 * MS).await;
         }
     }
+    let has_only_readers =
+        matches!(fault, Partition | OneWayPartition | Pause | Suspend) && random.one_in(2);
+    world.machine(host).has_only_readers.set(has_only_readers);
     burst(world);
     sleep(0..8 * MS).await;
     if !stopped.is_empty() && !matches!(fault, Shutdown | GroupOutage) {
@@ -158,6 +161,7 @@ pub async fn inject(world: &World, cluster: &[Node], fault: Fault, random: &mut 
         AtomicMigration | KeyMigration => migrate(world, cluster, fault == AtomicMigration).await,
     }
     note(format!("fault {fault:?} ends on node {host}"));
+    world.machine(host).has_only_readers.set(false);
     stopped.for_each(|host| world.machine(host).is_busy.set(false));
 }
 
@@ -258,7 +262,7 @@ async fn group_outage(world: &World, victim: usize, duration: Time, random: &mut
     join(world.setup.group_of(victim).map(task).collect()).await;
 }
 
-/// Cuts the links between two sets of servers, or only some of those links. Clients still reach every server.
+/// Cuts the links between two sets of servers, or only some of those links.
 async fn partition(world: &World, host: usize, fault: Fault, duration: Time, random: &mut Random) {
     let companion = world.setup.random_host(random);
     let side = [host, random.pick(&[host, host, companion])];

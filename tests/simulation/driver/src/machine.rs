@@ -55,6 +55,8 @@ pub struct Machine {
     pub upstream: Cell<Option<usize>>,
     /// A fault that stops or pauses the process is in progress.
     pub is_busy: Cell<bool>,
+    /// Writers cannot reach it. Their uncommitted writes would hold back reads, and so hide stale ones.
+    pub has_only_readers: Cell<bool>,
     /// It has been sent SHUTDOWN.
     pub is_stopping: Cell<bool>,
     /// A fault of this round may have destroyed data.

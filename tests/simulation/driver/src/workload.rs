@@ -177,7 +177,10 @@ impl<'a> Client<'a> {
             let access =
                 |it: &mut Random| (it.pick(&KINDS), self.role == Role::Writer && !it.one_in(4));
             let length = random(|it| it.pick(&[1, 1, 2, 3, 6]));
-            let accesses: Vec<_> = (0..length).map(|_| random(access)).collect();
+            let accesses: Vec<_> = match self.role {
+                Role::Reader => KINDS.map(|kind| (kind, false)).into(),
+                _ => (0..length).map(|_| random(access)).collect(),
+            };
             self.request(random(|it| it.index(TAGS.len())), &accesses)
                 .await;
 
@@ -254,6 +257,9 @@ impl<'a> Client<'a> {
         deadline: Time,
     ) -> Option<Outcome> {
         let world = self.world;
+        if self.role == Role::Writer && world.machine(host).has_only_readers.get() {
+            return None;
+        }
         let idle = self.connections.remove(&host).filter(|it| !it.is_closed());
         let mut connection = idle.unwrap_or_else(|| Connection::open(host));
         connection.established(deadline).await?;
