@@ -59,6 +59,16 @@ def test_a_primary_with_an_old_snapshot_waits_for_a_slow_replica_and_yields(clus
     check_roles_and_data(new, old, written)
 
 
+def test_an_empty_primary_exports_no_slots_before_it_has_heard_its_replica(clusters):
+    old, new, written = cluster_with_data(clusters, "sss", ("--cluster-node-timeout", "60000"))
+    other = next(owner[2] for first, _, owner, *_ in ask(old, "CLUSTER", "SLOTS") if first == 0)
+    kill(old)
+    with new.suspended():
+        old.start()
+        assert ask(old, "CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", 1, 8000, "NODE", other).startswith(b"TRYAGAIN")
+    check_roles_and_data(new, old, written)
+
+
 def test_an_empty_primary_yields_to_a_replica_that_restarted_from_its_aof(clusters):
     old, new, written = cluster_with_data(clusters, extra=("--appendonly", "yes"))
     with old.client() as client:

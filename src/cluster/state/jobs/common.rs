@@ -580,7 +580,7 @@ impl Cluster {
             Dialect::Valkey if !self.importing.is_empty() => ErrorReply::MANUALLY_IMPORTED,
             Dialect::Valkey if is_open => ErrorReply::MANUALLY_MIGRATED,
             _ if self.observed.is_loading => ErrorReply::LOADING,
-            _ if self.awaits_confirmation() => ErrorReply::LOSSLESS_OUTDATED,
+            _ if self.awaits_confirmation() || self.may_be_stale() => ErrorReply::LOSSLESS_OUTDATED,
             _ if self.jobs.active.len() + jobs > JOBS_MAX => ErrorReply::TOO_MANY_MIGRATIONS,
             _ => return Ok(()),
         })

@@ -118,10 +118,16 @@ pub fn check_integrity(history: &[Operation], seen: &Operation) -> Result {
 }
 
 /// Checks that acknowledged operations on one key are linearizable. They must have passed [`check_integrity`].
-pub fn check_linearizable(history: &[Operation], operations: &[&Operation]) -> Result {
+/// If they are those of only one `node`, the writes of others may reach it late: a promoted replica serves reads while it applies
+/// the rest of its stream.
+pub fn check_linearizable(
+    history: &[Operation],
+    operations: &[&Operation],
+    node: Option<usize>,
+) -> Result {
     let conflict = match operations[0].outcome {
         Outcome::Value(_) => register_conflict(history, operations),
-        _ => sequence_conflict(history, operations),
+        _ => sequence_conflict(history, operations, node),
     };
     conflict.map_or(Ok(()), |(first, second)| {
         Err(format!("not linearizable: {first}; {second}"))
@@ -130,7 +136,11 @@ pub fn check_linearizable(history: &[Operation], operations: &[&Operation]) -> R
 
 type Conflict<'a> = Option<(&'a Operation, &'a Operation)>;
 
-fn sequence_conflict<'a>(history: &[Operation], operations: &[&'a Operation]) -> Conflict<'a> {
+fn sequence_conflict<'a>(
+    history: &[Operation],
+    operations: &[&'a Operation],
+    node: Option<usize>,
+) -> Conflict<'a> {
     let is_write = |it: &&Operation| it.key == operations[0].key && it.may_have_written();
     let writes: Vec<_> = history.iter().filter(is_write).collect();
     let agree = |a: &Operation, b: &Operation| {
@@ -140,9 +150,11 @@ fn sequence_conflict<'a>(history: &[Operation], operations: &[&'a Operation]) ->
             return !(a.precedes(b) || a.is_write && from == to);
         }
         let Outcome::Sequence(tokens) = &b.outcome else {
-            let between = writes
-                .iter()
-                .filter(|it| it.token != a.token && it.end >= a.start && !b.precedes(it));
+            let may_be_late =
+                |write: &Operation| !a.is_write && node.is_some_and(|it| it != write.host);
+            let between = writes.iter().filter(|it| {
+                it.token != a.token && (it.end >= a.start || may_be_late(it)) && !b.precedes(it)
+            });
             return to - from <= between.count();
         };
         let prefix = &tokens[..from];
@@ -208,7 +220,7 @@ mod tests {
         let history: Vec<_> = entries.iter().cloned().enumerate().map(operation).collect();
         let seen: Vec<_> = history.iter().filter(|it| it.is_acknowledged()).collect();
         seen.iter().all(|it| check_integrity(&history, it).is_ok())
-            && check_linearizable(&history, &seen).is_ok()
+            && check_linearizable(&history, &seen, None).is_ok()
     }
 
     #[test]

@@ -196,6 +196,7 @@ fn check(
         let scope = may_lose.then(|| (host, resets_until(end)));
         sets.entry((key, scope)).or_default().push(operation);
     }
-    sets.values()
-        .try_for_each(|set| checker::check_linearizable(&history, set))
+    sets.iter().try_for_each(|((_, scope), set)| {
+        checker::check_linearizable(&history, set, scope.map(|it| it.0))
+    })
 }
