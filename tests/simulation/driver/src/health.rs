@@ -1,7 +1,5 @@
 //! Asks the servers whether they have recovered and converged.
 
-use std::ops::Range;
-
 use crate::connection::Reply;
 use crate::setup::Mode;
 use crate::world::{Result, World};
@@ -12,6 +10,8 @@ pub struct Node {
     pub host: usize,
     pub id: String,
     pub is_primary: bool,
+    /// The ID of its primary, or its own.
+    group: String,
     is_suspected: bool,
     /// Zero for a replica.
     epoch: u64,
@@ -29,6 +29,9 @@ impl Node {
 
 /// The cluster as `host` sees it, ordered by host.
 pub async fn nodes(world: &World, host: usize) -> Result<Vec<Node>> {
+    // A promoted replica that has missed a migration marks the slot as importing, and leaves its keys to the operator.
+    let is_compared =
+        |slots: &&&str| !(world.is_migration_unprotected.get() && slots.contains("-<-"));
     let parse = |line: &str| {
         let fields: Vec<_> = line.split(' ').collect();
         let is_primary = fields[2].contains("master");
@@ -41,13 +44,18 @@ pub async fn nodes(world: &World, host: usize) -> Result<Vec<Node>> {
                 .unwrap_or(host),
             id: fields[0].to_owned(),
             is_primary,
+            group: fields[if is_primary { 0 } else { 3 }].to_owned(),
             is_suspected: fields[2].contains("fail") || fields[7] != "connected",
             epoch: if is_primary {
                 fields[6].parse().unwrap()
             } else {
                 0
             },
-            slots: fields[8..].iter().map(|&it| it.to_owned()).collect(),
+            slots: fields[8..]
+                .iter()
+                .filter(is_compared)
+                .map(|&it| it.to_owned())
+                .collect(),
         }
     };
     let mut nodes: Vec<_> = world
@@ -77,17 +85,32 @@ pub async fn converged(world: &World) -> Result<Vec<Node>> {
         Mode::Standalone => Vec::new(),
         _ => agreed_cluster(world).await?,
     };
-    for group in &world.setup.groups {
-        replicated(world, group.clone()).await?;
+    let mut groups: Vec<Vec<_>> = world
+        .setup
+        .groups
+        .iter()
+        .map(|it| it.clone().collect())
+        .collect();
+    // In the default mode, a primary that imports a slot while it is being replaced keeps that slot, as a group of its own.
+    let owners: Vec<_> = nodes.iter().filter(|it| !it.slots.is_empty()).collect();
+    if world.is_migration_unprotected.get() && owners.len() > groups.len() {
+        let members = |owner: &&Node| {
+            nodes
+                .iter()
+                .filter(|it| it.group == owner.id)
+                .map(|it| it.host)
+                .collect()
+        };
+        groups = owners.iter().map(members).collect();
     }
-    for group in world.setup.groups.iter().filter(|it| it.len() > 1) {
-        let digest = world.call(group.start, "DEBUG DIGEST").await?;
-        for host in group.clone().skip(1) {
+    for group in &groups {
+        replicated(world, group).await?;
+    }
+    for group in groups.iter().filter(|it| it.len() > 1) {
+        let digest = world.call(group[0], "DEBUG DIGEST").await?;
+        for &host in &group[1..] {
             if world.call(host, "DEBUG DIGEST").await? != digest {
-                return Err(format!(
-                    "nodes {} and {host} have different data",
-                    group.start
-                ));
+                return Err(format!("nodes {} and {host} have different data", group[0]));
             }
         }
     }
@@ -117,9 +140,9 @@ async fn agreed_cluster(world: &World) -> Result<Vec<Node>> {
     Ok(first)
 }
 
-async fn replicated(world: &World, group: Range<usize>) -> Result {
+async fn replicated(world: &World, group: &[usize]) -> Result {
     let (mut primaries, mut id) = (0, None);
-    for host in group.clone() {
+    for &host in group {
         let info = world.call(host, "INFO replication persistence").await?;
         for field in [
             "loading",

@@ -29,6 +29,8 @@ pub struct World {
     pub round_start: Cell<Time>,
     /// The hash tag whose slot migrates in this round.
     pub migrating: Cell<Option<usize>>,
+    /// A migration has coincided with other faults in the default mode. That can change the groups, so no round follows.
+    pub is_migration_unprotected: Cell<bool>,
     pub is_verbose: bool,
 }
 
@@ -44,6 +46,7 @@ impl World {
             burst_end: Cell::default(),
             round_start: Cell::default(),
             migrating: Cell::default(),
+            is_migration_unprotected: Cell::default(),
             is_verbose,
         }
     }
