@@ -230,7 +230,8 @@ pub(super) fn tell_way_back(config: &Config) {
     }
 }
 
-/// The cores have ended, each with its log on disk: a start after the machine has gone down as well can rely on all of it.
+/// Marks the AOF as complete after the cores have ended, so that a start after a power loss keeps all of it. It syncs the logs
+/// first, because a core cannot sync a shard that is held elsewhere, as all are after the final snapshot.
 /// Returns whether the files are complete.
 pub(super) fn end(observatory: &Observatory) -> bool {
     let log = &observatory.snapshots.log;
@@ -240,9 +241,12 @@ pub(super) fn end(observatory: &Observatory) -> bool {
     let warn = |error: &io::Error| {
         log::warn!("Can't record in the manifest that the files are complete: {error}")
     };
-    log.lock_set()
-        .as_mut()
-        .is_some_and(|set| set.end().inspect_err(warn).is_ok())
+    log.lock_set().as_mut().is_some_and(|set| {
+        set.sync_logs()
+            .and_then(|()| set.end())
+            .inspect_err(warn)
+            .is_ok()
+    })
 }
 
 /// Each core gets its log. What earlier files hold is counted with the first.

@@ -276,6 +276,15 @@ impl Set {
         self.manifest.next_number = next_number;
     }
 
+    /// Syncs the incremental files by name, whichever thread has written them.
+    pub fn sync_logs(&self) -> io::Result<()> {
+        let files = self.manifest.generations.iter().flat_map(|it| &it.files);
+        for entry in files.filter(|it| it.kind == FileKind::Incremental) {
+            file::opened(|| fs::File::open(self.directory.join(&entry.name)))?.sync_data()?;
+        }
+        Ok(())
+    }
+
     /// Notes a clean stop: all files are synced and no more will be written.
     pub fn end(&mut self) -> io::Result<()> {
         self.manifest.boot.clear();

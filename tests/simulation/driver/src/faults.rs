@@ -204,14 +204,16 @@ async fn pause_at_work(host: usize) {
 async fn restart(world: &World, host: usize, fault: Fault, downtime: Time, random: &mut Random) {
     let machine = world.machine(host);
     // After a full sync, the AOF is incomplete until it has been rewritten.
-    let has_synced_lately = with(|kernel| {
-        kernel.hosts[host]
-            .resets
-            .iter()
-            .any(|it| *it > world.round_start.get() || it + SECOND > kernel.now)
-    });
+    let has_synced_lately = || {
+        with(|kernel| {
+            kernel.hosts[host]
+                .resets
+                .iter()
+                .any(|it| *it > world.round_start.get() || it + SECOND > kernel.now)
+        })
+    };
     let keeps_data = match (fault, world.setup.appendfsync) {
-        (Shutdown, _) | (Crash, Some(_)) | (PowerLoss, Some("always")) => !has_synced_lately,
+        (Shutdown, _) | (Crash, Some(_)) | (PowerLoss, Some("always")) => !has_synced_lately(),
         _ => false,
     };
     machine
@@ -229,6 +231,13 @@ async fn restart(world: &World, host: usize, fault: Fault, downtime: Time, rando
                 }
             };
             world.eventually(stop).await;
+            if has_synced_lately() {
+                machine.has_lost_data.set(true);
+            } else if machine.has_unsynced_aof() {
+                world.fail(&format!(
+                    "node {host} has shut down without syncing its AOF"
+                ));
+            }
         }
         PowerLoss => machine.cut_power(),
         _ => machine.kill(),

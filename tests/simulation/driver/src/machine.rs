@@ -164,6 +164,14 @@ impl Machine {
         }
     }
 
+    pub fn has_unsynced_aof(&self) -> bool {
+        let mut logs = files(&self.path("data"));
+        logs.retain(|path| path.extension().is_some_and(|it| it == "aof"));
+        logs.iter()
+            .map(|path| path.metadata().unwrap())
+            .any(|it| with(|kernel| kernel.hosts[self.host].disk.synced[&it.ino()] < it.len()))
+    }
+
     pub fn delete_files(&self, is_lost: fn(&str) -> bool) {
         for path in files(&self.path("data")) {
             if is_lost(&path.to_string_lossy()) {
