@@ -263,6 +263,17 @@ fn snapshot_files() {
 }
 
 #[test]
+fn lossless_messages_and_files() {
+    let file = include_bytes!("data/lossless/nodes.conf.raft");
+    let seeds = [
+        &file[..file.len() - 8],
+        include_bytes!("data/lossless/record.bin"),
+        include_bytes!("data/lossless/proposal.bin"),
+    ];
+    smoke(targets::lossless, 5000, &seeds);
+}
+
+#[test]
 fn migration_messages() {
     let id = "0123456789".repeat(4);
     let seeds = [

@@ -788,6 +788,19 @@ pub fn migration_message(data: &[u8]) {
     }
 }
 
+/// A message of lossless failover, or the content of its file: what is accepted survives encoding.
+pub fn lossless(data: &[u8]) {
+    use slotwise::cluster::lossless::{file::DurableState, message::Envelope};
+    if let Some(envelope) = Envelope::from_payload(data) {
+        let payload = &envelope.to_packet()[packet::layout::LIGHT_MODULE..];
+        assert_eq!(Envelope::from_payload(payload), Some(envelope));
+    }
+    let file = [data, &slotwise::base::crc64::crc64(data).to_le_bytes()].concat();
+    if let Ok(state) = DurableState::parse(&file) {
+        assert_eq!(DurableState::parse(&state.to_bytes()), Ok(state));
+    }
+}
+
 /// Bytes of a link: cut into packets alike in whatever pieces they come, and what is read is written again to the byte.
 pub fn packet(data: &[u8]) {
     let mut at = 0;

@@ -4,6 +4,7 @@
 //! - `change.rs`: the changes of the record, and their conditions
 //! - `file.rs`: the state that survives a restart, and its file format
 //! - `keeper.rs`: a voter of the Raft group that replicates the record
+//! - `keeper_tests.rs`: keepers on a faulty network
 //! - `message.rs`: the messages on the bus
 //! - `placement.rs`: which nodes are keepers
 //! - `policy.rs`: the interface to replication
@@ -28,3 +29,8 @@ pub(super) mod tenure;
 pub(super) mod timing;
 
 pub use proposals::Ticket;
+
+#[cfg(test)]
+mod keeper_tests;
+#[cfg(test)]
+mod tests;

@@ -217,6 +217,7 @@ impl Run {
                     .for_each(|export| export.1 = channel),
                 Step::Import(ticket, _) => server.import = Some((ticket, None)),
                 Step::Receive(ticket, channel) => server.import = Some((ticket, Some(channel))),
+                Step::Commit(_) => unreachable!("lossless failover is off"),
                 Step::Secure(ticket) => server.work.push_back((ticket, Event::Secured)),
                 Step::Seal(ticket) => server.work.push_back((ticket, Event::Sealed)),
                 Step::Stop(ticket) => {

@@ -1,0 +1,414 @@
+//! The rules of the record, a primary's in-sync set, the choice of keepers, and the stored formats.
+
+use std::sync::Arc;
+
+use super::change::{Change, Command, Proposal, Rejection, SlotChange};
+use super::file::{DurableState, Proof};
+use super::keeper::RaftLog;
+use super::message::{Envelope, Grant, Message};
+use super::placement::{Candidate, choose};
+use super::policy::{ReplicaProgress, ReplicaState, ReplicationStatus};
+use super::record::{Generation, Handoff, Identity, Incarnation, Member, Record, encode};
+use super::tenure::{Inputs, Tenure};
+use super::timing::Timing;
+use crate::base::random::Random;
+use crate::base::seeds::{Seed, seeds};
+use crate::cluster::address::IpText;
+use crate::cluster::{NodeId, SlotSet};
+use crate::resp::ErrorReply;
+
+pub(super) const TIMING: Timing = Timing {
+    lease_ms: 400,
+    node_timeout_ms: 2000,
+};
+
+pub(super) fn id(number: u8) -> NodeId {
+    NodeId([b'a' + number; 40])
+}
+
+pub(super) fn node(number: u8) -> Identity {
+    let incarnation = Incarnation {
+        lineage: number.into(),
+        flushes: 0,
+    };
+    Identity {
+        member: Member {
+            node: id(number),
+            incarnation,
+        },
+        run: 1,
+    }
+}
+
+/// Node 0 has slots 0 to 9 in epoch 1, with replica 2. Node 1 has the rest in epoch 2, with replica 3.
+fn record() -> Record {
+    let mut record = Record::new(
+        7,
+        Generation {
+            number: 1,
+            nonce: 9,
+        },
+        &[(id(0), 0), (id(1), 1), (id(2), 2)],
+    );
+    let primaries = vec![
+        (node(0), SlotSet::range(0, 9)),
+        (node(1), SlotSet::range(10, 16383)),
+    ];
+    record
+        .apply(
+            &node(0),
+            &Change::TurnOn {
+                last_epoch: 0,
+                primaries,
+            },
+        )
+        .unwrap();
+    for primary in 0..2 {
+        record
+            .apply(
+                &node(primary),
+                &Change::AddReplica(node(primary + 2).member),
+            )
+            .unwrap();
+    }
+    record
+}
+
+fn handoff() -> Change {
+    Change::OpenHandoff(Handoff {
+        job: id(9),
+        source: id(0),
+        target: id(1),
+        slots: SlotSet::range(0, 4),
+    })
+}
+
+#[test]
+fn only_an_in_sync_replica_is_promoted() {
+    let (mut record, promote) = (record(), Change::Promote { epoch: 1 });
+    let mut flushed = node(2);
+    flushed.member.incarnation.flushes += 1;
+    for outsider in [node(3), node(4), flushed] {
+        assert_eq!(record.apply(&outsider, &promote), Err(Rejection::Outdated));
+    }
+    record.apply(&node(2), &promote).unwrap();
+    assert_eq!(record.groups[0].replicas, [node(0).member]);
+    assert_eq!(record.apply(&node(0), &promote), Err(Rejection::Outdated));
+}
+
+#[test]
+fn a_promotion_and_the_removal_of_that_replica_exclude_each_other() {
+    let promotion = (node(2), Change::Promote { epoch: 1 });
+    let removal = (node(0), Change::RemoveReplica(node(2).member));
+    for (first, second) in [(&promotion, &removal), (&removal, &promotion)] {
+        let mut record = record();
+        record.apply(&first.0, &first.1).unwrap();
+        assert_eq!(record.apply(&second.0, &second.1), Err(Rejection::Outdated));
+    }
+}
+
+#[test]
+fn a_cancellation_or_a_promotion_on_either_side_ends_a_handoff() {
+    let ends = [
+        (0, Change::CancelHandoff(id(9))),
+        (2, Change::Promote { epoch: 1 }),
+        (3, Change::Promote { epoch: 2 }),
+    ];
+    for (by, change) in ends {
+        let mut record = record();
+        record.apply(&node(0), &handoff()).unwrap();
+        assert_eq!(
+            record
+                .clone()
+                .apply(&node(1), &Change::CompleteHandoff(id(9))),
+            Ok(())
+        );
+        record.apply(&node(by), &change).unwrap();
+        assert!(
+            record
+                .apply(&node(1), &Change::CompleteHandoff(id(9)))
+                .is_err()
+        );
+        assert_eq!(record.owner(0).unwrap().id, 1);
+    }
+}
+
+#[test]
+fn a_delayed_proposal_is_not_applied_again() {
+    let mut record = record();
+    let propose = |id, previous, change| {
+        Command::Propose(Proposal {
+            by: node(0),
+            id,
+            previous,
+            changes: vec![change],
+        })
+    };
+    let addition = propose(1, None, Change::AddReplica(node(4).member));
+    assert!(record.execute(&addition));
+    assert!(record.execute(&propose(2, Some(1), Change::RemoveReplica(node(4).member))));
+    assert!(!record.execute(&addition));
+    assert!(record.group_of(&node(4).member).is_none());
+}
+
+#[test]
+fn random_changes_keep_the_record_valid() {
+    for seed in seeds(30) {
+        let (_seed, mut random, mut record) = (Seed(seed), Random::new(seed), record());
+        for _ in 0..300 {
+            let mut draw = |bound: u64| random.below(bound);
+            let (by, other, slot) = (node(draw(6) as u8), node(draw(6) as u8), draw(20) as u16);
+            let (slots, epoch) = (
+                SlotSet::range(slot, slot + draw(12) as u16),
+                draw(record.last_epoch) + 1,
+            );
+            let change = match draw(14) {
+                0 => Change::CreateGroup,
+                1 => Change::RemoveGroup,
+                2 => Change::Promote { epoch },
+                3 => Change::TakeOver { group: epoch },
+                4 => Change::AddReplica(other.member),
+                5 => Change::RemoveReplica(other.member),
+                6 => Change::AddSlots {
+                    released: slots.clone(),
+                    slots,
+                },
+                7 => Change::DeleteSlots(slots),
+                8 => Change::SetSlot(slot, SlotChange::Importing(other.member.node)),
+                9 => Change::SetSlot(slot, SlotChange::Migrating(other.member.node)),
+                10 => Change::SetSlot(
+                    slot,
+                    SlotChange::Owner {
+                        to: other,
+                        has_keys: false,
+                    },
+                ),
+                11 => Change::OpenHandoff(Handoff {
+                    job: id(9),
+                    source: by.member.node,
+                    target: other.member.node,
+                    slots,
+                }),
+                12 => Change::CompleteHandoff(id(9)),
+                _ => Change::Forget(other.member.node),
+            };
+            let owners = |record: &Record| {
+                (0..32)
+                    .map(|slot| Some(record.owner(slot)?.primary))
+                    .collect::<Vec<_>>()
+            };
+            let before = owners(&record);
+            if record.apply(&by, &change).is_err() {
+                assert_eq!(owners(&record), before, "{change:?}");
+            }
+            assert!(record.is_valid(), "{change:?}");
+            assert_eq!(
+                borsh::from_slice::<Record>(&encode(&record)).unwrap(),
+                record
+            );
+        }
+    }
+}
+
+/// Node 0 as a primary whose replica 2 is online.
+struct Primary {
+    record: Record,
+    tenure: Tenure,
+    is_caught_up: bool,
+    replicas_min: usize,
+    is_sole_primary: bool,
+}
+
+impl Primary {
+    fn new() -> Self {
+        Primary {
+            record: record(),
+            tenure: Tenure::new(1, false, 0),
+            is_caught_up: true,
+            replicas_min: 0,
+            is_sole_primary: true,
+        }
+    }
+
+    fn tick(&mut self, now_ms: i64) -> Vec<Change> {
+        let link = ReplicaProgress {
+            id: node(2).member.replica_id(),
+            state: ReplicaState::Online,
+            acked: 5,
+            is_caught_up: self.is_caught_up,
+        };
+        let changes = self.tenure.tick(&Inputs {
+            group: &self.record.groups[0],
+            replication: &ReplicationStatus {
+                offset: 5,
+                replicas: vec![link],
+                linked_epoch: None,
+            },
+            timing: TIMING,
+            now_ms,
+            boot_ms: now_ms,
+            replicas_min: self.replicas_min,
+            is_sole_primary: self.is_sole_primary,
+            is_proposing: false,
+        });
+        changes.into_iter().map(|(change, _)| change).collect()
+    }
+
+    fn grant(&mut self, sent_ms: i64) {
+        let grant = Grant {
+            epoch: 1,
+            sent_ms,
+            lease_ms: 400,
+            incarnation: node(2).member.incarnation,
+            is_linked: true,
+        };
+        self.tenure.on_grant(id(2), grant, sent_ms + 10);
+    }
+
+    /// The number of replicas that it waits for, and the end of its lease.
+    fn rule(&self) -> (usize, i64) {
+        let rule = self.tenure.rule(&self.record.groups[0]);
+        (rule.waits_for.len(), rule.lease_until_ms)
+    }
+}
+
+#[test]
+fn a_new_primary_has_no_lease_until_the_old_one_has_stopped_and_its_replicas_have_its_data() {
+    let mut primary = Primary::new();
+    for (is_sole_primary, is_caught_up, lease_ms) in
+        [(false, true, 0), (true, false, 0), (true, true, 380)]
+    {
+        (primary.is_sole_primary, primary.is_caught_up) = (is_sole_primary, is_caught_up);
+        primary.tick(0);
+        primary.grant(0);
+        assert_eq!(primary.rule(), (1, lease_ms));
+    }
+}
+
+#[test]
+fn a_primary_waits_for_a_replica_from_before_its_addition_until_after_its_removal() {
+    let (mut primary, member) = (Primary::new(), node(2).member);
+    primary.tick(0);
+    primary.grant(0);
+    assert_eq!(primary.tick(600), []);
+    assert_eq!(primary.tick(610), [Change::RemoveReplica(member)]);
+    assert_eq!(primary.rule(), (1, 380));
+    primary
+        .record
+        .apply(&node(0), &Change::RemoveReplica(member))
+        .unwrap();
+    assert_eq!(primary.rule(), (0, i64::MAX));
+
+    primary.is_caught_up = false;
+    primary.grant(700);
+    assert_eq!([primary.tick(725), primary.tick(750)], [[], []]);
+    assert_eq!(primary.rule(), (1, 1080));
+    primary.is_caught_up = true;
+    assert_eq!(primary.tick(775), [Change::AddReplica(member)]);
+}
+
+#[test]
+fn min_replicas_to_write_keeps_a_silent_replica_in_the_set() {
+    let mut primary = Primary {
+        replicas_min: 1,
+        ..Primary::new()
+    };
+    primary.tick(0);
+    assert_eq!(primary.tick(600), []);
+    assert_eq!(
+        primary.tenure.outage,
+        Some(ErrorReply::LOSSLESS_NO_REPLICAS)
+    );
+    primary.grant(700);
+    primary.tick(725);
+    assert_eq!(primary.tenure.outage, None);
+}
+
+#[test]
+fn keepers_are_odd_in_number_and_spread_over_hosts() {
+    // Each digit is the host of a node.
+    for (hosts, expected) in [
+        ("1", "1"),
+        ("12", "1"),
+        ("1123", "123"),
+        ("11123", "123"),
+        ("111111", "11111"),
+        ("111222333", "12312"),
+    ] {
+        let candidates = hosts.chars().zip(0..).map(|(host, number)| Candidate {
+            node: id(number),
+            disk: number.into(),
+            host: IpText::new(&format!("10.0.0.{host}")).unwrap(),
+            is_keeper: false,
+            has_failed: false,
+        });
+        let chosen = choose(candidates.collect());
+        let chosen: String = chosen
+            .iter()
+            .map(|(_, disk)| char::from(hosts.as_bytes()[*disk as usize]))
+            .collect();
+        assert_eq!(chosen, expected);
+    }
+}
+
+/// The files were written by the first version of the formats, and must stay readable.
+#[test]
+fn stored_files_and_messages_keep_their_meaning() {
+    let changes = vec![
+        handoff(),
+        Change::SetSlot(7, SlotChange::Migrating(id(1))),
+        Change::SetSlot(8, SlotChange::Importing(id(1))),
+        Change::Forget(id(2)),
+    ];
+    let (mut record, proposal) = (
+        record(),
+        Proposal {
+            by: node(0),
+            id: 5,
+            previous: None,
+            changes,
+        },
+    );
+    record.execute(&Command::Propose(proposal.clone()));
+    let record = Arc::new(record);
+    let state = DurableState {
+        member: node(0).member,
+        proof: Proof::Snapshot {
+            bytes: 88,
+            checksum: [3; 8],
+        },
+        disk: 0,
+        record: Some(record.clone()),
+        raft: Some(RaftLog::new(1, record.clone())),
+    };
+    let path = |name| format!("{}/tests/data/lossless/{name}", env!("CARGO_MANIFEST_DIR"));
+    let file = std::fs::read(path("nodes.conf.raft")).unwrap();
+    assert_eq!(DurableState::parse(&file), Ok(state));
+    for at in 0..file.len() {
+        let mut corrupt = file.clone();
+        corrupt[at] ^= 1;
+        assert!(
+            DurableState::parse(&corrupt).is_err() && DurableState::parse(&file[..at]).is_err()
+        );
+    }
+    for (name, message) in [
+        ("record.bin", Message::Record(record.clone())),
+        (
+            "proposal.bin",
+            Message::Propose {
+                proposal,
+                relay: true,
+            },
+        ),
+    ] {
+        let envelope = Envelope {
+            sender: id(0),
+            record: (record.cluster, record.version),
+            message,
+        };
+        assert_eq!(
+            Envelope::from_payload(&std::fs::read(path(name)).unwrap()),
+            Some(envelope)
+        );
+    }
+}
