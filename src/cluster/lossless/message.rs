@@ -123,7 +123,7 @@ pub(in crate::cluster) enum Message {
         epoch: u64,
         is_serving: bool,
     },
-    /// A primary checks that it can hear a keeper.
+    /// Checks that the receiver can be heard.
     Ping,
     Pong,
 }

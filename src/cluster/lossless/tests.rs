@@ -134,6 +134,30 @@ fn a_cancellation_or_a_promotion_on_either_side_ends_a_handoff() {
 }
 
 #[test]
+fn a_deposed_primary_gains_no_group_from_a_delayed_slot_change() {
+    let mut record = record();
+    record
+        .apply(&node(2), &Change::Promote { epoch: 1 })
+        .unwrap();
+    record
+        .apply(&node(2), &Change::RemoveReplica(node(0).member))
+        .unwrap();
+    for change in [
+        SlotChange::Importing(id(1)),
+        SlotChange::Owner {
+            to: node(0),
+            has_keys: false,
+        },
+    ] {
+        assert_eq!(
+            record.apply(&node(0), &Change::SetSlot(10, change)),
+            Err(Rejection::Outdated)
+        );
+    }
+    assert!(record.led_by(id(0)).is_none());
+}
+
+#[test]
 fn a_delayed_proposal_is_not_applied_again() {
     let mut record = record();
     let propose = |id, previous, change| {

@@ -943,8 +943,7 @@ impl Replication {
             &mut self.replicas,
             generation,
             core,
-            (executed, db),
-            broken,
+            (executed, db, broken),
         ) else {
             return; // other cores have not stopped
         };

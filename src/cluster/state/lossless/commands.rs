@@ -339,7 +339,7 @@ impl Cluster {
                 }
                 Goal::Leadership(group) => {
                     for voter in &record.keepers {
-                        self.tell(voter.node, Message::Probe { epoch: 0 });
+                        self.tell(voter.node, Message::Ping);
                     }
                     if waited_ms >= TAKEOVER_MS
                         && !record.has_majority(|voter| self.is_running(voter, TAKEOVER_MS / 2))

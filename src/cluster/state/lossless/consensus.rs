@@ -261,7 +261,7 @@ impl Cluster {
         let is_missing =
             |(_, disk): &&(NodeId, u64)| record.keepers.iter().all(|voter| voter.disk != *disk);
         if let Some(&(node, disk)) = wanted.iter().find(is_missing) {
-            self.tell(node, Message::Probe { epoch: 0 });
+            self.tell(node, Message::Ping);
             return self
                 .was_heard(node, lease_ms)
                 .then_some(Command::AddKeeper { node, disk });

@@ -110,19 +110,19 @@ impl Cluster {
         self.lossless.is_dirty = true;
         self.lossless.peers.entry(sender).or_default().heard_ms = self.lossless.clock.now_ms;
         let is_same_generation = theirs.1.generation == self.record_position().1.generation;
-        match message {
+        let agrees = match message {
             Message::Record(record) => return self.learn(record),
-            Message::Raft(message) if is_same_generation => {
-                if self.on_raft_message(message) {
-                    return;
-                }
-            }
+            Message::Raft(message) => is_same_generation && self.on_raft_message(message),
             message if is_same_generation || matches!(message, Message::Status(_)) => {
-                self.dispatch(sender, message)
+                self.dispatch(sender, message);
+                false
             }
-            _ => {}
+            _ => false,
+        };
+        // Raft itself updates keepers that agree on who the keepers are.
+        if !agrees {
+            self.compare_records(sender, theirs);
         }
-        self.compare_records(sender, theirs);
     }
 
     /// Sends the record to a node that lacks it, or prompts a node with a newer one to do so.

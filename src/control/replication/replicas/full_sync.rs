@@ -202,8 +202,7 @@ impl Replicas {
         stream: &mut ReplicationStream,
         upstream: &Upstream,
         number: u64,
-        filter: Filter,
-        mark: [u8; 40],
+        (filter, mark): (Filter, [u8; 40]),
         start: Start,
     ) {
         let functions = match filter.functions {
@@ -561,8 +560,7 @@ impl Replication {
                 &mut self.stream,
                 &self.upstream,
                 copy,
-                wanted.filter,
-                mark,
+                (wanted.filter, mark),
                 start,
             ),
         }

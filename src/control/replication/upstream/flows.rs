@@ -221,8 +221,7 @@ impl Upstream {
         replicas: &mut Replicas,
         generation: u64,
         core: u16,
-        (executed, db): (u64, u32),
-        broken: bool,
+        (executed, db, broken): (u64, u32, bool),
     ) -> Option<(u32, bool)> {
         let Some(dispatcher) = &mut self.dispatcher else {
             return Some((db, broken));
