@@ -169,6 +169,7 @@ impl World {
                 is_loading: false,
                 has_diverged: false,
                 primary_seen_ms: Some(now_ms),
+                ..cluster.observed()
             });
             cluster.tick(now_ms);
         });

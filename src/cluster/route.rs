@@ -117,7 +117,10 @@ pub fn decide(
                 return Err(ErrorReply::CLUSTER_DOWN);
             }
         } else if !facts.reads_when_down {
-            return Err(ErrorReply::CLUSTER_DOWN);
+            return Err(facts
+                .down_reason
+                .clone()
+                .unwrap_or(ErrorReply::CLUSTER_DOWN));
         } else if request.is_write {
             return Err(ErrorReply::CLUSTER_DOWN_READ_ONLY);
         }

@@ -74,6 +74,8 @@ pub struct MapFacts {
     pub hidden: SlotSet,
     /// The cluster is down.
     pub is_down: bool,
+    /// A reply that says why, in place of the standard one.
+    pub down_reason: Option<ErrorReply>,
     /// cluster-allow-reads-when-down.
     pub reads_when_down: bool,
     /// cluster-allow-pubsubshard-when-down.

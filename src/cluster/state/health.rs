@@ -79,6 +79,12 @@ impl Cluster {
             false => (log::Level::Info, "ok"),
         };
         self.note(level, format!("Cluster state changed: {word}"));
+        if let Some(error) = self.missing_primary().filter(|_| is_down) {
+            self.note(
+                level,
+                String::from_utf8_lossy(error.as_bytes()).into_owned(),
+            );
+        }
     }
 
     /// Whether every slot has an owner that has not failed.

@@ -137,6 +137,7 @@ impl Cluster {
             held: self.jobs.held().iter().chain(frozen.iter()).collect(),
             frozen,
             outage: self.outage().cloned(),
+            down_reason: self.missing_primary(),
             is_handing_off: self.jobs.is_handing_off(),
             hidden: self.hidden_slots(),
             is_down: self.health.is_down,

@@ -24,6 +24,8 @@ pub(super) struct Lossless {
     /// For replicas that commits wait for: a stamp that covers all data that may have become visible without them.
     catch_up_stamps: Vec<(ReplicaId, u64)>,
     latency: CommitLatency,
+    /// This process has been the primary of its group.
+    has_led: bool,
 }
 
 impl Lossless {
@@ -39,6 +41,11 @@ impl Lossless {
             .is_some_and(|rule| (rule.primary, rule.epoch) == (token.primary, token.epoch))
     }
 
+    /// Whether this node has been forbidden to act as a primary since its startup.
+    pub fn was_never_confirmed(&self) -> bool {
+        self.is_fenced() && !self.has_led
+    }
+
     /// Whether the cluster forbids this node to act as a primary.
     pub fn is_fenced(&self) -> bool {
         matches!(self.policy, Policy::Fenced | Policy::Replica(_))
@@ -49,6 +56,7 @@ impl Replication {
     /// Applies the cluster's policy. `Primary` must be set before the cores get a slot map by which they serve.
     pub fn set_policy(&mut self, cx: &mut Context, policy: Policy) {
         let old = std::mem::replace(&mut self.lossless.policy, policy);
+        self.lossless.has_led |= self.lossless.rule().is_some();
         let Lossless {
             policy,
             catch_up_stamps,

@@ -671,6 +671,14 @@ impl Replication {
                     "Before turning into a replica, using my own master parameters to synthesize a cached master: I may \
                      be able to synchronize with the new master with just a partial transfer."
                 );
+                // No other node knows the ID that a restarted primary has taken, but its successor knows that of its snapshot.
+                let history = &mut self.stream.history;
+                if let Some((id, end)) = history.previous
+                    && end == history.offset + 1
+                    && self.lossless.was_never_confirmed()
+                {
+                    history.break_off(id);
+                }
                 self.upstream.cached_db = Some(0);
                 self.replicas.drop_flows(cx, &mut self.stream);
                 Step::Announces(self.upstream.announce_role(cx, true))

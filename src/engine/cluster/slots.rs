@@ -183,6 +183,14 @@ pub fn route_by_slot(
     };
     let placed = match route::place(map, keys.iter().copied()) {
         Ok(Some(placed)) => placed,
+        // A write without keys, such as FLUSHALL, could not be committed either.
+        Ok(None) if request.is_write && cx.links.lossless.tracked_term().is_some() => {
+            return map
+                .facts()
+                .outage
+                .clone()
+                .map_or(Routing::Proceed, Routing::Refused);
+        }
         Ok(None) => return Routing::Proceed,
         Err(error) => return Routing::Refused(error),
     };

@@ -22,10 +22,18 @@ texts! {
 }
 
 impl ErrorReply {
+    /// The cluster is down because this primary has not been replaced.
+    pub fn lossless_no_successor(primary: impl std::fmt::Display) -> Self {
+        Self::text(format!(
+            "CLUSTERDOWN The cluster is down. Primary {primary} is unreachable, and replacing it needs an in-sync replica and a majority \
+             of the keepers. Start the missing nodes, or accept the loss of writes with CLUSTER FAILOVER TAKEOVER on one of its replicas"
+        ))
+    }
+
     /// A node that was started with `cluster-lossless yes`, before the mode is on.
     pub fn lossless_not_started(obstacle: &str) -> Self {
         Self::text(format!(
-            "CLUSTERDOWN Lossless failover is not on yet, because {obstacle}"
+            "CLUSTERDOWN Lossless failover is not on yet, because {obstacle}. To serve without it, set 'cluster-lossless no'"
         ))
     }
 }

@@ -168,3 +168,26 @@ def test_min_replicas_to_write_keeps_a_second_copy(clusters):
             kill(primary)
         primary.start()
         wait_until_in_sync(nodes)
+
+
+def test_every_node_explains_why_a_dead_primary_is_not_replaced(clusters):
+    nodes = lossless_cluster(clusters, 3, 0, ("--cluster-node-timeout", "1000"))
+    name = node_id(nodes[0])
+    kill(nodes[0])
+    for node in nodes[1:]:
+        wait_for_reply(node, ("GET", KEY), b"TAKEOVER")
+        wait_until(lambda node=node: name in status(node).get("reason", ""), 20, "the reason")
+    nodes[0].start()
+    wait_for_reply(nodes[0], ("FLUSHALL",), b"restarted without all")
+
+
+def test_a_primary_that_was_shut_down_returns_without_a_full_sync(clusters):
+    nodes = lossless_cluster(clusters, 1, 2)
+    old, *others = primary_first(nodes)
+    assert ask(old, "SET", KEY, "value") == b"OK"
+    configure([old], "save", "3600 1")
+    shut_down(old)
+    new = wait_until(lambda: next(filter(is_primary, others), None), 20, "a promotion")
+    old.start()
+    wait_until_in_sync(nodes)
+    assert b"sync_full:0\r\n" in ask(new, "INFO", "stats")

@@ -4,6 +4,7 @@ use std::fmt::Display;
 
 use crate::cluster::state::Cluster;
 use crate::cluster::{NodeFlags, NodeId};
+use crate::resp::ErrorReply;
 
 impl Cluster {
     pub(super) fn is_reachable(&self, node: NodeId) -> bool {
@@ -11,6 +12,16 @@ impl Cluster {
         self.nodes
             .find(&node)
             .is_some_and(|key| !self.nodes[key].flags.has(unreachable))
+    }
+
+    /// Explains why the cluster, or this replica's group, is down, if an unreachable primary has not been replaced.
+    pub(in crate::cluster::state) fn missing_primary(&self) -> Option<ErrorReply> {
+        self.record()?;
+        let (_, primary) = self.nodes.iter().find(|(key, node)| {
+            let matters = self.health.is_down || self.me().primary == Some(*key);
+            matters && node.is_voter() && !self.is_reachable(node.id)
+        })?;
+        Some(ErrorReply::lossless_no_successor(primary.id))
     }
 
     /// Calls `put` with the name and value of each field. A node that has never seen the mode has none.
@@ -27,7 +38,7 @@ impl Cluster {
             return;
         };
         put("state", &"on");
-        if let Some(error) = self.outage() {
+        if let Some(error) = self.outage().cloned().or_else(|| self.missing_primary()) {
             let text = String::from_utf8_lossy(error.as_bytes());
             put(
                 "reason",

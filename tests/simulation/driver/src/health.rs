@@ -177,7 +177,10 @@ pub async fn awaiting_takeover(world: &World) -> Result<Option<usize>> {
     }
     for machine in world.machines.iter().filter(|it| it.has_lost_data.get()) {
         let info = world.call(machine.host, "CLUSTER INFO").await?;
-        if !info.field("cluster_lossless_reason").contains("TAKEOVER") {
+        if !info
+            .field("cluster_lossless_reason")
+            .contains("restarted without all")
+        {
             continue;
         }
         // The node's own record may be outdated.
