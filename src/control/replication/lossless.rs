@@ -10,12 +10,20 @@ use crate::cluster::lossless::policy::{
 use crate::control::context::Context;
 use crate::control::replication::Replication;
 use crate::control::replication::replicas::replica::Replica;
-use crate::control::replication::role::LinkPolicy;
 use crate::mesh::message::CoreMessage;
 use crate::replication::commit_latency::{CommitLatency, CommitStats};
 
 /// How long a deposed primary that needed no lease still answers reads that were running.
 const UNLEASED_GRACE_MS: i64 = 1000;
+
+/// Which link to a primary the cluster allows.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum LinkPolicy {
+    #[default]
+    Plain,
+    Token(LinkToken),
+    Forbidden,
+}
 
 /// The control core's own state for lossless mode.
 #[derive(Default)]

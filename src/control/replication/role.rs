@@ -13,10 +13,10 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::mpsc;
 
 use crate::base::clock::steady_ms;
-use crate::cluster::lossless::policy::LinkToken;
 use crate::control::context::Context;
 use crate::control::replication::Replicas;
 use crate::control::replication::Replication;
+use crate::control::replication::lossless::LinkPolicy;
 use crate::control::replication::replicas::stream::ReplicationStream;
 use crate::control::replication::upstream::flows::Dispatcher;
 use crate::control::replication::upstream::link::Thread;
@@ -28,15 +28,6 @@ use crate::replication::link::{Attempt, FeedMessage, LinkEvent, PrimaryLink};
 use crate::replication::report::{LinkReport, LinkState, TransferReport};
 use crate::replication::{Backlog, Replid, Standing, Streaming, SyncRequest};
 use crate::resp::ErrorReply;
-
-/// Which link to a primary the cluster allows.
-#[derive(Clone, Copy, Default, PartialEq, Eq)]
-pub(super) enum LinkPolicy {
-    #[default]
-    Plain,
-    Token(LinkToken),
-    Forbidden,
-}
 
 /// A replica's side of replication.
 #[derive(Default)]

@@ -407,7 +407,7 @@ impl Aof {
     }
 
     /// Writes and syncs all that a shard has recorded, and waits for it.
-    fn sync_log(&mut self, cx: &mut Context, shard: &mut Shard) {
+    pub(crate) fn sync_log(&mut self, cx: &mut Context, shard: &mut Shard) {
         self.append(cx, shard);
         self.depend_on(cx, shard);
         if let Some(log) = &shard.log

@@ -231,6 +231,11 @@ pub fn save_finally(
             (false, false) => log::warn!("Error trying to save the DB, can't exit."),
         }
         let answer = if saved || force {
+            // The replies of this iteration are still sent, and no core will have these shards again to log their writes.
+            core.aof.flush_all(&mut core.cx, held);
+            for shard in held.iter_mut() {
+                core.aof.sync_log(&mut core.cx, shard);
+            }
             // The process ends, so the time to free them would be wasted.
             held.drain(..).for_each(std::mem::forget);
             CoreAnswer::Count(usize::from(saved))
