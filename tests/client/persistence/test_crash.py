@@ -7,8 +7,10 @@ lists) is there wholly or not at all. Under `always` and under `everysec` alike,
 it has given to the kernel; and with a disk that is slow, whose answers wait for a thread to write.
 """
 
+import contextlib
 import functools
 import random
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from persistence_kit import AOF, DEBUG, in_threads, kill
@@ -209,3 +211,27 @@ def test_kills_lose_no_acknowledged_write_and_split_no_transaction(servers, seed
             client.must("DEBUG", "AOF-FLUSH-SLEEP", delay_us)
         round_of(server, writers, source, source.randint(most_steps // 10, most_steps))
     restart("--shards", "2")
+
+
+def test_a_shutdown_with_a_snapshot_logs_every_acknowledged_write(servers):
+    server = servers.slotwise(*AOF, "--shards", "1", "--save", "3600 1")
+    acknowledged = []
+
+    def write():
+        with contextlib.suppress(OSError, EOFError), server.client() as client:
+            while isinstance(count := client.call("INCR", "count"), int):
+                acknowledged.append(count)
+
+    server.start()
+    for _ in range(20):
+        goal = len(acknowledged) + 100
+        with ThreadPoolExecutor(8) as pool:
+            for _ in range(8):
+                pool.submit(write)
+            try:
+                wait_until(lambda goal=goal: len(acknowledged) >= goal, 20, "writes")
+            finally:
+                server.process.terminate()
+            assert server.process.wait(30) == 0
+        with server.start().client() as client:
+            assert int(client.call("GET", "count")) >= max(acknowledged)
