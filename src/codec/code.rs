@@ -2,6 +2,8 @@
 
 /// The AUX field in which Redis describes a running slot migration.
 pub const AUX_SLOT_MIGRATION: &[u8] = b"cluster-asm-task";
+/// The AUX field that names one key with a migration intent.
+pub const AUX_MIGRATE_INTENT: &[u8] = b"slotwise-migrate-intent-1";
 
 /// The version that is written unless the data need a newer one.
 pub const VERSION: u16 = 10;

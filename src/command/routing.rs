@@ -40,7 +40,7 @@ pub fn keys_of<'a>(command: &Registered, args: &Args<'a>, keys: &mut Keys<'a>) {
 
 /// How many of the keys exist. One that was deleted during its MIGRATE counts until the target has deleted it too.
 pub fn presence(shard: &Shard, keys: &[&[u8]]) -> Presence {
-    let is_here = |key| shard.has_key(key) || shard.claimed.contains(key);
+    let is_here = |key| shard.has_key(key) || shard.claimed.contains(key) || shard.has_intent(key);
     let present = keys.iter().filter(|key| is_here(key)).count();
     Presence {
         present,

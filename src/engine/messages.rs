@@ -262,7 +262,9 @@ impl Core {
                 };
                 let used = (0..SLOTS as Slot).filter(|slot| shard.slot_len(*slot) > 0);
                 answer = match ask {
-                    CoreAsk::CountKeys(Some(slot)) => CoreAnswer::Count(shard.slot_len(slot)),
+                    CoreAsk::CountKeys(Some(slot)) => {
+                        CoreAnswer::Count(shard.keys_to_migrate(slot))
+                    }
                     CoreAsk::CountKeys(None) => CoreAnswer::Count(shard.keyspace.db(0).keys()),
                     CoreAsk::MeasureSlots(range) => {
                         CoreAnswer::Loads(Box::new(shard.measure_slots(range)))

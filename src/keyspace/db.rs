@@ -4,6 +4,7 @@
 //! a slot; a bitmap of used slots lets scans skip the empty ones.
 
 use std::cell::Cell;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use crate::base::random::Random;
@@ -454,6 +455,8 @@ pub struct Keyspace {
     pub(super) hidden: Vec<u64>,
     /// The definitions of search. They are stored and replaced together with the keys.
     pub catalog: Arc<Catalog>,
+    /// The names of keys that may have a copy on the target of a migration (`shard/migrating.rs`). Deleting keys does not change it.
+    pub intents: BTreeSet<Box<[u8]>>,
 }
 
 impl Keyspace {
@@ -471,6 +474,7 @@ impl Keyspace {
             stamp: 0,
             hidden: Vec::new(),
             catalog: Arc::default(),
+            intents: BTreeSet::new(),
         }
     }
 

@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use crate::base::slot::{SLOTS, Slot};
+use crate::base::slot::{SLOTS, Slot, key_slot};
 use crate::search::catalog::Catalog;
 use crate::structures::stream::Extras;
 use crate::structures::table::Table;
@@ -89,6 +89,15 @@ impl Keyspace {
         Arc::make_mut(&mut self.catalog).extend(loaded.clone());
     }
 
+    /// Adds those migration intents of a file that belong to this shard.
+    pub fn extend_intents(&mut self, loaded: &[Box<[u8]>]) {
+        let (index, shards) = (self.index(), self.shards());
+        let own = loaded
+            .iter()
+            .filter(|name| usize::from(key_slot(name)) % shards == index);
+        self.intents.extend(own.cloned());
+    }
+
     fn move_slots(mut from: Vec<Keyspace>, shards: usize) -> Vec<Keyspace> {
         let before = from.len();
         if before == shards {
@@ -113,6 +122,11 @@ impl Keyspace {
             if !taken.is_empty() {
                 to[slot % shards].put_slot(taken);
             }
+        }
+        for name in from.into_iter().flat_map(|share| share.intents) {
+            to[usize::from(key_slot(&name)) % shards]
+                .intents
+                .insert(name);
         }
         to
     }

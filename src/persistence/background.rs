@@ -31,6 +31,7 @@ use super::spill::Spill;
 use crate::base::clock::unix_ms;
 use crate::base::crc64;
 use crate::base::{reserve_thread, sys};
+use crate::codec::code::AUX_MIGRATE_INTENT;
 use crate::codec::search::write_catalog;
 use crate::search::catalog::Catalog;
 
@@ -128,6 +129,8 @@ pub struct Plan {
     pub header: Header,
     /// The definitions of search, which every output has.
     pub catalog: Arc<Catalog>,
+    /// For each shard, the keys with a migration intent.
+    pub intents: Vec<Vec<Box<[u8]>>>,
     /// Parts that the data may have and that not every reader knows.
     pub newer: Newer,
     /// How that is written.
@@ -700,6 +703,9 @@ impl<'a> Writing<'a> {
             Layout::Joined => 0..self.plan.sizes.len(),
             Layout::Apart => number..number + 1,
         };
+        for name in self.plan.intents[shards.clone()].iter().flatten() {
+            self.encoder.aux(AUX_MIGRATE_INTENT, name);
+        }
         let sizes = self.plan.sizes[shards].iter().flatten();
         let mut sums = std::collections::BTreeMap::<usize, (usize, usize)>::new();
         for &(db, keys, expires) in sizes {

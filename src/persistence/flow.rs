@@ -5,9 +5,8 @@
 
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 
-use super::load::LoadError;
+use super::load::{LoadError, Report};
 use super::rdb::Loaded;
-use crate::search::catalog::Catalog;
 
 /// Bytes gathered for one core before they are sent: a few milliseconds of decoding.
 const SHIPMENT_BYTES: usize = 128 * 1024;
@@ -77,8 +76,8 @@ impl Flow {
 pub struct Shipment {
     /// The keys.
     pub keys: Vec<Loaded>,
-    /// The definitions of search, after the last keys of a file that has some.
-    pub catalog: Option<Box<Catalog>>,
+    /// With the last keys of a file that has search definitions or migration intents, the report that holds them.
+    pub report: Option<Arc<Report>>,
     /// The bytes that they count for.
     pub bytes: usize,
     /// Where to report that they were stored.
@@ -132,9 +131,9 @@ impl<S: FnMut(usize, Shipment), O: Fn() -> bool> Sender<S, O> {
         self.flow.wait(room, &self.is_over)
     }
 
-    fn hand_over(&mut self, core: usize, catalog: Option<Box<Catalog>>) {
+    fn hand_over(&mut self, core: usize, report: Option<Arc<Report>>) {
         let (keys, mut bytes) = std::mem::take(&mut self.gathered[core]);
-        bytes += usize::from(catalog.is_some());
+        bytes += usize::from(report.is_some());
         if bytes == 0 {
             return;
         }
@@ -145,7 +144,7 @@ impl<S: FnMut(usize, Shipment), O: Fn() -> bool> Sender<S, O> {
             core,
             Shipment {
                 keys,
-                catalog,
+                report,
                 bytes,
                 flow,
                 apart,
@@ -153,10 +152,11 @@ impl<S: FnMut(usize, Shipment), O: Fn() -> bool> Sender<S, O> {
         );
     }
 
-    /// Sends the remaining keys and the catalog, and waits until all were stored. Returns the number of keys without content.
-    pub fn finish(mut self, catalog: &Catalog) -> Result<u64, LoadError> {
-        let catalog = (!catalog.is_empty()).then(|| Box::new(catalog.clone()));
-        (0..self.gathered.len()).for_each(|core| self.hand_over(core, catalog.clone()));
+    /// Sends the remaining keys and the metadata, and waits until all were stored. Returns the number of keys without content.
+    pub fn finish(mut self, report: &Report) -> Result<u64, LoadError> {
+        let has_metadata = !report.catalog.is_empty() || !report.intents.is_empty();
+        let report = has_metadata.then(|| Arc::new(report.clone()));
+        (0..self.gathered.len()).for_each(|core| self.hand_over(core, report.clone()));
         self.flow.wait(0, &self.is_over)?;
         Ok(self.flow.account().empty)
     }

@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use super::file::Disk;
-use super::rdb::code::AUX_SLOT_MIGRATION;
+use super::rdb::code::{AUX_MIGRATE_INTENT, AUX_SLOT_MIGRATION};
 use super::rdb::{Content, Event, Limits, Loaded, Problem, Reader};
 use super::status::Status;
 use crate::search::catalog::Catalog;
@@ -112,6 +112,8 @@ pub struct Report {
     pub functions: Vec<Vec<u8>>,
     /// The definitions of search.
     pub catalog: Catalog,
+    /// The keys with a migration intent.
+    pub intents: Vec<Box<[u8]>>,
     /// What the file says about the replication stream that it belongs to.
     pub stream: StreamFacts,
     /// The slot migrations that were running, as Redis describes them to replicas.
@@ -202,6 +204,7 @@ pub fn load_from(
                 }
             }
             Event::Aux(name, task) if name == AUX_SLOT_MIGRATION => report.migrations.push(task),
+            Event::Aux(name, key) if name == AUX_MIGRATE_INTENT => report.intents.push(key.into()),
             Event::Aux(name, value) => aux(&name, &value, plan, status, &mut report.stream),
             Event::Function(source) => report.functions.push(source),
             Event::Catalog(catalog) => report.catalog.extend(*catalog),

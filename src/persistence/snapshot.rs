@@ -8,6 +8,7 @@ use super::file::{Output, Syncing};
 use super::rdb::{Dialect, Newer, Usage, Writer};
 use crate::base::crc64;
 use crate::base::number::{format_i64, format_u64};
+use crate::codec::code::AUX_MIGRATE_INTENT;
 use crate::codec::search::write_catalog;
 use crate::keyspace::{KeyEntry, Keyspace};
 
@@ -99,6 +100,9 @@ pub fn write(
     header(&mut writer, &about.header, newer);
     if let Some(first) = keyspaces.first() {
         write_catalog(&mut writer, &first.catalog);
+    }
+    for name in keyspaces.iter().flat_map(|one| &one.intents) {
+        writer.aux(AUX_MIGRATE_INTENT, name);
     }
     let databases = keyspaces.first().map_or(0, |keyspace| keyspace.databases());
     let mut keys = 0;

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering::Relaxed;
 
 use crate::base::slot::key_slot;
+use crate::codec::code::AUX_MIGRATE_INTENT;
 use crate::config::Config;
 use crate::persistence::Status;
 use crate::persistence::aof::annotation::{EpochMarker, TransactionMark};
@@ -184,6 +185,9 @@ impl<'a> Feed<'a> {
                     } else {
                         reader.feed(&chunk[..got]);
                     }
+                }
+                Event::Aux(name, key) if name == AUX_MIGRATE_INTENT => {
+                    self.executor.shard().keyspace.extend_intents(&[key.into()]);
                 }
                 Event::Aux(name, value) => {
                     if name.eq_ignore_ascii_case(b"redis-ver")

@@ -8,6 +8,7 @@ use std::fs;
 use std::io::{self, Read};
 use std::path::Path;
 
+use crate::codec::code::AUX_MIGRATE_INTENT;
 use crate::config::Config;
 use crate::persistence::aof::annotation::{EpochMarker, TransactionMark};
 use crate::persistence::aof::manifest::{Durability, FileKind, Manifest};
@@ -168,6 +169,7 @@ fn look_at_snapshot(
                 0 => reader.end(),
                 got => reader.feed(&chunk[..got]),
             },
+            Ok(Event::Aux(name, _)) if name == AUX_MIGRATE_INTENT => {}
             Ok(Event::Aux(name, value)) => {
                 let (name, value) = (
                     String::from_utf8_lossy(&name),

@@ -198,7 +198,7 @@ fn load_file(
         load::delay(config.key_load_delay_us, &mut keys);
         sender.add(owner, *loaded)
     })?;
-    let empty = sender.finish(&report.catalog)?;
+    let empty = sender.finish(&report)?;
     report.keys -= empty + expired;
     report.empty += empty;
     report.expired += expired;

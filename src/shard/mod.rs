@@ -16,6 +16,7 @@
 //! - `key_size.rs`: the mean size of a key, estimated from a sample
 //! - `subkeys.rs`: changes of hash fields and their notifications
 //! - `long_reply.rs`: long replies, written incrementally
+//! - `migrating.rs`: keys that MIGRATE may have copied to another node
 //! - `saving.rs`: snapshots of all shards
 //! - `search/`: its search indexes
 //! - `shards.rs`: access to several shards at once, for commands with keys on more than one
@@ -43,6 +44,7 @@ mod ingest;
 mod key_size;
 mod load_meter;
 mod long_reply;
+mod migrating;
 pub mod saving;
 pub mod search;
 mod shards;

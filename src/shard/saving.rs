@@ -65,7 +65,9 @@ pub fn start_snapshot_scans(
         shard.keyspace.refresh_format_flags(FORMAT_CHECK_KEYS);
     }
     let mut sizes = vec![Vec::new(); shards.total()];
+    let mut intents = vec![Vec::new(); shards.total()];
     for shard in shards.iter() {
+        intents[shard.index].extend(shard.keyspace.intents.iter().cloned());
         let of = |db: usize| shard.keyspace.db(db);
         sizes[shard.index] = (0..shard.keyspace.databases())
             .map(|db| (db, of(db).keys(), of(db).expires()))
@@ -94,6 +96,7 @@ pub fn start_snapshot_scans(
     };
     let plan = Plan {
         catalog: shards.any().keyspace.catalog.clone(),
+        intents,
         header: header(now, &status, options.purpose == Purpose::Rewrite),
         newer: shards
             .iter()

@@ -1,6 +1,6 @@
 //! The keys of one hash slot, for a cluster: counts, lists and deletes them.
 
-use crate::base::slot::{Slot, key_slot};
+use crate::base::slot::Slot;
 use crate::cluster::SlotSet;
 use crate::cluster::migration::transfer::Transfer;
 use crate::effect::Effects;
@@ -10,7 +10,7 @@ use crate::resp::request::Key;
 use super::state::{Class, Shard, delete_command};
 
 /// The one database of a server in cluster mode.
-const DB: usize = 0;
+pub(super) const DB: usize = 0;
 
 impl Shard {
     /// Whether this shard serves the slot without further cluster checks.
@@ -71,21 +71,6 @@ impl Shard {
         }
     }
 
-    /// The keys of a slot that were deleted during their MIGRATE. Until the target has deleted them too, the slot is not empty.
-    pub fn pending_deletions(&self, slot: Slot) -> impl Iterator<Item = &[u8]> {
-        (self.claimed.iter().map(|name| &**name)).filter(move |name| {
-            key_slot(name) == slot && self.keyspace.find(DB, &Key::new(name)).is_none()
-        })
-    }
-
-    /// Ends the claim of a MIGRATE on a key.
-    pub fn release_claim(&mut self, name: &[u8]) {
-        assert!(self.claimed.remove(name), "the key is claimed");
-        if self.claimed.is_empty() {
-            self.claimed.shrink_to_fit();
-        }
-    }
-
     /// How many keys a slot holds here.
     pub fn slot_len(&self, slot: Slot) -> usize {
         match self.has_slot(slot) {
@@ -96,6 +81,7 @@ impl Shard {
 
     /// Deletes about `budget` keys of a slot that another node owns now, scanning from `cursor`. Returns their number.
     pub fn drop_keys_of_slot(&mut self, slot: Slot, cursor: &mut u64, budget: usize) -> usize {
+        self.end_obsolete_intents();
         let command = delete_command(self.config.lazyfree_lazy_server_del);
         let record = |effects: &mut Effects, key: &[u8]| effects.record_aside(DB, &[command, key]);
         self.delete_in_slot(DB, slot, cursor, budget, record)

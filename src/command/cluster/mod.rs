@@ -129,7 +129,7 @@ fn count_keys_in_slot(
 ) -> Result<(), ErrorReply> {
     in_cluster(&shard.config)?;
     let slot = slot_in(args, ErrorReply::INVALID_SLOT_TO_COUNT)?;
-    reply.count(shard.slot_len(slot) + shard.pending_deletions(slot).count());
+    reply.count(shard.keys_to_migrate(slot));
     Ok(())
 }
 

@@ -44,10 +44,10 @@ pub struct KeyCopy {
     is_in_exec: bool,
     /// Whether the MIGRATE began on a primary, and not on a writable replica.
     was_primary: bool,
-    /// This node, if the target shall refuse the requests once it has lost their slot.
+    /// This node, if the target shall refuse the requests once it has lost their slot. The keys then get intents.
     source: Option<NodeId>,
     has_claimed: bool,
-    /// The claimed keys, each with whether the other server has stored a copy.
+    /// The claimed keys, each with whether the other server has stored a copy. With an intent, whether it may have.
     claimed: HashMap<Box<[u8]>, bool>,
     /// The other server has refused a RESTORE for lack of memory.
     is_target_full: bool,
@@ -113,11 +113,16 @@ pub enum Failure {
 
 impl KeyCopy {
     /// Begins a MIGRATE.
-    pub fn new(what: Migration, is_in_exec: bool, source: Option<NodeId>) -> Self {
+    pub fn new(
+        what: Migration,
+        is_in_exec: bool,
+        is_primary: bool,
+        source: Option<NodeId>,
+    ) -> Self {
         KeyCopy {
             what,
             is_in_exec,
-            was_primary: false,
+            was_primary: is_primary,
             source,
             has_claimed: false,
             is_target_full: false,
@@ -181,37 +186,46 @@ impl KeyCopy {
         self.was_primary && shard.is_replica
     }
 
-    /// Claims the keys that exist, and drops the others. If another MIGRATE has one, it claims none, which avoids deadlocks.
+    /// Claims the keys that exist or have an intent, and drops the others. If another MIGRATE has one, it claims none, which avoids deadlocks.
     fn claim_keys(&mut self, caller: &Caller, held: &mut Held) -> bool {
         let mut names = self.what.keys.iter();
         if names.any(|name| shard_for(held, name).is_some_and(|it| it.claimed.contains(name))) {
             return false;
         }
         self.has_claimed = true;
+        held.iter_mut()
+            .for_each(|shard| shard.end_obsolete_intents());
         self.what.keys.retain(|name| {
-            shard_for(held, name).is_some_and(|shard| {
-                shard.read(caller, &Key::new(name)).is_some() && shard.claimed.insert(name.clone())
-            })
+            let Some(shard) = shard_for(held, name) else {
+                return false;
+            };
+            let was_interrupted = !self.what.copy && shard.has_intent(name);
+            let exists = shard.read(caller, &Key::new(name)).is_some();
+            if !(exists || was_interrupted) || !shard.claimed.insert(name.clone()) {
+                return false;
+            }
+            if self.source.is_some() {
+                shard.set_intent(name, true);
+            }
+            self.claimed.insert(name.clone(), was_interrupted);
+            true
         });
-        self.claimed = self
-            .what
-            .keys
-            .iter()
-            .map(|name| (name.clone(), false))
-            .collect();
         true
     }
 
-    /// Removes the remaining watches and claims.
+    /// Removes the remaining watches and claims, and the intents of keys that were not copied.
     fn finish(&mut self, held: &mut Held, outcome: Result<&'static str, ErrorReply>) -> Progress {
         let copying = self.copying.take().map(|it| (it.name, it.token));
         for (name, token) in self.sent.drain(..).chain(copying) {
             let shard = shard_for(held, &name).expect("watched keys are claimed");
             shard.watched.remove(self.what.db as usize, &name, &token);
         }
-        for (name, _) in self.claimed.drain() {
+        for (name, is_copied) in self.claimed.drain() {
             let shard = shard_for(held, &name).expect("the shards of all claimed keys are held");
             shard.release_claim(&name);
+            if self.source.is_some() && !is_copied && !shard.is_replica {
+                shard.set_intent(&name, false);
+            }
         }
         Progress::Done(outcome)
     }
@@ -371,7 +385,12 @@ impl KeyCopy {
                 continue;
             };
             shard.watched.remove(db, &name, &token);
-            match of_keys.nth(self.asking.remove(&name).into()) {
+            let line = of_keys.nth(self.asking.remove(&name).into());
+            let may_be_stored = line.map_or(failure != Some(Failure::Connect), |it| !refused(&it));
+            if self.source.is_some() && may_be_stored {
+                self.claimed.insert(name.clone(), true);
+            }
+            match line {
                 None if tries_again => self.what.keys.push_back(name),
                 None => {}
                 Some(line) if may_ask_again && line.starts_with(UNREAD) => {
@@ -394,6 +413,7 @@ impl KeyCopy {
                 Some(_) => {
                     self.claimed.remove(&name);
                     shard.release_claim(&name);
+                    shard.set_intent(&name, false);
                     if shard.delete(db, &key) {
                         shard.changed(db, &key, Class::Generic, "del");
                         shard.effects.count(1);

@@ -9,6 +9,7 @@ use crate::command::spec::{
 };
 use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
+use crate::shard::Shard;
 
 const MOVED: Access = Access::RW.and(Access::ACCESS).and(Access::DELETE);
 /// Milliseconds where none are given (MIGRATE, 2.6).
@@ -135,6 +136,49 @@ fn migrate(
     migration.target = (args.get(1).to_vec(), args.get(2).to_vec());
     migration.keys = keys.map(|at| args.get(at).into()).collect();
     Ok(Step::Migrate(Box::new(migration)))
+}
+
+pub(super) const MIGRATE_INTENT: Command = Command {
+    name: "MIGRATE-INTENT",
+    arity: Arity::Exactly(3),
+    flags: Flags::WRITE.and(Flags::SYSTEM).and(Flags::NOSCRIPT),
+    acl: Acl::KEYSPACE.and(Acl::DANGEROUS),
+    keys: &[KeySpec::one(1, Access::RW.and(Access::UPDATE))],
+    docs: Docs {
+        group: Group::Server,
+        since: "8.8.0",
+        complexity: "O(log(N)) for N keys that are being migrated",
+        summary: "In an AOF or a replication stream, records whether MIGRATE may have copied a key.",
+        arguments: &[
+            Argument::key("key"),
+            Argument::one_of(
+                "change",
+                &[
+                    Argument::word("begin", "BEGIN"),
+                    Argument::word("end", "END"),
+                ],
+            ),
+        ],
+        ..Docs::PLAIN
+    },
+    run: Run::Shard(replay_intent),
+    ..Command::PLAIN
+};
+
+fn replay_intent(
+    shard: &mut Shard,
+    args: &Args<'_>,
+    reply: &mut Reply<'_>,
+) -> Result<(), ErrorReply> {
+    if !shard.replaying {
+        return Err(ErrorReply::INTENT_IS_INTERNAL);
+    }
+    if !args.is(2, "BEGIN") && !args.is(2, "END") {
+        return Err(ErrorReply::SYNTAX);
+    }
+    shard.set_intent(args.get(1), args.is(2, "BEGIN"));
+    reply.ok();
+    Ok(())
 }
 
 #[cfg(test)]

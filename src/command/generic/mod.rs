@@ -36,6 +36,7 @@ pub(super) const COMMANDS: &[Command] = &[
     expire::EXPIRETIME,
     scan::KEYS,
     migrate::MIGRATE,
+    migrate::MIGRATE_INTENT,
     moves::MOVE,
     object::OBJECT,
     expire::PERSIST,

@@ -5,6 +5,7 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use crate::base::slot::key_slot;
 use crate::command::client::Migration;
@@ -157,8 +158,9 @@ impl Core {
         let source = (self.cx.slots.map().zip(what.keys.front()))
             .filter(|(map, key)| is_fenced && map.is_migrating(key_slot(key)))
             .map(|(map, _)| map.my_id());
+        let is_primary = !self.cx.observatory.replication.is_replica.load(Relaxed);
         let mut migrating = Box::new(Migrating {
-            copy: KeyCopy::new(what, exec.is_some(), source),
+            copy: KeyCopy::new(what, exec.is_some(), is_primary, source),
             turn: KeyMove::enqueue(),
             _running: self.migrations.running.clone(),
             command,
@@ -214,9 +216,9 @@ impl Core {
             self.migrations.under_way.insert(place.index, migrating);
             return Some(held);
         }
-        let progress = match migrating.answer {
-            Some(_) => Progress::Waiting,
-            None => copy.advance(&connection.client.caller(), &mut held),
+        let progress = match is_paused {
+            true => Progress::Waiting,
+            false => copy.advance(&connection.client.caller(), &mut held),
         };
         let mut dependency = Dependency::default();
         for shard in &held {

@@ -64,7 +64,7 @@ pub fn check_loading(cx: &mut Context) {
 pub fn load_keys(cx: &Context, shard: &mut Shard, shipment: Shipment) {
     let Shipment {
         keys,
-        catalog,
+        report,
         bytes,
         flow,
         apart,
@@ -95,9 +95,15 @@ pub fn load_keys(cx: &Context, shard: &mut Shard, shipment: Shipment) {
             false => shard.load(loaded, false),
         }
     });
-    match (catalog, &mut shard.staged) {
-        (Some(catalog), Some(staged)) if apart => staged.extend_catalog(&catalog),
-        (Some(catalog), _) if !apart => shard.load_catalog(&catalog),
+    match (report, &mut shard.staged) {
+        (Some(report), Some(staged)) if apart => {
+            staged.extend_catalog(&report.catalog);
+            staged.extend_intents(&report.intents);
+        }
+        (Some(report), _) if !apart => {
+            shard.load_catalog(&report.catalog);
+            shard.keyspace.extend_intents(&report.intents);
+        }
         _ => {}
     }
     flow.taken_in(bytes, empty, outcome);

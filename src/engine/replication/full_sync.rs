@@ -41,6 +41,7 @@ impl Rewriting {
         for shard in held.iter_mut() {
             shard.pushes.flushed(false);
             shard.abort_snapshot_scan();
+            shard.keyspace.intents.clear();
             for db in 0..shard.keyspace.databases() {
                 shard.touch_watched_keys_of(db);
                 shard.flush_db(db);

@@ -23,6 +23,8 @@ texts! {
     QUERY_DURING_MIGRATION = "TRYAGAIN This command needs all keys of a hash slot that is being migrated";
     /// MIGRATE in EXEC, which cannot wait for another MIGRATE.
     KEY_IS_MIGRATING = "TRYAGAIN Another MIGRATE is moving one of these keys";
+    /// A client has sent MIGRATE-INTENT.
+    INTENT_IS_INTERNAL = "ERR MIGRATE-INTENT is only accepted from a primary or an append-only file";
     /// A RESTORE whose sender has lost the slot, or has gained it too recently.
     STALE_SOURCE = "TRYAGAIN The source of this key is not the known owner of its hash slot";
     /// A key of a slot that no node owns.

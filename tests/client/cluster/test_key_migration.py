@@ -5,8 +5,8 @@ import queue
 import threading
 
 import pytest
-from cluster_kit import address, ask, configure, fail_over, is_ok, is_primary, kill, node_id, up_to_date
-from lossless_kit import lossless_cluster, primary_first
+from cluster_kit import address, ask, configure, fail_over, field, is_ok, is_primary, kill, node_id, shut_down, up_to_date
+from lossless_kit import AOF, delete_data, lossless_cluster, primary_first, status, wait_until_in_sync
 from migration_kit import form, key
 from replication_kit import Proxy
 from support import readable, wait_until
@@ -189,3 +189,79 @@ def test_a_late_request_of_a_replaced_source_overwrites_nothing(clusters):
     source.start()
     primary_first([its_replica])
     wait_until(lambda: asking(its_replica, "GET", KEY) == b"2", 20, "the replicated value")
+
+
+def check_completion(source, target):
+    """Completes a migration in which both keys were copied, and KEY was deleted afterwards."""
+    assert ask(source, "GET", KEY) is None
+    assert ask(source, "INCR", OTHER) == 2
+    assert ask(source, *migrate(target, "KEYS", OTHER)) == b"OK"
+    assert b"still hold keys" in ask(source, "CLUSTER", "SETSLOT", SLOT, "NODE", node_id(target))
+    assert ask(source, "CLUSTER", "GETKEYSINSLOT", SLOT, 9) == [KEY.encode()]
+    assert ask(source, *migrate(target, "KEYS", KEY)) == b"OK"
+    assert ask(source, "CLUSTER", "COUNTKEYSINSLOT", SLOT) == 0
+    assert [asking(target, "GET", name) for name in (KEY, OTHER)] == [None, b"2"]
+
+
+def test_a_key_stays_deleted_after_a_failover_and_a_full_sync(clusters):
+    nodes = lossless_cluster(clusters, 2, 1)
+    (source, successor), (target, _) = primary_first(nodes[0::2]), primary_first(nodes[1::2])
+    moved = key(SLOT, "moved")
+    open_slot(source, target, ("MSET", KEY, 1, OTHER, 1, moved, 1))
+    assert ask(source, *migrate(target, "KEYS", moved)) == b"OK"
+    with held_migrate(source, target, "KEYS", KEY, OTHER):
+        wait_until(lambda: ask(target, "DBSIZE") == 3, 20, "the copies")
+        kill(source)
+    wait_until(lambda: ask(successor, "DEL", KEY) == 1, 20, "the failover")
+    assert ask(successor, "GET", KEY) is None
+    assert ask(successor, "GET", moved).startswith(b"ASK")
+    delete_data(source)
+    source.start()
+    wait_until_in_sync(nodes)
+    fail_over(nodes, source)
+    wait_until_in_sync(nodes)
+    check_completion(source, target)
+
+
+def interrupt_migrate(source, target):
+    """Lets a MIGRATE time out after the target has stored its keys, and then deletes KEY."""
+    open_slot(source, target, ("MSET", KEY, 1, OTHER, 1))
+    with contextlib.closing(Delay(target.port, of_replies=True)) as proxy:
+        def is_copied():
+            assert ask(source, "MIGRATE", "127.0.0.1", proxy.port, "", 0, 200, "KEYS", KEY, OTHER).startswith(b"IOERR")
+            return ask(target, "DBSIZE") == 2
+        wait_until(is_copied, 20, "the copies")
+    assert ask(source, "DEL", KEY) == 1
+
+
+@pytest.mark.parametrize("stored_in", ["snapshot", "log", "base"])
+def test_a_key_stays_deleted_after_a_restart_with_other_shards(clusters, stored_in):
+    source, target = nodes = lossless_cluster(clusters, 2, 0, ("--save", "3600 1") if stored_in == "snapshot" else AOF)
+    interrupt_migrate(source, target)
+    if stored_in == "base":
+        assert b"started" in ask(source, "BGREWRITEAOF")
+        wait_until(lambda: field(source, "aof_rewrite_in_progress", ("INFO",)) == 0, 20, "the rewrite")
+    shut_down(source)
+    source.command += ["--shards", "3"]
+    source.start()
+    wait_until_in_sync(nodes)
+    check_completion(source, target)
+
+
+def test_a_key_stays_deleted_after_lossless_mode_is_turned_off(clusters):
+    source, target = nodes = lossless_cluster(clusters, 2, 0)
+    interrupt_migrate(source, target)
+    configure(nodes, "cluster-lossless", "no")
+    wait_until(lambda: all(status(node)["state"] == "off" for node in nodes), 20, "the default mode")
+    check_completion(source, target)
+
+
+def test_only_a_copied_key_keeps_its_intent(clusters):
+    source, target = lossless_cluster(clusters, 2, 0)
+    open_slot(source, target, ("SET", KEY, 1))
+    assert asking(target, "SET", KEY, "theirs") == b"OK"
+    for _ in range(2):
+        assert b"BUSYKEY" in ask(source, *migrate(target, "KEYS", KEY))
+    assert b"only accepted from a primary" in ask(source, "MIGRATE-INTENT", KEY, "BEGIN")
+    assert ask(source, "DEL", KEY) == 1
+    assert ask(source, "CLUSTER", "COUNTKEYSINSLOT", SLOT) == 0

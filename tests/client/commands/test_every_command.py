@@ -398,6 +398,7 @@ XTRIM x MAXLEN 0
 SORT t ALPHA
 SORT_RO t ALPHA
 RESTORE restored 0 "\x00\x01v\x0b\x00\x9a\xd3\x1b\xbc\xc2\xb5\xa3\x0b"
+MIGRATE-INTENT restored END
 RESTORE-ASKING restored 0 "bad"
 MULTI
 DISCARD

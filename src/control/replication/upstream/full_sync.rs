@@ -478,7 +478,7 @@ impl Thread {
             }
             sender.add(owner, *loaded)
         })?;
-        let empty = sender.finish(&report.catalog)?;
+        let empty = sender.finish(&report)?;
         report.keys -= empty;
         report.empty += empty;
         status.keys_loaded.store(report.keys, Relaxed);

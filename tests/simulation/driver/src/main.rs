@@ -3,6 +3,7 @@
 mod checker;
 mod connection;
 mod coverage;
+mod deletions;
 mod executor;
 mod faults;
 mod health;

@@ -151,6 +151,7 @@ pub async fn migrate(world: &World, cluster: &[Node], is_atomic: bool) {
         source.host, target.host
     ));
     if !is_atomic {
+        world.deletions.create(world, source.host, tag).await;
         let [from, to] = [source, target].map(|it| world.setup.group_of(it.host));
         world
             .eventually(async || {
@@ -213,6 +214,7 @@ async fn move_keys(world: &World, slot: usize, from: &Range<usize>, to: &Range<u
             if keys.is_empty() {
                 break;
             }
+            world.deletions.delete_some(world, source.host, &keys).await;
             let command = format!(
                 "MIGRATE {} {PORT}  0 10000 REPLACE KEYS {}",
                 address(target.host),

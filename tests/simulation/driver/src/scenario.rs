@@ -117,7 +117,11 @@ async fn round(
             "may"
         }
     ));
-    if let Err(violation) = check(world, first, is_lossless, &takeovers, before) {
+    let deletions = world
+        .deletions
+        .check(world, &after, is_lossless && takeovers.is_empty())
+        .await;
+    if let Err(violation) = check(world, first, is_lossless, &takeovers, before).and(deletions) {
         world.fail(&violation);
     }
     world.migrating.take();

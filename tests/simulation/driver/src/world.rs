@@ -8,6 +8,7 @@ use kernel::{DRIVER, MS, SECOND, Time, with};
 
 use crate::checker::Operation;
 use crate::connection::{Connection, Reply};
+use crate::deletions::Deletions;
 use crate::executor::{now, random, sleep};
 use crate::machine::Machine;
 use crate::setup::Setup;
@@ -29,6 +30,7 @@ pub struct World {
     pub round_start: Cell<Time>,
     /// The hash tag whose slot migrates in this round.
     pub migrating: Cell<Option<usize>>,
+    pub deletions: Deletions,
     /// A migration has coincided with other faults in the default mode. That can change the groups, so no round follows.
     pub is_migration_unprotected: Cell<bool>,
     /// A takeover may have lost some keys of a migrating slot. No round follows.
@@ -48,6 +50,7 @@ impl World {
             burst_end: Cell::default(),
             round_start: Cell::default(),
             migrating: Cell::default(),
+            deletions: Deletions::default(),
             is_migration_unprotected: Cell::default(),
             is_slot_partial: Cell::default(),
             is_verbose,

@@ -1,0 +1,64 @@
+//! Keys that MIGRATE may have copied to another node. This node serves them, even once deleted, until that copy is current.
+//!
+//! A *claim* lasts while its MIGRATE runs. An *intent* (lossless mode) is stored and replicated, so it also covers a MIGRATE that
+//! was interrupted. It must end atomically with the deletion of the moved key, or the next MIGRATE would delete the only copy.
+
+use crate::base::slot::{Slot, key_slot};
+use crate::resp::request::Key;
+
+use super::slots::DB;
+use super::state::Shard;
+
+impl Shard {
+    /// Ends the claim of a MIGRATE on a key.
+    pub fn release_claim(&mut self, name: &[u8]) {
+        assert!(self.claimed.remove(name), "the key is claimed");
+        if self.claimed.is_empty() {
+            self.claimed.shrink_to_fit();
+        }
+    }
+
+    /// Whether a key has an intent that is in effect, which requires its slot to be migrating.
+    pub fn has_intent(&self, name: &[u8]) -> bool {
+        self.keyspace.intents.contains(name)
+            && (self.slot_map.as_ref()).is_some_and(|map| map.is_migrating(key_slot(name)))
+    }
+
+    /// Begins or ends an intent, and propagates the change.
+    pub fn set_intent(&mut self, name: &[u8], is_set: bool) {
+        let (has_changed, word) = match is_set {
+            true => (self.keyspace.intents.insert(name.into()), "BEGIN"),
+            false => (self.keyspace.intents.remove(name), "END"),
+        };
+        if has_changed {
+            self.effects
+                .record_aside(DB, &[b"MIGRATE-INTENT", name, word.as_bytes()]);
+        }
+    }
+
+    /// Ends the intents of slots that were assigned to another node before their migration was complete.
+    pub fn end_obsolete_intents(&mut self) {
+        let Some(map) = self.slot_map.as_ref().filter(|_| !self.is_replica) else {
+            return;
+        };
+        let obsolete = (self.keyspace.intents.iter()).filter(|name| !map.is_here(key_slot(name)));
+        for name in obsolete.cloned().collect::<Vec<_>>() {
+            self.set_intent(&name, false);
+        }
+    }
+
+    /// The deleted keys of a slot that the target may still have. While there are any, the slot is not empty.
+    pub fn pending_deletions(&self, slot: Slot) -> impl Iterator<Item = &[u8]> {
+        let interrupted = (self.keyspace.intents.iter())
+            .filter(|name| !self.claimed.contains(*name) && self.has_intent(name));
+        let names = self.claimed.iter().chain(interrupted).map(|name| &**name);
+        names.filter(move |name| {
+            key_slot(name) == slot && self.keyspace.find(DB, &Key::new(name)).is_none()
+        })
+    }
+
+    /// How many keys MIGRATE must handle before a slot can be given away.
+    pub fn keys_to_migrate(&self, slot: Slot) -> usize {
+        self.slot_len(slot) + self.pending_deletions(slot).count()
+    }
+}
