@@ -192,6 +192,14 @@ impl SlotMap {
                 .is_some_and(|open| open.migrating_to.is_some())
     }
 
+    /// Whether the slot is another node's, and is being moved here key by key.
+    pub fn is_importing(&self, slot: Slot) -> bool {
+        self.is_here(slot)
+            && self
+                .owner_at(slot)
+                .is_some_and(|at| at != self.facts.myself)
+    }
+
     /// The reply for a slot that this node would serve, if lossless failover prevents that.
     pub(super) fn outage(&self, slot: Slot) -> Option<&ErrorReply> {
         self.facts.outage.as_ref().filter(|_| self.is_here(slot))

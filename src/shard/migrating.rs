@@ -3,11 +3,54 @@
 //! A *claim* lasts while its MIGRATE runs. An *intent* (lossless mode) is stored and replicated, so it also covers a MIGRATE that
 //! was interrupted. It must end atomically with the deletion of the moved key, or the next MIGRATE would delete the only copy.
 
+use std::collections::BTreeMap;
+
 use crate::base::slot::{Slot, key_slot};
 use crate::resp::request::Key;
 
 use super::slots::DB;
 use super::state::Shard;
+
+/// Fencing tokens, by which a target refuses the late requests of a MIGRATE that has been repeated.
+#[derive(Default)]
+pub struct MigrationFence {
+    /// The token of this shard's requests.
+    token: i64,
+    /// The highest token received for each slot, unless it is zero.
+    received: BTreeMap<Slot, i64>,
+}
+
+impl MigrationFence {
+    /// The token to send.
+    pub fn token(&self) -> i64 {
+        self.token
+    }
+
+    /// Supersedes all earlier requests. The clock extends that to those of an earlier process.
+    pub fn advance(&mut self, now_ms: i64) {
+        self.token = self.token.saturating_add(1).max(now_ms * 1000);
+    }
+
+    /// Overtakes a token that a target has reported.
+    pub fn catch_up(&mut self, reported: i64) {
+        if reported > self.token {
+            self.token = reported.saturating_add(1);
+        }
+    }
+
+    /// Accepts a request's token, or returns the higher one that supersedes it.
+    pub fn admit(&mut self, slot: Slot, token: i64) -> Result<(), i64> {
+        let highest = self.received.get(&slot).copied().unwrap_or(0);
+        if token > highest {
+            self.received.insert(slot, token);
+        }
+        if token < highest {
+            Err(highest)
+        } else {
+            Ok(())
+        }
+    }
+}
 
 impl Shard {
     /// Ends the claim of a MIGRATE on a key.

@@ -29,6 +29,7 @@ use super::hottest::Hottest;
 use super::key_size::MeanKeySize;
 use super::load_meter::LoadMeter;
 use super::long_reply::IncrementalReply;
+use super::migrating::MigrationFence;
 use super::search::{Indexes, LocalIndex};
 use super::slot_costs::SlotCosts;
 use super::transfers::Transfers;
@@ -126,6 +127,8 @@ pub struct Shard {
     pub watched: Watched,
     /// The names of the keys that a MIGRATE is moving. Its target may have outdated copies of them.
     pub claimed: hashbrown::HashSet<Box<[u8]>>,
+    /// Orders the requests of repeated MIGRATEs in lossless mode.
+    pub migration_fence: MigrationFence,
     /// Keys that blocked clients wait for.
     pub blocked: Blocked,
     /// The sequence number of the last split transaction that its AOF depends on, until that is known to be committed
@@ -367,6 +370,7 @@ impl Shard {
             flow: None,
             watched: Watched::default(),
             claimed: hashbrown::HashSet::new(),
+            migration_fence: MigrationFence::default(),
             blocked: Blocked::default(),
             uncommitted: 0,
             pushes: PendingPushes::default(),

@@ -158,8 +158,8 @@ struct Options {
     absolute: bool,
     idle_seconds: Option<u64>,
     freq: Option<u8>,
-    /// The last option of MIGRATE's requests in lossless mode. The request is valid only while the named node owns the slot.
-    source: Option<NodeId>,
+    /// The last option of MIGRATE's requests in lossless mode. It has the node that must own the slot, and a fencing token.
+    source: Option<(NodeId, i64)>,
 }
 
 fn restore_options(args: &Args<'_>) -> Result<Options, ErrorReply> {
@@ -185,9 +185,10 @@ fn restore_options(args: &Args<'_>) -> Result<Options, ErrorReply> {
             let counter = u8::try_from(counter).map_err(|_| ErrorReply::RESTORE_FREQ)?;
             options.freq = Some(counter);
             at += 1;
-        } else if args.is(at, "SOURCE") && at + 2 == args.len() {
-            options.source = Some(NodeId::parse(args.get(at + 1)).ok_or(ErrorReply::SYNTAX)?);
-            at += 1;
+        } else if args.is(at, "SOURCE") && at + 3 == args.len() {
+            let source = NodeId::parse(args.get(at + 1)).zip(parse_i64(args.get(at + 2)));
+            options.source = Some(source.ok_or(ErrorReply::SYNTAX)?);
+            at += 2;
         } else {
             return Err(ErrorReply::SYNTAX);
         }
@@ -200,9 +201,15 @@ fn restore(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<
     let ahead = shard.decoded.take();
     let options = restore_options(args)?;
     let (db, key) = (args.db(), args.key(1));
-    let owner = || Some(shard.slot_map.as_ref()?.owner(key.slot)?.id);
-    if options.source.is_some() && options.source != owner() {
-        return Err(ErrorReply::STALE_SOURCE);
+    if let Some((source, token)) = options.source {
+        let owner = shard.slot_map.as_ref().and_then(|map| map.owner(key.slot));
+        if owner.is_none_or(|owner| owner.id != source) {
+            return Err(ErrorReply::STALE_SOURCE);
+        }
+        shard
+            .migration_fence
+            .admit(key.slot, token)
+            .map_err(ErrorReply::superseded)?;
     }
     if !options.replace && shard.write(&args.caller, &key).is_some() {
         return Err(ErrorReply::BUSY_KEY);
@@ -269,7 +276,7 @@ fn restore_record(shard: &mut Shard, args: &Args<'_>, options: &Options, expire_
     let mut parts: Vec<&[u8]> = args.iter_from(0).collect();
     parts[3] = &payload;
     if options.source.is_some() {
-        parts.truncate(args.len() - 2);
+        parts.truncate(args.len() - 3);
     }
     if let Some(at) = &expire_at {
         parts[2] = at;

@@ -16,6 +16,7 @@ use std::sync::Arc;
 
 use hashbrown::{HashMap, HashSet};
 
+use crate::base::number::format_i64;
 use crate::cluster::node_id::NodeId;
 use crate::command::client::Migration;
 use crate::config::Config;
@@ -46,6 +47,8 @@ pub struct KeyCopy {
     was_primary: bool,
     /// This node, if the target shall refuse the requests once it has lost their slot. The keys then get intents.
     source: Option<NodeId>,
+    /// The fencing token to send with `source`. In a cluster, all keys are on one shard.
+    fencing_token: i64,
     has_claimed: bool,
     /// The claimed keys, each with whether the other server has stored a copy. With an intent, whether it may have.
     claimed: HashMap<Box<[u8]>, bool>,
@@ -124,6 +127,7 @@ impl KeyCopy {
             is_in_exec,
             was_primary: is_primary,
             source,
+            fencing_token: 0,
             has_claimed: false,
             is_target_full: false,
             asking: HashSet::new(),
@@ -207,6 +211,9 @@ impl KeyCopy {
             if self.source.is_some() {
                 shard.set_intent(name, true);
             }
+            if was_interrupted {
+                shard.migration_fence.advance(shard.now);
+            }
             self.claimed.insert(name.clone(), was_interrupted);
             true
         });
@@ -244,6 +251,7 @@ impl KeyCopy {
             let Some(shard) = shard_for(held, key.bytes) else {
                 continue;
             };
+            self.fencing_token = shard.migration_fence.token();
             let (now, compress) = (shard.now, shard.config.rdbcompression);
             let restore = restore_command(&shard.config);
             let token = Arc::new(WatchToken::strict());
@@ -326,7 +334,7 @@ impl KeyCopy {
         true
     }
 
-    /// Appends a request that deletes a key. Restoring an expired value is preferred: DEL needs another permission, and has no SOURCE.
+    /// Appends a request that deletes a key. Restoring an expired value is preferred: DEL needs another permission.
     fn write_deletion(&mut self, restore: &[u8], name: &[u8]) {
         if self.is_target_full {
             write_command(self.last_piece(), &[b"ASKING"]);
@@ -340,13 +348,13 @@ impl KeyCopy {
 
     /// Appends a request. `head` is the command, the key and its TTL.
     fn write_restore(&mut self, head: [&[u8]; 3], payload: Vec<Vec<u8>>, options: &[&[u8]]) {
-        let source = self.source;
+        let (source, token) = (self.source, format_i64(self.fencing_token));
         let mut options = options.to_vec();
         if self.what.replace || self.claimed[head[1]] {
             options.push(b"REPLACE");
         }
         if let Some(id) = &source {
-            options.extend([b"SOURCE", id.as_bytes()]);
+            options.extend([b"SOURCE", id.as_bytes(), &token]);
         }
         let length: usize = payload.iter().map(Vec::len).sum();
         let out = self.last_piece();
@@ -378,7 +386,8 @@ impl KeyCopy {
         let mut of_keys = lines[before..].iter();
         let mut first_error = refusal.clone();
         let may_ask_again = self.dialect == Dialect::Redis;
-        let was_full = self.is_target_full;
+        // DEL cannot be fenced. With an intent, the deletion waits until the target has memory.
+        let may_use_del = !self.is_target_full && self.source.is_none();
         for (name, token) in std::mem::take(&mut self.sent) {
             let key = Key::new(&name);
             let Some(shard) = shard_for(held, key.bytes) else {
@@ -390,14 +399,24 @@ impl KeyCopy {
             if self.source.is_some() && may_be_stored {
                 self.claimed.insert(name.clone(), true);
             }
+            let superseding = line.and_then(|line| ErrorReply::superseding_token(line));
+            if let Some(reported) = superseding {
+                shard.migration_fence.catch_up(reported);
+            }
             match line {
-                None if tries_again => self.what.keys.push_back(name),
+                None if tries_again => {
+                    shard.migration_fence.advance(shard.now);
+                    self.what.keys.push_back(name);
+                }
                 None => {}
+                Some(_) if superseding.is_some() && self.tries <= TRIES_UNLOCKED => {
+                    self.what.keys.push_back(name)
+                }
                 Some(line) if may_ask_again && line.starts_with(UNREAD) => {
                     self.dialect = Dialect::Valkey;
                     self.what.keys.push_back(name);
                 }
-                Some(line) if line.starts_with(b"-OOM") && self.claimed[&name] && !was_full => {
+                Some(line) if line.starts_with(b"-OOM") && self.claimed[&name] && may_use_del => {
                     self.is_target_full = true;
                     self.what.keys.push_back(name);
                 }

@@ -109,7 +109,22 @@ texts! {
     SETSLOT_ACTION = "ERR Invalid CLUSTER SETSLOT action or number of arguments. Try CLUSTER HELP";
 }
 
+const SUPERSEDED: &str = "TRYAGAIN This request is superseded by a MIGRATE with fencing token ";
+
 impl ErrorReply {
+    /// A request of MIGRATE has arrived after one with a higher fencing token.
+    pub fn superseded(token: i64) -> Self {
+        Self::text(format!("{SUPERSEDED}{token}"))
+    }
+
+    /// The token in a reply line, if that is the error of [`ErrorReply::superseded`].
+    pub fn superseding_token(line: &[u8]) -> Option<i64> {
+        let token = line
+            .strip_prefix(b"-")?
+            .strip_prefix(SUPERSEDED.as_bytes())?;
+        crate::base::number::parse_i64(token.trim_ascii_end())
+    }
+
     /// A node that a command needs cannot be used.
     pub fn node_unavailable(code: &str, (host, port): (&str, u16), reason: &str) -> Self {
         Self::text(format!(

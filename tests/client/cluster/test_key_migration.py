@@ -5,7 +5,7 @@ import queue
 import threading
 
 import pytest
-from cluster_kit import address, ask, configure, fail_over, field, is_ok, is_primary, kill, node_id, shut_down, up_to_date
+from cluster_kit import address, ask, cli, configure, fail_over, field, is_ok, is_primary, kill, node_id, shut_down, up_to_date
 from lossless_kit import AOF, delete_data, lossless_cluster, primary_first, status, wait_until_in_sync
 from migration_kit import form, key
 from replication_kit import Proxy
@@ -223,14 +223,15 @@ def test_a_key_stays_deleted_after_a_failover_and_a_full_sync(clusters):
     check_completion(source, target)
 
 
+def time_out(source, proxy, *names):
+    return ask(source, "MIGRATE", "127.0.0.1", proxy.port, "", 0, 200, "KEYS", *names).startswith(b"IOERR")
+
+
 def interrupt_migrate(source, target):
     """Lets a MIGRATE time out after the target has stored its keys, and then deletes KEY."""
     open_slot(source, target, ("MSET", KEY, 1, OTHER, 1))
     with contextlib.closing(Delay(target.port, of_replies=True)) as proxy:
-        def is_copied():
-            assert ask(source, "MIGRATE", "127.0.0.1", proxy.port, "", 0, 200, "KEYS", KEY, OTHER).startswith(b"IOERR")
-            return ask(target, "DBSIZE") == 2
-        wait_until(is_copied, 20, "the copies")
+        wait_until(lambda: time_out(source, proxy, KEY, OTHER) and ask(target, "DBSIZE") == 2, 20, "the copies")
     assert ask(source, "DEL", KEY) == 1
 
 
@@ -265,3 +266,38 @@ def test_only_a_copied_key_keeps_its_intent(clusters):
     assert b"only accepted from a primary" in ask(source, "MIGRATE-INTENT", KEY, "BEGIN")
     assert ask(source, "DEL", KEY) == 1
     assert ask(source, "CLUSTER", "COUNTKEYSINSLOT", SLOT) == 0
+
+
+@pytest.mark.parametrize("is_deleted", [False, True], ids=["late-value", "late-deletion"])
+def test_a_late_request_of_a_timed_out_migrate_changes_nothing(clusters, is_deleted):
+    source, target = lossless_cluster(clusters, 2, 0)
+    interrupt_migrate(source, target)
+    name = KEY if is_deleted else OTHER
+    with contextlib.closing(Delay(target.port, of_replies=False)) as proxy:
+        wait_until(lambda: time_out(source, proxy, name) and proxy.has_data.is_set(), 20, "a delayed request")
+        assert ask(source, "SET", name, "newer") == b"OK"
+        assert ask(source, *migrate(target, "KEYS", name)) == b"OK"
+        proxy.release()
+        while not proxy.replies.get(timeout=20).startswith(b"-TRYAGAIN"):
+            pass
+    assert asking(target, "GET", name) == b"newer"
+
+
+def test_a_source_overtakes_the_fencing_token_of_a_faster_clock(clusters):
+    source, target = lossless_cluster(clusters, 2, 0)
+    open_slot(source, target, ("SET", KEY, 1))
+    assert ask(target, "RESTORE-ASKING", OTHER, 0, ask(source, "DUMP", KEY), "SOURCE", node_id(source), 1 << 62) == b"OK"
+    assert ask(source, *migrate(target, "KEYS", KEY)) == b"OK"
+    assert asking(target, "GET", KEY) == b"1"
+
+
+@pytest.mark.parametrize("added", [0, 5], ids=["equal-counts", "target-has-more"])
+def test_fix_resumes_an_interrupted_migration(clusters, added):
+    source, target = lossless_cluster(clusters, 2, 0)
+    interrupt_migrate(source, target)
+    assert ask(source, "INCR", OTHER) == 2
+    for number in range(added):
+        assert asking(target, "SET", key(SLOT, number), 1) == b"OK"
+    cli("--cluster", "fix", address(source), "--cluster-yes")
+    assert ask(target, "MGET", KEY, OTHER) == [None, b"2"]
+    assert [ask(node, "CLUSTER", "COUNTKEYSINSLOT", SLOT) for node in (source, target)] == [0, 1 + added]
