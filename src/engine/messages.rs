@@ -1,7 +1,6 @@
 //! Messages from other cores, and the answers to their questions.
 
 use std::collections::VecDeque;
-use std::sync::atomic::Ordering::Relaxed;
 
 use crate::base::slot::{SLOTS, Slot};
 use crate::command::client::Client;
@@ -105,7 +104,7 @@ impl Core {
             CoreMessage::BusDeliver(_)
             | CoreMessage::TermChanged
             | CoreMessage::Load(_)
-            | CoreMessage::Rebase(_)
+            | CoreMessage::CloseReplacedLogs
             | CoreMessage::KeepLog(_)
             | CoreMessage::Adopt(_) => self.on_shard_message(message),
             // These confirm that the shard has seen all earlier messages.
@@ -411,17 +410,12 @@ impl Core {
                 shard.set_keyspace(*keyspace);
             }
             CoreMessage::KeepLog(log) => {
-                self.cx.counters().log_bytes.set(log.total_bytes());
                 shard.log = Some(log);
                 shard.effects.set_logged(true);
             }
-            CoreMessage::Rebase(bytes) => {
+            CoreMessage::CloseReplacedLogs => {
                 if let Some(log) = &mut shard.log {
-                    log.rebase(bytes);
-                    self.cx.counters().log_bytes.set(log.total_bytes());
-                    // Growth is measured from the end of the rewrite, so writes during it count as base.
-                    let base = &self.cx.observatory.snapshots.log.base_bytes;
-                    base.fetch_add(log.total_bytes() - bytes, Relaxed);
+                    log.close_replaced_files();
                 }
             }
             _ => unreachable!("the message needs no shard"),

@@ -148,8 +148,8 @@ pub enum CoreMessage {
     CutLogs(Box<Rewrite>),
     /// To the first core: make a cut through all shards and mark it in the replication stream.
     CutStream(Box<Cut>),
-    /// The rewrite is complete: everything logged before the shard's current file is now in a base file of this size.
-    Rebase(u64),
+    /// The rewrite is complete: everything logged before the shard's current file is now in a base file.
+    CloseReplacedLogs,
     /// To the first core: a client in WAITAOF waits until everything logged so far is on disk.
     AwaitSync(Box<SyncWaiter>),
     /// The answer: whether it is on disk. After `false`, `true` follows.

@@ -203,7 +203,7 @@ core_counters! {
     garbage,
     /// Changes to data.
     changes,
-    /// Bytes of the shard's log.
+    /// Size of the file that the shard's log appends to.
     log_bytes,
     /// Bytes that wait to be appended to it (a gauge).
     log_buffer,
@@ -497,6 +497,12 @@ impl Observatory {
     /// A counter summed over all cores.
     pub fn sum(&self, of: impl Fn(&CoreCounters) -> u64) -> u64 {
         self.cores.iter().map(of).fold(0, u64::wrapping_add)
+    }
+
+    /// Size of all append-only files (`aof_current_size`).
+    pub fn aof_bytes(&self) -> u64 {
+        self.snapshots.log.earlier_bytes.load(Ordering::Relaxed)
+            + self.sum(|core| core.log_bytes.get())
     }
 
     /// The highest value of a counter on any core.

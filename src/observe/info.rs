@@ -11,6 +11,7 @@ use std::sync::{Arc, LazyLock};
 use crate::base::system::{self, CpuTime, Whose};
 use crate::config::Config;
 use crate::persistence::Status;
+use crate::persistence::status::Purpose;
 use crate::replication::report::Report;
 
 use super::certificates;
@@ -413,7 +414,9 @@ fn persistence(lines: &mut Lines, facts: &Facts<'_>) {
     lines.put("loading", u8::from(loading));
     lines.put("async_loading", u8::from(snapshots.loading.is_async()));
     let saves = &snapshots.saves;
+    // Read first: if the save has ended, the fields below show its result.
     let under_way = saves.under_way();
+    let is_saving = matches!(under_way, Some((purpose, _)) if purpose != Purpose::Rewrite);
     let (copied, (done, total)) = match &under_way {
         Some((_, feed)) => (feed.copied(), feed.progress()),
         None => (0, (0, 0)),
@@ -429,13 +432,13 @@ fn persistence(lines: &mut Lines, facts: &Facts<'_>) {
         "rdb_changes_since_last_save",
         snapshots.unsaved(facts.sums().changes),
     );
-    lines.put("rdb_bgsave_in_progress", u8::from(saves.is_saving()));
+    lines.put("rdb_bgsave_in_progress", u8::from(is_saving));
     lines.put("rdb_last_save_time", snapshots.saved_at.load(Relaxed));
     let status = if saves.has_failed() { "err" } else { "ok" };
     lines.put("rdb_last_bgsave_status", status);
     lines.put("rdb_last_bgsave_time_sec", saves.last_seconds());
     let seconds = under_way
-        .filter(|_| saves.is_saving())
+        .filter(|_| is_saving)
         .map_or(-1, |(_, feed)| feed.began().elapsed().as_secs() as i64);
     lines.put("rdb_current_bgsave_time_sec", seconds);
     lines.put("rdb_saves", snapshots.begun.load(Relaxed));
@@ -449,11 +452,12 @@ fn persistence(lines: &mut Lines, facts: &Facts<'_>) {
         snapshots.keys_loaded.load(Relaxed),
     );
     let log = &snapshots.log;
-    let is_logged = log.on.load(Relaxed);
     let rewrites = &log.rewrites;
     let is_wanted = facts.config.appendonly;
     lines.put("aof_enabled", u8::from(is_wanted));
-    let under_way = rewrites.is_under_way();
+    // BGSAVE is refused until the rewrite's snapshot has ended too.
+    let under_way =
+        rewrites.is_under_way() || matches!(saves.under_way(), Some((Purpose::Rewrite, _)));
     lines.put("aof_rewrite_in_progress", u8::from(under_way));
     lines.put("aof_rewrite_scheduled", u8::from(rewrites.is_scheduled()));
     lines.put("aof_last_rewrite_time_sec", rewrites.last_seconds());
@@ -472,8 +476,8 @@ fn persistence(lines: &mut Lines, facts: &Facts<'_>) {
         ("module_fork_in_progress", "0"),
         ("module_fork_last_cow_size", "0"),
     ]);
-    if is_logged {
-        lines.put("aof_current_size", facts.sums().log_bytes);
+    if log.on.load(Relaxed) {
+        lines.put("aof_current_size", facts.observatory.aof_bytes());
         lines.put("aof_base_size", log.base_bytes.load(Relaxed));
         lines.put("aof_pending_rewrite", u8::from(rewrites.is_scheduled()));
         lines.put("aof_buffer_length", facts.sums().log_buffer);

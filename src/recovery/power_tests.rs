@@ -203,7 +203,7 @@ fn dated(files: Vec<Box<dyn Growing>>) -> Vec<Log> {
     let shards = files.len();
     files
         .into_iter()
-        .map(|file| Log::new(file, 0, 0).dated(shards))
+        .map(|file| Log::new(file, 0).dated(shards))
         .collect()
 }
 

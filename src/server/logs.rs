@@ -166,6 +166,7 @@ pub(super) fn start(
     // What has come since a base was written is growth, whenever that was.
     let bases = bytes_of(&directory, set.manifest(), |kind| kind == FileKind::Base);
     status.base_bytes.store(bases, Relaxed);
+    status.earlier_bytes.store(before, Relaxed);
     let is_late = set.is_late();
     if is_full {
         let error = if is_complete {
@@ -192,7 +193,7 @@ pub(super) fn start(
     status.complete.store(is_complete, Relaxed);
     drop(locked);
     recover::hand_over(keyspaces, links);
-    hand_out(files, before, links);
+    hand_out(files, links);
     if is_late {
         await_room(observatory.snapshots.clone())?;
     }
@@ -249,12 +250,11 @@ pub(super) fn end(observatory: &Observatory) -> bool {
     })
 }
 
-/// Each core gets its log. What earlier files hold is counted with the first.
-fn hand_out(files: Vec<Box<dyn Growing>>, before: u64, links: &SharedLinks) {
+/// Each core gets its log.
+fn hand_out(files: Vec<Box<dyn Growing>>, links: &SharedLinks) {
     let shards = files.len();
-    for ((index, file), core) in files.into_iter().enumerate().zip(links.shard_cores()) {
-        let before = if index == 0 { before } else { 0 };
-        let log = Log::new(file, 0, before).dated(shards);
+    for (file, core) in files.into_iter().zip(links.shard_cores()) {
+        let log = Log::new(file, 0).dated(shards);
         core.mail(CoreMessage::KeepLog(Box::new(log)));
         core.wake_by_event();
     }

@@ -85,11 +85,6 @@ impl Context {
         );
     }
 
-    /// Bytes of all logs.
-    pub fn log_bytes(&self) -> u64 {
-        self.observatory.sum(|core| core.log_bytes.get())
-    }
-
     /// Nanoseconds since this reading of the tick counter.
     #[inline]
     pub fn ns_since(&self, start: u64) -> u64 {

@@ -233,7 +233,7 @@ impl Aof {
         let counters = cx.observatory.core(shard.index);
         counters.log_buffer.set(shard.effects.len() as u64);
         if let Some(log) = &shard.log {
-            counters.log_bytes.set(log.total_bytes());
+            counters.log_bytes.set(log.file_bytes());
         }
         let ns = cx.ns_since(begun);
         cx.counters().log_ns.add(ns);

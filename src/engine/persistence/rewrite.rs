@@ -10,6 +10,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use crate::base::clock::steady_ms;
 use crate::base::reserve_thread;
 use crate::mesh::message::CoreMessage;
+use crate::observe::Observatory;
 use crate::persistence::aof::log::{Log, LogPosition};
 use crate::persistence::aof::rewrite::{self, Bases, WAIT_MAX_S};
 use crate::persistence::aof::set::Rewrite;
@@ -154,6 +155,7 @@ impl Rewriting {
         }
         if cx.config.appendonly && !status.log.on.swap(true, Relaxed) {
             status.log.complete.store(false, Relaxed);
+            status.log.earlier_bytes.store(0, Relaxed);
         }
         let disk: Arc<dyn Disk> = Arc::new(RealDisk);
         let bases = Bases::new(disk.clone(), status.clone(), *rewrite);
@@ -164,24 +166,16 @@ impl Rewriting {
             spill: bases.spill(),
             dialect: Dialect::Redis,
         };
-        let (links, ended) = (cx.links.clone(), status.clone());
+        let (links, observatory) = (cx.links.clone(), cx.observatory.clone());
         let mut refs = shard_refs(held);
         let mut shards = Shards::new(&mut refs, cx.shards);
         let begun =
             saving::start_snapshot_scans(&mut shards, cut, Box::new(bases), move |ending| {
-                ended
-                    .log
-                    .rewrites
-                    .end(steady_ms(), matches!(ending, Ending::Done { .. }));
                 match ending {
                     Ending::Done { bytes, .. } => {
-                        ended.log.sync_error.store(0, Relaxed);
-                        ended.log.lacks_room.store(false, Relaxed);
-                        ended.log.complete.store(true, Relaxed);
-                        ended.log.base_bytes.store(*bytes, Relaxed);
-                        for (index, core) in links.shard_cores().iter().enumerate() {
-                            // Only the sum of all cores counts, so one core gets all the bytes.
-                            core.mail(CoreMessage::Rebase(if index == 0 { *bytes } else { 0 }));
+                        publish_rewrite(&observatory, *bytes);
+                        for core in links.shard_cores() {
+                            core.mail(CoreMessage::CloseReplacedLogs);
                             core.wake_by_event();
                         }
                         log::info!("Background AOF rewrite finished successfully");
@@ -191,6 +185,8 @@ impl Rewriting {
                     }
                     Ending::Cancelled => log::warn!("Background AOF rewrite was aborted"),
                 }
+                let rewrites = &observatory.snapshots.log.rewrites;
+                rewrites.end(steady_ms(), matches!(ending, Ending::Done { .. }));
             });
         match begun {
             Ok(_) => {
@@ -224,6 +220,17 @@ impl Rewriting {
     }
 }
 
+/// Records that base files of `base_bytes` bytes have replaced everything before the shards' current files.
+fn publish_rewrite(observatory: &Observatory, base_bytes: u64) {
+    let log = &observatory.snapshots.log;
+    log.sync_error.store(0, Relaxed);
+    log.lacks_room.store(false, Relaxed);
+    log.complete.store(true, Relaxed);
+    log.earlier_bytes.store(base_bytes, Relaxed);
+    // Growth is measured from the end of the rewrite, so writes during it count as base.
+    log.base_bytes.store(observatory.aof_bytes(), Relaxed);
+}
+
 /// Whether the files have to be rewritten without a request.
 fn wants_rewrite(cx: &Context) -> bool {
     let log = &cx.observatory.snapshots.log;
@@ -235,7 +242,7 @@ fn wants_rewrite(cx: &Context) -> bool {
         return true;
     }
     let percent = cx.config.auto_aof_rewrite_percentage;
-    let bytes = cx.log_bytes();
+    let bytes = cx.observatory.aof_bytes();
     if percent == 0 || bytes <= cx.config.auto_aof_rewrite_min_size {
         return false;
     }
@@ -267,10 +274,12 @@ fn switch_log(
                 log.drop_left();
                 log.retry_at(0);
             }
+            cx.observatory.core(shard.index).log_bytes.set(0);
+            status.earlier_bytes.fetch_add(log.file_bytes(), Relaxed);
             log.switch_to(file);
         }
         None if cx.config.appendonly => {
-            shard.log = Some(Box::new(Log::new(file, 0, 0).dated(cx.shards)));
+            shard.log = Some(Box::new(Log::new(file, 0).dated(cx.shards)));
             shard.effects.set_logged(true);
         }
         None => {} // BGREWRITEAOF with `appendonly no` only needs the bases

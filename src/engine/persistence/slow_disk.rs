@@ -53,7 +53,7 @@ impl Aof {
             counters
                 .log_buffer
                 .set(shard.effects.len() as u64 + log.unwritten_bytes());
-            counters.log_bytes.set(log.total_bytes());
+            counters.log_bytes.set(log.file_bytes());
             if lost {
                 // The lost data is in the base file that follows, and the log is complete again only with it.
                 let errno = error.raw_os_error().unwrap_or(libc::EIO);
@@ -83,7 +83,7 @@ impl Aof {
                 log.hand_on(bytes, second, slots.as_deref());
             }
             shard.effects.clear();
-            counters.log_bytes.set(log.total_bytes());
+            counters.log_bytes.set(log.file_bytes());
         }
         counters.log_buffer.set(log.unwritten_bytes());
         false

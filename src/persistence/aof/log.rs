@@ -349,8 +349,6 @@ pub struct Log {
     file: Arc<LogFile>,
     /// Bytes of whole commands in the file.
     length: u64,
-    /// Bytes of the earlier files, including the base.
-    before: u64,
     /// The ends of earlier files that may not be on disk yet.
     earlier: Vec<LogPosition>,
     /// For each [`Need`], what the last cross-shard transaction depends on.
@@ -394,12 +392,11 @@ struct Frame {
 }
 
 impl Log {
-    /// A log that continues a file of `length` bytes, all of them on disk, after earlier files of `before` bytes.
-    pub fn new(file: Box<dyn Growing>, length: u64, before: u64) -> Self {
+    /// A log that continues a file of `length` bytes, all of them on disk.
+    pub fn new(file: Box<dyn Growing>, length: u64) -> Self {
         Log {
             file: Arc::new(LogFile::new(file, length)),
             length,
-            before,
             earlier: Vec::new(),
             dependencies: [None, None],
             last_second: 0,
@@ -675,7 +672,6 @@ impl Log {
     /// Continues in another file. What follows counts as on disk only when everything in the old file is.
     pub fn switch_to(&mut self, file: Box<dyn Growing>) {
         self.earlier.push(self.position());
-        self.before += self.length;
         self.file = Arc::new(LogFile::new(file, 0));
         self.length = 0;
         self.unsealed = Unsealed::default();
@@ -683,10 +679,9 @@ impl Log {
         self.drop_reached();
     }
 
-    /// A rewrite has put everything before the present file into a base of `bytes` bytes.
-    pub fn rebase(&mut self, bytes: u64) {
-        self.before = bytes;
-        self.drop_reached(); // closing the replaced files frees their disk space
+    /// Closes the files that a rewrite has replaced, which frees their disk space.
+    pub fn close_replaced_files(&mut self) {
+        self.drop_reached();
     }
 
     /// The position at the end of the file, including queued data.
@@ -703,9 +698,9 @@ impl Log {
         !self.earlier.iter().all(LogPosition::is_synced)
     }
 
-    /// Bytes of all files of this log (`aof_current_size`).
-    pub fn total_bytes(&self) -> u64 {
-        self.before + self.length
+    /// Size of the current file.
+    pub fn file_bytes(&self) -> u64 {
+        self.length
     }
 }
 
@@ -745,7 +740,7 @@ mod tests {
 
     fn narrow(room: usize) -> (Arc<Narrow>, Log) {
         let file = Arc::new(Narrow(Mutex::new((Vec::new(), room))));
-        let log = Log::new(Box::new(file.clone()), 0, 0);
+        let log = Log::new(Box::new(file.clone()), 0);
         (file, log)
     }
 
@@ -755,9 +750,9 @@ mod tests {
         log.append(b"twenty bytes of text", None).unwrap();
         assert!(log.append(b"twenty bytes of text", None).is_err());
         assert_eq!(file.0.lock().unwrap().0, b"twenty bytes of text");
-        assert_eq!(log.total_bytes(), 20);
+        assert_eq!(log.file_bytes(), 20);
         log.append(b"ten bytes.", None).unwrap();
-        assert_eq!(log.total_bytes(), 30);
+        assert_eq!(log.file_bytes(), 30);
     }
 
     #[test]
@@ -832,7 +827,7 @@ mod tests {
         let (file, log) = narrow(110);
         let mut log = log.dated(2);
         log.append(b"thirty bytes of text, or about", None).unwrap();
-        let length = log.total_bytes();
+        let length = log.file_bytes();
         assert!(log.append(&[b'x'; 90], None).is_err());
         assert_eq!(file.0.lock().unwrap().0.len() as u64, length);
     }

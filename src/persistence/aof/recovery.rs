@@ -719,7 +719,7 @@ mod tests {
             let open = |content: &Arc<Mutex<Vec<u8>>>| Box::new(Slow(content.clone()));
             let mut files: Vec<Log> = contents
                 .iter()
-                .map(|content| Log::new(open(content), 0, 0))
+                .map(|content| Log::new(open(content), 0))
                 .collect();
             let mut written = vec![0; count];
             // The positions that each reply depends on, and where the logs ended when it was made.

@@ -3,7 +3,8 @@
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU64};
 
 use super::manifest::{self, Durability, Manifest};
 use super::retention::Limits;
@@ -77,7 +78,7 @@ impl Rewrites {
         self.begun.fetch_add(1, Relaxed);
     }
 
-    /// Notes that the rewrite has ended.
+    /// Notes that the rewrite has ended. Its results must be published first, since clients act on this.
     pub fn end(&self, now_ms: i64, is_well: bool) {
         let seconds = now_ms / 1000 - self.began_at.load(Relaxed);
         self.took.store(seconds + 1, Relaxed);
@@ -87,12 +88,12 @@ impl Rewrites {
         } else {
             self.failures.fetch_add(1, Relaxed);
         }
-        self.state.store(IDLE, Relaxed);
+        self.state.store(IDLE, Release);
     }
 
     /// Whether a rewrite is running, or begins at once.
     pub fn is_under_way(&self) -> bool {
-        matches!(self.state.load(Relaxed), DUE | UNDER_WAY)
+        matches!(self.state.load(Acquire), DUE | UNDER_WAY)
     }
 
     /// Seconds since the running rewrite began; -1 if there is none.

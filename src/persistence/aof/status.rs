@@ -40,6 +40,8 @@ pub struct LogStatus {
     pub pending_syncs: AtomicI64,
     /// Size of all files after the last rewrite, or of the base at start (`aof_base_size`).
     pub base_bytes: AtomicU64,
+    /// Size of all files except those that the shards append to.
+    pub earlier_bytes: AtomicU64,
     /// The earliest Unix millisecond from which every later state can be restored; zero if unknown.
     pub recoverable_since_ms: AtomicI64,
     /// Microseconds to sleep before each write, to simulate a slow disk (DEBUG AOF-FLUSH-SLEEP).

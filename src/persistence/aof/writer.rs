@@ -422,7 +422,7 @@ mod tests {
 
     fn deferred(status: &Arc<Status>, limit: u64) -> (Arc<Slow>, Log) {
         let file = Arc::new(Slow::default());
-        let mut log = Log::new(Box::new(file.clone()), 0, 0);
+        let mut log = Log::new(Box::new(file.clone()), 0);
         log.defer(Writer::start(status, 0, 1).unwrap(), 0);
         log.set_buffer_limit(limit);
         (file, log)
@@ -445,7 +445,7 @@ mod tests {
         let stopped = file.gate.lock().unwrap();
         log.hand_on(b"first.", None, Some(&[7]));
         log.hand_on(b"second.", None, Some(&[8]));
-        assert_eq!(log.total_bytes(), 13);
+        assert_eq!(log.file_bytes(), 13);
         let positions = unwritten(&mut log);
         assert!(
             positions.len() == 1
@@ -506,7 +506,7 @@ mod tests {
         assert!(unwritten(&mut log).is_empty(), "nobody waits for it");
         let (error, lost) = log.take_back().unwrap();
         assert!(error.raw_os_error() == Some(28) && !lost && log.has_left());
-        assert!(!log.is_deferred() && log.total_bytes() == 0);
+        assert!(!log.is_deferred() && log.file_bytes() == 0);
         assert!(log.append(b" Next.", None).is_err());
         assert_eq!(content(&file), b"");
         log.append(b" Next.", None).unwrap();
@@ -548,7 +548,7 @@ mod tests {
         let mut random = Random::new(seed);
         let status = status();
         let mut file = Arc::new(Slow::default());
-        let mut log = Log::new(Box::new(file.clone()), 0, 0);
+        let mut log = Log::new(Box::new(file.clone()), 0);
         let mut files = vec![(file.clone(), Vec::new())];
         let mut positions: Vec<(LogPosition, Arc<Slow>)> = Vec::new();
         let mut fails = false;

@@ -87,6 +87,27 @@ def test_a_kill_during_the_first_rewrite_leaves_the_earlier_data(servers, direct
             assert client.call("DBSIZE") == saved, "a start from what was begun serves the snapshot"
 
 
+def test_the_results_of_a_rewrite_are_visible_as_soon_as_it_has_ended(servers, directory):
+    with run(servers, directory, *AOF, "--appendfsync", "no") as server, server.client() as client:
+        def first_info_without(flag):
+            deadline = time.monotonic() + 20
+            while time.monotonic() < deadline:  # no pause, to catch the first reply after the end
+                fields = dict(line.split(":", 1) for line in client.must("INFO", "persistence").decode().splitlines() if ":" in line)
+                if fields[flag] == "0":
+                    return fields
+            pytest.fail(f"{flag} stays set")
+
+        for _ in range(10):
+            client.pipeline([command for key in range(16) for command in (("SET", key, "x" * 20_000), ("SET", key, "x"))])
+            stall_rewrite(server)
+            client.pipeline([("SET", key, "y" * 500) for key in range(16)])
+            client.must("CONFIG", "SET", "rdb-key-save-delay", 0)
+            fields = first_info_without("aof_rewrite_in_progress")
+            client.must("BGSAVE")
+            assert 16 * 500 < int(fields["aof_base_size"]) <= int(fields["aof_current_size"]) < 20_000
+            assert first_info_without("rdb_bgsave_in_progress")["rdb_changes_since_last_save"] == "0"
+
+
 def test_a_rewrite_leaves_one_generation_of_small_files(servers, directory):
     extra = (*AOF, "--auto-aof-rewrite-min-size", "200kb", "--auto-aof-rewrite-percentage", "100")
     with run(servers, directory, *extra) as server:
