@@ -63,8 +63,7 @@ def test_a_drain_must_leave_three_primaries(clusters):
 
 def test_a_drain_waits_for_memory(clusters):
     drained, *others = form(clusters, "ssss", ON)
-    for node in others:
-        configure([node], "maxmemory", int(field(node, "used_memory")) // 2)
+    configure(others, "maxmemory", 10_000)  # less than an empty node uses
     set_weight(drained, 0)
     wait_for_status(drained, "blocked", "80% of its memory")
     configure(others, "maxmemory", 0)
