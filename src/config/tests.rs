@@ -7,7 +7,7 @@ use super::*;
 use crate::config::set::SetError;
 
 const REFERENCE: &str = include_str!("../../config/slotwise.conf");
-const COMPATIBILITY: &str = include_str!("../../docs/compatibility.md");
+const CONFIGURATION: &str = include_str!("../../docs/configuration.md");
 
 /// Files by name, and the commands GET, SET and CONFIG.
 #[derive(Default)]
@@ -224,18 +224,17 @@ fn the_examples_of_the_reference_configuration_are_valid() {
 }
 
 #[test]
-fn the_compatibility_document_lists_what_is_accepted_and_what_is_refused() {
+fn the_configuration_document_lists_what_is_accepted_and_what_is_refused() {
     let row = |name: &str, text: &str| format!("| `{name}` | {text} |");
     for (name, text) in accepted().chain(refused()) {
         assert!(
-            COMPATIBILITY.contains(&row(name, text)),
+            CONFIGURATION.contains(&row(name, text)),
             "missing: {}",
             row(name, text)
         );
     }
-    let rows = COMPATIBILITY
+    let rows = CONFIGURATION
         .lines()
-        // Two columns; the table of commands has three.
         .filter(|line| line.starts_with("| `") && line.matches(" | ").count() == 1)
         .count();
     assert_eq!(
