@@ -286,7 +286,7 @@ choices! {
     PipelineOrder {
         /// A run of plain single-key commands may be under way on several shards at once; replies keep their order.
         Relaxed = "relaxed",
-        /// Each change of shard waits for what came before.
+        /// All commands take effect in request order.
         Strict = "strict",
     }
 }

@@ -109,7 +109,7 @@ pub(super) const DIRECTIVES: &[Directive] = &[
         "pipeline-order",
         None,
         Kind::Choice(PipelineOrder::NAMES),
-        "relaxed",
+        "strict",
         AtRunTime,
         Honoured,
     ),

@@ -14,7 +14,7 @@ use crate::transaction::plan::{self, Kind, Order, Plan};
 use crate::engine::context::Context;
 use crate::engine::core::Core;
 use crate::engine::request::parse::Item;
-use crate::engine::request::window::{Window, need_of};
+use crate::engine::request::window::{Window, need_of, observed_flags};
 
 /// How the requests of the current run are executed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -53,16 +53,31 @@ impl Core {
                 command.plain && !self.cx.crosses_link(command, || item.hashed_args(all))
             })
         };
+        let usual = match self.cx.config.pipeline_order {
+            PipelineOrder::Relaxed => Order::Relaxed,
+            PipelineOrder::Strict => Order::Split,
+        };
         let is_usual = items.iter().all(is_plain)
             && client.multi.is_none()
             && may_batch(&self.cx, client)
             && !(client.heavy | client.subscribed | connection.tracks | self.cx.has_monitors())
-            && self.cx.config.pipeline_order == PipelineOrder::Relaxed
-            && order.is_none_or(|order| order == Order::Relaxed)
-            && !(connection.unlogged.is_ordered && self.aof.awaits_disk(&self.cx, connection));
+            && order.is_none_or(|order| order == usual)
+            && (usual == Order::Relaxed || observed_flags(self) == Some(Flags::NONE))
+            && !((connection.unlogged.is_ordered || usual == Order::Split)
+                && self.aof.awaits_disk(&self.cx, connection));
         (self.reading.remote, self.reading.is_lone) = (None, items.len() == 1);
         if !is_usual {
             return self.plan_in_full(connection, all, items, is_home_ready);
+        }
+        if usual == Order::Split {
+            let is_local = |it: &Item| shard_of(it.slot, self.cx.shards) == self.cx.index;
+            let runs_here = order.is_none() && is_home_ready && items.iter().all(is_local);
+            self.reading.ends_batch = false;
+            self.reading.path = match runs_here {
+                true => Path::Direct,
+                false => Path::Batch(usual),
+            };
+            return Some(items.len());
         }
         self.reading.path = batch_path(&self.cx, connection, Order::Relaxed, is_home_ready);
         if connection.batch.is_none() {

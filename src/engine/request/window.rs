@@ -488,7 +488,8 @@ fn may_run_in_parallel(known: Known) -> bool {
 }
 
 /// The flags of the requests whose order some client may be able to observe; `None` for all requests.
-fn observed_flags(core: &Core) -> Option<Flags> {
+#[inline]
+pub(super) fn observed_flags(core: &Core) -> Option<Flags> {
     let (cx, waiters) = (&core.cx, &core.cx.links.waiters);
     let listeners = &core.clients.subscribers.listeners;
     if cx.has_monitors() || cx.gates.notes_reads || waiters.moving.load(Relaxed) > 0 {

@@ -97,4 +97,4 @@ def test_writes_send_the_events_of_redis(servers, seed):
             client.pipeline([*commands, ("PUBLISH", "end", "")])
             return list(iter(lambda: subscriber.read()[0].value()[2:], [b"end", b""]))
 
-    assert events(servers.slotwise("--pipeline-order", "strict")) == events(servers.redis8())
+    assert events(servers.slotwise()) == events(servers.redis8())

@@ -35,7 +35,7 @@ def assert_same_messages(servers, flags, act, pattern="*"):
             return list(iter(lambda: subscriber.read()[0].value()[-2:], [b"end", b""]))
 
     options = ("--notify-keyspace-events", flags, "--enable-debug-command", "yes")
-    found = messages(servers.slotwise(*options, "--pipeline-order", "strict"))
+    found = messages(servers.slotwise(*options))
     assert found == messages(servers.redis8(*options))
     return found
 

@@ -321,9 +321,7 @@ def test_a_reader_that_sees_a_signal_sees_the_data_written_before_it(run):
 
 
 @pytest.mark.shards(5, soak=(1, 2, 3, 8))
-def test_with_strict_pipeline_order_a_plain_set_is_a_signal_too(run):
-    with run.connect() as client:
-        client.must("CONFIG", "SET", "pipeline-order", "strict")
+def test_by_default_a_pipelined_set_is_a_signal_too(run):
     assert all(together(run, session_roles(run, ["set"])))
 
 
