@@ -51,7 +51,6 @@ pub fn byte_of(kind: u8) -> u8 {
 pub fn foreign_name(kind: u8) -> Option<&'static str> {
     match kind {
         value_type::MODULE => Some("pre-release module"),
-        29..=32 => Some("hash template"),
         _ => None,
     }
 }
@@ -116,6 +115,14 @@ pub mod value_type {
     pub const STREAM_5: u8 = 27;
     /// An array, Redis 8.8.
     pub const ARRAY: u8 = 28;
+    /// A hash with its own template and a listpack of values, Redis 8.10.
+    pub const TEMPLATE_LISTPACK: u8 = 29;
+    /// The same with a template that the file has defined before.
+    pub const TEMPLATE_LISTPACK_REF: u8 = 30;
+    /// A hash with its own template, value by value, Redis 8.10.
+    pub const TEMPLATE_ARRAY: u8 = 31;
+    /// The same with a template that the file has defined before.
+    pub const TEMPLATE_ARRAY_REF: u8 = 32;
     /// No type.
     pub const UNKNOWN: u8 = 127;
     /// A hash with fields that expire, Valkey 9.0 (22 there).

@@ -9,6 +9,7 @@
 //! - `old.rs`: ziplists and zipmaps, which are read but no longer written
 //! - `problem.rs`: what can be wrong with bytes from outside
 //! - `string_reader.rs`: decodes one long string incrementally
+//! - `template.rs`: the hash templates of Redis 8.10, which are read as hashes
 //! - `value.rs`: [`Codec`], what a value type provides to be written and read
 //! - `write.rs`: the writer of records, lengths and strings
 //! - `suggestions.rs`: the encoding of suggestion dictionaries
@@ -34,6 +35,7 @@ mod sketch;
 mod stream;
 mod string_reader;
 mod suggestions;
+pub mod template;
 mod value;
 mod vector_set;
 pub mod write;

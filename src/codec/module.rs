@@ -16,7 +16,7 @@ use super::code::opcode::MODULE_AUX;
 use super::code::value_type::MODULE_2;
 use super::input::Input;
 use super::limits::Limits;
-use super::problem::{Halt, What};
+use super::problem::{Halt, Problem, What};
 pub use super::string_reader::StringReader;
 use super::value::{Codec, Part};
 use super::write::{Dialect, Writer};
@@ -61,8 +61,12 @@ impl ModuleType {
 
     /// Whether a value with this ID has this type, in a version that can be read.
     pub fn reads(&self, id: ModuleId) -> bool {
-        let (first, last) = self.versions;
-        id.0 >> VERSION_BITS == self.id >> VERSION_BITS && (first..=last).contains(&id.version())
+        id.0 >> VERSION_BITS == self.id >> VERSION_BITS && self.reads_version(id.version())
+    }
+
+    /// Whether this encoding version can be read.
+    pub fn reads_version(&self, version: u16) -> bool {
+        (self.versions.0..=self.versions.1).contains(&version)
     }
 }
 
@@ -178,6 +182,11 @@ impl<'a> ModuleInput<'_, 'a> {
         self.0.length()
     }
 
+    /// An integer that only some encoding versions have.
+    pub fn unsigned_if(&mut self, is_present: bool) -> Result<Option<u64>, Halt> {
+        is_present.then(|| self.unsigned()).transpose()
+    }
+
     /// A double, which may be NaN or infinite.
     pub fn double(&mut self) -> Result<f64, Halt> {
         self.expect(tag::DOUBLE, "expected a double")?;
@@ -237,29 +246,47 @@ impl<'a> ModuleInput<'_, 'a> {
     }
 }
 
-/// Writes auxiliary data that precedes the keys.
+/// The label of auxiliary data by which a module decides how to read it.
+#[derive(Clone, Copy)]
+pub(super) enum AuxPhase {
+    BeforeKeys = 1,
+    AfterKeys = 2,
+}
+
+/// Writes auxiliary data.
 pub(super) fn write_aux(
     writer: &mut Writer,
     kind: ModuleType,
     version: u16,
+    phase: AuxPhase,
     fields: impl FnOnce(&mut ModuleWriter<'_>),
 ) {
-    const BEFORE_KEYS: u64 = 1;
     writer.out.push(MODULE_AUX);
     writer.length(kind.id | u64::from(version));
-    ModuleWriter(writer).unsigned(BEFORE_KEYS);
+    ModuleWriter(writer).unsigned(phase as u64);
     fields(&mut ModuleWriter(writer));
     writer.length(tag::END);
 }
 
-/// Decodes the complete fields of auxiliary data. `None` unless `read` accepts them, up to the end tag.
+/// Decodes the complete fields of auxiliary data. `read` must accept them, up to the end tag.
 pub(super) fn read_aux<T>(
     fields: &[u8],
     read: impl FnOnce(&mut ModuleInput<'_, '_>) -> Result<T, Halt>,
-) -> Option<T> {
-    let mut input = Input::new(fields, 0, true);
-    let value = read(&mut ModuleInput(&mut input)).ok()?;
-    (input.length().ok()? == tag::END).then_some(value)
+) -> Result<T, String> {
+    let input = &mut ModuleInput(&mut Input::new(fields, 0, true));
+    let value = read(input).and_then(|value| {
+        input
+            .expect(tag::END, "more fields than expected")
+            .map(|()| value)
+    });
+    value.map_err(|halt| match halt {
+        Halt::Bad(Problem {
+            what: What::ModuleField(reason),
+            ..
+        }) => reason.to_owned(),
+        Halt::Bad(problem) => problem.what.to_string(),
+        Halt::More(_) => What::Truncated.to_string(),
+    })
 }
 
 /// Skips one field of any module's data; true if it was the end tag.

@@ -38,6 +38,8 @@ pub enum What {
     Foreign(&'static str),
     /// A list of fields, values and times with a duplicate field, a missing element or an invalid time.
     Row,
+    /// A hash names an undefined template, or has another number of values than that has fields.
+    Template,
     /// A time that is invalid for a field.
     Time,
     /// A value of a module type or encoding version that is not built in.
@@ -82,6 +84,7 @@ impl fmt::Display for What {
             What::Row => {
                 f.write_str("a hash with field TTLs has a duplicate field or a missing expiry time")
             }
+            What::Template => f.write_str("a hash does not match any hash template"),
             What::Time => f.write_str("invalid expiry time of a hash field"),
             What::Module(name, version) => write!(
                 f,

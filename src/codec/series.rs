@@ -9,6 +9,7 @@
 //! ```
 //!
 //! Version 8 lacks NaN and `has-input`. It is written whenever it suffices, so that Redis 7.4 to 8.4 can read the series.
+//! Earlier versions are only read. The `_SINCE` constants say what they lack.
 
 use super::BATCH_BYTES;
 use super::module::{ModuleCodec, ModuleInput, ModuleType, ModuleWriter};
@@ -19,6 +20,16 @@ use crate::structures::series::{
     Options, RULES_MAX, Rule, Sample, Series, Summary,
 };
 
+const ENCODING_SINCE: u16 = 1;
+/// Before this version, samples are stored one by one, and the chunk size counts samples.
+const CHUNKS_SINCE: u16 = 2;
+const POLICY_SINCE: u16 = 3;
+const OVERFLOW_SINCE: u16 = 4;
+/// Before this version, the state of MIN, MAX and RANGE also ends with a string.
+const ALIGNMENT_SINCE: u16 = 6;
+const IGNORE_SINCE: u16 = 8;
+/// The versions in which the state of SUM, COUNT and LAST has the flag that FIRST still has.
+const WITH_RESET_FLAG: std::ops::Range<u16> = 3..7;
 const VERSION_PLAIN: u16 = 8;
 const VERSION_NAN: u16 = 9;
 const UNCOMPRESSED: u64 = 1;
@@ -139,22 +150,27 @@ fn read_state(
     input: &mut ModuleInput<'_, '_>,
     aggregator: Aggregator,
     open: &mut OpenBucket,
+    version: u16,
 ) -> Result<(), Halt> {
     let (summary, first) = (&mut open.summary, input.double()?);
     match aggregator {
         Aggregator::Min | Aggregator::Max | Aggregator::Range => {
-            (summary.max, summary.min) = (first, input.double()?)
+            (summary.max, summary.min) = (first, input.double()?);
+            if version < ALIGNMENT_SINCE {
+                input.string()?;
+            }
         }
         Aggregator::Sum => summary.sum = first,
         Aggregator::Count | Aggregator::CountAll => summary.count = first,
         Aggregator::CountNan => summary.nans = first,
         Aggregator::Last => summary.last.value = first,
         Aggregator::First => {
-            (summary.first.value, summary.count) = (first, f64::from(input.unsigned()? == 0))
+            let is_reset = input.unsigned_if(version >= WITH_RESET_FLAG.start)?;
+            (summary.first.value, summary.count) = (first, f64::from(is_reset.unwrap_or(0) == 0))
         }
         Aggregator::Avg => {
             (summary.mean, summary.count) = (first, input.double()?);
-            summary.sum = if input.unsigned()? == 0 {
+            summary.sum = if input.unsigned_if(version >= OVERFLOW_SINCE)?.unwrap_or(0) == 0 {
                 first
             } else {
                 f64::INFINITY
@@ -184,6 +200,9 @@ fn read_state(
             open.before = (summary.count == 0.0 && !is_first).then_some(summary.last);
         }
     }
+    if let Aggregator::Sum | Aggregator::Count | Aggregator::Last = aggregator {
+        input.unsigned_if(WITH_RESET_FLAG.contains(&version))?;
+    }
     Ok(())
 }
 
@@ -191,7 +210,10 @@ fn read_rule(input: &mut ModuleInput<'_, '_>, owner: &[u8], version: u16) -> Res
     let destination = Link::new(owner, &input.string()?);
     let buckets = Buckets {
         duration: read_time(input)?,
-        alignment: read_time(input)?,
+        alignment: match version {
+            ALIGNMENT_SINCE.. => read_time(input)?,
+            _ => 0,
+        },
     };
     let aggregator = Aggregator::ALL.get(input.unsigned()?.wrapping_sub(1) as usize);
     let Some(&(aggregator, _)) = aggregator.filter(|_| buckets.duration > 0) else {
@@ -208,7 +230,7 @@ fn read_rule(input: &mut ModuleInput<'_, '_>, owner: &[u8], version: u16) -> Res
         summary,
         before: None,
     };
-    read_state(input, aggregator, &mut open)?;
+    read_state(input, aggregator, &mut open, version)?;
     Ok(Rule::new(
         destination,
         aggregator,
@@ -242,13 +264,12 @@ fn read_chunk(input: &mut ModuleInput<'_, '_>, is_compressed: bool) -> Result<(C
 }
 
 impl ModuleCodec for Series {
-    const TYPE: ModuleType =
-        ModuleType::new(Module::TimeSeries, "TSDB-TYPE", VERSION_PLAIN..=VERSION_NAN);
+    const TYPE: ModuleType = ModuleType::new(Module::TimeSeries, "TSDB-TYPE", 0..=VERSION_NAN);
 
     /// The next chunk.
     type Cursor = usize;
-    /// The series so far, and the number of chunks that are left.
-    type Reader = (Option<Series>, u64);
+    /// The series so far, the number of chunks or single samples that are left, and the encoding version.
+    type Reader = (Option<Series>, u64, u16);
 
     fn version(&self) -> u16 {
         if self.uses_nan() {
@@ -316,18 +337,31 @@ impl ModuleCodec for Series {
 
     fn begin_read(version: u16, input: &mut ModuleInput<'_, '_>) -> Result<Self::Reader, Halt> {
         let (name, retention) = (input.string()?, read_time(input)?);
+        let has_chunks = version >= CHUNKS_SINCE;
+        let size = read_time(input)?.saturating_mul(if has_chunks {
+            1
+        } else {
+            size_of::<Sample>() as i64
+        });
         // Old versions of Redis accepted any size.
-        let chunk_bytes =
-            read_time(input)?.clamp(*CHUNK_BYTES.start(), *CHUNK_BYTES.end()) as u32 / 8 * 8;
-        let is_compressed = input.unsigned()? & UNCOMPRESSED == 0;
-        let _last_sample_and_count = (input.unsigned()?, input.double()?, input.unsigned()?);
-        let duplicate_policy = at_most(input, DuplicatePolicy::ALL.len())?
-            .checked_sub(1)
-            .map(|it| DuplicatePolicy::ALL[it].0);
-        let source = (input.unsigned()? != 0)
+        let chunk_bytes = size.clamp(*CHUNK_BYTES.start(), *CHUNK_BYTES.end()) as u32 / 8 * 8;
+        let is_compressed = version >= ENCODING_SINCE && input.unsigned()? & UNCOMPRESSED == 0;
+        if has_chunks {
+            let _last_sample_and_count = (input.unsigned()?, input.double()?, input.unsigned()?);
+        }
+        let duplicate_policy = match version {
+            POLICY_SINCE.. => at_most(input, DuplicatePolicy::ALL.len())?
+                .checked_sub(1)
+                .map(|it| DuplicatePolicy::ALL[it].0),
+            _ => None,
+        };
+        let source = (has_chunks && input.unsigned()? != 0)
             .then(|| input.string())
             .transpose()?;
-        let ignore = (read_time(input)?, input.double()?);
+        let ignore = match version {
+            IGNORE_SINCE.. => (read_time(input)?, input.double()?),
+            _ => (0, 0.0),
+        };
         let mut series = Series::new(
             &name,
             Options {
@@ -350,18 +384,35 @@ impl ModuleCodec for Series {
             source.map(|it| Link::new(&name, &it)),
             rules.collect::<Result<_, _>>()?,
         );
-        Ok((Some(series), input.unsigned()?))
+        if !has_chunks && series.is_linked() {
+            // Such a destination does not name its source, so the rule would end.
+            return Err(input.invalid("a compaction rule of RedisTimeSeries 1.2 or older"));
+        }
+        Ok((Some(series), input.unsigned()?, version))
     }
 
     fn read_element(
-        (series, left): &mut Self::Reader,
+        (series, left, version): &mut Self::Reader,
         input: &mut ModuleInput<'_, '_>,
     ) -> Result<Option<Self>, Halt> {
         let Some(partial) = series.as_mut().filter(|_| *left > 0) else {
             return Ok(series.take());
         };
-        let (chunk, has_nan) = read_chunk(input, partial.samples().is_compressed())?;
-        if !partial.push_chunk(chunk, has_nan) {
+        let is_ordered = if *version >= CHUNKS_SINCE {
+            let (chunk, has_nan) = read_chunk(input, partial.samples().is_compressed())?;
+            partial.push_chunk(chunk, has_nan)
+        } else {
+            let sample = Sample {
+                time: read_time(input)?,
+                value: input.double()?,
+            };
+            partial
+                .samples()
+                .last()
+                .is_none_or(|last| last.time <= sample.time)
+                && partial.add(sample, DuplicatePolicy::Last).is_ok()
+        };
+        if !is_ordered {
             return Err(input.invalid("chunks are out of order"));
         }
         *left -= 1;

@@ -3,6 +3,8 @@
 //! ```text
 //!   count | count times: string text | double score | string payload        (each string ends with a NUL byte)
 //! ```
+//!
+//! Version 2 (Redis 8.8) has an unused integer after each payload. Version 1 is written, which every Redis reads.
 
 use super::BATCH_BYTES;
 use super::module::{ModuleCodec, ModuleInput, ModuleType, ModuleWriter};
@@ -34,11 +36,15 @@ fn write_from(
 }
 
 impl ModuleCodec for Suggestions {
-    const TYPE: ModuleType = ModuleType::new(Module::Search, "trietype0", 1..=1);
+    const TYPE: ModuleType = ModuleType::new(Module::Search, "trietype0", 1..=2);
 
     type Cursor = usize;
-    /// With the number of suggestions that remain.
-    type Reader = (Suggestions, u64);
+    /// With the number of suggestions that remain, and the encoding version.
+    type Reader = (Suggestions, u64, u16);
+
+    fn version(&self) -> u16 {
+        1
+    }
 
     fn begin_write(&self, writer: &mut ModuleWriter<'_>) -> Option<usize> {
         writer.unsigned(self.len() as u64);
@@ -54,18 +60,19 @@ impl ModuleCodec for Suggestions {
         write_from(original, writer, rank, elements.saturating_mul(1024))
     }
 
-    fn begin_read(_: u16, input: &mut ModuleInput<'_, '_>) -> Result<Self::Reader, Halt> {
-        Ok((Suggestions::default(), input.unsigned()?))
+    fn begin_read(version: u16, input: &mut ModuleInput<'_, '_>) -> Result<Self::Reader, Halt> {
+        Ok((Suggestions::default(), input.unsigned()?, version))
     }
 
     fn read_element(
-        (dictionary, remaining): &mut Self::Reader,
+        (dictionary, remaining, version): &mut Self::Reader,
         input: &mut ModuleInput<'_, '_>,
     ) -> Result<Option<Self>, Halt> {
         if *remaining == 0 {
             return Ok(Some(std::mem::take(dictionary)));
         }
         let (text, score, payload) = (input.string()?, input.double()?, input.string()?);
+        input.unsigned_if(*version >= 2)?;
         let [text, payload] = [&text, &payload].map(|it| &it[..it.len().saturating_sub(1)]);
         if text.len() > TEXT_BYTES_MAX || score.is_nan() {
             return Err(input.invalid("invalid suggestion"));

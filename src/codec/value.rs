@@ -79,6 +79,8 @@ pub enum Part {
     Library,
     /// The ID at the start of a module value: its type name and encoding version.
     ModuleId,
+    /// The ID of a hash template, followed by a string for each of its fields.
+    TemplateValues,
     /// A module's data up to their end.
     ModuleData,
 }

@@ -10,7 +10,7 @@ use crate::resp::request::Args;
 
 use super::client::PlanFn;
 use super::prefetch::Reads;
-use super::spec::{Command, Flags, Run};
+use super::spec::{Command, Flags, Group, Run};
 
 /// A command in the table.
 #[derive(Debug)]
@@ -189,6 +189,10 @@ impl CommandTable {
             if !new_name.is_empty() {
                 table.add_name(new_name, registered);
             }
+            // Redis 8 propagates these commands with a leading underscore.
+            if registered.changes_search_catalog() && new_name == spec.name.as_bytes() {
+                table.add_name(&[b"_", new_name].concat(), registered);
+            }
         }
         table
     }
@@ -300,6 +304,11 @@ impl Registered {
     #[inline]
     pub fn has_one_key(&self) -> bool {
         matches!(self.spec.run, Run::Shard(_))
+    }
+
+    /// Whether it changes index definitions, aliases or spelling dictionaries.
+    pub fn changes_search_catalog(&self) -> bool {
+        matches!(self.spec.run, Run::Whole(_)) && self.spec.docs.group == Group::Search
     }
 
     /// The container itself, where it does something without a subcommand (COMMAND).

@@ -481,6 +481,8 @@ fields! {
     rdbcompression: bool = "rdbcompression";
     /// Whether snapshots bear a checksum, and whether it is verified.
     rdbchecksum: bool = "rdbchecksum";
+    /// Load a snapshot even if index definitions or other auxiliary module data are lost.
+    rdb_skip_unsupported_module_data: bool = "rdb-skip-unsupported-module-data";
     /// Whether a snapshot goes to the disk bit by bit as it is written.
     rdb_save_incremental_fsync: bool = "rdb-save-incremental-fsync";
     /// Microseconds that the writer of a snapshot waits for each key.

@@ -11,7 +11,8 @@ use crate::base::module::Module;
 use crate::base::words;
 
 use super::directive::{self, Role, refusal_text};
-use super::fields::{Config, RenamedCommand, default_values};
+use super::fields::{Config, RenamedCommand, default_value, default_values};
+use super::modules::{is_retired_library, module_directives};
 use super::set;
 use super::table::{DROPPED, FILE_ONLY};
 use super::value::{Kind, Value};
@@ -126,7 +127,9 @@ impl std::error::Error for LoadError {}
 /// A line for an error message, without its arguments if they may contain a password.
 fn without_secrets(line: &[u8]) -> String {
     let name = line.split(u8::is_ascii_whitespace).next().unwrap_or(line);
-    let has_secrets = name.eq_ignore_ascii_case(b"user") || directive::is_sensitive(name);
+    let has_secrets = name.eq_ignore_ascii_case(b"user")
+        || directive::is_sensitive(name)
+        || memchr::memmem::find(&line.to_ascii_uppercase(), b"OSS_GLOBAL_PASSWORD").is_some();
     match has_secrets && name.len() < line.len() {
         true => format!("{} (redacted)", String::from_utf8_lossy(name)),
         false => String::from_utf8_lossy(line).into_owned(),
@@ -154,6 +157,33 @@ pub fn load(
         loader.read(*source, 0)?;
     }
     Ok(loader.finish(&working_directory))
+}
+
+/// Checks a directive as another server's CONFIG GET shows it. If it is set but would have no effect, returns the reason.
+///
+/// # Errors
+/// Why it would stop startup.
+pub fn check_directive(
+    name: &[u8],
+    text: &[u8],
+    is_cluster: bool,
+) -> Result<Option<&'static str>, String> {
+    let one = directive::all()[directive::find(name)
+        .ok_or("unknown directive; remove it if the configuration file has it")?];
+    let default = default_value(one, b"/");
+    if default.show(&one.kind) == text {
+        return Ok(None);
+    }
+    let value = Value::parse(
+        &one.kind,
+        &set::set_words(text, one.kind.takes_many_words()),
+        &default,
+    )?;
+    match (one.refusal(&value, is_cluster), one.role) {
+        (Some(reason), _) => Err(reason),
+        (None, Role::Accepted(reason)) if value != default => Ok(Some(reason)),
+        (None, _) => Ok(None),
+    }
 }
 
 struct Loader<'a> {
@@ -292,16 +322,8 @@ impl Loader<'_> {
                 self.users.push(rest.to_vec());
                 self.surroundings.check_user(&self.users)?;
             }
-            ("loadmodule", [path, arguments @ ..]) if Module::of_library(path).is_some() => {
-                let ignored = match arguments {
-                    [] => "",
-                    _ => " The arguments of this line are ignored.",
-                };
-                self.warnings.push(format!(
-                    "Not loading the module '{}': its types and commands are built in.{ignored}",
-                    String::from_utf8_lossy(path)
-                ));
-            }
+            ("loadmodule", [path, arguments @ ..]) => self.load_module(path, arguments)?,
+            (name, _) if name.starts_with("redisgears_2.") => {} // its `loadmodule` line has the warning
             ("sentinel", []) => {}
             ("sentinel", _) => {
                 return Err("sentinel directive while not in sentinel mode".to_string());
@@ -328,6 +350,25 @@ impl Loader<'_> {
             }
         }
         Ok(Next::Line)
+    }
+
+    fn load_module(&mut self, path: &[u8], arguments: &[Vec<u8>]) -> Result<(), String> {
+        let reason = match Module::of_library(path) {
+            Some(module) => {
+                for (index, value) in module_directives(module, arguments)? {
+                    let name = directive::all()[index].name;
+                    self.take_directive(index, &[value])
+                        .map_err(|reason| format!("{name}: {reason}"))?;
+                }
+                "its types and commands are built in"
+            }
+            None if is_retired_library(path) => "its types and commands are not available",
+            None => return Err(refusal_text("modules other than the built-in ones", None)),
+        };
+        let path = String::from_utf8_lossy(path);
+        self.warnings
+            .push(format!("Not loading the module '{path}': {reason}."));
+        Ok(())
     }
 
     fn rename_command(&mut self, command: &[u8], new_name: &[u8]) -> Result<(), String> {

@@ -7,6 +7,7 @@
 //! - `choice.rs`: directives whose value is one word of a list
 //! - `directive.rs`: what a configuration directive is, and how one is found by name
 //! - `fields.rs`: [`Config`]: the configuration in force, with a typed field for each directive that code reads
+//! - `modules.rs`: the directives that the arguments of `loadmodule` stand for
 //! - `title.rs`: `proc-title-template`: what `ps` shows of the server
 
 mod choice;
@@ -14,6 +15,7 @@ mod command_line;
 mod directive;
 mod fields;
 mod file;
+mod modules;
 mod rewrite;
 mod set;
 mod special;
@@ -35,7 +37,8 @@ pub use directive::{
     Change, Directive, FileDirective, Role, accepted, all, find, honoured, is_sensitive, refused,
 };
 pub use fields::{ClientMemory, Config, RenamedCommand, ShutdownWay, SlotMetrics};
-pub use file::{LoadError, Loaded, Origin, Source, Surroundings, load};
+pub use file::{LoadError, Loaded, Origin, Source, Surroundings, check_directive, load};
+pub use modules::{is_retired_library, module_directives};
 pub use rewrite::rewrite;
 pub use set::{Changed, SetContext, SetError};
 pub use special::BufferLimits;

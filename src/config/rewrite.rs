@@ -8,6 +8,7 @@
 
 use std::collections::{HashMap, VecDeque};
 
+use crate::base::module::Module;
 use crate::base::words;
 
 use super::directive::{self, Directive};
@@ -79,6 +80,9 @@ impl Lines {
                     file.unused.entry(USERS).or_default().push_back(number);
                     file.lines.push(line.to_vec());
                 }
+                Some(name) if name.eq_ignore_ascii_case(b"loadmodule") => {
+                    file.lines.push(without_module_arguments(line))
+                }
                 // The lines of a Sentinel are brought up to date by itself.
                 Some(name)
                     if name.eq_ignore_ascii_case(b"sentinel")
@@ -122,6 +126,18 @@ impl Lines {
             text.push(b'\n');
         }
         text
+    }
+}
+
+/// A built-in module's arguments are written as directives. Left on its line, they could undo a CONFIG SET.
+fn without_module_arguments(line: &[u8]) -> Vec<u8> {
+    match words::split(line).as_deref() {
+        Some([_, path, _, ..]) if Module::of_library(path).is_some() => {
+            let mut line = b"loadmodule ".to_vec();
+            words::quote(&mut line, path);
+            line
+        }
+        _ => line.to_vec(),
     }
 }
 

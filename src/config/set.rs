@@ -248,7 +248,7 @@ fn canonical(name: &[u8]) -> String {
 }
 
 /// CONFIG SET gives all words of a directive in one argument; they stand between single blanks, without quotes.
-fn set_words(text: &[u8], many: bool) -> Vec<Vec<u8>> {
+pub(super) fn set_words(text: &[u8], many: bool) -> Vec<Vec<u8>> {
     match text {
         _ if !many => vec![text.to_vec()],
         b"" => Vec::new(),

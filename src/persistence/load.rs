@@ -30,6 +30,8 @@ pub enum LoadError {
     Duplicate(Vec<u8>, u64),
     /// A function library cannot be loaded; the reason.
     Function(String),
+    /// Module data, such as an index, would be lost; the message.
+    ModuleData(String),
     /// The server is stopping.
     Stopped,
 }
@@ -75,6 +77,7 @@ impl fmt::Display for LoadError {
                     "Failed loading a function library of the snapshot: {text}"
                 )
             }
+            LoadError::ModuleData(text) => f.write_str(text),
             LoadError::Stopped => f.write_str("loading was interrupted by shutdown"),
         }
     }
@@ -97,6 +100,8 @@ pub struct Plan {
     pub drop_expired: bool,
     /// Pass on values of moderate size undecoded.
     pub leave_raw: bool,
+    /// Skip auxiliary module data that cannot be loaded, instead of failing.
+    pub skip_module_data: bool,
 }
 
 /// What a file held.
@@ -112,6 +117,8 @@ pub struct Report {
     pub functions: Vec<Vec<u8>>,
     /// The definitions of search.
     pub catalog: Catalog,
+    /// Auxiliary module data was skipped.
+    pub lacks_module_data: bool,
     /// The keys with a migration intent.
     pub intents: Vec<Box<[u8]>>,
     /// What the file says about the replication stream that it belongs to.
@@ -208,7 +215,13 @@ pub fn load_from(
             Event::Aux(name, value) => aux(&name, &value, plan, status, &mut report.stream),
             Event::Function(source) => report.functions.push(source),
             Event::Catalog(catalog) => report.catalog.extend(*catalog),
-            Event::ModuleAux(skipped) => log::warn!("{skipped}"),
+            Event::ModuleAux(data) => {
+                let usable = data.skip(plan.skip_module_data);
+                report
+                    .catalog
+                    .extend(usable.map_err(LoadError::ModuleData)?);
+                report.lacks_module_data = true;
+            }
             Event::Sizes(..) => {}
             Event::Key(loaded) => {
                 if loaded.db >= plan.databases as u64 {

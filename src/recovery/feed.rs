@@ -201,7 +201,12 @@ impl<'a> Feed<'a> {
                     self.executor.functions.push(FunctionChange::Source(source));
                 }
                 Event::Catalog(catalog) => self.executor.shard().load_catalog(&catalog),
-                Event::ModuleAux(skipped) => log::warn!("{skipped}"),
+                Event::ModuleAux(data) => {
+                    let usable = data.skip(self.config.rdb_skip_unsupported_module_data);
+                    self.executor
+                        .shard()
+                        .load_catalog(&usable.map_err(Halt::Fatal)?);
+                }
                 Event::Sizes(..) => {}
                 Event::Key(loaded) => {
                     if loaded.db >= databases {

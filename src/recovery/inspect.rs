@@ -190,7 +190,9 @@ fn look_at_snapshot(
                 0 => format!("{} spelling dictionaries", catalog.dictionaries.len()),
                 indexes => format!("{indexes} search indexes"),
             }),
-            Ok(Event::ModuleAux(skipped)) => facts.push(format!("data of module {}", skipped.0)),
+            Ok(Event::ModuleAux(skipped)) => {
+                facts.push(format!("data of module {}", skipped.id.name()))
+            }
             Ok(Event::Sizes(..)) => {}
             Ok(Event::End) => break Ok(()),
             Err(problem) => break Err(problem),

@@ -177,6 +177,7 @@ fn load_file(
         now: unix_ms(),
         drop_expired: false,
         leave_raw: true,
+        skip_module_data: config.rdb_skip_unsupported_module_data,
     };
     let mut sender = Sender::new(
         shards,

@@ -2,9 +2,11 @@
 //!
 //! ```text
 //!   field  = name(z) path? type options sort_position ( TEXT: number weight(double) | TAG: flags separator | GEOSHAPE: system
-//!            | VECTOR: bytes ( FLAT space [capacity block_size] | TIERED HNSW threshold space [capacity] m ef ef [epsilon] ) )
-//!   space  = element dimensions metric multi
+//!            | VECTOR: [bytes] ( FLAT space [capacity block_size] | [TIERED] HNSW [threshold] space [capacity] m ef ef [epsilon] [rerank] ) )
+//!   space  = element dimensions metric [multi]
 //! ```
+//!
+//! Parts in brackets depend on the encoding version.
 //!
 //! An SVS-VAMANA field is written as the HNSW field that serves it, and one from Redis is read with HNSW's default tuning.
 
@@ -39,8 +41,14 @@ const TAG_CASE_SENSITIVE: u64 = 0x1;
 const FLAT: u64 = 0;
 const HNSW: u64 = 1;
 const TIERED: u64 = 2;
+const VAMANA: u64 = 3;
 /// Redis's default capacity, block size and threshold.
 const BLOCK: u64 = 1024;
+const PATH_SINCE: u16 = 18;
+const BYTES_SINCE: u16 = 20;
+const MULTI_SINCE: u16 = 21;
+/// RERANK only concerns indexes on disk.
+const RERANK_SINCE: u16 = 27;
 /// This version has dropped the capacities and added EPSILON.
 const EPSILON_SINCE: u16 = 25;
 /// The integers after the space of an SVS-VAMANA field.
@@ -148,7 +156,11 @@ fn write_vector(out: &mut ModuleWriter<'_>, vector: &VectorField, version: u16) 
 
 pub(super) fn read(input: &mut ModuleInput<'_, '_>, version: u16) -> Result<Field, Halt> {
     let name = read_text(input)?;
-    let path = read_texts(input)?.pop().unwrap_or_else(|| name.clone());
+    let path = match version {
+        PATH_SINCE.. => read_texts(input)?.pop(),
+        _ => None,
+    };
+    let path = path.unwrap_or_else(|| name.clone());
     let [kind, options, _sort_position] = integers(input)?;
     let has = |bit: u64| options & bit != 0;
     let kind = match kind {
@@ -192,12 +204,15 @@ pub(super) fn read(input: &mut ModuleInput<'_, '_>, version: u16) -> Result<Fiel
 }
 
 fn read_vector(input: &mut ModuleInput<'_, '_>, version: u16) -> Result<VectorField, Halt> {
-    let [bytes, mut algorithm] = integers(input)?;
+    let bytes = input.unsigned_if(version >= BYTES_SINCE)?;
+    let mut algorithm = input.unsigned()?;
     if algorithm == TIERED {
         [algorithm, _] = integers(input)?;
     }
-    let [element, dimensions, metric, multi] = integers(input)?;
-    let fits = |it: &&ElementType| dimensions.checked_mul(it.size() as u64) == Some(bytes);
+    let [element, dimensions, metric] = integers(input)?;
+    let multi = input.unsigned_if(version >= MULTI_SINCE)?.unwrap_or(0);
+    let fits =
+        |it: &&ElementType| bytes.is_none() || dimensions.checked_mul(it.size() as u64) == bytes;
     let (Some(&element), Some(&metric)) = (
         ElementType::ALL.get(element as usize).filter(fits),
         Metric::ALL.get(metric as usize),
@@ -205,14 +220,7 @@ fn read_vector(input: &mut ModuleInput<'_, '_>, version: u16) -> Result<VectorFi
         return Err(input.invalid("invalid vector type"));
     };
     let has_capacity = version < EPSILON_SINCE;
-    let mut size = |is_there: bool| {
-        Ok::<_, Halt>(
-            is_there
-                .then(|| input.unsigned())
-                .transpose()?
-                .filter(|it| *it != BLOCK),
-        )
-    };
+    let mut size = |is_there| Ok::<_, Halt>(input.unsigned_if(is_there)?.filter(|it| *it != BLOCK));
     let (initial_capacity, block_size) = (
         size(has_capacity)?,
         size(has_capacity && algorithm == FLAT)?,
@@ -245,11 +253,13 @@ fn read_graph(
     } = HnswOptions::default();
     match algorithm {
         HNSW => [m, ef_construction, ef_runtime] = integers(input)?.map(|it| it as usize),
-        _ => _ = integers::<VAMANA_TUNING>(input)?,
+        VAMANA => _ = integers::<VAMANA_TUNING>(input)?,
+        _ => return Err(input.invalid("unknown vector algorithm")),
     }
     if version >= EPSILON_SINCE {
         epsilon = input.double()?;
     }
+    input.unsigned_if(algorithm == HNSW && version >= RERANK_SINCE)?;
     Ok(VectorAlgorithm::Hnsw {
         m,
         ef_construction,

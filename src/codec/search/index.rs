@@ -8,7 +8,6 @@
 use super::{bits, field, read_text, read_texts, write_text, write_texts};
 use crate::codec::module::{ModuleInput, ModuleWriter};
 use crate::codec::problem::Halt;
-use crate::search::catalog::Definition;
 use crate::search::schema::{Field, FieldKind, IndexOptions, KeyType, Language, Schema};
 
 const POSITIONS: u64 = 0x1;
@@ -109,7 +108,7 @@ pub(super) fn write(out: &mut ModuleWriter<'_>, schema: &Schema, version: u16) {
     out.unsigned(schema.options.temporary_ms.unwrap_or(NO_TIMEOUT));
 }
 
-pub(super) fn read(input: &mut ModuleInput<'_, '_>, version: u16) -> Result<Definition, Halt> {
+pub(super) fn read(input: &mut ModuleInput<'_, '_>, version: u16) -> Result<Schema, Halt> {
     let mut schema = Schema::new(&read_text(input)?);
     let flags = input.unsigned()?;
     let has = |bit: u64| flags & bit != 0;
@@ -155,5 +154,5 @@ pub(super) fn read(input: &mut ModuleInput<'_, '_>, version: u16) -> Result<Defi
         index_all,
         temporary_ms: has(TEMPORARY).then_some(input.unsigned()?),
     };
-    Definition::new(schema).map_err(|_| input.invalid("invalid index definition"))
+    Ok(schema)
 }

@@ -13,14 +13,17 @@ mod index;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::module::{ModuleId, ModuleInput, ModuleType, ModuleWriter, read_aux, write_aux};
+use super::code::module_tag;
+use super::module::{
+    AuxPhase, ModuleId, ModuleInput, ModuleType, ModuleWriter, read_aux, write_aux,
+};
 use super::problem::Halt;
 use super::write::{Dialect, Writer};
 use crate::base::module::Module;
 use crate::base::wire::{decode, encode};
-use crate::search::catalog::Catalog;
+use crate::search::catalog::{Catalog, Definition};
 
-const INDEXES: ModuleType = ModuleType::new(Module::Search, "ft_index0", 23..=27);
+const INDEXES: ModuleType = ModuleType::new(Module::Search, "ft_index0", 17..=27);
 const DICTIONARIES: ModuleType = ModuleType::new(Module::Search, "scdtype00", 1..=1);
 
 /// The auxiliary field with the versions of the entries, which other servers ignore. Its name ends with the format number.
@@ -49,7 +52,8 @@ pub fn write_catalog(writer: &mut Writer, catalog: &Catalog) {
         writer.aux(STAMPS, &encode(&catalog.stamps));
     }
     if !catalog.dictionaries.is_empty() {
-        write_aux(writer, DICTIONARIES, 1, |out| {
+        // Redis reads dictionaries only from a record with this phase, wherever it is in the file.
+        write_aux(writer, DICTIONARIES, 1, AuxPhase::AfterKeys, |out| {
             out.unsigned(catalog.dictionaries.len() as u64);
             for (name, terms) in &catalog.dictionaries {
                 write_text(out, name);
@@ -67,7 +71,7 @@ pub fn write_catalog(writer: &mut Writer, catalog: &Catalog) {
         .map(|it| index::oldest_version(&it.schema))
         .max()
     {
-        write_aux(writer, INDEXES, version, |out| {
+        write_aux(writer, INDEXES, version, AuxPhase::BeforeKeys, |out| {
             out.unsigned(catalog.indexes.len() as u64);
             for (name, definition) in &catalog.indexes {
                 index::write(out, &definition.schema, version);
@@ -77,33 +81,55 @@ pub fn write_catalog(writer: &mut Writer, catalog: &Catalog) {
     }
 }
 
-/// Reads a part of the catalog from all its fields, including the end tag. `None` if they have an unknown layout.
-pub fn read_catalog(id: ModuleId, fields: &[u8]) -> Option<Catalog> {
-    read_aux(fields, |input| {
-        let mut catalog = Catalog::default();
+/// Reads a part of the catalog from all its fields, including the end tag. Returns the entries that are usable, and what is wrong
+/// with the others.
+pub fn read_catalog(id: ModuleId, fields: &[u8]) -> (Catalog, Vec<String>) {
+    let (mut catalog, mut problems) = (Catalog::default(), Vec::new());
+    let outcome = read_aux(fields, |input| {
         for _ in 0..input.unsigned()? {
             match INDEXES.reads(id) {
-                true => read_index(input, id.version(), &mut catalog)?,
+                true => problems.extend(read_index(input, id.version(), &mut catalog)?.err()),
                 false => read_dictionary(input, &mut catalog)?,
             }
         }
-        Ok(catalog)
-    })
+        Ok(())
+    });
+    problems.extend(outcome.err());
+    (catalog, problems)
 }
 
+/// Reads one index and its aliases as Redis sends them before a slot migration: without a count and an end tag.
+pub fn read_single_index(version: u16, fields: &[u8]) -> Result<Catalog, String> {
+    if !INDEXES.reads_version(version) {
+        return Err(format!("encoding version {version} is not supported"));
+    }
+    let (mut catalog, fields) = (
+        Catalog::default(),
+        [fields, &[module_tag::END as u8]].concat(),
+    );
+    read_aux(&fields, |input| read_index(input, version, &mut catalog))??;
+    Ok(catalog)
+}
+
+/// The inner error is for a definition that was decoded but is refused. The next one can still be read.
 fn read_index(
     input: &mut ModuleInput<'_, '_>,
     version: u16,
     catalog: &mut Catalog,
-) -> Result<(), Halt> {
-    let definition = index::read(input, version)?;
-    for alias in read_texts(input)? {
-        catalog
-            .aliases
-            .insert(alias.into(), definition.schema.name[..].into());
+) -> Result<Result<(), String>, Halt> {
+    let (schema, aliases) = (index::read(input, version)?, read_texts(input)?);
+    let name = schema.name.clone();
+    match Definition::new(schema) {
+        Ok(definition) => catalog.insert(Arc::new(definition)),
+        Err(error) => {
+            let error = String::from_utf8_lossy(error.as_bytes());
+            return Ok(Err(format!("index '{}': {error}", name.escape_ascii())));
+        }
     }
-    catalog.insert(Arc::new(definition));
-    Ok(())
+    for alias in aliases {
+        catalog.aliases.insert(alias.into(), name[..].into());
+    }
+    Ok(Ok(()))
 }
 
 fn read_dictionary(input: &mut ModuleInput<'_, '_>, catalog: &mut Catalog) -> Result<(), Halt> {

@@ -179,7 +179,8 @@ pub(crate) fn edit_dictionaries(
 ) -> usize {
     let changes = edit_catalog(shards, |catalog| edit(&mut catalog.dictionaries));
     if changes > 0 {
-        record(shards, &args.iter_from(0).collect::<Vec<_>>());
+        let name = String::from_utf8_lossy(args.get(0));
+        record_as(shards, name.trim_start_matches('_'), args);
         stamp(shards, Kind::Dictionary, args.get(1), false);
     }
     changes

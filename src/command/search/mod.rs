@@ -14,6 +14,7 @@
 //! - `inspect.rs`: FT._LIST, FT.TAGVALS, FT.SYNDUMP and FT.EXPLAIN
 //! - `matching.rs`: what all queries share: opening an index, their options, and evaluation on all shards
 //! - `profile.rs`: FT.PROFILE
+//! - `restore.rs`: definitions that come from Redis
 //! - `sharing.rs`: stamps changes of the catalog, and merges those of other cluster nodes
 //! - `spelling.rs`: FT.SPELLCHECK and its dictionaries
 //! - `suggestions.rs`: suggestion dictionaries
@@ -37,6 +38,7 @@ mod inspect;
 mod matching;
 mod pipeline;
 mod profile;
+mod restore;
 mod rows;
 mod sharing;
 mod spelling;
@@ -49,6 +51,7 @@ use super::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group, Run};
 pub(crate) use define::{
     drop_expired_indexes, guarded, is_guarded, is_permitted, will_delete_documents,
 };
+pub(crate) use restore::check_definition;
 pub(crate) use sharing::{Entry, MERGE_WORDS, flush_tombstones, set_stamps};
 
 pub(super) const COMMANDS: &[Command] = &[
@@ -84,6 +87,7 @@ pub(super) const COMMANDS: &[Command] = &[
     inspect::SYNDUMP,
     inspect::TAGVALS,
     profile::PROFILE,
+    restore::RESTORE_IF_NEW,
     sharing::MERGE,
     super::distributed::NODE,
     spelling::DICTADD,

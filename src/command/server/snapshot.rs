@@ -280,6 +280,7 @@ pub fn reload_snapshot(
         now,
         drop_expired: true,
         leave_raw: false,
+        skip_module_data: config.rdb_skip_unsupported_module_data,
     };
     let path = config.dir.join(&config.dbfilename);
     let files = match parts::find(&RealDisk, &path) {

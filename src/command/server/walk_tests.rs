@@ -325,6 +325,7 @@ impl World {
             now: 0,
             drop_expired: false,
             leave_raw: false,
+            skip_module_data: false,
         };
         let files = match layout {
             Layout::Joined => 1,

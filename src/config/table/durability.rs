@@ -98,6 +98,14 @@ pub(super) const DIRECTIVES: &[Directive] = &[
         AtRunTime,
         Honoured,
     ),
+    Directive::new(
+        "rdb-skip-unsupported-module-data",
+        None,
+        Kind::YesNo,
+        "no",
+        AtRunTime,
+        Honoured,
+    ),
     Directive::new("rdbchecksum", None, Kind::YesNo, "yes", AtStart, Honoured),
     Directive::new(
         "rdb-del-sync-files",

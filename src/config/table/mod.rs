@@ -8,7 +8,7 @@
 //! - `keyspace.rs`: databases, memory and eviction, and the sizes at which values change their encoding
 //! - `probabilistic.rs`: the defaults and limits of Bloom and cuckoo filters
 //! - `process.rs`: the process, its log, what it measures about itself, and who may do what
-//! - `redis8.rs`: the directives that Redis 7.4 to 8.8 added to those of 7.2
+//! - `redis8.rs`: the directives that Redis 7.4 to 8.10 added to those of 7.2
 //! - `search.rs`: the defaults and limits of search
 //! - `serving.rs`: where clients connect, how the shards are laid out, and how much one client may take
 //! - `timeseries.rs`: the defaults of new time series

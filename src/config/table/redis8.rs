@@ -1,6 +1,6 @@
-//! The directives that Redis 7.4 to 8.8 added to those of 7.2. CONFIG GET shows them when asked for by name.
+//! The directives that Redis 7.4 to 8.10 added to those of 7.2. CONFIG GET shows them when asked for by name.
 
-use super::{INT_MAX, LONG_COUNT, LONG_MAX};
+use super::{INT_MAX, LONG_COUNT, LONG_MAX, refused};
 use crate::config::directive::Change::AtRunTime;
 use crate::config::directive::Directive;
 use crate::config::directive::Role::{self, Accepted, Honoured};
@@ -10,7 +10,40 @@ const FIXED_ARRAYS: Role = Accepted("the layout of arrays is fixed");
 pub(super) const ONE_CONNECTION: Role =
     Accepted("a full sync and the writes made during it always use one connection");
 
+const NO_TEMPLATES: Role = Accepted("hash templates are loaded as ordinary hashes");
+const NO_BACKUP: Role = Accepted("backups are made with `slotwise-dump backup`");
+const CLUSTER_QUERIES: Role = Accepted("cluster queries have their own protocol");
+
+const fn hidden(name: &'static str, kind: Kind, default: &'static str, role: Role) -> Directive {
+    Directive::new(name, None, kind, default, AtRunTime, role).hidden()
+}
+
 pub(super) const DIRECTIVES: &[Directive] = &[
+    hidden("hash-min-template-entries", LONG_COUNT, "0", NO_TEMPLATES),
+    hidden("hash-max-template-entries", LONG_COUNT, "0", NO_TEMPLATES),
+    hidden(
+        "hash-rdb-load-min-template-entries",
+        LONG_COUNT,
+        "0",
+        NO_TEMPLATES,
+    ),
+    hidden(
+        "hash-rdb-load-max-template-entries",
+        LONG_COUNT,
+        "0",
+        NO_TEMPLATES,
+    ),
+    hidden(
+        "hash-rdb-load-template-disassembly-threshold",
+        LONG_COUNT,
+        "0",
+        NO_TEMPLATES,
+    ),
+    hidden("backupdirname", Kind::TEXT, "backupdir", NO_BACKUP),
+    hidden("backup-sealed-ttl", LONG_COUNT, "0", NO_BACKUP),
+    hidden("preload-file", Kind::TEXT, "", refused("preloading a backup", "")),
+    hidden("ts-libmr-protocol", Kind::TEXT, "INTERNAL", CLUSTER_QUERIES),
+    hidden("ts-topology-events", Kind::YesNo, "yes", CLUSTER_QUERIES),
     Directive::new(
         "slowlog-entry-max-argc",
         None,

@@ -19,7 +19,7 @@ use crate::resp::request::{Args, Caller};
 use crate::resp::{ErrorReply, Reply};
 use crate::shard::{Shard, Shards};
 
-use crate::engine::context::Context;
+use crate::engine::context::{Context, Held};
 use crate::engine::core::Core;
 use crate::engine::replication::role::is_being_promoted;
 use crate::engine::request::pause::may_write;
@@ -126,6 +126,10 @@ pub fn step(core: &mut Core) {
     let (mut batch, mut trimmed) = (None, None);
     if may_change_data(&core.cx) {
         batch = core.cx.slots.transfers.batches.pop_front();
+        if let Some(batch) = batch.take_if(|it| is_definition(it)) {
+            core.cx
+                .begin_all_shards_task(move |core, held| apply_definition(core, held, &batch));
+        }
         if let Some(batch) = batch.as_mut().filter(|batch| !batch.transfer.is_stopped()) {
             let outcome = if core.cx.gates.trouble.is_some() {
                 Err("The target cannot write to its disk".to_owned())
@@ -255,6 +259,40 @@ fn apply(shard: &mut Shard, batch: &mut Batch) -> Result<(), String> {
     (shard.replaying, shard.decoded) = (was_replaying, None);
     shard.count_retained();
     outcome
+}
+
+/// Whether a batch is an index or a spelling dictionary, which Redis sends before the keys.
+fn is_definition(batch: &Batch) -> bool {
+    let first = each_command(&batch.bytes, Caller::default(), |args, _| {
+        Err(commands().find(args.get(0)).map(|it| it.spec.name))
+    });
+    matches!(first, Err(Some("FT._RESTOREIFNX" | "FT.DICTADD")))
+}
+
+fn apply_definition(core: &mut Core, held: &mut Held, batch: &Batch) {
+    let caller = Caller {
+        primary: true,
+        ..Caller::default()
+    };
+    let (outer, mut out) = (core.cx.dependency.take(), Vec::new());
+    if !batch.transfer.is_stopped() && !held[0].is_replica {
+        let found = each_command(&batch.bytes, caller, |args, _| {
+            admit::find(commands(), args)
+                .map(|command| _ = core.run_held(held, command, args, &mut out))
+        });
+        found.unwrap_or_else(|error| Reply::new(&mut out, false).error(&error));
+    }
+    core.cx.dependency.set(outer);
+    if let Some(error) = out.strip_prefix(b"-") {
+        let error = String::from_utf8_lossy(error.trim_ascii_end());
+        batch.transfer.fail(format!(
+            "The target cannot apply a search definition: {error}"
+        ));
+    }
+    let position = held[0].log.as_ref().map(|log| log.position());
+    batch
+        .transfer
+        .note_applied(batch.bytes.len(), held[0].index, position);
 }
 
 fn run_imported(

@@ -35,6 +35,6 @@ pub use payload::{
     restore_functions, seal,
 };
 pub use problem::{Problem, What};
-pub use read::{Event, Loaded, Reader, SkippedAux};
+pub use read::{Event, Loaded, Reader, UnsupportedAux};
 pub use value::{Content, Raw};
 pub use write::{Dialect, Newer, Usage, Writer};

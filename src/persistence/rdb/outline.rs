@@ -5,7 +5,9 @@
 //! copy beside the old data would take twice the memory. So this reads only the lengths, and skips the contents. Errors within
 //! a value show when it is loaded.
 
-use super::code::{self, CHECKSUM_SINCE, VERSION_VALKEY, module_tag, opcode};
+use std::collections::BTreeMap;
+
+use super::code::{self, CHECKSUM_SINCE, VERSION_VALKEY, module_tag, opcode, value_type};
 use super::input::Input;
 use super::problem::{Halt, Problem, What};
 use super::read::version_of;
@@ -48,6 +50,8 @@ pub struct Outline {
     databases: u64,
     keys: u64,
     libraries: Vec<Vec<u8>>,
+    /// The number of fields of each hash template, by ID.
+    templates: BTreeMap<u64, u64>,
 }
 
 impl Outline {
@@ -66,6 +70,7 @@ impl Outline {
             databases: 0,
             keys: 0,
             libraries: Vec::new(),
+            templates: BTreeMap::new(),
         }
     }
 
@@ -212,7 +217,16 @@ impl Outline {
                 return Ok(());
             }
             opcode::TEMPLATE if self.version < VERSION_VALKEY => {
-                return Err(input.bad_at(0, What::Foreign("hash template")));
+                let (id, left) = (input.length()?, input.length()?);
+                self.templates.insert(id, left);
+                if left > 0 {
+                    self.frames.push(Frame {
+                        parts: &[Text],
+                        at: 0,
+                        left,
+                    });
+                }
+                return Ok(());
             }
             opcode::TEMPLATE | opcode::KEY_META | opcode::FUNCTION_PRE_RELEASE => {
                 return Err(input.bad_at(0, What::Opcode(kind)));
@@ -220,7 +234,12 @@ impl Outline {
             byte => {
                 self.keys += 1;
                 let kind = code::type_of(byte, self.version);
-                let value = outline_of(kind).ok_or_else(|| {
+                let value: Option<&[Part]> = match kind {
+                    value_type::TEMPLATE_LISTPACK_REF => Some(&[Text]),
+                    value_type::TEMPLATE_ARRAY_REF => Some(&[TemplateValues]),
+                    _ => outline_of(kind),
+                };
+                let value = value.ok_or_else(|| {
                     let what = code::foreign_name(kind).map_or(What::Type(byte), What::Foreign);
                     input.bad_at(0, what)
                 })?;
@@ -262,6 +281,13 @@ impl Outline {
                 let tag = input.length()?;
                 let chosen = choices.get(tag as usize);
                 once = Some(chosen.ok_or_else(|| input.bad_at(0, What::Tag(tag)))?);
+            }
+            TemplateValues => {
+                let count = self.templates.get(&input.length()?);
+                again = Some((
+                    &[Text][..],
+                    *count.ok_or_else(|| input.bad_at(0, What::Template))?,
+                ));
             }
             Database => self.databases = self.databases.max(input.length()?.saturating_add(1)),
             Library => {

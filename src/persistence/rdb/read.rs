@@ -11,6 +11,7 @@ use super::value::{Building, Content, Raw};
 use crate::base::crc64;
 use crate::codec::module::{ModuleId, skip_field};
 use crate::codec::search::{is_catalog, read_catalog, read_stamps};
+use crate::codec::template::{Names, Templates, read_names};
 use crate::search::catalog::Catalog;
 
 /// Digits of the version.
@@ -44,8 +45,8 @@ pub enum Event {
     Function(Vec<u8>),
     /// Definitions of search indexes, or spelling dictionaries.
     Catalog(Box<Catalog>),
-    /// Auxiliary data of a module was skipped. Empty data is not reported.
-    ModuleAux(SkippedAux),
+    /// Auxiliary data of a module cannot be loaded. Empty data is not reported.
+    ModuleAux(Box<UnsupportedAux>),
     /// Hints about the following keys: their database, their number, and how many have an expiry.
     Sizes(u64, u64, u64),
     /// A key.
@@ -54,23 +55,33 @@ pub enum Event {
     End,
 }
 
-/// The type name of skipped auxiliary data. Displayed as the warning for the log.
+/// Auxiliary data that a load would lose.
 #[derive(Debug)]
-pub struct SkippedAux(pub String);
+pub struct UnsupportedAux {
+    /// Its type and encoding version.
+    pub id: ModuleId,
+    reason: String,
+    /// The search definitions in it that can be loaded.
+    usable: Catalog,
+}
 
-impl std::fmt::Display for SkippedAux {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let name = &self.0;
-        let (what, unsupported) = match name.as_str() {
-            "ft_index0" => ("the definitions of search indexes", "their encoding"),
-            "scdtype00" => ("the spelling dictionaries of search", "their encoding"),
-            _ => ("auxiliary data", "the module"),
+impl UnsupportedAux {
+    /// Returns the usable part if the rest `may_be_lost`, and otherwise the error that ends the load.
+    pub fn skip(self, may_be_lost: bool) -> Result<Catalog, String> {
+        let (name, version, reason) = (self.id.name(), self.id.version(), self.reason);
+        let what = match name.as_str() {
+            "ft_index0" | "Vk-Search" => "definitions of search indexes",
+            "scdtype00" => "spelling dictionaries",
+            _ => "module data",
         };
-        write!(
-            f,
-            "Skipping {what} in the snapshot (module type '{name}'): {unsupported} is not supported. Later snapshots will not \
-             contain this data"
-        )
+        let what = format!("{what} (module type '{name}', version {version}): {reason}");
+        if !may_be_lost {
+            return Err(format!(
+                "Can't load the snapshot's {what}. To lose that data and load the rest, start the server with 'rdb-skip-unsupported-module-data yes'"
+            ));
+        }
+        log::warn!("Skipping the snapshot's {what}. Later snapshots will not contain that data");
+        Ok(self.usable)
     }
 }
 
@@ -113,15 +124,21 @@ impl ModuleAux {
             return Step::On;
         }
         self.add(&[module_tag::END as u8]);
-        Step::Event(
-            match self
-                .fields
-                .and_then(|fields| read_catalog(self.id, &fields))
-            {
-                Some(catalog) => Event::Catalog(Box::new(catalog)),
-                None => Event::ModuleAux(SkippedAux(self.id.name())),
-            },
-        )
+        let (usable, problems) = match self.fields {
+            Some(fields) => read_catalog(self.id, &fields),
+            None => (
+                Catalog::default(),
+                vec!["the encoding is not supported".to_owned()],
+            ),
+        };
+        Step::Event(match problems.is_empty() {
+            true => Event::Catalog(Box::new(usable)),
+            false => Event::ModuleAux(Box::new(UnsupportedAux {
+                id: self.id,
+                reason: problems.join("; "),
+                usable,
+            })),
+        })
     }
 }
 
@@ -154,6 +171,7 @@ pub struct Reader {
     version: u16,
     db: u64,
     facts: Facts,
+    templates: Templates,
     state: State,
 }
 
@@ -174,6 +192,7 @@ impl Reader {
             version: 0,
             db: 0,
             facts: Facts::default(),
+            templates: Templates::new(),
             state: State::Header,
         }
     }
@@ -234,6 +253,7 @@ impl Reader {
                 &mut self.facts,
                 &mut self.db,
                 (&self.limits, self.raw, self.version),
+                &self.templates,
             );
             let advanced = input.at;
             match outcome {
@@ -242,6 +262,14 @@ impl Reader {
                     match step {
                         Step::On => {}
                         Step::Version(version) => self.version = version,
+                        Step::Template(id, names) => {
+                            if self.templates.insert(id, names).is_some() {
+                                return Err(Problem {
+                                    offset: self.offset(),
+                                    what: What::Duplicate,
+                                });
+                            }
+                        }
                         Step::Event(Event::End) => {
                             self.add_up();
                             if self.version < CHECKSUM_SINCE {
@@ -291,6 +319,7 @@ impl Reader {
 enum Step {
     On,
     Version(u16),
+    Template(u64, Names),
     Event(Event),
     Sum(u64),
     Nothing,
@@ -304,6 +333,7 @@ fn step(
     facts: &mut Facts,
     db: &mut u64,
     (limits, raw, version): (&Limits, bool, u16),
+    templates: &Templates,
 ) -> Result<Step, Halt> {
     let before = input.at;
     match state {
@@ -351,7 +381,7 @@ fn step(
         },
         State::Between => {
             *next = State::Between;
-            let step = between(input, next, facts, db, (limits, raw, version));
+            let step = between(input, next, facts, db, (limits, raw, version), templates);
             if let Err(Halt::More(_)) = step {
                 input.at = before;
             }
@@ -392,6 +422,7 @@ fn between(
     facts: &mut Facts,
     db: &mut u64,
     (limits, raw, version): (&Limits, bool, u16),
+    templates: &Templates,
 ) -> Result<Step, Halt> {
     let at = input.at;
     let kind = input.u8()?;
@@ -450,7 +481,7 @@ fn between(
         }
         opcode::EOF => return Ok(Step::Event(Event::End)),
         opcode::TEMPLATE if version < VERSION_VALKEY => {
-            return Err(input.bad_at(at, What::Foreign("hash template")));
+            return Ok(Step::Template(input.length()?, read_names(input)?));
         }
         opcode::TEMPLATE | opcode::KEY_META | opcode::FUNCTION_PRE_RELEASE => {
             return Err(input.bad_at(at, What::Opcode(kind)));
@@ -465,14 +496,16 @@ fn between(
                     *db, key, content, facts,
                 )))));
             }
-            let building = Building::begin(kind, input, limits).map_err(|halt| match halt {
-                // The error is in the type, which comes before the key.
-                Halt::Bad(Problem {
-                    what: What::Type(_),
-                    ..
-                }) => input.bad_at(at, What::Type(byte)),
-                other => other,
-            })?;
+            let building = Building::begin_in_file(kind, input, templates, limits).map_err(
+                |halt| match halt {
+                    // The error is in the type, which comes before the key.
+                    Halt::Bad(Problem {
+                        what: What::Type(_),
+                        ..
+                    }) => input.bad_at(at, What::Type(byte)),
+                    other => other,
+                },
+            )?;
             *next = State::Value(Box::new(Opened { key, building }));
         }
     }

@@ -11,6 +11,7 @@ use super::problem::{Halt, Problem, What};
 use super::write::Writer;
 use crate::base::number::parse_i64;
 use crate::codec::module::{ModuleId, skip_field};
+use crate::codec::template::{TemplateReader, Templates};
 use crate::codec::{Codec, Limits, Part};
 use crate::keyspace::{Value, ValueType, for_each_type, with_type};
 use crate::structures::entry::{NewValue, Payload};
@@ -148,6 +149,7 @@ fn skip_parts(parts: &[Part], input: &mut Input<'_>) -> Result<bool, Halt> {
             | Part::OneOf(_)
             | Part::Database
             | Part::Library
+            | Part::TemplateValues
             | Part::ModuleId => return Ok(false),
         }
     }
@@ -221,6 +223,16 @@ pub(super) enum Building {
 impl Building {
     /// Begins a value of this type.
     pub fn begin(kind: u8, input: &mut Input<'_>, limits: &Limits) -> Result<Building, Halt> {
+        Building::begin_in_file(kind, input, &Templates::new(), limits)
+    }
+
+    /// The same for a value that may refer to the hash templates of its file.
+    pub fn begin_in_file(
+        kind: u8,
+        input: &mut Input<'_>,
+        templates: &Templates,
+        limits: &Limits,
+    ) -> Result<Building, Halt> {
         if kind == value_type::STRING {
             return Ok(Building::String);
         }
@@ -236,6 +248,9 @@ impl Building {
             });
             return Err(input.bad(id.unsupported()));
         }
+        if let Some(reader) = TemplateReader::begin(kind, input, templates, limits)? {
+            return Ok(Building::by_elements(reader, TemplateReader::read_value));
+        }
         let what = code::foreign_name(kind).map_or(What::Type(kind & 0x7f), What::Foreign);
         Err(input.bad(what))
     }
@@ -245,15 +260,26 @@ impl Building {
         input: &mut Input<'_>,
         limits: &Limits,
     ) -> Result<Building, Halt> {
-        let mut reader = T::begin_read(kind, input, limits)?;
-        Ok(Building::Value(Box::new(move |input, limits| {
+        Ok(Building::by_elements(
+            T::begin_read(kind, input, limits)?,
+            T::read_element,
+        ))
+    }
+
+    fn by_elements<R: Send + 'static, T: ValueType>(
+        mut reader: R,
+        read_element: impl Fn(&mut R, &mut Input<'_>, &Limits) -> Result<Option<T>, Halt>
+        + Send
+        + 'static,
+    ) -> Building {
+        Building::Value(Box::new(move |input, limits| {
             loop {
-                let read = or_rewind(input, |input| T::read_element(&mut reader, input, limits));
+                let read = or_rewind(input, |input| read_element(&mut reader, input, limits));
                 if let Some(value) = read? {
                     return Ok(Content::of(value));
                 }
             }
-        })))
+        }))
     }
 
     /// Continues with the bytes that are there; returns the value when it is complete.

@@ -174,6 +174,12 @@ impl<'a> Reader<'a> {
         if self.import.is_none() {
             self.import = Some(self.channel.await_import().ok_or(STOPPED)?);
         }
+        // It needs all shards, so it gets a batch of its own, and the documents wait for it.
+        if command.is_some_and(|it| it.changes_search_catalog()) {
+            self.dispatch(0)?;
+            self.send(0, bytes.to_vec(), None);
+            return self.dispatch(0);
+        }
         // The core checks the command. One without keys, or an unknown one, goes to the first.
         let key = match first_key {
             0 => find_key(args),

@@ -184,7 +184,16 @@ impl Thread {
         } else {
             self.load_by_file(config, incoming, &form)?
         };
-        self.observatory.replication.diverged.store(false, Relaxed);
+        let diverged = report.lacks_module_data && !config.rdb_skip_unsupported_module_data;
+        if diverged {
+            log::warn!(
+                "This replica lacks module data of its primary. To accept that, set 'rdb-skip-unsupported-module-data yes' and sync again"
+            );
+        }
+        self.observatory
+            .replication
+            .diverged
+            .store(diverged, Relaxed);
         let db = report.stream.db.unwrap_or(0);
         // What was applied is what the copy holds, for the acknowledgement that opens the stream.
         let offset = position.map_or(0, |(_, offset)| offset);
@@ -447,6 +456,8 @@ impl Thread {
             now: unix_ms(),
             drop_expired: false,
             leave_raw: true,
+            // The replica diverges instead. A failure would make the primary send snapshots in a loop.
+            skip_module_data: true,
         };
         let signed = std::cell::Cell::new(Instant::now());
         let keep_alive = || {
