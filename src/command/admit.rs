@@ -1,5 +1,6 @@
 //! Whether a command may run: the gates in their fixed order. They read flags and state, never a command's name.
 
+use crate::config::Config;
 use crate::persistence::Trouble;
 use crate::resp::ErrorReply;
 use crate::resp::request::Args;
@@ -94,17 +95,23 @@ pub fn misconfigured(trouble: Trouble) -> ErrorReply {
 
 /// Asks the gates in order: authentication, permissions, memory, subscriptions, loading.
 pub fn admit(
+    config: &Config,
     command: &Registered,
     client: &Client,
     args: &Args<'_>,
     gates: Gates,
 ) -> Result<(), Refusal> {
-    admit_client(command, client, args)?;
+    admit_client(config, command, client, args)?;
     admit_now(command, client, gates)
 }
 
 /// The first half: the client's permissions. Between the halves a cluster redirects requests for other nodes.
-pub fn admit_client(command: &Registered, client: &Client, args: &Args<'_>) -> Result<(), Refusal> {
+pub fn admit_client(
+    config: &Config,
+    command: &Registered,
+    client: &Client,
+    args: &Args<'_>,
+) -> Result<(), Refusal> {
     let flags = command.spec.flags;
     if !client.authenticated && !flags.has(Flags::NO_AUTH) {
         return Err(Refusal::Error(ErrorReply::NO_AUTH));
@@ -114,8 +121,8 @@ pub fn admit_client(command: &Registered, client: &Client, args: &Args<'_>) -> R
     }
     if !client.is_trusted() {
         match &client.multi {
-            Some(multi) => permit::check_queued(&client.user, multi, command, args)?,
-            None => permit::check(&client.user, command, args)?,
+            Some(multi) => permit::check_queued(config, &client.user, multi, command, args)?,
+            None => permit::check_with_config(config, &client.user, command, args)?,
         }
     }
     Ok(())

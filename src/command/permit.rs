@@ -8,6 +8,7 @@ use smallvec::SmallVec;
 
 use crate::acl::{Asked, Category, ChannelNeed, DatabaseNeed, Denial, Need, Reason, User};
 use crate::base::number::parse_i64;
+use crate::config::Config;
 use crate::resp::ErrorReply;
 use crate::resp::request::Args;
 
@@ -16,6 +17,7 @@ use super::keys::key_places;
 use super::server::access_of;
 use super::spec::{Access, Flags};
 use super::table::Registered;
+use super::timeseries::policy_destinations;
 
 /// Why a user may not run a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -68,9 +70,27 @@ pub fn check(user: &User, command: &Registered, args: &Args<'_>) -> Result<(), R
     }
 }
 
+/// Like [`check`], for a command that is about to run. The configuration may make it write keys that it does not name.
+pub fn check_with_config(
+    config: &Config,
+    user: &User,
+    command: &Registered,
+    args: &Args<'_>,
+) -> Result<(), Refusal> {
+    check(user, command, args)?;
+    let need = need_of(Access::INSERT);
+    let may_write =
+        |key: Vec<u8>| user.may_find((command.id, args.get(1)), args.caller.db, &key, false, need);
+    match policy_destinations(config, command, args).all(may_write) {
+        true => Ok(()),
+        false => Err(Refusal::Error(ErrorReply::TS_POLICY_DENIED)),
+    }
+}
+
 /// The same for a command that is being queued after MULTI: it will run in the database of the last queued SELECT. That
 /// SELECT may still fail, but EXEC checks every command again.
 pub fn check_queued(
+    config: &Config,
     user: &User,
     multi: &Multi,
     command: &Registered,
@@ -80,7 +100,7 @@ pub fn check_queued(
     if user.has_database_limits() {
         args.caller.db = multi.selected_db().unwrap_or(args.caller.db);
     }
-    check(user, command, &args)
+    check_with_config(config, user, command, &args)
 }
 
 /// Which permission `user` lacks to run `command` with these arguments, if any.

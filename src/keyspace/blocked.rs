@@ -31,6 +31,8 @@ pub enum Awaits {
     Zset,
     /// XREAD and XREADGROUP.
     Stream,
+    /// TS.READ.
+    Series,
 }
 
 impl Awaits {

@@ -108,7 +108,7 @@ pub struct Candidates {
 }
 
 impl Candidates {
-    /// The series that have a value which the most selective of `matchers` requires.
+    /// The series that have a value which the most selective of `matchers` requires. Without matchers, all that have a label.
     pub fn new(keyspace: &Keyspace, db: usize, matchers: &[Matcher]) -> Self {
         let counts = &keyspace.dbs[db].counts.labels.counts;
         let terms_of = |matcher: &Matcher| -> Vec<Term> {
@@ -125,7 +125,7 @@ impl Candidates {
         let terms =
             choices.min_by_key(|terms| terms.iter().map(|term| counts[term]).sum::<usize>());
         Candidates {
-            terms: terms.unwrap_or_default(),
+            terms: terms.unwrap_or_else(|| counts.keys().copied().collect()),
             after: None,
         }
     }

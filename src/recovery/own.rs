@@ -347,7 +347,8 @@ impl<'a> Logs<'a> {
         let now = unix_ms();
         in_parallel(keyspaces, status, |keyspace| {
             let shard = keyspace.index();
-            let executor = Executor::new(keyspace, config, now);
+            let mut executor = Executor::new(keyspace, config, now);
+            executor.shard().replays_own_log = true;
             let mut feed = Feed::new(executor, config, status);
             if let Some(path) = self.base(shard) {
                 let bytes = std::fs::metadata(&path).map_or(0, |facts| facts.len());

@@ -163,6 +163,8 @@ pub struct Shard {
     pub expiry_paused: bool,
     /// The AOF or a replication stream is being replayed. No key counts as expired, because the deletions are replayed too.
     pub replaying: bool,
+    /// What is replayed is an AOF of Slotwise, whose records are outcomes. Redis also logs some requests that had no effect.
+    pub replays_own_log: bool,
     /// The server is a replica: reads do not find expired keys, but the primary deletes them.
     pub is_replica: bool,
     /// On a writable replica: keys whose TTL a client has set. The primary does not know them, so they expire here.
@@ -387,6 +389,7 @@ impl Shard {
             scripts: Arc::default(),
             expiry_paused: false,
             replaying: false,
+            replays_own_log: false,
             is_replica: false,
             local_expiries: HashSet::new(),
             slot_map: None,

@@ -239,7 +239,10 @@ fn words(reply: &mut Reply<'_>, words: impl Iterator<Item = &'static str>, befor
 /// Any node answers these queries, so any argument will do.
 fn routing_range(command: &Registered, is_cluster: bool) -> [i64; 3] {
     match command.spec.name {
-        "FT.HYBRID" | "TS.MGET" | "TS.MRANGE" | "TS.MREVRANGE" | "TS.QUERYINDEX" if is_cluster => {
+        "FT.HYBRID" | "TS.MGET" | "TS.MRANGE" | "TS.MREVRANGE" | "TS.QUERYINDEX"
+        | "TS.QUERYLABELS"
+            if is_cluster =>
+        {
             [1; 3]
         }
         _ => key_range(command.spec.keys),

@@ -1,8 +1,11 @@
-//! Creates and alters series. A creation is propagated with every option, because the defaults may differ on a replica or after a restart.
+//! Creates and alters series. Both are propagated with every option, because the defaults may differ on a replica or after a restart.
+
+use std::ops::Range;
 
 use super::request::time;
 use super::rules::{add_rule, required};
 use crate::base::number::{format_f64, format_i64, parse_f64, parse_i64};
+use crate::command::sketch::find_option;
 use crate::config::Config;
 use crate::keyspace::{Downcast, series_in_mut};
 use crate::resp::request::{Args, Caller, Key};
@@ -43,6 +46,79 @@ fn parse_labels(args: &Args<'_>, mut at: usize) -> Result<(Labels, usize), Error
     Ok((pairs.into_iter().collect(), at))
 }
 
+/// The options of a request. As in Redis, they also count among the labels, where some clients send them.
+pub(super) struct Keywords<'a> {
+    args: &'a Args<'a>,
+    before_labels: Range<usize>,
+    after_labels: Range<usize>,
+}
+
+impl<'a> Keywords<'a> {
+    /// The options from `at` on.
+    pub fn new(args: &'a Args<'a>, at: usize) -> Self {
+        let labels = find_option(args, at, "LABELS").unwrap_or(args.len());
+        Keywords {
+            args,
+            before_labels: at..labels,
+            after_labels: labels..args.len(),
+        }
+    }
+
+    /// Parses an option, given the index of its operand. A label such as `encoding utf8`, which is not in upper case and is not
+    /// valid as an option, is only a label.
+    pub fn get<T>(
+        &self,
+        name: &str,
+        parse: impl Fn(usize) -> Result<T, ErrorReply>,
+    ) -> Result<Option<T>, ErrorReply> {
+        let indexes = self
+            .before_labels
+            .clone()
+            .rev()
+            .chain(self.after_labels.clone());
+        for at in indexes.filter(|at| self.args.is(*at, name)) {
+            let parsed = parse(at + 1);
+            if parsed.is_ok()
+                || self.before_labels.contains(&at)
+                || self.args.get(at) == name.as_bytes()
+            {
+                return parsed.map(Some);
+            }
+        }
+        Ok(None)
+    }
+}
+
+fn chunk_bytes(operand: Option<&[u8]>) -> Result<u32, ErrorReply> {
+    match operand
+        .and_then(parse_i64)
+        .ok_or(ErrorReply::TS_CHUNK_SIZE)?
+    {
+        bytes if CHUNK_BYTES.contains(&bytes) && bytes % 8 == 0 => Ok(bytes as u32),
+        _ => Err(ErrorReply::TS_CHUNK_SIZE_RANGE),
+    }
+}
+
+fn ignore_limits(args: &Args<'_>, at: usize) -> Result<(i64, f64), ErrorReply> {
+    match args
+        .opt(at)
+        .and_then(parse_i64)
+        .zip(args.opt(at + 1).and_then(parse_f64))
+    {
+        Some(limits @ (0.., 0.0..)) => Ok(limits),
+        Some(_) => Err(ErrorReply::TS_IGNORE_NEGATIVE),
+        None => Err(ErrorReply::TS_IGNORE),
+    }
+}
+
+fn is_compressed(encoding: Option<&[u8]>) -> Result<bool, ErrorReply> {
+    match &encoding.unwrap_or_default().to_ascii_uppercase()[..] {
+        b"COMPRESSED" => Ok(true),
+        b"UNCOMPRESSED" => Ok(false),
+        _ => Err(ErrorReply::TS_ENCODING),
+    }
+}
+
 impl Settings {
     fn defaults(config: &Config) -> Settings {
         let options = Options {
@@ -59,47 +135,37 @@ impl Settings {
     }
 
     /// Applies the options from `at` on. Unknown words are skipped, as in Redis.
-    fn parse(mut self, args: &Args<'_>, mut at: usize) -> Result<Settings, ErrorReply> {
-        while let Some(word) = args.opt(at) {
-            at += 1;
-            let (options, operand) = (&mut self.options, args.opt(at));
-            match &word.to_ascii_uppercase()[..] {
-                b"RETENTION" => {
-                    options.retention = operand.and_then(time).ok_or(ErrorReply::TS_RETENTION)?
-                }
-                b"CHUNK_SIZE" => match operand
-                    .and_then(parse_i64)
-                    .ok_or(ErrorReply::TS_CHUNK_SIZE)?
-                {
-                    bytes if CHUNK_BYTES.contains(&bytes) && bytes % 8 == 0 => {
-                        options.chunk_bytes = bytes as u32
-                    }
-                    _ => return Err(ErrorReply::TS_CHUNK_SIZE_RANGE),
-                },
-                b"DUPLICATE_POLICY" => options.duplicate_policy = Some(duplicate_policy(operand)?),
-                b"IGNORE" => match operand
-                    .and_then(parse_i64)
-                    .zip(args.opt(at + 1).and_then(parse_f64))
-                {
-                    Some(limits @ (0.., 0.0..)) => options.ignore = limits,
-                    Some(_) => return Err(ErrorReply::TS_IGNORE_NEGATIVE),
-                    None => return Err(ErrorReply::TS_IGNORE),
-                },
-                b"ENCODING"
-                    if operand.is_none()
-                        || !args.is(at, "COMPRESSED") && !args.is(at, "UNCOMPRESSED") =>
-                {
-                    return Err(ErrorReply::TS_ENCODING);
-                }
-                b"COMPRESSED" => self.is_compressed = true,
-                b"UNCOMPRESSED" => self.is_compressed = false,
-                b"LABELS" => {
-                    let (labels, end) = parse_labels(args, at)?;
-                    (self.labels, at) = (Some(labels), end);
-                }
-                _ => {}
+    fn parse(mut self, shard: &Shard, args: &Args<'_>, at: usize) -> Result<Settings, ErrorReply> {
+        let mut keywords = Keywords::new(args, at);
+        if !keywords.after_labels.is_empty() {
+            let (labels, end) = parse_labels(args, keywords.after_labels.start + 1)?;
+            self.labels = Some(labels);
+            // Version 0.2 logged TS.ALTER unchanged, and found no options among labels.
+            if shard.replays_own_log {
+                keywords.after_labels.start = end;
             }
         }
+        let old = self.options;
+        let retention = |at| args.opt(at).and_then(time).ok_or(ErrorReply::TS_RETENTION);
+        self.options = Options {
+            retention: keywords
+                .get("RETENTION", retention)?
+                .unwrap_or(old.retention),
+            chunk_bytes: keywords
+                .get("CHUNK_SIZE", |at| chunk_bytes(args.opt(at)))?
+                .unwrap_or(old.chunk_bytes),
+            duplicate_policy: keywords
+                .get("DUPLICATE_POLICY", |at| duplicate_policy(args.opt(at)))?
+                .or(old.duplicate_policy),
+            ignore: keywords
+                .get("IGNORE", |at| ignore_limits(args, at))?
+                .unwrap_or(old.ignore),
+        };
+        self.is_compressed = keywords
+            .get("ENCODING", |at| is_compressed(args.opt(at)))?
+            .or(keywords.get("COMPRESSED", |_| Ok(true))?)
+            .or(keywords.get("UNCOMPRESSED", |_| Ok(false))?)
+            .unwrap_or(self.is_compressed);
         Ok(self)
     }
 
@@ -115,11 +181,11 @@ impl Settings {
         );
         shard.effects.suppress();
         if shard.effects.wanted() {
-            self.record(shard, caller.db as usize, key);
+            self.record(b"TS.CREATE", shard, caller.db as usize, key);
         }
     }
 
-    fn record(&self, shard: &mut Shard, db: usize, key: &Key<'_>) {
+    fn record(&self, command: &[u8], shard: &mut Shard, db: usize, key: &Key<'_>) {
         let Options {
             retention,
             chunk_bytes,
@@ -128,23 +194,22 @@ impl Settings {
         } = self.options;
         let [retention, chunk_bytes, ignore_time] =
             [retention, chunk_bytes.into(), ignore.0].map(format_i64);
-        let (policy, ignore_value) = (
-            duplicate_policy.expect("a new series has one").name(),
-            format_f64(ignore.1),
-        );
+        let ignore_value = format_f64(ignore.1);
         let encoding = if self.is_compressed {
             "COMPRESSED"
         } else {
             "UNCOMPRESSED"
         };
-        let mut parts: Vec<&[u8]> = vec![b"TS.CREATE", key.bytes, b"RETENTION", &retention];
+        let mut parts: Vec<&[u8]> = vec![command, key.bytes, b"RETENTION", &retention];
         parts.extend([
             b"ENCODING",
             encoding.as_bytes(),
             b"CHUNK_SIZE",
             &chunk_bytes,
         ]);
-        parts.extend([b"DUPLICATE_POLICY", policy.as_bytes()]);
+        if let Some(policy) = duplicate_policy {
+            parts.extend([b"DUPLICATE_POLICY", policy.name().as_bytes()]);
+        }
         parts.extend([b"IGNORE", ignore_time.as_bytes(), &ignore_value]);
         if let Some(labels) = &self.labels {
             parts.push(b"LABELS");
@@ -160,7 +225,7 @@ pub(super) fn create(
     reply: &mut Reply<'_>,
 ) -> Result<(), ErrorReply> {
     let (settings, key) = (
-        Settings::defaults(&shard.config).parse(args, 2)?,
+        Settings::defaults(&shard.config).parse(shard, args, 2)?,
         args.key(1),
     );
     if shard.peek(args.db(), &key).is_some() {
@@ -180,7 +245,7 @@ pub(super) fn create_implicitly(
     at: usize,
 ) -> Result<(), ErrorReply> {
     let (config, source) = (shards.any().config.clone(), args.key(1));
-    let settings = Settings::defaults(&config).parse(args, at)?;
+    let settings = Settings::defaults(&config).parse(shards.any(), args, at)?;
     settings.store(shards.of(&source), &args.caller, &source);
     for rule in &config.ts_compaction_policy {
         let name = rule.destination_of(source.bytes);
@@ -233,12 +298,13 @@ pub(super) fn alter(
         options,
         ..Settings::defaults(&shard.config)
     }
-    .parse(args, 2)?;
+    .parse(shard, args, 2)?;
     let series = shard.write(&args.caller, &key).and_then(series_in_mut);
     series.expect("it has just been found").options = settings.options;
     if let Some(labels) = &settings.labels {
         shard.keyspace.relabel(args.db(), &key, labels);
     }
+    settings.record(b"TS.ALTER", shard, args.db(), &key);
     shard.changed(args.db(), &key, Class::Module, "ts.alter");
     reply.ok();
     Ok(())

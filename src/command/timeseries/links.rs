@@ -195,15 +195,7 @@ pub(super) fn propagate(
             }
         };
         if !is_applied && matches!(edit.change, Change::Compacted(_)) {
-            let obsolete_rule = Edit {
-                key: *origin,
-                other: edit.key.bytes,
-                change: Change::Unlink,
-            };
-            match is_derived_by_replay {
-                true => obsolete_rule.apply(shards.of(origin), caller),
-                false => obsolete_rule.apply_and_log(shards.of(origin), caller),
-            };
+            drop_ended_rule(shards, caller, origin, edit.key.bytes, is_derived_by_replay);
         }
     }
     let audience = if is_logged {
@@ -215,6 +207,25 @@ pub(super) fn propagate(
         shard.effects.record(caller.db as usize, request)
     });
     fence(shards);
+}
+
+/// Removes a rule whose destination is gone. Replicas do the same when they run the request that is being handled.
+pub(super) fn drop_ended_rule(
+    shards: &mut Shards<'_>,
+    caller: &Caller,
+    source: &Key<'_>,
+    destination: &[u8],
+    is_derived_by_replay: bool,
+) {
+    let edit = Edit {
+        key: *source,
+        other: destination,
+        change: Change::Unlink,
+    };
+    match is_derived_by_replay {
+        true => edit.apply(shards.of(source), caller),
+        false => edit.apply_and_log(shards.of(source), caller),
+    };
 }
 
 /// Keeps an edit for a shard that is not held, because the request was planned before the link existed.
@@ -286,11 +297,22 @@ pub(crate) fn linked_shards(
     {
         let key = args.key(1);
         linked_slots(key.hash, |slot| visit(&key, slot));
-        // The commands that need memory are those that create a missing series.
-        if spec.flags.has(Flags::DENYOOM) && !config.cluster_enabled {
-            for rule in &config.ts_compaction_policy {
-                visit(&key, key_slot(&rule.destination_of(key.bytes)));
-            }
+        if !config.cluster_enabled {
+            policy_destinations(config, command, args)
+                .for_each(|name| visit(&key, key_slot(&name)));
         }
     }
+}
+
+/// The keys that `ts-compaction-policy` makes a request create, if its series is missing.
+pub(crate) fn policy_destinations(
+    config: &Config,
+    command: &Registered,
+    args: &Args<'_>,
+) -> impl Iterator<Item = Vec<u8>> {
+    let flags = command.spec.flags;
+    // The commands that need memory are those that create a missing series.
+    let creates = flags.has(Flags::LINKED) && flags.has(Flags::DENYOOM) && command.has_one_key();
+    let rules = config.ts_compaction_policy.iter().filter(move |_| creates);
+    rules.map(move |rule| rule.destination_of(args.get(1)))
 }

@@ -144,7 +144,7 @@ impl Stage {
 pub(super) struct Merger {
     selection: Arc<Selection>,
     stage: Stage,
-    /// The series by group, if any, and name. One that was found twice is kept once.
+    /// The series by group, if any, and name. One that was found twice is kept once. TS.QUERYLABELS keeps its results as names.
     sorted: BTreeMap<(Name, Name), Found>,
     groups: BTreeSet<Name>,
 }
@@ -195,6 +195,21 @@ impl Merger {
     }
 
     fn insert(&mut self, request: &Request, mut found: Found) {
+        if self.selection.wanted == Wanted::Labels {
+            let items = found
+                .labels
+                .iter()
+                .filter_map(|(name, value)| match &request.shown {
+                    Shown::Selected(labels) => (*labels[0] == *name).then_some(value),
+                    _ => Some(name),
+                });
+            return self
+                .sorted
+                .extend(items.map(|it| ((Name::default(), Name::from(it)), Found::default())));
+        }
+        if request.excludes_empty && found.rows.times.is_empty() {
+            return;
+        }
         let mut group = Name::default();
         if let Some((label, _)) = &request.group_by {
             let Some(value) = found.labels.get(label) else {
@@ -209,7 +224,7 @@ impl Merger {
 
     fn begin_reply(&self, request: &Request, reply: &mut Reply<'_>) -> Stage {
         match self.selection.wanted {
-            Wanted::Name => reply.set(self.sorted.len()),
+            Wanted::Name | Wanted::Labels => reply.set(self.sorted.len()),
             _ if request.group_by.is_some() => begin_entries(reply, self.groups.len()),
             _ => begin_entries(reply, self.sorted.len()),
         }
@@ -227,7 +242,7 @@ impl Merger {
             return Stage::Done;
         };
         let wanted = self.selection.wanted;
-        if wanted == Wanted::Name {
+        if let Wanted::Name | Wanted::Labels = wanted {
             reply.bulk(&name);
             return Stage::Listing;
         }

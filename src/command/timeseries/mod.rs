@@ -5,9 +5,12 @@
 //! - `rules.rs`: creating and deleting compaction rules, and RENAME of a series that has some
 //! - `links.rs`: changing and propagating the other end of a rule, which may be on another shard
 //! - `read.rs`: queries of one series; `request.rs` parses them, and `output.rs` writes samples and labels
+//! - `follow.rs`: TS.READ, which can wait for samples; `join.rs`: TS.NRANGE, which joins series by time
 //! - `select.rs`: each shard's part of a query by labels; `merge.rs`: the reply from these parts
 
 mod create;
+mod follow;
+mod join;
 mod links;
 mod merge;
 mod output;
@@ -18,6 +21,6 @@ mod select;
 mod table;
 mod write;
 
-pub(crate) use links::{apply_deferred, linked_shards};
+pub(crate) use links::{apply_deferred, linked_shards, policy_destinations};
 pub(super) use rules::Renaming;
 pub(super) use table::{COMMANDS, handler_across_shards};

@@ -7,7 +7,7 @@ use crate::resp::Reply;
 use crate::structures::series::{Labels, Rows, Sample};
 
 /// In RESP2 a value is a simple string, with an upper-case exponent.
-fn write_value(reply: &mut Reply<'_>, value: f64) {
+pub(super) fn write_value(reply: &mut Reply<'_>, value: f64) {
     match value.abs() {
         _ if reply.is_resp3() && value.is_nan() => reply.double_text(b"nan"),
         _ if reply.is_resp3() => reply.double(value),

@@ -26,9 +26,9 @@ pub(super) fn open_bucket(
         .latest()
 }
 
-/// What LATEST adds to the request's series.
-fn latest(shards: &mut Shards<'_>, args: &Args<'_>) -> Option<Sample> {
-    let key = args.key(1);
+/// What LATEST adds to the series in argument `at`.
+pub(super) fn latest(shards: &mut Shards<'_>, args: &Args<'_>, at: usize) -> Option<Sample> {
+    let key = args.key(at);
     let link = series_in(shards.at(&key).visible(args.db(), &key)?)?
         .source()?
         .clone();
@@ -51,7 +51,7 @@ pub(super) fn get(
 ) -> Result<(), ErrorReply> {
     let latest = match args.len() {
         2 => None,
-        3 if args.is(2, "LATEST") => latest(shards, args),
+        3 if args.is(2, "LATEST") => latest(shards, args, 1),
         3 => return Err(ErrorReply::TS_GET_OPTION),
         _ => return Err(ErrorReply::wrong_arity("ts.get")),
     };
@@ -115,6 +115,23 @@ impl IncrementalReply for RangeReply {
     }
 }
 
+/// Writes a whole range without yielding.
+pub(super) fn write_at_once(
+    reply: &mut Reply<'_>,
+    series: &Series,
+    query: RangeQuery,
+) -> Result<(), ErrorReply> {
+    let mut rows = RangeReply {
+        scan: Scan::new(series, None, &query),
+        query,
+        count: Ok(0),
+    };
+    let start = reply.deferred();
+    rows.write(reply, usize::MAX);
+    reply.array_at(start, rows.count?);
+    Ok(())
+}
+
 pub(super) fn range(
     shards: &mut Shards<'_>,
     args: &Args<'_>,
@@ -138,7 +155,10 @@ fn write_range(
     is_reverse: bool,
 ) -> Result<(), ErrorReply> {
     let (request, key) = (Request::with_range(args, 2, is_reverse)?, args.key(1));
-    let latest = request.wants_latest.then(|| latest(shards, args)).flatten();
+    let latest = request
+        .wants_latest
+        .then(|| latest(shards, args, 1))
+        .flatten();
     let shard = shards.of(&key);
     let scan = Scan::new(
         required(shard.read(&args.caller, &key))?,

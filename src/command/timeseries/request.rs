@@ -13,7 +13,7 @@ const TIMES_MAX: usize = 65_536;
 /// The most bytes of all filter expressions.
 const FILTER_BYTES_MAX: usize = 1 << 20;
 /// The words that end a list of labels or filters.
-const KEYWORDS: &str = "AGGREGATION ALIGN COUNT FILTER FILTER_BY_TS FILTER_BY_VALUE GROUPBY LATEST SELECTED_LABELS WITHLABELS";
+const KEYWORDS: &str = "AGGREGATION ALIGN COUNT EXCLUDEEMPTY FILTER FILTER_BY_TS FILTER_BY_VALUE GROUPBY LATEST SELECTED_LABELS WITHLABELS";
 
 /// Which labels a reply includes.
 #[derive(Default)]
@@ -29,6 +29,7 @@ pub(super) enum Shown {
 pub(super) struct Request {
     pub range: RangeQuery,
     pub wants_latest: bool,
+    pub excludes_empty: bool,
     pub shown: Shown,
     pub matchers: Vec<Matcher>,
     /// The label and the reducer.
@@ -96,25 +97,25 @@ pub(super) fn parse_matchers(texts: &[&[u8]]) -> Result<Vec<Matcher>, ErrorReply
     }
 }
 
+/// A comma-separated list of aggregators.
+pub(super) fn parse_aggregators(list: &[u8]) -> Result<Vec<Aggregator>, ErrorReply> {
+    let names = list.split(|byte| *byte == b',').enumerate();
+    names
+        .map(|(index, name)| match name {
+            _ if index == AGGREGATORS_MAX => Err(ErrorReply::TS_TOO_MANY_AGGREGATORS),
+            b"" => Err(ErrorReply::TS_AGGREGATOR_EMPTY),
+            _ => Aggregator::named(name).ok_or(ErrorReply::TS_AGGREGATOR),
+        })
+        .collect()
+}
+
 fn parse_aggregation(args: &Args<'_>, at: usize) -> Result<Aggregation, ErrorReply> {
-    let buckets = Buckets {
-        duration: bucket_duration(args.opt(at + 1))?,
-        alignment: 0,
-    };
-    let names = args
-        .get(at)
-        .split(|byte| *byte == b',')
-        .take(AGGREGATORS_MAX + 1);
-    let aggregators = names
-        .map(Aggregator::named)
-        .collect::<Option<Vec<_>>>()
-        .ok_or(ErrorReply::TS_AGGREGATOR)?;
-    if aggregators.len() > AGGREGATORS_MAX {
-        return Err(ErrorReply::TS_TOO_MANY_AGGREGATORS);
-    }
     Ok(Aggregation {
-        aggregators,
-        buckets,
+        buckets: Buckets {
+            duration: bucket_duration(args.opt(at + 1))?,
+            alignment: 0,
+        },
+        aggregators: parse_aggregators(args.get(at))?,
         time_offset: 0,
         reports_empty: false,
     })
@@ -152,6 +153,9 @@ impl Request {
         if request.group_by.is_some() && request.range.aggregators().len() > 1 {
             return Err(ErrorReply::TS_GROUPED_AGGREGATORS);
         }
+        if request.group_by.is_some() && request.excludes_empty {
+            return Err(ErrorReply::TS_GROUPED_EXCLUDE_EMPTY);
+        }
         let Some(aggregation) = &mut request.range.aggregation else {
             return modifiers
                 .align
@@ -185,6 +189,7 @@ impl Request {
         request.parse_clauses(args, 1)?;
         Ok(Request {
             group_by: None,
+            excludes_empty: false,
             ..request
         })
     }
@@ -200,6 +205,7 @@ impl Request {
             let (range, operand) = (&mut self.range, args.opt(at).unwrap_or_default());
             match &word.to_ascii_uppercase()[..] {
                 b"LATEST" => self.wants_latest = true,
+                b"EXCLUDEEMPTY" => self.excludes_empty = true,
                 b"EMPTY" => modifiers.reports_empty = true,
                 b"ALIGN" => modifiers.align = Some(operand),
                 b"BUCKETTIMESTAMP" => modifiers.bucket_timestamp = Some(operand),
@@ -214,6 +220,7 @@ impl Request {
                             ..=parse_f64(max).ok_or(ErrorReply::TS_MAX)?,
                     );
                 }
+                b"COUNT" if at == args.len() => return Err(ErrorReply::TS_COUNT_MISSING),
                 b"COUNT" => match parse_i64(operand).ok_or(ErrorReply::TS_COUNT)? {
                     count @ 1.. => range.count = Some(count as usize),
                     _ => return Err(ErrorReply::TS_COUNT_RANGE),

@@ -1,6 +1,6 @@
 //! TS.CREATERULE and TS.DELETERULE, and what RENAME does for a series.
 
-use super::links::{Change, Edit, has_source, only_for, propagate};
+use super::links::{Change, Edit, drop_ended_rule, has_source, only_for, propagate};
 use super::request::{bucket_duration, time};
 use crate::base::number::format_i64;
 use crate::effect::Audience;
@@ -50,9 +50,8 @@ fn check_ends(
         live_links(shards, db, source)?,
         live_links(shards, db, destination)?,
     );
-    let rules = required(shards.of(source).peek(db, source))?.rules().len();
     match () {
-        () if rules >= RULES_MAX => Err(ErrorReply::TS_TOO_MANY_RULES),
+        () if of_source.1.len() >= RULES_MAX => Err(ErrorReply::TS_TOO_MANY_RULES),
         // It has been checked when it first ran, with shards that may be missing now.
         () if shards.any().replaying => Ok(()),
         () if of_source.0.is_some() => Err(ErrorReply::TS_SOURCE_HAS_SOURCE),
@@ -62,6 +61,26 @@ fn check_ends(
     }
 }
 
+/// Makes room for a rule between `keys` by dropping the source's rules that have ended.
+fn drop_ended_rules(
+    shards: &mut Shards<'_>,
+    caller: &Caller,
+    keys: [&Key<'_>; 2],
+) -> Result<(), ErrorReply> {
+    let (db, source) = (caller.db as usize, keys[0]);
+    let rules = required(shards.of(source).peek(db, source))?.rules();
+    let links: Vec<Link> = rules.iter().map(|it| it.destination.clone()).collect();
+    let mut live = live_links(shards, db, source)?.1.into_iter().peekable();
+    for name in links.iter().map(Link::target) {
+        if live.next_if(|it| it.destination.target() == name).is_none() {
+            let is_local =
+                shards.together(source, keys[1]) && shards.together(source, &Key::new(name));
+            drop_ended_rule(shards, caller, source, name, is_local);
+        }
+    }
+    Ok(())
+}
+
 pub(super) fn createrule(
     shards: &mut Shards<'_>,
     args: &Args<'_>,
@@ -69,6 +88,9 @@ pub(super) fn createrule(
 ) -> Result<(), ErrorReply> {
     if args.len() > 7 || !args.is(3, "AGGREGATION") {
         return Err(ErrorReply::wrong_arity("ts.createrule"));
+    }
+    if args.get(4).contains(&b',') {
+        return Err(ErrorReply::TS_RULE_AGGREGATORS);
     }
     let aggregator = Aggregator::named(args.get(4)).ok_or(ErrorReply::TS_AGGREGATOR)?;
     let duration = bucket_duration(args.opt(5))?;
@@ -81,6 +103,7 @@ pub(super) fn createrule(
         return Err(ErrorReply::TS_SAME_KEYS);
     }
     check_ends(shards, args.db(), &source, &destination)?;
+    drop_ended_rules(shards, &args.caller, [&source, &destination])?;
     add_rule(
         shards,
         &args.caller,

@@ -1,9 +1,9 @@
-//! Queries by labels: TS.QUERYINDEX, TS.MGET, TS.MRANGE and TS.MREVRANGE. Each shard reads its matching series, each as of one instant.
+//! Queries by labels: TS.QUERYINDEX, TS.QUERYLABELS, TS.MGET, TS.MRANGE and TS.MREVRANGE. Each shard reads its matching series, each as of one instant.
 //!
 //! LATEST adds two phases before that: one finds the sources of the matching series, and one reads their open buckets.
 //! A cluster needs neither, since a source is in the slot of its destination.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::merge::Merger;
@@ -21,6 +21,8 @@ use crate::structures::series::{EMPTY_BUCKETS_MAX, Labels, Rows, Sample, Scan, S
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Wanted {
     Name,
+    /// The names of its labels, or the value of the one that is shown.
+    Labels,
     Source,
     Newest,
     Range,
@@ -35,10 +37,12 @@ pub(super) struct Selection {
 }
 
 impl Selection {
-    /// Whether the user gets this series. Only TS.QUERYINDEX leaves one out instead of failing.
+    /// Whether the user gets this series. Only TS.QUERYINDEX and TS.QUERYLABELS leave one out instead of failing.
     pub fn admits(&self, name: &[u8]) -> Result<bool, ErrorReply> {
         match self.reader.may_read(name) {
-            false if self.wanted != Wanted::Name => Err(ErrorReply::TS_NO_PERMISSION),
+            false if !matches!(self.wanted, Wanted::Name | Wanted::Labels) => {
+                Err(ErrorReply::TS_NO_PERMISSION)
+            }
             is_allowed => Ok(is_allowed),
         }
     }
@@ -74,6 +78,8 @@ struct Select {
     wanted: Wanted,
     open: Arc<Vec<OpenBuckets>>,
     candidates: Option<Candidates>,
+    /// The candidates so far of a query without a filter, which meets a series once for each of its labels.
+    seen: BTreeSet<Arc<[u8]>>,
     found: Vec<Found>,
     /// The rest of the last series in `found`.
     scan: Option<Scan>,
@@ -92,6 +98,7 @@ impl Select {
             wanted,
             open: open.clone(),
             candidates: None,
+            seen: BTreeSet::new(),
             found: Vec::new(),
             scan: None,
             empty_budget: EMPTY_BUCKETS_MAX,
@@ -126,7 +133,7 @@ impl Select {
                     }
                 });
         match self.wanted {
-            Wanted::Name => {}
+            Wanted::Name | Wanted::Labels => {}
             Wanted::Source if series.source().is_none() => return Ok(()),
             Wanted::Source => found.source = series.source().map(|it| it.target().into()),
             Wanted::Newest => found.newest = newest(series, latest),
@@ -156,6 +163,9 @@ impl Select {
         let Some(name) = candidates.next(&shard.keyspace, db) else {
             return Ok(false);
         };
+        if request.matchers.is_empty() && !self.seen.insert(name.clone()) {
+            return Ok(true);
+        }
         if let Some(series) = shard.visible(db, &Key::new(&name)).and_then(series_in) {
             self.visit(shard, series)?;
         }
@@ -208,7 +218,7 @@ fn read_series(selection: Arc<Selection>, open: Vec<OpenBuckets>) -> Phase {
 }
 
 fn begin(origin: &mut Origin<'_>, args: &Args<'_>, request: Request, wanted: Wanted) -> Outcome {
-    if request.matchers.is_empty() {
+    if request.matchers.is_empty() && wanted != Wanted::Labels {
         return Err(ErrorReply::TS_FILTER_MISSING);
     }
     origin.require_slots(None)?;
@@ -245,6 +255,32 @@ pub(super) fn queryindex(origin: &mut Origin<'_>, args: &Args<'_>, _: &mut Reply
             ..Request::default()
         },
         Wanted::Name,
+    )
+}
+
+pub(super) fn querylabels(origin: &mut Origin<'_>, args: &Args<'_>, _: &mut Reply<'_>) -> Outcome {
+    let (shown, at) = match (&args.get(1).to_ascii_uppercase()[..], args.opt(2)) {
+        (b"LABELS", _) => (Shown::All, 2),
+        (b"VALUES", Some(label)) => (Shown::Selected(vec![label.into()]), 3),
+        (b"VALUES", None) => return Err(ErrorReply::wrong_arity("ts.querylabels")),
+        _ => return Err(ErrorReply::TS_LABELS_SUBTYPE),
+    };
+    let matchers = match args.opt(at) {
+        None => Vec::new(),
+        Some(_) if args.is(at, "FILTER") => {
+            parse_matchers(&args.iter_from(at + 1).collect::<Vec<_>>())?
+        }
+        Some(_) => return Err(ErrorReply::TS_FILTER_EXPECTED),
+    };
+    begin(
+        origin,
+        args,
+        Request {
+            shown,
+            matchers,
+            ..Request::default()
+        },
+        Wanted::Labels,
     )
 }
 

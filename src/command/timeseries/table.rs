@@ -1,6 +1,6 @@
 //! The declarations of the `TS.*` commands.
 
-use super::{create, links, read, rules, select, write};
+use super::{create, follow, join, links, read, rules, select, write};
 use crate::command::client::PlanFn;
 use crate::command::sketch::{DELETES, INSERTS, READS, UPDATES};
 use crate::command::spec::{
@@ -86,17 +86,16 @@ const BY_VALUE: Argument = Argument::block(
 .token("FILTER_BY_VALUE")
 .optional();
 const COUNT: Argument = Argument::integer("count").token("COUNT").optional();
+const ALIGN: Argument = Argument::string("align").token("ALIGN").optional();
+const AGGREGATORS: Argument = Argument::string("aggregators").token("AGGREGATION");
+const DURATION: Argument = Argument::integer("duration");
+const POSITION: Argument = Argument::string("position")
+    .token("BUCKETTIMESTAMP")
+    .optional();
+const EMPTY: Argument = Argument::word("empty", "EMPTY").optional();
 const AGGREGATION: Argument = Argument::block(
     "aggregation",
-    &[
-        Argument::string("align").token("ALIGN").optional(),
-        Argument::string("aggregators").token("AGGREGATION"),
-        Argument::integer("duration"),
-        Argument::string("position")
-            .token("BUCKETTIMESTAMP")
-            .optional(),
-        Argument::word("empty", "EMPTY").optional(),
-    ],
+    &[ALIGN, AGGREGATORS, DURATION, POSITION, EMPTY],
 )
 .optional();
 const SHOWN: Argument = Argument::one_of(
@@ -142,6 +141,22 @@ const OF_MRANGE: &[Argument] = &[
     AGGREGATION,
     FILTER,
     GROUP_BY,
+    Argument::word("excludeempty", "EXCLUDEEMPTY").optional(),
+];
+const OF_NRANGE: &[Argument] = &[
+    Argument::integer("numkeys"),
+    KEY.multiple(),
+    FROM,
+    TO,
+    LATEST,
+    BY_TIME,
+    BY_VALUE,
+    COUNT,
+    Argument::block(
+        "aggregation",
+        &[ALIGN, AGGREGATORS.multiple(), DURATION, POSITION, EMPTY],
+    )
+    .optional(),
 ];
 
 pub(in crate::command) const COMMANDS: &[Command] = &[
@@ -286,7 +301,11 @@ pub(in crate::command) const COMMANDS: &[Command] = &[
         arity: Arity::AtLeast(6),
         flags: Flags::WRITE.and(Flags::LINKED),
         acl: Acl::TIMESERIES.and(Acl::FAST),
-        keys: BOTH_ENDS,
+        // The rule copies the source's samples, so the user must be allowed to read them.
+        keys: &[
+            KeySpec::one(1, UPDATE.and(Access::ACCESS)),
+            KeySpec::one(2, UPDATE),
+        ],
         docs: Docs {
             group: Group::TimeSeries,
             since: "1.0.0",
@@ -294,7 +313,7 @@ pub(in crate::command) const COMMANDS: &[Command] = &[
             summary: "Makes one time series a compaction of another.",
             arguments: &[
                 Argument::key("source"),
-                Argument::key("destination"),
+                Argument::key_of("destination", 1),
                 Argument::string("aggregator").token("AGGREGATION"),
                 Argument::integer("duration"),
                 Argument::integer("alignment").optional(),
@@ -370,6 +389,96 @@ pub(in crate::command) const COMMANDS: &[Command] = &[
             ..Docs::PLAIN
         },
         run: on_one_shard!(read::revrange),
+        ..Command::PLAIN
+    },
+    Command {
+        name: "TS.NRANGE",
+        arity: Arity::AtLeast(5),
+        flags: READS_LINKED.and(Flags::MOVABLE_KEYS),
+        acl: Acl::TIMESERIES,
+        keys: &[KeySpec::counted(1, Access::RO.and(Access::ACCESS))],
+        docs: Docs {
+            group: Group::TimeSeries,
+            since: "8.10.0",
+            complexity: "O(N*K) for N timestamps in the range and K keys",
+            summary: "Joins a range of several time series by timestamp, oldest first.",
+            arguments: OF_NRANGE,
+            ..Docs::PLAIN
+        },
+        run: Run::Plan(|shards, args, reply| join::nrange(shards, args, reply, false)),
+        ..Command::PLAIN
+    },
+    Command {
+        name: "TS.NREVRANGE",
+        arity: Arity::AtLeast(5),
+        flags: READS_LINKED.and(Flags::MOVABLE_KEYS),
+        acl: Acl::TIMESERIES,
+        keys: &[KeySpec::counted(1, Access::RO.and(Access::ACCESS))],
+        docs: Docs {
+            group: Group::TimeSeries,
+            since: "8.10.0",
+            complexity: "O(N*K) for N timestamps in the range and K keys",
+            summary: "Joins a range of several time series by timestamp, newest first.",
+            arguments: OF_NRANGE,
+            ..Docs::PLAIN
+        },
+        run: Run::Plan(|shards, args, reply| join::nrange(shards, args, reply, true)),
+        ..Command::PLAIN
+    },
+    Command {
+        name: "TS.READ",
+        arity: Arity::AtLeast(3),
+        flags: Flags::READONLY.and(Flags::BLOCKING),
+        acl: Acl::TIMESERIES,
+        keys: READS,
+        docs: Docs {
+            group: Group::TimeSeries,
+            since: "8.10.0",
+            complexity: "O(N) for N returned samples",
+            summary: "Returns the samples from a timestamp on, and can wait for them.",
+            arguments: &[
+                KEY,
+                TIMESTAMP,
+                Argument::block(
+                    "block",
+                    &[
+                        Argument::integer("milliseconds"),
+                        Argument::integer("min-count"),
+                    ],
+                )
+                .token("BLOCK")
+                .optional(),
+                Argument::integer("max-count").token("MAX_COUNT").optional(),
+            ],
+            ..Docs::PLAIN
+        },
+        run: Run::Plan(follow::read),
+        ..Command::PLAIN
+    },
+    Command {
+        name: "TS.QUERYLABELS",
+        arity: Arity::AtLeast(2),
+        flags: Flags::READONLY,
+        acl: Acl::TIMESERIES,
+        keys: &[],
+        docs: Docs {
+            group: Group::TimeSeries,
+            since: "8.10.0",
+            complexity: "O(N) for N labels of the matching series",
+            summary: "Lists the label names of the matching time series, or the values of one label.",
+            arguments: &[
+                Argument::one_of(
+                    "subject",
+                    &[
+                        Argument::word("labels", "LABELS"),
+                        Argument::string("label").token("VALUES"),
+                    ],
+                ),
+                FILTER.optional(),
+            ],
+            ..Docs::PLAIN
+        },
+        run: Run::Query(select::querylabels),
         ..Command::PLAIN
     },
     Command {

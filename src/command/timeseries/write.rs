@@ -1,6 +1,6 @@
 //! Adds and removes samples: TS.ADD, TS.MADD, TS.INCRBY, TS.DECRBY and TS.DEL. The current time is propagated as a number.
 
-use super::create::{create_implicitly, duplicate_policy};
+use super::create::{Keywords, create_implicitly, duplicate_policy};
 use super::links::{Change, Edit, propagate};
 use super::request::{bounds, time};
 use crate::base::number::{NumberText, format_i64, parse_f64, parse_i64};
@@ -22,10 +22,24 @@ struct Stored {
     compacted: Vec<(Link, Compacted)>,
 }
 
+/// Whether a number has the syntax of JSON, which Redis requires of a sample: not `1.`, `.5`, `+1`, `01` or `0x1`.
 #[inline]
-fn parse_sample(time: &[u8], value: &[u8], now: i64) -> Result<Sample, ErrorReply> {
+fn is_plain_decimal(number: &[u8]) -> bool {
+    let digits = number.strip_prefix(b"-").unwrap_or(number);
+    let whole = digits.iter().take_while(|it| it.is_ascii_digit()).count();
+    (whole == 1 || whole > 1 && digits[0] != b'0')
+        && matches!(
+            digits[whole..],
+            [] | [b'e' | b'E', ..] | [b'.', b'0'..=b'9', ..]
+        )
+}
+
+#[inline]
+fn parse_sample(time: &[u8], value: &[u8], shard: &Shard) -> Result<Sample, ErrorReply> {
     let value = match parse_f64(value) {
-        Some(value) if value.is_finite() => value,
+        Some(number) if number.is_finite() && (is_plain_decimal(value) || shard.replaying) => {
+            number
+        }
         _ if ["nan", "-nan", "+nan"]
             .iter()
             .any(|it| value.eq_ignore_ascii_case(it.as_bytes())) =>
@@ -37,7 +51,10 @@ fn parse_sample(time: &[u8], value: &[u8], now: i64) -> Result<Sample, ErrorRepl
     match parse_i64(time) {
         Some(time @ 0..) => Ok(Sample { time, value }),
         Some(_) => Err(ErrorReply::TS_TIMESTAMP_NEGATIVE),
-        None if time == b"*" => Ok(Sample { time: now, value }),
+        None if time == b"*" => Ok(Sample {
+            time: shard.now,
+            value,
+        }),
         None => Err(ErrorReply::TS_TIMESTAMP),
     }
 }
@@ -51,7 +68,7 @@ fn store(
     on_duplicate: Option<DuplicatePolicy>,
     make: impl FnOnce(Option<Sample>) -> Result<Sample, ErrorReply>,
 ) -> Option<Result<Stored, ErrorReply>> {
-    let default = shard.config.ts_duplicate_policy;
+    let (default, was_stored) = (shard.config.ts_duplicate_policy, shard.replays_own_log);
     shard.update(caller, key, |entry| {
         let series = series_in_mut(entry).ok_or(ErrorReply::TS_NOT_SERIES)?;
         let (sample, own) = (
@@ -59,10 +76,7 @@ fn store(
             series.options.duplicate_policy,
         );
         let policy = on_duplicate.or(own).unwrap_or(default);
-        if let Some(time) = series
-            .repeats(sample, policy)
-            .filter(|_| own.unwrap_or(default) == policy)
-        {
+        if let Some(time) = series.repeats(sample, policy).filter(|_| !was_stored) {
             return Ok(Stored {
                 time,
                 is_ignored: true,
@@ -147,7 +161,7 @@ pub(super) fn add(
     reply: &mut Reply<'_>,
 ) -> Result<(), ErrorReply> {
     let (key, caller) = (args.key(1), &args.caller);
-    let sample = parse_sample(args.get(2), args.get(3), shards.any().now)?;
+    let sample = parse_sample(args.get(2), args.get(3), shards.any())?;
     let on_duplicate = find_option(args, 4, "ON_DUPLICATE")
         .map(|at| duplicate_policy(args.opt(at + 1)))
         .transpose()?;
@@ -203,7 +217,7 @@ pub(super) fn madd(
     for at in (1..args.len()).step_by(3) {
         let (key, value) = (args.key(at), args.get(at + 2));
         let shard = shards.of(&key);
-        let sample = parse_sample(args.get(at + 1), value, shard.now);
+        let sample = parse_sample(args.get(at + 1), value, shard);
         let stored = sample.and_then(|it| {
             store(shard, &args.caller, &key, None, |_| Ok(it))
                 .unwrap_or(Err(ErrorReply::TS_NOT_SERIES))
@@ -256,18 +270,19 @@ fn increment(
     let amount = parse_f64(args.get(2))
         .filter(|it| it.is_finite())
         .ok_or(ErrorReply::TS_INCREMENT)?;
-    let mut options = (3..args.len()).take_while(|at| !args.is(*at, "LABELS"));
-    let given = options
-        .find(|at| args.is(*at, "TIMESTAMP"))
-        .map(|at| args.opt(at + 1).unwrap_or_default());
-    let given = given
-        .filter(|it| it != b"*")
-        .map(|it| time(it).ok_or(ErrorReply::TS_TIMESTAMP))
-        .transpose()?;
+    let given = Keywords::new(args, 3)
+        .get("TIMESTAMP", |at| match args.opt(at) {
+            Some(b"*") => Ok(None),
+            other => other
+                .and_then(time)
+                .map(Some)
+                .ok_or(ErrorReply::TS_TIMESTAMP),
+        })?
+        .flatten();
     let (now, is_replayed) = (shards.any().now, shards.any().replaying);
     let make = |last: Option<Sample>| {
         let last = last.unwrap_or_default();
-        // Redis does not propagate the time, and our clock may be behind its own.
+        // Before 8.10, Redis does not propagate the time, and our clock may be behind its own.
         let time = given.unwrap_or(if is_replayed { now.max(last.time) } else { now });
         match last.value + sign * amount {
             _ if time < last.time => Err(ErrorReply::TS_INCREMENT_TOO_OLD),
@@ -284,6 +299,10 @@ fn increment(
             make,
         ) {
             Some(stored) => break stored?,
+            // Redis 8.10 appends the time to the request. It is not a label.
+            None if is_replayed && args.len() > 4 && args.is(args.len() - 2, "TIMESTAMP") => {
+                create_implicitly(shards, &args.part(0..args.len() - 2), 3)?
+            }
             None => create_implicitly(shards, args, 3)?,
         }
     };

@@ -155,7 +155,7 @@ impl SentinelProcess {
     ) -> Result<Step, ErrorReply> {
         let mut reply = Reply::new(out, client.resp3);
         let command = admit::find(commands(), args)?;
-        admit_one(command, client, args)?;
+        admit_one(&self.config, command, client, args)?;
         client.last_command = Some(command);
         self.observatory.core(0).processed.add(1);
         match command.parent.unwrap_or(command.spec.name) {
@@ -338,12 +338,13 @@ impl SentinelProcess {
 }
 
 fn admit_one(
+    config: &crate::config::Config,
     command: &'static Registered,
     client: &crate::command::client::Client,
     args: &Args<'_>,
 ) -> Result<(), ErrorReply> {
     let refused = |refusal: Refusal| refusal.into_reply(&client.user, command);
-    admit::admit(command, client, args, Gates::default()).map_err(refused)
+    admit::admit(config, command, client, args, Gates::default()).map_err(refused)
 }
 
 fn view<'a>(

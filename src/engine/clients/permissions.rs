@@ -142,7 +142,7 @@ pub fn check_again(
     args: &Args<'_>,
 ) -> Option<Refusal> {
     let client = Some(&connection.client).filter(|it| !it.is_trusted())?;
-    let refusal = permit::check(&client.user, command, args).err()?;
+    let refusal = permit::check_with_config(&cx.config, &client.user, command, args).err()?;
     note_refusal(
         cx,
         (client, &connection.facts(cx.index)),

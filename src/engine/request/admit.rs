@@ -162,7 +162,13 @@ impl Core {
             && room == Room::Enough
         {
             // Permissions do not depend on the open batch.
-            let outcome = admit::admit(command, &connection.client, args, self.cx.gates);
+            let outcome = admit::admit(
+                &self.cx.config,
+                command,
+                &connection.client,
+                args,
+                self.cx.gates,
+            );
             return outcome.err().map(|refusal| {
                 self.clients
                     .reject(&mut self.cx, connection, command, args, refusal)
@@ -185,7 +191,9 @@ impl Core {
         }
         if self.cx.slots.map().is_some() {
             // A request for another node is redirected, whatever state this node is in.
-            if let Err(refusal) = admit::admit_client(command, &connection.client, args) {
+            if let Err(refusal) =
+                admit::admit_client(&self.cx.config, command, &connection.client, args)
+            {
                 return Some(
                     self.clients
                         .reject(&mut self.cx, connection, command, args, refusal),
@@ -204,7 +212,13 @@ impl Core {
         {
             return Some(self.clients.keep_waiting(&self.cx, connection));
         }
-        if let Err(refusal) = admit::admit(command, &connection.client, args, self.cx.gates) {
+        if let Err(refusal) = admit::admit(
+            &self.cx.config,
+            command,
+            &connection.client,
+            args,
+            self.cx.gates,
+        ) {
             return Some(
                 self.clients
                     .reject(&mut self.cx, connection, command, args, refusal),

@@ -112,7 +112,7 @@ fn question_of(cx: &Context, connection: &mut Connection, args: &Args<'_>) -> Op
     };
     let is_change = command.spec.flags.has(Flags::SAVED_TOGETHER) && cx.config.cluster_enabled;
     if !(is_change || command.name == "client|list")
-        || admit::admit(command, &connection.client, args, cx.gates).is_err()
+        || admit::admit(&cx.config, command, &connection.client, args, cx.gates).is_err()
     {
         return None;
     }

@@ -1,6 +1,7 @@
 //! The time series as a value type.
 
 use crate::codec::Limits;
+use crate::keyspace::blocked::Awaits;
 use crate::keyspace::{Digest, ValueType};
 use crate::structures::series::Series;
 use crate::structures::thin::Packed;
@@ -8,6 +9,8 @@ use crate::structures::thin::Packed;
 impl Packed for Series {}
 
 impl ValueType for Series {
+    const SERVES: Option<Awaits> = Some(Awaits::Series);
+
     fn elements(&self) -> usize {
         self.samples().count_chunks()
     }

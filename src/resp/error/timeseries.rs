@@ -50,7 +50,7 @@ errors! {
     TS_COUNT_RANGE = "Invalid COUNT value";
     TS_AGGREGATION = "Couldn't parse AGGREGATION";
     TS_AGGREGATOR = "Unknown aggregation type";
-    TS_TOO_MANY_AGGREGATORS = "more than 16 aggregators";
+    TS_TOO_MANY_AGGREGATORS = "Too many aggregation types";
     TS_BUCKET_DURATION = "bucketDuration must be greater than zero";
     TS_BUCKET_TIMESTAMP = "unknown BUCKETTIMESTAMP parameter";
     TS_TOO_MANY_BUCKETS = "EMPTY would add more than 10000000 values; use longer buckets, a shorter range or COUNT";
@@ -72,5 +72,29 @@ errors! {
     TS_GROUP_BY = "GROUPBY must be followed by a label, REDUCE and a reducer";
     TS_REDUCER = "Invalid reducer type";
     TS_GROUPED_AGGREGATORS = "GROUPBY is not allowed when multiple aggregators are specified";
-    TS_NO_PERMISSION = "current user doesn't have read permission to one or more keys that match the specified filter";
+    TS_COUNT_MISSING = "COUNT argument is missing";
+    TS_AGGREGATOR_EMPTY = "Empty aggregation type in list";
+    TS_RULE_AGGREGATORS = "CREATERULE requires exactly one aggregation type";
+    TS_GROUPED_EXCLUDE_EMPTY = "EXCLUDEEMPTY is not allowed with GROUPBY";
+    TS_LABELS_SUBTYPE = "unknown subtype, must be one of LABELS|VALUES";
+    TS_FILTER_EXPECTED = "unknown argument, expected FILTER";
+    TS_NUMKEYS = "numkeys must be a positive integer";
+    TS_TOO_MANY_KEYS = "more than 1024 keys";
+    TS_AGGREGATORS_PER_KEY = "the number of AGGREGATION arguments must be equal to numkeys";
+    TS_BLOCK_TIMEOUT = "BLOCK milliseconds must be a non-negative integer";
+    TS_MIN_COUNT = "BLOCK min_count must be a positive integer";
+    TS_MAX_COUNT = "MAX_COUNT must be a positive integer";
+    TS_MIN_ABOVE_MAX = "BLOCK min_count must be <= MAX_COUNT";
+    TS_CANNOT_BLOCK = "blocking TS.READ (with BLOCK) is not allowed inside MULTI, EVAL, or a deny-blocking context";
+}
+
+impl ErrorReply {
+    /// A query by labels matches a series that the user may not read.
+    pub const TS_NO_PERMISSION: ErrorReply = ErrorReply::fixed(
+        "NOPERM TSDB: current user doesn't have read permission to one or more keys that match the specified filter",
+    );
+    /// The user may not write a destination of `ts-compaction-policy`.
+    pub const TS_POLICY_DENIED: ErrorReply = ErrorReply::fixed(
+        "NOPERM TSDB: current user doesn't have write permission to the keys that ts-compaction-policy derives from this key",
+    );
 }

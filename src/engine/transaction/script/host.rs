@@ -129,7 +129,7 @@ impl ScriptHost<'_> {
             return None;
         }
         let user = &self.client.user;
-        let refusal = permit::check(user, command, args).err()?;
+        let refusal = permit::check_with_config(&self.core.cx.config, user, command, args).err()?;
         let who = (self.client, &ConnectionFacts::default());
         note_refusal(
             &self.core.cx,
