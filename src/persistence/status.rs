@@ -302,6 +302,8 @@ pub struct Status {
     pub keys_expired: AtomicU64,
     /// Checksums of files and payloads are not verified (DEBUG SET-SKIP-CHECKSUM-VALIDATION).
     pub skip_checksums: AtomicBool,
+    /// Valkey wrote the snapshot that was loaded last. On a replica, that identifies the primary.
+    pub is_from_valkey: AtomicBool,
     /// The server is stopping: loading is aborted.
     pub stopping: AtomicBool,
     /// The offset of the primary's stream that the data correspond to. Set while a core holds all shards to save them.

@@ -1,6 +1,7 @@
 //! Commands that read a range of members in order, and ZRANGESTORE, which keeps what it reads.
 
 use std::ops::Range;
+use std::sync::atomic::Ordering::Relaxed;
 
 use crate::command::spec::{
     Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run,
@@ -278,6 +279,7 @@ struct Query<'a> {
     with_scores: bool,
 }
 
+#[derive(Clone, Copy)]
 enum Bounds<'a> {
     Rank(i64, i64),
     Score(ScoreBound, ScoreBound),
@@ -341,6 +343,17 @@ impl<'a> Query<'a> {
             limit,
             with_scores,
         })
+    }
+
+    /// The ranks if a negative offset counts from the end of the range, as Valkey does for a skiplist.
+    fn ranks_from_end(&self, zset: &Zset) -> Range<usize> {
+        let whole = Query {
+            offset: 0,
+            limit: -1,
+            ..*self
+        };
+        let offset = self.offset + whole.ranks(zset).len() as i64;
+        Query { offset, ..*self }.ranks(zset)
     }
 
     /// The ranks asked for, counted from the lowest score in either direction.
@@ -491,9 +504,20 @@ fn zrangestore(
     };
     let query = Query::of(args, form)?;
     let (destination, source) = (args.key(1), args.key(2));
+    // A request that stores nothing is only propagated if it deletes the destination.
+    let is_replayed = query.offset < 0 && shards.any().replaying;
+    let has_stored = is_replayed
+        && shards
+            .of(&destination)
+            .peek(args.db(), &destination)
+            .is_none();
+    let follows_valkey = is_replayed && shards.any().snapshots.is_from_valkey.load(Relaxed);
     let shard = shards.of(&source);
     let limits = pack_limits(shard);
     let result = match shard.read_as::<Zset>(&args.caller, &source)? {
+        Some(zset) if has_stored || follows_valkey && zset.encoding_name() == "skiplist" => {
+            Zset::of_ascending(zset.iter(query.ranks_from_end(zset)), limits)
+        }
         Some(zset) => Zset::of_ascending(zset.iter(query.ranks(zset)), limits),
         None => Zset::new(),
     };

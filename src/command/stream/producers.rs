@@ -65,14 +65,33 @@ impl<'a> Sender<'a> {
         Sent {
             producer: self.producer,
             own_id,
+            is_derived: self.own_id.is_none(),
         }
     }
 }
 
 /// An own id for an entry that has none: the same for the same names and values in any order.
 ///
-/// Logs and replicas hold it, so it must not change.
+/// Snapshots and replicas hold it, so it is Redis's function: a retry is recognized across a switch between the two servers.
 fn content_id<'f>(mut fields: impl Iterator<Item = &'f [u8]>) -> ContentId {
+    let (mut sums, mut xors) = ([0_u64; 2], [0_u64; 2]);
+    while let (Some(name), Some(value)) = (fields.next(), fields.next()) {
+        let mut pair = Xxh3Default::new();
+        pair.update(name);
+        pair.update(&(name.len() as u64).to_le_bytes());
+        pair.update(value);
+        let hash = pair.digest128();
+        for (half, bits) in [hash as u64, (hash >> 64) as u64].into_iter().enumerate() {
+            sums[half] = sums[half].wrapping_add(bits);
+            xors[half] ^= bits;
+        }
+    }
+    let [low, high] = [0, 1].map(|half| u128::from(sums[half] ^ xors[1 - half].rotate_left(1)));
+    (high << 64 | low).to_le_bytes()
+}
+
+/// The function of version 0.2, whose results a stream may still hold.
+fn legacy_content_id<'f>(mut fields: impl Iterator<Item = &'f [u8]>) -> ContentId {
     let mut sum = 0_u128;
     while let (Some(name), Some(value)) = (fields.next(), fields.next()) {
         let mut pair = Xxh3Default::new();
@@ -89,6 +108,8 @@ fn content_id<'f>(mut fields: impl Iterator<Item = &'f [u8]>) -> ContentId {
 pub(super) struct Sent<'a> {
     producer: &'a [u8],
     own_id: &'a [u8],
+    /// The id is a hash of the entry.
+    is_derived: bool,
 }
 
 impl Sent<'_> {
@@ -109,23 +130,20 @@ impl Sent<'_> {
         let Some(stream) = stream else {
             return Ok(is_told.then_some(StreamId::MIN));
         };
-        let known = stream.producers();
-        let known = known.and_then(|all| all.find(self.producer, self.own_id, now));
-        let Some(id) = known.or(is_told.then_some(StreamId::MIN)) else {
+        let legacy = self
+            .is_derived
+            .then(|| legacy_content_id(args.iter_from(id_at + 1)));
+        let mut own_ids = std::iter::once(self.own_id).chain(legacy.as_ref().map(|it| &it[..]));
+        let known =
+            own_ids.find_map(|it| Some((stream.producers()?.find(self.producer, it, now)?, it)));
+        let Some((id, own_id)) = known.or(is_told.then_some((StreamId::MIN, self.own_id))) else {
             return Ok(None);
         };
         let producers = stream.producers_or(memory);
         producers.duplicates = producers.duplicates.wrapping_add(1);
         shard.count_metadata_change(args.db(), &key, 1);
         if shard.effects.wanted() {
-            let head = [
-                b"XADD",
-                key.bytes,
-                b"IDMP",
-                self.producer,
-                self.own_id,
-                b"*",
-            ];
+            let head = [b"XADD", key.bytes, b"IDMP", self.producer, own_id, b"*"];
             let parts: Vec<&[u8]> = head.into_iter().chain(args.iter_from(id_at + 1)).collect();
             shard.effects.record(args.db(), &parts);
         }
