@@ -454,22 +454,34 @@ fn loadmodule_of_a_built_in_module_is_accepted_with_a_message() {
 
 #[test]
 fn module_arguments_set_directives_and_do_not_undo_a_rewrite() {
-let text = b"loadmodule redistimeseries.so RETENTION_POLICY 20 chunk_type UNCOMPRESSED OSS_GLOBAL_PASSWORD x\n\
+    let text = b"loadmodule redistimeseries.so RETENTION_POLICY 20 chunk_type UNCOMPRESSED OSS_GLOBAL_PASSWORD x\n\
                  loadmodule redisearch.so NOGC MAXEXPANSIONS 7 MAXSEARCHRESULTS -1 MT_MODE MT_MODE_FULL\n\
                  loadmodule redisbloom.so INITIAL_SIZE 400 CF_MAX_EXPANSIONS 9\n\
                  loadmodule /lib/redisgears.so v8-plugin-path /lib/v8.so\n";
-let config = load_with(text, Around::default()).unwrap().config;
-for (name, value) in [("ts-retention-policy", "20"), ("ts-encoding", "uncompressed"), ("search-max-prefix-expansions", "7"), ("bf-initial-size", "400"), ("cf-max-expansions", "9")] {
-assert_eq!(config.show(name).unwrap(), value.as_bytes(), "{name}");
-}
-for config in [config, Config::default()] {
-let reloaded = load_with(&rewrite(text, &config, &[], false), Around::default());
-assert_eq!(reloaded.unwrap().config.ts_retention_ms, config.ts_retention_ms);
-}
-for arguments in ["NONSENSE 1", "RETENTION_POLICY", "RETENTION_POLICY soon"] {
-let line = format!("loadmodule redistimeseries.so {arguments}");
-assert!(load_with(line.as_bytes(), Around::default()).is_err(), "{line}");
-}
+    let config = load_with(text, Around::default()).unwrap().config;
+    for (name, value) in [
+        ("ts-retention-policy", "20"),
+        ("ts-encoding", "uncompressed"),
+        ("search-max-prefix-expansions", "7"),
+        ("bf-initial-size", "400"),
+        ("cf-max-expansions", "9"),
+    ] {
+        assert_eq!(config.show(name).unwrap(), value.as_bytes(), "{name}");
+    }
+    for config in [config, Config::default()] {
+        let reloaded = load_with(&rewrite(text, &config, &[], false), Around::default());
+        assert_eq!(
+            reloaded.unwrap().config.ts_retention_ms,
+            config.ts_retention_ms
+        );
+    }
+    for arguments in ["NONSENSE 1", "RETENTION_POLICY", "RETENTION_POLICY soon"] {
+        let line = format!("loadmodule redistimeseries.so {arguments}");
+        assert!(
+            load_with(line.as_bytes(), Around::default()).is_err(),
+            "{line}"
+        );
+    }
 }
 
 #[test]

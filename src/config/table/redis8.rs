@@ -41,7 +41,12 @@ pub(super) const DIRECTIVES: &[Directive] = &[
     ),
     hidden("backupdirname", Kind::TEXT, "backupdir", NO_BACKUP),
     hidden("backup-sealed-ttl", LONG_COUNT, "0", NO_BACKUP),
-    hidden("preload-file", Kind::TEXT, "", refused("preloading a backup", "")),
+    hidden(
+        "preload-file",
+        Kind::TEXT,
+        "",
+        refused("preloading a backup", ""),
+    ),
     hidden("ts-libmr-protocol", Kind::TEXT, "INTERNAL", CLUSTER_QUERIES),
     hidden("ts-topology-events", Kind::YesNo, "yes", CLUSTER_QUERIES),
     Directive::new(

@@ -853,21 +853,32 @@ fn files_of_old_versions_and_without_checksum_are_read() {
 
 #[test]
 fn hash_templates_are_read_as_hashes_however_the_file_is_split() {
-let file = |body: &str| hex(&format!("5245444953 30303135 {body} ff 0000000000000000"));
-let plain = file("04 0178 02 0161 0131 0162 0132 04 0179 02 0161 0133 0162 0134");
-let templated = file("f2 05 02 0161 0162 1e 0178 0d 0d000000 0300 0501 0101 0201 ff 20 0179 05 0133 0134");
-for size in 1..20 {
-assert_eq!(read_in_pieces(&templated, || size).unwrap(), read_in_pieces(&plain, || size).unwrap());
-assert_eq!(outline(&templated, || size).unwrap().keys(), 2);
-}
-for (body, what) in [
-("20 0179 05 0133", What::Template),
-("f2 05 01 0161 1e 0178 0d 0d000000 0300 0501 0101 0201 ff", What::Template),
-("f2 05 02 0161 0161 20 0179 05 0133 0134", What::Duplicate),
-("f2 05 01 0161 f2 05 01 0162", What::Duplicate),
-] {
-assert_eq!(read_in_pieces(&file(body), || 3).unwrap_err().what, what, "{body}");
-}
+    let file = |body: &str| hex(&format!("5245444953 30303135 {body} ff 0000000000000000"));
+    let plain = file("04 0178 02 0161 0131 0162 0132 04 0179 02 0161 0133 0162 0134");
+    let templated =
+        file("f2 05 02 0161 0162 1e 0178 0d 0d000000 0300 0501 0101 0201 ff 20 0179 05 0133 0134");
+    for size in 1..20 {
+        assert_eq!(
+            read_in_pieces(&templated, || size).unwrap(),
+            read_in_pieces(&plain, || size).unwrap()
+        );
+        assert_eq!(outline(&templated, || size).unwrap().keys(), 2);
+    }
+    for (body, what) in [
+        ("20 0179 05 0133", What::Template),
+        (
+            "f2 05 01 0161 1e 0178 0d 0d000000 0300 0501 0101 0201 ff",
+            What::Template,
+        ),
+        ("f2 05 02 0161 0161 20 0179 05 0133 0134", What::Duplicate),
+        ("f2 05 01 0161 f2 05 01 0162", What::Duplicate),
+    ] {
+        assert_eq!(
+            read_in_pieces(&file(body), || 3).unwrap_err().what,
+            what,
+            "{body}"
+        );
+    }
 }
 
 #[test]

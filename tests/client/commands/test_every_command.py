@@ -114,6 +114,10 @@ TS.GET series
 TS.RANGE series - +
 TS.REVRANGE series - +
 TS.INFO series DEBUG
+TS.NRANGE 2 series series2 - +
+TS.NREVRANGE 2 series series2 - +
+TS.READ series -
+TS.QUERYLABELS LABELS
 TS.QUERYINDEX kind=raw
 TS.MGET FILTER kind=raw
 TS.MRANGE - + FILTER kind=raw
@@ -293,6 +297,7 @@ FT._ALIASADDIFNX alias index
 FT.ALIASUPDATE alias index
 FT.ALIASLIST index
 FT._MERGE 1 invalid
+FT._RESTOREIFNX SCHEMA 25 invalid
 FT._NODE 1 SUMMARY none
 FT.ALIASDEL alias
 FT._ALIASDELIFX alias

@@ -161,3 +161,67 @@ def test_a_long_query_sees_one_version_of_a_series_that_is_being_written(server,
     samples = reply[0][2] if "FILTER" in query else reply
     assert [time for time, _ in samples] == list(range(30001))
     assert samples[0][1] == samples[-1][1]
+
+
+def test_options_take_effect_after_labels(client):
+    info = pairs(run(client, "TS.CREATE a LABELS encoding utf8 RETENTION 60 UNCOMPRESSED duplicate_policy sum", "TS.INFO a"))
+    assert (info["retentionTime"], info["chunkType"], info["duplicatePolicy"]) == (60, b"uncompressed", b"sum")
+    assert info["labels"][0] == [b"encoding", b"utf8"]
+    assert run(client, "TS.INCRBY b 1 LABELS site lab TIMESTAMP 700") == 700
+    assert "RETENTION" in wire(client, "TS.ALTER a LABELS site lab RETENTION soon")
+
+
+def test_ignore_applies_whenever_the_policy_of_a_write_is_last(client):
+    run(client, "TS.ADD a 200 20 IGNORE 50 2", "TS.ADD a 210 21 ON_DUPLICATE LAST", "TS.INCRBY a 1 TIMESTAMP 220", "TS.ADD a 230 21")
+    assert rows(client, "TS.RANGE a - +") == "200:20 230:21"
+
+
+def test_values_that_redis_refuses_are_refused(client):
+    for value in ("1.", ".5", "+1", "01", "1.e3", "0x1"):
+        assert wire(client, f"TS.ADD a 1 {value}") == "-ERR TSDB: invalid value"
+
+
+@pytest.mark.shards(1, 4)
+def test_ended_rules_do_not_count_toward_the_limit(client):
+    run(client, "TS.CREATE a")
+    lines = [line for n in range(1030) for line in (f"TS.CREATE {n}", f"TS.CREATERULE a {n} AGGREGATION avg 10", f"DEL {n}")]
+    assert set(client.pipeline([line.split() for line in lines])) == {b"OK", 1}
+    assert client.must("RESTORE", "a", 0, run(client, "DUMP a"), "REPLACE") == b"OK"
+
+
+def test_rules_and_policies_obey_key_permissions(client):
+    run(client, "TS.ADD secret 1 1 LABELS a b", "TS.CREATE own", "CONFIG SET ts-compaction-policy max:1M:1d",
+        "ACL SETUSER sensor on nopass +@all %W~secret ~own* ~cpu", "AUTH sensor any")
+    for line in ("TS.CREATERULE secret own AGGREGATION last 1", "TS.MGET FILTER a=b", "TS.ADD cpu 1 1", "TS.INCRBY cpu 1"):
+        assert wire(client, line).startswith("-NOPERM"), line
+    assert b"permission" in client.call("EVAL", "return redis.call('TS.ADD', KEYS[1], 1, 1)", 1, "cpu")
+    assert run(client, "TS.QUERYLABELS LABELS") == []
+    assert run(client, "TS.ADD own:cpu 1 1", "KEYS *_MAX_*") == [b"own:cpu_MAX_60000"]
+
+
+@pytest.mark.shards(1, 4)
+def test_series_are_joined_by_time(rooms):
+    assert run(rooms, "TS.NRANGE 2 b a - 15") == [[10, [b"2", b"1"]], [15, [b"NaN", b"3"]]]
+    assert run(rooms, "TS.NREVRANGE 2 b a - + COUNT 1") == [[40, [b"NaN", b"8"]]]
+    assert run(rooms, "TS.NRANGE 2 a b - + AGGREGATION min,max sum 20") == [[0, [b"1", b"3", b"2"]], [40, [b"8", b"8", b"NaN"]]]
+    for rest in ("0 a - +", "2 a - +", "2 a b - + AGGREGATION min 20", "1 a - + AGGREGATION min", "2 a missing - +"):
+        assert wire(rooms, f"TS.NRANGE {rest}").startswith("-ERR"), rest
+
+
+def test_labels_are_listed_and_empty_series_excluded(rooms):
+    assert run(rooms, "TS.QUERYLABELS LABELS") == [b"floor", b"kind", b"old"]
+    assert run(rooms, "TS.QUERYLABELS VALUES floor FILTER kind=temp") == [b"1", b"2"]
+    assert [entry[0] for entry in run(rooms, "TS.MRANGE 15 + FILTER kind=temp EXCLUDEEMPTY")] == [b"a", b"c"]
+
+
+@pytest.mark.shards(1, 4)
+def test_read_waits_for_samples_a_timeout_or_a_deletion(server, rooms):
+    assert rows(rooms, "TS.READ a - MAX_COUNT 2") == "10:1 15:3"
+    assert rows(rooms, "TS.READ a + BLOCK 20 5") == "40:8"
+    assert rows(rooms, "TS.READ missing - BLOCK 20 1") == ""
+    with server.client() as reader:
+        for writes, expected in [(["TS.ADD a 50 1", "TS.MADD b 60 1 a 60 2"], [[50, b"1"], [60, b"2"]]), (["DEL a"], [])]:
+            reader.send("TS.READ", "a", "$", "BLOCK", 0, 2)
+            wait_until(lambda: b"blocked_clients:1" in run(rooms, "INFO clients"), 30, "the reader to block")
+            run(rooms, *writes)
+            assert reader.read()[0].value() == expected

@@ -31,6 +31,7 @@ QUERIES = [
     "FT.TAGVALS idx g",
     "FT.SPELLCHECK idx 'red shoos rein'",
     "TS.QUERYINDEX kind=raw",
+    "TS.QUERYLABELS VALUES parity",
     "TS.MGET LATEST WITHLABELS FILTER kind=(raw,sum)",
     "TS.MRANGE - + FILTER kind=raw GROUPBY parity REDUCE sum",
     "TS.MREVRANGE - + LATEST AGGREGATION avg 2 FILTER kind=(raw,sum)",
