@@ -5,6 +5,7 @@
 //! - `allocator.rs`: what only the allocator can do: report on itself and give unused memory back
 //! - `background_drop.rs`: frees large temporary data on another thread
 //! - `bits.rs`: sets of named bits: one declaration gives the constants, their words and the set operations
+//! - `budget.rs`: the memory budget of a request
 //! - `bytes.rs`: copying and loading short byte strings without a call to `memcpy`
 //! - `clock.rs`: time
 //! - `collate.rs`: texts in the order of a language: what SORT with ALPHA compares by (`locale-collate`)
@@ -44,6 +45,7 @@ pub mod affinity;
 pub mod allocator;
 pub mod background_drop;
 pub mod bits;
+pub mod budget;
 pub mod bytes;
 pub mod clock;
 pub mod collate;

@@ -105,6 +105,17 @@ pub fn machine_bytes() -> u64 {
     u64::try_from(pages).unwrap_or(0) * u64::try_from(page).unwrap_or(0)
 }
 
+/// The limit on this process's address space (`ulimit -v`) in bytes.
+pub fn address_space_bytes() -> u64 {
+    let mut limit = libc::rlimit {
+        rlim_cur: libc::RLIM_INFINITY,
+        rlim_max: libc::RLIM_INFINITY,
+    };
+    // SAFETY: the pointer is to a live structure, which stays as it is on failure.
+    unsafe { libc::getrlimit(libc::RLIMIT_AS, &raw mut limit) };
+    limit.rlim_cur
+}
+
 /// Name, release and machine of the system: `Linux 6.1.0 x86_64`.
 pub fn system_name() -> String {
     // SAFETY: all-zero bytes are a valid `utsname`, which is made of characters.

@@ -45,8 +45,16 @@ pub(super) fn repeated(
 ) -> Result<(), ErrorReply> {
     let start = reply.buffer().len();
     let bytes_max = closing.unwrap_or(usize::MAX).min(REPEATED_BYTES_MAX);
+    if closing.is_none() {
+        let bytes_min = count.saturating_mul(b"$0\r\n\r\n".len());
+        if bytes_min > REPEATED_BYTES_MAX {
+            return Err(ErrorReply::OUT_OF_RANGE);
+        }
+        reply.budget().check(bytes_min)?;
+    }
     for _ in 0..count {
         show(reply);
+        reply.check()?;
         if reply.buffer().len() - start > bytes_max {
             return match closing {
                 Some(closing) if closing <= REPEATED_BYTES_MAX => Ok(()),

@@ -1,6 +1,7 @@
 //! Commands: what one is, all of them, and one file for each group with declarations and handlers side by side.
 //!
 //! - `admit.rs`: whether a command may run: the gates in their fixed order
+//! - `budget.rs`: runs handlers with a budget for their reply
 //! - `charge.rs`: charges the cost of a command to its slot and its keys
 //! - `client.rs`: what is remembered of a client, and what the handlers of client commands may ask of their core
 //! - `deadline.rs`: when a key or a field of a hash expires, as clients write it
@@ -71,6 +72,7 @@ mod acl;
 mod array;
 mod bitmap;
 mod bloom;
+mod budget;
 mod cluster;
 mod cms;
 mod cuckoo;

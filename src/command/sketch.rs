@@ -3,7 +3,9 @@
 use std::ops::RangeInclusive;
 
 use super::spec::{Access, KeySpec};
+use crate::base::budget::Budget;
 use crate::base::number::parse_i64;
+use crate::config::MaxmemoryPolicy;
 use crate::keyspace::ValueType;
 use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
@@ -127,10 +129,47 @@ pub(super) fn check_absent<T: ValueType>(
     }
 }
 
-/// Whether a new value may be stored. One that alone exceeds `maxmemory` would evict every other key, and then itself.
+/// Whether a new value fits its budget. Its arrays use no physical memory yet.
 pub(super) fn fits_maxmemory(shard: &Shard, value: &impl ValueType) -> bool {
-    let limit = shard.config.maxmemory;
-    limit == 0 || shard.replaying || value.allocated(1) as u64 <= limit
+    shard.value_budget().check(value.allocated(1)).is_ok()
+}
+
+/// One request's additions to a filter, which may make it grow.
+pub(super) struct Additions {
+    /// The size to which the filter may grow.
+    pub budget: Budget,
+    /// The indexes of the arguments for which it could not grow, ascending.
+    pub refused: Vec<usize>,
+}
+
+impl Additions {
+    /// No request names the size of a grown filter, so it may not evict more than half of a cache.
+    #[inline]
+    pub fn new(shard: &Shard) -> Self {
+        let evicts = shard.config.maxmemory_policy != MaxmemoryPolicy::Noeviction;
+        Additions {
+            budget: Budget::new(shard.value_budget().left() >> u8::from(evicts)),
+            refused: Vec::new(),
+        }
+    }
+
+    /// Reports that an existing filter has changed.
+    #[inline]
+    pub fn changed(&self, shard: &mut Shard, args: &Args<'_>) {
+        changed(shard, args);
+        if !self.refused.is_empty() {
+            self.record(shard, args);
+        }
+    }
+
+    /// Propagates the request without the refused items, which a replica would add because it has no budget.
+    pub fn record(&self, shard: &mut Shard, args: &Args<'_>) {
+        if shard.effects.wanted() {
+            let accepted = (0..args.len()).filter(|at| self.refused.binary_search(at).is_err());
+            let parts: Vec<&[u8]> = accepted.map(|at| args.get(at)).collect();
+            shard.effects.record(args.db(), &parts);
+        }
+    }
 }
 
 /// Stores a new value under the command's key, and reports the change.

@@ -265,6 +265,8 @@ fields! {
     client_query_buffer_limit: u64 = "client-query-buffer-limit";
     /// Bytes of one argument at most.
     proto_max_bulk_len: u64 = "proto-max-bulk-len";
+    /// Bytes of a request's reply or temporary results at most; 0 derives it from the other limits.
+    request_memory_limit: u64 = "request-memory-limit";
     /// Memory for all clients together.
     maxmemory_clients: ClientMemory = "maxmemory-clients";
 

@@ -4,12 +4,14 @@
 //! `table/` declares each directive once. `value.rs` and `special.rs` are the types, `file.rs`, `command_line.rs`,
 //! `set.rs` and `rewrite.rs` the four ways in and out. The room opens no file: texts come in and go out.
 //!
+//! - `budgets.rs`: the memory budgets of a request
 //! - `choice.rs`: directives whose value is one word of a list
 //! - `directive.rs`: what a configuration directive is, and how one is found by name
 //! - `fields.rs`: [`Config`]: the configuration in force, with a typed field for each directive that code reads
 //! - `modules.rs`: the directives that the arguments of `loadmodule` stand for
 //! - `title.rs`: `proc-title-template`: what `ps` shows of the server
 
+mod budgets;
 mod choice;
 mod command_line;
 mod directive;

@@ -6,6 +6,7 @@
 
 use std::mem::MaybeUninit;
 
+use super::reply::Reply;
 use crate::base::bytes;
 use crate::base::number::each_digits_word;
 
@@ -82,12 +83,13 @@ fn uninit(bytes: &[u8]) -> &[MaybeUninit<u8>] {
     unsafe { std::slice::from_raw_parts(bytes.as_ptr().cast(), bytes.len()) }
 }
 
-/// Appends what `write` writes, which touches at most `room` bytes.
+/// Appends what `write` writes, which touches at most `room` bytes. Beyond the reply's budget it appends nothing.
 #[inline(always)]
-fn append(out: &mut Vec<u8>, room: usize, write: impl FnOnce(&mut Spare<'_>)) {
-    if out.capacity() - out.len() < room {
-        grow(out, room);
+fn append(out: &mut Reply<'_>, room: usize, write: impl FnOnce(&mut Spare<'_>)) {
+    if out.reserve(room).is_err() {
+        return;
     }
+    let out = out.buffer();
     let start = out.len();
     let mut spare = Spare {
         bytes: &mut out.spare_capacity_mut()[..room],
@@ -99,14 +101,9 @@ fn append(out: &mut Vec<u8>, room: usize, write: impl FnOnce(&mut Spare<'_>)) {
     unsafe { out.set_len(end) }
 }
 
-#[cold]
-fn grow(out: &mut Vec<u8>, room: usize) {
-    out.reserve(room);
-}
-
 /// Appends `kind`, a number and a line end.
 #[inline]
-pub(super) fn line(out: &mut Vec<u8>, kind: u8, value: i64) {
+pub(super) fn line(out: &mut Reply<'_>, kind: u8, value: i64) {
     match value {
         0..100 => append(
             out,
@@ -118,7 +115,7 @@ pub(super) fn line(out: &mut Vec<u8>, kind: u8, value: i64) {
     }
 }
 
-fn long_line(out: &mut Vec<u8>, kind: u8, value: i64) {
+fn long_line(out: &mut Reply<'_>, kind: u8, value: i64) {
     append(
         out,
         LINE_MAX,
@@ -129,7 +126,7 @@ fn long_line(out: &mut Vec<u8>, kind: u8, value: i64) {
 
 /// Appends a bulk string.
 #[inline]
-pub(super) fn bulk(out: &mut Vec<u8>, text: &[u8]) {
+pub(super) fn bulk(out: &mut Reply<'_>, text: &[u8]) {
     if text.len() > SHORT_MAX {
         return long_bulk(out, text);
     }
@@ -145,7 +142,7 @@ pub(super) fn bulk(out: &mut Vec<u8>, text: &[u8]) {
     );
 }
 
-fn long_bulk(out: &mut Vec<u8>, text: &[u8]) {
+fn long_bulk(out: &mut Reply<'_>, text: &[u8]) {
     append(
         out,
         LINE_MAX + text.len() + CRLF.len(),
@@ -160,7 +157,7 @@ fn long_bulk(out: &mut Vec<u8>, text: &[u8]) {
 
 /// Appends the first `count` bytes of a little-endian word as a bulk string.
 #[inline]
-pub(super) fn bulk_word(out: &mut Vec<u8>, word: u128, count: usize) {
+pub(super) fn bulk_word(out: &mut Reply<'_>, word: u128, count: usize) {
     let count = count.min(size_of::<u128>());
     append(
         out,
@@ -176,7 +173,7 @@ pub(super) fn bulk_word(out: &mut Vec<u8>, word: u128, count: usize) {
 
 /// Appends two numbers with a dash between them as a bulk string.
 #[inline]
-pub(super) fn bulk_dashed(out: &mut Vec<u8>, first: u64, second: u64) {
+pub(super) fn bulk_dashed(out: &mut Reply<'_>, first: u64, second: u64) {
     let digits = |value: u64| (value | 1).ilog10() as usize + 1;
     append(
         out,
@@ -201,13 +198,13 @@ mod tests {
         let (mut out, mut expected) = (Vec::new(), String::new());
         let powers = (0..19).flat_map(|power| [10_i64.pow(power) - 1, 10_i64.pow(power)]);
         for value in (-20..1100).chain(powers).chain([i64::MIN, i64::MAX]) {
-            line(&mut out, b':', value);
+            line(&mut Reply::new(&mut out, false), b':', value);
             expected += &format!(":{value}\r\n");
         }
         for first in [0, 9, 10, 99_999_999, 1_700_000_000_000, u64::MAX] {
             for second in [0, 10, u64::MAX] {
                 out.shrink_to_fit();
-                bulk_dashed(&mut out, first, second);
+                bulk_dashed(&mut Reply::new(&mut out, false), first, second);
                 let text = format!("{first}-{second}");
                 expected += &format!("${}\r\n{text}\r\n", text.len());
             }
@@ -216,10 +213,14 @@ mod tests {
             let text: String = ('a'..='z').cycle().take(len).collect();
             let encoded = format!("${len}\r\n{text}\r\n");
             out.shrink_to_fit();
-            bulk(&mut out, text.as_bytes());
+            bulk(&mut Reply::new(&mut out, false), text.as_bytes());
             expected += &encoded;
             if len <= 16 {
-                bulk_word(&mut out, u128::from_le_bytes(*b"abcdefghijklmnop"), len);
+                bulk_word(
+                    &mut Reply::new(&mut out, false),
+                    u128::from_le_bytes(*b"abcdefghijklmnop"),
+                    len,
+                );
                 expected += &encoded;
             }
         }

@@ -49,9 +49,17 @@ mod vector_set;
 
 use std::borrow::Cow;
 
+use crate::base::budget::OverBudget;
+
 /// An error for the client: the line after `-`, without line ends.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ErrorReply(Cow<'static, [u8]>);
+
+impl From<OverBudget> for ErrorReply {
+    fn from(_: OverBudget) -> Self {
+        ErrorReply::OVER_BUDGET
+    }
+}
 
 texts! {
     /// An option is misplaced or unknown.
@@ -76,6 +84,10 @@ texts! {
     DECREMENT_OVERFLOW = "ERR decrement would overflow";
     /// A value would pass `proto-max-bulk-len`.
     STRING_TOO_LONG = "ERR string exceeds maximum allowed size (proto-max-bulk-len)";
+    /// A reply or a temporary result does not fit the request's budget.
+    OVER_BUDGET = "OOM the request needs more memory than 'request-memory-limit' allows. Ask for less data, or raise the limit.";
+    /// A write would expand a value beyond its budget.
+    VALUE_OVER_BUDGET = "OOM the value would be too large for 'maxmemory' or the available memory. Store less in this key, or raise the limit.";
     /// SETRANGE with a negative offset, and others.
     OFFSET_OUT_OF_RANGE = "ERR offset is out of range";
     /// The key must exist and does not.

@@ -2,9 +2,13 @@
 //!
 //! A handler says what it means (a map, a double, nothing); how that looks in the client's protocol version is decided
 //! here and nowhere else.
+//!
+//! A reply can have a memory budget. It is compared only when the buffer must grow, so writing costs no more with it. Beyond the
+//! budget, strings and numbers are dropped, and whoever set the budget must call [`Reply::check`] and discard the reply.
 
 use super::encode;
 use super::error::ErrorReply;
+use crate::base::budget::{Budget, OverBudget};
 use crate::base::number;
 use crate::structures::entry::Text;
 use crate::structures::listpack::Item;
@@ -26,6 +30,8 @@ pub struct Lent {
 pub struct Reply<'a> {
     out: &'a mut Vec<u8>,
     resp3: bool,
+    /// The length that `out` must stay below. Zero once something has been dropped.
+    len_limit: usize,
 }
 
 /// Where a header whose count is not known yet will go.
@@ -38,7 +44,57 @@ impl<'a> Reply<'a> {
     /// A reply at the end of `out`.
     #[inline]
     pub fn new(out: &'a mut Vec<u8>, resp3: bool) -> Self {
-        Reply { out, resp3 }
+        Reply {
+            out,
+            resp3,
+            len_limit: usize::MAX,
+        }
+    }
+
+    /// The same, with a budget.
+    #[inline]
+    pub fn within(mut self, budget: Budget) -> Self {
+        self.set_budget(budget);
+        self
+    }
+
+    /// Limits what is written from now on.
+    #[inline]
+    pub fn set_budget(&mut self, budget: Budget) {
+        self.len_limit = self.out.len() + budget.left();
+    }
+
+    /// What is left of the budget.
+    #[inline]
+    pub fn budget(&self) -> Budget {
+        Budget::new(self.len_limit.saturating_sub(self.out.len()))
+    }
+
+    /// Fails if the reply has exceeded its budget. A loop that can write much more than it reads calls this to stop early.
+    #[inline]
+    pub fn check(&self) -> Result<(), OverBudget> {
+        match self.out.len() < self.len_limit {
+            true => Ok(()),
+            false => Err(OverBudget),
+        }
+    }
+
+    /// Allocates space for this many more bytes, if the budget allows it.
+    #[inline(always)]
+    pub fn reserve(&mut self, bytes: usize) -> Result<(), OverBudget> {
+        match self.out.capacity() - self.out.len() < bytes {
+            true => self.grow(bytes),
+            false => Ok(()),
+        }
+    }
+
+    #[cold]
+    fn grow(&mut self, bytes: usize) -> Result<(), OverBudget> {
+        self.budget()
+            .check(bytes)
+            .inspect_err(|_| self.len_limit = 0)?;
+        self.out.reserve(bytes);
+        Ok(())
     }
 
     /// Whether the client speaks RESP3.
@@ -111,7 +167,7 @@ impl<'a> Reply<'a> {
     /// A bulk string.
     #[inline]
     pub fn bulk(&mut self, bytes: &[u8]) {
-        encode::bulk(self.out, bytes);
+        encode::bulk(self, bytes);
     }
 
     /// The beginning of a bulk string of so many bytes, which are to follow with their line end.
@@ -133,7 +189,7 @@ impl<'a> Reply<'a> {
     pub fn bulk_integer(&mut self, value: i64) {
         if (value as u64) < number::WORD_DIGITS_LIMIT {
             let (word, count) = number::digits_word(value as u64);
-            encode::bulk_word(self.out, word.into(), count);
+            encode::bulk_word(self, word.into(), count);
         } else {
             self.bulk(&number::format_i64(value));
         }
@@ -142,7 +198,7 @@ impl<'a> Reply<'a> {
     /// The ID of a stream entry as a bulk string.
     #[inline]
     pub fn bulk_id(&mut self, id: StreamId) {
-        encode::bulk_dashed(self.out, id.ms, id.seq);
+        encode::bulk_dashed(self, id.ms, id.seq);
     }
 
     /// An element of a list, a set or a hash as a bulk string.
@@ -205,7 +261,7 @@ impl<'a> Reply<'a> {
         if !self.resp3
             && let Some((word, count)) = number::short_decimal_word(value)
         {
-            return encode::bulk_word(self.out, word, count);
+            return encode::bulk_word(self, word, count);
         }
         self.double_text(&number::format_f64(value));
     }
@@ -311,7 +367,7 @@ impl<'a> Reply<'a> {
 
     #[inline]
     fn header(&mut self, kind: u8, value: i64) {
-        encode::line(self.out, kind, value);
+        encode::line(self, kind, value);
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use super::encode;
+use super::reply::Reply;
 use crate::base::hash::hash;
 use crate::base::slot::{Slot, key_slot, shard_of};
 use crate::structures::entry::Text;
@@ -396,8 +396,9 @@ fn wire_bytes(spans: &[Span]) -> usize {
 
 /// Appends a command of so many parts as RESP.
 pub fn write_parts<'a>(out: &mut Vec<u8>, count: usize, parts: impl Iterator<Item = &'a [u8]>) {
-    encode::line(out, b'*', count as i64);
-    parts.for_each(|part| encode::bulk(out, part));
+    let mut out = Reply::new(out, false);
+    out.array(count);
+    parts.for_each(|part| out.bulk(part));
 }
 
 /// The same for parts that lie side by side.

@@ -12,7 +12,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::acl::{UserLineError, Users};
 use crate::base::sort::ColdSort;
-use crate::base::{accounting, allocator, clock, control_group, fault, hash, huge_pages, sys};
+use crate::base::{
+    accounting, allocator, budget, clock, control_group, fault, hash, huge_pages, sys, system,
+};
 use crate::cli;
 use crate::command::table;
 use crate::config::{
@@ -413,6 +415,11 @@ fn run(
     let run_id = random_id();
     let memory_limit = control_group::memory_bytes();
     warn_of_memory_limit(&config, memory_limit);
+    budget::set_process_limits(&[
+        memory_limit,
+        system::machine_bytes(),
+        system::address_space_bytes(),
+    ]);
     let mut observatory = Observatory::new(
         shards,
         table::commands().all().len(),

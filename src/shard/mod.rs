@@ -5,6 +5,7 @@
 //! or a transaction to which it was lent. None of it is thread-local.
 //!
 //! - `access.rs`: key lookup for handlers, with expiry, access clocks and hit counts
+//! - `budget.rs`: the memory budgets of the running request
 //! - `copy_on_write.rs`: copy-on-write hooks for snapshots and the undo log
 //! - `evict.rs`: eviction on one shard
 //! - `export.rs`: copies migrating slots while commands change them
@@ -31,6 +32,7 @@
 //! - `upkeep.rs`: background work on values
 
 mod access;
+mod budget;
 #[cfg(test)]
 mod change_tests;
 mod copy_on_write;

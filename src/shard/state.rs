@@ -4,6 +4,7 @@ use std::collections::HashSet;
 use std::ops::Range;
 use std::sync::Arc;
 
+use crate::base::budget::Budget;
 use crate::base::clock::Moment;
 use crate::base::random::Random;
 use crate::cluster::SlotMap;
@@ -151,6 +152,8 @@ pub struct Shard {
     pub random: Random,
     /// The configuration, as of the last change.
     pub config: Arc<Config>,
+    /// `Config::reply_budget`, cached because every read needs it.
+    pub(super) reply_budget: Budget,
     /// Counters.
     pub stats: ShardStats,
     /// The state of snapshots, shared by all threads that write or load them.
@@ -382,6 +385,7 @@ impl Shard {
             now: 0,
             steady_ms: 0,
             random: Random::new(seed ^ (index as u64) << 32),
+            reply_budget: config.reply_budget(),
             config,
             stats: ShardStats::default(),
             snapshots: Arc::default(),
@@ -435,6 +439,7 @@ impl Shard {
     pub fn configure(&mut self, config: &Arc<Config>) {
         if !Arc::ptr_eq(&self.config, config) {
             self.config = config.clone();
+            self.reply_budget = config.reply_budget();
             self.count_costs();
             self.pushes.set_events(config.notify_keyspace_events);
             self.limit_tracking(TRACKING_EVICTION_BATCH);

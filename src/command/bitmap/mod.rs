@@ -55,6 +55,7 @@ fn room_for<'a>(
     bytes: usize,
 ) -> Result<(&'a mut [u8], bool), ErrorReply> {
     static ZEROS: [u8; INLINE_MAX] = [0; INLINE_MAX];
+    shard.check_value_size(bytes)?;
     let zeros = || match ZEROS.get(..bytes) {
         Some(zeros) => NewValue::Bytes(zeros),
         None => NewValue::Long(Arc::new(vec![0; bytes])),

@@ -1,7 +1,7 @@
 //! BF.RESERVE, BF.ADD, BF.MADD and BF.INSERT.
 
 use crate::base::number::{parse_f64, parse_i64};
-use crate::command::sketch::{self, INSERTS, find_option, integer_in};
+use crate::command::sketch::{self, Additions, INSERTS, find_option, integer_in};
 use crate::command::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group, Run};
 use crate::config::Config;
 use crate::config::probabilistic::{CAPACITY_MAX, ERROR_RATE_CAP, EXPANSIONS};
@@ -190,16 +190,18 @@ fn add_with(
     shard: &mut Shard,
     args: &Args<'_>,
     parameters: impl FnOnce(&Config) -> Option<Parameters>,
-    mut add: impl FnMut(&mut Bloom) -> Result<bool, ErrorReply>,
+    mut add: impl FnMut(&mut Bloom, &mut Additions) -> Result<bool, ErrorReply>,
 ) -> Result<(), ErrorReply> {
+    let mut additions = Additions::new(shard);
+    let mut add = |filter: &mut Bloom| add(filter, &mut additions);
     match sketch::update(shard, args, &mut add)? {
-        Some(true) => sketch::changed(shard, args),
+        Some(true) => additions.changed(shard, args),
         Some(false) => {}
         None => {
             let parameters = parameters(&shard.config).ok_or(ErrorReply::FILTER_NOT_FOUND)?;
             parameters.create(shard, args)?;
             sketch::update(shard, args, add)?;
-            sketch::record_request(shard, args);
+            additions.record(shard, args);
         }
     }
     Ok(())
@@ -207,19 +209,28 @@ fn add_with(
 
 fn add(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
     let defaults = |config: &Config| Some(Parameters::defaults(config));
-    add_with(shard, args, defaults, |filter| {
-        let is_new = filter.add(args.get(2))?;
+    add_with(shard, args, defaults, |filter, additions| {
+        let is_new = filter.add(args.get(2), additions.budget)?;
         reply.boolean(is_new);
         Ok(is_new)
     })
 }
 
 /// Adds the arguments from `first` on, and replies for each. A full filter ends the reply early. True if an item was new.
-fn add_items(filter: &mut Bloom, args: &Args<'_>, first: usize, reply: &mut Reply<'_>) -> bool {
+fn add_items(
+    filter: &mut Bloom,
+    additions: &mut Additions,
+    args: &Args<'_>,
+    first: usize,
+    reply: &mut Reply<'_>,
+) -> bool {
     let (array, mut count, mut has_changed) = (reply.deferred(), 0, false);
-    for item in args.iter_from(first) {
+    for at in first..args.len() {
         count += 1;
-        let result = filter.add(item);
+        let result = filter.add(args.get(at), additions.budget);
+        if result == Err(AddError::CannotGrow) {
+            additions.refused.push(at);
+        }
         has_changed |= result == Ok(true);
         match result {
             Ok(is_new) => reply.boolean(is_new),
@@ -235,8 +246,8 @@ fn add_items(filter: &mut Bloom, args: &Args<'_>, first: usize, reply: &mut Repl
 
 fn madd(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
     let defaults = |config: &Config| Some(Parameters::defaults(config));
-    add_with(shard, args, defaults, |filter| {
-        Ok(add_items(filter, args, 2, reply))
+    add_with(shard, args, defaults, |filter, additions| {
+        Ok(add_items(filter, additions, args, 2, reply))
     })
 }
 
@@ -273,7 +284,7 @@ fn insert(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(
     }
     let first = args.len() - rest.len();
     let parameters = |_: &Config| may_create.then_some(parameters);
-    add_with(shard, args, parameters, |filter| {
-        Ok(add_items(filter, args, first, reply))
+    add_with(shard, args, parameters, |filter, additions| {
+        Ok(add_items(filter, additions, args, first, reply))
     })
 }

@@ -4,8 +4,9 @@
 
 use std::ops::RangeInclusive;
 
+use crate::base::budget::Budget;
 use crate::base::number::parse_i64;
-use crate::command::sketch::{self, DELETES, INSERTS, UPDATES, find_option};
+use crate::command::sketch::{self, Additions, DELETES, INSERTS, UPDATES, find_option};
 use crate::command::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group, Run};
 use crate::config::Config;
 use crate::config::probabilistic::{CAPACITY_MAX, EXPANSIONS, ITERATIONS};
@@ -256,33 +257,38 @@ fn insert_with(
     shard: &mut Shard,
     args: &Args<'_>,
     parameters: Option<Parameters>,
-    mut insert: impl FnMut(&mut Cuckoo) -> Result<bool, ErrorReply>,
+    mut insert: impl FnMut(&mut Cuckoo, &mut Additions) -> Result<bool, ErrorReply>,
 ) -> Result<(), ErrorReply> {
     let limit = Some(shard.config.cf_max_expansions).filter(|_| !shard.replaying);
+    let mut additions = Additions::new(shard);
     let mut insert = |filter: &mut Cuckoo| match limit {
         Some(limit) if filter.arrays().len() >= limit => Err(ErrorReply::CF_MAX_EXPANSIONS),
-        _ => insert(filter),
+        _ => insert(filter, &mut additions),
     };
     match sketch::update(shard, args, &mut insert)? {
-        Some(true) => sketch::changed(shard, args),
+        Some(true) => additions.changed(shard, args),
         Some(false) => {}
         None => {
             parameters
                 .ok_or(ErrorReply::FILTER_NOT_FOUND)?
                 .create(shard, args)?;
             sketch::update(shard, args, insert)?;
-            sketch::record_request(shard, args);
+            additions.record(shard, args);
         }
     }
     Ok(())
 }
 
 /// Inserts an item, with `NX` only if it is absent. True if it was inserted.
-fn insert_item<const NX: bool>(filter: &mut Cuckoo, item: &[u8]) -> Result<bool, InsertError> {
+fn insert_item<const NX: bool>(
+    filter: &mut Cuckoo,
+    item: &[u8],
+    budget: Budget,
+) -> Result<bool, InsertError> {
     if NX && filter.contains(item) {
         return Ok(false);
     }
-    filter.insert(item).map(|()| true)
+    filter.insert(item, budget).map(|()| true)
 }
 
 fn add<const NX: bool>(
@@ -291,8 +297,8 @@ fn add<const NX: bool>(
     reply: &mut Reply<'_>,
 ) -> Result<(), ErrorReply> {
     let defaults = Parameters::defaults(&shard.config);
-    insert_with(shard, args, Some(defaults), |filter| {
-        let is_inserted = insert_item::<NX>(filter, args.get(2))?;
+    insert_with(shard, args, Some(defaults), |filter, additions| {
+        let is_inserted = insert_item::<NX>(filter, args.get(2), additions.budget)?;
         reply.boolean(is_inserted);
         Ok(is_inserted)
     })
@@ -330,19 +336,27 @@ fn insert<const NX: bool>(
     if rest.len() == 0 {
         return Err(wrong_arity());
     }
-    insert_with(shard, args, may_create.then_some(parameters), |filter| {
-        let mut has_changed = false;
-        reply.array(rest.len());
-        for item in rest.clone() {
-            let result = insert_item::<NX>(filter, item);
-            has_changed |= result == Ok(true);
-            match reply.is_resp3() && !NX {
-                true => reply.boolean(result.is_ok()),
-                false => reply.integer(result.map_or(-1, i64::from)),
+    insert_with(
+        shard,
+        args,
+        may_create.then_some(parameters),
+        |filter, additions| {
+            let mut has_changed = false;
+            reply.array(rest.len());
+            for at in args.len() - rest.len()..args.len() {
+                let result = insert_item::<NX>(filter, args.get(at), additions.budget);
+                if result == Err(InsertError::CannotGrow) {
+                    additions.refused.push(at);
+                }
+                has_changed |= result == Ok(true);
+                match reply.is_resp3() && !NX {
+                    true => reply.boolean(result.is_ok()),
+                    false => reply.integer(result.map_or(-1, i64::from)),
+                }
             }
-        }
-        Ok(has_changed)
-    })
+            Ok(has_changed)
+        },
+    )
 }
 
 fn del(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {

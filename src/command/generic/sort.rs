@@ -28,6 +28,8 @@ use crate::structures::listpack::{Item, TextBuffer};
 use crate::structures::quicklist::End;
 
 const COMPLEXITY: &str = "O(N+M*log(M)) where N is the number of elements in the list or set to sort, and M the number of returned elements. When the elements are not sorted, complexity is O(N).";
+/// The least that a list needs for an element besides its bytes.
+const ELEMENT_OVERHEAD: usize = 2;
 /// Keys that the elements name.
 const BY_PATTERNS: KeySpec = KeySpec {
     begin: Begin::Unknown,
@@ -421,6 +423,7 @@ fn sort_any(
         put_in_order(shards, args, &request, elements)?
     };
     let Some(destination) = request.store else {
+        reply.set_budget(shards.any().reply_budget());
         reply.array(order.len() * request.get.len().max(1));
         for &index in &order {
             let element = elements.get(index);
@@ -432,6 +435,7 @@ fn sort_any(
                     Some(value) => reply.bulk(value),
                     None => reply.null(),
                 });
+                reply.check()?;
             }
         }
         return Ok(());
@@ -442,13 +446,17 @@ fn sort_any(
         let ordered = order.iter().map(|&index| elements.get(index));
         result.push_all(End::Tail, ordered, fill);
     } else {
+        let mut budget = shards.any().budget().min(shards.any().value_budget());
         for (&index, pattern) in order
             .iter()
             .flat_map(|index| request.get.iter().map(move |pattern| (index, pattern)))
         {
             pattern.look_up(shards, args, elements.get(index), |value| {
-                result.push(End::Tail, value.unwrap_or_default(), fill);
-            });
+                let value = value.unwrap_or_default();
+                budget
+                    .charge(ELEMENT_OVERHEAD + value.len())
+                    .map(|()| result.push(End::Tail, value, fill))
+            })?;
         }
     }
     reply.count(result.len());
@@ -556,13 +564,15 @@ fn put_in_order(
         None => Collation::named(&shards.any().config.locale_collate),
     };
     if let Some(by) = request.by {
+        let mut budget = shards.any().budget();
         let values: Vec<Option<Vec<u8>>> = (0..elements.len())
             .map(|index| {
                 by.look_up(shards, args, elements.get(index), |value| {
-                    value.map(|value| collation.key(value))
+                    budget.charge(value.map_or(0, <[u8]>::len))?;
+                    Ok(value.map(|value| collation.key(value)))
                 })
             })
-            .collect();
+            .collect::<Result<_, ErrorReply>>()?;
         let heads = heads(
             values
                 .iter()

@@ -535,6 +535,7 @@ fn hgetex(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(
     let (expiry, fields) = (options.expiry, options.fields(args));
     settle(shard, args, &key, fields.clone())?;
     let now = shard.fields_now();
+    reply.set_budget(shard.reply_budget());
     let hash = shard.write_as::<Hash>(&args.caller.again(), &key)?;
     reply.array(fields.len());
     let Some(hash) = hash else {
@@ -547,6 +548,7 @@ fn hgetex(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(
             None => reply.null(),
         }
     }
+    reply.check()?;
     match expiry {
         Expiry::At(time) => {
             let is_past = shard.is_past(time);

@@ -136,7 +136,10 @@ pub(super) fn peek<'s>(
 #[inline]
 pub(super) fn limits(shard: &Shard) -> UpdateLimits {
     UpdateLimits {
-        bytes_max: shard.string_bytes_max() as usize,
+        bytes_max: shard
+            .value_budget()
+            .left()
+            .min(shard.string_bytes_max() as usize),
         is_replayed: shard.replaying,
     }
 }

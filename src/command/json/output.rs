@@ -79,7 +79,10 @@ impl<'r, 'b, 's> Output<'r, 'b, 's> {
         format: impl FnOnce(&mut Formatter<'_>) -> Result<(), JsonError>,
     ) -> Outcome {
         let (mut text, written) = (Vec::new(), self.reply.buffer().len());
-        let bytes_max = self.len_max.saturating_sub(written);
+        let bytes_max = self
+            .len_max
+            .saturating_sub(written)
+            .min(self.reply.budget().left());
         format(&mut Formatter::new(&mut text, self.style, bytes_max))?;
         self.reply.bulk(&text);
         Ok(())
@@ -92,8 +95,8 @@ impl<'r, 'b, 's> Output<'r, 'b, 's> {
             return self.formatted(|formatter| formatter.value(value));
         }
         self.reply.bulk_length(value.text_len());
+        self.reply.reserve(value.text_len() + 2)?;
         let out = self.reply.buffer();
-        out.reserve(value.text_len() + 2);
         value.write(out);
         out.extend_from_slice(b"\r\n");
         Ok(())
@@ -107,8 +110,8 @@ impl<'r, 'b, 's> Output<'r, 'b, 's> {
         }
         let len = self.reserve(values)? + values.len().max(1) + 1;
         self.reply.bulk_length(len);
+        self.reply.reserve(len + 2)?;
         let out = self.reply.buffer();
-        out.reserve(len + 2);
         out.push(b'[');
         for (index, value) in values.iter().enumerate() {
             if index > 0 {

@@ -241,6 +241,7 @@ fn options(args: &Args<'_>, from: usize, now: i64) -> Result<Options, ErrorReply
 
 fn xclaim(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
     let (key, name, now) = (args.key(1), args.get(2), shard.now);
+    let mut budget = shard.reply_budget();
     let mut claims = Claims::new(shard, args.db(), key.bytes, name);
     let stream = shard.write_as::<Stream>(&args.caller, &key)?;
     let missing = || ErrorReply::no_key_or_group(key.bytes, name);
@@ -254,6 +255,11 @@ fn xclaim(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(
         .map_while(|text| id::strict(text).ok())
         .collect();
     let options = options(args, 5 + ids.len(), now)?;
+    // Only repeated IDs make the reply larger than the stream.
+    if !options.just_id && !ids.is_sorted_by(|a, b| a < b) {
+        let mut entries = ids.iter().filter_map(|id| stream.get(*id));
+        entries.try_for_each(|entry| budget.charge(super::reply_bytes(&entry)))?;
+    }
     let delivery_time = options.delivery_time.unwrap_or(now);
     // Earlier versions recorded an XNACK so: a consumer with the empty name, and no time of delivery.
     let is_record = args.caller.client == 0 && args.get(3).is_empty() && delivery_time == 0;

@@ -26,6 +26,7 @@ mod trim;
 
 use crate::resp::Reply;
 use crate::shard::Shard;
+use crate::structures::listpack::{Item, TextBuffer};
 use crate::structures::stream::{NodeLimits, StreamEntry};
 
 use super::spec::Command;
@@ -63,6 +64,17 @@ fn limits(shard: &Shard) -> NodeLimits {
 fn write_entry(reply: &mut Reply<'_>, entry: &StreamEntry<'_>) {
     reply.array(2);
     write_content(reply, entry);
+}
+
+/// About the bytes that `write_entry` writes.
+fn reply_bytes(entry: &StreamEntry<'_>) -> usize {
+    const FRAMING: usize = 8;
+    let len = |item: Item<'_>| FRAMING + item.text(&mut TextBuffer::new()).len();
+    4 * FRAMING
+        + entry
+            .pairs()
+            .map(|(name, value)| len(name) + len(value))
+            .sum::<usize>()
 }
 
 /// The same without the array around the two.

@@ -126,10 +126,10 @@ fn length(entry: &KeyEntry) -> Result<usize, ErrorReply> {
     with_bytes(Some(entry), <[u8]>::len)
 }
 
-/// Refuses a string that would pass `proto-max-bulk-len`.
+/// Refuses a string that would pass `proto-max-bulk-len` or the budget of a value.
 fn check_length(shard: &Shard, length: usize, more: usize) -> Result<(), ErrorReply> {
     match length.checked_add(more) {
-        Some(total) if total as u64 <= shard.string_bytes_max() => Ok(()),
+        Some(total) if total as u64 <= shard.string_bytes_max() => shard.check_value_size(total),
         _ => Err(ErrorReply::STRING_TOO_LONG),
     }
 }

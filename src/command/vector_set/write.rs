@@ -156,7 +156,7 @@ impl<'a> Addition<'a> {
     }
 
     /// The shape of a new set.
-    fn shape(&self) -> Result<Shape, ErrorReply> {
+    fn shape(&self, shard: &Shard) -> Result<Shape, ErrorReply> {
         let input = self.vector.len();
         if self
             .reduce
@@ -164,6 +164,7 @@ impl<'a> Addition<'a> {
         {
             return Err(ErrorReply::vector_projection_size());
         }
+        shard.check_value_size(self.reduce.unwrap_or(0) * input * size_of::<f32>())?;
         Ok(Shape {
             dimension: self.reduce.unwrap_or(input),
             quantization: self.quantization,
@@ -201,7 +202,7 @@ fn vadd(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(),
     let addition = Addition::parse(args)?;
     let is_new = update(shard, args, |set| addition.apply(set))?;
     if is_new.is_none() {
-        let mut set = VectorSet::new(addition.shape()?);
+        let mut set = VectorSet::new(addition.shape(shard)?);
         addition.apply(&mut set)?;
         shard.create_as(&args.caller, &args.key(1), || set)?;
     }

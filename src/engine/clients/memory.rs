@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 
 use crate::command::connection::client_line;
 use crate::command::server::client_classes::{CLIENT_CLASSES, class_of};
-use crate::config::{self, Config};
+use crate::config::Config;
 use crate::mesh::message::{ClientKind, CoreMessage};
 use crate::net::Connection;
 
@@ -133,12 +133,7 @@ impl ClientMemory {
 
 /// Bytes that all clients may take; zero for no limit.
 fn limit_of(config: &Config) -> u64 {
-    let limit = match config.maxmemory_clients {
-        config::ClientMemory::Bytes(bytes) => bytes,
-        config::ClientMemory::Percent(percent) => {
-            (u128::from(config.maxmemory) * u128::from(percent) / 100) as u64
-        }
-    };
+    let limit = config.clients_bytes_max();
     if limit == 0 { 0 } else { limit.max(LIMIT_MIN) }
 }
 

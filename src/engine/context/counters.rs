@@ -42,6 +42,9 @@ impl Context {
         start: usize,
     ) {
         out.truncate(start);
+        if error.code() == b"OOM" {
+            out.shrink_to(2 * start); // the memory of the discarded reply must not cause evictions
+        }
         Reply::new(out, false).error(error);
         self.count_error(error);
         self.counters_of(command).failed.add(1);

@@ -57,7 +57,7 @@ impl Core {
         shard.effects.begin();
         let start = out.len();
         let mut reply = Reply::new(out, args.caller.resp3);
-        if let Err(error) = handler(shard, args, &mut reply) {
+        if let Err(error) = command.within_budget(handler, shard, args, &mut reply) {
             shard.shared_strings.clear();
             if matches!(command.spec.run, Run::Every { .. }) && shard.index > 0 {
                 out.truncate(start);
@@ -164,7 +164,7 @@ impl Core {
         }
         let start = out.len();
         let mut reply = Reply::new(out, args.caller.resp3);
-        if let Err(error) = plan(&mut shards, args, &mut reply) {
+        if let Err(error) = command.plan_within_budget(plan, &mut shards, args, &mut reply) {
             self.cx
                 .failed_for(&args.caller, command, &error, out, start);
         }

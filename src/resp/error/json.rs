@@ -90,7 +90,7 @@ impl From<JsonError> for ErrorReply {
             JsonError::PathTooComplex => "ERR JSONPath is too complex for this document",
             JsonError::PatternTooLarge => "ERR regular expression is too large",
             JsonError::TooLarge => {
-                "ERR JSON document exceeds maximum allowed size (proto-max-bulk-len)"
+                "ERR JSON document exceeds maximum allowed size (proto-max-bulk-len or maxmemory)"
             }
             JsonError::ReplyTooLarge => "ERR JSON reply is too large",
         })

@@ -12,6 +12,7 @@ use smallvec::{SmallVec, smallvec};
 
 use super::array::{Array, TooLarge};
 use super::container::{HeaderReader, Sketch, State, relocate_spilled};
+use crate::base::budget::Budget;
 use crate::base::murmur;
 use crate::base::relocate::Relocator;
 
@@ -228,7 +229,7 @@ impl Bloom {
 
     /// Adds an item. False if it seems to be present, in which case nothing changes.
     #[inline]
-    pub fn add(&mut self, item: &[u8]) -> Result<bool, AddError> {
+    pub fn add(&mut self, item: &[u8], budget: Budget) -> Result<bool, AddError> {
         let hash = self.state.hash(item);
         let mut newest = self.arrays.len() - 1;
         let is_full = self.state.filters[newest].items >= self.state.filters[newest].capacity;
@@ -236,7 +237,7 @@ impl Bloom {
             return Ok(false);
         }
         if is_full {
-            self.grow()?;
+            self.grow(budget)?;
             newest += 1;
         }
         // Testing and setting in one pass, without a branch on the data, lets the cache misses overlap.
@@ -256,7 +257,7 @@ impl Bloom {
     }
 
     #[cold]
-    fn grow(&mut self) -> Result<(), AddError> {
+    fn grow(&mut self, budget: Budget) -> Result<(), AddError> {
         let state = &self.state;
         if !state.is_scaling() {
             return Err(AddError::Full);
@@ -266,7 +267,7 @@ impl Bloom {
         let next = capacity.and_then(|it| SubFilter::new(it, last.error_rate / 2.0, state.options));
         let next = next.filter(|_| state.filters.len() < HALVINGS_MAX);
         let next = next.ok_or(AddError::CannotGrow)?;
-        let pushed = self.push_zeroed(next.bits / 8);
+        let pushed = self.push_zeroed(next.bits / 8, budget);
         pushed.map_err(|TooLarge| AddError::CannotGrow)?;
         self.state.filters.push(next);
         Ok(())

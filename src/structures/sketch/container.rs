@@ -9,6 +9,7 @@ use std::ops::Range;
 use smallvec::{SmallVec, smallvec};
 
 use super::array::{Array, TooLarge};
+use crate::base::budget::Budget;
 use crate::base::relocate::{Cursor, Relocate, Relocator};
 use crate::structures::table::prefetch;
 
@@ -175,9 +176,10 @@ impl<S: State> Sketch<S> {
         self.arrays.iter().map(|it| it.bytes().len()).sum()
     }
 
-    /// Adds a zeroed array of `len` bytes.
-    pub(super) fn push_zeroed(&mut self, len: u64) -> Result<(), TooLarge> {
-        if len.saturating_add(self.array_bytes() as u64) > TOTAL_BYTES_MAX {
+    /// Adds a zeroed array of `len` bytes, if all arrays together fit the budget.
+    pub(super) fn push_zeroed(&mut self, len: u64, budget: Budget) -> Result<(), TooLarge> {
+        if len.saturating_add(self.array_bytes() as u64) > TOTAL_BYTES_MAX.min(budget.left() as u64)
+        {
             return Err(TooLarge);
         }
         self.arrays.push(Array::zeroed(len, 1)?);

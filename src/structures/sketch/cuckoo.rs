@@ -15,6 +15,7 @@ use smallvec::SmallVec;
 
 use super::array::{Array, TooLarge};
 use super::container::{HeaderReader, Sketch, State};
+use crate::base::budget::Budget;
 use crate::base::murmur;
 
 /// The fingerprint of a free slot.
@@ -189,12 +190,12 @@ impl Cuckoo {
     }
 
     /// Inserts an item, even if it is present. After an error nothing has changed.
-    pub fn insert(&mut self, item: &[u8]) -> Result<(), InsertError> {
+    pub fn insert(&mut self, item: &[u8], budget: Budget) -> Result<(), InsertError> {
         let probe = Probe::of(item);
         if let Some((filter, slot)) = self.find(self.newest_first(), probe, FREE) {
             self.arrays[filter].set(slot, [probe.fingerprint]);
         } else if !self.insert_by_eviction(probe) {
-            let filter = self.grow()?;
+            let filter = self.grow(budget)?;
             let slot = self.bucket(filter, probe).start;
             self.arrays[filter].set(slot, [probe.fingerprint]);
         }
@@ -227,14 +228,14 @@ impl Cuckoo {
 
     /// Adds a sub-filter, and returns its index.
     #[cold]
-    fn grow(&mut self) -> Result<usize, InsertError> {
+    fn grow(&mut self, budget: Budget) -> Result<usize, InsertError> {
         if self.state.expansion == 0 {
             return Err(InsertError::Full);
         }
         let index = self.arrays.len();
         let len = self.state.array_len(index);
         let len = len.filter(|_| index < GROWN_FILTERS_MAX);
-        let pushed = len.and_then(|len| self.push_zeroed(len).ok());
+        let pushed = len.and_then(|len| self.push_zeroed(len, budget).ok());
         pushed.map(|()| index).ok_or(InsertError::CannotGrow)
     }
 

@@ -5,6 +5,7 @@ use std::collections::{HashMap, HashSet};
 use super::bloom::AddError;
 use super::cuckoo::InsertError;
 use super::*;
+use crate::base::budget::Budget;
 use crate::base::murmur;
 use crate::base::random::Random;
 use crate::base::seeds::{Seed, seeds};
@@ -35,13 +36,13 @@ fn content<S: State>(value: &Sketch<S>) -> Vec<Vec<u8>> {
 #[test]
 fn items_land_where_redis_puts_them() {
     let mut bloom = Bloom::new(10, 0.01, 2, true).unwrap();
-    assert_eq!(bloom.add(b"hello"), Ok(true));
+    assert_eq!(bloom.add(b"hello", Budget::UNLIMITED), Ok(true));
     assert_eq!(bloom.state().filters[0].hashes, 8);
     let bitmap = 0x2000_2002_0002_0020_0020_0000_0200_0200_u128.to_be_bytes();
     assert_eq!(content(&bloom), [bitmap]);
 
     let mut cuckoo = Cuckoo::new(8, 2, 20, 1).unwrap();
-    cuckoo.insert(b"hello").unwrap();
+    cuckoo.insert(b"hello", Budget::UNLIMITED).unwrap();
     let slot = murmur::hash64(b"hello", 0) as usize % 4 * 2;
     assert_eq!(content(&cuckoo)[0][slot], 159);
 
@@ -60,7 +61,10 @@ fn a_growing_bloom_filter_has_no_false_negatives_and_keeps_its_error_rate() {
         for _ in 0..3000 {
             let number = random.below(5000);
             let seemed_present = filter.contains(&item(number));
-            assert_eq!(filter.add(&item(number)), Ok(!seemed_present));
+            assert_eq!(
+                filter.add(&item(number), Budget::UNLIMITED),
+                Ok(!seemed_present)
+            );
             assert!(model.insert(number) || seemed_present);
             added += u64::from(!seemed_present);
         }
@@ -75,15 +79,20 @@ fn a_growing_bloom_filter_has_no_false_negatives_and_keeps_its_error_rate() {
 #[test]
 fn a_bloom_filter_that_cannot_grow_stays_unchanged() {
     let mut fixed = Bloom::new(1, 0.001, 2, false).unwrap();
-    assert_eq!(fixed.add(b"a"), Ok(true));
-    assert_eq!(fixed.add(b"b"), Err(AddError::Full));
-    assert_eq!(fixed.add(b"a"), Ok(false));
+    assert_eq!(fixed.add(b"a", Budget::UNLIMITED), Ok(true));
+    assert_eq!(fixed.add(b"b", Budget::UNLIMITED), Err(AddError::Full));
+    assert_eq!(fixed.add(b"a", Budget::UNLIMITED), Ok(false));
 
     // With expansion 1, every item adds a sub-filter until the error rate underflows.
     let mut filter = Bloom::new(1, 1e-300, 1, true).unwrap();
-    let failed = (0..200).find(|it| filter.add(&item(*it)).is_err()).unwrap();
+    let failed = (0..200)
+        .find(|it| filter.add(&item(*it), Budget::UNLIMITED).is_err())
+        .unwrap();
     let header = filter.header();
-    assert_eq!(filter.add(&item(failed)), Err(AddError::CannotGrow));
+    assert_eq!(
+        filter.add(&item(failed), Budget::UNLIMITED),
+        Err(AddError::CannotGrow)
+    );
     assert_eq!(filter.header(), header);
     assert!(Bloom::from_header(&header).is_some());
 }
@@ -95,7 +104,7 @@ fn check_cuckoo(filter: &mut Cuckoo, random: &mut Random, operations: u64) -> us
         if step < operations && (model.is_empty() || random.below(4) > 0) {
             let number = random.below(operations * 4);
             let before = (filter.state().expansion == 0).then(|| content(filter));
-            match filter.insert(&item(number)) {
+            match filter.insert(&item(number), Budget::UNLIMITED) {
                 Ok(()) => model.push(number),
                 Err(error) => {
                     assert_eq!((error, before), (InsertError::Full, Some(content(filter))))
@@ -138,10 +147,10 @@ fn a_large_cuckoo_filter_is_compacted_incrementally() {
         2,
         "no deletion has scanned all slots"
     );
-    (0..5).for_each(|it| filter.insert(&item(it)).unwrap());
+    (0..5).for_each(|it| filter.insert(&item(it), Budget::UNLIMITED).unwrap());
     let mut deletions = 0;
     while filter.arrays().len() > 1 {
-        filter.insert(b"transient").unwrap();
+        filter.insert(b"transient", Budget::UNLIMITED).unwrap();
         assert!(filter.delete(b"transient"));
         deletions += 1;
         assert!(deletions <= 2 * 32 * 16_384 / 64, "two passes are enough");
@@ -152,7 +161,7 @@ fn a_large_cuckoo_filter_is_compacted_incrementally() {
 #[test]
 fn repeating_one_item_grows_a_cuckoo_filter_only_up_to_a_limit() {
     let mut filter = Cuckoo::new(2, 1, 1, 1).unwrap();
-    let error = (0..5000).find_map(|_| filter.insert(b"same").err());
+    let error = (0..5000).find_map(|_| filter.insert(b"same", Budget::UNLIMITED).err());
     assert_eq!(error, Some(InsertError::CannotGrow));
     assert_eq!(filter.arrays().len(), 1024);
 }
@@ -292,7 +301,7 @@ fn a_walk_preserves_the_arrays_and_keeps_only_what_it_has_not_passed() {
         let mut churn = |filter: &mut Cuckoo, inserts: bool| {
             for _ in 0..random.below(1500) {
                 match (item(random.below(600)), inserts) {
-                    (name, true) => drop(filter.insert(&name)),
+                    (name, true) => drop(filter.insert(&name, Budget::UNLIMITED)),
                     (name, false) => drop(filter.delete(&name)),
                 }
             }

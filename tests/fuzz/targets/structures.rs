@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 
+use slotwise::base::budget::Budget;
 use slotwise::config::Config;
 use slotwise::keyspace::{Downcast as _, Value};
 use slotwise::persistence::rdb::{self, Content};
@@ -163,9 +164,11 @@ pub fn sketch(data: &[u8]) {
 
 fn use_sketch(value: &mut Value, item: &[u8]) {
     match value {
-        Value::Bloom(filter) => assert!(filter.add(item).is_err() || filter.contains(item)),
+        Value::Bloom(filter) => {
+            assert!(filter.add(item, Budget::UNLIMITED).is_err() || filter.contains(item))
+        }
         Value::Cuckoo(filter) => {
-            assert!(filter.insert(item).is_err() || filter.count(item) > 0);
+            assert!(filter.insert(item, Budget::UNLIMITED).is_err() || filter.count(item) > 0);
             filter.delete(&item[1..]);
         }
         Value::CountMin(sketch) => {

@@ -1,0 +1,56 @@
+//! Runs handlers with a budget for their reply.
+//!
+//! The reply of a read can be discarded at any point, so every read has the budget. A write that has changed data must deliver
+//! its reply. If that can be much larger than the data, the handler sets the budget itself and checks it before the first change.
+
+use crate::resp::request::Args;
+use crate::resp::{ErrorReply, Reply};
+use crate::shard::{Shard, Shards};
+
+use super::client::{PlanFn, ShardFn};
+use super::spec::Flags;
+use super::table::Registered;
+
+impl Registered {
+    /// Calls this command's handler on a shard.
+    #[inline(always)]
+    pub(crate) fn within_budget(
+        &self,
+        handler: ShardFn,
+        shard: &mut Shard,
+        args: &Args<'_>,
+        reply: &mut Reply<'_>,
+    ) -> Result<(), ErrorReply> {
+        self.set_budget(shard, reply);
+        handler(shard, args, reply)?;
+        check(shard, reply)
+    }
+
+    /// The same for a handler that gets several shards.
+    #[inline(always)]
+    pub(crate) fn plan_within_budget(
+        &self,
+        plan: PlanFn,
+        shards: &mut Shards<'_>,
+        args: &Args<'_>,
+        reply: &mut Reply<'_>,
+    ) -> Result<(), ErrorReply> {
+        self.set_budget(shards.any(), reply);
+        plan(shards, args, reply)?;
+        check(shards.any(), reply)
+    }
+
+    #[inline(always)]
+    fn set_budget(&self, shard: &Shard, reply: &mut Reply<'_>) {
+        if self.spec.flags.has(Flags::READONLY) {
+            reply.set_budget(shard.reply_budget());
+        }
+    }
+}
+
+#[inline(always)]
+fn check(shard: &mut Shard, reply: &Reply<'_>) -> Result<(), ErrorReply> {
+    Ok(reply
+        .check()
+        .inspect_err(|_| shard.unfinished_reply = None)?)
+}
