@@ -79,6 +79,7 @@ const UNSAFE: &[(&str, &str)] = &[
         "the host of a running script, for its run",
     ),
     ("script/stack.rs", "Lua's stack, where every call passes"),
+    ("script/stateful.rs", "an interpreter that changes threads"),
     ("tls/ffi.rs", "OpenSSL functions without a safe wrapper"),
     ("structures/array/element.rs", "a tagged pointer"),
     ("structures/blob.rs", "packed bytes in one allocation"),

@@ -323,7 +323,7 @@ fn clients(lines: &mut Lines, facts: &Facts<'_>) {
 fn scripting(lines: &mut Lines, facts: &Facts<'_>) {
     let scripts = &facts.observatory.scripts;
     let eval = facts.sums().lua_eval_bytes;
-    let functions = facts.sums().lua_function_bytes;
+    let functions = facts.sums().lua_function_bytes + facts.observatory.scripts.stateful_bytes();
     let libraries = scripts.libraries();
     let library_bytes = libraries.bytes() as u64;
     lines.put("used_memory_lua", eval);

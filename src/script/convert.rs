@@ -42,7 +42,7 @@ pub(super) fn to_reply(
         {
             frames.push(frame);
         }
-        let Some(frame) = frames.last_mut() else {
+        let Some(frame) = frames.last_mut().filter(|_| reply.check().is_ok()) else {
             return Ok(errors);
         };
         let over = match frame {

@@ -9,13 +9,10 @@ use crate::resp::ErrorReply;
 
 use super::analysis::{self, ArgumentSet, Properties, Scope};
 use super::flags::{Flags, Shebang};
-use super::interpreter::{Interpreter, Kind};
-use super::libraries::{Libraries, Library, Metadata};
+use super::interpreter::{Interpreter, Kind, MEMORY_MAX};
+use super::libraries::{Library, Metadata};
 use super::reach::{Length, Reach};
 use super::store::{Origin, Script, Scripts, Sha};
-
-/// Memory of one interpreter at most, in bytes.
-const MEMORY_MAX: usize = 512 << 20;
 
 /// Scripts that can be found by their text; a power of two.
 const RECENT: usize = 64;
@@ -42,7 +39,7 @@ pub struct Known {
     pub confined_by_tags: Option<ArgumentSet>,
     /// Its running time is not bounded by the size of its data: it has recursion, or a loop other than over a table.
     pub may_loop: bool,
-    /// It may use Lua state that changes between calls. So it cannot be rolled back, and runs on its client's core, with all shards.
+    /// It may use Lua state that changes between calls. So it cannot be rolled back, and runs with all shards in a shared interpreter.
     pub is_stateful: bool,
 }
 
@@ -91,9 +88,7 @@ pub struct CoreScripts {
     /// The count of evictions when evicted scripts were last dropped here.
     evictions: Cell<u64>,
     functions: RefCell<Option<Box<Interpreter>>>,
-    /// The libraries loaded by it, as of `library_generation`.
-    loaded: RefCell<Arc<Libraries>>,
-    /// Their functions, by name as registered and in lower case.
+    /// Its functions as of `library_generation`, by name as registered and in lower case.
     callable: RefCell<HashMap<Box<[u8]>, Callable, ahash::RandomState>>,
     library_generation: Cell<u64>,
 }
@@ -109,7 +104,6 @@ impl CoreScripts {
             generation: Cell::new(0),
             evictions: Cell::new(0),
             functions: RefCell::new(None),
-            loaded: RefCell::default(),
             callable: RefCell::default(),
             library_generation: Cell::new(0),
         }
@@ -291,30 +285,15 @@ impl CoreScripts {
     fn load_libraries(&self, generation: u64) -> Result<(), ErrorReply> {
         let wanted = self.scripts.libraries();
         let mut interpreter = self.take(Kind::Functions)?;
-        let loaded = self.loaded.replace(wanted.clone());
-        let is_in = |library: &Arc<Library>, all: &Libraries| {
-            all.find(&library.name)
-                .is_some_and(|other| Arc::ptr_eq(library, other))
-        };
-        for library in loaded.iter().filter(|library| !is_in(library, &wanted)) {
-            for function in &library.functions {
-                interpreter.forget(&function.name);
-            }
+        for library in wanted.iter() {
+            self.analyze(&mut interpreter, library);
         }
-        for library in wanted.iter().filter(|library| !is_in(library, &loaded)) {
-            // Its code has run once, on the core that got the FUNCTION LOAD, and does the same here.
-            let skip = Metadata::of_library(&library.code).map_or(0, |found| found.skip);
-            let code = &library.code[skip..];
-            self.analyze(&mut interpreter, library, code);
-            if let Err(text) = interpreter.load(code, true) {
-                log::warn!(
-                    "The function library {} could not be loaded on this core: {}",
-                    library.name,
-                    String::from_utf8_lossy(&text)
-                );
-            }
-        }
+        interpreter.set_libraries(&wanted);
         self.put_back(Kind::Functions, interpreter);
+        self.scripts.stateful.drop_if(|shared| {
+            let current = self.scripts.libraries(); // `wanted` may be older than what it has loaded
+            !shared.libraries.iter().any(|it| current.contains(it))
+        });
         let mut callable = self.callable.borrow_mut();
         callable.clear();
         for function in wanted.iter().flat_map(|library| &library.functions) {
@@ -332,7 +311,7 @@ impl CoreScripts {
     }
 
     /// Analyzes a library unless another core has. `read_library` cannot: at startup it runs before the call check is set.
-    fn analyze(&self, interpreter: &mut Interpreter, library: &Library, code: &[u8]) {
+    fn analyze(&self, interpreter: &mut Interpreter, library: &Library) {
         let functions = &library.functions;
         if functions
             .iter()
@@ -341,7 +320,7 @@ impl CoreScripts {
             return;
         }
         let names: Vec<&str> = functions.iter().map(|it| it.name.as_str()).collect();
-        let results = interpreter.analyze(code, &names, self.scripts.call_check());
+        let results = interpreter.analyze(library.body(), &names, self.scripts.call_check());
         for (function, properties) in functions.iter().zip(results) {
             function.reach.properties.get_or_init(|| properties);
         }
@@ -377,9 +356,32 @@ impl CoreScripts {
         if let Some(interpreter) = self.place(kind).borrow_mut().take() {
             return Ok(interpreter);
         }
-        Interpreter::of_version(kind, MEMORY_MAX, self.scripts.version())
-            .map(Box::new)
-            .map_err(|text| ErrorReply::text(format!("ERR {text}")))
+        self.create(kind)
+    }
+
+    fn create(&self, kind: Kind) -> Result<Box<Interpreter>, ErrorReply> {
+        let mut interpreter = Interpreter::of_version(kind, MEMORY_MAX, self.scripts.version())
+            .map_err(|text| ErrorReply::text(format!("ERR {text}")))?;
+        interpreter.json_settings = match kind {
+            Kind::Eval => self.scripts.script_json.clone(),
+            Kind::Functions => self.scripts.function_json.clone(),
+        };
+        Ok(Box::new(interpreter))
+    }
+
+    /// Takes the interpreter for stateful functions. The caller holds all shards until it has put it back.
+    pub fn take_stateful(&self) -> Result<Box<Interpreter>, ErrorReply> {
+        let mut interpreter = match self.scripts.stateful.take() {
+            Some(interpreter) => interpreter,
+            None => self.create(Kind::Functions)?,
+        };
+        interpreter.set_libraries(&self.scripts.libraries());
+        Ok(interpreter)
+    }
+
+    /// Puts that interpreter back.
+    pub fn put_back_stateful(&self, interpreter: Box<Interpreter>) {
+        self.scripts.stateful.put_back(interpreter);
     }
 
     /// Puts an interpreter back. If scripts were flushed in between, it is dropped.

@@ -10,7 +10,7 @@
 //! - The bytes of a string are used only while the string is on the stack.
 #![allow(unsafe_code)]
 
-use std::cell::UnsafeCell;
+use std::cell::{Cell, UnsafeCell};
 use std::ffi::{CStr, c_int, c_void};
 use std::fmt::Arguments;
 use std::io::Write;
@@ -20,18 +20,19 @@ use mlua::ffi::{self, lua_State};
 use mlua::{Lua, Table};
 
 use super::api::KEPT_MAX;
+use crate::base::budget::Budget;
 
 /// A library function. It gets the state of its library and an empty buffer, and returns the number of its results.
 pub(super) type Native<S> = fn(Frame<'_>, &mut S, &mut Vec<u8>) -> c_int;
 
 /// Bytes of an error message at most.
 const MESSAGE_MAX: usize = 512;
-/// Bytes that a function may build: more than any interpreter could take as a string.
-const BUFFER_MAX: usize = 512 << 20;
 
 thread_local! {
     /// The buffer of the running [`Native`]. It lives here so that a long jump cannot leak it.
     static BUFFER: UnsafeCell<Vec<u8>> = const { UnsafeCell::new(Vec::new()) };
+    /// What a function of the running script may build outside Lua's heap.
+    pub(super) static BUDGET: Cell<Budget> = const { Cell::new(Budget::UNLIMITED) };
 }
 
 /// Frees the memory that the functions of a script have needed beyond the usual. No script may be running.
@@ -333,7 +334,7 @@ impl<'a> Frame<'a> {
     /// Raises an error if a function has built more than it can return.
     #[inline]
     pub fn limit(self, buffer: &[u8]) {
-        if buffer.len() > BUFFER_MAX {
+        if BUDGET.get().check(buffer.len()).is_err() {
             self.fail(format_args!("not enough memory"));
         }
     }

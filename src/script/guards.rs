@@ -1,4 +1,4 @@
-//! `pairs`, `table.insert` and `pcall` of scripts: Lua's, with a check for the sandbox's read-only tables or for its errors.
+//! `pairs`, `next`, `getmetatable`, `table.insert` and `pcall` of scripts: Lua's, with a check for the sandbox's read-only tables or for its errors.
 //!
 //! Scripts call them in their inner loops. Written in Lua, each check would take several more calls than the function itself.
 #![allow(unsafe_code)]
@@ -8,7 +8,7 @@ use std::ffi::c_int;
 use mlua::ffi::{self, lua_State};
 use mlua::{Function, Lua, MultiValue, Table};
 
-/// Lua's own function: `table.insert`, or the iterator that `pairs` returns.
+/// Lua's own function, or the iterator that `pairs` returns.
 const ORIGINAL: c_int = ffi::lua_upvalueindex(1);
 /// The table that has an entry for each read-only table.
 const READ_ONLY: c_int = ffi::lua_upvalueindex(2);
@@ -29,7 +29,9 @@ pub(super) fn add_makers(lua: &Lua, host: &Table) -> mlua::Result<()> {
     // SAFETY: it follows Lua's protocol for C functions, and checks its arguments.
     let set_target = unsafe { lua.create_c_function(lua_settarget) }?;
     host.set("set_target", set_target)?;
-    let guards: [(&str, ffi::lua_CFunction); 3] = [
+    let guards: [(&str, ffi::lua_CFunction); 5] = [
+        ("make_next", next),
+        ("make_getmetatable", getmetatable),
         ("make_pairs", pairs),
         ("make_insert", insert),
         ("make_pcall", pcall),
@@ -95,6 +97,35 @@ unsafe extern "C-unwind" fn insert(state: *mut lua_State) -> c_int {
                 ffi::lua_error(state)
             }
         }
+    }
+}
+
+// SAFETY: Lua calls it, as a closure with the first two upvalues.
+unsafe extern "C-unwind" fn next(state: *mut lua_State) -> c_int {
+    // SAFETY: nothing is owned here. Lua's `next` has no upvalues, so it can run in this function's frame.
+    unsafe {
+        if is_read_only(state) {
+            ffi::lua_pushvalue(state, 1);
+            ffi::lua_rawget_(state, READ_ONLY);
+            ffi::lua_replace(state, 1);
+        }
+        ffi::lua_tocfunction(state, ORIGINAL).map_or(0, |original| original(state))
+    }
+}
+
+/// A read-only table hides its metatable behind `false`, for which scripts get nil.
+// SAFETY: as above.
+unsafe extern "C-unwind" fn getmetatable(state: *mut lua_State) -> c_int {
+    // SAFETY: as above. Lua's function leaves its argument in place and its one result on top.
+    unsafe {
+        let results = ffi::lua_tocfunction(state, ORIGINAL).map_or(0, |original| original(state));
+        if ffi::lua_type(state, -1) == ffi::LUA_TBOOLEAN
+            && ffi::lua_type(state, 1) == ffi::LUA_TTABLE
+            && is_read_only(state)
+        {
+            ffi::lua_pushnil(state);
+        }
+        results
     }
 }
 

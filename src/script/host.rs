@@ -1,5 +1,6 @@
 //! What a running script needs of the server.
 
+use crate::base::budget::Budget;
 use crate::resp::request::OwnedArgs;
 
 /// The answer to a script that has run for a while.
@@ -20,6 +21,11 @@ pub trait Host {
     /// Called when a command did not run: whether the script is aborted, even if it catches errors.
     fn is_over(&self) -> bool {
         false
+    }
+
+    /// The budget for the script's Lua values, and for the arguments of each command that it calls.
+    fn budget(&self) -> Budget {
+        Budget::UNLIMITED
     }
 
     /// Called at regular numbers of instructions.

@@ -1,15 +1,17 @@
 //! One core's Lua: it compiles scripts, keeps them, and runs them against a `Host`.
 //!
-//! An interpreter belongs to one thread. Its memory is bounded: a script that needs more gets an error, and the
+//! One thread at a time uses an interpreter. Its memory is bounded: a script that needs more gets an error, and the
 //! interpreter can still be used. Errors are Lua's own long jumps inside the C library; the crate `mlua` keeps them
 //! from crossing our functions.
 
 use std::cell::RefCell;
 use std::rc::Rc;
+use std::sync::Arc;
 
 use mlua::chunk::ChunkMode;
 use mlua::{Function, HookTriggers, Lua, LuaOptions, StdLib, Table, Value, VmState};
 
+use crate::base::budget::Budget;
 use crate::base::sort::ColdSort;
 use crate::config::CompatVersion;
 use crate::resp::{ErrorReply, Reply};
@@ -19,6 +21,7 @@ use super::api::{self, Answer, Exchange, Question, Shared, ask};
 use super::heap::Heap;
 use super::host::Host;
 use super::lent::Lent;
+use super::libraries::Libraries;
 use super::raised::{self, raise};
 use super::register::Loading;
 use super::stack::{Outcome, Runner, Sandbox};
@@ -32,6 +35,9 @@ const LOAD_PULSES_MAX: u32 = 5_000;
 
 /// Bytes by which the heap may exceed twice its live size without a full collection after the script.
 const GARBAGE_ALLOWANCE: usize = 256 << 10;
+
+/// The largest budget of a script.
+pub(super) const MEMORY_MAX: usize = 512 << 20;
 
 /// What an interpreter is for: scripts of EVAL and functions of libraries never see each other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -68,6 +74,10 @@ pub struct Interpreter {
     next: Function,
     /// The globals, unprotected.
     globals: Table,
+    /// The libraries that it has loaded.
+    pub(super) libraries: Arc<Libraries>,
+    /// The settings of `cjson`.
+    pub(super) json_settings: Arc<json::SharedSettings>,
     memory_max: usize,
     /// The smallest size of the heap since the last full collection, in bytes.
     live_bytes: usize,
@@ -141,6 +151,8 @@ impl Interpreter {
             doom,
             next,
             globals: values.globals,
+            libraries: Arc::default(),
+            json_settings: Arc::default(),
             memory_max,
             live_bytes: lua.used_memory(),
             lua,
@@ -174,6 +186,30 @@ impl Interpreter {
         let loaded = self.load_code(code, keep).map(|(functions, _)| functions);
         self.collect_garbage();
         loaded
+    }
+
+    /// Loads and forgets libraries so that it has exactly these. Those that it has already keep their variables.
+    pub(super) fn set_libraries(&mut self, wanted: &Arc<Libraries>) {
+        if Arc::ptr_eq(&self.libraries, wanted) {
+            return;
+        }
+        let loaded = std::mem::replace(&mut self.libraries, wanted.clone());
+        for library in loaded.iter().filter(|it| !wanted.contains(it)) {
+            library
+                .functions
+                .iter()
+                .for_each(|it| self.forget(&it.name));
+        }
+        for library in wanted.iter().filter(|it| !loaded.contains(it)) {
+            // Its code has run once, on the core that got the FUNCTION LOAD, and does the same here.
+            if let Err(text) = self.load(library.body(), true) {
+                log::warn!(
+                    "The function library {} could not be loaded on this core: {}",
+                    library.name,
+                    String::from_utf8_lossy(&text)
+                );
+            }
+        }
     }
 
     /// Analyzes the named functions of a library, on a copy of it that is then discarded.
@@ -263,10 +299,26 @@ impl Interpreter {
     ) -> Vec<ErrorReply> {
         let start = reply.buffer().len();
         let lent = self.host.clone();
+        let budget = host.budget().min(Budget::new(MEMORY_MAX));
+        frame::BUDGET.set(budget);
+        // Setting the limit fails only for a Lua state with a foreign allocator.
+        let heap_max = 2 * self.live_bytes + GARBAGE_ALLOWANCE + budget.left();
+        let is_lower = heap_max < self.memory_max && self.lua.set_memory_limit(heap_max).is_ok();
+        let settings = self.json_settings.begin_run();
         let outcome = lent.during(host, || self.run_with(call, reply));
+        if is_lower {
+            let _ = self.lua.set_memory_limit(self.memory_max);
+        }
+        self.json_settings.end_run(settings, || host.is_over());
         random::end_run(|| host.is_over());
         self.after_run();
         self.collect_garbage();
+        if reply.check().is_err() {
+            reply.buffer().truncate(start);
+            reply.buffer().shrink_to(2 * start);
+            reply.error(&ErrorReply::OVER_BUDGET);
+            return vec![ErrorReply::OVER_BUDGET];
+        }
         let errors = outcome.unwrap_or_else(|error| {
             // Lua itself has failed outside the script: its memory is used up.
             reply.buffer().truncate(start);

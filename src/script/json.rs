@@ -1,6 +1,9 @@
 //! The library `cjson`: Lua values as JSON and back, as Mark Pulford's library defines it, its settings included.
 
+use std::cell::Cell;
 use std::ffi::c_int;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{PoisonError, RwLock};
 
 use crate::base::printf::append_general;
 
@@ -14,7 +17,7 @@ pub(super) const DEPTH_LIMIT: usize = 1000;
 pub(super) const ARRAY_METATABLE: &str = "cjson.array";
 
 /// What scripts can set.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct Settings {
     sparse_convert: bool,
     sparse_ratio: i64,
@@ -45,65 +48,160 @@ impl Default for Settings {
     }
 }
 
-const FUNCTIONS: &[(&str, Native<Settings>)] = &[
+thread_local! {
+    /// The running script's copy of the [`SharedSettings`].
+    static RUNNING: Cell<Settings> = Cell::default();
+}
+
+/// The settings of the global `cjson`, for all cores. A script works on a copy, and publishes its changes when it ends, so that
+/// scripts that run in parallel do not see each other's temporary settings.
+#[derive(Debug, Default)]
+pub(super) struct SharedSettings {
+    /// While this is false, `settings` has the defaults, and no script takes the lock.
+    is_changed: AtomicBool,
+    settings: RwLock<Settings>,
+}
+
+impl SharedSettings {
+    /// Gives the script that starts on this thread its copy, and returns that.
+    pub fn begin_run(&self) -> Settings {
+        let settings = match self.is_changed.load(Ordering::Acquire) {
+            true => *self.settings.read().unwrap_or_else(PoisonError::into_inner),
+            false => Settings::default(),
+        };
+        RUNNING.set(settings);
+        settings
+    }
+
+    /// Publishes those settings that the script has changed.
+    pub fn end_run(&self, before: Settings, is_rolled_back: impl FnOnce() -> bool) {
+        let after = RUNNING.get();
+        if after == before || is_rolled_back() {
+            return;
+        }
+        self.update(|shared| {
+            macro_rules! publish {
+                ($($field:ident),*) => {
+                    Settings { $($field: if after.$field == before.$field { shared.$field } else { after.$field }),* }
+                };
+            }
+            publish!(sparse_convert, sparse_ratio, sparse_safe, encode_max_depth, decode_max_depth, encode_invalid, decode_invalid, mark_arrays, keep_buffer, precision)
+        });
+    }
+
+    /// Restores the defaults.
+    pub fn reset(&self) {
+        self.update(|_| Settings::default());
+    }
+
+    fn update(&self, change: impl FnOnce(Settings) -> Settings) {
+        let mut settings = self
+            .settings
+            .write()
+            .unwrap_or_else(PoisonError::into_inner);
+        *settings = change(*settings);
+        self.is_changed
+            .store(*settings != Settings::default(), Ordering::Release);
+    }
+}
+
+/// The global `cjson`, or a result of `cjson.new`, which has settings of its own.
+#[derive(Clone, Copy)]
+struct Instance(Option<Settings>);
+
+impl Instance {
+    fn settings(&self) -> Settings {
+        self.0.unwrap_or_else(|| RUNNING.get())
+    }
+
+    fn change(&mut self, change: impl FnOnce(&mut Settings) -> c_int) -> c_int {
+        let mut settings = self.settings();
+        let results = change(&mut settings);
+        match &mut self.0 {
+            Some(own) => *own = settings,
+            None => RUNNING.set(settings),
+        }
+        results
+    }
+}
+
+const FUNCTIONS: &[(&str, Native<Instance>)] = &[
     ("encode", encode),
     ("decode", decode),
-    ("decode_array_with_array_mt", |frame, settings, _| {
-        configure(frame, &mut [Setting::Switch(&mut settings.mark_arrays)])
+    ("decode_array_with_array_mt", |frame, instance, _| {
+        instance
+            .change(|settings| configure(frame, &mut [Setting::Switch(&mut settings.mark_arrays)]))
     }),
-    ("encode_sparse_array", |frame, settings, _| {
-        let convert = Setting::Switch(&mut settings.sparse_convert);
-        let ratio = Setting::Integer(&mut settings.sparse_ratio, 0, i32::MAX);
-        let safe = Setting::Integer(&mut settings.sparse_safe, 0, i32::MAX);
-        configure(frame, &mut [convert, ratio, safe])
+    ("encode_sparse_array", |frame, instance, _| {
+        instance.change(|settings| {
+            let convert = Setting::Switch(&mut settings.sparse_convert);
+            let ratio = Setting::Integer(&mut settings.sparse_ratio, 0, i32::MAX);
+            let safe = Setting::Integer(&mut settings.sparse_safe, 0, i32::MAX);
+            configure(frame, &mut [convert, ratio, safe])
+        })
     }),
-    ("encode_max_depth", |frame, settings, _| {
-        configure(
-            frame,
-            &mut [Setting::Integer(
-                &mut settings.encode_max_depth,
-                1,
-                i32::MAX,
-            )],
-        )
+    ("encode_max_depth", |frame, instance, _| {
+        instance.change(|settings| {
+            configure(
+                frame,
+                &mut [Setting::Integer(
+                    &mut settings.encode_max_depth,
+                    1,
+                    i32::MAX,
+                )],
+            )
+        })
     }),
-    ("decode_max_depth", |frame, settings, _| {
-        configure(
-            frame,
-            &mut [Setting::Integer(
-                &mut settings.decode_max_depth,
-                1,
-                i32::MAX,
-            )],
-        )
+    ("decode_max_depth", |frame, instance, _| {
+        instance.change(|settings| {
+            configure(
+                frame,
+                &mut [Setting::Integer(
+                    &mut settings.decode_max_depth,
+                    1,
+                    i32::MAX,
+                )],
+            )
+        })
     }),
-    ("encode_number_precision", |frame, settings, _| {
-        configure(
-            frame,
-            &mut [Setting::Integer(&mut settings.precision, 1, 14)],
-        )
+    ("encode_number_precision", |frame, instance, _| {
+        instance.change(|settings| {
+            configure(
+                frame,
+                &mut [Setting::Integer(&mut settings.precision, 1, 14)],
+            )
+        })
     }),
-    ("encode_keep_buffer", |frame, settings, _| {
-        configure(frame, &mut [Setting::Switch(&mut settings.keep_buffer)])
+    ("encode_keep_buffer", |frame, instance, _| {
+        instance
+            .change(|settings| configure(frame, &mut [Setting::Switch(&mut settings.keep_buffer)]))
     }),
-    ("encode_invalid_numbers", |frame, settings, _| {
-        configure(
-            frame,
-            &mut [Setting::SwitchOrNull(&mut settings.encode_invalid)],
-        )
+    ("encode_invalid_numbers", |frame, instance, _| {
+        instance.change(|settings| {
+            configure(
+                frame,
+                &mut [Setting::SwitchOrNull(&mut settings.encode_invalid)],
+            )
+        })
     }),
-    ("decode_invalid_numbers", |frame, settings, _| {
-        configure(frame, &mut [Setting::Switch(&mut settings.decode_invalid)])
+    ("decode_invalid_numbers", |frame, instance, _| {
+        instance.change(|settings| {
+            configure(frame, &mut [Setting::Switch(&mut settings.decode_invalid)])
+        })
     }),
     ("new", |frame, _, _| {
-        push_library(frame);
+        push_instance(frame, Instance(Some(Settings::default())));
         1
     }),
 ];
 
-/// Pushes the library, with settings of its own.
+/// Pushes the global `cjson`.
 pub(super) fn push_library(frame: Frame<'_>) {
-    frame.push_library(Settings::default(), FUNCTIONS);
+    push_instance(frame, Instance(None));
+}
+
+fn push_instance(frame: Frame<'_>, instance: Instance) {
+    frame.push_library(instance, FUNCTIONS);
     frame.set_field("null", Slot::Null);
     frame.set_field("_NAME", Slot::String(b"cjson"));
     frame.set_field("_VERSION", Slot::String(b"2.1.0"));
@@ -169,7 +267,7 @@ fn expect_one_argument(frame: Frame<'_>) {
     }
 }
 
-fn decode(frame: Frame<'_>, settings: &mut Settings, buffer: &mut Vec<u8>) -> c_int {
+fn decode(frame: Frame<'_>, instance: &mut Instance, buffer: &mut Vec<u8>) -> c_int {
     expect_one_argument(frame);
     let text = frame.string_argument(1);
     if text.len() >= 2 && (text[0] == 0 || text[1] == 0) {
@@ -177,7 +275,7 @@ fn decode(frame: Frame<'_>, settings: &mut Settings, buffer: &mut Vec<u8>) -> c_
             "JSON parser does not support UTF-16 or UTF-32"
         ));
     }
-    Parser::new(frame, text, settings, buffer).push_whole();
+    Parser::new(frame, text, &instance.settings(), buffer).push_whole();
     1
 }
 
@@ -209,11 +307,11 @@ struct Writer<'a> {
     out: &'a mut Vec<u8>,
 }
 
-fn encode(frame: Frame<'_>, settings: &mut Settings, out: &mut Vec<u8>) -> c_int {
+fn encode(frame: Frame<'_>, instance: &mut Instance, out: &mut Vec<u8>) -> c_int {
     expect_one_argument(frame);
     Writer {
         frame,
-        settings,
+        settings: &instance.settings(),
         out,
     }
     .value(0);

@@ -90,6 +90,13 @@ pub struct Library {
     pub functions: Vec<Function>,
 }
 
+impl Library {
+    /// The code after the first line.
+    pub(super) fn body(&self) -> &[u8] {
+        &self.code[Metadata::of_library(&self.code).map_or(0, |found| found.skip)..]
+    }
+}
+
 /// All libraries.
 #[derive(Clone, Debug, Default)]
 pub struct Libraries {
@@ -132,6 +139,12 @@ impl Libraries {
     /// The library of that name.
     pub fn find(&self, name: &str) -> Option<&Arc<Library>> {
         self.by_name.get(name)
+    }
+
+    /// Whether this very library is among them, and not merely one with its name.
+    pub(super) fn contains(&self, library: &Arc<Library>) -> bool {
+        self.find(&library.name)
+            .is_some_and(|it| Arc::ptr_eq(it, library))
     }
 
     /// The texts of all libraries, for snapshots, for FUNCTION DUMP and for the beginning of an append-only file.

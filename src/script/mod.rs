@@ -13,7 +13,7 @@
 //! - `environments.rs`: getfenv and setfenv of scripts: Lua's, but for three things
 //! - `flags.rs`: the first line of a script (`#!lua flags=no-writes`) and the flags of scripts and functions
 //! - `frame.rs`: library functions that work directly on Lua's stack
-//! - `guards.rs`: `pairs`, `table.insert` and `pcall`, with the checks of the sandbox
+//! - `guards.rs`: `pairs`, `next`, `getmetatable`, `table.insert` and `pcall`, with the checks of the sandbox
 //! - `heap.rs`: the functions, variables and tables of a loaded library, as a graph for the analysis
 //! - `host.rs`: what a running script needs of the server
 //! - `json.rs`: the library `cjson`: Lua values as JSON and back, as Mark Pulford's library defines it, its settings
@@ -26,6 +26,7 @@
 //! - `random.rs`: `math.random` and `math.randomseed`
 //! - `reach.rs`: remembers whether a script or function uses only the shards of the keys that it declares
 //! - `register.rs`: redis.register_function: how the code of a library registers its functions
+//! - `stateful.rs`: the one interpreter in which all cores run stateful functions
 //! - `structs.rs`: the library `struct`
 
 mod analysis;
@@ -51,6 +52,7 @@ mod random;
 mod reach;
 mod register;
 mod stack;
+mod stateful;
 mod store;
 mod structs;
 

@@ -104,13 +104,9 @@ function globals.xpcall(f, handler)
   end))
 end
 
-local function next_of_proxy(proxy, key)
-  local real = reals[proxy]
-  local field, value = next(real, key)
-  return field, value
-end
-
-globals.pairs = host.make_pairs((real_pairs({})), reals, next_of_proxy)
+globals.next = host.make_next(next, reals)
+globals.pairs = host.make_pairs((real_pairs({})), reals, globals.next)
+globals.getmetatable = host.make_getmetatable(builtins.getmetatable, reals)
 
 function globals.rawset(t, key, value)
   if type(t) ~= "table" then
@@ -173,7 +169,7 @@ function globals.load(reader, name)
 end
 
 for _, name in real_pairs({
-  "tostring", "next", "assert", "tonumber", "rawequal", "collectgarbage", "getmetatable", "type", "select",
+  "tostring", "assert", "tonumber", "rawequal", "collectgarbage", "type", "select",
   "unpack", "gcinfo", "ipairs", "error", "_VERSION",
 }) do
   globals[name] = builtins[name]

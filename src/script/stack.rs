@@ -21,7 +21,7 @@ use mlua::ffi::{self, lua_State};
 use mlua::{Function, Lua, Table, Value};
 
 use crate::base::number::parse_i64;
-use crate::resp::Reply;
+use crate::resp::{ErrorReply, Reply};
 
 use super::api::{self, Exchange, Failure, Shared};
 use super::convert::{one_line, truncated, until_zero};
@@ -299,12 +299,17 @@ unsafe fn ask(
 ) -> Result<*const [u8], (Failure, *const [u8])> {
     let exchange = &mut *exchange.borrow_mut();
     exchange.args.clear();
+    let (mut budget, mut fits) = (super::frame::BUDGET.get(), true);
     // SAFETY: the places are on the stack; a string's bytes are copied before anything else happens.
     let taken = unsafe {
         (1..=ffi::lua_gettop(state)).all(|at| match ffi::lua_type(state, at) {
             ffi::LUA_TSTRING => {
-                exchange.args.push(string_at(state, at));
-                true
+                let text = string_at(state, at);
+                fits = budget.charge(text.len()).is_ok();
+                if fits {
+                    exchange.args.push(text);
+                }
+                fits
             }
             ffi::LUA_TNUMBER => {
                 api::push_number(&mut exchange.args, ffi::lua_tonumber(state, at));
@@ -313,6 +318,10 @@ unsafe fn ask(
             _ => false,
         })
     };
+    if !fits {
+        exchange.text = ErrorReply::OVER_BUDGET.as_bytes().to_vec();
+        return Err((Failure::Plain, &raw const *exchange.text));
+    }
     match api::run_command(exchange, taken) {
         Ok(()) => {}
         Err(failure) => return Err((failure, &raw const *exchange.text)),
@@ -551,7 +560,7 @@ unsafe fn write_table(
         reply.array(count as usize);
         for place in 1..=count {
             ffi::lua_rawgeti_(state, -1, place);
-            if !write_value(state, reply, resp3, depth + 1) {
+            if reply.check().is_err() || !write_value(state, reply, resp3, depth + 1) {
                 return false;
             }
             ffi::lua_settop(state, -2);

@@ -11,6 +11,8 @@ use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 
+use super::json::SharedSettings;
+use super::stateful::StatefulFunctions;
 use crate::base::sha1::sha1_hex;
 use crate::config::CompatVersion;
 
@@ -145,6 +147,12 @@ pub struct Scripts {
     version: OnceLock<CompatVersion>,
     /// Without it no script counts as confined.
     call_check: OnceLock<CallCheck>,
+    /// The settings of `cjson` in scripts.
+    pub(super) script_json: Arc<SharedSettings>,
+    /// The same in functions.
+    pub(super) function_json: Arc<SharedSettings>,
+    /// The interpreter of the functions that use variables of their library.
+    pub(super) stateful: StatefulFunctions,
 }
 
 impl Scripts {
@@ -188,6 +196,11 @@ impl Scripts {
         self.everything_allowed.load(Ordering::Acquire)
     }
 
+    /// Bytes of Lua memory that stateful functions use outside the cores' own interpreters.
+    pub fn stateful_bytes(&self) -> u64 {
+        self.stateful.bytes()
+    }
+
     /// The function libraries as they are now.
     pub fn libraries(&self) -> Arc<Libraries> {
         self.libraries
@@ -224,6 +237,9 @@ impl Scripts {
             .unwrap_or_else(|broken| broken.into_inner());
         let mut copy = Libraries::clone(&current);
         change(&mut copy)?;
+        if copy.is_empty() {
+            self.function_json.reset();
+        }
         *current = Arc::new(copy);
         self.library_generation.fetch_add(1, Ordering::AcqRel);
         Ok(())
@@ -308,6 +324,7 @@ impl Scripts {
 
     /// Drops all scripts, everywhere.
     pub fn flush(&self) {
+        self.script_json.reset();
         let mut scripts = self.scripts();
         let dropped = std::mem::take(&mut *scripts);
         self.count.store(0, Ordering::Relaxed);

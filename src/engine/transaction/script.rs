@@ -240,7 +240,14 @@ impl Core {
             keys: &request.keys,
             args: &request.args,
         };
-        let mut interpreter = self.cx.scripting.scripts.take(kind)?;
+        let is_shared = found.known.is_stateful && self.cx.shards > 1;
+        let mut interpreter = match is_shared {
+            // The library was replaced after the request was planned.
+            true if held.len() < self.cx.shards => return Ok(false),
+            true => self.cx.scripting.scripts.take_stateful()?,
+            false => self.cx.scripting.scripts.take(kind)?,
+        };
+        let reply_budget = held[0].reply_budget();
         let start = out.len();
         let time = self.cx.config.busy_reply_threshold_ms;
         let per_ms = self.cx.observatory.scale.ticks(1_000_000);
@@ -279,7 +286,8 @@ impl Core {
             logged: Vec::new(),
         };
         let begun = ticks();
-        let errors = interpreter.run(&mut host, &call, &mut Reply::new(out, args.caller.resp3));
+        let mut reply = Reply::new(out, args.caller.resp3).within(reply_budget);
+        let errors = interpreter.run(&mut host, &call, &mut reply);
         let was_busy = host.is_busy;
         if host.has_set_repl {
             host.set_repl(REPL_AOF | REPL_REPLICAS);
@@ -309,12 +317,16 @@ impl Core {
             self.cx.gates.busy = self.cx.scripting.is_busy();
             log::info!("The slow script {name} has ended");
         }
-        let counters = self.cx.counters();
-        match kind {
-            Kind::Eval => counters.lua_eval_bytes.set(interpreter.memory() as u64),
-            Kind::Functions => counters.lua_function_bytes.set(interpreter.memory() as u64),
+        if is_shared {
+            self.cx.scripting.scripts.put_back_stateful(interpreter);
+        } else {
+            let counters = self.cx.counters();
+            match kind {
+                Kind::Eval => counters.lua_eval_bytes.set(interpreter.memory() as u64),
+                Kind::Functions => counters.lua_function_bytes.set(interpreter.memory() as u64),
+            }
+            self.cx.scripting.scripts.put_back(kind, interpreter);
         }
-        self.cx.scripting.scripts.put_back(kind, interpreter);
         if let Some(why) = left {
             self.cx.counters().scripts_again.add(1);
             if why == Leaving::ForGood {

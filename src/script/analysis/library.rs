@@ -1,8 +1,8 @@
 //! Which objects of a library are mutable, and which functions reach them.
 //!
 //! A variable is mutable if any function has an instruction that assigns it. A table is mutable if it escapes from any
-//! function. A function is stateful if it can reach a mutable object, whether it writes or only reads it, because each core
-//! has its own copy of the library.
+//! function. A function is stateful if it can reach a mutable object, whether it writes or only reads it, because the other
+//! functions run on each core's own copy of the library.
 
 use crate::script::bytecode::{self, Constant, Op, Prototype};
 use crate::script::heap::{Heap, Object};

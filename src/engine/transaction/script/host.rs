@@ -1,6 +1,7 @@
 //! The server as seen by a running script: which commands it may call, and what happens between them.
 
 use crate::acl;
+use crate::base::budget::Budget;
 use crate::base::clock::{ticks, unix_us};
 use crate::base::slot::{Slot, key_slot};
 use crate::command::client::{Client, Context as Invocation, Step};
@@ -338,6 +339,10 @@ impl Host for ScriptHost<'_> {
 
     fn is_over(&self) -> bool {
         self.left.is_some()
+    }
+
+    fn budget(&self) -> Budget {
+        self.held[0].budget()
     }
 
     fn pulse(&mut self) -> Pulse {

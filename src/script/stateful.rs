@@ -1,0 +1,59 @@
+//! The one interpreter in which all cores run stateful functions, so that a library's variables have one value.
+//!
+//! A stateful function holds all shards while it runs. So only one runs at a time, and no core ever waits for the interpreter.
+#![allow(unsafe_code)]
+
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use super::interpreter::Interpreter;
+
+/// An interpreter between two runs.
+struct Idle(Box<Interpreter>);
+
+// SAFETY: an interpreter is not `Send` because of its `Rc`s and pointers to Lua's state. It owns every clone and user of them, so
+// they all move together. Between runs it has no host and nothing in thread-local storage, and Lua is not tied to a thread.
+unsafe impl Send for Idle {}
+
+/// Keeps that interpreter between runs.
+#[derive(Default)]
+pub(super) struct StatefulFunctions {
+    idle: Mutex<Option<Idle>>,
+    bytes: AtomicU64,
+}
+
+impl StatefulFunctions {
+    /// Takes the interpreter, if it has been created. The caller holds all shards.
+    pub fn take(&self) -> Option<Box<Interpreter>> {
+        self.lock().take().map(|idle| idle.0)
+    }
+
+    pub fn put_back(&self, interpreter: Box<Interpreter>) {
+        self.bytes.store(interpreter.memory() as u64, Relaxed);
+        let other = self.lock().replace(Idle(interpreter));
+        assert!(other.is_none(), "one stateful function runs at a time");
+    }
+
+    /// Frees the interpreter if it is idle and `is_obsolete`.
+    pub fn drop_if(&self, is_obsolete: impl FnOnce(&Interpreter) -> bool) {
+        let obsolete = self.lock().take_if(|idle| is_obsolete(&idle.0));
+        if obsolete.is_some() {
+            self.bytes.store(0, Relaxed);
+        }
+    }
+
+    /// The size of its heap after the last run.
+    pub fn bytes(&self) -> u64 {
+        self.bytes.load(Relaxed)
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Option<Idle>> {
+        self.idle.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl std::fmt::Debug for StatefulFunctions {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "StatefulFunctions({} bytes)", self.bytes())
+    }
+}
