@@ -2,6 +2,7 @@
 //!
 //! | Version | Fields | Written by |
 //! |---|---|---|
+//! | 0 | a tree of nodes (`json/tree.rs`) | RedisJSON 1 |
 //! | 2 | the text, a flag, and, if that is set, two strings that are skipped | early releases of RedisJSON 2 |
 //! | 3 | the text | Redis up to 8.6, valkey-json, and this server, because all of these and Redis 8.8 read it |
 //! | 4 | CBOR (`cbor.rs`) | Redis 8.8 |
@@ -13,6 +14,9 @@ use super::problem::Halt;
 use crate::base::module::Module;
 use crate::structures::json::{Document, Loader, Serializer};
 
+mod tree;
+
+const VERSION_TREE: u16 = 0;
 const VERSION_WITH_INDEX: u16 = 2;
 const VERSION_TEXT: u16 = 3;
 const VERSION_CBOR: u16 = 4;
@@ -23,7 +27,9 @@ const WALKED_BYTES_PER_ELEMENT: usize = 1024;
 /// A partly read document.
 pub struct Reader {
     version: u16,
-    string: StringReader,
+    /// `None` in version 0.
+    string: Option<StringReader>,
+    tree: tree::Tree,
     converter: Converter,
     loader: Loader,
     /// The document, while the fields of version 2 that follow it are missing.
@@ -32,7 +38,7 @@ pub struct Reader {
 
 impl ModuleCodec for Document {
     const TYPE: ModuleType =
-        ModuleType::new(Module::Json, "ReJSON-RL", VERSION_WITH_INDEX..=VERSION_CBOR);
+        ModuleType::new(Module::Json, "ReJSON-RL", VERSION_TREE..=VERSION_CBOR);
 
     type Cursor = Serializer;
     type Reader = Reader;
@@ -63,7 +69,12 @@ impl ModuleCodec for Document {
     fn begin_read(version: u16, input: &mut ModuleInput<'_, '_>) -> Result<Reader, Halt> {
         Ok(Reader {
             version,
-            string: input.begin_string()?,
+            string: match version {
+                VERSION_TREE => None,
+                VERSION_WITH_INDEX.. => Some(input.begin_string()?),
+                _ => return Err(input.invalid("unknown version of a JSON document")),
+            },
+            tree: tree::Tree::default(),
             converter: Converter::default(),
             loader: Loader::default(),
             loaded: None,
@@ -77,6 +88,7 @@ impl ModuleCodec for Document {
         let Reader {
             version,
             string,
+            tree,
             converter,
             loader,
             loaded,
@@ -88,6 +100,12 @@ impl ModuleCodec for Document {
             }
             return Ok(loaded.take());
         }
+        let Some(string) = string else {
+            return match tree.read_node(input, &mut loader.text)? {
+                true => loader.advance(true).map_err(|reason| input.invalid(reason)),
+                false => Ok(None),
+            };
+        };
         let result = if *version == VERSION_CBOR {
             let is_last = input.string_piece(string, |piece| converter.pending.extend(piece))?;
             let converted = converter.advance(is_last, &mut loader.text);

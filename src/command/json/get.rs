@@ -3,8 +3,9 @@
 use hashbrown::HashSet;
 use smallvec::SmallVec;
 
-use super::access::{self, BY_PATH_AND_VALUE, KEY, Outcome, PATH, PathArgument, READS, text};
+use super::access::{self, BY_PATH_AND_VALUE, KEY, Outcome, PATH, READS, text};
 use super::output::{self, Format, Output};
+use super::query::{Found, Query};
 use crate::command::spec::{
     Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run,
 };
@@ -144,19 +145,16 @@ fn get(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     Output::write(reply, root, style, |out| match (format, &paths[..]) {
         (Format::Text, ["."]) => out.text(root),
         (Format::Text, ["$"]) => out.array_text(&[root]),
-        (Format::Text, [path]) => {
-            let path = PathArgument::new(path);
-            get_one(out, &path.select(root)?, path.is_legacy)
-        }
+        (Format::Text, [path]) => get_one(out, &Query::new(path).run(root, &mut Budget::of(root))?),
         (Format::Text, _) => get_several(out, root, &paths),
         _ => get_expanded(out, root, &paths, format),
     })
 }
 
-fn get_one(out: &mut Output<'_, '_, '_>, matches: &[Json<'_>], is_legacy: bool) -> Outcome {
-    match is_legacy {
-        true => out.text(*matches.first().ok_or(ErrorReply::JSON_NO_PATH)?),
-        false => out.array_text(matches),
+fn get_one(out: &mut Output<'_, '_, '_>, found: &Found<'_>) -> Outcome {
+    match found {
+        Found::Legacy(matches) => out.text(*matches.first().ok_or(ErrorReply::JSON_NO_PATH)?),
+        _ => found.with_values(|values| out.array_text(values)),
     }
 }
 
@@ -165,18 +163,18 @@ fn get_several(out: &mut Output<'_, '_, '_>, root: Json<'_>, paths: &[&str]) -> 
     let is_legacy = paths.iter().all(|path| Path::is_legacy_text(path));
     let (mut budget, mut seen, mut members) = (Budget::of(root), HashSet::new(), Vec::new());
     for path in paths.iter().filter(|path| seen.insert(**path)) {
-        match PathArgument::new(path).select_or_none(root, &mut budget)? {
-            Some(matches) if is_legacy && matches.is_empty() => {
+        match Query::new(path).run_or_none(root, &mut budget)? {
+            Some(found) if is_legacy && found.is_missing() => {
                 return Err(ErrorReply::JSON_NO_PATH);
             }
-            Some(matches) => members.push((path.as_bytes(), matches)),
+            Some(found) => members.push((path.as_bytes(), found)),
             None => {}
         }
     }
     out.formatted(|formatter| {
-        formatter.object(&members, |formatter, matches| match is_legacy {
-            true => formatter.value(matches[0]),
-            false => formatter.array(matches),
+        formatter.object(&members, |formatter, found| match found {
+            Found::Legacy(matches) if is_legacy => formatter.value(matches[0]),
+            _ => found.with_values(|values| formatter.array(values)),
         })
     })
 }
@@ -191,20 +189,24 @@ fn get_expanded(
     let mut budget = Budget::of(root);
     out.reply.array(paths.len());
     for path in paths {
-        let matches = PathArgument::new(path).select_or_none(root, &mut budget)?;
-        let matches = matches.unwrap_or_default();
-        budget.charge_reading(&matches)?;
-        out.reply.array(matches.len());
-        for value in matches {
-            out.value(value, format)?;
-        }
+        let Some(found) = Query::new(path).run_or_none(root, &mut budget)? else {
+            out.reply.array(0);
+            continue;
+        };
+        found.with_values(|values| {
+            budget.charge_reading(values)?;
+            out.reply.array(values.len());
+            values
+                .iter()
+                .try_for_each(|value| out.value(*value, format))
+        })?;
     }
     Ok(())
 }
 
 /// A missing key, another type, an invalid path and a legacy path without a match all give null.
 fn mget(shards: &mut Shards<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let path = PathArgument::at(args, args.len() - 1)?;
+    let path = Query::new(text(args, args.len() - 1)?);
     let (start, mut budget) = (reply.deferred(), Budget::for_several());
     reply.array(args.len() - 2);
     let written = (1..args.len() - 1).try_for_each(|at| {
@@ -214,11 +216,9 @@ fn mget(shards: &mut Shards<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Outc
             return Ok(());
         };
         budget.add(root);
-        match path.select_or_none(root, &mut budget)? {
-            Some(matches) if !(path.is_legacy && matches.is_empty()) => {
-                return Output::write(reply, root, Style::default(), |out| {
-                    get_one(out, &matches, path.is_legacy)
-                });
+        match path.run_or_none(root, &mut budget)? {
+            Some(found) if !found.is_missing() => {
+                return Output::write(reply, root, Style::default(), |out| get_one(out, &found));
             }
             _ => reply.null(),
         }
@@ -228,23 +228,23 @@ fn mget(shards: &mut Shards<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Outc
 }
 
 fn resp(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let path = PathArgument::optional(args, 2)?;
+    let path = Query::new(if args.len() > 2 { text(args, 2)? } else { "." });
     let Some(root) = access::read(shard, args, &args.key(1))? else {
         reply.null();
         return Ok(());
     };
     let mut budget = Budget::of(root);
-    let matches = path.get()?.select(root, &mut budget)?;
-    if path.is_legacy {
+    let found = path.run(root, &mut budget)?;
+    if let Found::Legacy(matches) = &found {
         resp_value(reply, *matches.first().ok_or(ErrorReply::JSON_NO_PATH)?);
         return Ok(());
     }
-    budget.charge_reading(&matches)?;
-    reply.array(matches.len());
-    for value in matches {
-        resp_value(reply, value);
-    }
-    Ok(())
+    found.with_values(|values| {
+        budget.charge_reading(values)?;
+        reply.array(values.len());
+        values.iter().for_each(|value| resp_value(reply, *value));
+        Ok(())
+    })
 }
 
 /// A container is an array that starts with its opening bracket.

@@ -8,6 +8,7 @@
 //! - `get.rs`: JSON.GET, JSON.MGET and JSON.RESP
 //! - `inspect.rs`: types, lengths, names and memory
 //! - `output.rs`: values as replies
+//! - `query.rs`: a path or a projection, for the commands that return values
 //! - `scalar.rs`: the writes to numbers, booleans and strings
 //! - `set.rs`: the commands that store, merge, delete and clear values
 
@@ -16,6 +17,7 @@ mod array;
 mod get;
 mod inspect;
 mod output;
+mod query;
 mod scalar;
 mod set;
 #[cfg(test)]

@@ -54,7 +54,7 @@ pub use format::{Formatter, Style};
 pub use load::Loader;
 pub use number::{Arithmetic, Number, Precision};
 pub use parse::{BYTES_MAX, DEPTH_MAX, Parsed};
-pub use path::{Expected, Matches, Path};
+pub use path::{Expected, Matches, Path, Projected, Projection};
 pub use serialize::Serializer;
 pub use text::{Escaped, write_string};
 pub use update::{Condition, Editor, Outcomes, PlannedSet, UpdateLimits, Updated, clamp_index};

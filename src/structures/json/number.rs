@@ -9,7 +9,7 @@ use super::error::JsonError;
 pub enum Number {
     /// An integer that fits `i64`.
     Int(i64),
-    /// An integer above `i64::MAX`. It is stored exactly, but Redis calculates with it as a float.
+    /// An integer above `i64::MAX`. Outside arrays, Redis calculates with it as a float.
     Unsigned(u64),
     /// Any other number. It is finite.
     Float(f64),
@@ -85,6 +85,32 @@ impl Number {
             (Number::Unsigned(a), Number::Unsigned(b)) => Some(a.cmp(&b)),
             (a, b) => a.to_f64().partial_cmp(&b.to_f64()),
         }
+    }
+
+    /// [`Number::calculate`] for an element of an array, where integers stay exact up to `u64::MAX`.
+    pub fn calculate_element(
+        self,
+        operation: Arithmetic,
+        operand: Number,
+    ) -> Result<Number, JsonError> {
+        let wide = |number| match number {
+            Number::Int(value) => Some(i128::from(value)),
+            Number::Unsigned(value) => Some(i128::from(value)),
+            Number::Float(_) => None,
+        };
+        let (Some(a), Some(b)) = (wide(self), wide(operand)) else {
+            return self.calculate(operation, operand);
+        };
+        let result = match operation {
+            Arithmetic::Add => a.checked_add(b),
+            Arithmetic::Multiply => a.checked_mul(b),
+            Arithmetic::Power => u32::try_from(b).ok().and_then(|b| a.checked_pow(b)),
+        };
+        let result = result.ok_or(JsonError::Overflow)?;
+        let signed = i64::try_from(result).map(Number::Int);
+        signed
+            .or(u64::try_from(result).map(Number::Unsigned))
+            .or(Err(JsonError::Overflow))
     }
 
     /// The result is an integer if both operands are.

@@ -533,7 +533,21 @@ impl Editor<'_> {
             let Content::Number(old) = value_at(editor.root(), location).content() else {
                 panic!("only numbers are selected")
             };
-            let new = old.calculate(operation, operand)?;
+            let mut new = old.calculate(operation, operand);
+            let is_wide = |number| matches!(number, Number::Unsigned(_));
+            if (new.is_err() || is_wide(old) || is_wide(operand))
+                && let [parent @ .., _] = location
+                && value_at(editor.root(), parent).is_array()
+            {
+                // Earlier versions rounded a result beyond 64 bits, and their writes must still apply.
+                let exact = old.calculate_element(operation, operand);
+                new = if editor.limits.is_replayed {
+                    exact.or(new)
+                } else {
+                    exact
+                };
+            }
+            let new = new?;
             new.with_text(|text| editor.edit(location, Edit::Replace(text)));
             Ok(new)
         })

@@ -263,7 +263,7 @@ def test_bad_input_is_refused_and_leaves_the_key_unchanged(client):
         (("SET", "$.new", nested(127)), b"ERR recursion limit exceeded"),
         (("MERGE", "$.deep", nested(127)), b"ERR recursion limit exceeded"),
         (("ARRAPPEND", "$.deep..*", "[]"), b"ERR recursion limit exceeded"),
-        (("ARRAPPEND", "$.deep..*", json.dumps("x" * 10_000)), b"ERR JSON document exceeds maximum allowed size (proto-max-bulk-len)"),
+        (("ARRAPPEND", "$.deep..*", json.dumps("x" * 10_000)), b"ERR JSON document exceeds maximum allowed size (proto-max-bulk-len or maxmemory)"),
         (("DEL", "$" + "..*" * 12), b"ERR JSONPath is too complex for this document"),
         (("DEL", r'$.text[?(@=~"\\b(.{50}){20}x")]'), b"ERR JSONPath is too complex for this document"),
         (("DEL", '$.text[?(@=~"(a{1000}){1000}")]'), b"ERR regular expression is too large"),

@@ -4,16 +4,13 @@
 
 use smallvec::SmallVec;
 
-use super::syntax::{Filter, Name, Operand, Operator, Path, Segment};
+use super::syntax::{Name, Path, Segment};
 use crate::structures::json::error::JsonError;
 use crate::structures::json::number::Number;
 use crate::structures::json::text;
 
 /// The longest path.
 const BYTES_MAX: usize = 1 << 20;
-
-/// Filters and parentheses within each other.
-const NESTING_MAX: usize = 64;
 
 /// What the parser expected at an error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,13 +51,13 @@ impl Path {
     }
 }
 
-struct Parser<'a> {
-    text: &'a [u8],
-    at: usize,
-    nesting: usize,
+pub(super) struct Parser<'a> {
+    pub text: &'a [u8],
+    pub at: usize,
+    pub nesting: usize,
 }
 
-fn is_name_byte(byte: u8) -> bool {
+pub(super) fn is_name_byte(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || b"_-$:/+#%^~`".contains(&byte)
 }
 
@@ -71,15 +68,20 @@ fn escaped(name: &[u8]) -> Name {
 }
 
 impl<'a> Parser<'a> {
-    fn parse(text: &'a [u8], is_legacy: bool) -> Result<Vec<Segment>, JsonError> {
+    #[inline]
+    pub fn new(text: &'a [u8], at: usize) -> Result<Self, JsonError> {
         if text.len() > BYTES_MAX {
             return Err(JsonError::PathTooComplex);
         }
-        let mut parser = Parser {
+        Ok(Parser {
             text,
-            at: usize::from(!is_legacy),
+            at,
             nesting: 0,
-        };
+        })
+    }
+
+    fn parse(text: &'a [u8], is_legacy: bool) -> Result<Vec<Segment>, JsonError> {
+        let mut parser = Parser::new(text, usize::from(!is_legacy))?;
         let mut segments = Vec::new();
         if is_legacy && !text.starts_with(b".") {
             segments.push(parser.after_dot()?);
@@ -91,20 +93,20 @@ impl<'a> Parser<'a> {
         }
     }
 
-    fn error(&self, expected: Expected) -> JsonError {
+    pub fn error(&self, expected: Expected) -> JsonError {
         let position = self.at;
         JsonError::Path { position, expected }
     }
 
     /// Skips spaces, and returns the next byte.
-    fn peek(&mut self) -> Option<u8> {
+    pub fn peek(&mut self) -> Option<u8> {
         self.take_while(|byte| byte == b' ');
         self.text.get(self.at).copied()
     }
 
     /// Skips spaces, and consumes `token` if it follows.
     #[inline]
-    fn eat(&mut self, token: &[u8]) -> bool {
+    pub fn eat(&mut self, token: &[u8]) -> bool {
         self.peek();
         let is_next = self.text[self.at..].starts_with(token);
         self.at += if is_next { token.len() } else { 0 };
@@ -112,21 +114,27 @@ impl<'a> Parser<'a> {
     }
 
     #[inline]
-    fn take_while(&mut self, accepts: impl Fn(u8) -> bool) -> &'a [u8] {
+    pub fn take_while(&mut self, accepts: impl Fn(u8) -> bool) -> &'a [u8] {
         let rest = &self.text[self.at..];
         let len = rest.iter().take_while(|byte| accepts(**byte)).count();
         self.at += len;
         &rest[..len]
     }
 
-    fn segments(&mut self, segments: &mut Vec<Segment>) -> Result<(), JsonError> {
+    pub fn segments(&mut self, segments: &mut Vec<Segment>) -> Result<(), JsonError> {
         loop {
+            let start = self.at;
             if self.eat(b"..") {
                 segments.push(Segment::Descendants);
             } else if !self.eat(b".") && self.peek() != Some(b'[') {
                 return Ok(());
             }
-            segments.push(self.after_dot()?);
+            let segment = self.after_dot()?;
+            if self.peek() == Some(b'(') {
+                self.at = start; // the name is that of a method
+                return Ok(());
+            }
+            segments.push(segment);
         }
     }
 
@@ -138,7 +146,7 @@ impl<'a> Parser<'a> {
     }
 
     /// An unquoted name, or `*`.
-    fn shorthand(&mut self) -> Option<Segment> {
+    pub fn shorthand(&mut self) -> Option<Segment> {
         if self.eat(b"*") {
             return Some(Segment::Wildcard);
         }
@@ -233,7 +241,7 @@ impl<'a> Parser<'a> {
     }
 
     /// A number with an optional fraction, but no exponent.
-    fn number(&mut self) -> Option<Number> {
+    pub fn number(&mut self) -> Option<Number> {
         let start = self.digits().map(|digits| self.at - digits.len())?;
         if let [b'.', b'0'..=b'9', ..] = self.text[self.at..] {
             self.at += 1;
@@ -246,7 +254,7 @@ impl<'a> Parser<'a> {
     }
 
     /// A quoted string, in which only the quote and the backslash can be escaped. Consumes nothing if it is invalid.
-    fn string(&mut self) -> Option<Vec<u8>> {
+    pub fn string(&mut self) -> Option<Vec<u8>> {
         let quote = self.peek().filter(|byte| matches!(byte, b'"' | b'\''))?;
         let (mut string, mut at) = (Vec::new(), self.at + 1);
         // Redis 8.8 drops leading spaces, and a replica has to find the same members as its primary.
@@ -269,84 +277,5 @@ impl<'a> Parser<'a> {
         }
         self.at = at + 1;
         Some(string)
-    }
-
-    /// A filter expression and its closing token. `&&` binds more tightly than `||`.
-    fn filter(&mut self, close: &[u8]) -> Result<Filter, JsonError> {
-        self.nesting += 1;
-        if self.nesting > NESTING_MAX {
-            return Err(JsonError::PathTooComplex);
-        }
-        let conjunction = |parser: &mut Self| parser.chain(b"&&", Self::test, Filter::And);
-        let filter = self.chain(b"||", conjunction, Filter::Or)?;
-        if !self.eat(close) {
-            return Err(self.error(Expected::Operator));
-        }
-        self.nesting -= 1;
-        Ok(filter)
-    }
-
-    fn chain(
-        &mut self,
-        operator: &[u8],
-        part: fn(&mut Self) -> Result<Filter, JsonError>,
-        combine: fn(Vec<Filter>) -> Filter,
-    ) -> Result<Filter, JsonError> {
-        let mut parts = vec![part(self)?];
-        while self.eat(operator) {
-            parts.push(part(self)?);
-        }
-        Ok(match parts.len() {
-            1 => parts.remove(0),
-            _ => combine(parts),
-        })
-    }
-
-    fn test(&mut self) -> Result<Filter, JsonError> {
-        const OPERATORS: [(&[u8], Operator); 7] = [
-            (b"==", Operator::Equal),
-            (b"!=", Operator::NotEqual),
-            (b"<=", Operator::LessOrEqual),
-            (b"<", Operator::Less),
-            (b">=", Operator::GreaterOrEqual),
-            (b">", Operator::Greater),
-            (b"=~", Operator::Matches),
-        ];
-        if self.eat(b"(") {
-            return self.filter(b")");
-        }
-        let left = self.operand()?;
-        Ok(match OPERATORS.iter().find(|(token, _)| self.eat(token)) {
-            Some((_, operator)) => Filter::Compare(left, *operator, self.operand()?),
-            None => Filter::Exists(left),
-        })
-    }
-
-    fn operand(&mut self) -> Result<Operand, JsonError> {
-        let path_from = if self.eat(b"@") {
-            Operand::Current
-        } else if self.eat(b"$") {
-            Operand::Root
-        } else {
-            let literal = self.literal().map(Operand::Literal);
-            return literal.ok_or_else(|| self.error(Expected::Operand));
-        };
-        let mut segments = Vec::from_iter(self.shorthand());
-        self.segments(&mut segments)?;
-        Ok(path_from(segments))
-    }
-
-    /// A scalar, as canonical text.
-    fn literal(&mut self) -> Option<Vec<u8>> {
-        let mut literal = Vec::new();
-        if let Some(number) = self.number() {
-            number.write(&mut literal);
-        } else if let Some(string) = self.string() {
-            text::write_string(&string, &mut literal);
-        } else {
-            let mut words = [&b"true"[..], b"false", b"null"].into_iter();
-            literal.extend_from_slice(words.find(|word| self.eat(word))?);
-        }
-        Some(literal)
     }
 }

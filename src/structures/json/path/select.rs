@@ -1,21 +1,19 @@
 //! Evaluates a path, depth first. Every visit is charged to the request's budget.
 
-use std::cmp::Ordering;
-
 use smallvec::{SmallVec, smallvec};
 
 use super::pattern::Patterns;
-use super::syntax::{Filter, Operand, Operator, Path, Segment};
+use super::syntax::{Path, Segment};
 use crate::structures::json::budget::Budget;
 use crate::structures::json::error::JsonError;
 use crate::structures::json::text::Escaped;
-use crate::structures::json::view::{Content, Equality, Json};
+use crate::structures::json::view::Json;
 
 /// Nested calls of the evaluator, which bounds its stack. A path without filters needs three for each level of a document.
 const RECURSION_MAX: usize = 512;
 
 /// Units of the budget for keeping a match. They bound the memory of the results.
-const MATCH_UNITS: usize = 8;
+pub(super) const MATCH_UNITS: usize = 8;
 
 /// The values that a path matches, in order. A value can occur more than once.
 pub type Matches<'a> = SmallVec<[Json<'a>; 2]>;
@@ -83,14 +81,14 @@ fn locate(
 
 type Visit<'v, 'a> = dyn FnMut(Json<'a>, &[u32]) + 'v;
 
-struct Evaluator<'a, 'b> {
+pub(super) struct Evaluator<'a, 'b> {
     /// What `$` means in a filter.
-    root: Json<'a>,
-    budget: &'b mut Budget,
+    pub root: Json<'a>,
+    pub budget: &'b mut Budget,
     /// The location of the value that is being visited.
     location: Location,
     recursion: usize,
-    patterns: Patterns,
+    pub patterns: Patterns,
 }
 
 /// The position for an index or a slice's bound. Unlike in RFC 9535, an index before the first element selects that element.
@@ -103,7 +101,7 @@ fn position_of(index: i64, array: Json<'_>) -> usize {
 
 impl<'a, 'b> Evaluator<'a, 'b> {
     #[inline]
-    fn new(root: Json<'a>, budget: &'b mut Budget) -> Self {
+    pub fn new(root: Json<'a>, budget: &'b mut Budget) -> Self {
         Evaluator {
             root,
             budget,
@@ -115,7 +113,7 @@ impl<'a, 'b> Evaluator<'a, 'b> {
 
     /// Runs `work` one call deeper.
     #[inline]
-    fn nested<T>(
+    pub fn nested<T>(
         &mut self,
         work: impl FnOnce(&mut Self) -> Result<T, JsonError>,
     ) -> Result<T, JsonError> {
@@ -142,7 +140,7 @@ impl<'a, 'b> Evaluator<'a, 'b> {
     }
 
     /// Visits what `segments` match from `value` on.
-    fn follow(
+    pub fn follow(
         &mut self,
         segments: &[Segment],
         value: Json<'a>,
@@ -217,90 +215,5 @@ impl<'a, 'b> Evaluator<'a, 'b> {
             Some(member) => self.enter(rest, member, visit),
             None => Ok(()),
         }
-    }
-
-    fn test(&mut self, filter: &Filter, current: Json<'a>) -> Result<bool, JsonError> {
-        self.budget.charge(1)?;
-        self.nested(|this| match filter {
-            Filter::Or(parts) | Filter::And(parts) => {
-                let decisive = matches!(filter, Filter::Or(_));
-                for part in parts {
-                    if this.test(part, current)? == decisive {
-                        return Ok(decisive);
-                    }
-                }
-                Ok(!decisive)
-            }
-            Filter::Exists(operand) => Ok(!this.values_of(operand, current)?.is_empty()),
-            // A comparison holds if it does for any pair of values. `!=` is the negation of `==`.
-            Filter::Compare(left, operator, right) => {
-                let left = this.values_of(left, current)?;
-                let right = this.values_of(right, current)?;
-                let is_negated = *operator == Operator::NotEqual;
-                for a in &left {
-                    for b in &right {
-                        if this.compare(*a, *operator, *b)? {
-                            return Ok(!is_negated);
-                        }
-                    }
-                }
-                Ok(is_negated)
-            }
-        })
-    }
-
-    fn values_of<'o>(
-        &mut self,
-        operand: &'o Operand,
-        current: Json<'a>,
-    ) -> Result<Matches<'o>, JsonError>
-    where
-        'a: 'o,
-    {
-        let (segments, start) = match operand {
-            Operand::Literal(text) => return Ok(smallvec![Json::from_text(text)]),
-            Operand::Current(segments) if segments.is_empty() => return Ok(smallvec![current]),
-            Operand::Current(segments) => (segments, current),
-            Operand::Root(segments) => (segments, self.root),
-        };
-        // In a filter within this operand, Redis 8.8 takes `$` to be the operand's start.
-        let outer_root = std::mem::replace(&mut self.root, start);
-        let mut values = Matches::new();
-        self.follow(segments, start, &mut |value, _| values.push(value))?;
-        self.root = outer_root;
-        Ok(values)
-    }
-
-    fn compare(&mut self, a: Json<'_>, operator: Operator, b: Json<'_>) -> Result<bool, JsonError> {
-        let accepts: fn(Ordering) -> bool = match operator {
-            Operator::Equal | Operator::NotEqual => {
-                return a.equals(b, Equality::ByValue, self.budget);
-            }
-            Operator::Matches => {
-                self.budget.charge(1)?;
-                return match (a.content(), b.content()) {
-                    (Content::String(string), Content::String(pattern)) => {
-                        self.patterns.is_match(pattern, string, self.budget)
-                    }
-                    _ => Ok(false),
-                };
-            }
-            Operator::Less => Ordering::is_lt,
-            Operator::LessOrEqual => Ordering::is_le,
-            Operator::Greater => Ordering::is_gt,
-            Operator::GreaterOrEqual => Ordering::is_ge,
-        };
-        self.budget.charge(2)?;
-        let order = match (a.content(), b.content()) {
-            (Content::Number(a), Content::Number(b)) => a.compare(b),
-            (Content::String(a), Content::String(b)) => {
-                self.budget.charge_scan(a.0.len() + b.0.len())?;
-                Some(a.decode().cmp(&b.decode()))
-            }
-            (Content::Bool(a), Content::Bool(b)) => Some(a.cmp(&b)),
-            (Content::Null, Content::Null) => Some(Ordering::Equal),
-            _ => None,
-        };
-        Ok(order.is_some_and(accepts))
     }
 }

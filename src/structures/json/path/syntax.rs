@@ -36,7 +36,8 @@ pub(super) enum Segment {
 pub(super) enum Filter {
     Or(Vec<Filter>),
     And(Vec<Filter>),
-    /// True if the operand has any value.
+    Not(Box<Filter>),
+    /// True if the operand has any value, other than a `false` that is not from the document.
     Exists(Operand),
     Compare(Operand, Operator, Operand),
 }
@@ -47,19 +48,57 @@ pub(super) enum Operand {
     Current(Vec<Segment>),
     /// `$` with its segments.
     Root(Vec<Segment>),
-    /// A scalar in canonical text.
+    /// A value in canonical text.
     Literal(Vec<u8>),
+    /// Operators of one precedence with their right operands, applied from left to right.
+    Arithmetic(Box<Operand>, Vec<(u8, Operand)>),
+    /// `f(a, b)` or `a.f(b)`.
+    Call(Function, Vec<Operand>),
+    /// A path whose last name ends in a tilde. `.a~` is a member up to Redis 8.8, and the keys of `.a` in 8.10. Here it is
+    /// the member if that exists.
+    MemberOrKeys(Box<Operand>, Name),
+    /// A test in parentheses.
+    Test(Box<Filter>),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Function {
+    Abs,
+    Append,
+    Avg,
+    Ceiling,
+    Concat,
+    Count,
+    First,
+    Floor,
+    Index,
+    Keys,
+    Last,
+    Length,
+    Match,
+    Max,
+    Min,
+    Search,
+    Stddev,
+    Sum,
+    Value,
+    /// It has no value, as in Redis.
+    Unknown,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Operator {
     Equal,
-    NotEqual,
     Less,
     LessOrEqual,
     Greater,
     GreaterOrEqual,
     Matches,
+    In,
+    SubsetOf,
+    AnyOf,
+    Size,
+    Empty,
 }
 
 /// The end of a path that names at most one value.

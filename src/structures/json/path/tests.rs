@@ -98,6 +98,45 @@ fn filters_compare_by_value_and_hold_for_any_pair() {
 }
 
 #[test]
+fn filters_have_the_operators_and_functions_of_redis_8_10() {
+    let document = r#"[
+        {"id":0,"n":7,"s":"né","l":[1,5],"o":{"x":1},"f":false},
+        {"id":1,"n":-2.5,"s":"","l":[],"o":{},"o~":3},
+        {"id":2,"n":"7","s":"nine","l":[5.0,"a"]}]"#;
+    assert_matches(
+        document,
+        r#"
+        $[?!@.f].id => 1 2
+        $[?!(@.f || @.id == 1) && @.s].id => 2
+        $[?@.l == [1.0, 5] && @.o == {'x':0,"x":1}].id => 0
+        $[?@.n in [7, null]].id => 0
+        $[?5 nin @.l].id => 1
+        $[?@.l subsetof [5,1]].id => 0 1
+        $[?@.l anyof ['a']].id => 2
+        $[?@.l noneof [5]].id => 1
+        $[?@.s size 2].id => 0
+        $[?@.o empty true].id => 1
+        $[?1 + @.n * 2 - 3 - 4 == 8].id => 0
+        $[?(@.n + 1) % 5 / 2 == 1.5].id => 0
+        $[?-@.n > 0].id => 1
+        $[?@.n / 0].id =>
+        $[0].l[?@ * 2 == 10 || @ in [1]] => 1 5
+        $[?floor(@.n) == -3 && @.n.abs().ceiling() == 3].id => 1
+        $[?count(@.*) == length(@.s)].id => 2
+        $[?match(@.s, "n.")].id => 0
+        $[?search(concat(@.s, "!"), "e!")].id => 2
+        $[?avg(@.l) == 3 && stddev(@.l) == 2 && sum(@.l) == min(@.l) + max(@.l)].id => 0
+        $[?sum(@.l)].id => 0
+        $[?last(@.l) == index(@.l, 1) && first(@.l) == 5].id => 2
+        $[?"x" in @.o.keys()].id => 0
+        $[?@.o~ == "x" || @.o~ == 3].id => 0 1
+        $[?@.l.append(1).length() == 1].id => 1
+        $[?length(@.l, 1) || unknown(@)].id =>
+        "#,
+    );
+}
+
+#[test]
 fn an_invalid_path_is_reported_with_its_position() {
     for (path, position, expected) in [
         ("", 0, Expected::Name),
@@ -111,8 +150,8 @@ fn an_invalid_path_is_reported_with_its_position() {
         ("$['a',1]", 6, Expected::QuotedName),
         ("$[1,]", 4, Expected::Index),
         ("$[1:2:-1]", 6, Expected::Step),
-        ("$[?(!@.a)]", 4, Expected::Operand),
-        ("$[?(@.a==[1])]", 9, Expected::Operand),
+        ("$[?(!)]", 5, Expected::Operand),
+        ("$[?(@.a==[1,])]", 12, Expected::Operand),
         ("$[?(@.a=1)]", 7, Expected::Operator),
     ] {
         let error = JsonError::Path { position, expected };
@@ -128,6 +167,12 @@ fn explosive_paths_exhaust_the_budget() {
         format!("${}.x", "..*".repeat(10)),
         format!("$[?{}1{}]", "(".repeat(100), ")".repeat(100)),
         format!("${}{}", "..[?$".repeat(60), "]".repeat(60)),
+        format!("$[?{}@]", "!".repeat(9999)),
+        format!("$[?{}@]", "-".repeat(9999)),
+        format!("$[?@{}]", ".abs()".repeat(9999)),
+        format!("$[?{}]", "abs(".repeat(9999)),
+        format!("$[?{}]", "[".repeat(9999)),
+        format!("$[?@.append({}@)]", "$..*,".repeat(9999)),
         format!("$.{}", "a".repeat(2 << 20)),
     ] {
         assert_eq!(select(&deep, &path), Err(JsonError::PathTooComplex));
