@@ -127,6 +127,20 @@ impl ThinBytes {
         self.ptr.as_ptr().addr()
     }
 
+    /// Gives up the allocation, for an owner that packs its address into a word.
+    pub(super) fn into_raw(self) -> NonNull<u8> {
+        std::mem::ManuallyDrop::new(self).ptr
+    }
+
+    /// The reverse of [`ThinBytes::into_raw`].
+    ///
+    /// # Safety
+    /// `ptr` comes from there, and at most one of the resulting runs is changed or dropped.
+    #[inline]
+    pub(super) unsafe fn from_raw(ptr: NonNull<u8>) -> Self {
+        Self { ptr }
+    }
+
     /// Bytes allocated.
     pub fn allocated(&self) -> usize {
         capacity(self.len())

@@ -2,23 +2,21 @@
 //!
 //! | Low two bits | The other bits |
 //! |---|---|
-//! | 00 | the address of a string, or zero for no element |
+//! | 00 | the address of a `ThinBytes`, or zero for no element |
 //! | 01 | a 62-bit integer |
 //! | 10 | a double whose low two bits are zero |
 //! | 11 | a length of up to 7 in the first byte, then the string |
-//!
-//! An allocated string follows its length, shifted left by one: in two bytes, or in eight if the low bit is set.
 //!
 //! A text is stored as a number only if formatting the number restores it, so each text has exactly one form. The four forms
 //! are those of the RDB encoding. `unsafe` halves the memory of an enum (bench/data_types/arrays.py).
 #![allow(unsafe_code)]
 
-use std::alloc::{Layout, alloc, dealloc, handle_alloc_error};
+use std::mem::ManuallyDrop;
 use std::ptr::{self, NonNull};
 
-use crate::base::accounting::usable_bytes;
 use crate::base::number::{NumberText, format_f64, format_i64, parse_f64, parse_i64};
 use crate::base::relocate::Relocator;
+use crate::structures::thin::{PREFIX, ThinBytes};
 
 const TAG_MASK: u64 = 0b11;
 const TAG_HEAP: u64 = 0b00;
@@ -28,8 +26,6 @@ const TAG_INLINE: u64 = 0b11;
 
 /// The longest string that needs no allocation.
 pub const INLINE_MAX: usize = 7;
-/// The longest string with a header of two bytes.
-const SHORT_MAX: usize = 0x7fff;
 /// No number is formatted as a longer text.
 const NUMBER_TEXT_MAX: usize = 27;
 
@@ -58,12 +54,11 @@ pub fn with_point(mut text: NumberText) -> NumberText {
     text
 }
 
-fn header_bytes(len: usize) -> usize {
-    if len <= SHORT_MAX { 2 } else { 8 }
-}
-
-fn layout(len: usize) -> Layout {
-    Layout::from_size_align(header_bytes(len) + len, 8).expect("the string fits in memory")
+/// The word of the element that owns this string.
+fn word_of(string: ThinBytes) -> u64 {
+    let address = string.into_raw().as_ptr().expose_provenance() as u64;
+    assert_eq!(address >> 62, 0, "a user-space address has spare bits");
+    address << 2 | TAG_HEAP
 }
 
 impl Element {
@@ -114,19 +109,7 @@ impl Element {
 
     fn allocate(text: &[u8]) -> Element {
         assert!(text.len() > INLINE_MAX);
-        let layout = layout(text.len());
-        let header = (text.len() as u64) << 1 | u64::from(text.len() > SHORT_MAX);
-        // SAFETY: the allocation is aligned for a word, longer than one, and has room for the header and the text.
-        unsafe {
-            let at = alloc(layout);
-            if at.is_null() {
-                handle_alloc_error(layout);
-            }
-            at.cast::<[u8; 8]>().write(header.to_le_bytes());
-            let body = at.add(header_bytes(text.len()));
-            body.copy_from_nonoverlapping(text.as_ptr(), text.len());
-            Element::from_word(at.expose_provenance() as u64)
-        }
+        Element(word_of(ThinBytes::with_body(text)).to_le_bytes())
     }
 
     const fn from_word(word: u64) -> Element {
@@ -143,17 +126,17 @@ impl Element {
         self.word() != 0
     }
 
-    /// The allocation and the length of its string.
+    /// The allocated string, which the element keeps owning.
     #[inline]
-    fn heap(&self) -> Option<(NonNull<u8>, usize)> {
+    fn heap(&self) -> Option<ManuallyDrop<ThinBytes>> {
         if self.word() & TAG_MASK != TAG_HEAP {
             return None;
         }
-        let at = NonNull::new(ptr::with_exposed_provenance_mut::<u8>(self.word() as usize))?;
-        // SAFETY: a word with this tag comes from `allocate`, which has initialized more than eight bytes.
-        let head = u64::from_le_bytes(unsafe { at.cast::<[u8; 8]>().read() });
-        let header = if head & 1 == 0 { head & 0xffff } else { head };
-        Some((at, (header >> 1) as usize))
+        let at = NonNull::new(ptr::with_exposed_provenance_mut(
+            (self.word() >> 2) as usize,
+        ))?;
+        // SAFETY: a word with this tag comes from `word_of`. Only methods with `&mut self` move or drop the string.
+        Some(ManuallyDrop::new(unsafe { ThinBytes::from_raw(at) }))
     }
 
     /// What it holds.
@@ -164,9 +147,9 @@ impl Element {
             TAG_INTEGER => Content::Integer(word as i64 >> 2),
             TAG_FLOAT => Content::Float(f64::from_bits(word & !TAG_MASK)),
             TAG_INLINE => Content::Bytes(&self.0[1..][..(word >> 2) as usize & INLINE_MAX]),
-            _ => Content::Bytes(self.heap().map_or(&[], |(at, len)| {
-                // SAFETY: the string follows its header, never changes, and lives as long as the element.
-                unsafe { std::slice::from_raw_parts(at.add(header_bytes(len)).as_ptr(), len) }
+            _ => Content::Bytes(self.heap().map_or(&[], |string| {
+                // SAFETY: the bytes never change, and live as long as the element.
+                unsafe { &*ptr::from_ref(&string.as_slice()[PREFIX..]) }
             })),
         }
     }
@@ -190,15 +173,13 @@ impl Element {
 
     /// Bytes on the heap.
     pub(super) fn allocated(&self) -> usize {
-        self.heap()
-            .map_or(0, |(_, len)| usable_bytes(layout(len).size(), 8))
+        self.heap().map_or(0, |string| string.allocated())
     }
 
     pub(super) fn relocate(&mut self, relocator: &mut Relocator) {
-        if let Some((at, len)) = self.heap() {
-            // SAFETY: the element owns the allocation, which has this layout, and keeps only the new address.
-            let moved = unsafe { relocator.raw(at, layout(len)) };
-            self.0 = (moved.as_ptr().expose_provenance() as u64).to_le_bytes();
+        if let Some(mut string) = self.heap() {
+            string.relocate(relocator);
+            self.0 = word_of(ManuallyDrop::into_inner(string)).to_le_bytes();
         }
     }
 }
@@ -226,9 +207,6 @@ impl Clone for Element {
 impl Drop for Element {
     #[inline]
     fn drop(&mut self) {
-        if let Some((at, len)) = self.heap() {
-            // SAFETY: the element owns the allocation, which has this layout.
-            unsafe { dealloc(at.as_ptr(), layout(len)) };
-        }
+        drop(self.heap().map(ManuallyDrop::into_inner));
     }
 }
