@@ -26,6 +26,7 @@
 //! - `table.rs`: all commands, and the look-up of a name: the only place where a name becomes a command
 //! - `trace.rs`: what is recorded of a command after it has run
 //! - `transactions.rs`: transaction commands
+//! - `versions.rs`: the flags that depend on `compat-version`
 //! - `wait.rs`: what commands have in common that take something from the first of several keys that has any, or wait
 //!   for that
 //! - `acl/`: ACL: users and what they may do
@@ -103,6 +104,7 @@ pub(crate) mod timeseries;
 mod topk;
 pub(crate) mod transactions;
 mod vector_set;
+mod versions;
 mod wait;
 
 pub(crate) use generic::key_copy;

@@ -103,21 +103,25 @@ pub fn routing_of<'a>(
     commands: impl Iterator<Item = (&'static Registered, Args<'a>)>,
 ) -> (Keys<'a>, Request) {
     let (mut keys, mut is_write, mut flags) = (Keys::new(), false, Flags::NONE);
+    let mut has_data_keys = false;
     for (command, args) in commands {
+        let before = keys.len();
         keys_of(command, &args, &mut keys);
+        has_data_keys |= keys.len() > before && !command.spec.flags.has(Flags::SHARDED);
         is_write |= match command.spec.run {
             Run::Script { .. } => scripts.is_writing_script(command, &args),
             _ => command.spec.flags.has(Flags::WRITE),
         };
         flags = flags.and(command.spec.flags);
     }
-    (keys, request_of(flags, caller, is_write))
+    let mut request = request_of(flags, caller, is_write);
+    request.is_pubsubshard &= !has_data_keys;
+    (keys, request)
 }
 
-/// The commands of a transaction are routed as ordinary commands.
+/// MIGRATE in a transaction is routed as an ordinary command.
 pub fn of_transaction(request: Request) -> Request {
     Request {
-        is_pubsubshard: false,
         is_migrate: false,
         ..request
     }

@@ -487,7 +487,7 @@ impl PartialEq for Merge {
 }
 
 /// What COMMAND DOCS says of a command.
-#[derive(Debug)]
+#[derive(Clone, Copy, Debug)]
 pub struct Docs {
     /// The group, which is also the name of the file.
     pub group: Group,

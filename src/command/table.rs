@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::acl::{Catalog, Entry, is_foreign_command};
 use crate::base::bytes::first_word;
-use crate::config::Config;
+use crate::config::{CompatVersion, Config};
 use crate::resp::request::Args;
 
 use super::client::PlanFn;
@@ -127,7 +127,7 @@ fn groups() -> &'static [&'static [Command]] {
 /// The table, with the names that `rename-command` gives once `CommandTable::start` has said so.
 #[inline]
 pub fn commands() -> &'static CommandTable {
-    TABLE.get_or_init(|| CommandTable::build(&[]))
+    TABLE.get_or_init(|| CommandTable::build(&[], CompatVersion::default()))
 }
 
 /// What rules about users need to know of all commands.
@@ -135,7 +135,7 @@ pub fn catalog() -> &'static Catalog {
     static CATALOG: OnceLock<Catalog> = OnceLock::new();
     CATALOG.get_or_init(|| {
         // A table of its own: a configuration's `user` lines are read before its `rename-command` lines are in force.
-        let table = CommandTable::build(&[]);
+        let table = CommandTable::build(&[], CompatVersion::default());
         let entries = table.all().iter().map(|command| Entry {
             name: command.name.clone(),
             categories: command.spec.categories(),
@@ -168,19 +168,19 @@ pub fn start(config: &Config) -> Result<(), String> {
         let new_name = rename.new_name.clone().unwrap_or_default();
         renamed.push((rename.command.clone().into_bytes(), new_name.into_bytes()));
     }
-    let _ = TABLE.set(CommandTable::build(&renamed));
+    let _ = TABLE.set(CommandTable::build(&renamed, config.compat_version));
     Ok(())
 }
 
 impl CommandTable {
-    fn build(renamed: &[(Vec<u8>, Vec<u8>)]) -> Self {
+    fn build(renamed: &[(Vec<u8>, Vec<u8>)], version: CompatVersion) -> Self {
         let mut table = CommandTable {
             by_id: Vec::new(),
             places: (0..2048).map(|_| None).collect(),
             top: Vec::new(),
         };
         for spec in declared() {
-            let registered = table.register(spec, None);
+            let registered = table.register(super::versions::in_version(spec, version), None);
             table.top.push(registered);
             let new_name = renamed
                 .iter()

@@ -46,7 +46,7 @@ choices! {
         Nothing = "nothing",
     }
 
-    /// The version of Redis that clients are told (`compat-version`): many switch on it.
+    /// The version of Redis that is reported and whose behavior is followed (`compat-version`), oldest first.
     CompatVersion {
         /// No client looks for anything newer.
         Redis7_2 = "7.2",
@@ -373,6 +373,12 @@ impl CompatVersion {
             (CompatVersion::Redis8_8, 80000..80800) => 80800,
             (_, version) => version,
         }
+    }
+
+    /// Whether commands behave as they do since this version of Redis.
+    #[inline]
+    pub const fn is_at_least(self, version: CompatVersion) -> bool {
+        self as u8 >= version as u8
     }
 
     /// The same as a number with a byte for each part, as scripts read it.

@@ -450,14 +450,14 @@ impl ErrorReply {
     }
 
     /// XREAD (or XREADGROUP, with `is_group`) whose keys and ids are not as many.
-    pub fn unbalanced_streams(is_group: bool) -> Self {
-        let (name, sign) = if is_group {
-            ("xreadgroup", '>')
-        } else {
-            ("xread", '$')
+    pub fn unbalanced_streams(is_group: bool, names_plus: bool) -> Self {
+        let (name, signs) = match (is_group, names_plus) {
+            (true, _) => ("xreadgroup", " or '>'"),
+            (false, true) => ("xread", ", '+', or '$'"),
+            (false, false) => ("xread", " or '$'"),
         };
         Self::text(format!(
-            "ERR Unbalanced '{name}' list of streams: for each stream key an ID or '{sign}' must be specified."
+            "ERR Unbalanced '{name}' list of streams: for each stream key an ID{signs} must be specified."
         ))
     }
 

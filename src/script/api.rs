@@ -83,6 +83,7 @@ pub(super) enum Answer {
     Done,
     Refused,
     No,
+    WrongArity,
 }
 
 /// Why a command has no reply.
@@ -112,6 +113,7 @@ pub(super) fn ask(shared: &Shared, question: Question) -> mlua::Result<Answer> {
             host.set_repl(exchange.number);
             Answer::Done
         }
+        Question::MayRun if host.has_wrong_arity(&exchange.args) => Answer::WrongArity,
         Question::MayRun => match host.may_run(&exchange.args) {
             Some(true) => Answer::Done,
             Some(false) => Answer::No,
@@ -423,6 +425,7 @@ fn acl_check_cmd(shared: &Shared, values: &MultiValue) -> mlua::Result<bool> {
     match ask(shared, Question::MayRun)? {
         Answer::Done => Ok(true),
         Answer::No => Ok(false),
+        Answer::WrongArity => Err(raise(b"Wrong number of args for redis.acl_check_cmd()")),
         Answer::Refused => Err(raise(b"Invalid command passed to redis.acl_check_cmd()")),
     }
 }

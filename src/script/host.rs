@@ -37,6 +37,11 @@ pub trait Host {
     /// Whether the caller may run the command, for redis.acl_check_cmd; `None` when there is no such command.
     fn may_run(&mut self, args: &OwnedArgs) -> Option<bool>;
 
+    /// Whether redis.acl_check_cmd must fail because a known command has the wrong number of arguments.
+    fn has_wrong_arity(&self, _args: &OwnedArgs) -> bool {
+        false
+    }
+
     /// redis.log: a line for the server's log; 0 is debug, 3 a warning.
     fn log(&mut self, level: u8, line: &[u8]);
 }

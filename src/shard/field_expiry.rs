@@ -25,6 +25,16 @@ impl Shard {
         key: &Key<'_>,
         fields: impl Iterator<Item = &'a [u8]>,
     ) {
+        self.drop_due_fields(db, key, fields, false);
+    }
+
+    fn drop_due_fields<'a>(
+        &mut self,
+        db: usize,
+        key: &Key<'_>,
+        fields: impl Iterator<Item = &'a [u8]>,
+        is_read: bool,
+    ) {
         let now = self.fields_now();
         let Some(hash) = self.hash_to_edit(db, key) else {
             return;
@@ -33,7 +43,9 @@ impl Shard {
         let dropped: Vec<&[u8]> = fields
             .filter(|field| is_due(hash.time(field)) && hash.remove(field))
             .collect();
-        self.on_fields_expired(db, key, &dropped);
+        // As in Redis 8.8, a read that finds only the last field expired sends just `del`.
+        let notifies = !(is_read && hash.is_empty() && dropped.len() == 1);
+        self.on_fields_expired(db, key, &dropped, notifies);
     }
 
     /// The same for a read command, unless this shard may not expire anything now.
@@ -45,7 +57,7 @@ impl Shard {
         fields: impl Iterator<Item = &'a [u8]>,
     ) {
         if !(self.expiry_paused || self.is_replica) {
-            self.expire_fields(db, key, fields);
+            self.drop_due_fields(db, key, fields, true);
         }
     }
 
@@ -57,7 +69,7 @@ impl Shard {
         };
         let mut dropped = Vec::new();
         let is_done = value.expire_parts(now, budget, &mut dropped);
-        self.on_fields_expired(db, key, &dropped);
+        self.on_fields_expired(db, key, &dropped, true);
         is_done
     }
 
@@ -72,7 +84,13 @@ impl Shard {
     }
 
     /// Propagates and notifies the expiry of fields, and deletes the key if it is empty.
-    fn on_fields_expired(&mut self, db: usize, key: &Key<'_>, fields: &[impl AsRef<[u8]>]) {
+    fn on_fields_expired(
+        &mut self,
+        db: usize,
+        key: &Key<'_>,
+        fields: &[impl AsRef<[u8]>],
+        notifies: bool,
+    ) {
         if fields.is_empty() {
             return;
         }
@@ -85,10 +103,12 @@ impl Shard {
         let (_, mut hooks) = self.split();
         hooks.signal_key(db, key);
         hooks.invalidate_tracked(key);
-        hooks.notify(db, key, Class::Hash, "hexpired");
-        self.notify_subkeys(db, key, "hexpired", || {
-            fields.iter().map(AsRef::as_ref).collect()
-        });
+        if notifies {
+            hooks.notify(db, key, Class::Hash, "hexpired");
+            self.notify_subkeys(db, key, "hexpired", || {
+                fields.iter().map(AsRef::as_ref).collect()
+            });
+        }
         let hash = self.keyspace.find(db, key).and_then(|entry| entry.boxed());
         if hash.and_then(Hash::of).is_some_and(Hash::is_empty) {
             self.delete_emptied(db, key);

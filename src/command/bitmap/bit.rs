@@ -6,6 +6,7 @@ use crate::command::spec::{
     Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run,
 };
 use crate::command::string::with_bytes;
+use crate::config::CompatVersion;
 use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
 use crate::shard::{Class, Shard};
@@ -198,31 +199,61 @@ fn bit_range(start: i64, end: i64, in_bits: bool, length: usize) -> Option<(u64,
 }
 
 fn bitcount(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
-    // A missing key is zero whatever else is asked, as in 7.2.
+    let range = || match args.len() {
+        2 => Ok(None),
+        4 | 5 => Ok(Some((
+            parse::integer(args, 2)?,
+            parse::integer(args, 3)?,
+            counts_bits(args, 4),
+        ))),
+        _ => Err(ErrorReply::SYNTAX),
+    };
+    let range = range();
+    if checks_range_first(shard)
+        && let Some((_, _, in_bits)) = range.clone()?
+    {
+        in_bits?;
+    }
     let Some(entry) = shard.read(&args.caller, &args.key(1)) else {
         reply.count(0);
         return Ok(());
     };
     with_bytes(Some(entry), |_| ())?;
-    let ones = match args.len() {
-        2 => with_bytes(Some(entry), bitmap::count_ones)?,
-        4 | 5 => {
-            let (start, end) = (parse::integer(args, 2)?, parse::integer(args, 3)?);
-            if start < 0 && end < 0 && start > end {
-                0
-            } else {
-                let in_bits = counts_bits(args, 4)?;
-                with_bytes(Some(entry), |bytes| {
-                    bit_range(start, end, in_bits, bytes.len()).map_or(0, |(first, last)| {
-                        bitmap::count_ones_between(bytes, first, last)
-                    })
-                })?
-            }
+    let ones = match range? {
+        None => with_bytes(Some(entry), bitmap::count_ones)?,
+        Some((start, end, _)) if start < 0 && start > end => 0,
+        Some((start, end, in_bits)) => {
+            let in_bits = in_bits?;
+            with_bytes(Some(entry), |bytes| {
+                bit_range(start, end, in_bits, bytes.len()).map_or(0, |(first, last)| {
+                    bitmap::count_ones_between(bytes, first, last)
+                })
+            })?
         }
-        _ => return Err(ErrorReply::SYNTAX),
     };
     reply.integer(ones as i64);
     Ok(())
+}
+
+/// Whether an invalid range is an error whatever the key holds. Redis 7.2 looks at the key first.
+fn checks_range_first(shard: &Shard) -> bool {
+    shard
+        .config
+        .compat_version
+        .is_at_least(CompatVersion::Redis7_4)
+}
+
+/// The start and the end of BITPOS, and whether they count bits.
+fn bitpos_range(args: &Args<'_>) -> Result<(i64, i64, bool), ErrorReply> {
+    if args.len() > 6 {
+        return Err(ErrorReply::SYNTAX);
+    }
+    let integer_or = |at, default| {
+        args.opt(at)
+            .map_or(Ok(default), |_| parse::integer(args, at))
+    };
+    let (start, in_bits) = (integer_or(3, 0)?, counts_bits(args, 5)?);
+    Ok((start, integer_or(4, -1)?, in_bits))
 }
 
 fn bitpos(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
@@ -231,25 +262,17 @@ fn bitpos(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(
         1 => true,
         _ => return Err(ErrorReply::BIT_ARGUMENT),
     };
+    let range = bitpos_range(args);
+    if checks_range_first(shard) {
+        range.clone()?;
+    }
     // A missing key is zeros without end.
     let Some(entry) = shard.read(&args.caller, &args.key(1)) else {
         reply.integer(if bit { -1 } else { 0 });
         return Ok(());
     };
     with_bytes(Some(entry), |_| ())?;
-    let (mut start, mut end, mut in_bits) = (0, -1, false);
-    let end_given = args.len() >= 5;
-    match args.len() {
-        3 => {}
-        4..=6 => {
-            start = parse::integer(args, 3)?;
-            in_bits = counts_bits(args, 5)?;
-            if end_given {
-                end = parse::integer(args, 4)?;
-            }
-        }
-        _ => return Err(ErrorReply::SYNTAX),
-    }
+    let ((start, end, in_bits), end_given) = (range?, args.len() >= 5);
     let place = with_bytes(Some(entry), |bytes| {
         let (first, last) = bit_range(start, end, in_bits, bytes.len())?;
         // Where no end was given, zeros follow the string.

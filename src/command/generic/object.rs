@@ -1,6 +1,7 @@
 //! What a key holds: TYPE and OBJECT.
 
 use crate::command::client::{Context, Step};
+use crate::config::CompatVersion;
 use crate::keyspace::KeyEntry;
 use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
@@ -190,10 +191,14 @@ fn object_refcount(
     args: &Args<'_>,
     reply: &mut Reply<'_>,
 ) -> Result<(), ErrorReply> {
-    // Redis shares no integers while their clocks matter for eviction.
+    // Redis shares no integers while their clocks matter for eviction, and none since 8.2.
     let policy = shard.config.maxmemory_policy;
     let by_clock = policy.is_lfu() || policy.is_by_time();
-    let shares = shard.config.maxmemory == 0 || !by_clock;
+    let shares = (shard.config.maxmemory == 0 || !by_clock)
+        && !shard
+            .config
+            .compat_version
+            .is_at_least(CompatVersion::Redis8_2);
     if let Some(entry) = look(shard, args, reply) {
         let shared = match entry.payload() {
             Payload::Int(number) => shares && (0..SHARED_INTEGERS).contains(&number),

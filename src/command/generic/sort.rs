@@ -9,6 +9,7 @@ use std::ops::Range;
 
 use crate::base::collate::Collation;
 use crate::base::number::parse_f64;
+use crate::base::slot::{Slot, hash_tag, key_slot};
 use crate::command::decimal;
 use crate::command::list::fill;
 use crate::command::parse;
@@ -17,6 +18,7 @@ use crate::command::spec::{
     Run,
 };
 use crate::command::string::with_bytes;
+use crate::config::CompatVersion;
 use crate::keyspace::{Downcast, Value};
 use crate::resp::request::{Args, Key};
 use crate::resp::{ErrorReply, Reply};
@@ -215,6 +217,14 @@ impl<'a> Pattern<'a> {
         matches!(self, Pattern::Key { .. })
     }
 
+    /// The slot of all its keys, if a complete hash tag precedes the element.
+    fn slot(self) -> Option<Slot> {
+        match self {
+            Pattern::Key { before, .. } if hash_tag(before) != before => Some(key_slot(before)),
+            _ => None,
+        }
+    }
+
     /// Calls `use_value` with what is found for an element.
     fn look_up<R>(
         self,
@@ -404,12 +414,18 @@ fn sort_any(
 ) -> Result<(), ErrorReply> {
     let mut request = Request::read(args, may_store)?;
     if shards.any().config.cluster_enabled {
-        // Their keys may be anywhere.
-        if request.by.iter().any(|by| by.is_key()) {
-            return Err(ErrorReply::CLUSTER_SORT_BY);
+        let knows_tags = shards
+            .any()
+            .config
+            .compat_version
+            .is_at_least(CompatVersion::Redis7_4);
+        let slot = args.key(1).slot;
+        let is_denied = |it: &Pattern<'_>| it.is_key() && !(knows_tags && it.slot() == Some(slot));
+        if request.by.iter().any(is_denied) {
+            return Err(ErrorReply::cluster_sort("BY", knows_tags));
         }
-        if request.get.iter().any(|get| get.is_key()) {
-            return Err(ErrorReply::CLUSTER_SORT_GET);
+        if request.get.iter().any(is_denied) {
+            return Err(ErrorReply::cluster_sort("GET", knows_tags));
         }
     }
     if request.reaches_everything() && shards.held() < shards.total() {

@@ -118,7 +118,7 @@ pub(super) const WAITAOF: Command = Command {
 fn waitaof(
     context: &mut Context<'_>,
     args: &Args<'_>,
-    _: &mut Reply<'_>,
+    reply: &mut Reply<'_>,
 ) -> Result<Step, ErrorReply> {
     let local = parse::integer(args, 1)?;
     if !(0..=1).contains(&local) {
@@ -132,6 +132,11 @@ fn waitaof(
     }
     if local > 0 && !core.config.appendonly {
         return Err(ErrorReply::WAITAOF_NO_LOG);
+    }
+    if args.caller.from_script {
+        // A script cannot ask the control core which replicas have synced, so it counts none.
+        counted_on_disk(context, vec![CoreAnswer::Count(0)], reply)?;
+        return Ok(Step::Done);
     }
     if args.caller.deny_blocking {
         return Ok(count(true, counted_on_disk));

@@ -219,7 +219,10 @@ fn xinfo_stream(
     reply: &mut Reply<'_>,
 ) -> Result<(), ErrorReply> {
     let (now, memory) = (shard.now, producers::memory(shard));
-    let is_redis_8 = shard.config.compat_version.number() >= CompatVersion::Redis8_2.number();
+    let is_redis_8 = shard
+        .config
+        .compat_version
+        .is_at_least(CompatVersion::Redis8_2);
     let stream = existing(shard, args)?;
     let full = full(args)?;
     // Clients written for Redis 7 may reject unknown fields, so they get the newer ones only for streams that use the feature.

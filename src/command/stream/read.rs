@@ -5,6 +5,7 @@ use std::ops::Range;
 use smallvec::SmallVec;
 
 use crate::base::number::parse_i64;
+use crate::config::CompatVersion;
 use crate::keyspace::blocked::{Awaits, Wait};
 use crate::resp::request::{Args, Key, OwnedArgs};
 use crate::resp::{ErrorReply, Reply};
@@ -157,11 +158,12 @@ fn options<'a>(
         keys_at: 0,
         keys: 0,
     };
+    let version = shards.any().config.compat_version;
     let mut at = 1;
     while at < args.len() {
         let more = args.len() - 1 - at;
         if args.is(at, "BLOCK") && more > 0 {
-            if args.caller.from_script {
+            if args.caller.from_script && !version.is_at_least(CompatVersion::Redis7_4) {
                 return Err(ErrorReply::block_in_script(args.get(0)));
             }
             found.block = Some(parse::timeout_ms(args, at + 1, shards.any().steady_ms)?);
@@ -174,7 +176,10 @@ fn options<'a>(
             at += 2;
         } else if args.is(at, "STREAMS") && more > 0 {
             if !more.is_multiple_of(2) {
-                return Err(ErrorReply::unbalanced_streams(is_group));
+                return Err(ErrorReply::unbalanced_streams(
+                    is_group,
+                    version.is_at_least(CompatVersion::Redis8_2),
+                ));
             }
             (found.keys_at, found.keys) = (at + 1, more / 2);
             break;

@@ -150,7 +150,7 @@ fn several_streams_are_read_as_one_step_wherever_they_are() {
              XADD c 3-0 f 3 => $3 3-0
              XREAD STREAMS a b c none 0 2 0 0 => *2 *2 $1 a *1 *2 $3 1-0 *2 $1 f $1 1 *2 $1 c *1 *2 $3 3-0 *2 $1 f $1 3
              XREAD COUNT 1 STREAMS a b $ $ => *-1
-             XREAD STREAMS a b 0 => -ERR Unbalanced 'xread' list of streams: for each stream key an ID or '$' must be specified.
+             XREAD STREAMS a b 0 => -ERR Unbalanced 'xread' list of streams: for each stream key an ID, '+', or '$' must be specified.
              XADD c 4-0 f 4 => $3 4-0
              XREAD COUNT 5 STREAMS c none + + => *1 *2 $1 c *1 *2 $3 4-0 *2 $1 f $1 4
              XDEL c 4-0 => :1

@@ -1,6 +1,7 @@
 //! Storing a whole string: SET with all its options, and the older commands that are SET with one of them.
 
 use crate::base::number::format_i64;
+use crate::config::CompatVersion;
 use crate::resp::request::{Args, Caller, Key};
 use crate::resp::{ErrorReply, Reply};
 use crate::shard::{Class, Shard};
@@ -305,6 +306,19 @@ fn set_with(
     }
     let value = args.get(2);
     match expire_at {
+        Some(at)
+            if shard.is_past(at)
+                && shard
+                    .config
+                    .compat_version
+                    .is_at_least(CompatVersion::Redis8_8) =>
+        {
+            shard.stats.expired += 1;
+            if shard.delete(args.db(), key) {
+                shard.changed(args.db(), key, Class::Generic, "del");
+                shard.record_removal(args.db(), key);
+            }
+        }
         Some(at) => {
             put_until(shard, &caller, key, string_argument(args, 2), at);
             // A request that names the moment itself is its own effect, as in Redis, down to its small letters.

@@ -242,8 +242,13 @@ impl Core {
         };
         let is_shared = found.known.is_stateful && self.cx.shards > 1;
         let mut interpreter = match is_shared {
-            // The library was replaced after the request was planned.
-            true if held.len() < self.cx.shards => return Ok(false),
+            // The library was replaced after the request was planned. Only some transactions can restart.
+            true if held.len() < self.cx.shards => {
+                let can_restart = !args.caller.deny_blocking || self.clients.outbox.is_buffering();
+                return can_restart
+                    .then_some(false)
+                    .ok_or(ErrorReply::LIBRARY_REPLACED);
+            }
             true => self.cx.scripting.scripts.take_stateful()?,
             false => self.cx.scripting.scripts.take(kind)?,
         };

@@ -53,10 +53,6 @@ texts! {
     CLUSTER_FAILOVER = "ERR FAILOVER not allowed in cluster mode. Use CLUSTER FAILOVER command instead.";
     /// A script that has said that it does not run in cluster mode.
     SCRIPT_NO_CLUSTER = "ERR Can not run script on cluster, 'no-cluster' flag is set.";
-    /// SORT with BY in cluster mode.
-    CLUSTER_SORT_BY = "ERR BY option of SORT denied in Cluster mode.";
-    /// SORT with GET in cluster mode.
-    CLUSTER_SORT_GET = "ERR GET option of SORT denied in Cluster mode.";
     /// A slot that is no number from 0 to 16383.
     INVALID_SLOT = "ERR Invalid or out of range slot";
     /// CLUSTER SLOT-STATS ORDERBY without a metric that there is (Valkey 8.0).
@@ -112,6 +108,18 @@ texts! {
 const SUPERSEDED: &str = "TRYAGAIN This request is superseded by a MIGRATE with fencing token ";
 
 impl ErrorReply {
+    /// SORT with a BY or GET pattern that may leave the slot. Redis 7.2 does not look at hash tags, and refuses all patterns.
+    pub fn cluster_sort(option: &str, knows_tags: bool) -> Self {
+        let reason = if knows_tags {
+            " when keys formed by the pattern may be in different slots"
+        } else {
+            ""
+        };
+        Self::text(format!(
+            "ERR {option} option of SORT denied in Cluster mode{reason}."
+        ))
+    }
+
     /// A request of MIGRATE has arrived after one with a higher fencing token.
     pub fn superseded(token: i64) -> Self {
         Self::text(format!("{SUPERSEDED}{token}"))

@@ -12,6 +12,7 @@ use crate::command::scripting::{CROSSED, Rights, called_command, cluster_refusal
 use crate::command::spec::{Flags, Run, Source};
 use crate::command::table::Registered;
 use crate::command::trace;
+use crate::config::CompatVersion;
 use crate::effect::Audience;
 use crate::resp::request::{Args, Caller, OwnedArgs};
 use crate::resp::{ErrorReply, Reply};
@@ -398,6 +399,17 @@ impl Host for ScriptHost<'_> {
         };
         let client = self.client;
         Some(client.is_trusted() || permit::denial(&client.user, command, &args).is_none())
+    }
+
+    fn has_wrong_arity(&self, args: &OwnedArgs) -> bool {
+        let (cx, args) = (&self.core.cx, args.args(Caller::default()));
+        cx.config
+            .compat_version
+            .is_at_least(CompatVersion::Redis8_8)
+            && cx
+                .table
+                .resolve(&args)
+                .is_some_and(|it| !it.spec.arity.accepts(args.len()))
     }
 
     fn log(&mut self, level: u8, line: &[u8]) {
