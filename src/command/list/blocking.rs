@@ -18,7 +18,7 @@ use super::super::wait::{TAKES, TIMEOUT_HISTORY, take_or_wait};
 use super::ends::{end_word, lmpop_arguments, lmpop_from, move_element, pop_command, popped};
 use super::fill;
 
-const ENDS: &[Argument] = &[
+pub(super) const ENDS: &[Argument] = &[
     Argument::word("left", "LEFT"),
     Argument::word("right", "RIGHT"),
 ];
@@ -226,6 +226,19 @@ fn brpoplpush(
     move_or_wait(shards, args, (End::Tail, End::Head, 3), &twin, reply)
 }
 
+/// Blocks until the first key changes. Serving the request also needs the second.
+pub(super) fn wait_to_move(shards: &mut Shards<'_>, until: Option<i64>) {
+    shards.block(Wait {
+        awaits: Awaits::List,
+        keys: smallvec![1],
+        target: Some(2),
+        until,
+        wake_on_delete: false,
+        retry_at: None,
+        again: None,
+    });
+}
+
 /// Moves an element from one end to the other, or waits as long as the argument after them says.
 fn move_or_wait(
     shards: &mut Shards<'_>,
@@ -239,15 +252,7 @@ fn move_or_wait(
     let shard = shards.of(&source);
     if shard.write_as::<List>(&args.caller, &source)?.is_none() {
         reply.null();
-        shards.block(Wait {
-            awaits: Awaits::List,
-            keys: smallvec![1],
-            target: Some(2),
-            until,
-            wake_on_delete: false,
-            retry_at: None,
-            again: None,
-        });
+        wait_to_move(shards, until);
         return Ok(());
     }
     move_element(shards, args, from, to, reply)?;

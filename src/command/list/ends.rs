@@ -14,7 +14,7 @@ use super::super::spec::{Access, Acl, Argument, Arity, Command, Docs, Flags, Gro
 use super::fill;
 
 /// The event for elements put to an end.
-fn push_event(end: End) -> &'static str {
+pub(super) fn push_event(end: End) -> &'static str {
     match end {
         End::Head => "lpush",
         End::Tail => "rpush",
@@ -30,7 +30,7 @@ fn pop_event(end: End) -> &'static str {
 }
 
 /// The command that puts to an end.
-fn push_command(end: End) -> &'static [u8] {
+pub(super) fn push_command(end: End) -> &'static [u8] {
     match end {
         End::Head => b"LPUSH",
         End::Tail => b"RPUSH",

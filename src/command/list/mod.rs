@@ -3,10 +3,12 @@
 //! - `blocking.rs`: commands that wait at empty lists: BLPOP, BRPOP, BLMPOP, BLMOVE, BRPOPLPUSH
 //! - `ends.rs`: what happens at the ends of lists: pushes, pops, and elements that go from one list to another
 //! - `inside.rs`: what reaches into lists
+//! - `move_many.rs`: LMOVEM and BLMOVEM
 
 mod blocking;
 mod ends;
 mod inside;
+mod move_many;
 
 use crate::shard::Shard;
 use crate::structures::quicklist::Fill;
@@ -15,6 +17,7 @@ use super::spec::Command;
 
 pub(super) const COMMANDS: &[Command] = &[
     blocking::BLMOVE,
+    move_many::BLMOVEM,
     blocking::BLMPOP,
     blocking::BLPOP,
     blocking::BRPOP,
@@ -23,6 +26,7 @@ pub(super) const COMMANDS: &[Command] = &[
     inside::LINSERT,
     inside::LLEN,
     ends::LMOVE,
+    move_many::LMOVEM,
     ends::LMPOP,
     ends::LPOP,
     inside::LPOS,

@@ -3,6 +3,8 @@
 //! The sets may lie on several shards. First every key is looked up in turn, as any command does (expiry, clocks, the
 //! type); then all sets are read together, since nothing changes any more before the result stands.
 
+use hashbrown::HashSet;
+
 use crate::keyspace::{Downcast, KeyEntry, Value};
 use crate::resp::request::{Args, Key};
 use crate::resp::{ErrorReply, Reply};
@@ -55,9 +57,14 @@ impl<'a> Sources<'a> {
             .collect()
     }
 
-    /// The sets that exist.
+    /// The sets that exist. Among many, a repeated one comes once, so that it does not multiply the work of a union.
     fn present<'s>(&self, shards: &'s Shards<'_>) -> Vec<&'s Set> {
-        self.sets(shards).into_iter().flatten().collect()
+        let mut sets: Vec<&Set> = self.sets(shards).into_iter().flatten().collect();
+        if sets.len() > FEW_SETS {
+            let mut seen = HashSet::new();
+            sets.retain(|set| seen.insert(std::ptr::from_ref(*set)));
+        }
+        sets
     }
 
     /// The first set and those of the others that exist, or nothing if the first is missing.
@@ -111,6 +118,9 @@ impl<'s> Lookup<'s> {
 const MAPPED_FROM: usize = 16;
 /// Sets of one command that are mapped at most. Few members get as far as the later ones.
 const MAPPED_MAX: usize = 4;
+
+/// Up to this many sets, searching the others for each member is cheaper than building a table.
+const FEW_SETS: usize = 8;
 
 /// What any of the sets has.
 fn members_of<'s>(sets: &[&'s Set]) -> ItemMap<'s, ()> {
@@ -210,8 +220,13 @@ fn is_lookup_cheaper(first: &Set, others: &[&Set]) -> bool {
     first.len() * (others.len() + 1) / 2 <= all
 }
 
-/// Shows the members of `first` that none of the others has.
-fn difference<'s>(first: &'s Set, others: &mut [&'s Set], mut show: impl FnMut(Item<'s>)) {
+/// Shows up to `limit` members of `first` that none of the others has.
+fn difference<'s>(
+    first: &'s Set,
+    others: &mut [&'s Set],
+    limit: usize,
+    show: impl FnMut(Item<'s>),
+) {
     if others.iter().any(|set| std::ptr::eq(*set, first)) {
         return;
     }
@@ -221,11 +236,10 @@ fn difference<'s>(first: &'s Set, others: &mut [&'s Set], mut show: impl FnMut(I
         true => Lookup::of_each(others, first.len()),
         false => vec![Lookup::Mapped(members_of(others))],
     };
-    for member in first.iter() {
-        if !others.iter().any(|set| set.contains(member)) {
-            show(member);
-        }
-    }
+    let members = first
+        .iter()
+        .filter(|member| !others.iter().any(|set| set.contains(*member)));
+    members.take(limit).for_each(show);
 }
 
 /// The same as a set. Unless lookups are cheaper, the first set is copied and the members of the others are taken out of the copy.
@@ -235,7 +249,7 @@ fn difference_set<'s>(first: &'s Set, others: &mut [&'s Set], limits: SetLimits)
         if let Some(integers) = filter_integers(first, others, false) {
             return Set::of_ascending(&integers, limits);
         }
-        difference(first, others, |member| {
+        difference(first, others, usize::MAX, |member| {
             result.add_item(member, limits);
         });
         return result;
@@ -342,28 +356,37 @@ pub(super) const SINTERCARD: Command = Command {
     ..Command::PLAIN
 };
 
-fn sintercard(
+/// The sets and the LIMIT of a command that counts members.
+fn count_arguments<'a>(
     shards: &mut Shards<'_>,
-    args: &Args<'_>,
-    reply: &mut Reply<'_>,
-) -> Result<(), ErrorReply> {
+    args: &Args<'a>,
+    accepts_approx: bool,
+) -> Result<(Sources<'a>, usize), ErrorReply> {
     let keys = parse::at_least(args, 1, 1, ErrorReply::NUMKEYS_NOT_POSITIVE)?;
     if keys > args.len() as u64 - 2 {
         return Err(ErrorReply::NUMKEYS_TOO_MANY);
     }
     let options = 2 + keys as usize;
-    let mut limit = 0;
-    for at in (options..args.len()).step_by(2) {
-        if !args.is(at, "LIMIT") || at + 1 == args.len() {
+    let (mut at, mut limit) = (options, 0);
+    while at < args.len() {
+        if args.is(at, "LIMIT") && at + 1 < args.len() {
+            limit = parse::at_least(args, at + 1, 0, ErrorReply::LIMIT_NEGATIVE)? as usize;
+            at += 1;
+        } else if !(accepts_approx && args.is(at, "APPROX")) {
             return Err(ErrorReply::SYNTAX);
         }
-        limit = parse::at_least(args, at + 1, 0, ErrorReply::LIMIT_NEGATIVE)?;
+        at += 1;
     }
-    let limit = match limit {
-        0 => usize::MAX,
-        limit => usize::try_from(limit).unwrap_or(usize::MAX),
-    };
-    let sources = Sources::look_up(shards, args, 2, options)?;
+    let limit = if limit == 0 { usize::MAX } else { limit };
+    Ok((Sources::look_up(shards, args, 2, options)?, limit))
+}
+
+fn sintercard(
+    shards: &mut Shards<'_>,
+    args: &Args<'_>,
+    reply: &mut Reply<'_>,
+) -> Result<(), ErrorReply> {
+    let (sources, limit) = count_arguments(shards, args, false)?;
     let count = match sources.sets_to_intersect(shards).as_deref() {
         None => 0,
         Some([set]) => set.len().min(limit),
@@ -521,7 +544,7 @@ fn sdiff(
     let sources = Sources::look_up(shards, args, 1, args.len())?;
     let (header, mut count) = (reply.deferred(), 0);
     if let Some((first, mut others)) = sources.sets_to_subtract(shards) {
-        difference(first, &mut others, |member| {
+        difference(first, &mut others, usize::MAX, |member| {
             reply.bulk_item(member);
             count += 1;
         });
@@ -568,5 +591,69 @@ fn sdiffstore(
         None => Set::new(),
     };
     store(shards, args, &sources, result, "sdiffstore", reply);
+    Ok(())
+}
+
+pub(super) const SUNIONCARD: Command = Command {
+    name: "SUNIONCARD",
+    docs: Docs {
+        since: "8.10.0",
+        complexity: "O(N) in the number of members of all sets",
+        summary: "Counts the members in the union of sets, up to a limit.",
+        arguments: &[
+            Argument::integer("numkeys"),
+            Argument::key("key").multiple(),
+            Argument::word("approx", "APPROX").optional(),
+            Argument::integer("limit").token("LIMIT").optional(),
+        ],
+        ..SINTERCARD.docs
+    },
+    run: Run::Plan(sunioncard),
+    ..SINTERCARD
+};
+
+/// The count is exact even with APPROX, which only permits an estimate.
+fn sunioncard(
+    shards: &mut Shards<'_>,
+    args: &Args<'_>,
+    reply: &mut Reply<'_>,
+) -> Result<(), ErrorReply> {
+    let (sources, limit) = count_arguments(shards, args, true)?;
+    let sets = sources.present(shards);
+    let mut seen = ItemMap::with_capacity(0);
+    let members = sets
+        .iter()
+        .enumerate()
+        .flat_map(|(at, set)| set.iter().map(move |it| (at, it)));
+    let distinct = members.filter(|(at, member)| match sets.len() > FEW_SETS {
+        true => seen.add(*member, ()).is_none(),
+        false => !sets[..*at].iter().any(|set| set.contains_item(*member)),
+    });
+    reply.count(distinct.take(limit).count());
+    Ok(())
+}
+
+pub(super) const SDIFFCARD: Command = Command {
+    name: "SDIFFCARD",
+    docs: Docs {
+        summary: "Counts the members that only the first of several sets has, up to a limit.",
+        arguments: SINTERCARD.docs.arguments,
+        ..SUNIONCARD.docs
+    },
+    run: Run::Plan(sdiffcard),
+    ..SINTERCARD
+};
+
+fn sdiffcard(
+    shards: &mut Shards<'_>,
+    args: &Args<'_>,
+    reply: &mut Reply<'_>,
+) -> Result<(), ErrorReply> {
+    let (sources, limit) = count_arguments(shards, args, false)?;
+    let mut count = 0;
+    if let Some((first, mut others)) = sources.sets_to_subtract(shards) {
+        difference(first, &mut others, limit, |_| count += 1);
+    }
+    reply.count(count);
     Ok(())
 }

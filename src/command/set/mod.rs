@@ -17,6 +17,7 @@ pub(super) const COMMANDS: &[Command] = &[
     members::SADD,
     members::SCARD,
     algebra::SDIFF,
+    algebra::SDIFFCARD,
     algebra::SDIFFSTORE,
     algebra::SINTER,
     algebra::SINTERCARD,
@@ -30,6 +31,7 @@ pub(super) const COMMANDS: &[Command] = &[
     members::SREM,
     members::SSCAN,
     algebra::SUNION,
+    algebra::SUNIONCARD,
     algebra::SUNIONSTORE,
 ];
 

@@ -2,10 +2,12 @@
 
 use std::ops::Range;
 
+use hashbrown::HashSet;
 use smallvec::SmallVec;
 
 use crate::base::number::parse_i64;
 use crate::config::CompatVersion;
+use crate::keyspace::Downcast;
 use crate::keyspace::blocked::{Awaits, Wait};
 use crate::resp::request::{Args, Key, OwnedArgs};
 use crate::resp::{ErrorReply, Reply};
@@ -19,11 +21,26 @@ use super::super::spec::{
     Access, Acl, Argument, Arity, Begin, Command, Docs, Find, Flags, Group, KeySpec, Run,
 };
 use super::claim::Claims;
-use super::range::write_entries;
-use super::{id, write_content, write_entry};
+use super::{id, reply_bytes, write_content, write_entry};
 
 /// Options before the word STREAMS, with the number of arguments each takes.
-const PAST: &[(&str, u8)] = &[("BLOCK", 1), ("CLAIM", 1), ("COUNT", 1), ("GROUP", 2)];
+const PAST: &[(&str, u8)] = &[
+    ("BLOCK", 1),
+    ("CLAIM", 1),
+    ("COUNT", 1),
+    ("GROUP", 2),
+    ("MAXCOUNT", 1),
+    ("MAXSIZE", 1),
+];
+
+const MAXCOUNT: Argument = Argument::integer("maxcount")
+    .token("MAXCOUNT")
+    .optional()
+    .since("8.10.0");
+const MAXSIZE: Argument = Argument::integer("maxsize")
+    .token("MAXSIZE")
+    .optional()
+    .since("8.10.0");
 
 pub(super) const XREAD: Command = Command {
     name: "XREAD",
@@ -54,6 +71,8 @@ pub(super) const XREAD: Command = Command {
         summary: "Reads the entries after given IDs from streams, optionally blocking.",
         arguments: &[
             Argument::integer("count").token("COUNT").optional(),
+            MAXCOUNT,
+            MAXSIZE,
             Argument::integer("milliseconds").token("BLOCK").optional(),
             Argument::block(
                 "streams",
@@ -105,6 +124,8 @@ pub(super) const XREADGROUP: Command = Command {
             )
             .token("GROUP"),
             Argument::integer("count").token("COUNT").optional(),
+            MAXCOUNT,
+            MAXSIZE,
             Argument::integer("milliseconds").token("BLOCK").optional(),
             Argument::integer("min-idle-time")
                 .token("CLAIM")
@@ -133,6 +154,10 @@ struct Options<'a> {
     block: Option<Option<i64>>,
     /// Entries of each stream at most.
     count: usize,
+    /// MAXCOUNT: entries of all streams at most.
+    total_count: usize,
+    /// MAXSIZE: the bytes of the reply after which no entry is added.
+    total_bytes: usize,
     no_ack: bool,
     /// CLAIM: the least time in milliseconds that entries of other consumers have been pending to be taken over.
     claim: Option<i64>,
@@ -152,6 +177,8 @@ fn options<'a>(
     let mut found = Options {
         block: None,
         count: usize::MAX,
+        total_count: usize::MAX,
+        total_bytes: usize::MAX,
         no_ack: false,
         claim: None,
         group: None,
@@ -173,6 +200,12 @@ fn options<'a>(
                 count @ 1.. => count as usize,
                 _ => usize::MAX,
             };
+            at += 2;
+        } else if args.is(at, "MAXCOUNT") && more > 0 {
+            found.total_count = positive(args, at + 1, ErrorReply::MAXCOUNT_NOT_POSITIVE)?;
+            at += 2;
+        } else if args.is(at, "MAXSIZE") && more > 0 {
+            found.total_bytes = positive(args, at + 1, ErrorReply::MAXSIZE_NOT_POSITIVE)?;
             at += 2;
         } else if args.is(at, "STREAMS") && more > 0 {
             if !more.is_multiple_of(2) {
@@ -215,7 +248,17 @@ fn options<'a>(
     if is_group && found.group.is_none() {
         return Err(ErrorReply::XREADGROUP_NEEDS_GROUP);
     }
+    if found.count != usize::MAX && found.count > found.total_count {
+        return Err(ErrorReply::MAXCOUNT_BELOW_COUNT);
+    }
     Ok(found)
+}
+
+fn positive(args: &Args<'_>, at: usize, error: ErrorReply) -> Result<usize, ErrorReply> {
+    match parse::integer(args, at)? {
+        number @ 1.. => Ok(number as usize),
+        _ => Err(error),
+    }
 }
 
 impl Options<'_> {
@@ -244,14 +287,34 @@ impl Options<'_> {
 struct Streams {
     header: crate::resp::reply::Deferred,
     written: usize,
+    /// The number of entries so far, and their limit.
+    entries: usize,
+    entries_max: usize,
+    /// The length of the reply's buffer at which MAXSIZE is reached.
+    full_at: usize,
 }
 
 impl Streams {
-    fn begin(reply: &mut Reply<'_>) -> Self {
+    fn begin(options: &Options<'_>, reply: &mut Reply<'_>) -> Self {
         Streams {
             header: reply.deferred(),
             written: 0,
+            entries: 0,
+            entries_max: options.total_count,
+            full_at: reply.written().saturating_add(options.total_bytes),
         }
+    }
+
+    /// Whether MAXCOUNT or MAXSIZE is reached. The first entry always fits.
+    fn is_full(&self, reply: &Reply<'_>) -> bool {
+        self.entries == self.entries_max || self.entries > 0 && reply.written() >= self.full_at
+    }
+
+    /// Counts another entry, if it fits.
+    fn admit(&mut self, reply: &Reply<'_>) -> bool {
+        let fits = !self.is_full(reply);
+        self.entries += usize::from(fits);
+        fits
     }
 
     /// The entries of this stream follow.
@@ -280,6 +343,8 @@ fn xread(
     reply: &mut Reply<'_>,
 ) -> Result<(), ErrorReply> {
     let options = options(shards, args, false)?;
+    reply.set_budget(shards.any().reply_budget()); // also when a blocked client is served
+
     let mut after = SmallVec::<[StreamId; 8]>::new();
     for nth in options.key_places() {
         let key = args.key(nth);
@@ -297,7 +362,7 @@ fn xread(
             text => id::strict(text)?,
         });
     }
-    let mut streams = Streams::begin(reply);
+    let mut streams = Streams::begin(&options, reply);
     // A second use of each key, as OBJECT FREQ counts it in Redis too.
     for (nth, after) in options.key_places().zip(&after) {
         let key = args.key(nth);
@@ -310,20 +375,25 @@ fn xread(
         if stream.last_entry_id().is_none_or(|last| last <= *after) {
             continue;
         }
-        let Some(start) = after.next() else {
+        let Some(start) = after.next().filter(|_| !streams.is_full(reply)) else {
             continue;
         };
         streams.key(reply, key.bytes);
-        write_entries(
-            reply,
-            stream.range(start, StreamId::MAX).take(options.count),
-        );
+        let (header, before) = (reply.deferred(), streams.entries);
+        for entry in stream.range(start, StreamId::MAX).take(options.count) {
+            if !streams.admit(reply) {
+                break;
+            }
+            write_entry(reply, &entry);
+        }
+        reply.array_at(header, streams.entries - before);
+        reply.check()?;
     }
     if !streams.end(reply) {
         let again = from_now_on(args, &options, &after);
         options.wait(shards, again, None);
     }
-    Ok(())
+    Ok(reply.check()?)
 }
 
 /// The request with the ids that `$` and `+` stand for now, if they were used: the client waits for what is added after them.
@@ -378,6 +448,9 @@ fn xreadgroup(
             text => Some(id::strict(text)?).filter(|id| *id != StreamId::MAX),
         });
     }
+    if options.keys > 1 {
+        check_repeated_keys(shards, args, &options)?;
+    }
     if shards.is_retry() {
         if !has_news {
             reply.null_array();
@@ -388,7 +461,7 @@ fn xreadgroup(
             return Ok(());
         }
     }
-    let mut streams = Streams::begin(reply);
+    let mut streams = Streams::begin(&options, reply);
     for (nth, after) in options.key_places().zip(&after) {
         let key = args.key(nth);
         let Some(shard) = shards.get(&key) else {
@@ -405,6 +478,31 @@ fn xreadgroup(
     }
     if !streams.end(reply) {
         options.wait(shards, None, retry_at);
+    }
+    Ok(())
+}
+
+/// A key that is named again can deliver its entries again, so that the reply is not bounded by the data. Charges the most that
+/// these repetitions can add, before anything is delivered.
+fn check_repeated_keys(
+    shards: &mut Shards<'_>,
+    args: &Args<'_>,
+    options: &Options<'_>,
+) -> Result<(), ErrorReply> {
+    let (mut budget, mut seen) = (shards.any().reply_budget(), HashSet::new());
+    for key in options
+        .key_places()
+        .map(|at| args.get(at))
+        .filter(|key| !seen.insert(*key))
+        .map(Key::new)
+    {
+        let entry = shards
+            .get(&key)
+            .and_then(|shard| shard.peek(args.db(), &key));
+        if let Some(stream) = entry.and_then(|it| it.boxed()).and_then(Stream::of) {
+            let mut entries = stream.range(StreamId::MIN, StreamId::MAX);
+            entries.try_for_each(|entry| budget.charge(reply_bytes(&entry)))?;
+        }
     }
     Ok(())
 }
@@ -465,6 +563,7 @@ impl Reading<'_, '_, '_> {
             let place = claims.consumer(group, self.consumer, now);
             group.consumer_mut(place).seen_time = now;
             match after {
+                _ if self.streams.is_full(self.reply) => false,
                 Some(after) => {
                     self.streams.key(self.reply, key.bytes);
                     self.history(stream, group, after, now);
@@ -490,11 +589,14 @@ impl Reading<'_, '_, '_> {
             Some(start) => group
                 .consumer(place)
                 .pending_from(start)
-                .take(self.options.count)
+                .take(self.options.count.min(self.options.total_count))
                 .collect(),
         };
-        self.reply.array(ids.len());
+        let (header, before) = (self.reply.deferred(), self.streams.entries);
         for id in ids {
+            if !self.streams.admit(self.reply) {
+                break;
+            }
             match stream.get(id) {
                 Some(entry) => {
                     write_entry(self.reply, &entry);
@@ -508,6 +610,7 @@ impl Reading<'_, '_, '_> {
                 }
             }
         }
+        self.reply.array_at(header, self.streams.entries - before);
     }
 
     /// Entries that others have left pending, if they are asked for, then those that the group has not read yet; false when
@@ -520,7 +623,7 @@ impl Reading<'_, '_, '_> {
         key: &Key<'_>,
         now: i64,
     ) -> bool {
-        let most = self.options.count;
+        let most = self.options.count.min(self.options.total_count);
         let left = match self.options.claim {
             None => Vec::new(),
             Some(min_idle) => {
@@ -536,8 +639,11 @@ impl Reading<'_, '_, '_> {
             .find_consumer(self.consumer)
             .expect("it was made if it was missing");
         self.streams.key(self.reply, key.bytes);
-        let (header, mut written) = (self.reply.deferred(), left.len());
+        let (header, before) = (self.reply.deferred(), self.streams.entries);
         for id in &left {
+            if !self.streams.admit(self.reply) {
+                break;
+            }
             let pending = *group.pending(*id).expect("it was found there");
             let entry = stream.get(*id).expect("what has gone was passed over");
             let idle = now.wrapping_sub(pending.delivery_time()).max(0);
@@ -550,10 +656,12 @@ impl Reading<'_, '_, '_> {
         }
         if let Some(start) = start {
             for entry in stream.range(start, StreamId::MAX).take(most - left.len()) {
+                if !self.streams.admit(self.reply) {
+                    break;
+                }
                 group.entries_read = stream.entries_read_after(group, entry.id);
                 group.last_id = entry.id;
                 self.entry(&entry, 0, 0);
-                written += 1;
                 if !self.options.no_ack {
                     group.assign(entry.id, place, now, 1);
                     claims.claimed(group, entry.id);
@@ -561,7 +669,7 @@ impl Reading<'_, '_, '_> {
             }
             claims.group_moved(group);
         }
-        self.reply.array_at(header, written);
+        self.reply.array_at(header, self.streams.entries - before);
         true
     }
 

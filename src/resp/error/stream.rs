@@ -3,6 +3,12 @@
 use super::ErrorReply;
 
 texts! {
+    /// MAXCOUNT of XREAD or XREADGROUP.
+    MAXCOUNT_NOT_POSITIVE = "ERR MAXCOUNT must be a positive integer";
+    /// MAXSIZE of XREAD or XREADGROUP.
+    MAXSIZE_NOT_POSITIVE = "ERR MAXSIZE must be a positive integer";
+    /// The limit for all streams is below that for one.
+    MAXCOUNT_BELOW_COUNT = "ERR MAXCOUNT must be greater than or equal to COUNT";
     /// A stream id that cannot be read.
     INVALID_STREAM_ID = "ERR Invalid stream ID specified as stream command argument";
     /// `(` before the highest id.

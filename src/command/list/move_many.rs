@@ -1,0 +1,224 @@
+//! LMOVEM and BLMOVEM, which move several elements between lists.
+//!
+//! A move is propagated as pushes and pops, which replicas without these commands can apply too.
+
+use crate::base::number::format_u64;
+use crate::command::parse;
+use crate::command::spec::{Argument, Arity, Command, Docs, Flags, Run};
+use crate::resp::request::Args;
+use crate::resp::{ErrorReply, Reply};
+use crate::shard::{Class, Shards};
+use crate::structures::list::List;
+use crate::structures::quicklist::End;
+
+use super::blocking::{ENDS, wait_to_move};
+use super::ends::{LMOVE, end_word, pop_command, popped, push_command, push_event};
+use super::fill;
+
+const AMOUNT: Argument = Argument::block(
+    "how-many",
+    &[
+        Argument::one_of(
+            "selector",
+            &[
+                Argument::integer("count").token("COUNT"),
+                Argument::integer("exactly").token("EXACTLY"),
+            ],
+        ),
+        Argument::one_of(
+            "ordering",
+            &[Argument::word("obo", "OBO"), Argument::word("bulk", "BULK")],
+        ),
+    ],
+)
+.optional();
+
+pub(super) const LMOVEM: Command = Command {
+    name: "LMOVEM",
+    arity: Arity::AtLeast(5),
+    flags: Flags::WRITE.and(Flags::DENYOOM),
+    docs: Docs {
+        since: "8.10.0",
+        complexity: "O(N) in the number of moved elements",
+        summary: "Moves several elements from one list to another.",
+        arguments: &[
+            Argument::key("source"),
+            Argument::key_of("destination", 1),
+            Argument::one_of("wherefrom", ENDS),
+            Argument::one_of("whereto", ENDS),
+            AMOUNT,
+        ],
+        ..LMOVE.docs
+    },
+    run: Run::Plan(lmovem),
+    ..LMOVE
+};
+
+pub(super) const BLMOVEM: Command = Command {
+    name: "BLMOVEM",
+    arity: Arity::AtLeast(6),
+    flags: LMOVEM.flags.and(Flags::BLOCKING),
+    docs: Docs {
+        summary: "Moves several elements from one list to another, blocking while the source has too few.",
+        arguments: &[
+            Argument::key("source"),
+            Argument::key_of("destination", 1),
+            Argument::one_of("wherefrom", ENDS),
+            Argument::one_of("whereto", ENDS),
+            Argument::double("timeout"),
+            AMOUNT,
+        ],
+        ..LMOVEM.docs
+    },
+    run: Run::Plan(blmovem),
+    ..LMOVE
+};
+
+fn lmovem(
+    shards: &mut Shards<'_>,
+    args: &Args<'_>,
+    reply: &mut Reply<'_>,
+) -> Result<(), ErrorReply> {
+    Move::parse(args, 5)?.run(shards, args, reply).map(drop)
+}
+
+fn blmovem(
+    shards: &mut Shards<'_>,
+    args: &Args<'_>,
+    reply: &mut Reply<'_>,
+) -> Result<(), ErrorReply> {
+    let request = Move::parse(args, 6)?;
+    let until = parse::timeout_seconds(args, 5, shards.any().steady_ms)?;
+    if !request.run(shards, args, reply)? {
+        wait_to_move(shards, until);
+    }
+    Ok(())
+}
+
+struct Move {
+    from: End,
+    to: End,
+    count: usize,
+    /// EXACTLY: fewer elements are not moved.
+    is_exact: bool,
+    /// BULK: the elements keep their order. Otherwise they are pushed in the order in which they are popped.
+    keeps_order: bool,
+}
+
+impl Move {
+    /// `at` is the index of COUNT or EXACTLY.
+    fn parse(args: &Args<'_>, at: usize) -> Result<Move, ErrorReply> {
+        let (from, to) = (end_word(args, 3)?, end_word(args, 4)?);
+        let choose = |at, yes, no| match args.is(at, yes) {
+            false if !args.is(at, no) => Err(ErrorReply::SYNTAX),
+            is_chosen => Ok(is_chosen),
+        };
+        let (is_exact, count, keeps_order) = match args.len() - at {
+            0 => (false, 1, false),
+            3 => (
+                choose(at, "EXACTLY", "COUNT")?,
+                parse::at_least(args, at + 1, 1, ErrorReply::COUNT_NOT_POSITIVE)? as usize,
+                choose(at + 2, "BULK", "OBO")?,
+            ),
+            _ => return Err(ErrorReply::SYNTAX),
+        };
+        Ok(Move {
+            from,
+            to,
+            count,
+            is_exact,
+            keeps_order,
+        })
+    }
+
+    /// False if the source has too few elements.
+    fn run(
+        &self,
+        shards: &mut Shards<'_>,
+        args: &Args<'_>,
+        reply: &mut Reply<'_>,
+    ) -> Result<bool, ErrorReply> {
+        let (source, destination) = (args.key(1), args.key(2));
+        let list = shards.of(&source).write_as::<List>(&args.caller, &source)?;
+        let len = list.map_or(0, |list| list.len());
+        if len == 0 || self.is_exact && len < self.count {
+            reply.null_array();
+            return Ok(false);
+        }
+        shards
+            .of(&destination)
+            .write_as::<List>(&args.caller, &destination)?;
+        if shards.claim() {
+            let mut elements = self.transfer(shards, args, self.count.min(len))?;
+            if self.to == End::Head {
+                elements.reverse();
+            }
+            reply.array(elements.len());
+            elements.iter().for_each(|element| reply.bulk(element));
+        }
+        Ok(true)
+    }
+
+    /// Moves the elements, and returns them in the order in which they were pushed.
+    fn transfer(
+        &self,
+        shards: &mut Shards<'_>,
+        args: &Args<'_>,
+        count: usize,
+    ) -> Result<Vec<Vec<u8>>, ErrorReply> {
+        let (source, destination) = (args.key(1), args.key(2));
+        let (caller, db, fill) = (args.caller.again(), args.db(), fill(shards.any()));
+        let list = shards.of(&source).write_as::<List>(&caller, &source)?;
+        let list = list.ok_or(ErrorReply::NO_SUCH_KEY)?;
+        let pop = |_| list.pop(self.from, fill, |item| item.to_vec());
+        let mut elements: Vec<Vec<u8>> = (0..count).map_while(pop).collect();
+        let (is_drained, is_same) = (list.is_empty(), source.bytes == destination.bytes);
+        if self.keeps_order && self.from == self.to {
+            elements.reverse();
+        }
+        let pushed = elements.iter().map(Vec::as_slice);
+        let shard = shards.of(&destination);
+        shard
+            .create_as(&caller, &destination, List::new)?
+            .push_all(self.to, pushed.clone(), fill);
+        shard.changed_by(
+            db,
+            &destination,
+            Class::List,
+            push_event(self.to),
+            count as u64,
+        );
+        popped(
+            shards.of(&source),
+            args,
+            &source,
+            self.from,
+            count,
+            is_drained && !is_same,
+        );
+
+        let count = format_u64(count as u64);
+        let push: Vec<&[u8]> = [push_command(self.to), destination.bytes]
+            .into_iter()
+            .chain(pushed)
+            .collect();
+        if is_same && is_drained {
+            // Popping first would delete the key with its TTL.
+            let old_end = if self.to == End::Head {
+                End::Tail
+            } else {
+                End::Head
+            };
+            let effects = &mut shards.of(&source).effects;
+            effects.record(db, &push);
+            effects.record(db, &[pop_command(old_end), source.bytes, &count]);
+        } else {
+            shards
+                .of(&source)
+                .effects
+                .record(db, &[pop_command(self.from), source.bytes, &count]);
+            shards.of(&destination).effects.record(db, &push);
+        }
+        Ok(elements)
+    }
+}
