@@ -1,4 +1,4 @@
-//! The three versions of the encoding, and corrupt values.
+//! The versions of the encoding, and corrupt values.
 
 use crate::codec::code::module_tag::{END, STRING, UNSIGNED};
 use crate::codec::code::value_type::MODULE_2;
@@ -71,6 +71,30 @@ fn documents_are_written_as_version_3_and_read_back() {
         assert_eq!(written.unwrap_or(0), batches);
         assert!(batches > 0 || writer.out == encoded(3, text.as_bytes(), |_| ()));
         assert_eq!(decode(&writer.out).unwrap(), text);
+    }
+}
+
+#[test]
+fn version_0_is_a_tree_of_nodes() {
+    let decode_tree = |fields: &str| {
+        let mut writer = Writer::new(true);
+        writer.length(ID);
+        for field in fields.split(' ') {
+            if let Ok(number) = field.parse::<i64>() {
+                writer.length(UNSIGNED);
+                writer.length(number as u64);
+            } else {
+                writer.length(STRING);
+                writer.string(&field.as_bytes()[1..]);
+            }
+        }
+        writer.length(END);
+        decode(&writer.out)
+    };
+    let text = decode_tree("32 2 128 'a 64 3 8 -7 16 '1 32 0 128 'b 64 2 1 2 'x");
+    assert_eq!(text.unwrap(), r#"{"a":[-7,true,{}],"b":[null,"x"]}"#);
+    for corrupt in ["3", "32 1 1", "64 -1 1", &("64 1 ".repeat(200) + "1")] {
+        assert!(decode_tree(corrupt).is_err(), "{corrupt}");
     }
 }
 

@@ -57,9 +57,9 @@ def differences(ours, theirs, known, used):
     return found
 
 
-def test_the_command_table_differs_from_that_of_redis_exactly_as_documented(server, resp):
+def test_the_command_table_differs_from_that_of_redis_exactly_as_documented(servers, resp):
     known, used = explained(), set()
-    with server.client(resp) as client:
+    with servers.slotwise("--compat-version", "7.2").start().client(resp) as client:
         found = differences(everything(client), stored(), known, used)
     found += [f"docs/compatibility.md explains {part} of {name}, which does not differ" for name, part in sorted(known - used)]
     assert not found, "\n".join(found)

@@ -4,6 +4,7 @@ use slotwise::structures::json;
 
 /// A path is refused, or matches the same values in one text and in a tree, and can delete them from both.
 pub fn json_path(data: &[u8]) {
+    project(data);
     let Some(path) = str::from_utf8(data)
         .ok()
         .and_then(|text| json::Path::parse(text).ok())
@@ -38,6 +39,21 @@ pub fn json_path(data: &[u8]) {
     {
         assert_eq!(text, tree);
     }
+}
+
+/// A projection is refused, or computes values that are valid JSON.
+fn project(data: &[u8]) -> Option<()> {
+    let projection = json::Projection::parse(str::from_utf8(data).ok()?)?;
+    let document = json::Parsed::new(r#"{"a":[1,2.5],"b":{"c":"x\n","a":-3}}"#).ok()?;
+    let mut budget = json::Budget::of(document.value());
+    for value in projection
+        .evaluate(document.value(), &mut budget)
+        .ok()?
+        .values()
+    {
+        assert!(serde_json::from_slice::<serde_json::Value>(&value.text()).is_ok());
+    }
+    Some(())
 }
 
 /// JSON is accepted exactly if serde_json accepts it, and keeps its value. So it is within a large document that is loaded.

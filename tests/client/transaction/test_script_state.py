@@ -1,0 +1,45 @@
+"""Lua state that outlives a call has one value, whichever core serves a connection."""
+
+import contextlib
+
+import pytest
+
+pytestmark = pytest.mark.shards(4)
+
+LIBRARY = """#!lua name=ids
+local last = 0
+redis.register_function('next_id', function() last = last + 1 return last end)
+"""
+
+
+@pytest.fixture
+def clients(servers):
+    server = servers.slotwise().start()
+    with contextlib.ExitStack() as stack:
+        yield [stack.enter_context(server.client()) for _ in range(8)]
+
+
+def test_a_library_variable_has_one_value_until_the_library_is_replaced(clients):
+    clients[0].must("FUNCTION", "LOAD", LIBRARY)
+    for number, client in enumerate(clients * 20):
+        client.send("FCALL", "next_id", 1, number)
+    assert sorted(client.read()[0].value() for client in clients * 20) == list(range(1, 161))
+    clients[1].must("FUNCTION", "LOAD", "#!lua name=other\nredis.register_function('other', function() end)")
+    assert clients[2].transaction([("FCALL", "next_id", 0)]) == [161]
+    clients[3].must("FUNCTION", "LOAD", "REPLACE", LIBRARY)
+    assert [client.must("FCALL", "next_id", 0) for client in clients] == list(range(1, 9))
+
+
+def test_cjson_settings_apply_to_all_connections_until_script_flush(clients):
+    def thirds(cjson):
+        return {client.must("EVAL", f"return {cjson}.encode(1/3)", 0) for client in clients}
+
+    clients[0].must("EVAL", "cjson.encode_number_precision(2) cjson.new().encode_number_precision(5)", 0)
+    assert thirds("cjson") == {b"0.33"}
+    assert thirds("cjson.new()") == {b"0.33333333333333"}
+    clients[0].must("SCRIPT", "FLUSH")
+    assert thirds("cjson") == {b"0.33333333333333"}
+
+
+def test_read_only_tables_look_like_other_tables(clients):
+    assert clients[0].must("EVAL", "return {next(os), type(next(os, 'clock')), type(getmetatable(os))}", 0) == [b"clock", b"nil", b"nil"]
