@@ -10,10 +10,12 @@ WORKDIR /build
 COPY . .
 # jemalloc fixes the largest page size at build time, and arm64 kernels use up to 64 KB.
 RUN if [ "$(uname -m)" = aarch64 ]; then export JEMALLOC_SYS_WITH_LG_PAGE=16; fi && cargo build --release --locked --bins
+RUN tools/notices.sh >THIRD-PARTY-NOTICES
 
-# "--build-context binaries=DIRECTORY" replaces this stage with binaries that are already built.
+# "--build-context binaries=DIRECTORY" replaces this stage with binaries that are already built, and their notices.
 FROM scratch AS binaries
 COPY --from=build /build/target/release/slotwise /build/target/release/slotwise-dump /
+COPY --from=build /build/THIRD-PARTY-NOTICES /
 
 FROM debian:bookworm-slim
 # One user with three names and the official image's ID, so that its volumes and "user: redis" work.
@@ -23,6 +25,8 @@ RUN set -e; for name in slotwise redis valkey; do \
     done
 RUN apt-get update && apt-get install -y --no-install-recommends libssl3 redis-tools tzdata && rm -rf /var/lib/apt/lists/*
 COPY --from=binaries /slotwise /slotwise-dump /usr/local/bin/
+COPY --from=binaries /THIRD-PARTY-NOTICES /usr/share/doc/slotwise/
+COPY LICENSE /usr/share/doc/slotwise/
 COPY deploy/docker/docker-entrypoint.sh deploy/docker/scheduled-backup.sh /usr/local/bin/
 COPY config/slotwise.conf /etc/slotwise/
 # The file container-image turns protected mode off by default (src/server/image.rs).

@@ -2,7 +2,7 @@
 # Builds the Dockerfile with docker, podman or buildah, tags the image slotwise:VERSION and slotwise:latest, and saves it.
 #
 #   tools/image.sh                     compiles inside the build; writes target/slotwise-image.tar
-#   tools/image.sh --program PATH      uses this slotwise and the slotwise-dump beside it; they must run on Debian 12
+#   tools/image.sh --program PATH      uses this slotwise and the slotwise-dump beside it; they must run on Debian 12. Needs cargo
 #   tools/image.sh -- OPTION...        passes options to the build, such as --no-cache
 #
 # BUILDER selects the tool. On another machine: docker load -i slotwise-image.tar
@@ -36,6 +36,7 @@ if [ -n "$program" ]; then
     trap 'exit 1' INT TERM
     install -m755 "$program" "$binaries/slotwise"
     install -m755 "$(dirname "$program")/slotwise-dump" "$binaries/"
+    tools/notices.sh >"$binaries/THIRD-PARTY-NOTICES"
     set -- --build-context "binaries=$binaries" "$@"
 fi
 

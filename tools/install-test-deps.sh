@@ -26,12 +26,13 @@ python_packages() {
         cp "$2" "$1/requirements.txt"
 }
 
-# conda_peer PROGRAM VERSION: a server newer than Debian's. tests/client/programs.py knows the same paths.
-conda_peer() {
-    [ ! -x "target/servers/$1-$2/bin/$1" ] || return 0
+# conda_program PROGRAM VERSION [DIRECTORY]: what Debian lacks. tests/client/programs.py knows the default directory.
+conda_program() {
+    directory=${3:-target/servers/$1-$2}
+    [ ! -x "$directory/bin/$1" ] || return 0
     command -v micromamba >/dev/null 2>&1 || { say "$1 $2 is not installed: it needs micromamba" && return; }
-    say "installing $1 $2 in target/servers"
-    timeout 300 micromamba create -q -y -p "$root/target/servers/$1-$2" -c conda-forge "$1=$2"
+    say "installing $1 $2 in $directory"
+    timeout 300 micromamba create -q -y -p "$root/$directory" -c conda-forge "$1=$2"
 }
 
 node_packages() {
@@ -56,11 +57,12 @@ monitoring_agents() (
     rm -f ./*.deb && touch ../complete
 )
 
-install_missing redis-server:redis-server redis-cli:redis-tools shellcheck:shellcheck openssl:openssl crun:crun ip:iproute2 strace:strace groff:groff-base zstd:zstd
+install_missing redis-server:redis-server redis-cli:redis-tools shellcheck:shellcheck openssl:openssl crun:crun ip:iproute2 strace:strace groff:groff-base zstd:zstd curl:curl
 install_missing systemd-analyze:systemd
 install_missing chromium:chromium # separately: not every distribution has this package
-[ -n "${REDIS8:-}" ] || conda_peer redis-server 8.8.0
-[ -n "${VALKEY9:-}" ] || conda_peer valkey-server 9.1.0
+[ -n "${REDIS8:-}" ] || conda_program redis-server 8.8.0
+[ -n "${VALKEY9:-}" ] || conda_program valkey-server 9.1.0
+conda_program cargo-deny 0.19.0 target/cargo-deny
 node_packages
 monitoring_agents
 { cargo fmt --version && cargo clippy --version; } >/dev/null 2>&1 || rustup component add rustfmt clippy

@@ -49,6 +49,7 @@ install -Dm644 -t "$tree/usr/share/man/man1" "$work"/man/man1/*
 gzip -9n "$tree"/usr/share/man/man1/*
 install -Dm644 deploy/debian/logrotate "$tree/etc/logrotate.d/slotwise"
 install -m644 README.md docs/changelog.md "$tree/usr/share/doc/slotwise/"
+tools/notices.sh >"$tree/usr/share/doc/slotwise/THIRD-PARTY-NOTICES"
 # The manual, with the files that it links to.
 cp -RL docs config deploy LICENSE "$tree/usr/share/doc/slotwise/"
 chmod -R u=rwX,go=rX "$tree/usr/share/doc/slotwise"
@@ -86,7 +87,7 @@ Section: database
 Priority: optional
 Installed-Size: $(du -sk "$tree" | cut -f 1)
 Description: in-memory data server that speaks Redis's protocol
- Slotwise answers as Redis 7.2 and uses every core of the machine. It persists
+ Slotwise answers as Redis 8 and uses every core of the machine. It persists
  without fork, replicates with Redis at either end and joins Redis Clusters.
 END
 package=target/slotwise_${version}_$architecture.deb
@@ -100,11 +101,12 @@ echo "$package"
 # library. A program without any would still load parts of the system's when it looks up a name.
 name=slotwise-$version-$architecture
 install -d "$work/$name/lib"
-ldd "$programs/slotwise" "$programs/slotwise-dump" |
-    sed -n -e 's/.*=> \(\/[^ ]*\) .*/\1/p' -e 's/^[[:space:]]*\(\/[^ ]*\) .*/\1/p' | sort -u |
-    while read -r library; do
-        cp -L "$library" "$work/$name/lib/"
-    done
+libraries=$(ldd "$programs/slotwise" "$programs/slotwise-dump" |
+    sed -n -e 's/.*=> \(\/[^ ]*\) .*/\1/p' -e 's/^[[:space:]]*\(\/[^ ]*\) .*/\1/p' | sort -u)
+# shellcheck disable=SC2086 # one word per library
+set -- $libraries
+cp -L "$@" "$work/$name/lib/"
+tools/notices.sh "$@" >"$work/$name/THIRD-PARTY-NOTICES"
 loader=$(cd "$work/$name/lib" && ls ld-*)
 for program in slotwise slotwise-dump; do
     install -m755 "$tree/usr/bin/$program" "$work/$name/lib/$program"

@@ -32,6 +32,20 @@ linters() {
     step rustfmt cargo fmt --check
 }
 
+check_dependencies() {
+    deny=$(PATH="$PWD/target/cargo-deny/bin:$PATH" command -v cargo-deny || echo cargo-deny)
+    if [ ! -x "$deny" ] && [ -z "$strict" ]; then
+        record licenses "skipped, as are advisories: cargo-deny is not installed"
+        return
+    fi
+    step licenses "$deny" --locked check --config tools/deny.toml licenses sources
+    if GIT_TERMINAL_PROMPT=0 timeout 10 git ls-remote https://github.com/RustSec/advisory-db HEAD >/dev/null 2>&1; then
+        step advisories "$deny" --locked check --config tools/deny.toml advisories
+    else
+        record advisories "not checked: the RustSec database is unreachable"
+    fi
+}
+
 check_simulator() {
     [ "$(uname -m)" = x86_64 ] || return 0
     set -- --manifest-path tests/simulation/Cargo.toml
@@ -62,6 +76,7 @@ start_steps target/test-logs
     step collect pytest --collect-only -qq # compiles the test modules once, for all workers
     step loom env RUSTFLAGS="--cfg loom" cargo test --locked --manifest-path tests/loom/Cargo.toml --target-dir target/loom
     check_simulator
+    check_dependencies
 } &
 step build cargo build --locked --bins
 wait

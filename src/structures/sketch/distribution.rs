@@ -2,7 +2,7 @@
 //!
 //! A centroid's observations are spread evenly around its mean, half on each side. There are two exceptions: a centroid of weight
 //! one is an exact observation, and so are the minimum and the maximum. The order of the floating-point operations determines the
-//! last digits of an answer, and matches Redis.
+//! last digits of an answer, and matches Redis. The formulas follow t-digest-c (MIT; see deploy/licenses/t-digest-c.txt).
 
 use std::cell::OnceCell;
 

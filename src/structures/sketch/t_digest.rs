@@ -2,7 +2,8 @@
 //!
 //! *Compression* merges the buffer into the centroids. Its result depends on when it happens, and Redis compresses on every query
 //! and save, which makes its replicas diverge. Here a query or a snapshot only computes and caches the compressed centroids. The
-//! next write adopts them and propagates that step, so every copy compresses at the same points.
+//! next write adopts them and propagates that step, so every copy compresses at the same points. Its formulas follow
+//! t-digest-c (MIT; see deploy/licenses/t-digest-c.txt).
 
 use std::cell::OnceCell;
 use std::f64::consts::PI;

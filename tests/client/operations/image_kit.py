@@ -53,7 +53,9 @@ def build_on_host(stack):
                 context, sources = Path(support.default_slotwise()).parent, sources[1:]
             (root.path / target[1:]).mkdir(parents=True, exist_ok=True)
             for source in sources:
-                run("install", "-m755", context / source.lstrip("/"), root.path / target[1:])
+                # One notice stands in for all of them, which take seconds to collect. test_package.py checks those.
+                file = ROOT / "deploy/licenses/t-digest-c.txt" if source == "/THIRD-PARTY-NOTICES" else context / source.lstrip("/")
+                run("install", "-m755", file, root.path / target[1:] / Path(source).name)
         elif instruction in ("ENTRYPOINT", "CMD"):
             config[instruction.capitalize()] = json.loads(rest)
         elif instruction == "WORKDIR":
@@ -87,8 +89,10 @@ def build_with_buildah(stack):
     checkout = work / "checkout"  # without src/, so the build cannot compile
     for name in ("tools", "deploy", "config"):
         shutil.copytree(ROOT / name, checkout / name)
-    for name in ("Dockerfile", ".dockerignore", "Cargo.toml"):
+    for name in ("Dockerfile", ".dockerignore", "Cargo.toml", "LICENSE"):
         shutil.copy(ROOT / name, checkout)
+    (checkout / "tools/notices.sh").unlink()
+    (checkout / "tools/notices.sh").symlink_to(ROOT / "tools/notices.sh")
     run(checkout / "tools/image.sh", "--program", support.default_slotwise(), "--", "--pull-never", env=environment)
     manifest = json.loads(run("tar", "-xOf", checkout / "target/slotwise-image.tar", "manifest.json"))
     assert "docker.io/library/slotwise:latest" in manifest[0]["RepoTags"]
@@ -117,12 +121,13 @@ class Container:
     whose network this one joins.
     """
 
-    def __init__(self, image, volumes, *arguments, entrypoint=None, uid=0, capabilities=CAPABILITIES, cwd=None, beside=None):
+    def __init__(self, image, volumes, *arguments, entrypoint=None, uid=0, capabilities=CAPABILITIES, cwd=None, beside=None, env=()):
         root, config = image
         self.bundle = Path(tempfile.mkdtemp(prefix="bundle-", dir=support.scratch_root()))
         capabilities = capabilities if uid == 0 else []
         process = {
-            "terminal": False, "user": {"uid": uid, "gid": 0}, "env": config["Env"], "cwd": cwd or config["WorkingDir"], "noNewPrivileges": True,
+            "terminal": False, "user": {"uid": uid, "gid": 0}, "env": [*config["Env"], *env], "cwd": cwd or config["WorkingDir"],
+            "noNewPrivileges": True,
             "args": [*entrypoint, *arguments] if entrypoint else [*config["Entrypoint"], *(arguments or config["Cmd"])],
             "capabilities": {name: capabilities for name in ("bounding", "effective", "permitted")},
             "rlimits": [{"type": "RLIMIT_MEMLOCK", "hard": 65536, "soft": 65536}, {"type": "RLIMIT_NOFILE", "hard": 4096, "soft": 1024}],

@@ -24,7 +24,7 @@ def build(script, directory, program):
     programs.require("strip")  # without it the scripts would compress the debug information
     mirror = directory / "checkout"
     (mirror / "tools").mkdir(parents=True)
-    for name in (f"tools/{script}", "tools/man.sh", "Cargo.toml", "LICENSE", "README.md", "config", "deploy", "docs"):
+    for name in (f"tools/{script}", "tools/man.sh", "tools/notices.sh", "Cargo.toml", "LICENSE", "README.md", "config", "deploy", "docs"):
         (mirror / name).symlink_to(ROOT / name)
     # The fastest compression level: the default one would take most of the test's time.
     gzip = mirror / "tools" / "gzip"

@@ -7,6 +7,7 @@ that is thrown away: what the package writes goes to a layer above the files tha
 import re
 import subprocess
 import tempfile
+import tomllib
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
@@ -24,6 +25,15 @@ def built():
         programs.require(program)
     with tempfile.TemporaryDirectory(prefix="package-", dir=support.scratch_root()) as directory:
         yield build("package.sh", Path(directory), Path(support.default_slotwise()).resolve().parent)
+
+
+def assert_has_notices(directory, libraries=()):
+    text = (directory / "THIRD-PARTY-NOTICES").read_text(errors="replace")
+    sections = dict(re.findall(r"^======== (\S+) (.*?)(?=^======== |\Z)", text, re.M | re.S))
+    crates = tomllib.loads((support.ROOT / "Cargo.toml").read_text())["dependencies"]
+    assert {*crates, "protobuf", *(f"lib/{Path(library).name}" for library in libraries)} - set(sections) == set()
+    assert [name for name, section in sections.items() if "\n-- " not in section] == [], "components without a license text"
+    assert "PUC-Rio" in sections["Lua"] and "jemalloc/COPYING" in sections["tikv-jemalloc-sys"] and "MIT" in sections["t-digest-c"]
 
 
 def unit_command(root, unit):
@@ -62,6 +72,8 @@ def test_the_package_keeps_data_and_configuration_until_it_is_purged(built, shar
     assert "libssl" in run("dpkg-deb", "--field", str(package), "Depends"), "the package depends on OpenSSL"
     contents = run("dpkg-deb", "--contents", str(package))
     assert all(f"usr/share/doc/slotwise/{page.relative_to(support.ROOT)}" in contents for page in support.ROOT.glob("docs/**/*.md"))
+    run("dpkg-deb", "--extract", package, built / "extracted")
+    assert_has_notices(built / "extracted/usr/share/doc/slotwise")
     with ExitStack() as stack:
         root = Root(stack)
         root.install(package)
@@ -102,6 +114,7 @@ def test_the_tarball_runs_with_its_own_libraries(built, scratch):
             assert client.call("PING") == b"PONG", "over TLS"
         loaded = {line.split()[-1] for line in Path(f"/proc/{server.pid}/maps").read_text().splitlines() if ".so" in line}
         assert loaded, "the server loads libraries"
+        assert_has_notices(place, loaded)
         assert Path(f"/proc/{server.pid}/comm").read_text() == "slotwise\n", "the name that pgrep finds"
         assert run(place / "slotwise-cli", "-p", str(server.port), "ping") == "PONG\n"
         assert [library for library in loaded if not library.startswith(str(place.resolve()))] == [], "libraries of the system"
