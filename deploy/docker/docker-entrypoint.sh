@@ -4,6 +4,7 @@
 #
 #   SKIP_FIX_PERMS=1     changes no file's owner
 #   SKIP_DROP_PRIVS=1    also keeps the server running as root
+#   REDIS_ARGS=...       appends options to the server's command line, as in the Redis Stack images
 #   --health-check       runs the image's health check instead
 set -eu
 
@@ -32,6 +33,7 @@ health_check() {
 
 # A shell ignores SIGTERM as process 1. Otherwise it dies, and the container ends before the server has saved.
 supervise() {
+    [ -z "${REDIS_ARGS:-}" ] || warn "REDIS_ARGS takes effect only if the shell command passes it to the server."
     group=$$
     [ $$ != 1 ] || group="" # every process is ours, daemons included
     env --default-signal=INT,QUIT "$@" <&0 &
@@ -75,12 +77,21 @@ own_configuration() {
     $as_slotwise test -r "$1" || chown slotwise "$1"
 }
 
+# Any other first word would become an argument of the option before it.
+require_options() {
+    case ${1:---} in
+    --*) ;;
+    *) warn "REDIS_ARGS must begin with an option, such as --requirepass. Remove any quotes around its value." && exit 1 ;;
+    esac
+}
+
 [ "$(umask)" != 0022 ] || umask 0077
 
 case ${1:-} in
 --health-check) health_check ;;
 "") set -- slotwise ;;
 -* | *.conf) set -- slotwise "$@" ;;
+redis-stack-server) shift && set -- slotwise "$@" ;;
 esac
 
 case ${1##*/} in
@@ -89,6 +100,34 @@ slotwise-sentinel | redis-sentinel | valkey-sentinel) is_sentinel=yes ;;
 sh | ash | bash) if [ $# -gt 1 ]; then supervise "$@"; else exec "$@"; fi ;;
 *.sh) supervise "$@" ;;
 *) exec "$@" ;;
+esac
+
+configuration=${2:-}
+[ "$configuration" != --sentinel ] || configuration=${3:-}
+for argument; do
+    [ "$argument" != --sentinel ] || is_sentinel=yes
+done
+
+# The conventions of the Redis Stack images. As there, the variables are split at blanks, and quotes have no special meaning.
+# shellcheck disable=SC2086
+case $is_sentinel:$configuration in
+yes:*) [ -z "${REDIS_ARGS:-}" ] || warn "REDIS_ARGS does not apply to a Sentinel. Use its configuration file." ;;
+:-v | :--version | :-h | :--help | :--check-config) ;;
+*)
+    if [ -f /redis-stack.conf ] && [ -z "${configuration##-*}" ]; then
+        program=$1 configuration=/redis-stack.conf
+        shift && set -- "$program" "$configuration" "$@"
+    fi
+    set -f
+    require_options ${REDIS_ARGS:-}
+    [ -z "${REDIS_DATA_DIR:-}" ] || set -- "$@" --dir "$REDIS_DATA_DIR"
+    [ -z "${REDISEARCH_ARGS:-}" ] || set -- "$@" --loadmodule redisearch.so $REDISEARCH_ARGS
+    [ -z "${REDISJSON_ARGS:-}" ] || set -- "$@" --loadmodule rejson.so $REDISJSON_ARGS
+    [ -z "${REDISTIMESERIES_ARGS:-}" ] || set -- "$@" --loadmodule redistimeseries.so $REDISTIMESERIES_ARGS
+    [ -z "${REDISBLOOM_ARGS:-}" ] || set -- "$@" --loadmodule redisbloom.so $REDISBLOOM_ARGS
+    set -- "$@" ${REDIS_ARGS:-}
+    set +f
+    ;;
 esac
 
 if [ "$(id -u)" != 0 ] || [ -n "${SKIP_DROP_PRIVS:-}" ]; then
@@ -100,15 +139,10 @@ if ! $as_slotwise true 2>/dev/null; then
     exec "$@"
 fi
 
-configuration=${2:-}
-[ "$configuration" != --sentinel ] || configuration=${3:-}
-for argument; do
-    [ "$argument" != --sentinel ] || is_sentinel=yes
-done
-
 if [ -z "${SKIP_FIX_PERMS:-}" ]; then
     own_directory /data
     [ "$PWD" = /data ] || own_directory "$PWD"
+    [ "${REDIS_DATA_DIR:-/data}" = /data ] || own_directory "$REDIS_DATA_DIR"
     [ ! -f "$configuration" ] || own_configuration "$configuration" || warn "could not make $configuration readable for user 999."
 fi
 

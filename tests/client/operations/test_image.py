@@ -58,6 +58,27 @@ def test_the_server_drops_privileges_and_keeps_its_data_in_a_root_owned_volume(i
         assert container.shell("redis-cli -p 6380 --tls --cacert /data/ca.crt --cert /data/server.crt --key /data/server.key get key") == "value"
         assert container.shell("echo get key | valkey-cli -c; redis-cli --scan --pattern 'k?y'; slotwise-cli get key") == "value\nkey\nvalue"
         assert container.shell("slotwise-dump --version; id -u redis; id -u valkey").split()[2:] == ["999", "999"]
+        assert "t-digest-c" in container.shell("cat /usr/share/doc/slotwise/THIRD-PARTY-NOTICES")
+
+
+@pytest.mark.root
+def test_the_settings_of_a_redis_stack_container_take_effect(image, data):
+    (data / "stack").mkdir()
+    env = ["REDIS_ARGS=--requirepass s* --appendonly yes", "REDIS_DATA_DIR=/data/stack", "REDISCLI_AUTH=s*"]
+    configuration = image[0] / "redis-stack.conf"
+    configuration.write_text("maxclients 77\nappendonly no\n")
+    try:
+        for command in ([], ["redis-stack-server", "--shards", "1"]):
+            with Container(image, {"/data": data}, *command, env=env) as container:
+                container.wait_until_healthy()
+                assert container.shell("env -u REDISCLI_AUTH redis-cli ping").startswith("NOAUTH")
+                settings = container.shell("for name in appendonly dir maxclients; do redis-cli config get $name; done")
+                assert settings.split()[1::2] == ["yes", "/data/stack", "77"]
+    finally:
+        configuration.unlink()
+    with Container(image, {"/data": data}, env=['REDIS_ARGS="--requirepass secret"']) as container:
+        assert container.process.wait(WAIT_SECONDS_MIN) == 1
+        assert "REDIS_ARGS must begin with an option" in container.log and "secret" not in container.log
 
 
 @pytest.mark.root
