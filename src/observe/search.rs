@@ -39,6 +39,16 @@ impl Observatory {
         }
         all
     }
+
+    /// The schema of each index, by name.
+    pub fn search_schemas(&self) -> BTreeMap<Vec<u8>, Arc<Schema>> {
+        let mut all = BTreeMap::new();
+        for core in self.cores() {
+            let indexes = core.indexes.get();
+            all.extend(indexes.iter().map(|(it, _)| (it.name.clone(), it.clone())));
+        }
+        all
+    }
 }
 
 /// INFO's section `search`.

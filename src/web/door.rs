@@ -11,12 +11,14 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 use tokio::sync::Mutex;
 
-use crate::acl::Users;
+use crate::acl::{Need, User, Users};
 use crate::command::permit;
 use crate::command::table::commands;
 use crate::observe::Observatory;
 use crate::resp::request::{Caller, OwnedArgs, write_command};
+use crate::search::schema::Schema;
 use crate::sentinel::Value;
+use crate::shard::search::DB;
 
 /// How long the server may take to answer a question of the page.
 const PATIENCE: Duration = Duration::from_secs(5);
@@ -183,15 +185,33 @@ async fn exchange(stream: &mut UnixStream, words: &[&str]) -> Option<Value> {
     }
 }
 
-/// Whether a new client with these credentials could run `command`.
-pub(super) fn check(users: &Users, who: &Credentials, command: &[&str]) -> Result<(), Refused> {
-    let user = match who {
+/// The user that a new client with these credentials would be.
+pub(super) fn log_in<'a>(users: &'a Users, who: &Credentials) -> Option<&'a Arc<User>> {
+    match who {
         Some((name, password)) => users
             .get(name.as_bytes())
             .filter(|user| user.accepts(password.as_bytes())),
         None => Some(users.default_user()).filter(|user| user.is_open()),
-    };
-    let user = user.ok_or(Refused::Password)?;
+    }
+}
+
+/// Whether FT._LIST would name this index to the user, and FT.INFO would describe it.
+pub(super) fn may_see_index(user: &User, schema: &Schema) -> bool {
+    let requests: [[&[u8]; 2]; 2] = [[b"FT._LIST", b""], [b"FT.INFO", &schema.name]];
+    requests.into_iter().all(|request| {
+        let args: OwnedArgs = request.into_iter().collect();
+        let command = commands().resolve(&args.args(Caller::default()));
+        command.is_some_and(|command| {
+            let mut prefixes = schema.prefixes.iter();
+            prefixes
+                .all(|it| user.may_find((command.id, request[1]), DB as u32, it, true, Need::READ))
+        })
+    })
+}
+
+/// Whether a new client with these credentials could run `command`.
+pub(super) fn check(users: &Users, who: &Credentials, command: &[&str]) -> Result<(), Refused> {
+    let user = log_in(users, who).ok_or(Refused::Password)?;
     let args: OwnedArgs = command.iter().map(|argument| argument.as_bytes()).collect();
     let args = args.args(Caller::default());
     // `rename-command` may have removed it.

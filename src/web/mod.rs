@@ -10,14 +10,18 @@
 //! - `details.rs`: replies of such commands for the page
 //! - `cluster.rs`: the cluster view
 //! - `problems.rs`: the status banner: what is wrong, and the remedy
+//! - `incident.rs`: the cluster nodes that are at fault
+//! - `runbook.rs`: the section of the manual that the banner links to
 //! - `serve.rs`: requests and what they get
 
 mod cluster;
 mod details;
 mod door;
 mod history;
+mod incident;
 mod problems;
 mod reading;
+mod runbook;
 mod serve;
 
 pub use serve::{descriptors, start};

@@ -12,12 +12,11 @@ use crate::base::sys;
 use crate::cluster::rebalance::message::{State, Status as RebalanceStatus};
 use crate::config::Config;
 use crate::observe::info::human;
-use crate::observe::{
-    ClusterView, Health, LosslessInfo, LostReplicas, MemoryFacts, Observatory, Shown,
-};
+use crate::observe::{ClusterView, LosslessInfo, LostReplicas, MemoryFacts, Observatory, Shown};
 use crate::replication::report::{LinkState, Report};
 use crate::sentinel::Status;
 
+use super::incident::{self, Incident};
 use Severity::{Critical, Notice, Warning};
 
 /// The share of `maxmemory` or `maxclients` from which the limit is near.
@@ -45,31 +44,45 @@ struct Problem {
     severity: Severity,
     summary: String,
     remedy: &'static str,
+    /// An unhealthy cluster node explains it, if there is one.
+    is_symptom: bool,
+    /// Set for an incident: the summaries of its symptoms.
+    consequences: Option<Vec<String>>,
 }
 
 #[derive(Debug, Default)]
 struct Problems(Vec<Problem>);
 
-/// The present problems for the dashboard, the most urgent first.
-pub(super) fn find(observatory: &Observatory, shown: &Shown, memory: &MemoryFacts) -> Json {
+/// The present problems for the dashboard, the most urgent first. `shows_addresses` says whether the user may run CLUSTER NODES.
+pub(super) fn find(
+    observatory: &Observatory,
+    shown: &Shown,
+    memory: &MemoryFacts,
+    shows_addresses: bool,
+) -> Json {
     let mut problems = Problems::default();
     let config = &*shown.config;
     let mut clients = observatory.sum(|core| core.connected.get());
+    let mut incident = None;
     if let (Some(info), Some(view)) = (&shown.cluster_info, &shown.cluster) {
         let lossless = LosslessInfo::parse(info);
         problems.check_lossless(&lossless);
         problems.check_cluster(info);
-        problems.check_nodes(view);
+        problems.check_failure_domains(&lossless);
         if lossless.state() != "on" {
             problems.check_groups(view); // otherwise the in-sync sets decide
         }
         problems.check_open_slots(view);
         problems.check_rebalancer(&view.rebalance);
+        incident = Incident::find(view, &lossless);
     }
     if let Some(report) = &shown.replication {
         problems.check_replication(report, config);
         problems.check_replicas(report, &shown.lost_replicas);
         clients += report.replicas.len() as u64; // they count for maxclients
+    }
+    if let Some(incident) = incident {
+        problems.merge_symptoms(incident);
     }
     match &shown.sentinel {
         Some(status) => problems.check_sentinel(status),
@@ -83,17 +96,26 @@ pub(super) fn find(observatory: &Observatory, shown: &Shown, memory: &MemoryFact
     }
     problems.check_maxclients(clients, u64::from(config.maxclients));
     problems.0.cold_sort_by_key(|problem| problem.severity);
-    problems.0.iter().map(Problem::json).collect()
+    let named = |text: &str| match &shown.cluster {
+        Some(view) => incident::name_nodes(text, view, shows_addresses),
+        None => text.to_owned(),
+    };
+    problems.0.iter().map(|it| it.json(&named)).collect()
 }
 
 impl Problem {
-    fn json(&self) -> Json {
+    fn json(&self, named: &dyn Fn(&str) -> String) -> Json {
         let severity = match self.severity {
             Critical => "critical",
             Warning => "warning",
             Notice => "notice",
         };
-        json!({ "severity": severity, "summary": self.summary, "remedy": self.remedy })
+        let mut json =
+            json!({ "severity": severity, "summary": named(&self.summary), "remedy": self.remedy });
+        if let Some(consequences) = &self.consequences {
+            json["consequences"] = consequences.iter().map(|text| named(text)).collect();
+        }
+        json
     }
 }
 
@@ -103,7 +125,35 @@ impl Problems {
             severity,
             summary: summary.into(),
             remedy,
+            is_symptom: false,
+            consequences: None,
         });
+    }
+
+    /// Adds a problem that an unhealthy cluster node can cause.
+    fn symptom(&mut self, severity: Severity, summary: impl Into<String>, remedy: &'static str) {
+        self.add(severity, summary, remedy);
+        self.0.last_mut().expect("just added").is_symptom = true;
+    }
+
+    /// Replaces all symptoms by one problem. If requests fail, its remedy is the one that ends the outage.
+    fn merge_symptoms(&mut self, incident: Incident) {
+        let mut symptoms: Vec<_> = self.0.extract_if(.., |it| it.is_symptom).collect();
+        symptoms.cold_sort_by_key(|it| it.severity);
+        let own = if incident.has_missing_nodes {
+            Warning
+        } else {
+            Notice
+        };
+        let outage = symptoms.first().filter(|it| it.severity == Critical);
+        let problem = Problem {
+            severity: symptoms.first().map_or(own, |it| it.severity.min(own)),
+            summary: incident.summary,
+            remedy: outage.map_or(incident.remedy, |it| it.remedy),
+            is_symptom: false,
+            consequences: Some(symptoms.into_iter().map(|it| it.summary).collect()),
+        };
+        self.0.insert(0, problem);
     }
 
     /// `info` is the text of CLUSTER INFO.
@@ -141,8 +191,8 @@ impl Problems {
             return;
         };
         match is_down {
-            true => self.add(Critical, format!("The cluster is down: {cause}."), remedy),
-            false => self.add(
+            true => self.symptom(Critical, format!("The cluster is down: {cause}."), remedy),
+            false => self.symptom(
                 Warning,
                 format!("The cluster serves only some keys: {cause}."),
                 remedy,
@@ -150,43 +200,28 @@ impl Problems {
         }
     }
 
-    /// Gives only counts, since the nodes' addresses need the permission for CLUSTER NODES.
-    fn check_nodes(&mut self, view: &ClusterView) {
-        for (health, severity, what, remedy) in [
-            (
-                Health::Failed,
-                Warning,
-                "Failed cluster nodes",
-                "Restart them, or remove them with CLUSTER FORGET. The cluster view lists them first.",
-            ),
-            (
-                Health::Unreachable,
-                Warning,
-                "Cluster nodes that this node cannot reach",
-                "Check those nodes and the network, including the cluster bus port.",
-            ),
-            (
-                Health::Syncing,
-                Notice,
-                "Cluster nodes that are loading or have no link to their primary",
-                "If this lasts, check their logs and masterauth.",
-            ),
-        ] {
-            let (count, all) = (view.count(|node| node.health == health), view.nodes.len());
-            if count > 0 {
-                self.add(severity, format!("{what}: {count} of {all}."), remedy);
+    fn check_failure_domains(&mut self, info: &LosslessInfo<'_>) {
+        for domain in ["host", "zone"] {
+            if info.count(&format!("survives_{domain}_loss")) == Some(0) {
+                self.symptom(
+                    Notice,
+                    format!("The loss of one {domain} would stop some slots."),
+                    "Spread the nodes over three or more, and keep each replica apart from its primary.",
+                );
             }
         }
     }
 
     /// A cluster without any replica is taken to be intended.
     fn check_groups(&mut self, view: &ClusterView) {
-        let count = view.count(|node| node.lacks_replica);
+        let alone = view.nodes.iter().filter(|node| node.lacks_replica);
+        let ids: Vec<String> = alone.map(|node| node.id.to_string()).collect();
+        let (count, names) = (ids.len(), incident::list(&ids));
         if count > 0 && view.count(|node| node.is_replica) > 0 {
             let all = view.count(|node| !node.slots.is_empty());
-            self.add(
+            self.symptom(
                 Warning,
-                format!("Primaries without a healthy replica: {count} of {all}."),
+                format!("Primaries without a healthy replica: {count} of {all} ({names}). They cannot fail over."),
                 "Start or add a replica for each, so that it can fail over.",
             );
         }
@@ -207,7 +242,7 @@ impl Problems {
 
     fn check_rebalancer(&mut self, status: &RebalanceStatus) {
         if status.state == State::Blocked {
-            self.add(
+            self.symptom(
                 Notice,
                 format!("The rebalancer is blocked. {}", status.reason),
                 "It resumes automatically when the cause is gone.",
@@ -234,7 +269,7 @@ impl Problems {
             .find(|it| it.lag_s > REPLICA_SILENCE_MAX_S)
         {
             let (ip, port) = (&replica.ip, replica.port);
-            self.add(
+            self.symptom(
                 Warning,
                 format!("The replica {ip}:{port} has stopped acknowledging writes."),
                 "Check its load and its network. It is disconnected after repl-timeout.",
@@ -262,17 +297,24 @@ impl Problems {
                 format!("Lossless mode is not on yet: {reason}."),
                 "Every node must be reachable and have cluster-lossless yes. All slots must be assigned, and none migrating.",
             ),
-            (_, Some(reason)) => self.add(
+            (_, Some(reason)) => self.symptom(
                 Critical,
                 format!("This node cannot serve its slots: {reason}."),
                 "Start the missing nodes and check the network. CLUSTER FAILOVER TAKEOVER is the last resort: it can lose writes.",
             ),
-            _ if info.count("in_sync") == Some(0) => self.add(
+            _ if info.count("in_sync") == Some(0) => self.symptom(
                 Warning,
                 "This node is not in sync, so it cannot take over.",
                 "It rejoins the in-sync set when it has caught up. If this lasts, check INFO replication and the log.",
             ),
             _ => {}
+        }
+        if let Some(health @ ("disk-error" | "disk-stalled")) = info.text("health") {
+            self.symptom(
+                Critical,
+                format!("This node's disk is failing ({health})."),
+                "Free space or repair the disk. The log has the error.",
+            );
         }
         let count = |name| info.count(name).unwrap_or(0);
         let (keepers, reachable) = (count("keepers"), count("keepers_reachable"));
@@ -281,7 +323,7 @@ impl Problems {
                 true => (Warning, "Failovers need a majority of them."),
                 false => (Critical, "Failovers and slot changes are impossible."),
             };
-            self.add(
+            self.symptom(
                 severity,
                 format!("Reachable keepers: {reachable} of {keepers}. {consequence}"),
                 "Start the missing nodes and check the network, including the cluster bus port.",
@@ -289,9 +331,15 @@ impl Problems {
         }
         let (single, groups) = (count("single_copy_groups"), count("groups"));
         if single > 0 {
-            self.add(
+            let alone = info.groups().into_iter().filter(|group| group.copies < 2);
+            let names = incident::list(
+                &alone
+                    .map(|group| group.primary.to_owned())
+                    .collect::<Vec<_>>(),
+            );
+            self.symptom(
                 Warning,
-                format!("Groups with a single copy of their data: {single} of {groups}. They cannot fail over."),
+                format!("Groups with a single copy of their data: {single} of {groups} (on {names}). They cannot fail over."),
                 "Start or add a replica for each. The table of in-sync sets lists them first.",
             );
         }
@@ -301,7 +349,7 @@ impl Problems {
         let Some(link) = &report.link else {
             let needed = config.min_replicas_to_write;
             if let Some(good) = report.good_replicas.filter(|good| *good < needed) {
-                self.add(
+                self.symptom(
                     Critical,
                     format!(
                         "Writes are refused: {good} of the {needed} required replicas are in sync."
@@ -314,12 +362,12 @@ impl Problems {
         let primary = format!("{}:{}", link.host, link.port);
         match link.state {
             LinkState::Connected => {}
-            LinkState::Sync => self.add(
+            LinkState::Sync => self.symptom(
                 Warning,
                 format!("A full sync from the primary {primary} is in progress."),
                 "Wait for it to finish. If it keeps restarting, check the logs of both servers.",
             ),
-            _ => self.add(
+            _ => self.symptom(
                 Critical,
                 format!("The link to the primary {primary} is down."),
                 "Check that the primary is running and reachable, and that masterauth is correct. The log has the last error.",
@@ -545,6 +593,7 @@ mod tests {
             ("state:starting reason:why", Critical, "not on yet: why"),
             ("state:on reason:why", Critical, "its slots: why"),
             ("state:on in_sync:0", Warning, "not in sync"),
+            ("state:on health:disk-stalled", Critical, "disk is failing"),
             ("keepers:3 keepers_reachable:2", Warning, "2 of 3"),
             ("keepers:3 keepers_reachable:1", Critical, "1 of 3"),
             ("groups:4 single_copy_groups:1", Warning, "1 of 4"),

@@ -12,6 +12,7 @@ use crate::observe::{
     CommandTotals, ExclusiveCause, Histogram, Observatory, Path, PathTotals, ScriptCause,
     most_frequent,
 };
+use crate::search::schema::Schema;
 use crate::shard::search::{DB, SearchStats};
 
 /// The most commands or scripts that a list shows.
@@ -35,6 +36,7 @@ pub(super) struct Reading {
     commands: Vec<CommandTotals>,
     paths: PathTotals,
     indexes: BTreeMap<Vec<u8>, SearchStats>,
+    schemas: BTreeMap<Vec<u8>, Arc<Schema>>,
     /// Durations of all commands together.
     durations: Vec<u64>,
     /// Durations by command, shared with scrapes: with many cores it takes long to add them up.
@@ -103,6 +105,7 @@ impl Reading {
             commands,
             paths: PathTotals::of(observatory),
             indexes: observatory.search_indexes(),
+            schemas: observatory.search_schemas(),
             durations,
             of_commands: Arc::new(of_commands),
         }
@@ -197,11 +200,17 @@ impl Reading {
         shown.collect()
     }
 
-    /// The largest search indexes, with their queries since `before`.
-    pub fn indexes_since(&self, before: &Reading, observatory: &Observatory) -> Value {
+    /// The largest search indexes that are visible, with their queries since `before`.
+    pub fn indexes_since(
+        &self,
+        before: &Reading,
+        observatory: &Observatory,
+        is_visible: impl Fn(&Schema) -> bool,
+    ) -> Value {
         let ratio = |part: u64, whole: u64| (whole > 0).then(|| part as f64 / whole as f64);
         let keys = observatory.sum(|core| core.keys.get(DB).map_or(0, |it| it.get()));
         let mut largest: Vec<_> = self.indexes.iter().collect();
+        largest.retain(|(name, _)| self.schemas.get(*name).is_some_and(|it| is_visible(it)));
         largest.cold_sort_by_key(|(_, stats)| std::cmp::Reverse(stats.bytes));
         let shown = largest.into_iter().take(INDEXES_SHOWN).map(|(name, now)| {
             let then = before.indexes.get(name).copied().unwrap_or_default();

@@ -1,5 +1,6 @@
 //! Requests and what they get.
 
+use std::collections::HashMap;
 use std::convert::Infallible;
 use std::net::{IpAddr, SocketAddr};
 use std::pin::Pin;
@@ -29,7 +30,7 @@ use crate::config::Config;
 use crate::observe::info::{Facts, Section, every_section, render};
 use crate::observe::latencies::Durations;
 use crate::observe::metrics::{self, Beside, Form};
-use crate::observe::{Histogram, MemoryFacts, Observatory, Shown};
+use crate::observe::{Histogram, LosslessInfo, MemoryFacts, Observatory, Shown};
 use crate::replication::report::LinkState;
 use crate::sentinel::Value;
 use crate::tls::Serving;
@@ -40,6 +41,7 @@ use super::door::{self, Credentials, Door, Refused};
 use super::history::History;
 use super::problems;
 use super::reading::Reading;
+use super::runbook;
 
 const PAGE: &str = include_str!("page.html");
 /// Connections at the same time; more are closed at once.
@@ -124,6 +126,8 @@ type Origin = (SocketAddr, bool);
 struct Watched {
     history: History,
     last: Option<Reading>,
+    /// The reading before `last`.
+    previous: Option<Reading>,
     /// What cores and commands did in the last second.
     work: Json,
     pages: Vec<Subscriber>,
@@ -371,27 +375,30 @@ impl Site {
                     && door::check(&shown.users, &page.who, INFO).is_ok()
             });
         }
-        if let Some(last) = watched.last.take() {
-            let second = reading.since(&last, &self.observatory);
-            watched.history.add(second);
-            let work = json!({
-                "cores": reading.cores_since(&last, &self.observatory),
-                "commands": reading.commands_since(&last, &self.observatory),
-                "execution": reading.execution_since(&last),
-                "indexes": reading.indexes_since(&last, &self.observatory),
-            });
-            if !watched.pages.is_empty() {
-                let mut now = self.state(&work);
+        let watched = &mut *watched;
+        watched.previous = watched.last.replace(reading);
+        let (Some(reading), Some(previous)) = (&watched.last, &watched.previous) else {
+            return;
+        };
+        let second = reading.since(previous, &self.observatory);
+        watched.history.add(second);
+        watched.work = json!({
+            "cores": reading.cores_since(previous, &self.observatory),
+            "commands": reading.commands_since(previous, &self.observatory),
+            "execution": reading.execution_since(previous),
+        });
+        let mut events = HashMap::new();
+        let mut pages = std::mem::take(&mut watched.pages);
+        pages.retain(|page| {
+            let event = events.entry(page.who.clone()).or_insert_with(|| {
+                let mut now = self.state(watched, &page.who);
                 now["second"] = second.json();
-                let event = Bytes::from(format!("data: {now}\n\n"));
-                // A page that does not keep up comes back by itself.
-                watched
-                    .pages
-                    .retain(|page| page.events.try_send(event.clone()).is_ok());
-            }
-            watched.work = work;
-        }
-        watched.last = Some(reading);
+                Bytes::from(format!("data: {now}\n\n"))
+            });
+            // A page that does not keep up comes back by itself.
+            page.events.try_send(event.clone()).is_ok()
+        });
+        watched.pages = pages;
     }
 
     /// The text of INFO, and the memory statistics that it was made from.
@@ -418,18 +425,26 @@ impl Site {
         (render(sections, &facts), facts.memory)
     }
 
-    /// The part of an event that describes the present.
-    fn state(&self, work: &Json) -> Json {
+    /// The part of an event that describes the present, as far as this user may see it.
+    fn state(&self, watched: &Watched, who: &Credentials) -> Json {
         let Some(shown) = self.observatory.window.look() else {
-            return json!({ "work": work });
+            return json!({ "work": null });
         };
+        let mut work = watched.work.clone();
+        if let (Some(last), Some(previous)) = (&watched.last, &watched.previous) {
+            let user = door::log_in(&shown.users, who);
+            work["indexes"] = last.indexes_since(previous, &self.observatory, |schema| {
+                user.is_some_and(|user| door::may_see_index(user, schema))
+            });
+        }
+        let shows_addresses = door::check(&shown.users, who, NODES).is_ok();
         let (text, memory) = self.info(SHOWN, &shown, None);
         let fields = text.lines().filter_map(|line| line.split_once(':'));
         let fields = fields.map(|(name, value)| (name.to_owned(), Json::from(value)));
         json!({
             "work": work,
             "info": fields.collect::<Map<_, _>>(),
-            "problems": problems::find(&self.observatory, &shown, &memory),
+            "problems": problems::find(&self.observatory, &shown, &memory, shows_addresses),
             "lossless": shown.cluster_info.as_deref().map(details::lossless),
             "primaries": shown.sentinel.as_ref().map(details::primaries),
         })
@@ -468,6 +483,11 @@ impl Site {
         }
         match path {
             "/" => whole(StatusCode::OK, "text/html; charset=utf-8", PAGE),
+            "/runbook" => {
+                let info = LosslessInfo::parse(shown.cluster_info.as_deref().unwrap_or_default());
+                let page = runbook::render(info.state() != "off");
+                whole(StatusCode::OK, "text/html; charset=utf-8", page)
+            }
             "/metrics" => self.metrics(needs_open_metrics(&request)),
             "/events" => self.events(who, peer),
             "/keys" | "/slowlog" | "/nodes" | "/migrations" if shown.sentinel.is_some() => {
@@ -618,7 +638,7 @@ impl Site {
     fn events(&self, who: Credentials, peer: SocketAddr) -> Reply {
         let (page, live) = channel(BEHIND_MAX);
         let mut watched = self.watched();
-        let mut first = self.state(&watched.work);
+        let mut first = self.state(&watched, &who);
         first["history"] = watched.history.json();
         // The dashboard polls these two routes, and each refused request would add to ACL LOG.
         let may = |command| self.door.check(&who, command).is_ok();

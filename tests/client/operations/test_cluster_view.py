@@ -29,8 +29,11 @@ def test_the_load_and_the_failure_of_another_groups_replica_are_reported(cluster
         wait_until(lambda: int(site.metrics()["slotwise_cluster_replica_lag_max_bytes"]) > 5000, 20, "the lag")
     kill(replica)
     detect_failures(alive)
-    site.wait_for_problem("warning", "Failed cluster nodes: 1 of 4")
-    site.wait_for_problem("warning", "without a healthy replica: 1 of 2")
+    site.wait_for_problem("warning", rf"Node {address(replica)} has failed.*without a healthy replica: 1 of 2 \({address(alive[1])}\)")
+    ask(site.server, "ACL", "SETUSER", "viewer", "on", ">p", "+info")
+    [restricted] = site.problems("viewer:p")
+    assert "has failed" in restricted and "127.0.0.1" not in restricted, "addresses need the permission for CLUSTER NODES"
+    assert "## Automatic failover" in site.get("/runbook")[2]
     assert row(site, alive[1])["lacks_replica"] and row(site, replica)["resources"] is None
     replica.start()
     site.wait_for_no_problems()

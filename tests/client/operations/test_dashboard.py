@@ -35,6 +35,9 @@ HOSTILE = '<img src=x onerror="document.title=1">'
 OFFLINE = ["--disable-background-networking", "--disable-component-update", "--disable-extensions", "--disable-sync", "--no-first-run",
            "--no-proxy-server", "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1"]
 NO_DBUS = {"DBUS_SESSION_BUS_ADDRESS": "disabled:", "DBUS_SYSTEM_BUS_ADDRESS": "disabled:"}
+# On a phone, a table may scroll sideways.
+CLIPPED_HEADERS = """[...document.querySelectorAll('th')].filter(th => th.scrollWidth > th.clientWidth ||
+    innerWidth > 1000 && th.getBoundingClientRect().right > th.closest('table').parentNode.getBoundingClientRect().right + 1).map(th => th.textContent)"""
 
 
 class Browser:
@@ -127,6 +130,7 @@ class Browser:
     def picture(self, name):
         """Leaves a picture of the whole page, and sees that nothing is wider than the screen."""
         assert self.value("document.documentElement.scrollWidth <= innerWidth"), "the page is wider than the screen"
+        assert self.value(CLIPPED_HEADERS) == []
         if "SHOTS" in os.environ:
             shot = self.ask("Page.captureScreenshot", format="png", captureBeyondViewport=True)
             Path(os.environ["SHOTS"], f"{name}.png").write_bytes(base64.b64decode(shot["data"]))
@@ -371,24 +375,54 @@ def test_the_cluster_view_has_room_for_hundreds_of_nodes(servers, browser):
             browser.picture(name)
 
 
-def test_a_lossless_cluster_shows_its_in_sync_sets_keepers_and_commit_latency(clusters, browser, port):
-    nodes = [clusters.node(extra=(*LOSSLESS, *PATIENT, *extra)) for extra in (("--http-port", str(port)), (), (), ())]
+def node_colors(browser):
+    """The color of each node in the cluster view, as red, green and blue."""
+    return dict(browser.value("""[...document.querySelectorAll('#nodes .key')].map(key =>
+        [key.parentNode.textContent, getComputedStyle(key).backgroundColor.match(/\\d+/g).map(Number)])"""))
+
+
+def red_nodes(browser):
+    return [node for node, (red, green, blue, *_) in node_colors(browser).items() if red > max(green, blue)]
+
+
+def test_a_lossless_failover_gives_one_banner_and_keeps_the_colors(clusters, browser, port):
+    nodes = [clusters.node(extra=(*LOSSLESS, *PATIENT, *extra)) for extra in (("--http-port", str(port)), (), (), (), (), ())]
+    failed, successor = address(nodes[1]), address(nodes[4])
     browser.show(port)
     browser.wait_for("Lossless mode is not on yet: ")
-    join(nodes, 2)
+    join(nodes, 3)
     wait_until_in_sync(nodes)
-    browser.wait_for("No problems detected")
-    browser.wait_for("3 of 3 keepers reachable")
-    wait_until(lambda: f":{nodes[3].port}" in "".join(browser.texts("#groups td")), 20, "the replica's address")
-    kill(nodes[3])
-    browser.wait_for("Groups with a single copy of their data: 1 of 2")
-    primary = f"127.0.0.1:{nodes[1].port}"
-    wait_until(lambda: browser.texts("#groups .single td") == [primary, "8192", "1", primary], 20, "the group with a single copy")
+    wait_until(lambda: not browser.texts("#banner :is(.warning, .critical)"), 20, "the warnings to end")
+    browser.wait_for("5 of 5 keepers reachable")
     wait_until(lambda: ask(nodes[0], "INCR", "b") and "commit latency p50" in browser.text(), 20, "the commit latency")
-    browser.picture("lossless")
-    browser.show(port, PHONE)
-    browser.wait_for("In-sync sets")
-    browser.picture("lossless-phone")
+    browser.show(port)
+    wait_until(lambda: len(browser.texts("#nodes .replica")) == 3, 20, "the replicas")
+    colors = node_colors(browser)
+    assert colors.pop(failed) == colors[successor] and len(set(map(tuple, colors.values()))) == 3 and red_nodes(browser) == []
+
+    kill(nodes[1])
+    wait_until(lambda: browser.texts("#groups .single td") == [successor, "5461", "1", successor], 20, "the group with a single copy")
+    browser.wait_for(f"Node {failed} ")
+    browser.picture("lossless-promoted")
+    detect_failures([nodes[0], *nodes[2:]])
+    for name, size in (("lossless", WIDE), ("lossless-phone", PHONE)):
+        if size == PHONE:
+            browser.show(port, size)
+        browser.wait_for(f"Node {failed} has failed.")
+        wait_until(lambda: red_nodes(browser) == [failed], 20, "only the failed node to be red")
+        assert node_colors(browser).items() >= colors.items()
+        [banner] = browser.texts("#banner > div")
+        assert f"single copy of their data: 1 of 3 (on {successor})" in banner and "Restart" in banner
+        browser.picture(name)
+
+    kill(nodes[4])
+    browser.show(port)
+    browser.wait_for("CLUSTER FAILOVER TAKEOVER")
+    assert len(browser.texts("#banner > div")) == len(browser.texts("#banner > .critical")) == 1
+    browser.picture("lossless-down")
+    browser.ask("Page.navigate", url=browser.value("document.querySelector('#banner a').href"))
+    wait_until(lambda: "TAKEOVER" in "".join(browser.texts("code")), 20, "the runbook")
+    browser.picture("runbook")
 
 
 def test_loading_shows_how_far_it_is(servers, browser, port):

@@ -264,3 +264,21 @@ def test_an_open_dashboard_gets_the_history_and_then_live_events(servers):
         client.pipeline([("SET", "key", n) for n in range(1000)])
         wait_until(lambda: "set" in [one["name"] for one in event()["work"]["commands"]], 20, "an event that names SET")
         connection.close()
+
+
+def test_the_dashboard_lists_only_the_indexes_that_its_user_may_inspect(servers):
+    def names(event):
+        return {index["name"] for index in (event["work"] or {}).get("indexes", ())}
+
+    with Site(servers) as site, site.server.client() as client:
+        for name, *prefixes in (("own", "app:"), ("other", "other:"), ("both", "app:", "other:")):
+            client.must("FT.CREATE", name, "PREFIX", len(prefixes), *prefixes, "SCHEMA", "text", "TEXT")
+        wait_until(lambda: names(site.event()) == {"own", "other", "both"}, 20, "all indexes for the default user")
+        for rules, expected in (("~*", set()), ("~* +ft.info", set()), ("~* +ft._list", set()), ("%W~* +@all", set()),
+                                ("~app:* +ft._list +ft.info", {"own"})):
+            client.must("ACL", "SETUSER", "app", "reset", "on", ">p", "+info", *rules.split())
+            assert names(site.event("app:p")) == expected, rules
+        with site.events(None), site.events("app:p") as stream:
+            client.must("ACL", "SETUSER", "app", "resetkeys", "~other:*")
+            events = (json.loads(line.removeprefix(b"data: ")) for line in stream if line.strip())
+            wait_until(lambda: names(next(events)) == {"other"}, 20, "an open stream to follow the new rules")

@@ -56,11 +56,14 @@ class Site:
         assert status == 200, text[:200]
         return dict(line.rsplit(" ", 1) for line in text.splitlines() if line and not line.startswith("#"))
 
-    def problems(self):
-        """The status banner: the severity of each problem, by its summary and remedy."""
-        with self.events(None) as stream:
-            event = json.loads(stream.readline().removeprefix(b"data: "))
-        return {f"{one['summary']} {one['remedy']}": one["severity"] for one in event["problems"]}
+    def event(self, user=None):
+        """The first event of a new stream."""
+        with self.events(user) as stream:
+            return json.loads(stream.readline().removeprefix(b"data: "))
+
+    def problems(self, user=None):
+        """The status banner: the severity of each problem, by its text."""
+        return {" ".join([one["summary"], *one.get("consequences", ()), one["remedy"]]): one["severity"] for one in self.event(user)["problems"]}
 
     def wait_for_problem(self, severity, pattern):
         def shown():

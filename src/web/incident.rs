@@ -1,0 +1,107 @@
+//! Names the cluster nodes that are at fault, so that the status banner can show one incident instead of each of its symptoms.
+
+use crate::observe::{ClusterView, Health, LosslessInfo, NodeView};
+
+/// The most nodes that one sentence names.
+const NAMES_MAX: usize = 5;
+/// The characters of a node ID that stand for a node whose address is hidden.
+const SHORT_ID: usize = 8;
+
+/// The nodes that are not healthy.
+pub(super) struct Incident {
+    /// One sentence for each condition. It has node IDs, which [`name_nodes`] replaces.
+    pub summary: String,
+    /// The remedy for the worst condition.
+    pub remedy: &'static str,
+    /// Whether a node is unreachable, and not merely behind.
+    pub has_missing_nodes: bool,
+}
+
+/// Whether a node has failed or is unreachable.
+fn is_missing(node: &NodeView) -> bool {
+    matches!(node.health, Health::Failed | Health::Unreachable)
+}
+
+impl Incident {
+    /// `None` if all nodes are healthy.
+    pub fn find(view: &ClusterView, lossless: &LosslessInfo<'_>) -> Option<Incident> {
+        // Lossless mode drops a silent node from its in-sync set long before `cluster-node-timeout` marks it as unreachable.
+        let groups = lossless.groups();
+        let is_out_of_sync = |node: &NodeView| {
+            node.primary.is_some_and(|primary| {
+                let (primary, id) = (primary.to_string(), node.id.to_string());
+                let mut groups = groups.iter();
+                groups.any(|group| group.primary == primary && !group.in_sync.contains(&id))
+            })
+        };
+        let conditions = [
+            (
+                Health::Failed,
+                ["has failed", "have failed"],
+                "Restart each failed node. If one is lost for good, add a replacement and remove it with CLUSTER FORGET.",
+            ),
+            (
+                Health::Unreachable,
+                ["is unreachable", "are unreachable"],
+                "Check that each node is running, and check the network, including the cluster bus port.",
+            ),
+            (
+                Health::Ok,
+                ["is not in sync", "are not in sync"],
+                "Check that each node is running, and read its log. It rejoins the in-sync set when it has caught up.",
+            ),
+            (
+                Health::Syncing,
+                [
+                    "is loading or has no link to its primary",
+                    "are loading or have no link to their primary",
+                ],
+                "If this lasts, check each node's log and masterauth.",
+            ),
+        ];
+        let (mut sentences, mut first_remedy) = (Vec::new(), None);
+        for (health, [one, many], remedy) in conditions {
+            let ids: Vec<String> = (view.nodes.iter())
+                .filter(|it| it.health == health && (health != Health::Ok || is_out_of_sync(it)))
+                .map(|it| it.id.to_string())
+                .collect();
+            sentences.push(match ids.len() {
+                0 => continue,
+                1 => format!("Node {} {one}.", ids[0]),
+                _ => format!("Nodes {} {many}.", list(&ids)),
+            });
+            first_remedy.get_or_insert(remedy);
+        }
+        Some(Incident {
+            summary: sentences.join(" "),
+            remedy: first_remedy?,
+            has_missing_nodes: view.nodes.iter().any(is_missing),
+        })
+    }
+}
+
+/// The first few names, and the number of the others.
+pub(super) fn list(names: &[String]) -> String {
+    match names.len().saturating_sub(NAMES_MAX) {
+        0 => names.join(", "),
+        more => format!("{} and {more} more", names[..NAMES_MAX].join(", ")),
+    }
+}
+
+/// Replaces the node IDs in `text` by addresses, or shortens them for a user who may not run CLUSTER NODES.
+pub(super) fn name_nodes(text: &str, view: &ClusterView, shows_addresses: bool) -> String {
+    let mut text = text.to_owned();
+    for node in &view.nodes {
+        let id = node.id.to_string();
+        if text.contains(&id) {
+            let has_address = shows_addresses && !matches!(node.address.rfind(':'), Some(0));
+            let name = if has_address {
+                node.address.as_str()
+            } else {
+                &id[..SHORT_ID]
+            };
+            text = text.replace(&id, name);
+        }
+    }
+    text
+}
