@@ -24,6 +24,7 @@
 //! - `murmur.rs`: MurmurHash2, the hash of HyperLogLogs and the probabilistic types
 //! - `number.rs`: numbers as text, exactly as Redis 7.2 reads and writes them
 //! - `printf.rs`: doubles as C's `%g` prints them
+//! - `pool.rs`: threads for blocking work, started on demand
 //! - `random.rs`: the random numbers of one shard
 //! - `relocate.rs`: moves allocations out of sparsely used slabs, for active defragmentation
 //! - `reserve_thread.rs`: a thread that is started in advance, for saving data at the thread limit
@@ -64,6 +65,7 @@ pub mod module;
 pub mod murmur;
 pub mod number;
 pub mod printf;
+pub mod pool;
 pub mod random;
 pub mod relocate;
 pub mod reserve_thread;

@@ -3,13 +3,13 @@
 use std::collections::VecDeque;
 use std::path::PathBuf;
 
+use crate::base::pool::{Pending, Pool};
 use crate::config::Config;
 use crate::mesh::message::{CoreAnswer, CoreMessage};
 
 use super::context::Context;
 use super::core::Control;
 use super::title::ProcessTitle;
-use super::worker::{Pending, Worker};
 
 /// A part of a change that runs on the control core.
 type Step = Box<dyn FnOnce(&mut Control) + Send>;
@@ -18,7 +18,7 @@ type Step = Box<dyn FnOnce(&mut Control) + Send>;
 pub(super) struct Admin {
     config_file: Option<PathBuf>,
     title: Option<ProcessTitle>,
-    worker: Worker,
+    worker: Pool,
     /// The next step of the change that waits for the worker.
     running: Option<Pending<Step>>,
     /// The first steps of later changes.
@@ -30,7 +30,7 @@ impl Admin {
         Admin {
             config_file,
             title,
-            worker: Worker::new("admin"),
+            worker: Pool::serial("admin"),
             running: None,
             queued: VecDeque::new(),
         }

@@ -11,11 +11,11 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use crate::base::clock::steady_ms;
+use crate::base::pool::Pending;
 use crate::base::sys;
 use crate::mesh::message::CoreMessage;
 
 use super::context::Context;
-use super::worker::Pending;
 
 /// How long a look at the CPUs takes while the load changes. The kernel counts in steps of 10 ms.
 const LOOK_MS: i64 = 200;

@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering::SeqCst;
 
 use crate::acl::Users;
 use crate::base::clock::steady_ms;
+use crate::base::pool::Pool;
 use crate::base::random::Random;
 use crate::base::sys;
 use crate::config::Config;
@@ -21,7 +22,6 @@ use crate::tls::Handshakes;
 
 use super::listen::Hosts;
 use super::oom::OomScore;
-use super::worker::Worker;
 
 /// The ticket of the answer that says that all cores have taken over a pause.
 pub(super) const PAUSE_SPREAD: u64 = u64::MAX - 1;
@@ -63,9 +63,9 @@ pub(super) struct Context {
     pub ring: Ring,
     pub waker: Waker,
     /// Creates, closes and removes the files of replication, and notifies systemd.
-    pub files: Worker,
+    pub files: Pool,
     /// Takes measurements that are slow on a large host. It never waits for a disk.
-    pub sampler: Worker,
+    pub sampler: Pool,
     /// The addresses of `bind`.
     pub hosts: Hosts,
     /// The threads that perform TLS handshakes.
@@ -106,8 +106,8 @@ impl Context {
         ring: Ring,
     ) -> Self {
         Context {
-            files: Worker::new("files"),
-            sampler: Worker::new("sampler"),
+            files: Pool::serial("files"),
+            sampler: Pool::serial("sampler"),
             hosts: Hosts::resolve(&config),
             waker: Waker {
                 links: links.clone(),

@@ -14,9 +14,8 @@ use log::{Level, LevelFilter, Log, Metadata, Record};
 use syslog::{Facility, Formatter3164, LoggerBackend};
 
 use crate::base::fault;
+use crate::base::pool::Pool;
 use crate::config::{Config, LogFormat, LogLevel, LogTimestampFormat, SyslogFacility};
-
-use super::worker::Worker;
 
 /// How often the file's name is looked up again: a rotated log is followed within this time.
 const REOPEN: Duration = Duration::from_secs(1);
@@ -187,7 +186,7 @@ const WAIT_PER_SECOND: Duration = Duration::from_millis(50);
 /// The control core's lines are dropped while this many are unwritten.
 const QUEUED_MAX: usize = 4096;
 
-static WRITER: LazyLock<Worker> = LazyLock::new(|| Worker::new("logger"));
+static WRITER: LazyLock<Pool> = LazyLock::new(|| Pool::serial("logger"));
 static DROPPED: AtomicUsize = AtomicUsize::new(0);
 
 thread_local! {

@@ -18,7 +18,6 @@
 //! - `tls.rs`: TLS on the control core
 //! - `users.rs`: changes of users
 //! - `window.rs`: what the control core publishes for the thread that serves metrics and the web page
-//! - `worker.rs`: runs blocking work on other threads
 //! - `cluster/`: the cluster bus
 //! - `replication/`: replication as the control core performs it
 //! - `sentinel/`: a Sentinel at work: one thread, which does what `sentinel/` decides
@@ -43,7 +42,6 @@ mod title;
 mod tls;
 mod users;
 mod window;
-mod worker;
 
 pub use self::core::{Control, ControlParts};
 pub use cluster::ClusterBoot;

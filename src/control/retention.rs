@@ -7,11 +7,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use crate::base::clock::unix_ms;
+use crate::base::pool::Pool;
 use crate::persistence::aof::retention::{self, Limits};
 use crate::recovery::history::recoverable_since;
 
 use super::context::Context;
-use super::worker::Worker;
 
 /// Time between periodic checks.
 const PERIOD_MS: i64 = 10_000;
@@ -26,7 +26,7 @@ pub(super) struct Pruning {
     aof_bytes: u64,
     /// The number of retained directories that it left.
     retained: Arc<AtomicUsize>,
-    worker: Worker,
+    worker: Pool,
 }
 
 impl Pruning {
@@ -36,7 +36,7 @@ impl Pruning {
             checked_ms: 0,
             aof_bytes: 0,
             retained: Arc::default(),
-            worker: Worker::new("retention"),
+            worker: Pool::serial("retention"),
         }
     }
 

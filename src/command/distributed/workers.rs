@@ -3,11 +3,10 @@
 //! They start on demand and end when idle. A connection has at most one query, which bounds the queues. Work only ever waits for
 //! pools that are declared after its own, on any node, so full pools cannot deadlock.
 
-use std::collections::VecDeque;
-use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::sync::{Arc, LazyLock, Mutex};
 use std::time::{Duration, Instant};
 
-use crate::base::affinity::Helper;
+use crate::base::pool::{self, Fallback};
 use crate::command::query::{Outcome, Phase, Slice};
 use crate::mesh::sync::lock;
 use crate::resp::{ErrorReply, Reply};
@@ -17,11 +16,11 @@ const IDLE_MAX: Duration = Duration::from_secs(10);
 const QUEUED_MAX: Duration = Duration::from_secs(10);
 
 /// Sends the requests of this node's clients.
-pub(super) static REQUESTS: Pool = Pool::new("query-requests", 32);
+pub(super) static REQUESTS: LazyLock<Pool> = LazyLock::new(|| Pool::new("query-requests", 32));
 /// Changes the catalog. The single thread orders the changes.
-pub(super) static CATALOG: Pool = Pool::new("query-catalog", 1);
+pub(super) static CATALOG: LazyLock<Pool> = LazyLock::new(|| Pool::new("query-catalog", 1));
 /// Encodes replies to other nodes.
-pub(super) static ENCODING: Pool = Pool::new("query-encoding", 4);
+pub(super) static ENCODING: LazyLock<Pool> = LazyLock::new(|| Pool::new("query-encoding", 4));
 
 pub(super) type Callback = Box<dyn FnOnce() + Send>;
 
@@ -66,83 +65,45 @@ impl<T: Send + 'static> Promise<T> {
     }
 }
 
-pub(super) struct Pool {
-    name: &'static str,
-    threads_max: usize,
-    state: Mutex<State>,
-    has_work: Condvar,
+/// Raises a signal when its job has run or is cancelled.
+struct RaiseOnDrop(Arc<Signal>);
+
+impl Drop for RaiseOnDrop {
+    fn drop(&mut self) {
+        self.0.raise();
+    }
 }
 
-struct State {
-    queue: VecDeque<(Instant, Callback, Arc<Signal>)>,
-    threads: usize,
-    idle: usize,
-}
+/// A pool whose jobs wait for other nodes. Neither a core nor the reserve thread may do that, so without a thread they fail.
+pub(super) struct Pool(pool::Pool);
 
 impl Pool {
-    const fn new(name: &'static str, threads_max: usize) -> Pool {
-        let state = Mutex::new(State {
-            queue: VecDeque::new(),
-            threads: 0,
-            idle: 0,
-        });
-        Pool {
+    fn new(name: &'static str, threads_max: usize) -> Pool {
+        Pool(pool::Pool::new(
             name,
             threads_max,
-            state,
-            has_work: Condvar::new(),
-        }
+            IDLE_MAX,
+            Fallback::Cancel,
+        ))
     }
 
     pub fn is_idle(&self) -> bool {
-        let state = lock(&self.state);
-        state.queue.is_empty() && state.idle == state.threads
+        self.0.unfinished() == 0
     }
 
     pub fn run<T: Send + 'static>(
-        &'static self,
+        &self,
         work: impl FnOnce() -> Result<T, ErrorReply> + Send + 'static,
     ) -> Promise<T> {
         let result = Arc::new(Mutex::new(Err(ErrorReply::NO_QUERY_THREAD)));
-        let shared = result.clone();
-        let signal = self.submit(Box::new(move || *lock(&shared) = work()));
-        Promise { signal, result }
-    }
-
-    fn submit(&'static self, work: Callback) -> Arc<Signal> {
-        let (signal, mut state) = (Arc::<Signal>::default(), lock(&self.state));
-        if state.queue.len() >= state.idle && state.threads < self.threads_max {
-            state.threads += usize::from(Helper::named(self.name).spawn(|| self.serve()).is_ok());
-        }
-        match state.threads {
-            0 => signal.raise(),
-            _ => state
-                .queue
-                .push_back((Instant::now(), work, signal.clone())),
-        }
-        drop(state);
-        self.has_work.notify_one();
-        signal
-    }
-
-    fn serve(&self) {
-        loop {
-            let mut state = lock(&self.state);
-            state.idle += 1;
-            let waited = self
-                .has_work
-                .wait_timeout_while(state, IDLE_MAX, |it| it.queue.is_empty());
-            let (mut state, _) = waited.unwrap_or_else(PoisonError::into_inner);
-            state.idle -= 1;
-            let Some((queued, work, signal)) = state.queue.pop_front() else {
-                state.threads -= 1;
-                return;
-            };
-            drop(state);
+        let (signal, queued) = (Arc::<Signal>::default(), Instant::now());
+        let (shared, end) = (result.clone(), RaiseOnDrop(signal.clone()));
+        self.0.submit(move || {
             if queued.elapsed() < QUEUED_MAX {
-                work();
+                *lock(&shared) = work();
             }
-            signal.raise();
-        }
+            drop(end);
+        });
+        Promise { signal, result }
     }
 }

@@ -11,6 +11,7 @@ use std::sync::mpsc::Sender;
 use std::time::SystemTime;
 
 use crate::base::clock::{steady_ms, unix_ms};
+use crate::base::pool::Pending;
 use crate::base::sort::ColdSort;
 use crate::control::context::Context;
 use crate::control::replication::Replicas;
@@ -19,7 +20,6 @@ use crate::control::replication::replicas::replica::{Replica, Stage};
 use crate::control::replication::replicas::stream::ReplicationStream;
 use crate::control::replication::replicas::transfer::{self, Form, Reporter, Start, Target};
 use crate::control::replication::role::Upstream;
-use crate::control::worker::Pending;
 use crate::mesh::control_message::CopyOutcome;
 use crate::persistence::snapshot::{Header, StreamPlace};
 use crate::persistence::status::Purpose;
