@@ -10,7 +10,7 @@ use socket2::Socket;
 
 use crate::base::sys;
 use crate::resp::request::write_command;
-use crate::sentinel::Value;
+use crate::resp::value::Value;
 use crate::tls;
 
 use super::options::Options;

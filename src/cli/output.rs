@@ -3,7 +3,7 @@
 use std::fmt::Write;
 
 use crate::base::words::quote;
-use crate::sentinel::Value;
+use crate::resp::value::Value;
 
 /// Appends a reply without quoting, one array element per line.
 pub(super) fn raw(value: &Value, out: &mut Vec<u8>) {

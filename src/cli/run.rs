@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use std::io::{IsTerminal, Write};
 use std::process::ExitCode;
 
-use crate::sentinel::Value;
+use crate::resp::value::Value;
 
 use super::connection::{Connection, reason};
 use super::options::{self, Invocation, Options};

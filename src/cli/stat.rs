@@ -4,7 +4,7 @@ use std::io::Write;
 use std::time::{Duration, Instant};
 
 use crate::observe::info::human;
-use crate::sentinel::Value;
+use crate::resp::value::Value;
 
 const HEADING: &str = "  requests/s    hits  clients       keys      memory       in/s      out/s  expired  evicted   errors";
 

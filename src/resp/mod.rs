@@ -6,6 +6,7 @@
 //! - `reply.rs`: a reply on its way into the output buffer, in RESP2 or RESP3
 //! - `request.rs`: a request as a handler sees it: arguments that point into the bytes as they arrived, copied nowhere
 //! - `uri.rs`: `redis://` and `rediss://` URIs, for the command-line tools
+//! - `value.rs`: parses the replies of other servers
 
 mod encode;
 pub mod error;
@@ -13,6 +14,7 @@ pub mod parser;
 pub mod reply;
 pub mod request;
 pub mod uri;
+pub mod value;
 
 pub use error::ErrorReply;
 pub use reply::{LENT_MIN, Lent, Reply};

@@ -9,8 +9,8 @@ use super::link::{Asked, Place, Who};
 use super::own::Level;
 use super::primary::{Primary, Step};
 use super::state::Sentinel;
-use super::value::Value;
 use super::watch::{ask_info, is_waiting};
+use crate::resp::value::Value;
 
 impl Sentinel {
     /// Continues a failover as far as possible.

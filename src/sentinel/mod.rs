@@ -11,7 +11,7 @@
 //! `handover.rs` is the old primary's part in a manual failover. `settings.rs`
 //! reads and writes the `sentinel` lines of the configuration file, `commands.rs` answers SENTINEL, `change.rs` changes
 //! its settings, `show.rs` writes instances for it. `scripts.rs` is the queue of the operator's scripts, `address.rs`
-//! where a server is, `value.rs` a reply of a server, `text.rs` how bytes are kept in strings.
+//! where a server is, `text.rs` how bytes are kept in strings.
 //! `status.rs` copies the state for the metrics and the dashboard.
 
 mod address;
@@ -33,7 +33,6 @@ mod simulation;
 mod state;
 mod status;
 mod text;
-mod value;
 mod vote;
 mod watch;
 
@@ -44,4 +43,3 @@ pub use settings::{SettingError, declare_the_same, is_sentinel_line, rewrite};
 pub use state::Sentinel;
 pub use status::{PrimaryStatus, Status};
 pub use text::text;
-pub use value::{Value, ValueError};

@@ -6,7 +6,7 @@ use super::link::{Asked, Open, Place, Who};
 use super::own::{Action, Level, Own, Surroundings, request_of};
 use super::primary::{Primary, Step};
 use super::state::Sentinel;
-use super::value::Value;
+use crate::resp::value::Value;
 
 /// The channel on which Sentinels find each other.
 pub(super) const HELLO_CHANNEL: &str = "__sentinel__:hello";

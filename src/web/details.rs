@@ -5,7 +5,8 @@ use serde_json::{Map, Value as Json, json};
 
 use crate::observe::LosslessInfo;
 use crate::observe::slowlog::SlowEntry;
-use crate::sentinel::{Status, Value};
+use crate::resp::value::Value;
+use crate::sentinel::Status;
 use crate::shard::Hot;
 
 /// Clients and nodes that are shown at most.

@@ -16,8 +16,8 @@ use crate::command::permit;
 use crate::command::table::commands;
 use crate::observe::Observatory;
 use crate::resp::request::{Caller, OwnedArgs, write_command};
+use crate::resp::value::Value;
 use crate::search::schema::Schema;
-use crate::sentinel::Value;
 use crate::shard::search::DB;
 
 /// How long the server may take to answer a question of the page.

@@ -32,7 +32,7 @@ use crate::observe::latencies::Durations;
 use crate::observe::metrics::{self, Beside, Form};
 use crate::observe::{Histogram, LosslessInfo, MemoryFacts, Observatory, Shown};
 use crate::replication::report::LinkState;
-use crate::sentinel::Value;
+use crate::resp::value::Value;
 use crate::tls::Serving;
 
 use super::cluster::{self, Permitted};

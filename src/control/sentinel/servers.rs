@@ -11,7 +11,7 @@ use mio::{Interest, Registry, Token};
 use socket2::{Domain, SockAddr, Socket, Type};
 
 use crate::base::seldom::Seldom;
-use crate::sentinel::Value;
+use crate::resp::value::Value;
 use crate::tls::{ClientConfig, Failure, Session};
 
 static TLS_FAILED: Seldom = Seldom::new();

@@ -2,7 +2,7 @@
 
 use std::fmt::Write;
 
-use super::super::value::Value;
+use crate::resp::value::Value;
 
 /// A server.
 pub(super) struct Server {

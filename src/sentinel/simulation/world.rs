@@ -11,11 +11,11 @@ use crate::base::random::Random;
 use crate::base::words;
 use crate::resp::Reply;
 use crate::resp::request::{Caller, OwnedArgs};
+use crate::resp::value::Value;
 
 use super::super::own::{Action, Surroundings, Turn};
 use super::super::settings::rewrite;
 use super::super::state::Sentinel;
-use super::super::value::Value;
 use super::super::watch::HELLO_CHANNEL;
 use super::checks::Checks;
 use super::server::{Server, info, words_of};

@@ -1,7 +1,8 @@
 //! Fuzz targets for the messages that cluster nodes and Sentinels receive.
 
 use slotwise::cluster::packet::{self, Body, Frame, Packet};
-use slotwise::sentinel::{Sentinel, Value as ServerReply, rewrite as rewrite_sentinel};
+use slotwise::resp::value::Value as ServerReply;
+use slotwise::sentinel::{Sentinel, rewrite as rewrite_sentinel};
 
 /// The arguments of CLUSTER SYNCSLOTS, separated by commas: a message that is accepted can be encoded.
 pub fn migration_message(data: &[u8]) {

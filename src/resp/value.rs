@@ -1,4 +1,4 @@
-//! A reply of a watched server (RESP2), parsed piece by piece.
+//! Parses the RESP2 replies of other servers, for Sentinel, the dashboard and the command-line tools.
 
 /// Bytes of a reply at most. INFO, the longest that is asked for, takes some kilobytes.
 const REPLY_MAX: usize = 16 << 20;
