@@ -26,6 +26,9 @@ pub mod config;
 /// TLS without I/O: certificates, handshakes and records.
 pub mod tls;
 
+/// A blocking client for other servers, which the command-line tools share.
+pub(crate) mod remote;
+
 /// Effects: the commands that reproduce a shard's writes in the AOF and on replicas.
 pub(crate) mod effect;
 

@@ -1,44 +1,16 @@
 //! A blocking connection to a server, with TLS and authentication.
 
-use std::fmt;
-use std::io::{self, BufRead, BufReader, Read, Write};
-use std::net::{TcpStream, ToSocketAddrs};
-use std::os::fd::OwnedFd;
-use std::os::unix::net::UnixStream;
-use std::path::PathBuf;
+use std::io::{self, BufRead, Read};
 use std::sync::Arc;
 use std::time::Duration;
 
-use socket2::Socket;
-
-use crate::resp::request::write_command;
+pub use crate::remote::Address;
+use crate::remote::Client;
+use crate::resp::value::Value;
 use crate::tls::{self, ClientConfig};
 
-/// Bytes read at a time.
-const CHUNK: usize = 256 * 1024;
 /// The longest reply line.
 const LINE_MAX: u64 = 64 * 1024;
-/// The longest bulk reply. CLUSTER NODES of the largest cluster is far shorter.
-const BULK_MAX: u64 = 16 << 20;
-
-/// Where a server listens.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Address {
-    /// Host and port.
-    Tcp(String, u16),
-    /// A Unix socket.
-    Unix(PathBuf),
-}
-
-impl fmt::Display for Address {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Address::Tcp(host, port) if host.contains(':') => write!(f, "[{host}]:{port}"),
-            Address::Tcp(host, port) => write!(f, "{host}:{port}"),
-            Address::Unix(path) => path.display().fmt(f),
-        }
-    }
-}
 
 /// How to connect and log in.
 pub struct Access {
@@ -54,30 +26,18 @@ pub struct Access {
     pub timeout: Duration,
 }
 
-struct Input(tls::Stream);
-
-impl Read for Input {
-    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
-        loop {
-            match self.0.read(into) {
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                read => return read,
-            }
-        }
-    }
-}
-
 /// An authenticated connection. Its errors name the server.
 pub(super) struct Connection {
     pub address: Address,
-    input: BufReader<Input>,
+    client: Client,
     /// The server has replied before, so the TLS settings are right.
     has_answered: bool,
 }
 
 impl Connection {
     pub fn open(address: &Address, access: &Access) -> Result<Connection, String> {
-        let socket = connect(address, access.timeout)
+        let socket = address
+            .connect(access.timeout)
             .map_err(|error| format!("Can't connect to {address}: {error}"))?;
         let peer = match (&access.tls, address) {
             (Some(config), Address::Tcp(host, _)) => {
@@ -89,7 +49,7 @@ impl Connection {
         };
         let mut connection = Connection {
             address: address.clone(),
-            input: BufReader::with_capacity(CHUNK, Input(tls::Stream::new(socket, peer))),
+            client: Client::new(tls::Stream::new(socket, peer)),
             has_answered: false,
         };
         if let Some(password) = &access.password {
@@ -103,34 +63,37 @@ impl Connection {
 
     /// Sends a command and returns its status or bulk reply. An error reply is an error.
     pub fn call(&mut self, command: &[&[u8]]) -> Result<String, String> {
-        let line = self.request(command)?;
-        let Some(length) = line.strip_prefix(b"$") else {
-            return Ok(String::from_utf8_lossy(&line[1..]).into_owned());
+        match self.ask(command)? {
+            Value::Status(text) | Value::Bulk(Some(text)) => {
+                Ok(String::from_utf8_lossy(&text).into_owned())
+            }
+            Value::Error(text) => Err(self.refused(command[0], &text)),
+            other => Err(self.unexpected(format!("{other:?}").as_bytes())),
+        }
+    }
+
+    /// Sends a command and returns its reply, which may be an error reply.
+    pub fn ask(&mut self, command: &[&[u8]]) -> Result<Value, String> {
+        let reply = self.client.call(command);
+        self.answered(reply)?
+            .map_err(|bytes| self.unexpected(&bytes))
+    }
+
+    /// Explains why a reply is missing.
+    fn answered<T>(&mut self, reply: io::Result<T>) -> Result<T, String> {
+        self.has_answered |= reply.is_ok();
+        let hint = match self.client.is_tls() {
+            _ if self.has_answered => "Check the server's log.",
+            true => "If it requires a client certificate, give --cert and --key.",
+            false => "If this is a TLS port, give --tls.",
         };
-        let length = String::from_utf8_lossy(length).parse().ok();
-        let length = length.filter(|length: &u64| *length <= BULK_MAX);
-        let mut bulk = vec![0; length.ok_or_else(|| self.unexpected(&line))? as usize + 2];
-        let read = self.input.read_exact(&mut bulk);
-        read.map_err(|error| self.lost(&error))?;
-        Ok(String::from_utf8_lossy(&bulk[..bulk.len() - 2]).into_owned())
+        reply.map_err(|error| format!("{}. {hint}", self.lost(&error)))
     }
 
     /// Sends a command and returns the first line of its reply, which begins with `+` or `$`.
     pub fn request(&mut self, command: &[&[u8]]) -> Result<Vec<u8>, String> {
-        let mut request = Vec::new();
-        write_command(&mut request, command);
-        let stream = &self.input.get_ref().0;
-        let mut socket = stream.socket();
-        let sent = socket.write_all(&stream.sealed(&request));
-        let line = sent.and_then(|()| self.line()).map_err(|error| {
-            let hint = match self.input.get_ref().0.is_tls() {
-                _ if self.has_answered => "Check the server's log.",
-                true => "If it requires a client certificate, give --cert and --key.",
-                false => "If this is a TLS port, give --tls.",
-            };
-            format!("{}. {hint}", self.lost(&error))
-        })?;
-        self.has_answered = true;
+        let line = self.client.send(command).and_then(|()| self.line());
+        let line = self.answered(line)?;
         match line.split_first() {
             Some((b'+' | b'$', _)) => Ok(line),
             Some((b'-', text)) => Err(self.refused(command[0], text)),
@@ -142,11 +105,7 @@ impl Connection {
     fn line(&mut self) -> io::Result<Vec<u8>> {
         loop {
             let mut line = Vec::new();
-            if (&mut self.input)
-                .take(LINE_MAX)
-                .read_until(b'\n', &mut line)?
-                == 0
-            {
+            if Read::take(self.client.input(), LINE_MAX).read_until(b'\n', &mut line)? == 0 {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
             line.truncate(line.trim_ascii_end().len());
@@ -158,7 +117,7 @@ impl Connection {
 
     /// Appends at most `limit` received bytes to `into`, and at least one.
     pub fn receive(&mut self, into: &mut Vec<u8>, limit: u64) -> Result<(), String> {
-        let count = match self.input.fill_buf() {
+        let count = match self.client.input().fill_buf() {
             Ok([]) => return Err(self.lost(&io::ErrorKind::UnexpectedEof.into())),
             Ok(bytes) => {
                 let count = limit.min(bytes.len() as u64) as usize;
@@ -167,7 +126,7 @@ impl Connection {
             }
             Err(error) => return Err(self.lost(&error)),
         };
-        self.input.consume(count);
+        self.client.input().consume(count);
         Ok(())
     }
 
@@ -206,20 +165,4 @@ impl Connection {
             self.address
         )
     }
-}
-
-fn connect(address: &Address, timeout: Duration) -> io::Result<Socket> {
-    let socket = match address {
-        Address::Unix(path) => Socket::from(OwnedFd::from(UnixStream::connect(path)?)),
-        Address::Tcp(host, port) => {
-            let mut stream = Err(io::Error::other("the host has no address"));
-            for address in (host.as_str(), *port).to_socket_addrs()? {
-                stream = stream.or_else(|_| TcpStream::connect_timeout(&address, timeout));
-            }
-            Socket::from(stream?)
-        }
-    };
-    socket.set_read_timeout(Some(timeout))?;
-    socket.set_write_timeout(Some(timeout))?;
-    Ok(socket)
 }
