@@ -115,7 +115,7 @@ def declared_formats():
         "cluster backup": re.search(r"const VERSION: \w+ = (\d+)", (ROOT / "src/backup/index.rs").read_text())[1],
     }
     types = dict(re.findall(r"BorshSerialize[^;{]*?(?:struct|enum) (\w+) ?(\(.*?;|\{.*?\n\})", source("src/cluster"), re.S))
-    stored = ["DurableState"]
+    stored = ["DurableState", "Command"]  # an entry of the Raft log holds an encoded Command
     for name in stored:
         formats[f"raft {name}"] = " ".join(re.sub(r"\bpub(\(.*?\))? |\w+: ", "", types[name]).split())
         stored += sorted(set(re.findall(r"\w+", types[name])).intersection(types).difference(stored))

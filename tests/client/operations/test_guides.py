@@ -14,7 +14,7 @@ import pytest
 import stored_formats
 import support
 import tls_kit
-from cluster_kit import ask, gossip_quickly, is_ok, is_primary, know_each_other, node_id, ready
+from cluster_kit import ask, configure, is_ok, is_primary, kill, know_each_other, node_id, ready
 from dataset_kit import contents
 from manual_kit import FENCE, HEADING, commands, prose
 from support import ROOT, wait_until
@@ -64,7 +64,7 @@ def test_an_example_runs_on_a_standalone_server(machine, page, heading):
 
 
 def test_the_repair_of_an_aof_keeps_the_complete_commands(machine):
-    machine.configure("slotwise", "yes")
+    machine.configure("slotwise", "yes", "shards 1\n")  # with more, a repair also drops the later writes of the others
     expected = machine.fill()
     machine.run_line("redis-cli SHUTDOWN NOSAVE")
     check, fix = example("backup", "Repairing an AOF")
@@ -117,7 +117,7 @@ def test_the_sentinel_guide(machine):
     machine.run_line("mkdir -p /var/lib/slotwise")
     (machine.root / "var/lib/slotwise/sentinel.conf").write_text(f"sentinel monitor mymaster 127.0.0.1 {machine.ports[6379]} 1\n")
     assert machine.run(example("sentinel", "Set up Sentinels"))[-1].split() == ["127.0.0.1", str(machine.ports[6379])]
-    machine.servers[machine.ports[26379]].stop()
+    kill(machine.servers[machine.ports[26379]])
     machine.run(example("sentinel", "Metrics and dashboard"))
     wait_until(lambda: any({b"ok", b"slave"} <= set(fields) for fields in machine.call("SENTINEL", "REPLICAS", "mymaster", port=26379)), 30, "the replica")
     machine.run(example("sentinel", "Manual failover"))
@@ -179,7 +179,7 @@ def test_the_cluster_guide(machine, request):
     ask(hosts.start("slotwise --port 6379", 9), "SET", "imported", "value")
     machine.run_line(login)
     nodes = [hosts.start(start, number) for number in range(1, 9)]
-    gossip_quickly(nodes, 200)
+    configure(nodes, "cluster-ping-interval", 200)
     assert "All 16384 slots covered" in hosts.run([create, check])[1]
     ready(nodes[:6], 3)
     wait_until(lambda: all(map(is_ok, nodes[:6])), 30, "the cluster")
