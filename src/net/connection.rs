@@ -100,8 +100,6 @@ pub struct Connection {
     /// Number of bytes of kept input that came before other cores were asked for their pending input
     /// (`engine/clients/publish_barrier.rs`).
     pub drained_input: usize,
-    /// Until when it counts as publishing in bulk, in milliseconds on the steady clock.
-    pub bulk_until_ms: i64,
     /// Its PUBLISH is answered when this message has been delivered.
     pub publication: Option<Arc<Publication>>,
     /// It is in the core's list of connections with output to send.
@@ -349,7 +347,6 @@ impl Connection {
             announced: (0, 0),
             drained_input: 0,
             publication: None,
-            bulk_until_ms: 0,
             dirty: false,
             ready: false,
             receiving: false,

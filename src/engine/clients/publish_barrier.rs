@@ -10,8 +10,8 @@
 //! settled on the other one, and is asked though it sleeps; the core that asks waits for its own such clients, too. This ends:
 //! only clients count that began to leave before the core had read its input, and a client settles whatever others wait for.
 //!
-//! One question in a turn serves all connections that were read before it (`Connection::heard`). PUBLISH in a script does not
-//! ask, and a connection that publishes in bulk asks only before its first pipeline.
+//! One question in a turn serves all connections that were read before it (`Connection::drained_input`). PUBLISH in a script
+//! does not ask.
 
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering::SeqCst;
@@ -25,10 +25,6 @@ use crate::engine::context::Context;
 
 /// Fewest connections that one turn reads while more have input (Linux: IO_LOCAL_TW_DEFAULT_MAX).
 const READ_MIN: u64 = 20;
-
-/// A connection publishes in bulk while it sends pipelines of this many requests, with at most this gap between them.
-const BULK_MIN: usize = 8;
-const BULK_GAP_MS: i64 = 20;
 
 /// Questions of this core, and answers that it owes to others.
 #[derive(Default)]
@@ -59,21 +55,8 @@ struct Owed {
 
 impl PublishBarrier {
     /// Whether other cores may have subscriptions that came before the connection's input. Then its next requests, of which
-    /// one publishes, wait for them. The input has at least this many `requests`.
-    pub fn must_wait(
-        &mut self,
-        cx: &mut Context,
-        connection: &mut Connection,
-        requests: usize,
-    ) -> bool {
-        let now_ms = cx.clock.steady_ms();
-        if requests >= BULK_MIN && now_ms < connection.bulk_until_ms {
-            connection.bulk_until_ms = now_ms + BULK_GAP_MS;
-            return false;
-        }
-        if requests >= BULK_MIN && connection.batch.is_none() {
-            connection.bulk_until_ms = now_ms + BULK_GAP_MS;
-        }
+    /// one publishes, wait for them.
+    pub fn must_wait(&mut self, cx: &mut Context, connection: &mut Connection) -> bool {
         let turn = cx.counters().turns.get();
         if self.looked_in != turn {
             self.looked_in = turn;

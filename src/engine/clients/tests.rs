@@ -63,12 +63,10 @@ fn a_publish_waits_only_for_cores_that_have_clients() {
     let mut connection = connect(&cx, &mut clients, 1);
     let place = connection.place;
     cx.counters().turns.add(1);
-    assert!(!clients.barrier.must_wait(&mut cx, &mut connection, 32));
+    assert!(!clients.barrier.must_wait(&mut cx, &mut connection));
     cx.counters().turns.add(1);
     cx.links.core(1).connections.store(1, SeqCst);
-    let in_bulk = clients.barrier.must_wait(&mut cx, &mut connection, 32);
-    assert!(!in_bulk, "only the first of its long pipelines asks");
-    assert!(clients.barrier.must_wait(&mut cx, &mut connection, 1));
+    assert!(clients.barrier.must_wait(&mut cx, &mut connection));
     clients.put_back(&mut cx, connection);
     assert!(
         stored(&mut clients, place)

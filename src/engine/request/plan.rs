@@ -142,15 +142,7 @@ impl Core {
                 connection.needs_shard = true;
                 None
             }
-            _ if publishes
-                && self.clients.barrier.must_wait(
-                    &mut self.cx,
-                    connection,
-                    self.reading.earlier + items.len(),
-                ) =>
-            {
-                None
-            }
+            _ if publishes && self.clients.barrier.must_wait(&mut self.cx, connection) => None,
             Plan::Direct(count) => Some(count),
             Plan::Batch(count, order) => {
                 self.reading.path = batch_path(&self.cx, connection, order, is_home_ready);
