@@ -89,8 +89,6 @@ pub struct Batch {
     is_launched: bool,
     /// How its requests run.
     pub order: Order,
-    /// It takes no more requests.
-    pub is_closed: bool,
     /// Its requests return to a hash slot after they have left its shard.
     pub revisits: bool,
     /// The number of requests that have been added. They are counted for their path when it is known.
@@ -158,7 +156,7 @@ impl Batch {
         self.last_shares.clear();
         (self.running, self.execs, self.inline_commit) = (0, 0, 0);
         self.exec_refusal = None;
-        (self.is_launched, self.is_closed, self.revisits) = (false, false, false);
+        (self.is_launched, self.revisits) = (false, false);
         (self.order, self.requests) = (Order::Relaxed, 0);
     }
 
@@ -245,7 +243,7 @@ impl Batch {
             (fragment.home, fragment.index) = (self.origin.home, self.fragments.len() as u16);
             fragment.reply_budget = self.origin.reply_budget;
             fragment.is_tracked = self.origin.is_tracked;
-            fragment.is_sequential = self.order == Order::Sequential;
+            fragment.is_sequential = self.order >= Order::Sequential;
             self.fragments.push((shard as u16, Some(fragment)));
             self.last_shares.push(0);
             self.indexes[shard] = self.fragments.len() as u16;
@@ -370,10 +368,9 @@ impl Batch {
         self.exec = None;
     }
 
-    /// The last EXEC in the fragment for a shard.
-    pub fn last_exec(&mut self, shard: usize) -> &mut ExecUnit {
-        let fragment = self.fragment(usize::from(self.indexes[shard]) - 1);
-        fragment.execs.last_mut().expect("an EXEC was added")
+    /// The fragment for a shard that has one.
+    pub fn fragment_for(&mut self, shard: usize) -> &mut Fragment {
+        self.fragment(usize::from(self.indexes[shard]) - 1)
     }
 
     /// Whether its fragments have been sent.

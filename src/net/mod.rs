@@ -14,5 +14,6 @@ mod state;
 
 pub use batch::{Batch, Origin, Pool, RunningQuery};
 pub use connection::{Awaiting, Blocking, Connection, Counted, Held, Leaving, Sent, Written};
+pub use long_input::LongInput;
 pub use output::Output;
 pub use state::Awaited;

@@ -18,31 +18,20 @@ const PARALLEL_MIN: usize = 24;
 const HOP_COST: usize = 8;
 const GATHER_COST: usize = 60;
 
-/// How a request can be combined with others, from the least to the most demanding.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Kind {
-    /// It has one key and may overtake plain requests for other shards.
-    Plain,
+/// The order that a request needs among its neighbors, from the weakest to the strongest. A batch has the strongest of its requests.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Order {
+    /// With `pipeline-order relaxed`: it has one key and may overtake such requests for other shards.
+    #[default]
+    Relaxed,
     /// It can run in parallel with its neighbors, within one transaction: no data flows between shards.
-    Ordered,
+    Split,
     /// It runs after earlier requests have finished, and before later ones begin.
     Sequential,
     /// The same, and later requests cannot even be admitted before it has finished.
     Last,
-    /// It cannot join a batch.
+    /// It runs by itself, between batches.
     Alone,
-}
-
-/// How the requests of a batch run.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Order {
-    /// Each shard runs its own, whenever it gets to them.
-    #[default]
-    Relaxed,
-    /// Each shard runs its own, as one transaction.
-    Split,
-    /// One after the other.
-    Sequential,
 }
 
 /// What a request needs.
@@ -54,36 +43,25 @@ pub struct Need {
     pub owners: Owners,
 }
 
-/// The path for the first requests.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Plan {
-    /// Run this many now, one by one.
-    Direct(usize),
-    /// Add this many to the connection's batch.
-    Batch(usize, Order),
-    /// Launch the connection's batch and plan again when it has finished.
-    Flush,
-}
-
-/// Plans requests of these kinds. `batch` is the connection's open batch, and `home` its core's shard if requests can run on it
-/// now. `need` is called as rarely as possible.
+/// Returns how many of the requests with these `orders` run next, and in which order; `None` if the connection's open `batch` has to
+/// finish first. `home` is its core's shard if requests can run on it now. `need` is called as rarely as possible.
 pub fn plan<'a>(
-    kinds: &[Kind],
+    orders: &[Order],
     batch: Option<Order>,
     home: Option<u16>,
     need: impl Fn(usize) -> &'a Need,
-) -> Plan {
-    let end = match kinds.iter().position(|kind| *kind >= Kind::Last) {
-        Some(at) => at + usize::from(kinds[at] == Kind::Last),
-        None => kinds.len(),
+) -> Option<(usize, Order)> {
+    let end = match orders.iter().position(|order| *order >= Order::Last) {
+        Some(at) => at + usize::from(orders[at] == Order::Last),
+        None => orders.len(),
     };
     if end == 0 {
-        let alone = kinds.iter().take_while(|kind| **kind == Kind::Alone);
-        return batch.map_or(Plan::Direct(alone.count()), |_| Plan::Flush);
+        let alone = orders.iter().take_while(|order| **order == Order::Alone);
+        return batch.is_none().then(|| (alone.count(), Order::Alone));
     }
     let is_local = |index| need(index).owners.iter().all(|it| Some(*it) == home);
     if batch.is_none() && home.is_some() && (0..end).all(is_local) {
-        return Plan::Direct(end);
+        return Some((end, Order::Alone));
     }
     // The connection waits between two batches, so no slot may be in both.
     let may_cut = |at: usize| {
@@ -91,27 +69,28 @@ pub fn plan<'a>(
         let mut after = (at..end).flat_map(|index| &need(index).slots);
         before.len() <= SLOTS_MAX && !after.any(|slot| before.contains(slot))
     };
-    let is_sequential = |kind: &Kind| *kind >= Kind::Sequential;
-    let first = kinds[..end].iter().position(is_sequential);
+    let is_sequential = |order: &Order| *order >= Order::Sequential;
+    let first = orders[..end].iter().position(is_sequential);
     let (count, order) = match first.filter(|at| *at < PARALLEL_MIN || !may_cut(*at)) {
         Some(_) => {
-            let last = kinds[..end].iter().rposition(is_sequential).unwrap_or(0);
+            let last = orders[..end].iter().rposition(is_sequential).unwrap_or(0);
             let has_tail = end - last > PARALLEL_MIN && may_cut(last + 1);
-            (if has_tail { last + 1 } else { end }, Order::Sequential)
+            (if has_tail { last + 1 } else { end }, orders[last])
         }
         None => {
             let count = first.unwrap_or(end);
-            match kinds[..count].contains(&Kind::Ordered) {
+            match orders[..count].contains(&Order::Split) {
                 true => (count, Order::Split),
                 false => (count, Order::Relaxed),
             }
         }
     };
-    match batch {
-        Some(Order::Sequential) if count < PARALLEL_MIN => Plan::Batch(count, Order::Sequential),
-        Some(open) if (open == Order::Sequential) != (order == Order::Sequential) => Plan::Flush,
-        _ => Plan::Batch(count, order),
-    }
+    let fits = match batch {
+        Some(Order::Sequential) => is_sequential(&order) || count < PARALLEL_MIN,
+        Some(_) => !is_sequential(&order),
+        None => true,
+    };
+    fits.then(|| (count, batch.map_or(order, |open| open.max(order))))
 }
 
 /// Above this many slots, requests are assumed to share one, which saves comparing them.
@@ -119,10 +98,10 @@ const SLOTS_MAX: usize = 256;
 
 /// Whether sequential requests return to a slot after they have left its shard. Other clients could then run in between, unless
 /// the shards are held together.
-pub fn revisits_a_slot(needs: &[Need]) -> bool {
+pub fn revisits_a_slot<'a>(needs: impl Iterator<Item = &'a Need>) -> bool {
     let mut slots = SmallVec::<[Slot; 64]>::new();
     let (mut left, mut shard) = (0, None);
-    for need in needs.iter().filter(|need| !need.owners.is_empty()) {
+    for need in needs.filter(|need| !need.owners.is_empty()) {
         if shard.replace(need.owners[0]) != Some(need.owners[0]) {
             left = slots.len();
         }
@@ -155,62 +134,62 @@ pub fn merge(set: &mut Owners, shards: &[u16]) {
 mod tests {
     use super::*;
 
-    /// A request is the initial of its kind, followed by its slots. Even slots are on shard 0, odd ones on shard 1.
-    fn parse(requests: &str) -> (Vec<Kind>, Vec<Need>) {
+    /// A request is P, O, S, L or A for the variants of `Order`, followed by its slots. Even slots are on shard 0, odd ones on shard 1.
+    fn parse(requests: &str) -> (Vec<Order>, Vec<Need>) {
         let request = |text: &str| {
-            let kind = match text.as_bytes()[0] {
-                b'P' => Kind::Plain,
-                b'O' => Kind::Ordered,
-                b'S' => Kind::Sequential,
-                b'L' => Kind::Last,
-                _ => Kind::Alone,
+            let order = match text.as_bytes()[0] {
+                b'P' => Order::Relaxed,
+                b'O' => Order::Split,
+                b'S' => Order::Sequential,
+                b'L' => Order::Last,
+                _ => Order::Alone,
             };
             let mut need = Need::default();
             for digit in text[1..].bytes() {
                 need.slots.push(Slot::from(digit - b'0'));
                 merge(&mut need.owners, &[u16::from(digit % 2)]);
             }
-            (kind, need)
+            (order, need)
         };
         requests.split(' ').map(request).unzip()
     }
 
-    fn planned(requests: &str, batch: Option<Order>) -> Plan {
-        let (kinds, needs) = parse(requests);
-        plan(&kinds, batch, Some(0), |index| &needs[index])
+    fn planned(requests: &str, batch: Option<Order>) -> Option<(usize, Order)> {
+        let (orders, needs) = parse(requests);
+        plan(&orders, batch, Some(0), |index| &needs[index])
     }
 
     #[test]
     fn the_most_demanding_request_decides_the_order_of_a_batch() {
-        assert_eq!(planned("P1 P0 P3", None), Plan::Batch(3, Order::Relaxed));
-        assert_eq!(planned("O1 O01 P1", None), Plan::Batch(3, Order::Split));
-        assert_eq!(planned("P1 S0 O1", None), Plan::Batch(3, Order::Sequential));
+        assert_eq!(planned("P1 P0 P3", None), Some((3, Order::Relaxed)));
+        assert_eq!(planned("O1 O01 P1", None), Some((3, Order::Split)));
+        assert_eq!(planned("P1 S0 O1", None), Some((3, Order::Sequential)));
     }
 
     #[test]
     fn requests_for_the_home_shard_run_at_once_if_it_is_available() {
-        assert_eq!(planned("O0 S2 P0 O", None), Plan::Direct(4));
-        let (kinds, needs) = parse("P0 P0");
-        let away = plan(&kinds, None, None, |index| &needs[index]);
-        assert_eq!(away, Plan::Batch(2, Order::Relaxed));
+        assert_eq!(planned("O0 S2 P0 O", None), Some((4, Order::Alone)));
+        let (orders, needs) = parse("P0 P0");
+        let away = plan(&orders, None, None, |index| &needs[index]);
+        assert_eq!(away, Some((2, Order::Relaxed)));
     }
 
     #[test]
     fn a_batch_ends_before_a_request_that_runs_alone_and_after_a_last_one() {
-        assert_eq!(planned("P1 A P1", None), Plan::Batch(1, Order::Relaxed));
-        assert_eq!(planned("P1 L1 P1", None), Plan::Batch(2, Order::Sequential));
-        assert_eq!(planned("A A P1", None), Plan::Direct(2));
-        assert_eq!(planned("A", Some(Order::Split)), Plan::Flush);
+        assert_eq!(planned("P1 A P1", None), Some((1, Order::Relaxed)));
+        assert_eq!(planned("P1 L1 P1", None), Some((2, Order::Last)));
+        assert_eq!(planned("A A P1", None), Some((2, Order::Alone)));
+        assert_eq!(planned("A", Some(Order::Split)), None);
     }
 
     #[test]
     fn long_parallel_runs_get_their_own_batch_unless_they_share_a_slot() {
         let run = ["P1 P2"; PARALLEL_MIN / 2].join(" ");
         let plan = |requests: String| planned(&requests, None);
-        let together = Plan::Batch(PARALLEL_MIN + 1, Order::Sequential);
-        let apart = Plan::Batch(PARALLEL_MIN, Order::Relaxed);
+        let together = Some((PARALLEL_MIN + 1, Order::Sequential));
+        let apart = Some((PARALLEL_MIN, Order::Relaxed));
         assert_eq!(plan(format!("{run} S3")), apart);
-        assert_eq!(plan(format!("S3 {run}")), Plan::Batch(1, Order::Sequential));
+        assert_eq!(plan(format!("S3 {run}")), Some((1, Order::Sequential)));
         assert_eq!(plan(format!("{run} S2")), together);
         assert_eq!(plan(format!("S2 {run}")), together);
     }
@@ -218,13 +197,10 @@ mod tests {
     #[test]
     fn an_open_batch_takes_only_requests_that_fit_its_order() {
         let (split, sequential) = (Some(Order::Split), Some(Order::Sequential));
-        assert_eq!(planned("O0", split), Plan::Batch(1, Order::Split));
-        assert_eq!(planned("S0", split), Plan::Flush);
-        assert_eq!(planned("P0", sequential), Plan::Batch(1, Order::Sequential));
-        assert_eq!(
-            planned(&["P0"; PARALLEL_MIN].join(" "), sequential),
-            Plan::Flush
-        );
+        assert_eq!(planned("O0", split), Some((1, Order::Split)));
+        assert_eq!(planned("S0", split), None);
+        assert_eq!(planned("P0", sequential), Some((1, Order::Sequential)));
+        assert_eq!(planned(&["P0"; PARALLEL_MIN].join(" "), sequential), None);
     }
 
     #[test]
@@ -237,7 +213,7 @@ mod tests {
 
     #[test]
     fn only_a_return_to_a_slot_from_another_shard_counts() {
-        let revisits = |requests| revisits_a_slot(&parse(requests).1);
+        let revisits = |requests| revisits_a_slot(parse(requests).1.iter());
         assert!(revisits("S0 S1 S0") && revisits("S1 S2 O S31"));
         assert!(!revisits("S0 S1 S2 S3") && !revisits("S0 S2 O S0 S1"));
     }

@@ -139,7 +139,7 @@ impl Core {
                 let step = ShardsTask::Reload(what, command, OwnedArgs::copy_of(args));
                 self.run_exclusive(connection, self.cx.everyone(), step);
             }
-            Step::Exec => self.exec(connection, command, args),
+            Step::Exec => self.exec(connection, None, command, args),
             Step::Await(wanted) => self.begin_awaiting(connection, command, wanted),
             Step::HandOver(request) => {
                 self.clients

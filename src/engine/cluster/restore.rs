@@ -18,7 +18,7 @@ use crate::resp::request::{Args, Key, OwnedArgs};
 use crate::engine::clients::monitor::feed_monitors;
 use crate::engine::context::Held;
 use crate::engine::core::Core;
-use crate::engine::request::input::Flow;
+use crate::engine::request::pipeline::Flow;
 use crate::engine::transaction::pending::ShardsTask;
 use crate::engine::transaction::schedule::is_shown_when_run;
 
@@ -46,8 +46,7 @@ impl Core {
         let verify = !self.cx.observatory.snapshots.skip_checksums.load(Relaxed);
         if !restoring.go_on(payload, &Limits::of(&self.cx.config), verify) {
             connection.restoring = Some(restoring);
-            self.reading.waits = true;
-            return Some(Flow::Hold);
+            return Some(Flow::Yield);
         }
         let owner = Key::new(args.get(1)).shard(self.cx.shards);
         if owner == self.cx.index {

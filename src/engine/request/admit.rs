@@ -23,10 +23,9 @@ use crate::engine::persistence::load::check_loading;
 use crate::engine::persistence::slow_disk::note_read;
 use crate::engine::persistence::snapshot::waits_for_snapshot;
 use crate::engine::replication::role::is_being_promoted;
-use crate::engine::request::input::Flow;
 use crate::engine::request::parse::Found;
 use crate::engine::request::pause::{is_paused, may_write};
-use crate::engine::request::plan::Path;
+use crate::engine::request::pipeline::Flow;
 
 impl Clients {
     /// Cluster mode: decides whether a request runs here. `None` lets it continue, perhaps to the core that holds its shard and
@@ -57,7 +56,7 @@ impl Clients {
 
 impl Core {
     /// Checks the gates. A plain client of a server with open gates passes after one check. Returns whether the reply is
-    /// suppressed (CLIENT REPLY), or what follows if the command does not run now.
+    /// suppressed (CLIENT REPLY), or what follows if the command does not run now. It `is_alone` if it joins no batch.
     #[inline]
     pub(crate) fn admit(
         &mut self,
@@ -65,6 +64,7 @@ impl Core {
         found: &Found,
         args: &mut Args<'_>,
         previous: Option<&'static Registered>,
+        is_alone: bool,
     ) -> Result<bool, Flow> {
         let command = found.command;
         let room = if self.memory.is_short()
@@ -99,7 +99,7 @@ impl Core {
                 }
             } else {
                 if connection.client.tracking.is_some() {
-                    if self.cx.shard.is_none() && self.reading.path == Path::Direct {
+                    if self.cx.shard.is_none() && is_alone {
                         return Err(Flow::Hold);
                     }
                     end_caching(&mut connection.client, previous);
@@ -110,7 +110,7 @@ impl Core {
                     }
                     end_asking(&mut connection.client, previous);
                 }
-                if let Some(flow) = self.gate(connection, command, args, room) {
+                if let Some(flow) = self.gate(connection, command, args, room, is_alone) {
                     return Err(flow);
                 }
                 muted = connection.client.reply_mode != ReplyMode::On;
@@ -141,6 +141,7 @@ impl Core {
         command: &'static Registered,
         args: &Args<'_>,
         room: Room,
+        is_alone: bool,
     ) -> Option<Flow> {
         self.cx.gates.out_of_memory = room == Room::Nothing;
         if connection.client.redirects
@@ -252,7 +253,7 @@ impl Core {
         {
             return Some(flow);
         }
-        if self.cx.has_monitors() && self.cx.shard.is_some() && self.reading.path == Path::Direct {
+        if self.cx.has_monitors() && self.cx.shard.is_some() && is_alone {
             // If the command runs here, show it now. If another core runs it, that core shows it. But a command that may block
             // is shown once when it arrives, since it may run several times before it is served.
             let now = match command.spec.run {

@@ -2,15 +2,15 @@
 
 use crate::base::clock::ticks;
 use crate::base::slot::shard_of;
-use crate::command::client::{Client, Queued, ReplyMode, Step, Watching};
+use crate::command::client::{Queued, ReplyMode, Step, Watching};
 use crate::command::keys::key_places;
 use crate::command::spec::Run;
 use crate::command::table::Registered;
 use crate::command::trace;
 use crate::mesh::Fragment;
 use crate::mesh::fragment::{ANY_SHARD, SEVERAL_SHARDS, Watch};
-use crate::net::{Awaited, Batch, Connection, Origin};
-use crate::observe::{self, ExclusiveCause};
+use crate::net::{Awaited, Batch, Connection, Origin, Pool};
+use crate::observe::{ExclusiveCause, Path};
 use crate::resp::request::Args;
 use crate::script::Length;
 use crate::transaction::plan::{self, Order};
@@ -20,8 +20,7 @@ use crate::engine::clients::monitor::CommandLog;
 use crate::engine::context::Context;
 use crate::engine::core::Core;
 use crate::engine::persistence::slow_disk::is_unaffected;
-use crate::engine::request::parse::Reading;
-use crate::engine::request::plan::Path;
+use crate::engine::request::plan::Plan;
 use crate::engine::request::window::{declared_need, runs_in_fragment};
 use crate::engine::transaction::multi::{forget_watch, forget_watches, note_watched};
 
@@ -62,7 +61,7 @@ impl Core {
             let fragments = batch.launch().collect();
             let split = Transaction::split(cx.index, fragments, number);
             cx.counters().transactions.add(1);
-            paths.count(observe::Path::Split, requests);
+            paths.count(Path::Split, requests);
             return self.transactions.add(split);
         }
         let (barrier, revisits) = (cx.links.barrier(), batch.revisits);
@@ -78,7 +77,7 @@ impl Core {
             fragment.barrier = barrier;
             self.exchange.request(shard.into(), fragment);
         }
-        paths.count(observe::Path::Forward, requests);
+        paths.count(Path::Forward, requests);
     }
 
     /// Why a sequential fragment takes the exclusive path, if it does not go from shard to shard.
@@ -111,26 +110,20 @@ impl Core {
         }
     }
 
-    /// Takes the connection's batch, which is created if there is none. The caller puts it back.
+    /// The connection's batch, ready for a request of this plan. It is created if there is none.
     #[inline]
-    fn take_batch(&mut self, connection: &mut Connection) -> Box<Batch> {
-        let mut batch = match connection.batch.take() {
-            Some(batch) => batch,
-            None => self.new_batch(connection),
-        };
-        batch.follow(connection.client.caller());
-        batch.order = batch.order.max(self.order());
-        batch
-    }
-
-    /// The order of the requests that are being dispatched.
-    #[inline]
-    fn order(&self) -> Order {
-        match self.reading.path {
-            Path::Direct => Order::Sequential,
-            Path::Mixed => Order::Relaxed,
-            Path::Batch(order) => order,
+    pub(super) fn open_batch<'a>(
+        &mut self,
+        connection: &'a mut Connection,
+        plan: &Plan,
+    ) -> (&'a mut Batch, &mut Pool) {
+        if connection.batch.is_none() {
+            connection.batch = Some(self.new_batch(connection));
         }
+        let batch = connection.batch.as_deref_mut().expect("it was created");
+        batch.follow(connection.client.caller());
+        (batch.order, batch.revisits) = (plan.order, batch.revisits | plan.revisits);
+        (batch, &mut self.exchange.pool)
     }
 
     pub(super) fn new_batch(&mut self, connection: &Connection) -> Box<Batch> {
@@ -150,52 +143,38 @@ impl Core {
         self.exchange.pool.batch(origin, self.cx.shards)
     }
 
-    /// Gives the connection a batch with a fragment for a shard, ahead of the first request for it.
-    pub(crate) fn open_batch(&mut self, connection: &mut Connection, shard: usize) {
-        let mut batch = self.take_batch(connection);
-        batch.index_of(shard, &mut self.exchange.pool);
-        connection.batch = Some(batch);
-    }
-
     /// Adds a request whose keys are all on shard `owner` to the connection's batch.
     #[inline]
     pub(crate) fn add_request(
         &mut self,
         connection: &mut Connection,
+        plan: &Plan,
         owner: usize,
         command: &'static Registered,
         args: &Args<'_>,
     ) {
-        if self.order() == Order::Sequential {
+        if plan.order >= Order::Sequential {
             let mut owners = Owners::from_slice(&[owner as u16]);
             self.cx.add_linked(&mut owners, command, args);
-            return self.add_sequential(connection, &owners, command, args);
+            return self.add_sequential(connection, (plan, &owners), command, args);
         }
-        let mut batch = self.take_batch(connection);
-        let fragment = batch.push(owner, command, args, &mut self.exchange.pool);
-        if !matches!(command.spec.run, Run::Shard(_)) {
-            prepare_request(
-                (&self.cx, &self.reading),
-                fragment,
-                &mut connection.client,
-                command,
-                args,
-            );
+        let (batch, pool) = self.open_batch(connection, plan);
+        batch.push(owner, command, args, pool);
+        if !command.has_one_key() {
+            prepare_request(&self.cx, connection, (plan, owner), command, args);
         }
-        connection.batch = Some(batch);
     }
 
-    /// Adds a request that needs these shards to the connection's sequential batch.
+    /// Adds a request that needs the shards `owners` to the connection's sequential batch.
     pub(crate) fn add_sequential(
         &mut self,
         connection: &mut Connection,
-        owners: &[u16],
+        (plan, owners): (&Plan, &[u16]),
         command: &'static Registered,
         args: &Args<'_>,
     ) {
-        let mut batch = self.take_batch(connection);
-        batch.revisits |= std::mem::take(&mut self.reading.revisits);
-        let fragment = batch.push(0, command, args, &mut self.exchange.pool);
+        let (batch, pool) = self.open_batch(connection, plan);
+        let fragment = batch.push(0, command, args, pool);
         let request = fragment.requests.last_mut().expect("it was added");
         request.shard = match owners {
             [] => ANY_SHARD,
@@ -204,29 +183,14 @@ impl Core {
         };
         fragment.needs_several |= owners.len() > 1;
         plan::merge(&mut fragment.shards, owners);
-        prepare_request(
-            (&self.cx, &self.reading),
-            fragment,
-            &mut connection.client,
-            command,
-            args,
-        );
-        if self.cx.has_monitors() {
-            let source = || trace::monitor_source(&connection.client);
-            fragment.shown.get_or_insert_with(source);
-        }
-        connection.batch = Some(batch);
+        prepare_request(&self.cx, connection, (plan, 0), command, args);
     }
 
-    /// The shards that the planner has found for the current request of a sequential run.
-    pub(crate) fn planned_owners(&mut self) -> Owners {
-        std::mem::take(&mut self.reading.needs[self.reading.current].owners)
-    }
-
-    /// Adds any request that the planner has admitted to a batch.
+    /// Adds any request that the planner has admitted to a batch. In a sequential one it needs the shards `owners`.
     pub(crate) fn add_to_batch(
         &mut self,
         connection: &mut Connection,
+        (plan, owners): (&Plan, &[u16]),
         command: &'static Registered,
         args: &Args<'_>,
     ) {
@@ -245,6 +209,7 @@ impl Core {
                         .write_reply(connection, |reply| reply.buffer().extend_from_slice(&out));
                 }
                 Step::Watch => {}
+                Step::Exec => self.exec(connection, Some((plan, owners)), command, args),
                 step => self.take_step(connection, command, args, step, 0),
             }
             out.clear();
@@ -254,23 +219,20 @@ impl Core {
                 return;
             }
         }
-        if self.order() == Order::Sequential {
-            let owners = self.planned_owners();
-            return self.add_sequential(connection, &owners, command, args);
+        if plan.order >= Order::Sequential {
+            return self.add_sequential(connection, (plan, owners), command, args);
         }
         // In cluster mode the keys of a client's request share a slot.
         let is_one_slot = self.cx.slots.map().is_some() && !args.caller.primary;
         let spans_shards = |step: u8| args.len() > 1 + usize::from(step) && !is_one_slot;
         match command.spec.run {
             Run::Keys { step, merge, .. } if spans_shards(step) => {
-                let mut batch = self.take_batch(connection);
-                batch.push_shares(command, args, (step, merge), &mut self.exchange.pool);
-                connection.batch = Some(batch);
+                let (batch, pool) = self.open_batch(connection, plan);
+                batch.push_shares(command, args, (step, merge), pool);
             }
             Run::Every { merge, .. } => {
-                let mut batch = self.take_batch(connection);
-                batch.push_to_all(command, args, merge, &mut self.exchange.pool);
-                connection.batch = Some(batch);
+                let (batch, pool) = self.open_batch(connection, plan);
+                batch.push_to_all(command, args, merge, pool);
             }
             _ => {
                 let owner = match args.hashed_key() {
@@ -284,7 +246,7 @@ impl Core {
                 // One fragment has all requests without keys, which keeps them in order.
                 let first = || connection.batch.as_ref()?.first_shard();
                 let owner = owner.or_else(first).unwrap_or(self.cx.index);
-                self.add_request(connection, owner, command, args);
+                self.add_request(connection, plan, owner, command, args);
             }
         }
     }
@@ -293,26 +255,27 @@ impl Core {
     pub(crate) fn add_exec(
         &mut self,
         connection: &mut Connection,
+        (plan, owners): (&Plan, &[u16]),
         queue: &[Queued],
-        owners: &[u16],
         watching: Option<Box<Watching>>,
         shown: Vec<u8>,
     ) {
-        let mut batch = self.take_batch(connection);
-        let is_sequential = batch.order == Order::Sequential;
+        let (batch, _) = self.open_batch(connection, plan);
+        let is_sequential = plan.order >= Order::Sequential;
         let only = match is_sequential {
             true => Some(0),
             false => only_shard(&self.cx, queue, batch.first_shard()),
         };
         batch.begin_exec(only.is_none().then_some(queue.len()));
-        connection.batch = Some(batch);
         let mut may_retry = false;
         for queued in queue {
             let (command, args) = (queued.command, queued.args(connection.client.caller()));
             match only {
-                _ if is_sequential => self.add_sequential(connection, owners, command, &args),
-                Some(owner) => self.add_request(connection, owner, command, &args),
-                None => self.add_to_batch(connection, command, &args),
+                _ if is_sequential => {
+                    self.add_sequential(connection, (plan, owners), command, &args)
+                }
+                Some(owner) => self.add_request(connection, plan, owner, command, &args),
+                None => self.add_to_batch(connection, (plan, owners), command, &args),
             }
             may_retry |= is_sequential
                 && watching.is_none()
@@ -321,7 +284,8 @@ impl Core {
         let batch = connection.batch.as_mut().expect("the EXEC is in a batch");
         batch.end_exec(only.is_none());
         if let Some(owner) = only {
-            let unit = batch.last_exec(owner);
+            let execs = &mut batch.fragment_for(owner).execs;
+            let unit = execs.last_mut().expect("an EXEC was added");
             (unit.is_whole, unit.may_retry, unit.shown) = (true, may_retry, shown);
             unit.watch = watching.map(|watching| {
                 let Watching { token, keys, .. } = *watching;
@@ -410,7 +374,7 @@ impl Core {
                 .write_replies(&mut self.cx, connection, &mut batch);
         }
         self.clients.write_late(&mut self.cx, connection);
-        if batch.is_closed {
+        if batch.order >= Order::Last {
             self.clients.await_own_pushes(&self.cx, connection);
         }
         if let Some(waiter) = blocked {
@@ -427,14 +391,24 @@ impl Core {
     }
 }
 
-/// Gives a fragment what its last request needs besides its arguments.
+/// Gives the batch's fragment for `shard` what its last request needs besides its arguments.
 fn prepare_request(
-    (cx, reading): (&Context, &Reading),
-    fragment: &mut Fragment,
-    client: &mut Client,
+    cx: &Context,
+    connection: &mut Connection,
+    (plan, shard): (&Plan, usize),
     command: &Registered,
     args: &Args<'_>,
 ) {
+    let batch = connection
+        .batch
+        .as_mut()
+        .expect("the request is in a batch");
+    let (fragment, client) = (batch.fragment_for(shard), &mut connection.client);
+    if fragment.is_sequential && cx.has_monitors() {
+        fragment
+            .shown
+            .get_or_insert_with(|| trace::monitor_source(client));
+    }
     let has_more_keys = match command.spec.run {
         Run::Script { .. } => !matches!(args.get(2), b"0" | b"1"),
         run => matches!(run, Run::Plan(_)),
@@ -449,10 +423,10 @@ fn prepare_request(
     }
     match command.spec.run {
         Run::Script { .. } => {
-            let (length, is_stateful) = reading.scripts.get();
+            let length = plan.scripts.longest;
             fragment.is_slow |= length == Length::Long;
             fragment.scripts += if length == Length::Short { 1 } else { 6 };
-            fragment.stays_home |= is_stateful;
+            fragment.stays_home |= plan.scripts.has_stateful;
         }
         Run::Client(_) if command.spec.name == "WATCH" => {
             let token = note_watched(cx, client, args);

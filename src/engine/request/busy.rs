@@ -13,7 +13,7 @@ use crate::engine::context::{Context, Held};
 use crate::engine::core::Core;
 use crate::engine::messages::has_mail;
 use crate::engine::request::exchange::Exchange;
-use crate::engine::request::input::Flow;
+use crate::engine::request::pipeline::Flow;
 use crate::engine::transaction::multi::forget_watch;
 
 impl Exchange {

@@ -18,7 +18,7 @@ use crate::command::charge::charge;
 use crate::engine::context::{Held, begin_unit_on, find_shard, shard_refs};
 use crate::engine::core::Core;
 use crate::engine::persistence::log::end_unit_on;
-use crate::engine::request::input::cursor_owner;
+use crate::engine::request::dispatch::cursor_owner;
 
 impl Core {
     /// Runs a handler on a held shard.

@@ -1,8 +1,10 @@
 //! A request on its way through a core.
 //!
+//! - `pipeline.rs`: the stages of a request, in order. Start here
+//! - `input.rs`: keeps and limits input that has to wait; `long_input.rs` receives long arguments
 //! - `parse.rs`: parses requests and prefetches their keys
-//! - `input.rs`: dispatches them, and `wide.rs` those that are not for a single key; `long_input.rs` receives long arguments
-//! - `plan.rs`: asks the planner for their execution path, as `window.rs` describes them
+//! - `plan.rs`: decides how they run, as `window.rs` describes them
+//! - `dispatch.rs`: runs one request or adds it to a batch; `wide.rs` has those that are not for a single key
 //! - `grouped.rs`: asks other cores once for several requests
 //! - `admit.rs`: admission checks; `pause.rs` holds requests during CLIENT PAUSE
 //! - `batch.rs`: fills a pipeline batch and writes its replies
@@ -15,6 +17,7 @@
 pub(crate) mod admit;
 pub(crate) mod batch;
 pub(crate) mod busy;
+mod dispatch;
 pub(crate) mod exchange;
 pub(crate) mod execute;
 pub(crate) mod forward;
@@ -25,6 +28,7 @@ pub(crate) mod long_input;
 pub(crate) mod long_reply;
 pub(crate) mod parse;
 pub(crate) mod pause;
+pub(crate) mod pipeline;
 pub(crate) mod plan;
 pub(crate) mod query;
 mod refuse;

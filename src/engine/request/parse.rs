@@ -2,7 +2,7 @@
 //!
 //! Several requests are parsed at a time, so that their cache misses overlap and the planner can choose one path for all (`plan.rs`).
 
-use std::cell::{Cell, OnceCell, RefCell};
+use std::cell::RefCell;
 
 use crate::base::seldom::Seldom;
 use crate::base::slot::{Slot, shard_of};
@@ -16,14 +16,12 @@ use crate::resp::ErrorReply;
 use crate::resp::parser::{self, Limits, Parsed};
 use crate::resp::request::{Args, Key, KeyHash, Span};
 use crate::ring::Completion;
-use crate::script::{Known, Length};
 use crate::shard::Shard;
 use crate::structures::entry::Text;
-use crate::transaction::plan::Need;
 
 use crate::engine::cluster::restore::HEAVY;
 use crate::engine::context::Context;
-use crate::engine::request::plan::Path;
+use crate::engine::request::pipeline::Requests;
 
 /// Requests that are parsed together.
 pub(crate) const LOOKAHEAD: usize = 32;
@@ -105,47 +103,18 @@ pub(crate) struct Found {
 /// Buffers that are reused for each piece of input.
 #[derive(Default)]
 pub(crate) struct Reading {
-    pub(super) spans: Vec<Span>,
-    pub(super) items: Vec<Item>,
+    pub(super) requests: Requests,
     /// Keys that will be looked up next.
     hints: Vec<Hint>,
-    /// A request waits for the next turn: more of its value is decoded then, or earlier writes are logged.
-    pub waits: bool,
-    /// The path of the requests that are being dispatched.
-    pub path: Path,
-    /// A shard of another core that one of them needs, if they have no batch yet.
-    pub(super) remote: Option<usize>,
     /// The reply to a client command within a batch.
     pub(super) reply: Vec<u8>,
-    /// What each request needs, as far as the planner has asked.
-    pub(super) cells: Vec<OnceCell<Need>>,
-    /// The same for the requests of a sequential run, and the index of the current one.
-    pub needs: Vec<Need>,
-    pub current: usize,
-    /// These requests return to a slot after they have left its shard.
-    pub(super) revisits: bool,
-    /// The last of them ends its batch.
-    pub(super) ends_batch: bool,
-    /// The number of requests in this input before those that are being dispatched.
-    pub(super) earlier: usize,
     /// The number of requests in this input that have become exclusive tasks.
     pub gathered: u64,
-    /// Only one request was left to plan.
-    pub(super) is_lone: bool,
-    /// Of the scripts among the planned requests: the greatest length, and whether one is stateful.
-    pub(super) scripts: Cell<(Length, bool)>,
     /// A buffer for the name of a channel.
     pub(super) channel: RefCell<Vec<u8>>,
 }
 
 impl Reading {
-    /// Notes a script among the planned requests.
-    pub fn note_script(&self, known: &Known) {
-        let (length, is_stateful) = self.scripts.get();
-        self.scripts
-            .set((length.max(known.length), is_stateful | known.is_stateful));
-    }
-
     /// Prefetches what looking up the hinted keys will read.
     #[inline]
     pub fn prefetch(&self, shard: &Shard) {
@@ -182,7 +151,7 @@ impl Reading {
     /// Prefetches the keys of parsed requests for the home shard, and then what they read within collections. A batch does so when it runs.
     #[inline]
     pub fn prefetch_parsed(&self, cx: &Context, all: &Args<'_>, items: &[Item]) {
-        let (Some(shard), Path::Direct | Path::Mixed) = (&cx.shard, self.path) else {
+        let Some(shard) = &cx.shard else {
             return;
         };
         self.prefetch(shard);
@@ -224,7 +193,7 @@ impl Reading {
             let known = spans.len();
             if bytes.get(at).is_some_and(|&byte| byte != b'*') {
                 if connection.client.primary && !matches!(bytes[at], b'\r' | b'\n') {
-                    return Stop::Failed(at, b"what a primary sends begins with '*'".to_vec());
+                    return Stop::Failed(b"what a primary sends begins with '*'".to_vec());
                 }
                 if bytes[at..].starts_with(HELLO_OF_TLS) && connection.commands == 0 {
                     if let Some(more) = TLS_IN_PLAIN_TEXT.due() {
@@ -233,7 +202,7 @@ impl Reading {
                             connection.client.peer
                         );
                     }
-                    return Stop::Failed(at, b"this port does not speak TLS".to_vec());
+                    return Stop::Failed(b"this port does not speak TLS".to_vec());
                 }
                 if parser::needs_unquoting(&bytes[at..]) {
                     return Stop::Quoted(at);
@@ -279,7 +248,7 @@ impl Reading {
                 Parsed::Incomplete { missing } => return Stop::Used(at, missing),
                 // An earlier request may authenticate the client (AUTH), which raises the limits.
                 Parsed::Failed(_) if !limits.authenticated && !items.is_empty() => break,
-                Parsed::Failed(text) => return Stop::Failed(at, text),
+                Parsed::Failed(text) => return Stop::Failed(text),
             }
         }
         Stop::More(at)
@@ -304,16 +273,16 @@ impl Reading {
             if bytes.len() > PEEK_MAX || bytes.first() != Some(&b'*') {
                 continue;
             }
-            self.spans.clear();
+            self.requests.spans.clear();
             if !matches!(
-                parser.next(bytes, 0, limits, &mut self.spans),
+                parser.next(bytes, 0, limits, &mut self.requests.spans),
                 Parsed::Request(_)
             ) {
                 parser = parser::Parser::default();
                 continue;
             }
-            let args = Args::new(bytes, &self.spans, Default::default());
-            let key = self.spans.first().and_then(|_| {
+            let args = Args::new(bytes, &self.requests.spans, Default::default());
+            let key = self.requests.spans.first().and_then(|_| {
                 let command = cx.table.find(args.get(0))?;
                 let place = usize::from(command.first_key);
                 if place == 0 { None } else { args.opt(place) }
@@ -364,8 +333,8 @@ pub(crate) enum Stop {
     More(usize),
     /// To this offset; the next request is incomplete, and at least this many bytes are missing.
     Used(usize, usize),
-    /// To this offset; an error follows.
-    Failed(usize, Vec<u8>),
+    /// To a protocol error.
+    Failed(Vec<u8>),
     /// To this offset; an inline request with quotes follows.
     Quoted(usize),
 }

@@ -21,7 +21,7 @@ use crate::engine::clients::Clients;
 use crate::engine::context::Context;
 use crate::engine::core::Core;
 use crate::engine::messages::Asker;
-use crate::engine::request::input::Flow;
+use crate::engine::request::pipeline::Flow;
 
 /// CLIENT PAUSE, or the pause of a failover or shutdown, as one core applies it.
 #[derive(Clone, Copy, Debug, Default)]

@@ -1,4 +1,6 @@
-//! Asks the planner (`transaction/plan.rs`) for the path of the next requests, and prepares it.
+//! The plan stage: decides how the next requests of a connection run, or that they have to wait.
+//!
+//! `window.rs` describes the requests, and the pure planner (`transaction/plan.rs`) groups them.
 
 use std::cell::OnceCell;
 
@@ -6,171 +8,213 @@ use crate::base::slot::shard_of;
 use crate::command::client::Client;
 use crate::command::spec::{Flags, Group, Run};
 use crate::command::table::Registered;
-use crate::config::PipelineOrder;
 use crate::net::Connection;
 use crate::resp::request::Args;
-use crate::transaction::plan::{self, Kind, Order, Plan};
+use crate::script::{Known, Length};
+use crate::transaction::plan::{self, Need, Order};
 
 use crate::engine::context::Context;
 use crate::engine::core::Core;
 use crate::engine::request::parse::Item;
-use crate::engine::request::window::{Window, need_of, observed_flags};
+use crate::engine::request::pipeline::Flow;
+use crate::engine::request::window::{Window, need_of, observed_flags, plain_order};
 
-/// How the requests of the current run are executed.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Path {
-    /// One by one. A request for another shard becomes a sequential batch, for which the connection waits.
-    #[default]
-    Direct,
-    /// Plain requests: those for the home shard run at once, the others join the batch.
-    Mixed,
-    /// All join the batch.
-    Batch(Order),
+/// How consecutive requests of one connection run.
+#[derive(Clone, Copy)]
+pub(crate) struct Plan {
+    /// The number of requests.
+    pub count: usize,
+    /// The order of the batch that they join, unless they run [`Order::Alone`].
+    pub order: Order,
+    /// Those for the home shard run at once, without a fragment.
+    pub runs_inline: bool,
+    /// In relaxed order: another shard that one of them needs.
+    pub remote: Option<u16>,
+    /// They are sequential, and return to a slot after they have left its shard.
+    pub revisits: bool,
+    /// It is a single request, and no other has been parsed behind it.
+    pub is_lone: bool,
+    pub scripts: ScriptSummary,
+}
+
+impl Plan {
+    #[inline]
+    pub fn new(count: usize, order: Order) -> Plan {
+        Plan {
+            count,
+            order,
+            runs_inline: order == Order::Alone,
+            remote: None,
+            revisits: false,
+            is_lone: false,
+            scripts: ScriptSummary::default(),
+        }
+    }
+}
+
+/// What a batch has to know about its scripts.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct ScriptSummary {
+    pub longest: Length,
+    pub has_stateful: bool,
+}
+
+impl ScriptSummary {
+    #[must_use]
+    pub fn with(self, script: &Known) -> Self {
+        ScriptSummary {
+            longest: self.longest.max(script.length),
+            has_stateful: self.has_stateful | script.is_stateful,
+        }
+    }
+}
+
+/// What a plan depends on besides the requests. Other cores change some of it, so it is read once.
+#[derive(Clone, Copy)]
+pub(super) struct Conditions {
+    /// The order of the connection's open batch.
+    pub open: Option<Order>,
+    /// The home shard, if requests can run on it now.
+    pub home: Option<u16>,
+    /// See [`observed_flags`].
+    pub observed: Option<Flags>,
 }
 
 impl Core {
-    /// Chooses the path for the first of these requests, whose arguments are `all`. Returns how many take it, or `None` if the
-    /// connection has to wait.
+    /// Plans the first of these requests, whose arguments are `all`. For a sequential plan, `needs` gets the shards of each.
     #[inline]
-    pub(crate) fn plan(
+    pub(super) fn plan(
         &mut self,
         connection: &mut Connection,
-        all: &Args<'_>,
-        items: &[Item],
-    ) -> Option<usize> {
-        self.reading.current = 0;
-        if self.cx.shards == 1 {
-            return Some(items.len());
+        (all, items): (&Args<'_>, &[Item]),
+        needs: &mut Vec<OnceCell<Need>>,
+    ) -> Result<Plan, Flow> {
+        let cx = &self.cx;
+        if cx.shards == 1 {
+            return Ok(Plan::new(items.len(), Order::Alone));
         }
-        let is_home_ready =
-            self.cx.shard.is_some() && self.cx.link().has_passed(connection.barrier);
-        let (client, order) = (
-            &connection.client,
-            connection.batch.as_ref().map(|it| it.order),
-        );
-        let is_plain = |item: &Item| {
+        let is_home_ready = cx.shard.is_some() && cx.link().has_passed(connection.barrier);
+        let conditions = Conditions {
+            open: connection.batch.as_ref().map(|batch| batch.order),
+            home: is_home_ready.then_some(cx.index as u16),
+            observed: observed_flags(self),
+        };
+        let mut plan = match self.plan_single_keys(connection, (all, items), conditions) {
+            Some(plan) => plan,
+            None => self.plan_in_full(connection, (all, items), needs, conditions)?,
+        };
+        if plan.order == Order::Relaxed {
+            // Only a fragment puts a client's own invalidations between its replies.
+            let (cx, batch) = (&self.cx, connection.batch.as_ref());
+            let defers = connection.tracks || batch.is_some_and(|it| it.has_fragment(cx.index));
+            plan.runs_inline = is_home_ready && !defers;
+            let keyed = items[..plan.count]
+                .iter()
+                .filter(|it| it.command.is_some_and(|it| it.plain));
+            let mut owners = keyed.map(|it| shard_of(it.slot, cx.shards) as u16);
+            plan.remote = owners.find(|owner| usize::from(*owner) != cx.index);
+        }
+        Ok(plan)
+    }
+
+    /// A shortcut for the most frequent input: commands with one key each, whose order no other client can observe.
+    #[inline]
+    fn plan_single_keys(
+        &self,
+        connection: &Connection,
+        (all, items): (&Args<'_>, &[Item]),
+        conditions: Conditions,
+    ) -> Option<Plan> {
+        let (cx, client, order) = (&self.cx, &connection.client, plain_order(&self.cx));
+        let (is_relaxed, Conditions { open, home, .. }) = (order == Order::Relaxed, conditions);
+        let fits = |item: &Item| {
             item.command.is_some_and(|command| {
-                command.plain && !self.cx.crosses_link(command, || item.hashed_args(all))
+                let is_unobserved = |flags| !command.spec.flags.any(flags);
+                let has_order = match is_relaxed {
+                    true => command.plain,
+                    false => {
+                        command.has_one_key() && conditions.observed.is_some_and(is_unobserved)
+                    }
+                };
+                has_order && !cx.crosses_link(command, || item.hashed_args(all))
             })
         };
-        let usual = match self.cx.config.pipeline_order {
-            PipelineOrder::Relaxed => Order::Relaxed,
-            PipelineOrder::Strict => Order::Split,
-        };
-        let is_usual = items.iter().all(is_plain)
+        let follows_writes = connection.unlogged.is_ordered || !is_relaxed;
+        let applies = items.iter().all(fits)
             && client.multi.is_none()
-            && may_batch(&self.cx, client)
-            && !(client.heavy | client.subscribed | connection.tracks | self.cx.has_monitors())
-            && order.is_none_or(|order| order == usual)
-            && (usual == Order::Relaxed || observed_flags(self) == Some(Flags::NONE))
-            && !((connection.unlogged.is_ordered || usual == Order::Split)
-                && self.aof.awaits_disk(&self.cx, connection));
-        (self.reading.remote, self.reading.is_lone) = (None, items.len() == 1);
-        if !is_usual {
-            return self.plan_in_full(connection, all, items, is_home_ready);
+            && may_batch(cx, client)
+            && !(client.heavy | client.subscribed | connection.tracks | cx.has_monitors())
+            && open.is_none_or(|open| open == order)
+            && !(follows_writes && self.aof.awaits_disk(cx, connection));
+        if !applies || is_relaxed {
+            return applies.then(|| Plan::new(items.len(), order));
         }
-        if usual == Order::Split {
-            let is_local = |it: &Item| shard_of(it.slot, self.cx.shards) == self.cx.index;
-            let runs_here = order.is_none() && is_home_ready && items.iter().all(is_local);
-            self.reading.ends_batch = false;
-            self.reading.path = match runs_here {
-                true => Path::Direct,
-                false => Path::Batch(usual),
-            };
-            return Some(items.len());
+        let is_local = |item: &Item| Some(shard_of(item.slot, cx.shards) as u16) == home;
+        let plan = match open.is_none() && items.iter().all(is_local) {
+            true => Plan::new(items.len(), Order::Alone),
+            false => Plan::new(items.len(), order),
+        };
+        #[cfg(test)]
+        {
+            let needs = vec![OnceCell::new(); items.len()];
+            let window = Window::new(self, client, (all, items), &needs, conditions);
+            let full = plan::plan(&window.orders, open, home, |index| window.need(index));
+            // Malformed requests need no shard, and another core may create a link at any time.
+            let is_comparable = |index| window.running(index).is_some_and(|it| !it.follows_links);
+            if (0..items.len()).all(is_comparable) {
+                assert_eq!(full, Some((plan.count, plan.order)), "the planners agree");
+            }
         }
-        self.reading.path = batch_path(&self.cx, connection, Order::Relaxed, is_home_ready);
-        if connection.batch.is_none() {
-            let mut owners = items.iter().map(|it| shard_of(it.slot, self.cx.shards));
-            self.reading.remote = owners.find(|owner| *owner != self.cx.index);
-        }
-        Some(items.len())
+        Some(plan)
     }
 
     #[inline(never)]
     fn plan_in_full(
         &mut self,
         connection: &mut Connection,
-        all: &Args<'_>,
-        items: &[Item],
-        is_home_ready: bool,
-    ) -> Option<usize> {
-        let open = connection.batch.as_ref().map(|batch| batch.order);
-        (self.reading.path, self.reading.ends_batch) = (Path::Direct, false);
-        if self.cx.refuses_most() && !connection.client.primary {
-            return open.is_none().then_some(items.len());
+        (all, items): (&Args<'_>, &[Item]),
+        needs: &mut Vec<OnceCell<Need>>,
+        conditions: Conditions,
+    ) -> Result<Plan, Flow> {
+        let (cx, Conditions { open, home, .. }) = (&self.cx, conditions);
+        if cx.refuses_most() && !connection.client.primary {
+            let alone = Plan::new(items.len(), Order::Alone);
+            return open.map_or(Ok(alone), |_| Err(Flow::Hold));
         }
-        if connection
-            .batch
-            .as_ref()
-            .is_some_and(|batch| batch.is_closed)
-        {
-            return None;
-        }
-        let mut needs = std::mem::take(&mut self.reading.cells);
         needs.clear();
         needs.resize_with(items.len(), OnceCell::new);
-        let (home, is_ordered) = (self.cx.index as u16, open > Some(Order::Relaxed));
-        let window = Window::new(self, &connection.client, (all, items), &needs, is_ordered);
-        let ready = is_home_ready.then_some(home);
-        let plan = plan::plan(&window.kinds, open, ready, |index| window.need(index));
-        let is_local = |index| window.need(index).owners.iter().all(|it| *it == home);
+        let window = Window::new(self, &connection.client, (all, items), needs, conditions);
+        let need = |index| window.need(index);
+        let (count, order) = plan::plan(&window.orders, open, home, need).ok_or(Flow::Hold)?;
         // The home shard's log keeps the order of its own writes.
         let stays_in_one_log = || {
-            matches!(plan, Plan::Direct(count) if (0..count).all(is_local))
-                && connection.unlogged.exclusive_round != self.cx.round.number()
+            let mut owners = (0..count).flat_map(|index| &need(index).owners);
+            order == Order::Alone
+                && owners.all(|it| usize::from(*it) == cx.index)
+                && connection.unlogged.exclusive_round != cx.round.number()
         };
-        let awaits_disk = self.aof.awaits_disk(&self.cx, connection) && !stays_in_one_log();
-        let needs_home = !is_home_ready
-            && matches!((&plan, window.running(0)), (Plan::Direct(_), Some(command))
-                if needs_home_shard(&self.cx, command, &items[0].args(all)));
-        let publishes = matches!(plan, Plan::Batch(count, _) | Plan::Direct(count)
-            if window.publishes && items[count - 1].end as usize > connection.drained_input);
-        let mut is_last = false;
-        if let Plan::Batch(count, Order::Sequential) = plan {
-            (0..count).for_each(|index| _ = window.need(index));
-            is_last = window.kinds[count - 1] == Kind::Last;
+        if self.aof.awaits_disk(cx, connection) && !stays_in_one_log() {
+            return Err(open.map_or(Flow::Yield, |_| Flow::Hold));
         }
+        if let (Order::Alone, None, Some(command)) = (order, home, window.running(0))
+            && needs_home_shard(cx, command, &items[0].args(all))
+        {
+            connection.needs_shard = true;
+            return Err(Flow::Hold);
+        }
+        let mut plan = Plan::new(count, order);
+        (plan.is_lone, plan.scripts) = (items.len() == 1, window.scripts.get());
+        if matches!(order, Order::Sequential | Order::Last) {
+            (0..count).for_each(|index| _ = need(index));
+            plan.revisits = plan::revisits_a_slot((0..count).map(need));
+        }
+        let publishes =
+            window.publishes && items[count - 1].end as usize > connection.drained_input;
         drop(window);
-        let planned = match plan {
-            Plan::Flush => None,
-            _ if awaits_disk => {
-                self.reading.waits = open.is_none();
-                None
-            }
-            _ if needs_home => {
-                connection.needs_shard = true;
-                None
-            }
-            _ if publishes && self.clients.barrier.must_wait(&mut self.cx, connection) => None,
-            Plan::Direct(count) => Some(count),
-            Plan::Batch(count, order) => {
-                self.reading.path = batch_path(&self.cx, connection, order, is_home_ready);
-                if order == Order::Sequential {
-                    let reading = &mut self.reading;
-                    reading.needs.clear();
-                    let planned = needs[..count].iter_mut().filter_map(OnceCell::take);
-                    reading.needs.extend(planned);
-                    reading.revisits = plan::revisits_a_slot(&reading.needs);
-                    reading.ends_batch = is_last;
-                }
-                Some(count)
-            }
-        };
-        self.reading.cells = needs;
-        planned
-    }
-}
-
-#[inline]
-fn batch_path(cx: &Context, connection: &Connection, order: Order, is_home_ready: bool) -> Path {
-    let open = connection.batch.as_ref();
-    let order = open.map_or(order, |batch| batch.order.max(order));
-    // Only a fragment puts a client's own invalidations between its replies.
-    let defers = connection.tracks || open.is_some_and(|batch| batch.has_fragment(cx.index));
-    match order > Order::Relaxed || defers || !is_home_ready {
-        true => Path::Batch(order),
-        false => Path::Mixed,
+        match publishes && self.clients.barrier.must_wait(&mut self.cx, connection) {
+            true => Err(Flow::Hold),
+            false => Ok(plan),
+        }
     }
 }
 

@@ -12,7 +12,7 @@ use crate::resp::request::Args;
 use crate::engine::clients::Clients;
 use crate::engine::clients::permissions::note_refusal;
 use crate::engine::context::Context;
-use crate::engine::request::input::Flow;
+use crate::engine::request::pipeline::Flow;
 use crate::engine::transaction::multi::forget_watches;
 
 /// Limits the log lines that clients can cause without a password.

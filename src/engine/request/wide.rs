@@ -14,7 +14,8 @@ use crate::resp::request::{Args, OwnedArgs};
 use crate::engine::clients::blocked::register;
 use crate::engine::clients::monitor::feed_monitors;
 use crate::engine::core::Core;
-use crate::engine::request::input::cursor_owner;
+use crate::engine::request::dispatch::cursor_owner;
+use crate::engine::request::plan::Plan;
 use crate::engine::request::window::{need_of, prefers_home};
 use crate::engine::transaction::pending::ShardsTask;
 use crate::engine::transaction::schedule::is_shown_when_run;
@@ -24,6 +25,7 @@ impl Core {
     pub(crate) fn run_wide(
         &mut self,
         connection: &mut Connection,
+        planned: &Plan,
         command: &'static Registered,
         args: &Args<'_>,
     ) {
@@ -33,7 +35,7 @@ impl Core {
                 return self.run_client_command(connection, command, handler, args);
             }
             Run::Query(begin) => return self.begin_query(connection, (command, begin), args),
-            Run::Script { .. } => return self.run_script_wide(connection, command, args),
+            Run::Script { .. } => return self.run_script_wide(connection, *planned, command, args),
             Run::Cursor { begin, .. }
                 if !is_alone && cursor_begins(args.opt(1).unwrap_or_default()) =>
             {
@@ -41,15 +43,17 @@ impl Core {
             }
             Run::Cursor { .. } => {
                 return match cursor_owner(&self.cx, args) {
-                    owner if owner == self.cx.index => self.run_here(connection, command, args),
-                    owner => self.add_request(connection, owner, command, args),
+                    owner if owner == self.cx.index => {
+                        self.run_here(connection, planned, command, args)
+                    }
+                    owner => self.add_request(connection, planned, owner, command, args),
                 };
             }
             Run::Whole(_) if is_shared_change(self.cx.slots.map(), &connection.client, command) => {
                 return self.begin_query(connection, (command, forward_change), args);
             }
             Run::Whole(plan) if !is_alone || is_guarded(&connection.client, command) => plan,
-            _ if is_alone => return self.run_here(connection, command, args),
+            _ if is_alone => return self.run_here(connection, planned, command, args),
             Run::Keys { plan, .. } | Run::Plan(plan)
                 if prefers_home(&self.cx, &connection.client, command)
                     && self.cx.owners_of(command, args).len() > 1 =>
@@ -64,8 +68,8 @@ impl Core {
             _ => {
                 let owners = need_of(&self.cx, command, args, false).owners;
                 return match owners.iter().all(|it| usize::from(*it) == self.cx.index) {
-                    true => self.run_here(connection, command, args),
-                    false => self.add_sequential(connection, &owners, command, args),
+                    true => self.run_here(connection, planned, command, args),
+                    false => self.add_sequential(connection, (planned, &owners), command, args),
                 };
             }
         };
@@ -77,6 +81,7 @@ impl Core {
     fn run_here(
         &mut self,
         connection: &mut Connection,
+        planned: &Plan,
         command: &'static Registered,
         args: &Args<'_>,
     ) {
@@ -93,8 +98,7 @@ impl Core {
         self.clients.outbox.is_publishing = false;
         let published = self.clients.outbox.published.take();
         let client = &connection.client;
-        let counts = self.reading.is_lone
-            && self.cx.shards > 1
+        let counts = planned.is_lone
             && client.reply_mode == ReplyMode::On
             && !(client.subscribed || client.primary);
         if let Some(publication) = published.filter(|_| counts) {

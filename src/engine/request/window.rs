@@ -1,6 +1,6 @@
-//! Describes parsed requests of one connection to the planner (`transaction/plan.rs`): the kind of each, and what it needs.
+//! Describes parsed requests of one connection to the planner (`transaction/plan.rs`): the order and the shards that each needs.
 
-use std::cell::OnceCell;
+use std::cell::{Cell, OnceCell};
 use std::sync::atomic::Ordering::Relaxed;
 
 use smallvec::SmallVec;
@@ -14,13 +14,13 @@ use crate::command::transactions::is_exec;
 use crate::config::PipelineOrder;
 use crate::resp::request::Args;
 use crate::script::{Known, Length};
-use crate::transaction::plan::{Kind, Need, Slots, merge};
+use crate::transaction::plan::{Need, Order, Slots, merge};
 
 use crate::engine::clients::permissions::may_still_run;
 use crate::engine::context::Context;
 use crate::engine::core::Core;
 use crate::engine::request::parse::{Item, LOOKAHEAD};
-use crate::engine::request::plan::may_batch;
+use crate::engine::request::plan::{Conditions, ScriptSummary, may_batch};
 
 /// Most watched keys of a client whose WATCH joins a batch. Its home core has to look for duplicates among them.
 const WATCHED_MAX: usize = 64;
@@ -31,19 +31,20 @@ pub(super) struct Window<'a> {
     client: &'a Client,
     all: &'a Args<'a>,
     items: &'a [Item],
-    pub kinds: SmallVec<[Kind; LOOKAHEAD]>,
+    pub orders: SmallVec<[Order; LOOKAHEAD]>,
     roles: SmallVec<[Role; LOOKAHEAD]>,
     needs: &'a [OnceCell<Need>],
     /// Requests with these flags have to be checked for an observer; `None` if all have to.
     observed: Option<Flags>,
-    /// The kind of a plain request, if neither the client's state nor an observer has to be considered.
-    usual_kind: Option<Kind>,
+    /// The order of a plain request, if neither the client's state nor an observer has to be considered.
+    usual_order: Option<Order>,
     /// An earlier request has selected a database.
     has_selected: bool,
     /// The client watches keys, or an earlier request is a WATCH.
     may_watch: bool,
     /// Some request is a PUBLISH of a client, or follows one in a transaction.
     pub publishes: bool,
+    pub scripts: Cell<ScriptSummary>,
 }
 
 /// What happens to a request when its turn comes.
@@ -66,15 +67,14 @@ struct Span {
 }
 
 impl<'a> Window<'a> {
-    /// `needs` has an empty cell for each request. `is_ordered` says that they join an ordered batch.
+    /// `needs` has an empty cell for each request.
     pub fn new(
         core: &'a Core,
         client: &'a Client,
         (all, items): (&'a Args<'a>, &'a [Item]),
         needs: &'a [OnceCell<Need>],
-        is_ordered: bool,
+        Conditions { open, observed, .. }: Conditions,
     ) -> Self {
-        let observed = observed_flags(core);
         let is_usual = observed == Some(Flags::NONE)
             && !(client.subscribed || client.tracking.is_some() || client.heavy)
             && may_batch(&core.cx, client);
@@ -83,26 +83,26 @@ impl<'a> Window<'a> {
             client,
             all,
             items,
-            kinds: SmallVec::new(),
+            orders: SmallVec::new(),
             roles: SmallVec::new(),
             needs,
             observed,
-            usual_kind: is_usual.then(|| plain_kind(&core.cx)),
+            usual_order: is_usual.then(|| plain_order(&core.cx)),
             has_selected: false,
             may_watch: client.watching.is_some(),
             publishes: false,
+            scripts: Cell::default(),
         };
-        core.reading.scripts.take();
         let (mut span, mut is_in_multi) = (Span::default(), client.multi.is_some());
         for (index, item) in items.iter().enumerate() {
             let command = window.command(item);
-            if let (Some(command), Some(kind), false) = (command, window.usual_kind, is_in_multi)
+            if let (Some(command), Some(order), false) = (command, window.usual_order, is_in_multi)
                 && command.has_one_key()
                 && !core.cx.crosses_link(command, || item.hashed_args(all))
             {
                 window
-                    .kinds
-                    .push(if command.plain { kind } else { Kind::Ordered });
+                    .orders
+                    .push(if command.plain { order } else { Order::Split });
                 window.roles.push(Role::Runs(command));
                 continue;
             }
@@ -114,12 +114,12 @@ impl<'a> Window<'a> {
                             && is_exec(command)
                             && queue.any(|it| is_publish(it.command)))
             });
-            let (kind, role) = match command {
-                None => (Kind::Plain, Role::Inert),
+            let (order, role) = match command {
+                None => (plain_order(&core.cx), Role::Inert),
                 Some(command) if command.spec.flags.has(Flags::IMMEDIATE) => {
                     let (name, at) = (command.spec.name, Some(index as u8));
                     let described = match is_in_multi && is_exec(command) {
-                        true => (window.kind_of_exec(span, index), Role::Exec(span)),
+                        true => (window.order_of_exec(span, index), Role::Exec(span)),
                         false => window.describe(command, &item.hashed_args(all)),
                     };
                     match name {
@@ -132,7 +132,7 @@ impl<'a> Window<'a> {
                     }
                     described
                 }
-                Some(_) if is_in_multi => (Kind::Ordered, Role::Inert),
+                Some(_) if is_in_multi => (Order::Split, Role::Inert),
                 Some(command) => {
                     if matches!(command.spec.run, Run::Client(_)) {
                         window.has_selected |= command.spec.name == "SELECT";
@@ -143,13 +143,14 @@ impl<'a> Window<'a> {
                     window.describe(command, &item.hashed_args(all))
                 }
             };
-            window.kinds.push(kind);
+            window.orders.push(order);
             window.roles.push(role);
-            if kind >= Kind::Last {
+            if order >= Order::Last {
                 break; // the plan ends here
             }
         }
-        if is_ordered || window.kinds.iter().any(|kind| *kind > Kind::Plain) {
+        if open > Some(Order::Relaxed) || window.orders.iter().any(|order| *order > Order::Relaxed)
+        {
             window.order_observed_plain_requests();
         }
         window
@@ -160,11 +161,11 @@ impl<'a> Window<'a> {
         if self.observed == Some(Flags::NONE) {
             return;
         }
-        for (index, item) in self.items.iter().enumerate().take(self.kinds.len()) {
-            if let (Kind::Plain, Role::Runs(command)) = (self.kinds[index], self.roles[index])
+        for (index, item) in self.items.iter().enumerate().take(self.orders.len()) {
+            if let (Order::Relaxed, Role::Runs(command)) = (self.orders[index], self.roles[index])
                 && self.is_observed(command, &item.hashed_args(self.all))
             {
-                self.kinds[index] = Kind::Sequential;
+                self.orders[index] = Order::Sequential;
             }
         }
     }
@@ -190,105 +191,107 @@ impl<'a> Window<'a> {
     }
 
     #[inline]
-    fn describe(&self, command: &'static Registered, args: &Args<'_>) -> (Kind, Role) {
+    fn describe(&self, command: &'static Registered, args: &Args<'_>) -> (Order, Role) {
         let (cx, client, flags) = (&self.core.cx, self.client, command.spec.flags);
         let on_one_shard = || match cx.owners_of(command, args).len() {
-            1 => Kind::Ordered,
-            _ => Kind::Sequential,
+            1 => Order::Split,
+            _ => Order::Sequential,
         };
         let is_lone = self.items.len() == 1 && client.multi.is_none();
         let mut role = Role::Runs(command);
-        let mut kind = match command.spec.run {
-            _ if !may_batch(cx, client) || client.heavy && flags.has(Flags::DECODES) => Kind::Alone,
-            Run::Shard(_) if command.plain => plain_kind(cx),
+        let mut order = match command.spec.run {
+            _ if !may_batch(cx, client) || client.heavy && flags.has(Flags::DECODES) => {
+                Order::Alone
+            }
+            Run::Shard(_) if command.plain => plain_order(cx),
             // By itself, it waits for the exact number of receivers.
-            Run::Publish(_) if is_lone => Kind::Alone,
+            Run::Publish(_) if is_lone => Order::Alone,
             Run::Keys { .. } | Run::Plan(_)
                 if is_lone
                     && prefers_home(cx, client, command)
-                    && on_one_shard() != Kind::Ordered =>
+                    && on_one_shard() != Order::Split =>
             {
-                Kind::Alone
+                Order::Alone
             }
-            Run::Shard(_) | Run::Any(_) | Run::Publish(_) | Run::Every { .. } => Kind::Ordered,
+            Run::Shard(_) | Run::Any(_) | Run::Publish(_) | Run::Every { .. } => Order::Split,
             Run::Keys { step, .. }
                 if (args.len() - 1).is_multiple_of(step.into()) && !args.has_long() =>
             {
-                Kind::Ordered
+                Order::Split
             }
-            Run::Plan(_) if flags.has(Flags::BLOCKING) => Kind::Last,
-            Run::Reach { everything, .. } if everything(args) => Kind::Sequential,
-            Run::Keys { .. } => Kind::Sequential,
+            Run::Plan(_) if flags.has(Flags::BLOCKING) => Order::Last,
+            Run::Reach { everything, .. } if everything(args) => Order::Sequential,
+            Run::Keys { .. } => Order::Sequential,
             Run::Plan(_) | Run::Reach { .. } => on_one_shard(),
-            Run::Script { .. } if client.primary || client.wants_debugger => Kind::Alone,
+            Run::Script { .. } if client.primary || client.wants_debugger => Order::Alone,
             Run::Script { source, .. } => match cx
                 .scripting
                 .scripts()
                 .known(source, args)
-                .inspect(|it| self.core.reading.note_script(it))
+                .inspect(|it| self.scripts.set(self.scripts.get().with(it)))
             {
                 Some(known) if known.is_wide => {
                     role = Role::Wide(command);
-                    Kind::Sequential
+                    Order::Sequential
                 }
                 Some(known) if may_run_in_parallel(known) => match args.get(2) {
-                    b"0" | b"1" => Kind::Ordered,
+                    b"0" | b"1" => Order::Split,
                     _ => on_one_shard(),
                 },
-                _ => Kind::Sequential,
+                _ => Order::Sequential,
             },
             Run::Client(_) if command.spec.name == "WATCH" => {
                 let watched = client.watching.as_ref().map_or(0, |it| it.keys.len());
                 match args.len() {
-                    count if count + watched > WATCHED_MAX => Kind::Alone,
-                    2 => Kind::Ordered,
+                    count if count + watched > WATCHED_MAX => Order::Alone,
+                    2 => Order::Split,
                     _ => on_one_shard(),
                 }
             }
-            Run::Client(_) if flags.any(Flags::BATCHABLE.and(Flags::IN_FRAGMENT)) => Kind::Ordered,
-            _ => Kind::Alone,
+            Run::Client(_) if flags.any(Flags::BATCHABLE.and(Flags::IN_FRAGMENT)) => Order::Split,
+            _ => Order::Alone,
         };
         if cx.crosses_link(command, || *args) {
-            kind = kind.max(Kind::Sequential);
+            order = order.max(Order::Sequential);
         }
-        if self.usual_kind.is_none() {
-            kind = kind.max(self.kind_for_observers(kind, command, args));
+        if self.usual_order.is_none() {
+            order = order.max(self.order_for_observers(order, command, args));
         }
-        (kind, role)
+        (order, role)
     }
 
-    /// The least kind with which monitors, blocked clients, subscribers and the client itself see a request in its place.
-    fn kind_for_observers(
+    /// The least order with which monitors, blocked clients, subscribers and the client itself see a request in its place.
+    fn order_for_observers(
         &self,
-        kind: Kind,
+        order: Order,
         command: &'static Registered,
         args: &Args<'_>,
-    ) -> Kind {
+    ) -> Order {
         let (client, flags, run) = (self.client, command.spec.flags, command.spec.run);
         if self.core.cx.has_monitors() {
             // These are shown by their home core.
             let is_at_home =
                 matches!(run, Run::Client(_)) && !runs_in_fragment(&self.core.cx, command);
             if is_at_home || flags.has(Flags::BLOCKING) || client.primary {
-                return Kind::Alone;
+                return Order::Alone;
             }
             return if client.subscribed {
-                Kind::Last
+                Order::Last
             } else {
-                Kind::Sequential
+                Order::Sequential
             };
         }
         let may_publish = matches!(run, Run::Publish(_))
-            || matches!(run, Run::Script { .. }) && kind > Kind::Ordered;
+            || matches!(run, Run::Script { .. }) && order > Order::Split;
         if client.subscribed && (may_publish || self.is_observed(command, args)) {
-            return Kind::Last; // its own messages precede the replies to its later requests
+            return Order::Last; // its own messages precede the replies to its later requests
         }
         // The reply to a divided request leaves no place for the client's own invalidation.
         let invalidates_own =
             client.tracking.is_some() && matches!(run, Run::Keys { .. }) && flags.has(Flags::WRITE);
-        match invalidates_own || kind == Kind::Ordered && self.is_observed(command, args) {
-            true => Kind::Sequential,
-            false => kind,
+        match invalidates_own || order == Order::Split && self.is_observed(command, args) {
+            true => Order::Sequential,
+            false => order,
         }
     }
 
@@ -364,8 +367,8 @@ impl<'a> Window<'a> {
         slots
     }
 
-    fn kind_of_exec(&self, span: Span, exec: usize) -> Kind {
-        let (mut kind, mut flags, mut count) = (Kind::Ordered, Flags::NONE, 0);
+    fn order_of_exec(&self, span: Span, exec: usize) -> Order {
+        let (mut order, mut flags, mut count) = (Order::Split, Flags::NONE, 0);
         let mut has_keyless = false;
         for (command, args) in self.queued(span, exec) {
             (flags, count) = (flags.and(command.spec.flags), count + 1);
@@ -373,30 +376,30 @@ impl<'a> Window<'a> {
                 command.spec.run,
                 Run::Any(_) | Run::Publish(_) | Run::Client(_)
             );
-            kind = kind.max(match command.spec.run {
-                Run::Shard(_) if self.usual_kind.is_some() && !command.follows_links => {
-                    Kind::Ordered
+            order = order.max(match command.spec.run {
+                Run::Shard(_) if self.usual_order.is_some() && !command.follows_links => {
+                    Order::Split
                 }
-                Run::Client(_) if only_replies(command) => Kind::Ordered,
-                Run::Client(_) => Kind::Alone,
-                Run::Every { .. } => Kind::Sequential,
+                Run::Client(_) if only_replies(command) => Order::Split,
+                Run::Client(_) => Order::Alone,
+                Run::Every { .. } => Order::Sequential,
                 _ if command.spec.flags.has(Flags::BLOCKING) && !self.client.subscribed => {
-                    Kind::Sequential
+                    Order::Sequential
                 }
                 _ => match self.describe(command, &args).0 {
-                    Kind::Plain if self.is_observed(command, &args) => Kind::Sequential,
-                    kind => kind,
+                    Order::Relaxed if self.is_observed(command, &args) => Order::Sequential,
+                    order => order,
                 },
             });
         }
         let earlier = self.client.multi.as_ref().filter(|_| span.multi.is_none());
         if count == 0
-            || kind == Kind::Alone
+            || order == Order::Alone
             || self.core.cx.has_monitors()
             || !may_batch(&self.core.cx, self.client)
             || earlier.is_some_and(|earlier| !may_still_run(self.client, &earlier.queue))
         {
-            return Kind::Alone;
+            return Order::Alone;
         }
         // Only an EXEC that runs in one place can be refused there: for a broken watch, or for memory that the batch has used up.
         // The same goes for following its reply with the client's own invalidations.
@@ -405,8 +408,8 @@ impl<'a> Window<'a> {
             || self.client.tracking.is_some() && flags.any(Flags::CHANGES);
         let need = || self.needs[exec].get_or_init(|| self.need_of_exec(span, exec));
         match is_whole && (has_keyless || need().owners.len() != 1) {
-            true => kind.max(Kind::Sequential),
-            false => kind,
+            true => order.max(Order::Sequential),
+            false => order,
         }
     }
 
@@ -466,10 +469,11 @@ fn only_replies(command: &Registered) -> bool {
     matches!(command.spec.name, "PING" | "ECHO" | "TIME")
 }
 
-fn plain_kind(cx: &Context) -> Kind {
+#[inline]
+pub(super) fn plain_order(cx: &Context) -> Order {
     match cx.config.pipeline_order {
-        PipelineOrder::Relaxed => Kind::Plain,
-        PipelineOrder::Strict => Kind::Ordered,
+        PipelineOrder::Relaxed => Order::Relaxed,
+        PipelineOrder::Strict => Order::Split,
     }
 }
 

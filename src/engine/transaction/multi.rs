@@ -29,7 +29,7 @@ use crate::engine::core::Core;
 use crate::engine::eviction::Room;
 use crate::engine::persistence::log::end_unit_on;
 use crate::engine::replication::apply::replay_held;
-use crate::engine::request::plan::Path;
+use crate::engine::request::plan::Plan;
 use crate::engine::transaction::pending::ShardsTask;
 
 /// Memory of a watched key beside its name: the client and the shard both keep it.
@@ -115,10 +115,11 @@ impl Clients {
 }
 
 impl Core {
-    /// Runs EXEC: finds out which shards it needs.
+    /// Runs EXEC. If it is `batched`, it joins the batch with that plan and those shards. Otherwise it finds out which shards it needs.
     pub(crate) fn exec(
         &mut self,
         connection: &mut Connection,
+        batched: Option<(&Plan, &[u16])>,
         command: &'static Registered,
         args: &Args<'_>,
     ) {
@@ -168,12 +169,8 @@ impl Core {
         }
         let multi = multi.expect("an EXEC without MULTI was refused");
         let watching = connection.client.watching.take();
-        if self.reading.path != Path::Direct {
-            let owners = match self.reading.path {
-                Path::Batch(Order::Sequential) => self.planned_owners(),
-                _ => Owners::new(),
-            };
-            self.add_exec(connection, &multi.queue, &owners, watching, shown);
+        if let Some(planned) = batched {
+            self.add_exec(connection, planned, &multi.queue, watching, shown);
             return self
                 .command_log
                 .ran_since(&mut self.cx, command, args, begun, 0);
@@ -236,7 +233,8 @@ impl Core {
             && !multi.queue.is_empty()
             && may_still_run(&connection.client, &multi.queue)
         {
-            self.add_exec(connection, &multi.queue, &[one], watching, shown);
+            let plan = Plan::new(1, Order::Alone);
+            self.add_exec(connection, (&plan, &[one]), &multi.queue, watching, shown);
             self.command_log
                 .ran_since(&mut self.cx, command, args, begun, 0);
             return;

@@ -26,6 +26,7 @@ use crate::engine::cluster::slots::redirection_on_held;
 use crate::engine::context::{Context, Held, begin_unit_on};
 use crate::engine::core::Core;
 use crate::engine::persistence::log::end_unit_on;
+use crate::engine::request::plan::Plan;
 use crate::engine::request::window::need_of;
 use host::{Leaving, ScriptHost, log_line};
 
@@ -98,6 +99,7 @@ impl Core {
     pub(crate) fn run_script_wide(
         &mut self,
         connection: &mut Connection,
+        mut plan: Plan,
         command: &'static Registered,
         args: &Args<'_>,
     ) {
@@ -120,7 +122,7 @@ impl Core {
                     && self.cx.slots.map().is_some()
                     && !is_debugged
                 {
-                    return self.add_request(connection, owner.into(), command, args);
+                    return self.add_request(connection, &plan, owner.into(), command, args);
                 }
                 return refuse_script(
                     &mut self.cx,
@@ -148,8 +150,8 @@ impl Core {
             }
             owners = self.cx.everyone().into();
         }
-        self.reading.note_script(&known);
-        self.add_sequential(connection, &owners, command, args);
+        plan.scripts = plan.scripts.with(&known);
+        self.add_sequential(connection, (&plan, &owners), command, args);
     }
 
     /// Runs a script over the held shards. False if it needs others: its effects are undone, and it has to start again with all

@@ -1,0 +1,204 @@
+//! The run stage for one request: admits it, and then runs it on the home shard or adds it to the connection's batch.
+
+use std::cell::OnceCell;
+
+use crate::base::slot::shard_of;
+use crate::command::client::ShardFn;
+use crate::command::spec::{Flags, Run};
+use crate::command::table::Registered;
+use crate::command::{cursor_slot, transactions};
+use crate::net::{Awaited, Connection};
+use crate::resp::request::Args;
+use crate::transaction::plan::{Need, Order};
+
+use crate::engine::context::Context;
+use crate::engine::core::Core;
+use crate::engine::request::long_reply::Home;
+use crate::engine::request::parse::{Found, Item, resolve_command};
+use crate::engine::request::pipeline::Flow;
+use crate::engine::request::plan::{Plan, needs_home_shard};
+
+/// The replies within a batch are compared with the client's limits from this size on.
+const LARGE_REPLIES: usize = 64 * 1024;
+
+/// The plan of a request, and what the request needs if that plan is sequential.
+type Planned<'a> = (&'a Plan, Option<&'a OnceCell<Need>>);
+
+impl Core {
+    /// Runs one request, or sends it to the core that can.
+    #[inline]
+    pub(super) fn dispatch(
+        &mut self,
+        connection: &mut Connection,
+        planned: Planned<'_>,
+        mut args: Args<'_>,
+        item: &Item,
+    ) -> Flow {
+        let found = match resolve_command(&self.cx, &args, item) {
+            Ok(found) => found,
+            Err(error) => {
+                return self.clients.refuse_unknown(
+                    &mut self.cx,
+                    connection,
+                    item.command,
+                    &args,
+                    &error,
+                );
+            }
+        };
+        let command = found.command;
+        args = args.with_key(found.key, found.hash, found.slot);
+        let previous = connection.client.last_command.replace(command);
+        let is_alone = planned.0.order == Order::Alone;
+        let flow = match self.admit(connection, &found, &mut args, previous, is_alone) {
+            Ok(muted) => {
+                connection.commands += 1;
+                connection.has_written |= command.spec.flags.any(Flags::CHANGES);
+                if let Run::Shard(handler) = command.spec.run {
+                    args.caller.borrows = !muted;
+                    args.caller.waits = !muted & !args.caller.primary & item.is_alone(&args);
+                    self.route(connection, planned.0, &found, handler, &args, muted)
+                } else {
+                    self.dispatch_wide(connection, planned, command, &args, item.end)
+                }
+            }
+            Err(flow) => flow,
+        };
+        if matches!(flow, Flow::Hold | Flow::Yield) {
+            connection.client.last_command = previous; // the request will come again
+        }
+        flow
+    }
+
+    /// Runs a command with one key here, or adds it to the connection's batch.
+    #[inline]
+    fn route(
+        &mut self,
+        connection: &mut Connection,
+        plan: &Plan,
+        found: &Found,
+        handler: ShardFn,
+        args: &Args<'_>,
+        muted: bool,
+    ) -> Flow {
+        let (command, is_alone) = (found.command, plan.order == Order::Alone);
+        let owner = shard_of(found.slot, self.cx.shards);
+        if !plan.runs_inline
+            || owner != self.cx.index
+            || is_alone && self.cx.crosses_link(command, || *args)
+        {
+            self.add_request(connection, plan, owner, command, args);
+            if let Some(batch) = &mut connection.batch {
+                batch.requests += u64::from(plan.runs_inline && !is_alone);
+            }
+            return if is_alone { Flow::Stop } else { Flow::Next };
+        }
+        let Some(mut shard) = self.cx.shard.take() else {
+            return Flow::Hold;
+        };
+        if command.spec.flags.any(Flags::CHANGES) {
+            let round = self.cx.round.number();
+            connection.unlogged.note(round, shard.uncommitted, is_alone);
+        }
+        if let Some(remote) = plan.remote.filter(|_| connection.batch.is_none()) {
+            let (batch, pool) = self.open_batch(connection, plan);
+            batch.index_of(remote.into(), pool); // so that this reply is not sent by itself
+        }
+        if let Some(batch) = &mut connection.batch {
+            let commit = self.cx.round.take_commit();
+            self.execute(&mut shard, command, handler, args, batch.inline());
+            batch.depend_on_commit(self.cx.round.take_commit());
+            self.cx.round.depend_on_commit(commit);
+            let is_large = !shard.shared_strings.is_empty() || batch.inline().len() > LARGE_REPLIES;
+            batch.end_inline(&mut shard.shared_strings);
+            self.restore_home(shard);
+            if is_large {
+                self.clients.limit_replies(&mut self.cx, connection);
+            }
+            return Flow::Next;
+        }
+        let out = connection.output.buffer();
+        let start = out.len();
+        self.execute(&mut shard, command, handler, args, out);
+        if shard.unfinished_reply.is_some() {
+            let first = out.split_off(start);
+            let home = Home::Here(connection.place);
+            self.long_replies.begin_long_reply(
+                &mut self.cx,
+                &mut shard,
+                home,
+                command,
+                args,
+                first,
+            );
+            connection.state.wait_for(Awaited::LongReply);
+            self.restore_home(shard);
+            return Flow::Stop;
+        }
+        if !shard.shared_strings.is_empty() {
+            connection.output.insert(&mut shard.shared_strings);
+        }
+        if muted {
+            connection.end_reply(start);
+        } else {
+            connection.output.close_reply();
+        }
+        self.restore_home(shard);
+        Flow::Next
+    }
+
+    /// Runs a command that is not for a single key.
+    #[inline(never)]
+    fn dispatch_wide(
+        &mut self,
+        connection: &mut Connection,
+        (plan, need): Planned<'_>,
+        command: &'static Registered,
+        args: &Args<'_>,
+        end: u32,
+    ) -> Flow {
+        let is_batched = plan.order != Order::Alone;
+        if !is_batched && self.cx.shard.is_none() {
+            // Of the commands that a busy or loading server runs, those about clients need no shard.
+            let waits = match command.spec.run {
+                Run::Client(_) if self.cx.refuses_most() => false,
+                _ => self.cx.refuses_most() || needs_home_shard(&self.cx, command, args),
+            };
+            if waits {
+                return Flow::Hold;
+            }
+        }
+        if connection.client.primary
+            && self
+                .following
+                .feed_command(&self.cx, command, args, end.into())
+        {
+            return Flow::Next;
+        }
+        if is_batched {
+            let owners = need
+                .and_then(OnceCell::get)
+                .map_or(&[][..], |it| &it.owners);
+            self.add_to_batch(connection, (plan, owners), command, args);
+            return Flow::Next;
+        }
+        self.run_wide(connection, plan, command, args);
+        if command.spec.flags.any(Flags::CHANGES) || transactions::is_exec(command) {
+            self.cx.round.note_writes(connection);
+        }
+        if connection.state.is_waiting()
+            || connection.batch.is_some()
+            || connection.publication.is_some()
+            || !connection.state.is_open()
+        {
+            Flow::Stop
+        } else {
+            Flow::Next
+        }
+    }
+}
+
+/// The shard that a SCAN cursor points to.
+pub fn cursor_owner(cx: &Context, args: &Args<'_>) -> usize {
+    usize::from(cursor_slot(args.opt(1).unwrap_or_default())) % cx.shards
+}

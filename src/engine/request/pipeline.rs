@@ -1,0 +1,334 @@
+//! The stages of a request, in order.
+//!
+//! | Stage | Function | Result |
+//! |---|---|---|
+//! | parse | `Reading::parse` | up to 32 requests, and where parsing stopped |
+//! | plan | `Core::plan` | a [`Plan`] for the first of them |
+//! | run | `Core::dispatch`, for each request | a [`Flow`]; the request has run on the home shard, or has joined the batch |
+//! | | `Core::launch_batch` | the batch takes the forward, split or exclusive path |
+//! | commit | `Core::log_changes`, `Core::finish_batch` | its writes are in the logs of all its shards |
+//! | reply | `Core::send_replies` | one send for each connection |
+//!
+//! A request that cannot begin stays in the connection's input, and passes all stages again when the connection resumes.
+
+use std::cell::OnceCell;
+
+use crate::command::spec::Run;
+use crate::command::table::Registered;
+use crate::net::{Connection, LongInput};
+use crate::observe::{ExclusiveCause, Path};
+use crate::resp::request::{Args, Span};
+use crate::resp::{ErrorReply, parser};
+use crate::structures::entry::Text;
+use crate::transaction::plan::{Need, Order};
+
+use crate::engine::core::Core;
+use crate::engine::request::parse::{Item, Stop};
+use crate::engine::request::plan::Plan;
+
+/// What follows a request.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Flow {
+    /// The next request can run.
+    Next,
+    /// The request was refused, so the plan for the next ones may no longer hold.
+    Refused,
+    /// The request has begun, and the next one must wait for it.
+    Stop,
+    /// The request did not run. The end of what it waits for resumes the connection.
+    Hold,
+    /// The request did not run, and is tried again after the other connections.
+    Yield,
+}
+
+/// Requests that were parsed together. The vectors are reused.
+#[derive(Default)]
+pub(super) struct Requests {
+    pub spans: Vec<Span>,
+    pub items: Vec<Item>,
+    /// What each request of the current plan needs, as far as the planner has asked.
+    needs: Vec<OnceCell<Need>>,
+}
+
+/// The progress through one connection's input.
+struct Cursor {
+    /// The bytes and the number of the requests that have begun.
+    bytes: usize,
+    requests: usize,
+    /// How many more may begin in this event-loop iteration.
+    budget: u32,
+    /// The long arguments of the first request, until it has begun.
+    long: Option<Box<LongInput>>,
+}
+
+impl Cursor {
+    #[inline]
+    fn long_arguments(&self) -> &[Text] {
+        self.long.as_ref().map_or(&[], |long| long.arguments())
+    }
+
+    #[inline]
+    fn advance(&mut self, item: &Item) {
+        let weight = item.command.map_or(1, |it| it.weight.into());
+        (self.bytes, self.requests) = (item.end as usize, self.requests + 1);
+        self.budget = self.budget.saturating_sub(weight);
+    }
+}
+
+impl Core {
+    /// Runs the requests in `bytes` until none is left or one has to wait. Returns the number of bytes used, and why it stopped.
+    pub(super) fn run_input(&mut self, connection: &mut Connection, bytes: &[u8]) -> (usize, Flow) {
+        let mut cursor = Cursor {
+            bytes: 0,
+            requests: 0,
+            budget: self.cx.request_budget(connection),
+            long: connection.long.take_if(|long| !long.is_coming()),
+        };
+        (connection.needs, connection.needs_shard) = (0, false);
+        // A reply also acknowledges earlier writes that had none.
+        self.cx.round.depend_on_commit(connection.unlogged.commit);
+        connection
+            .output
+            .lend(self.clients.connections.spare_buffers());
+        let outer = self.cx.dependency.take();
+        let mut requests = std::mem::take(&mut self.reading.requests);
+        let mut flow = Flow::Next;
+        while flow == Flow::Next {
+            flow = self.parse_and_run(connection, bytes, &mut requests, &mut cursor);
+        }
+        self.reading.requests = requests;
+        connection
+            .dependency
+            .merge(self.cx.dependency.replace(outer));
+        if cursor.long.is_some() {
+            connection.long = cursor.long;
+        }
+        self.exchange.add_credit();
+        self.count_unbatched(connection, cursor.requests);
+        self.launch_batch(connection);
+        let spare = self.clients.connections.spare_buffers();
+        spare.extend(connection.output.release());
+        (cursor.bytes, flow)
+    }
+
+    /// Parses the next requests and runs them.
+    #[inline]
+    fn parse_and_run(
+        &mut self,
+        connection: &mut Connection,
+        bytes: &[u8],
+        requests: &mut Requests,
+        cursor: &mut Cursor,
+    ) -> Flow {
+        let Requests { spans, items, .. } = requests;
+        spans.clear();
+        items.clear();
+        let (cx, long) = (&self.cx, cursor.long_arguments());
+        let mut stop =
+            self.reading
+                .parse(cx, connection, bytes, long, cursor.bytes, (spans, items));
+        let mut grouped = 0;
+        if items.len() > 1 && items[0].names_subcommand() && cursor.long.is_none() {
+            let most = cursor.budget as usize;
+            grouped = self.begin_grouped(connection, bytes, (spans, items, &mut stop), most);
+            items[..grouped]
+                .iter()
+                .for_each(|item| cursor.advance(item));
+        }
+        let flow = match grouped {
+            0 => self.run_requests(connection, bytes, requests, cursor),
+            _ => Flow::Stop,
+        };
+        if flow != Flow::Next {
+            rewind_parser(connection, requests, cursor, &stop);
+            return flow;
+        }
+        match stop {
+            Stop::More(at) => {
+                cursor.bytes = at;
+                Flow::Next
+            }
+            Stop::Used(at, missing) => {
+                (cursor.bytes, connection.needs) = (at, bytes.len() - at + missing);
+                Flow::Hold
+            }
+            // The replies of the batch come first. Then the same bytes are parsed again.
+            Stop::Failed(_) | Stop::Quoted(_) if connection.batch.is_some() => {
+                connection.parser.restart();
+                Flow::Hold
+            }
+            Stop::Failed(text) => self.fail_protocol(connection, bytes, cursor, &text),
+            Stop::Quoted(at) => self.run_quoted(connection, (bytes, at), cursor),
+        }
+    }
+
+    /// Plans and runs parsed requests.
+    fn run_requests(
+        &mut self,
+        connection: &mut Connection,
+        bytes: &[u8],
+        requests: &mut Requests,
+        cursor: &mut Cursor,
+    ) -> Flow {
+        let (first, mut begun, mut flow) = (cursor.requests, 0, Flow::Next);
+        while flow == Flow::Next && begun < requests.items.len() {
+            let items = &requests.items[begun..];
+            let all = Args::new(bytes, &requests.spans, connection.client.caller());
+            let all = all.with_apart(cursor.long_arguments());
+            flow = match self.plan(connection, (&all, items), &mut requests.needs) {
+                Ok(plan) => {
+                    if begun == 0 && items.len() > 1 && plan.runs_inline {
+                        self.reading.prefetch_parsed(&self.cx, &all, items);
+                    }
+                    self.run_plan(connection, &plan, (bytes, requests, begun), cursor)
+                }
+                Err(flow) => flow,
+            };
+            begun = cursor.requests - first;
+        }
+        if !self.popular.pass(begun as u32) {
+            // A primary's stream says nothing about clients of this server.
+            let (Requests { spans, items, .. }, is_client) =
+                (&*requests, !connection.client.primary);
+            let key_of = |at: usize| items[at].key(bytes, spans).filter(|_| is_client);
+            self.popular.note_keys(begun, key_of);
+        }
+        flow
+    }
+
+    /// Runs the requests of a plan, which begin at index `first`.
+    #[inline]
+    fn run_plan(
+        &mut self,
+        connection: &mut Connection,
+        plan: &Plan,
+        (bytes, requests, first): (&[u8], &Requests, usize),
+        cursor: &mut Cursor,
+    ) -> Flow {
+        for (index, item) in requests.items[first..][..plan.count].iter().enumerate() {
+            if cursor.budget == 0 {
+                return Flow::Yield;
+            }
+            self.cx.refresh_clock();
+            let all = Args::new(bytes, &requests.spans, connection.client.caller());
+            let args = item.args(&all.with_apart(cursor.long_arguments()));
+            let flow = self.dispatch(connection, (plan, requests.needs.get(index)), args, item);
+            if matches!(flow, Flow::Hold | Flow::Yield) {
+                connection.needs_shard = self.cx.shard.is_none();
+                return flow;
+            }
+            cursor.advance(item);
+            if let Some(long) = cursor.long.take() {
+                self.cx.free_texts(long.into_orphans()); // before the next command changes the values that it has brought
+            }
+            let mut yields = false;
+            match &mut connection.batch {
+                Some(batch) => batch.requests += u64::from(!plan.runs_inline || flow == Flow::Stop),
+                None => yields = flow == Flow::Next && !self.may_continue(connection),
+            }
+            if connection.output.blocks() > 0 {
+                self.clients.limit_replies(&mut self.cx, connection);
+            }
+            match flow {
+                _ if !connection.state.is_open() => return Flow::Stop,
+                _ if yields => return Flow::Yield,
+                Flow::Stop => return flow,
+                Flow::Refused if !plan.runs_inline => break, // the plan has assumed that a MULTI or EXEC succeeds
+                _ => {}
+            }
+        }
+        match plan.order == Order::Last && connection.batch.is_some() {
+            true => Flow::Stop,
+            false => Flow::Next,
+        }
+    }
+
+    /// Called after a request that has run here. False if the next one has to wait for the next turn: for pushes to the client itself,
+    /// or for a transaction that has stopped the shard's clock during a slow script.
+    #[inline]
+    fn may_continue(&mut self, connection: &mut Connection) -> bool {
+        let client = &connection.client;
+        let is_script = |it: &Registered| matches!(it.spec.run, Run::Script { .. });
+        if client.last_command.is_some_and(is_script) && self.cx.shards > 1 {
+            self.cx.refresh_clock();
+            let now = self.cx.clock.moment();
+            if self.cx.scripting.was_slow()
+                && self.cx.shard.as_ref().is_some_and(|it| it.time() < now)
+            {
+                return false;
+            }
+        }
+        let may_continue = !(client.subscribed | connection.tracks)
+            || connection.state.is_waiting()
+            || client.announcing
+            || self.clients.deliver_pending(&mut self.cx, connection);
+        if !may_continue {
+            self.clients.await_own_pushes(&self.cx, connection);
+        }
+        may_continue
+    }
+
+    /// Runs the inline request with quotes that begins at offset `at`.
+    #[cold]
+    fn run_quoted(
+        &mut self,
+        connection: &mut Connection,
+        (bytes, at): (&[u8], usize),
+        cursor: &mut Cursor,
+    ) -> Flow {
+        let (request, length) = match parser::unquoted(&bytes[at..]) {
+            Ok(unquoted) => unquoted,
+            Err(text) => return self.fail_protocol(connection, bytes, cursor, &text),
+        };
+        let mut requests = Requests::default();
+        let parsed = (&mut requests.spans, &mut requests.items);
+        self.reading
+            .parse(&self.cx, connection, &request, &[], 0, parsed);
+        match requests.items.first_mut() {
+            Some(item) => item.end = (at + length) as u32, // an offset in the received bytes, not in the converted request
+            None => cursor.bytes = at + length,
+        }
+        self.run_requests(connection, &request, &mut requests, cursor)
+    }
+
+    /// Answers a protocol error, and drops the rest of the input.
+    #[cold]
+    fn fail_protocol(
+        &mut self,
+        connection: &mut Connection,
+        bytes: &[u8],
+        cursor: &mut Cursor,
+        text: &[u8],
+    ) -> Flow {
+        self.clients
+            .write_error(&self.cx, connection, &ErrorReply::protocol(text));
+        connection.state.close_after_replies();
+        cursor.bytes = bytes.len();
+        Flow::Stop
+    }
+
+    /// Counts the paths of an input's requests, except for those in its batch.
+    #[inline]
+    fn count_unbatched(&mut self, connection: &Connection, requests: usize) {
+        let batched = connection.batch.as_ref().map_or(0, |batch| batch.requests);
+        let gathered = std::mem::take(&mut self.reading.gathered);
+        let paths = &self.cx.counters().paths;
+        if gathered > 0 {
+            paths.count_exclusive(ExclusiveCause::CrossShard, gathered);
+        }
+        paths.count(
+            Path::Local,
+            (requests as u64).saturating_sub(batched + gathered),
+        );
+    }
+}
+
+/// Makes the parser begin again with the first request that has not begun.
+fn rewind_parser(connection: &mut Connection, requests: &Requests, cursor: &Cursor, stop: &Stop) {
+    if let (Some(_), Some(first)) = (&cursor.long, requests.items.first()) {
+        let request = &requests.spans[..first.spans_to as usize];
+        connection.parser.put_back(first.end as usize, request);
+    } else if !matches!(stop, Stop::Used(at, _) if *at == cursor.bytes) {
+        connection.parser.restart();
+    }
+}
