@@ -252,7 +252,6 @@ impl Core {
 
     /// Writes the changes to the log. Replies that depend on the disk are held back from here on.
     fn log_changes(&mut self) {
-        self.clients.take_served(&mut self.cx); // before the messages that tell of the change
         self.clients.flush_pushes(&mut self.cx);
         self.clients.take_served(&mut self.cx);
         self.aof.flush_home(&mut self.cx);

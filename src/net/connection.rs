@@ -447,6 +447,12 @@ impl Connection {
         self.blocked.as_ref()?.waiter.clone()
     }
 
+    /// Whether another core may have computed a reply that has not arrived. Pushes have to follow that reply.
+    pub fn has_reply_in_transit(&self) -> bool {
+        let waiter = self.blocked.as_ref().and_then(|it| it.waiter.as_ref());
+        self.batch.is_some() || waiter.is_some_and(|waiter| waiter.is_over())
+    }
+
     /// Whether it is blocked and has not been unblocked yet. A client that waits for replicas gets its reply a moment after its
     /// timeout.
     pub fn can_be_unblocked(&self) -> bool {

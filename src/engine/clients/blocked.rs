@@ -261,6 +261,7 @@ impl Clients {
         {
             self.blocked.unblock(cx, &mut connection);
             self.finish_with(cx, &mut connection, &reply);
+            self.write_late(cx, &mut connection);
             self.moving.leave_if_due(cx, &mut connection); // a worker is blocked at nearly all other times
         } else if connection.batch.is_some() {
             // The part that reports the blocking is still on its way.

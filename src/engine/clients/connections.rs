@@ -387,6 +387,8 @@ impl Clients {
             .fetch_sub(1, std::sync::atomic::Ordering::Relaxed);
         forget_watches(cx, connection);
         self.blocked.cancel_on_close(cx, connection);
+        connection.late.clear();
+        self.outbox.acks.end_delay(cx, connection.place);
         self.memory.discount_client(cx, connection);
         self.subscribers.forget_subscriptions(cx, connection);
         self.subscribers.forget_tracking(cx, connection);

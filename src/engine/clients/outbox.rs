@@ -458,7 +458,7 @@ impl Clients {
                     } else {
                         (redirected && client.subscribed).then_some(Form::Message)
                     };
-                    is_late = form.is_some() && connection.batch.is_some();
+                    is_late = form.is_some() && connection.has_reply_in_transit();
                     form.map(|form| invalidation.bytes(form))
                 });
                 if is_late && writer != 0 {
@@ -591,9 +591,9 @@ impl Clients {
         }
     }
 
-    /// Writes the messages that came while the connection's batch was running, now that its replies are written.
+    /// Writes the messages that have waited for a reply in transit, if that is written.
     pub fn write_late(&mut self, cx: &mut Context, connection: &mut Connection) {
-        if !connection.late.is_empty() {
+        if !connection.late.is_empty() && !connection.has_reply_in_transit() {
             connection.output.buffer().append(&mut connection.late);
             connection.output.close_reply();
             self.outbox.acks.end_delay(cx, connection.place);
@@ -610,7 +610,7 @@ pub fn write<'a>(
         return false;
     }
     if let Some(bytes) = bytes(connection) {
-        if connection.batch.is_some() {
+        if connection.has_reply_in_transit() {
             connection.late.extend_from_slice(bytes);
         } else {
             connection.output.buffer().extend_from_slice(bytes);

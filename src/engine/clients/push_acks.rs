@@ -6,7 +6,8 @@
 //! sends each such core a question behind the pushes. Until all have answered, the connection's replies are held back and it
 //! runs no more commands; requests that were read together wait once, not each for itself. That is also the backpressure on publishers.
 //!
-//! An invalidation for a client whose batch is running has to follow that batch's replies, so the answer waits for them.
+//! An invalidation for a client whose batch is running, or whose blocking command has been served, has to follow those replies, so
+//! the answer waits for them.
 //!
 //! When the answers are there, the replies are passed to the ring before the next requests run. These may change such keys again,
 //! and a client that goes on writing would otherwise never get a reply.
@@ -130,14 +131,14 @@ impl PushAcks {
         }
     }
 
-    /// An invalidation that `writer` has caused waits for the batch of this connection.
+    /// An invalidation that `writer` has caused waits for a reply to this connection.
     pub fn delay(&mut self, writer: u64, place: Place) {
         if !self.late.contains(&(writer, place)) {
             self.late.push((writer, place));
         }
     }
 
-    /// That batch has ended.
+    /// That reply is written, or the connection has ended.
     pub fn end_delay(&mut self, cx: &mut Context, place: Place) {
         self.late.retain(|(_, late)| *late != place);
         for (writer, mut late) in std::mem::take(&mut self.delayed) {

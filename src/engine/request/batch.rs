@@ -373,14 +373,16 @@ impl Core {
             self.command_log
                 .write_replies(&mut self.cx, connection, &mut batch);
         }
-        self.clients.write_late(&mut self.cx, connection);
         if batch.order >= Order::Last {
             self.clients.await_own_pushes(&self.cx, connection);
         }
+        let has_blocked = blocked.is_some();
         if let Some(waiter) = blocked {
             self.clients
                 .on_blocked_remotely(&mut self.cx, connection, waiter);
-        } else if !connection.state.is_closed() {
+        }
+        self.clients.write_late(&mut self.cx, connection);
+        if !has_blocked && !connection.state.is_closed() {
             self.run_final_wait(connection);
             self.clients.resume(&mut self.cx, connection);
             if !self.clients.outbox.acks.is_noted() {

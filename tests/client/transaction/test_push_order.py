@@ -7,7 +7,7 @@ from contextlib import nullcontext
 import pytest
 from dataset_kit import must_all
 from process_kit import repeating
-from support import ErrorReply, encode, readable
+from support import ErrorReply, encode, readable, wait_until
 
 pytestmark = pytest.mark.shards(4, soak=(1, 2, 16))
 
@@ -229,3 +229,19 @@ def test_a_tracking_client_that_cannot_receive_invalidations_still_gets_its_repl
         one, other = f"a{number}", f"b{number}"
         assert client.pipeline([("GET", one), ("SET", one, 1), ("GET", one)]) == [None, b"OK", b"1"]
         client.must("RENAME", one, other)
+
+
+@pytest.mark.parametrize("aof", ["no", "yes"])
+def test_the_reply_to_an_unblocked_command_precedes_its_invalidation(servers, borrow, aof):
+    server = servers.slotwise("--move-clients", "no", "--borrow", borrow, "--appendonly", aof, "--appendfsync", "always").start()
+    producer, workers = server.client(), [server.client(resp=3) for _ in KEYS]
+    for worker, source, target in itertools.product(workers, KEYS, KEYS[:2]):
+        active = f"{{{target}}}active"
+        must_all(worker, [("CLIENT", "TRACKING", "ON"), ("LLEN", active)])
+        worker.send("BLMOVE", source, active, "LEFT", "RIGHT", 0)
+        wait_until(lambda: b"blocked_clients:1" in producer.must("INFO", "clients"), 10, "the worker to block")
+        producer.must("RPUSH", source, "job")
+        received = b""
+        while b"job\r\n" not in received or b"active\r\n" not in received:
+            received += worker.socket.recv(4096) or pytest.fail("the worker was disconnected")
+        assert received.startswith(b"$3\r\njob\r\n>"), (source, active)

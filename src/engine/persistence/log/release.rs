@@ -60,8 +60,7 @@ impl Aof {
         self.mails.push((to, message));
     }
 
-    /// Sends such answers now, unless they have to wait for the disk: a blocked client must read its element before the
-    /// messages that tell of the change.
+    /// Sends such answers now, unless they have to wait for the disk.
     pub fn send_logged_mails(&mut self, cx: &mut Context) {
         if !cx.round.is_gating() && !self.mails.is_empty() {
             self.flush_home(cx);
