@@ -322,6 +322,7 @@ impl Core {
         self.migrations.tick();
         self.clients.check_connections(&mut self.cx);
         self.exchange.trim();
+        self.clients.outbox.unsynced.add(&[]); // a position keeps its file open
         let spare = self.clients.connections.spare_buffers();
         spare.truncate(spare.len() / 4);
         if let Some(keys) = self.popular.publish(self.cx.clock.steady_ms()) {

@@ -226,7 +226,7 @@ impl Core {
         self.flush_outgoing();
         self.aof.send_logged_mails(&mut self.cx);
         self.clients.take_served(&mut self.cx);
-        self.clients.flush_pushes(&mut self.cx);
+        self.flush_pushes();
     }
 
     /// Runs what is due: timeouts, requests that have waited, background work, and the next transactions.
@@ -252,15 +252,22 @@ impl Core {
 
     /// Writes the changes to the log. Replies that depend on the disk are held back from here on.
     fn log_changes(&mut self) {
-        self.clients.flush_pushes(&mut self.cx);
+        self.flush_pushes();
         self.clients.take_served(&mut self.cx);
         self.aof.flush_home(&mut self.cx);
         self.aof.end_round(&mut self.cx);
         self.pass_on();
         if self.aof.has_pending_output(&self.cx) {
-            self.clients.flush_pushes(&mut self.cx);
+            self.flush_pushes();
             self.gate_output();
         }
+    }
+
+    /// Sends the pushes collected so far.
+    #[inline]
+    pub(crate) fn flush_pushes(&mut self) {
+        self.aof.log_before_pushes(&mut self.cx, &mut self.clients);
+        self.clients.flush_pushes(&mut self.cx);
     }
 
     /// Releases the output of the round that has ended, or gates it.
@@ -276,7 +283,7 @@ impl Core {
             self.aof.send_logged_mails(&mut self.cx); // from commands that ran on borrowed shards
             self.clients.take_served(&mut self.cx);
         }
-        self.clients.flush_pushes(&mut self.cx);
+        self.flush_pushes();
         self.clients.end_input(&mut self.cx);
         if self.following.is_on() {
             self.following.settle_feed(&mut self.cx, &mut self.clients);

@@ -121,9 +121,11 @@ impl Core {
             } => self.clients.on_served(&mut self.cx, place, waiter, reply),
             CoreMessage::LongReply { part, bytes } => self.on_long_reply(part, bytes),
             CoreMessage::Complete | CoreMessage::Evict => {} // looked at every turn
-            CoreMessage::Push(pushes, dependency) => {
-                self.clients.on_pushes(&mut self.cx, pushes, dependency)
+            CoreMessage::Push(pushes, dependency, unsynced) => {
+                self.clients
+                    .on_pushes(&mut self.cx, pushes, dependency, &unsynced)
             }
+            CoreMessage::PushesSynced(writers) => self.clients.outbox.acks.on_synced(writers),
             CoreMessage::PushAck(places) => self.clients.outbox.acks.receive(places),
             CoreMessage::Audience {
                 from,

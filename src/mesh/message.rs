@@ -15,7 +15,7 @@ use crate::config::Config;
 use crate::keyspace::Keyspace;
 use crate::keyspace::blocked::Waiter;
 use crate::keyspace::watch::WatchToken;
-use crate::persistence::aof::log::Log;
+use crate::persistence::aof::log::{Log, LogPosition, last_of_each_file};
 use crate::persistence::aof::set::Rewrite;
 use crate::persistence::flow::Shipment;
 use crate::persistence::snapshot::StreamPlace;
@@ -97,7 +97,9 @@ pub enum CoreMessage {
     /// Memory is used up and the receiver has good candidates for eviction. It checks its memory every turn.
     Evict,
     /// Messages to clients of the receiver, in order.
-    Push(Vec<Push>, Dependency),
+    Push(Vec<Push>, Dependency, Unsynced),
+    /// From the receiver itself: the pushes that these connections have caused no longer wait for an fsync.
+    PushesSynced(Vec<Writer>),
     /// A new term of lossless mode has begun (`replication/commit.rs`).
     TermChanged,
     /// The sender has passed on the pushes that these connections of the receiver have caused.
@@ -270,6 +272,25 @@ pub enum Push {
         /// The client.
         place: Place,
     },
+}
+
+/// With `appendfsync always`: what must be on disk before pushes reach their clients.
+#[derive(Clone, Default)]
+pub struct Unsynced {
+    /// Positions in the logs of the shards that have caused them.
+    pub positions: Vec<LogPosition>,
+    /// The last split transaction on those shards; zero for none.
+    pub commit: u64,
+}
+
+impl Unsynced {
+    /// Adds positions, and drops those that are on disk.
+    pub fn add(&mut self, positions: &[LogPosition]) {
+        if !(self.positions.is_empty() && positions.is_empty()) {
+            let all = self.positions.iter().chain(positions);
+            self.positions = last_of_each_file(all.filter(|it| !it.is_reached()));
+        }
+    }
 }
 
 /// A connection that waits until the pushes that it has caused are passed on.

@@ -14,9 +14,10 @@ use std::sync::atomic::Ordering;
 
 use smallvec::SmallVec;
 
+use crate::config::AppendFsync;
 use crate::mesh::Place;
 use crate::mesh::control_message::ControlMessage;
-use crate::mesh::message::{BusMessage, CoreMessage, Push};
+use crate::mesh::message::{BusMessage, CoreMessage, Push, Unsynced};
 use crate::net::Connection;
 use crate::pubsub::{Form, Group, Invalidation, Message, Outgoing, Publication, Topic, Tracker};
 use crate::replication::commit::Dependency;
@@ -61,6 +62,10 @@ pub(crate) struct Outbox {
     /// In lossless mode: what the collected messages need, and what those that are being delivered need.
     collected: Dependency,
     delivered: Dependency,
+    /// What the messages that this core has collected or received need from the disk.
+    pub unsynced: Unsynced,
+    /// A message was written to a client since the output was last gated.
+    has_written: bool,
     /// Collected messages for other nodes that have to pass a commit gate.
     for_bus: Vec<Box<BusMessage>>,
     /// While a script runs: its messages, each with the client that caused it. They are dropped if it is rolled back.
@@ -76,13 +81,19 @@ impl Outbox {
         self.choked
     }
 
+    /// What the messages need that were written to clients since the last call, if there were any.
+    pub fn take_written(&mut self) -> Option<&Unsynced> {
+        self.unsynced.add(&[]);
+        std::mem::take(&mut self.has_written).then_some(&self.unsynced)
+    }
+
     /// Writes the messages that arrived for a connection during its script.
     #[inline]
     pub fn write_postponed(&mut self, connection: &mut Connection) {
         if let Some((_, bytes, dependency)) = self.postponed.take_if(|it| it.0 == connection.place)
         {
             connection.dependency.merge(dependency);
-
+            self.has_written = true;
             // A RESP2 client that runs a script has no subscriptions, and gets no messages.
             write(connection, |it| it.client.resp3.then_some(&bytes));
         }
@@ -199,6 +210,9 @@ impl Outbox {
     }
 
     fn depend_on_pushes(&mut self, cx: &Context, shard: &Shard) {
+        if cx.config.appendfsync == AppendFsync::Always && shard.pushes.has_some() {
+            self.unsynced.commit = self.unsynced.commit.max(shard.uncommitted);
+        }
         if shard.effects.write_stamps.is_some() && shard.pushes.has_some() {
             self.collected.merge(cx.push_dependency(shard));
             self.due = true;
@@ -407,7 +421,11 @@ impl Clients {
                 let link = links.core(core);
                 let before = link.push_backlog.fetch_add(bytes, Ordering::Relaxed);
                 self.outbox.choked |= before + bytes > BACKLOG_MAX;
-                link.mail(CoreMessage::Push(pushes, dependency));
+                link.mail(CoreMessage::Push(
+                    pushes,
+                    dependency,
+                    self.outbox.unsynced.clone(),
+                ));
                 told.push(core);
             }
         });
@@ -419,7 +437,15 @@ impl Clients {
     }
 
     /// Delivers messages from other cores to clients of this one.
-    pub fn on_pushes(&mut self, cx: &mut Context, pushes: Vec<Push>, dependency: Dependency) {
+    pub fn on_pushes(
+        &mut self,
+        cx: &mut Context,
+        pushes: Vec<Push>,
+        dependency: Dependency,
+        unsynced: &Unsynced,
+    ) {
+        self.outbox.unsynced.add(&unsynced.positions);
+        self.outbox.unsynced.commit = self.outbox.unsynced.commit.max(unsynced.commit);
         self.outbox.delivered = dependency;
         let bytes = pushes.iter().map(Push::size).sum();
         cx.link().push_backlog.fetch_sub(bytes, Ordering::Relaxed);
@@ -557,6 +583,7 @@ impl Clients {
         current: &mut Option<&mut Connection>,
         bytes: impl FnOnce(&mut Connection) -> Option<&'a [u8]>,
     ) -> bool {
+        self.outbox.has_written = true;
         if let Some(connection) = current
             && connection.place == place
         {
@@ -596,6 +623,7 @@ impl Clients {
         if !connection.late.is_empty() && !connection.has_reply_in_transit() {
             connection.output.buffer().append(&mut connection.late);
             connection.output.close_reply();
+            self.outbox.has_written = true;
             self.outbox.acks.end_delay(cx, connection.place);
         }
     }

@@ -46,6 +46,8 @@ pub(crate) struct PushAcks {
     asked: Vec<Writer>,
     /// The same of the turn before, whose output has left.
     due: Vec<Writer>,
+    /// Questions whose pushes have passed the gate of an fsync.
+    synced: Vec<Writer>,
     /// Questions whose pushes have passed their commit gates in this turn.
     committed: Vec<Writer>,
     /// Invalidations that wait for the end of a batch: the writer, and the connection with that batch.
@@ -166,7 +168,17 @@ impl PushAcks {
         }
     }
 
-    /// Those gates have opened.
+    /// Takes the questions whose pushes wait for an fsync. `on_synced` returns them.
+    pub fn take_asked(&mut self) -> Vec<Writer> {
+        std::mem::take(&mut self.asked)
+    }
+
+    /// The pushes before these questions no longer wait for an fsync.
+    pub fn on_synced(&mut self, writers: Vec<Writer>) {
+        self.synced.extend(writers);
+    }
+
+    /// The commit gates of these questions have opened.
     pub fn on_committed(&mut self, writers: Vec<Writer>) {
         self.committed.extend(writers);
     }
@@ -179,13 +191,8 @@ impl PushAcks {
     /// Whether there is something to do at the end of this turn.
     #[inline]
     pub fn is_busy(&self) -> bool {
-        let PushAcks {
-            asked,
-            due,
-            answers,
-            ..
-        } = self;
-        self.is_noted() || !(asked.is_empty() && due.is_empty() && answers.is_empty())
+        let questions = self.asked.len() + self.synced.len() + self.due.len();
+        self.is_noted() || questions > 0 || !self.answers.is_empty()
     }
 
     /// Whether connections go on when this turn's replies have been sent.
@@ -230,7 +237,9 @@ impl Clients {
         for writer in std::mem::take(&mut self.outbox.acks.due) {
             cx.send(writer.home.into(), CoreMessage::PushAck(vec![writer.place]));
         }
-        self.outbox.acks.due = std::mem::take(&mut self.outbox.acks.asked);
+        let acks = &mut self.outbox.acks;
+        acks.due = acks.take_asked();
+        acks.due.append(&mut acks.synced);
         cx.poll_again(!self.outbox.acks.due.is_empty());
         for place in std::mem::take(&mut self.outbox.acks.answers) {
             if self.connections.is_being_served(place) {

@@ -130,7 +130,9 @@ fn a_writer_gets_its_reply_after_other_cores_have_acknowledged_the_invalidations
     clients.write_reply(&mut connection, |reply| reply.ok());
     clients.put_back(&mut cx, connection);
     clients.flush_pushes(&mut cx);
-    assert!(matches!(&mail_of_other(&cx)[..], [CoreMessage::Push(pushes, _)] if pushes.len() == 2));
+    assert!(
+        matches!(&mail_of_other(&cx)[..], [CoreMessage::Push(pushes, ..)] if pushes.len() == 2)
+    );
     assert!(!stored(&mut clients, place).output.can_send());
     clients.outbox.acks.receive(vec![place]);
     clients.exchange_acks(&mut cx);

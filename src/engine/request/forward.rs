@@ -225,7 +225,7 @@ impl Core {
             }
         }
         self.end_transaction(&mut held);
-        self.clients.flush_pushes(&mut self.cx); // before the owner causes later ones
+        self.flush_pushes(); // before the owner causes later ones
         self.release_shards(held);
         for fragment in fragments.drain(..) {
             self.exchange.pass_to(to, fragment);

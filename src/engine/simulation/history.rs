@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::base::number::parse_i64;
-use crate::config::{Config, PipelineOrder};
+use crate::config::{AppendFsync, Config, PipelineOrder};
 
 use super::Verdict;
 use super::client::{Client, Record, Value};
@@ -28,6 +28,7 @@ const CLOCK_LAG_MS: i64 = 2;
 pub(super) struct History {
     now: u64,
     is_strict: bool,
+    syncs_always: bool,
     /// The server may refuse requests, or interrupt a pipeline to evict keys.
     may_refuse: bool,
     /// The time of each crash, and the commands that recovery has kept.
@@ -269,6 +270,7 @@ impl History {
         History {
             now: 0,
             is_strict: config.pipeline_order == PipelineOrder::Strict,
+            syncs_always: config.appendfsync == AppendFsync::Always,
             may_refuse: config.maxmemory > 0 || config.busy_reply_threshold_ms < 100,
             crashes: Vec::new(),
             stream: Vec::new(),
@@ -310,7 +312,10 @@ impl History {
         self.add_order_edges(&mut graph);
         let order = graph.sort()?;
         for (time, commands) in &self.crashes {
-            let check = check_crash(&graph, &order, *time, commands);
+            let mut check = check_crash(&graph, &order, *time, commands);
+            if self.syncs_always {
+                check = check.and(pushes::check_events_are_durable(clients, *time, commands));
+            }
             check.map_err(|problem| format!("after a crash, {problem}"))?;
         }
         let check = self.check_stream(&graph, &order);

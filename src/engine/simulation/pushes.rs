@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::Verdict;
 use super::client::{Client, Push, Record, Value};
-use super::history::{Node, Values};
+use super::history::{Command, Node, Values};
 use super::workload::{APPEND_CHANNEL, Meaning, TOKEN, TOKEN_CHANNELS};
 
 /// Returns the first violation of each rule.
@@ -134,6 +134,33 @@ fn check_event_counts(clients: &[Client], values: &Values<'_>) -> Verdict {
                 messages(client, &[APPEND_CHANNEL]).filter(|(_, it)| *it == key.as_bytes());
             if events.count() > value.len() / TOKEN {
                 return Err(format!("{key} has more keyspace events than writes"));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// With `appendfsync always`, a crash at `time` keeps every write whose event a subscriber has received.
+pub(super) fn check_events_are_durable(
+    clients: &[Client],
+    time: u64,
+    recovered: &[Command],
+) -> Verdict {
+    for client in clients {
+        let mut events = BTreeMap::<&[u8], usize>::new();
+        for (_, key) in messages(client, &[APPEND_CHANNEL]).filter(|(push, _)| push.arrived < time)
+        {
+            *events.entry(key).or_default() += 1;
+        }
+        for (key, count) in events {
+            let writes = recovered
+                .iter()
+                .filter(|it| it[0].eq_ignore_ascii_case(b"APPEND") && it[1] == key);
+            if writes.count() < count {
+                return Err(format!(
+                    "a write to {} is lost, although its event has arrived",
+                    key.escape_ascii()
+                ));
             }
         }
     }

@@ -34,7 +34,7 @@ impl Core {
             };
         }
         self.end_transaction(&mut held);
-        self.clients.flush_pushes(&mut self.cx); // before other cores cause later ones on these shards
+        self.flush_pushes(); // before other cores cause later ones on these shards
         self.release_shards(held);
     }
 

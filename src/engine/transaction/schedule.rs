@@ -171,7 +171,7 @@ impl Core {
         }
         // The connections' earlier writes, and the pushes that they have caused.
         self.aof.flush_home(&mut self.cx);
-        self.clients.flush_pushes(&mut self.cx);
+        self.flush_pushes();
         let new = std::mem::take(&mut self.transactions.to_schedule);
         self.transactions.under_way.extend(new.iter().cloned());
         let scheduled = self.cx.links.schedule(new.clone());
@@ -262,10 +262,10 @@ impl Core {
                 ran.extend(outcome.map(|outcome| (transaction, outcome)));
                 continue;
             }
-            self.clients.flush_pushes(&mut self.cx); // before another core causes later ones on this shard
+            self.aof.flush(&mut self.cx, &mut shard);
+            self.flush_pushes(); // before another core causes later ones on this shard
             self.cx.counters().lends.add(1);
             self.transactions.lends(transaction.clone());
-            self.aof.flush(&mut self.cx, &mut shard);
             let (own, lent) = (self.cx.index, Outcome::Lent(shard));
             self.aof
                 .submit_outcome(&mut self.cx, transaction, own, lent);

@@ -34,6 +34,17 @@ impl Aof {
         }
     }
 
+    /// Called before pushes are sent. Under `always`, logs the writes that have caused them, and makes them wait for the fsync.
+    #[inline]
+    pub fn log_before_pushes(&mut self, cx: &mut Context, clients: &mut Clients) {
+        let has_uncollected = || cx.shard.as_ref().is_some_and(|it| it.pushes.has_some());
+        if self.always && (clients.has_pushes() || has_uncollected()) {
+            self.flush_home(cx);
+            clients.outbox.unsynced.add(&self.positions);
+            clients.outbox.unsynced.add(&self.own);
+        }
+    }
+
     /// Ends a round of log writes. Its replies are gated if they depend on a transaction that is not committed.
     #[inline]
     pub fn end_round(&mut self, cx: &mut Context) {
@@ -119,8 +130,19 @@ impl Aof {
                 ..Behind::default()
             });
         }
-        let commit = cx.round.take_commit();
+        let pushed = clients.outbox.take_written().filter(|_| self.always);
+        let commit = cx.round.take_commit().max(pushed.map_or(0, |it| it.commit));
+        for position in pushed.iter().flat_map(|it| &it.positions) {
+            self.slow |= !position.is_written();
+            positions.push(position.clone());
+        }
         let is_free = positions.is_empty() && cx.links.commits.includes(commit);
+        if pushed.is_some() && !is_free {
+            let writers = clients.outbox.acks.take_asked();
+            if !writers.is_empty() {
+                self.mail_later(cx.index, CoreMessage::PushesSynced(writers));
+            }
+        }
         let notes_reads = cx.gates.notes_reads;
         let shard = cx.shard.as_deref().or(cx.reserved_shard.as_deref());
         clients.connections.for_each_dirty(|connection| {

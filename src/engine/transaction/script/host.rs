@@ -109,6 +109,9 @@ impl ScriptHost<'_> {
     /// Runs a turn of the core, in which no client sees anything of the script.
     fn run_turn(&mut self) {
         self.core.aof.flush_all(&mut self.core.cx, self.held);
+        self.core
+            .aof
+            .log_before_pushes(&mut self.core.cx, &mut self.core.clients);
         let messages = self.core.clients.outbox.buffer_script(None);
         // Earlier requests get their replies now, so their messages have to leave first.
         match self.request.caller.deny_blocking {
