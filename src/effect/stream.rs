@@ -410,6 +410,33 @@ impl Effects {
         self.end_unit(Some(step));
     }
 
+    /// Records an empty part of `step`, ahead of the current unit if one is open. False if the stream has no reader.
+    pub fn insert_empty_part(&mut self, step: Step<'_>) -> bool {
+        if !self.wanted {
+            return false;
+        }
+        if !self.in_unit {
+            self.close_unit(None);
+        }
+        let (from, open) = (
+            self.unit_from,
+            (self.in_unit, self.unit_commands, self.unit_asides),
+        );
+        let (bytes, mut marks) = (
+            self.bytes.split_off(from),
+            self.marks.split_off(self.unit_marks),
+        );
+        (self.unit_commands, self.unit_asides, self.before_unit) = (0, 0, None);
+        self.end_fragment(step);
+        marks
+            .iter_mut()
+            .for_each(|mark| mark.at += self.unit_from - from);
+        self.bytes.extend(bytes);
+        self.marks.extend(marks);
+        (self.in_unit, self.unit_commands, self.unit_asides) = open;
+        true
+    }
+
     /// Records the current unit as an empty transaction if it has recorded nothing else.
     pub fn ensure_part(&mut self) {
         if self.wanted && !self.has_part() {

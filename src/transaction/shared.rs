@@ -48,6 +48,11 @@ impl Split {
         *self.begun.get_or_init(|| true)
     }
 
+    /// Whether a fragment has begun, so that the home core can no longer give it up.
+    pub fn has_begun(&self) -> bool {
+        self.begun.get() == Some(&true)
+    }
+
     /// The transaction in the log of this shard, if it has a part in one.
     pub fn step_on(&self, shard: usize) -> Option<Step<'_>> {
         let writes = self.writers.binary_search(&(shard as u16)).is_ok();

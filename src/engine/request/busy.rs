@@ -69,7 +69,9 @@ impl Core {
         self.open_commit_gates();
         self.receive_fragments();
         self.run_inbound();
+        let commit = commit.max(self.refuse_queued_fragments(held));
         self.finish_splits();
+        self.finish_committed();
         self.run_ready();
         if self.transactions.has_new() {
             self.transactions

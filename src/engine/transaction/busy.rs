@@ -3,16 +3,19 @@
 
 use std::sync::Arc;
 
+use crate::command::spec::Flags;
+use crate::mesh::Fragment;
 use crate::mesh::message::CoreMessage;
 use crate::net::{Awaited, Connection};
 use crate::resp::ErrorReply;
-use crate::transaction::{Transaction, Work};
+use crate::transaction::{Outcome, Transaction, Work};
 
 use crate::engine::clients::Clients;
 use crate::engine::context::{Context, Held};
 use crate::engine::core::Core;
 use crate::engine::request::busy::{busy_error, refuse_fragment};
 use crate::engine::transaction::pending::{Pending, ShardsTask, Transactions};
+use crate::engine::transaction::split::note_logged;
 
 impl Transactions {
     /// Runs the WATCHes that arrive while a script over its time limit holds the shards, which are `held`: a busy server allows
@@ -76,6 +79,63 @@ impl Core {
         for transaction in refused {
             self.release_shards(transaction.take_shards());
         }
+    }
+
+    /// Refuses the fragments that wait for the shards of this core's busy script, although others of their transactions have run.
+    /// Returns the last of these transactions that the script's reply depends on.
+    ///
+    /// The script then follows them in the global order. So they are refused in that order, each on all these shards or on none.
+    #[cold]
+    pub(crate) fn refuse_queued_fragments(&mut self, held: &mut Held) -> u64 {
+        if self.transactions.is_in_split {
+            return 0; // other fragments have fixed the script's place in the order
+        }
+        let (links, mut home, mut commit) = (self.cx.links.clone(), self.cx.shard.take(), 0);
+        let mut shards: Vec<_> = held.iter_mut().chain(&mut home).collect();
+        loop {
+            let queues = shards.iter().map(|shard| links.core(shard.index));
+            let first = queues.min_by_key(|queue| queue.first_sequence());
+            let Some(next) = first.and_then(|queue| queue.first_scheduled()) else {
+                break;
+            };
+            let indexes = shards.iter().map(|shard| shard.index);
+            let is_first = indexes
+                .clone()
+                .all(|it| links.core(it).first_sequence() >= next.sequence());
+            let is_queued = |shard: usize| links.core(shard).first_sequence() == next.sequence();
+            let may_refuse = |shard: usize| matches!(&*next.outcome(shard), Some(Outcome::Fragment(it)) if may_fail_alone(&self.cx, it));
+            let split = match &next.work {
+                _ if !is_first => break,
+                _ if next.is_given_up() => None,
+                Work::Split(split)
+                    if split.has_begun() && indexes.filter(|it| is_queued(*it)).all(may_refuse) =>
+                {
+                    Some(split)
+                }
+                _ => break,
+            };
+            for shard in shards.iter_mut().filter(|shard| is_queued(shard.index)) {
+                links.core(shard.index).unschedule();
+                let Some(split) = split else {
+                    note_logged(&mut self.cx, &next, shard.index);
+                    continue;
+                };
+                let mut fragment = next.take_fragment(shard.index);
+                refuse_fragment(&mut self.cx, &mut fragment);
+                if split
+                    .step_on(shard.index)
+                    .is_some_and(|step| shard.effects.insert_empty_part(step))
+                {
+                    (shard.uncommitted, commit) = (split.commit(), split.commit());
+                    self.aof.flush(&mut self.cx, shard);
+                }
+                let outcome = Outcome::Fragment(fragment);
+                self.aof
+                    .submit_outcome(&mut self.cx, next.clone(), shard.index, outcome);
+            }
+        }
+        self.cx.shard = home;
+        commit
     }
 
     /// Refuses all requests of a split transaction that was given up.
@@ -153,4 +213,12 @@ impl Core {
         self.clients.resume(&mut self.cx, &mut connection);
         self.clients.put_back(&mut self.cx, connection);
     }
+}
+
+/// Whether refusing this fragment alone keeps every request atomic: it has no part of a write or EXEC that spans shards.
+fn may_fail_alone(cx: &Context, fragment: &Fragment) -> bool {
+    let mut shares = fragment.requests.iter().filter(|it| it.is_share());
+    !fragment.caller.primary
+        && fragment.execs.iter().all(|exec| exec.is_whole)
+        && !shares.any(|it| cx.table.by_id(it.command).spec.flags.any(Flags::CHANGES))
 }

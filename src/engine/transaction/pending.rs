@@ -77,6 +77,8 @@ pub(crate) struct Transactions {
     lent_since: Option<u64>,
     /// A transaction is fetching the shards that blocked clients of the reserved home shard need.
     pub(super) is_fetching: bool,
+    /// This core is running a fragment of a split transaction.
+    pub(super) is_in_split: bool,
     /// Tasks whose transaction has been scheduled.
     pub(super) tasks: Vec<(Arc<Transaction>, AllShardsTask)>,
 }

@@ -403,6 +403,34 @@ def test_one_script_kill_ends_the_busy_scripts_of_all_cores(servers):
         assert killer.call("DBSIZE") == 0
 
 
+@pytest.mark.shards(4)
+@pytest.mark.parametrize("aof", ["no", "yes"])
+def test_a_pipeline_that_waits_for_a_script_is_answered_when_the_script_becomes_busy(servers, aof):
+    with servers.slotwise("--busy-reply-threshold", "300", "--appendonly", aof, "--move-clients", "no") as server:
+        runner, *clients = [server.client() for _ in range(5)]
+        runner.send("EVAL", "while true do redis.call('GET', KEYS[1]) end", 1, "a")
+        written = dict.fromkeys("abcd", 0)
+
+        def increment_all():
+            for client in clients:
+                client.socket.sendall(b"".join(b"INCR %s\r\n" % key.encode() for key in written))
+            replies = [(key, client.read()[0].value()) for client in clients for key in written]
+            for key, reply in replies:
+                assert isinstance(reply, int) or text(reply).startswith("BUSY")
+                written[key] += isinstance(reply, int)
+            return not any(isinstance(reply, int) for _, reply in replies)
+
+        wait_until(increment_all, 10, "all requests to be refused")
+        clients[0].must("SCRIPT", "KILL")
+        assert "killed" in text(runner.read()[0].value())
+        runner.must("MSET", "{a}later", 1, "{b}later", 1)
+        if aof == "yes":
+            server.process.kill()
+            server.process.wait()
+            runner = server.start().client()
+        assert [int(value or 0) for value in runner.must("MGET", *written, "{a}later")] == [*written.values(), 1]
+
+
 def refused_meanwhile(running, probe, error):
     """Polls until `probe` is refused with `error` (True), or until the command sent on `running` has ended unnoticed (False)."""
     return wait_until(lambda: error if text(probe.call("GET", "k")).startswith(error) else readable(running), 10, error) == error
