@@ -4,26 +4,15 @@
 //! it last had the shard.
 
 use crate::base::clock::ticks;
-use crate::config::BufferLimits;
-use crate::mesh::message::ClientKind;
-use crate::net::Connection;
 use crate::shard::TRACKING_EVICTION_BATCH;
 
-use crate::engine::clients::Clients;
 use crate::engine::cluster::transfer;
 use crate::engine::context::Context;
-use crate::engine::core::{Core, FAREWELL_MS, TICK_MS};
+use crate::engine::core::{Core, TICK_MS};
 use crate::engine::persistence::snapshot::can_scan;
-use crate::engine::request::long_input::free_orphans;
 
-/// After this long without input from the client, its unused input buffer is freed (as in Redis).
-const INPUT_IDLE_MS: i64 = 2000;
 /// How long a tick waits for the shard.
 const TICK_DELAY_MS: i64 = 20;
-/// Connections checked in one tick.
-const CRON_CONNECTIONS: usize = 256;
-/// The same after a longer interval. A core with more connections keeps the short one.
-pub(super) const IDLE_CRON_CONNECTIONS: usize = 4096;
 
 /// Background work is caught up when it has not had the shard for this long.
 const CATCH_UP_NS: u64 = 1_000_000;
@@ -39,9 +28,9 @@ pub(super) struct Cron {
     /// The next tick, in milliseconds on the steady clock.
     next_ms: i64,
     /// The connection that was checked last.
-    from: usize,
+    pub from: usize,
     /// When connections were last checked. The input that had arrived by then has been read since.
-    checked_ms: i64,
+    pub checked_ms: i64,
     /// That check found a client that the next one closes as idle, unless its input was only unread.
     pub has_idle_client: bool,
     /// Clock ticks when background work last had the shard.
@@ -64,88 +53,6 @@ impl Cron {
     /// Makes the next tick come at `at_ms` at the latest.
     pub(super) fn bring_forward(&mut self, at_ms: i64) {
         self.next_ms = self.next_ms.min(at_ms);
-    }
-}
-
-impl Clients {
-    /// Checks some connections each tick: idle clients, output limits.
-    fn check_connections(&mut self, cx: &mut Context) {
-        let count = self.connections.len();
-        let checked_ms = std::mem::replace(&mut cx.cron.checked_ms, cx.clock.steady_ms());
-        cx.cron.has_idle_client = false;
-        let most = match cx.clock.steady_ms() - checked_ms > 2 * TICK_MS {
-            true => IDLE_CRON_CONNECTIONS,
-            false => CRON_CONNECTIONS,
-        };
-        for _ in 0..most.min(count) {
-            cx.cron.from = (cx.cron.from + 1) % count;
-            let Some(mut connection) = self.connections.take_at(cx.cron.from) else {
-                continue;
-            };
-            let timeout = i64::from(cx.config.timeout_seconds) * 1000;
-            let idle = cx.clock.steady_ms() - connection.client.active_ms;
-            if timeout > 0
-                && idle > timeout
-                && !connection.client.monitor
-                && !connection.awaits_server()
-                && connection.client.kind() == ClientKind::Normal
-            {
-                // A request may have arrived while this core was stalled, for example by a script.
-                if checked_ms - connection.client.active_ms > timeout {
-                    log::debug!("Closing idle client {}", connection.client.peer);
-                    self.shut_down(cx, &mut connection);
-                } else {
-                    cx.cron.has_idle_client = true;
-                }
-            }
-            if connection.state.is_half_closed()
-                && idle > FAREWELL_MS
-                && connection.output.is_sending()
-            {
-                self.shut_down(cx, &mut connection);
-            }
-            self.limit_output(cx, &mut connection);
-            free_orphans(cx, &mut connection);
-            if idle > INPUT_IDLE_MS {
-                connection.trim_input();
-            }
-            self.memory.count_client(cx, &mut connection);
-            self.put_back(cx, connection);
-        }
-    }
-
-    /// Closes a client whose unsent output exceeds `client-output-buffer-limit`.
-    pub fn limit_output(&mut self, cx: &mut Context, connection: &mut Connection) {
-        if connection.client.primary {
-            return; // it gets no replies, so its output stays small
-        }
-        let limits = output_limits(cx, connection);
-        let owed = connection.output.owed() as u64;
-        let hard = limits.hard_bytes > 0 && owed >= limits.hard_bytes;
-        let soft = limits.soft_bytes > 0 && owed >= limits.soft_bytes;
-        if !soft {
-            connection.over_soft_since_ms = 0;
-        } else if connection.over_soft_since_ms == 0 {
-            connection.over_soft_since_ms = cx.clock.steady_ms();
-        }
-        let soft_for = cx.clock.steady_ms() - connection.over_soft_since_ms;
-        let too_long = soft && soft_for > limits.soft_seconds as i64 * 1000;
-        if hard || too_long {
-            self.close_for_output(cx, connection, owed);
-        }
-    }
-
-    /// Closes a client because it has `owed` bytes of unsent output.
-    pub fn close_for_output(&mut self, cx: &mut Context, connection: &mut Connection, owed: u64) {
-        if !connection.state.is_closed() {
-            log::warn!(
-                "Client {} ({}) closed for overcoming of output buffer limits: {owed} bytes are unread",
-                connection.client.id,
-                connection.client.peer
-            );
-            cx.counters().output_limit_closed.add(1);
-            self.shut_down(cx, connection);
-        }
     }
 }
 
@@ -358,14 +265,4 @@ pub fn tick_at_end_of_pause(cx: &mut Context) {
     if cx.pause.is_on() {
         cx.cron.bring_forward(cx.pause.until_ms());
     }
-}
-
-/// The `client-output-buffer-limit` of a client.
-pub fn output_limits(cx: &Context, connection: &Connection) -> BufferLimits {
-    let class = match connection.client.kind() {
-        ClientKind::Normal => 0,
-        ClientKind::Replica | ClientKind::Primary => 1,
-        ClientKind::PubSub => 2,
-    };
-    cx.config.client_output_buffer_limit[class]
 }

@@ -45,8 +45,6 @@ pub type SharedLinks = Links<Shard, Arc<Transaction>>;
 pub(super) const COMMANDS_MAX: u32 = 1024;
 /// How often the core does its regular work.
 pub(super) const TICK_MS: i64 = 100;
-/// Time without progress after which a client is closed that has ended its side and does not read its replies.
-pub(super) const FAREWELL_MS: i64 = 10_000;
 /// Completions for the connection of a running script beyond which it is no longer read.
 const POSTPONED_MAX: usize = 16;
 /// Spare buffers kept for reuse.

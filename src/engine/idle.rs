@@ -4,7 +4,7 @@
 
 use crate::base::allocator;
 
-use crate::engine::background::IDLE_CRON_CONNECTIONS;
+use crate::engine::clients::limits::IDLE_CRON_CONNECTIONS;
 use crate::engine::context::Context;
 use crate::engine::core::{Core, TICK_MS};
 

@@ -13,8 +13,8 @@ use crate::config::Config;
 use crate::mesh::message::{ClientKind, CoreMessage};
 use crate::net::Connection;
 
-use crate::engine::background::output_limits;
 use crate::engine::clients::Clients;
+use crate::engine::clients::limits::output_limits;
 use crate::engine::context::Context;
 
 /// With a lower limit no client could talk to the server.

@@ -5,7 +5,7 @@
 //!
 //! - `connections.rs`: the connection table, socket I/O and closing; `tls.rs` decrypts and encrypts
 //! - `blocked.rs`: blocked clients; `wait.rs` has WAIT and WAITAOF
-//! - `memory.rs`: `maxmemory-clients`
+//! - `limits.rs`: `timeout` and `client-output-buffer-limit`; `memory.rs` has `maxmemory-clients`
 //! - `migration.rs`: connection migration between cores
 //! - `subscriptions.rs`: subscriptions and tracking; `outbox.rs` sends messages, keyspace events and invalidations
 //! - `publish_barrier.rs`: orders a PUBLISH after subscriptions on other cores
@@ -16,6 +16,7 @@
 
 pub(crate) mod blocked;
 pub(crate) mod connections;
+pub(crate) mod limits;
 pub(crate) mod memory;
 pub(crate) mod migration;
 pub(crate) mod monitor;

@@ -1,0 +1,111 @@
+//! Closes clients that exceed `timeout` or `client-output-buffer-limit`.
+
+use crate::config::BufferLimits;
+use crate::mesh::message::ClientKind;
+use crate::net::Connection;
+
+use crate::engine::clients::Clients;
+use crate::engine::context::Context;
+use crate::engine::core::TICK_MS;
+use crate::engine::request::long_input::free_orphans;
+
+/// After this long without input from the client, its unused input buffer is freed (as in Redis).
+const INPUT_IDLE_MS: i64 = 2000;
+/// Time without progress after which a client is closed that has ended its side and does not read its replies.
+const FAREWELL_MS: i64 = 10_000;
+/// Connections checked in one tick.
+const CRON_CONNECTIONS: usize = 256;
+/// The same after a longer interval. A core with more connections keeps the short one.
+pub(crate) const IDLE_CRON_CONNECTIONS: usize = 4096;
+
+impl Clients {
+    /// Checks some connections each tick: idle clients, output limits.
+    pub fn check_connections(&mut self, cx: &mut Context) {
+        let count = self.connections.len();
+        let checked_ms = std::mem::replace(&mut cx.cron.checked_ms, cx.clock.steady_ms());
+        cx.cron.has_idle_client = false;
+        let most = match cx.clock.steady_ms() - checked_ms > 2 * TICK_MS {
+            true => IDLE_CRON_CONNECTIONS,
+            false => CRON_CONNECTIONS,
+        };
+        for _ in 0..most.min(count) {
+            cx.cron.from = (cx.cron.from + 1) % count;
+            let Some(mut connection) = self.connections.take_at(cx.cron.from) else {
+                continue;
+            };
+            let timeout = i64::from(cx.config.timeout_seconds) * 1000;
+            let idle = cx.clock.steady_ms() - connection.client.active_ms;
+            if timeout > 0
+                && idle > timeout
+                && !connection.client.monitor
+                && !connection.awaits_server()
+                && connection.client.kind() == ClientKind::Normal
+            {
+                // A request may have arrived while this core was stalled, for example by a script.
+                if checked_ms - connection.client.active_ms > timeout {
+                    log::debug!("Closing idle client {}", connection.client.peer);
+                    self.shut_down(cx, &mut connection);
+                } else {
+                    cx.cron.has_idle_client = true;
+                }
+            }
+            if connection.state.is_half_closed()
+                && idle > FAREWELL_MS
+                && connection.output.is_sending()
+            {
+                self.shut_down(cx, &mut connection);
+            }
+            self.limit_output(cx, &mut connection);
+            free_orphans(cx, &mut connection);
+            if idle > INPUT_IDLE_MS {
+                connection.trim_input();
+            }
+            self.memory.count_client(cx, &mut connection);
+            self.put_back(cx, connection);
+        }
+    }
+
+    /// Closes a client whose unsent output exceeds `client-output-buffer-limit`.
+    pub fn limit_output(&mut self, cx: &mut Context, connection: &mut Connection) {
+        if connection.client.primary {
+            return; // it gets no replies, so its output stays small
+        }
+        let limits = output_limits(cx, connection);
+        let owed = connection.output.owed() as u64;
+        let hard = limits.hard_bytes > 0 && owed >= limits.hard_bytes;
+        let soft = limits.soft_bytes > 0 && owed >= limits.soft_bytes;
+        if !soft {
+            connection.over_soft_since_ms = 0;
+        } else if connection.over_soft_since_ms == 0 {
+            connection.over_soft_since_ms = cx.clock.steady_ms();
+        }
+        let soft_for = cx.clock.steady_ms() - connection.over_soft_since_ms;
+        let too_long = soft && soft_for > limits.soft_seconds as i64 * 1000;
+        if hard || too_long {
+            self.close_for_output(cx, connection, owed);
+        }
+    }
+
+    /// Closes a client because it has `owed` bytes of unsent output.
+    pub fn close_for_output(&mut self, cx: &mut Context, connection: &mut Connection, owed: u64) {
+        if !connection.state.is_closed() {
+            log::warn!(
+                "Client {} ({}) closed for overcoming of output buffer limits: {owed} bytes are unread",
+                connection.client.id,
+                connection.client.peer
+            );
+            cx.counters().output_limit_closed.add(1);
+            self.shut_down(cx, connection);
+        }
+    }
+}
+
+/// The `client-output-buffer-limit` of a client.
+pub fn output_limits(cx: &Context, connection: &Connection) -> BufferLimits {
+    let class = match connection.client.kind() {
+        ClientKind::Normal => 0,
+        ClientKind::Replica | ClientKind::Primary => 1,
+        ClientKind::PubSub => 2,
+    };
+    cx.config.client_output_buffer_limit[class]
+}
