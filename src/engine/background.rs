@@ -19,8 +19,61 @@ const CATCH_UP_NS: u64 = 1_000_000;
 /// It may then run for this fraction of that time, which makes a quarter of all time, and at most for `BURST_MAX_NS`.
 const SHARE_DIVISOR: u64 = 3;
 const BURST_MAX_NS: u64 = 20_000_000;
-/// The length of one step of work on indexes and values.
-const UPKEEP_NS: u64 = 250_000;
+/// The length of one step of a job.
+const STEP_NS: u64 = 250_000;
+
+/// A kind of incremental work on the home shard.
+struct Job {
+    /// Whether it has work. Work that the shard keeps track of is unknown while the shard is lent.
+    is_pending: fn(&Core) -> bool,
+    /// Works until a deadline, in clock ticks. Some jobs take a step of their own size instead.
+    step: fn(&mut Core, u64),
+}
+
+/// All jobs, in the order in which they take their steps.
+const JOBS: [Job; 8] = [
+    Job {
+        is_pending: |core| core.cx.shard.as_ref().is_some_and(|it| it.has_garbage()),
+        step: |core, _| {
+            core.cx
+                .shard
+                .iter_mut()
+                .for_each(|it| it.free_between_requests())
+        },
+    },
+    Job {
+        is_pending: |core| transfer::has_work(&core.cx),
+        step: |core, _| transfer::step(core),
+    },
+    Job {
+        is_pending: |core| !core.long_replies.is_empty(),
+        step: Core::continue_long_replies,
+    },
+    Job {
+        is_pending: |core| core.cx.shard.as_ref().is_some_and(|it| it.has_upkeep()),
+        step: |core, until| {
+            if let Some(shard) = &mut core.cx.shard {
+                shard.run_upkeep(&|| ticks() >= until);
+            }
+        },
+    },
+    Job {
+        is_pending: |core| !core.queries.waiting.is_empty(),
+        step: |core, _| core.continue_queries(),
+    },
+    Job {
+        is_pending: |core| core.expiry.is_pressing(),
+        step: |core, _| core.expire_some(),
+    },
+    Job {
+        is_pending: |core| core.migrations.copies() || core.target_links.has_answers(),
+        step: |core, _| core.continue_migrations(),
+    },
+    Job {
+        is_pending: |core| core.memory.is_pressing(),
+        step: |core, _| core.memory.memory_tick(&mut core.cx, &mut core.clients),
+    },
+];
 
 /// When the core does its regular work.
 #[derive(Default)]
@@ -57,30 +110,22 @@ impl Cron {
 }
 
 impl Core {
+    #[inline]
+    fn has_pending_job(&self) -> bool {
+        JOBS.iter().any(|job| (job.is_pending)(self))
+    }
+
     /// Whether there is work to do before the core may sleep.
     pub(crate) fn has_background_work(&self) -> bool {
-        self.cx.shard.as_ref().is_some_and(|shard| {
-            shard.has_garbage()
-                || shard.has_upkeep()
-                || self.expiry.is_pressing()
-                || self.memory.is_pressing()
-                || !self.cx.due_tasks.is_empty()
-                || self.migrations.copies()
-                || !self.queries.waiting.is_empty()
-                || !self.long_replies.is_empty()
-        }) || can_scan(&self.cx)
-            || transfer::has_work(&self.cx)
+        self.cx.shard.is_some() && (self.has_pending_job() || !self.cx.due_tasks.is_empty())
+            || can_scan(&self.cx)
             || self.target_links.has_answers()
             || self.rewriting.is_synced()
     }
 
-    /// Whether background work that this core keeps track of waits for the shard.
+    /// Whether background work waits for the shard.
     pub(crate) fn awaits_shard(&self) -> bool {
-        self.cx.shard.is_none()
-            && (self.expiry.is_pressing()
-                || self.memory.has_waiting()
-                || !self.queries.waiting.is_empty()
-                || !self.long_replies.is_empty())
+        self.cx.shard.is_none() && (self.has_pending_job() || self.memory.has_waiting())
     }
 
     /// Gives background work its share, if it has not run for a while. Called between inputs, and before the shard is lent.
@@ -96,40 +141,21 @@ impl Core {
         }
     }
 
-    /// Takes one step of each kind of incremental work. Returns whether any has more to do.
-    fn step_background(&mut self) -> bool {
-        if let Some(shard) = self.cx.shard.as_mut().filter(|it| it.has_garbage()) {
-            shard.free_between_requests();
+    /// Gives each pending job one step, and more until the clock reaches `until`.
+    fn run_jobs(&mut self, until: u64) {
+        if !self.memory.is_pressing() {
+            self.memory.memory_tick(&mut self.cx, &mut self.clients); // detects a new excess, and the end of one
         }
-        if transfer::has_work(&self.cx) {
-            transfer::step(self);
+        while self.has_pending_job() {
+            for job in &JOBS {
+                if (job.is_pending)(self) {
+                    (job.step)(self, ticks() + self.cx.observatory.scale.ticks(STEP_NS));
+                }
+            }
+            if self.cx.shard.is_none() || ticks() >= until {
+                break;
+            }
         }
-        if !self.long_replies.is_empty() {
-            self.continue_long_replies();
-        }
-        if let Some(shard) = self.cx.shard.as_mut().filter(|it| it.has_upkeep()) {
-            let until = ticks() + self.cx.observatory.scale.ticks(UPKEEP_NS);
-            shard.run_upkeep(&|| ticks() >= until);
-        }
-        if !self.queries.waiting.is_empty() {
-            self.continue_queries();
-        }
-        if self.expiry.is_pressing() {
-            self.expire_some();
-        }
-        if self.migrations.copies() || self.target_links.has_answers() {
-            self.continue_migrations();
-        }
-        self.memory.memory_tick(&mut self.cx, &mut self.clients);
-        self.cx.shard.as_ref().is_some_and(|shard| {
-            shard.has_garbage()
-                || shard.has_upkeep()
-                || self.expiry.is_pressing()
-                || self.memory.is_pressing()
-                || self.migrations.copies()
-                || !self.queries.waiting.is_empty()
-                || !self.long_replies.is_empty()
-        }) || transfer::has_work(&self.cx)
     }
 
     /// Does the background work that is due.
@@ -176,7 +202,7 @@ impl Core {
             tick_at_end_of_pause(&mut self.cx);
         }
         let until = start + (waited / SHARE_DIVISOR).min(scale.ticks(BURST_MAX_NS));
-        while self.step_background() && ticks() < until {}
+        self.run_jobs(until);
         if self.rewriting.is_synced() {
             let held = self.rewriting.finish_switch(&mut self.cx, &mut self.aof);
             self.release_shards(held);

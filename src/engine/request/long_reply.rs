@@ -32,8 +32,6 @@ use crate::engine::context::Context;
 use crate::engine::core::Core;
 use crate::engine::request::execute::remember_reads;
 
-/// Nanoseconds that a turn spends on long replies.
-const TURN_NS: u64 = 250_000;
 /// How often a reply is started incrementally.
 const TRIES_IN_STEPS: u32 = 2;
 
@@ -173,16 +171,16 @@ impl LongReplies {
 }
 
 impl Core {
-    /// Continues with one of them for a while.
+    /// Continues with one of them until the clock reaches `until`.
     #[cold]
-    pub(crate) fn continue_long_replies(&mut self) {
+    pub(crate) fn continue_long_replies(&mut self, until: u64) {
         let Some(mut shard) = self.cx.shard.take() else {
             return;
         };
         if let Some(mut long) = self.long_replies.0.pop_front() {
             let begun = ticks();
             let outer = self.cx.dependency.take();
-            let is_whole = self.write_steps(&mut shard, &mut long, begun);
+            let is_whole = self.write_steps(&mut shard, &mut long, until);
             long.dependency.merge(self.cx.dependency.replace(outer));
             let now = ticks();
             self.cx.clock.restart(now);
@@ -197,7 +195,7 @@ impl Core {
     }
 
     /// Writes until the time is over; true if the reply is complete.
-    fn write_steps(&mut self, shard: &mut Shard, long: &mut LongReply, begun: u64) -> bool {
+    fn write_steps(&mut self, shard: &mut Shard, long: &mut LongReply, until: u64) -> bool {
         let args = long.args.args(long.caller);
         let key = args.key(usize::from(long.command.first_key));
         // A tracking client would cache the old value after its invalidation.
@@ -210,7 +208,6 @@ impl Core {
             return self.restart_long_reply(shard, long);
         };
         let value = entry.payload();
-        let until = begun + self.cx.observatory.scale.ticks(TURN_NS);
         loop {
             let mut piece = Vec::new();
             let mut reply = Reply::new(&mut piece, long.caller.resp3);
