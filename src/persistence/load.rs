@@ -277,8 +277,8 @@ fn read_some(file: &mut dyn Read, chunk: &mut [u8]) -> io::Result<usize> {
 fn aux(name: &[u8], value: &[u8], plan: &Plan, status: &Status, stream: &mut StreamFacts) {
     let text = String::from_utf8_lossy(value);
     let is = |other: &str| name.eq_ignore_ascii_case(other.as_bytes());
+    status.note_writer(name, value);
     if is("redis-ver") || is("valkey-ver") {
-        status.is_from_valkey.store(is("valkey-ver"), Relaxed);
         log::info!("Loading RDB produced by version {text}");
     } else if is("ctime") {
         if let Ok(seconds) = text.parse::<i64>() {

@@ -304,6 +304,8 @@ pub struct Status {
     pub skip_checksums: AtomicBool,
     /// Valkey wrote the snapshot that was loaded last. On a replica, that identifies the primary.
     pub is_from_valkey: AtomicBool,
+    /// The same for Redis before 8.0, and for Valkey.
+    pub is_from_redis_7: AtomicBool,
     /// The server is stopping: loading is aborted.
     pub stopping: AtomicBool,
     /// The offset of the primary's stream that the data correspond to. Set while a core holds all shards to save them.
@@ -311,6 +313,18 @@ pub struct Status {
 }
 
 impl Status {
+    /// Learns from an AUX field which server has written a snapshot. Slotwise's own field follows `redis-ver`.
+    pub fn note_writer(&self, name: &[u8], value: &[u8]) {
+        let is_redis_7 = match name {
+            b"redis-ver" => matches!(value, [b'0'..=b'7', b'.', ..]),
+            b"valkey-ver" => true,
+            b"slotwise-ver" => false,
+            _ => return,
+        };
+        self.is_from_valkey.store(name == b"valkey-ver", Relaxed);
+        self.is_from_redis_7.store(is_redis_7, Relaxed);
+    }
+
     /// The state of a server that started at `started_ms`, in Unix milliseconds.
     pub fn new(started_ms: i64) -> Self {
         Status {

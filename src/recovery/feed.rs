@@ -190,6 +190,7 @@ impl<'a> Feed<'a> {
                     self.executor.shard().keyspace.extend_intents(&[key.into()]);
                 }
                 Event::Aux(name, value) => {
+                    self.executor.shard().snapshots.note_writer(&name, &value);
                     if name.eq_ignore_ascii_case(b"redis-ver")
                         || name.eq_ignore_ascii_case(b"valkey-ver")
                     {

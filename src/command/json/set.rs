@@ -1,5 +1,7 @@
 //! The commands that store, merge, delete and clear values: JSON.SET, JSON.MSET, JSON.MERGE, JSON.DEL and JSON.CLEAR.
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use super::access::{
     self, BY_PATH, BY_PATH_AND_VALUE, KEY, Outcome, PATH, PathArgument, UPDATES, VALUE, text,
     wrong_arity,
@@ -320,7 +322,8 @@ fn merge(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     ok_if(is_stored, reply)
 }
 
-/// Also deletes the key if the root's last child is removed.
+/// Also deletes the key if the root's last child is removed, unless the write comes from a server that keeps it. Either
+/// outcome is propagated as a command that means the same to every server.
 fn del(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let (key, path) = (args.key(1), PathArgument::optional(args, 2)?);
     if path.is_root() {
@@ -335,7 +338,12 @@ fn del(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Outcome {
         Ok((editor.delete(path.get()?)?, editor.root().is_empty()))
     })?;
     if let Some(((_, true), true)) = updated {
-        shard.delete(args.db(), &key);
+        if shard.replaying && shard.snapshots.is_from_redis_7.load(Relaxed) {
+            shard.effects.record(args.db(), &[b"JSON.CLEAR", key.bytes]);
+        } else {
+            shard.delete(args.db(), &key);
+            shard.effects.record(args.db(), &[b"JSON.DEL", key.bytes]);
+        }
     }
     reply.count(updated.map_or(0, |((deleted, _), _)| deleted));
     Ok(())

@@ -16,7 +16,7 @@ import pytest
 import support
 from cluster_kit import ask
 from process_kit import info_number
-from replication_kit import DEBUG, Topology, digest, wait_same_offset
+from replication_kit import DEBUG, Topology, digest, snapshot, wait_same_offset
 from support import ErrorReply, wait_until
 
 SMALL = {"name": "Ada", "visits": 1, "scores": [1.5, -2, 2**64 - 1], "note": 'é "\n', "none": None}
@@ -272,3 +272,17 @@ def test_bad_input_is_refused_and_leaves_the_key_unchanged(client):
         reply = client.call(f"JSON.{command[0]}", "key", *command[1:])
         assert isinstance(reply, ErrorReply) and reply == error
     assert client.must("JSON.GET", "key").decode() == text
+
+
+def test_arithmetic_on_array_elements_is_exact_up_to_64_unsigned_bits(client):
+    client.must("JSON.SET", "k", "$", f"[{2**63 - 1},{2**64 - 3}]")
+    assert json.loads(client.must("JSON.NUMINCRBY", "k", "$[*]", 2)) == [2**63 + 1, 2**64 - 1]
+    assert client.call("JSON.NUMINCRBY", "k", "$[*]", 1) == b"ERR numeric overflow"
+
+
+@pytest.mark.parametrize("version, expected", [("7.4.0", b"{}"), ("8.0.0", None)])
+def test_an_emptied_root_is_kept_if_the_writer_of_an_aof_keeps_it(servers, scratch, version, expected):
+    commands = [("JSON.SET", key, "$", '{"a":1}') for key in "abcd"] + [("JSON.DEL", key, "$.a") for key in "abcd"]
+    (scratch / "appendonly.aof").write_bytes(snapshot(aux=[("redis-ver", version)]) + b"".join(support.encode(*it) for it in commands))
+    with servers.slotwise("--dir", str(scratch), "--appendonly", "yes").start().client() as client:
+        assert client.must("JSON.MGET", *"abcd", ".") == [expected] * 4

@@ -150,3 +150,10 @@ def test_it_stands_for_election_only_when_forced(topology):
     wait_until(lambda: all(b"slave" in node.must("CLUSTER", "NODES") for node in nodes[:2]), 20, "the voters to know the replica")
     replica.must("CLUSTER", "FAILOVER", "FORCE")
     wait_until(lambda: replica.info()["role"] == "master", 15, "the forced failover")
+
+
+def test_a_json_root_that_redis_stack_has_emptied_is_kept(topology):
+    stream = encode("JSON.SET", "k", "$", '{"a":1}') + encode("JSON.DEL", "k", "$.a") + encode("JSON.SET", "k", "$.b", 2)
+    _, replica, _ = fed(topology, stream=stream + encode("SET", "{k}end", 1))
+    wait_until(lambda: replica.must("EXISTS", "{k}end"), WAIT_SECONDS_MIN, "the stream")
+    assert (replica.must("JSON.GET", "k"), state(replica)) == (b'{"b":2}', HEALTHY)
