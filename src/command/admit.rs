@@ -1,5 +1,6 @@
 //! Whether a command may run: the gates in their fixed order. They read flags and state, never a command's name.
 
+use crate::config::CompatVersion;
 use crate::config::Config;
 use crate::persistence::Trouble;
 use crate::resp::ErrorReply;
@@ -42,6 +43,9 @@ pub struct Gates {
 #[inline]
 pub fn find(table: &CommandTable, args: &Args<'_>) -> Result<&'static Registered, ErrorReply> {
     let Some(command) = table.find(args.get(0)) else {
+        if args.len() == 1 && table.version.is_at_least(CompatVersion::Redis8_8) {
+            return Err(ErrorReply::unknown_bare_command(args.get(0)));
+        }
         return Err(ErrorReply::unknown_command(args.get(0), args.iter_from(1)));
     };
     if command.subcommands.is_empty() {

@@ -46,6 +46,8 @@ const CPU_INTENSIVE_WEIGHT: u16 = 256;
 
 /// All commands by id and by name.
 pub struct CommandTable {
+    /// The version of Redis that it follows.
+    pub(super) version: CompatVersion,
     by_id: Vec<&'static Registered>,
     /// Open addressing over names; a power of two, at most half full.
     places: Vec<Option<Name>>,
@@ -175,6 +177,7 @@ pub fn start(config: &Config) -> Result<(), String> {
 impl CommandTable {
     fn build(renamed: &[(Vec<u8>, Vec<u8>)], version: CompatVersion) -> Self {
         let mut table = CommandTable {
+            version,
             by_id: Vec::new(),
             places: (0..2048).map(|_| None).collect(),
             top: Vec::new(),

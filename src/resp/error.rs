@@ -411,6 +411,11 @@ impl ErrorReply {
         Self::text(text)
     }
 
+    /// The same for a request without arguments, since Redis 8.8.
+    pub fn unknown_bare_command(name: &[u8]) -> Self {
+        Self::text([b"ERR unknown command '", printed(name, 128), b"'"].concat())
+    }
+
     /// No such subcommand of `container` (given in upper case for the HELP hint).
     pub fn unknown_subcommand(sub: &[u8], container: &str) -> Self {
         let mut text = b"ERR unknown subcommand '".to_vec();

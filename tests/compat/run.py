@@ -260,6 +260,10 @@ def is_redis8(source):
     return '"7.2.' not in (source / "src" / "version.h").read_text()
 
 
+def compat_version(source):
+    return "8.8" if is_redis8(source) else "7.2"
+
+
 def units_with_stream(source):
     """The units that have checks with the tag needs:repl (those about modules ask for one to be built)."""
     tests = source / "tests"
@@ -323,7 +327,7 @@ def prepare(source, binary, shards, replace, stream_only=False, tls=None):
     if replace:
         (tools / "redis-sentinel").symlink_to(binary)
         server = tools / "redis-server"
-        options = "" if is_redis(binary) else f"--shards {shards}"
+        options = "" if is_redis(binary) else f"--shards {shards} --compat-version {compat_version(source)}"
         # The suite knows a server by the process that it started, so the shell gives way to it. Our option stands at the
         # end, or before all others where the last one is left without a value, as some checks do.
         server.write_text(
@@ -400,6 +404,8 @@ def run_unit(options, source, unit, shards, log, skip):
             return run_suite(scratch, unit, arguments, options.baseport, options.seconds, log)
         # The suite expects an external server without save points: a BGSAVE of its own would fail checks at random.
         extra = ["--save", "", "--enable-debug-command", "yes", "--enable-protected-configs", "yes", *options.extra.split()]
+        if not is_redis(options.binary):
+            extra += ["--compat-version", compat_version(source)]
         tls_port = free_port()
         if options.tls:
             extra += tls_arguments(options.tls, port=tls_port)

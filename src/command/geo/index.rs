@@ -207,11 +207,12 @@ fn geohash(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<
 }
 
 fn geopos(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
+    let version = shard.config.compat_version;
     let zset = shard.read_as::<Zset>(&args.caller, &args.key(1))?;
     reply.array(args.len() - 2);
     for member in args.iter_from(2) {
         match zset.and_then(|zset| zset.score(member)) {
-            Some(score) => reply_point(reply, Point::of_score(score)),
+            Some(score) => reply_point(reply, Point::of_score(score), version),
             None => reply.null_array(),
         }
     }

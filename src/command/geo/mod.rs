@@ -7,6 +7,7 @@
 use crate::base::geo::Point;
 use crate::base::long_double::LongDouble;
 use crate::base::number::{format_u64, parse_f64};
+use crate::config::CompatVersion;
 use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
 
@@ -81,10 +82,14 @@ fn reply_distance(reply: &mut Reply<'_>, distance: f64) {
     reply.bulk(&text);
 }
 
-/// Longitude and latitude, each with up to 17 digits behind the point.
-fn reply_point(reply: &mut Reply<'_>, point: Point) {
+/// Longitude and latitude. Redis 7 prints up to 17 digits after the point.
+fn reply_point(reply: &mut Reply<'_>, point: Point, version: CompatVersion) {
     reply.array(2);
     for degrees in [point.longitude, point.latitude] {
+        if version.is_at_least(CompatVersion::Redis8_2) {
+            reply.double(degrees);
+            continue;
+        }
         let text = LongDouble::from_f64(degrees)
             .expect("a coordinate is a number")
             .to_text();

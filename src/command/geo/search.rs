@@ -13,6 +13,7 @@ use crate::command::spec::{
     Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run,
 };
 use crate::command::{decimal, parse};
+use crate::config::CompatVersion;
 use crate::keyspace::{Downcast, Value};
 use crate::resp::request::{Args, Key};
 use crate::resp::{ErrorReply, Reply};
@@ -439,7 +440,7 @@ impl Request {
         hits.truncate(count);
     }
 
-    fn reply(&self, hits: &[Hit<'_>], reply: &mut Reply<'_>) {
+    fn reply(&self, hits: &[Hit<'_>], version: CompatVersion, reply: &mut Reply<'_>) {
         let unit_metres = self.extent.map_or(1.0, |(_, unit_metres)| unit_metres);
         let parts = [self.with_distance, self.with_hash, self.with_point];
         let parts = parts.iter().filter(|part| **part).count();
@@ -459,7 +460,7 @@ impl Request {
                 reply.integer(hit.score as i64);
             }
             if self.with_point {
-                reply_point(reply, hit.point);
+                reply_point(reply, hit.point, version);
             }
         }
     }
@@ -490,10 +491,11 @@ pub(super) fn search_and_reply(
     form: Form,
     reply: &mut Reply<'_>,
 ) -> Result<(), ErrorReply> {
+    let version = shard.config.compat_version;
     let zset = shard.read_as::<Zset>(&args.caller, &args.key(form.source()))?;
     let request = read_request(args, form, zset)?;
     let hits = zset.map_or_else(Vec::new, |zset| request.hits(zset));
-    request.reply(&hits, reply);
+    request.reply(&hits, version, reply);
     Ok(())
 }
 
@@ -506,11 +508,12 @@ pub(super) fn search_and_store(
 ) -> Result<(), ErrorReply> {
     let source = args.key(form.source());
     let shard = shards.of(&source);
+    let version = shard.config.compat_version;
     let there = shard.read_as::<Zset>(&args.caller, &source)?;
     let request = read_request(args, form, there)?;
     let Some(destination) = request.store else {
         let hits = there.map_or_else(Vec::new, |zset| request.hits(zset));
-        request.reply(&hits, reply);
+        request.reply(&hits, version, reply);
         return Ok(());
     };
     let shard = shards.at(&source);

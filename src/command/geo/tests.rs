@@ -28,7 +28,7 @@ fn members_are_added_and_asked_for() {
         GEODIST Sicily Palermo Catania yd => -ERR unsupported unit provided. please use M, KM, FT, MI
         GEODIST Sicily a b km x => -ERR syntax error
         GEOHASH Sicily Palermo nobody Catania => *3 $11 sqc8b49rny0 $-1 $11 sqdtr74hyu0
-        GEOPOS Sicily Palermo nobody => *2 *2 $20 13.36138933897018433 $20 38.11555639549629859 *-1
+        GEOPOS Sicily Palermo nobody => *2 *2 $18 13.361389338970184 $16 38.1155563954963 *-1
         GEOPOS none a => *1 *-1
         GEOADD k NX XX 1 1 a => -ERR syntax error
         GEOADD k 1 1 a 2 => -ERR syntax error
@@ -55,7 +55,7 @@ fn circles_and_boxes_are_searched() {
     h.dialogue(
         "
         GEOSEARCH Sicily FROMLONLAT 15 37 BYRADIUS 200 km ASC => *2 $7 Catania $7 Palermo
-        GEOSEARCH Sicily FROMLONLAT 15 37 BYBOX 400 400 km ASC WITHCOORD WITHDIST => *4 *3 $7 Catania $7 56.4413 *2 $20 15.08726745843887329 $20 37.50266842333162032 *3 $7 Palermo $8 190.4424 *2 $20 13.36138933897018433 $20 38.11555639549629859 *3 $5 edge2 $8 279.7403 *2 $20 17.24151045083999634 $20 38.78813451624225195 *3 $5 edge1 $8 279.7405 *2 $19 12.7584877610206604 $20 38.78813451624225195
+        GEOSEARCH Sicily FROMLONLAT 15 37 BYBOX 400 400 km ASC WITHCOORD WITHDIST => *4 *3 $7 Catania $7 56.4413 *2 $18 15.087267458438873 $17 37.50266842333162 *3 $7 Palermo $8 190.4424 *2 $18 13.361389338970184 $16 38.1155563954963 *3 $5 edge2 $8 279.7403 *2 $18 17.241510450839996 $17 38.78813451624225 *3 $5 edge1 $8 279.7405 *2 $17 12.75848776102066 $17 38.78813451624225
         GEOSEARCH Sicily FROMMEMBER Palermo BYRADIUS 1 m WITHHASH => *1 *2 $7 Palermo :3479099956230698
         GEOSEARCH Sicily FROMLONLAT 15 37 BYRADIUS 500 km DESC COUNT 1 => *1 $5 edge1
         GEOSEARCH Sicily FROMLONLAT 15 37 BYRADIUS 500 km COUNT 1 => *1 $7 Catania

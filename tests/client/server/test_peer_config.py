@@ -104,7 +104,6 @@ def test_config_get_can_be_written_back(servers):
     with with_files(servers.redis8(), ADMIN) as peer, peer.client() as theirs:
         # Redis checks for immutable directives before it reaches the unknown one, and changes nothing.
         immutable = {name for name in all_directives(peer, theirs) if b"immutable" in theirs.call("CONFIG", "SET", name, "", "unknown", "")}
-    immutable.add(b"ts-num-threads")  # the peer lacks this module
     for config in ("", "cluster-enabled yes"):
         with ours(servers, ADMIN + config) as server, server.client() as client:
             before = all_directives(server, client)

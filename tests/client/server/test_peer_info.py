@@ -183,7 +183,7 @@ def test_nested_commands_expire_unnamed_keys_as_in_redis(servers):
 def test_randomkey_ends_if_it_may_not_delete_the_expired_keys(servers):
     """Redis 8.8.0 does not reply in this case."""
     with servers.slotwise(*DEBUG, "--lazyexpire-nested-arbitrary-keys", "no").start().client() as client:
-        client.pipeline([("DEBUG", "SET-ACTIVE-EXPIRE", 0), ("SET", "key", "value", "PXAT", 1)])
+        client.pipeline([("DEBUG", "SET-ACTIVE-EXPIRE", 0), ("MSETEX", 1, "key", "value", "PXAT", 1)])
         assert client.transaction([("RANDOMKEY",), ("DBSIZE",)]) == [b"key", 1]
 
 

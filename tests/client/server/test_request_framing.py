@@ -44,7 +44,7 @@ def mixed_commands(generator, count):
             else:
                 commands.append((("RENAME", key, other), ErrorReply(b"ERR no such key")))
         elif roll == 11:
-            commands.append((("NOSUCH",), ErrorReply(b"ERR unknown command 'NOSUCH', with args beginning with: ")))
+            commands.append((("NOSUCH",), ErrorReply(b"ERR unknown command 'NOSUCH'")))
         elif roll == 12:
             commands += [(("MULTI",), b"OK"), (("SET", key, f"t{number}"), b"QUEUED"), (("GET", key), b"QUEUED"),
                          (("EXEC",), [b"OK", b"t%d" % number])]
