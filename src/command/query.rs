@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::acl::{Need, User};
+use crate::base::budget::Budget;
 use crate::base::clock::{TickScale, ticks};
 use crate::base::slot::Slot;
 use crate::base::wire::{Wire, decode, encode};
@@ -442,11 +443,29 @@ pub struct Query {
     then: Option<Merge>,
     out: Vec<u8>,
     error: Option<ErrorReply>,
+    reply_budget: Budget,
     resp3: bool,
     home: usize,
     shards: usize,
     clock: Slice,
     coverage: Option<Coverage>,
+}
+
+/// Runs a merge step. `budget` is for the whole reply, including what earlier steps have written.
+fn merge_into(
+    mut reply: Reply<'_>,
+    mut budget: Budget,
+    then: Merge,
+    outputs: Vec<Output>,
+    slice: &Slice,
+) -> Outcome {
+    budget.charge(reply.written())?;
+    reply.set_budget(budget);
+    let next = then(outputs, slice, &mut reply)?;
+    reply
+        .check()
+        .inspect_err(|_| *reply.buffer() = Vec::new())?;
+    Ok(next)
 }
 
 impl Query {
@@ -471,6 +490,7 @@ impl Query {
             then: None,
             out,
             error: None,
+            reply_budget: shard.reply_budget(),
             resp3: caller.resp3,
             coverage,
             awaited: None,
@@ -523,8 +543,9 @@ impl Query {
         };
         self.jobs.sort_unstable_by_key(|job| job.shard);
         let outputs: Result<_, _> = self.jobs.drain(..).filter_map(|job| job.result).collect();
-        let mut reply = Reply::new(&mut self.out, self.resp3);
-        let outcome = outputs.and_then(|outputs| then(outputs, slice, &mut reply));
+        let reply = Reply::new(&mut self.out, self.resp3);
+        let outcome =
+            outputs.and_then(|outputs| merge_into(reply, self.reply_budget, then, outputs, slice));
         self.phase += 1;
         self.enter(outcome);
     }
@@ -554,9 +575,10 @@ impl Query {
     /// Makes a continuation a job for the home shard, so that it takes turns with other long work. It takes the reply along.
     fn resume_at_home(&mut self, then: Merge) {
         let (mut work, resp3) = (Some((then, std::mem::take(&mut self.out))), self.resp3);
+        let budget = self.reply_budget;
         let task: AnyTask = Box::new(move |_, slice| {
             let (then, mut out) = work.take().expect("a finished job does not run again");
-            let next = then(Vec::new(), slice, &mut Reply::new(&mut out, resp3))?;
+            let next = merge_into(Reply::new(&mut out, resp3), budget, then, Vec::new(), slice)?;
             Ok(Some(Box::new((out, next))))
         });
         self.add_job(self.home, task);

@@ -2,6 +2,7 @@
 
 use crate::base::budget::{Budget, process_bytes_max};
 
+use super::choice::MaxmemoryPolicy;
 use super::fields::{ClientMemory, Config};
 
 /// The smallest derived budget of a request, so that data stays readable after a limit has been lowered.
@@ -34,6 +35,17 @@ impl Config {
     pub fn value_budget(&self) -> Budget {
         let bytes = or_unlimited(self.maxmemory).min(process_bytes_max());
         Budget::new(bytes.max(VALUE_BYTES_MIN) as usize)
+    }
+
+    /// The longest argument. Merely receiving one that exceeds `maxmemory` would evict all keys.
+    #[inline]
+    pub fn argument_bytes_max(&self) -> u64 {
+        match self.maxmemory_policy {
+            MaxmemoryPolicy::Noeviction => self.proto_max_bulk_len,
+            _ => or_unlimited(self.maxmemory)
+                .max(REQUEST_BYTES_MIN)
+                .min(self.proto_max_bulk_len),
+        }
     }
 
     /// `maxmemory-clients` in bytes; zero for no limit.

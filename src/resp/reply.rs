@@ -4,7 +4,7 @@
 //! here and nowhere else.
 //!
 //! A reply can have a memory budget. It is compared only when the buffer must grow, so writing costs no more with it. Beyond the
-//! budget, strings and numbers are dropped, and whoever set the budget must call [`Reply::check`] and discard the reply.
+//! budget, values are dropped, and whoever set the budget must call [`Reply::check`] and discard the reply.
 
 use super::encode;
 use super::error::ErrorReply;
@@ -128,10 +128,7 @@ impl<'a> Reply<'a> {
 
     /// A status line.
     pub fn simple(&mut self, text: &str) {
-        debug_assert!(!text.contains(['\r', '\n']), "a status is one line");
-        self.out.push(b'+');
-        self.out.extend_from_slice(text.as_bytes());
-        self.out.extend_from_slice(b"\r\n");
+        self.status(text.as_bytes());
     }
 
     /// A status line of any bytes without line ends: what a script answers.
@@ -140,9 +137,7 @@ impl<'a> Reply<'a> {
             !text.contains(&b'\r') && !text.contains(&b'\n'),
             "a status is one line"
         );
-        self.out.push(b'+');
-        self.out.extend_from_slice(text);
-        self.out.extend_from_slice(b"\r\n");
+        self.append([b"+", text, b"\r\n"]);
     }
 
     /// An error line.
@@ -213,20 +208,20 @@ impl<'a> Reply<'a> {
     /// Nothing where a string was asked for.
     #[inline]
     pub fn null(&mut self) {
-        self.out.extend_from_slice(if self.resp3 {
+        self.append([if self.resp3 {
             b"_\r\n".as_slice()
         } else {
             b"$-1\r\n"
-        });
+        }]);
     }
 
     /// Nothing where an array was asked for.
     pub fn null_array(&mut self) {
-        self.out.extend_from_slice(if self.resp3 {
+        self.append([if self.resp3 {
             b"_\r\n".as_slice()
         } else {
             b"*-1\r\n"
-        });
+        }]);
     }
 
     /// Opens an array of `count` replies.
@@ -269,9 +264,7 @@ impl<'a> Reply<'a> {
     /// A float whose text is given: coordinates have digits of their own.
     pub fn double_text(&mut self, text: &[u8]) {
         if self.resp3 {
-            self.out.push(b',');
-            self.out.extend_from_slice(text);
-            self.out.extend_from_slice(b"\r\n");
+            self.append([b",", text, b"\r\n"]);
         } else {
             self.bulk(text);
         }
@@ -280,8 +273,7 @@ impl<'a> Reply<'a> {
     /// A truth value: a boolean in RESP3, 0 or 1 in RESP2.
     pub fn boolean(&mut self, value: bool) {
         if self.resp3 {
-            self.out
-                .extend_from_slice(if value { b"#t\r\n" } else { b"#f\r\n" });
+            self.append([if value { b"#t\r\n" } else { b"#f\r\n" }]);
         } else {
             self.integer(value.into());
         }
@@ -290,9 +282,7 @@ impl<'a> Reply<'a> {
     /// A number past 64 bits, given as digits: a big number in RESP3, a bulk string in RESP2.
     pub fn big_number(&mut self, digits: &str) {
         if self.resp3 {
-            self.out.push(b'(');
-            self.out.extend_from_slice(digits.as_bytes());
-            self.out.extend_from_slice(b"\r\n");
+            self.append([b"(", digits.as_bytes(), b"\r\n"]);
         } else {
             self.bulk(digits.as_bytes());
         }
@@ -303,10 +293,7 @@ impl<'a> Reply<'a> {
         assert_eq!(format.len(), 3, "a verbatim format has three letters");
         if self.resp3 {
             self.header(b'=', text.len() as i64 + 4);
-            self.out.extend_from_slice(format.as_bytes());
-            self.out.push(b':');
-            self.out.extend_from_slice(text);
-            self.out.extend_from_slice(b"\r\n");
+            self.append([format.as_bytes(), b":", text, b"\r\n"]);
         } else {
             self.bulk(text);
         }
@@ -358,6 +345,18 @@ impl<'a> Reply<'a> {
         self.out.truncate(deferred.at);
     }
 
+    #[inline(always)]
+    fn append<const N: usize>(&mut self, parts: [&[u8]; N]) {
+        if self
+            .reserve(parts.iter().map(|part| part.len()).sum())
+            .is_ok()
+        {
+            parts
+                .iter()
+                .for_each(|part| self.out.extend_from_slice(part));
+        }
+    }
+
     fn insert_header(&mut self, deferred: Deferred, kind: u8, count: i64) {
         let end = self.out.len();
         self.header(kind, count);
@@ -404,6 +403,25 @@ mod tests {
             written(true, all),
             "_\r\n_\r\n%1\r\n~2\r\n>3\r\n,1.5\r\n#t\r\n(123\r\n=6\r\ntxt:hi\r\n:-1234\r\n$2\r\n42\r\n"
         );
+    }
+
+    #[test]
+    fn no_kind_of_value_grows_the_buffer_beyond_its_budget() {
+        let text = written(true, |reply| {
+            reply.set_budget(Budget::new(1000));
+            for _ in 0..1000 {
+                reply.bulk(&[b'x'; 100]);
+                reply.null();
+                reply.null_array();
+                reply.simple("status");
+                reply.double(1.5);
+                reply.boolean(true);
+                reply.big_number("123");
+                reply.verbatim("txt", b"hi");
+            }
+            assert_eq!(reply.check(), Err(OverBudget));
+        });
+        assert!(text.capacity() <= 2000);
     }
 
     #[test]

@@ -7,7 +7,7 @@ use crate::keyspace::Downcast;
 use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
 use crate::shard::{Class, Shard};
-use crate::structures::array::{Array, Element, Span};
+use crate::structures::array::{Array, Element, SLICE_SIZE, Span, dense_bytes};
 
 pub(super) const ARSET: Command = Command {
     name: "ARSET",
@@ -86,6 +86,9 @@ fn armset(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(
         return Err(ErrorReply::wrong_arity("armset"));
     }
     let (key, indexes) = (args.key(1), parse_indexes(args, 2)?);
+    if indexes.len() > SLICE_SIZE {
+        shard.check_value_size(dense_bytes(&indexes))?;
+    }
     let array = shard.create_as(&args.caller, &key, Array::default)?;
     reply.count(store(
         array,

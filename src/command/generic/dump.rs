@@ -197,6 +197,9 @@ fn restore_options(args: &Args<'_>) -> Result<Options, ErrorReply> {
     Ok(options)
 }
 
+/// The elements from which the size of a restored value is estimated.
+const SIZE_SAMPLES: usize = 1024;
+
 fn restore(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
     let ahead = shard.decoded.take();
     let options = restore_options(args)?;
@@ -234,6 +237,12 @@ fn restore(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<
             }
             ErrorReply::BAD_DATA_FORMAT
         }
+    })?;
+    // A payload is compressed, so its value can be far larger than the request.
+    shard.check_value_size(match &content {
+        rdb::Content::Bytes(bytes) => bytes.len(),
+        rdb::Content::Value(value) if shard.config.maxmemory > 0 => value.allocated(SIZE_SAMPLES),
+        _ => 0,
     })?;
     let expire_at = match ttl {
         0 => None,

@@ -179,12 +179,14 @@ fn command_info(context: &mut Context<'_>, args: &Args<'_>, reply: &mut Reply<'_
         info_of_all(reply, context.core.config.cluster_enabled);
         return Ok(Step::Done);
     }
+    reply.set_budget(context.core.config.reply_budget());
     reply.array(args.len() - 2);
     for name in args.iter_from(2) {
         match look_up(name) {
             Some(command) => info_of(reply, command, context.core.config.cluster_enabled),
             None => reply.null(),
         }
+        reply.check()?;
     }
     Ok(Step::Done)
 }
@@ -340,13 +342,15 @@ fn typed(reply: &mut Reply<'_>, kind: &str, pairs: usize) {
     reply.map(pairs);
 }
 
-fn command_docs(_: &mut Context<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+fn command_docs(context: &mut Context<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let found: Vec<&Registered> = if args.len() == 2 {
         commands().top().to_vec()
     } else {
         args.iter_from(2).filter_map(look_up).collect()
     };
+    reply.set_budget(context.core.config.reply_budget());
     docs_of_all(reply, &found);
+    reply.check()?;
     Ok(Step::Done)
 }
 
@@ -355,6 +359,9 @@ fn docs_of_all(reply: &mut Reply<'_>, commands: &[&Registered]) {
     for command in commands {
         reply.bulk(command.name.as_bytes());
         docs_of(reply, command);
+        if reply.check().is_err() {
+            return;
+        }
     }
 }
 

@@ -66,6 +66,9 @@ fn lcs(shards: &mut Shards<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Resul
     };
     let wish = wish(args)?;
     check_size(&a, &b, shards.any().config.proto_max_bulk_len)?;
+    if !wish.length {
+        shards.any().budget().check(a.len() * b.len() / 8)?; // the table has a bit for each pair
+    }
     let table = Table::fill(&a, &b, !wish.length);
     if wish.length {
         reply.count(table.length);

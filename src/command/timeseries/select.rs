@@ -84,6 +84,8 @@ struct Select {
     /// The rest of the last series in `found`.
     scan: Option<Scan>,
     empty_budget: usize,
+    /// The memory of the rows in `found`.
+    row_bytes: usize,
 }
 
 impl Select {
@@ -102,6 +104,7 @@ impl Select {
             found: Vec::new(),
             scan: None,
             empty_budget: EMPTY_BUCKETS_MAX,
+            row_bytes: 0,
         }
     }
 
@@ -151,8 +154,13 @@ impl Select {
     fn step(&mut self, shard: &Shard) -> Result<bool, ErrorReply> {
         let (request, db) = (&self.selection.request, self.selection.db);
         if let (Some(scan), Some(found)) = (&mut self.scan, self.found.last_mut()) {
+            let bytes_of =
+                |rows: &Rows| size_of_val(&rows.times[..]) + size_of_val(&rows.values[..]);
+            self.row_bytes -= bytes_of(&found.rows);
             scan.step(&request.range, &mut found.rows)
                 .map_err(|_| ErrorReply::TS_TOO_MANY_BUCKETS)?;
+            self.row_bytes += bytes_of(&found.rows);
+            shard.budget().check(self.row_bytes)?;
             self.empty_budget = scan.empty_budget;
             self.scan.take_if(|scan| scan.is_done());
             return Ok(true);

@@ -178,7 +178,7 @@ impl Reading {
         let limits = Limits {
             bulk_max: match connection.client.primary {
                 true => u64::MAX,
-                false => cx.config.proto_max_bulk_len,
+                false => cx.config.argument_bytes_max(),
             },
             authenticated: connection.client.authenticated,
         };

@@ -24,7 +24,7 @@ pub use element::{Content, Element, INLINE_MAX, with_point};
 pub use number::Number;
 pub use posix::RegexError;
 pub use regex::Regex;
-pub use slice::SLICE_SIZE;
+pub use slice::{SLICE_SIZE, dense_bytes};
 pub use span::{INDEX_MAX, Span};
 pub use value::Array;
 

@@ -51,6 +51,18 @@ fn offset_of(index: u64) -> usize {
     index as usize % SLICE_SIZE
 }
 
+/// The bytes of the dense slices that elements at these indexes need, even in an empty array.
+pub fn dense_bytes(indexes: &[u64]) -> usize {
+    let mut indexes = indexes.to_vec();
+    indexes.sort_unstable();
+    indexes.dedup();
+    let slices = indexes.chunk_by(|a, b| id_of(*a) == id_of(*b));
+    let spans = slices
+        .filter(|it| it.len() > SPARSE_MAX)
+        .map(|it| it[it.len() - 1] - it[0]);
+    spans.sum::<u64>() as usize * size_of::<Element>()
+}
+
 fn empty_cells(count: usize) -> Box<[Element]> {
     (0..count).map(|_| Element::default()).collect()
 }
