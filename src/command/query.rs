@@ -18,11 +18,13 @@ use crate::resp::{ErrorReply, Reply};
 use crate::shard::Shard;
 
 use super::client::Client;
-use super::distributed::{IndexIdentity, NODE_USER, Signal, distribute};
+use super::distributed::{IndexIdentity, NODE_USER, Signal, distribute, has_older_nodes};
 use super::table::Registered;
 
 /// How long a query runs before it yields.
 const SLICE_NS: u64 = 500_000;
+/// A client that has left cannot be told from one that has only shut down its sending side, which may still read a quick reply.
+const ABANDONED_AFTER: Duration = Duration::from_secs(1);
 
 /// Parses a request and returns its first phase.
 pub type BeginFn = fn(&mut Origin<'_>, &Args<'_>, &mut Reply<'_>) -> Outcome;
@@ -296,6 +298,11 @@ impl<'a> Origin<'a> {
                 map.require_readable()
             }
         }
+    }
+
+    /// Whether some of its nodes are of version 0.2, with whose phases and outputs the others must agree.
+    pub fn has_older_nodes(&self) -> bool {
+        self.is_distributed() && self.shard.slot_map.as_deref().is_some_and(has_older_nodes)
     }
 
     /// Whether several nodes run the query.
@@ -599,6 +606,13 @@ impl Query {
             clock,
             coverage,
         }));
+    }
+
+    /// Ends it with an error if it has run for long. Called while its connection is half-closed.
+    pub fn cancel_if_abandoned(&mut self) {
+        if !self.is_done() && self.clock.elapsed() > ABANDONED_AFTER {
+            (self.then, self.error) = (None, Some(ErrorReply::QUERY_ABANDONED));
+        }
     }
 
     /// Ends it with this reply.

@@ -234,10 +234,20 @@ choices! {
 
     /// What a query does when it exceeds its timeout (`search-on-timeout`).
     OnTimeout {
-        /// It returns the results so far.
+        /// It returns the results so far, if its reply can carry a warning.
         Return = "return",
         /// It fails.
         Fail = "fail",
+    }
+
+    /// What a query does while `maxmemory` is exceeded and nothing can be evicted (`search-on-oom`).
+    OnOom {
+        /// It runs, within the memory limit of a request.
+        Return = "return",
+        /// It fails.
+        Fail = "fail",
+        /// The same as `Return`.
+        Ignore = "ignore",
     }
 
     /// What moves bytes between clients and the server (`io-backend`).

@@ -10,9 +10,9 @@ use std::path::PathBuf;
 
 use super::choice::{
     AppendFsync, ChannelDefault, CompatVersion, DisklessLoad, EndpointType, IoBackend, LogFormat,
-    LogLevel, LogTimestampFormat, MaxmemoryPolicy, OnTimeout, OomScoreAdj, Pin, PipelineOrder,
-    PropagationErrors, ProtectedAction, RdbVersion, RebalanceMode, SnapshotFiles, Supervised,
-    SyslogFacility, TlsAuthClients, TlsAuthClientsUser,
+    LogLevel, LogTimestampFormat, MaxmemoryPolicy, OnOom, OnTimeout, OomScoreAdj, Pin,
+    PipelineOrder, PropagationErrors, ProtectedAction, RdbVersion, RebalanceMode, SnapshotFiles,
+    Supervised, SyslogFacility, TlsAuthClients, TlsAuthClientsUser,
 };
 use super::directive::{self, Directive};
 use super::special::{
@@ -21,6 +21,7 @@ use super::special::{
 };
 use super::table::timeseries::DefaultRule;
 use super::value::{Kind, Value};
+use crate::search::Scorer;
 use crate::structures::series::DuplicatePolicy;
 
 /// A command that goes by another name (`rename-command`).
@@ -102,7 +103,9 @@ enums!(
     LogLevel,
     LogTimestampFormat,
     MaxmemoryPolicy,
+    OnOom,
     OnTimeout,
+    Scorer,
     OomScoreAdj,
     Pin,
     PipelineOrder,
@@ -359,6 +362,14 @@ fields! {
     search_max_prefix_expansions: usize = "search-max-prefix-expansions";
     /// The shortest word that is stemmed.
     search_min_stem_len: usize = "search-min-stem-len";
+    /// The shortest word that is indexed with its phonetic code.
+    search_min_phonetic_len: usize = "search-min-phonetic-term-len";
+    /// The distance in words between the strings of a JSON array.
+    search_multi_text_slop: u32 = "search-multi-text-slop";
+    /// The scorer of a query without SCORER.
+    search_default_scorer: Scorer = "search-default-scorer";
+    /// What a query does while memory is full.
+    search_on_oom: OnOom = "search-on-oom";
     /// The divisor of the scorer BM25STD.TANH.
     search_tanh_factor: u32 = "search-bm25std-tanh-factor";
     /// The rows in a read of a cursor without COUNT.

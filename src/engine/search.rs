@@ -90,7 +90,7 @@ impl Core {
                 .catalog()
                 .indexes
                 .values()
-                .for_each(|it| it.cursors.expire(now_ms));
+                .for_each(|it| _ = it.cursors.expire(now_ms));
             if !shard.expired_indexes().is_empty() {
                 cx.begin_all_shards_task(Core::expire_indexes);
             }

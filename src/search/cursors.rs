@@ -76,8 +76,8 @@ impl Cursors {
         self.idle().insert(id, cursor);
     }
 
-    /// Frees the cursors that have been idle for too long.
-    pub fn expire(&self, now_ms: i64) {
+    /// Frees the cursors that have been idle for too long, and returns their number.
+    pub fn expire(&self, now_ms: i64) -> usize {
         let mut idle = self.idle();
         let ids: Vec<u64> = idle
             .iter()
@@ -86,6 +86,7 @@ impl Cursors {
             .collect();
         let expired: Vec<_> = ids.iter().map(|id| idle.remove(id)).collect();
         drop((idle, expired)); // other cores do not wait while the rows are freed
+        ids.len()
     }
 
     /// The number of idle cursors.

@@ -7,6 +7,7 @@ use hashbrown::HashMap;
 
 use super::Query;
 use super::query::{Kind, text_fields};
+use super::schema::FieldKind;
 use super::text::{self, Matcher, Pattern, StopWords, Tokenizer, Verdict};
 use crate::base::sort::ColdSort;
 
@@ -103,11 +104,18 @@ impl Query {
             }
             !matches!(node.kind, Kind::Not)
         });
+        let is_phonetic = matches!(
+            self.schema.fields[field].kind,
+            FieldKind::Text { phonetic: true, .. }
+        );
         let mut find = |word: &[u8]| {
             let forms = [
                 Some(word.to_vec()),
-                text::indexed_stem(word, self.language),
-                text::sound(word),
+                text::indexed_stem(word, self.language)
+                    .filter(|_| word.len() >= self.min_lengths.stem),
+                (is_phonetic && word.len() >= self.min_lengths.phonetic)
+                    .then(|| text::sound(word))
+                    .flatten(),
             ];
             let mut forms = forms
                 .into_iter()

@@ -13,6 +13,7 @@
 //! - `document.rs`: the traits through which documents are read
 //! - `error.rs`: errors
 //! - `text/`: tokens, stems and patterns
+//! - `geometry.rs`: edges on a plane or a sphere
 //! - `shape.rs`: points and polygons
 //! - `index/`: the index of one shard
 //! - `query/`: the query language
@@ -30,6 +31,7 @@ mod document;
 mod error;
 mod eval;
 pub mod expression;
+mod geometry;
 mod highlight;
 mod index;
 mod query;
@@ -45,11 +47,12 @@ pub mod value;
 pub use document::{DocId, Document, FieldValue, SortValue, Source, compare_keys};
 pub use error::{Error, IndexingError};
 pub use eval::{
-    Explanation, Hit, Hits, Match, Order, Profile, STEP_BUDGET, Scan, Search, Selection,
+    Explanation, Hit, Hits, Loader, Match, Order, Profile, STEP_BUDGET, Scan, Search, Selection,
     Statistics, Survey,
 };
 pub use highlight::Summary;
+pub use index::text::FieldMask;
 pub use index::{Index, IndexInfo, VisibleCount};
-pub use query::{Filter, Knn, Query, QueryOptions, Scorer};
+pub use query::{Filter, Knn, Query, QueryOptions, Scorer, TagScoring};
 pub use schema::{Language, Schema};
-pub use text::{DEFAULT_STOP_WORDS, edit_distance, fold};
+pub use text::{DEFAULT_STOP_WORDS, MinLengths, edit_distance, fold};

@@ -2,9 +2,8 @@
 //!
 //! This is plain data. [`Schema::validate`] checks the limits that the index relies on.
 
-use std::collections::BTreeMap;
-
 use super::Error;
+pub use super::text::Synonyms;
 pub use crate::structures::vector::{ElementType, Metric};
 
 /// The most fields in an index.
@@ -50,7 +49,7 @@ pub struct Schema {
     /// STOPWORDS, in lower case. `None` selects the default list.
     pub stop_words: Option<Vec<Vec<u8>>>,
     /// The synonym groups of each case-folded term.
-    pub synonyms: BTreeMap<Vec<u8>, Vec<Vec<u8>>>,
+    pub synonyms: Synonyms,
     /// SCHEMA. A field is identified by its position, and FT.ALTER only appends.
     pub fields: Vec<Field>,
 }
@@ -207,7 +206,7 @@ pub struct Language(u8);
 /// The languages by their number in `ft_index0`.
 const LANGUAGES: &str = "english arabic basque catalan chinese danish dutch finnish french german greek hindi \
     hungarian italian indonesian irish lithuanian nepali norwegian portuguese romanian russian spanish swedish tamil \
-    turkish armenian serbian yiddish";
+    turkish armenian serbian yiddish tagalog malay";
 
 impl Language {
     /// Finds a language by its name, in any case.
@@ -283,7 +282,7 @@ impl Schema {
             payload_field: None,
             options: IndexOptions::default(),
             stop_words: None,
-            synonyms: BTreeMap::new(),
+            synonyms: Synonyms::default(),
             fields: Vec::new(),
         }
     }
@@ -300,9 +299,11 @@ impl Schema {
 
     /// Adds `term` to a synonym group (FT.SYNUPDATE).
     pub fn add_synonym(&mut self, group: &[u8], term: &[u8]) {
-        let groups = self.synonyms.entry(super::fold(term)).or_default();
+        let term = super::fold(term);
+        let mut groups = self.synonyms.groups(&term).to_vec();
         if !groups.iter().any(|known| known == group) {
             groups.push(group.to_vec());
+            self.synonyms.insert(term, groups);
         }
     }
 

@@ -40,7 +40,13 @@ impl Selector {
         let text = str::from_utf8(path)
             .ok()
             .filter(|_| schema.key_type == KeyType::Json);
-        let json_path = text.and_then(|text| Path::parse(text).ok());
+        let json_path = text.and_then(|text| match text.strip_prefix('$') {
+            // Unlike the JSON commands, search reads `$name` as `$.name`.
+            Some(rest) if !rest.is_empty() && !rest.starts_with(['.', '[']) => {
+                Path::parse(&format!("$.{rest}")).ok()
+            }
+            _ => Path::parse(text).ok(),
+        });
         Selector {
             path: path.into(),
             json_path,

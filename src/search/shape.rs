@@ -1,7 +1,6 @@
 //! Points and polygons in well-known text (WKT), and the relations between them.
-//!
-//! Edges are straight lines in the plane of the coordinates, also for longitudes and latitudes.
 
+use super::geometry::{Ball, Edge, Point, distance, spans};
 use super::schema::Coordinates;
 use crate::base::number::parse_f64;
 use crate::base::sort::ColdSort;
@@ -9,11 +8,8 @@ use crate::base::sort::ColdSort;
 /// At worst, comparing two polygons takes time proportional to the product of their sizes.
 const VERTICES_MAX: usize = 10_000;
 
-/// The edges that share a bounding box.
+/// The edges that share a bounding ball.
 const RUN_EDGES: usize = 64;
-
-type Point = [f64; 2];
-type Edge = [Point; 2];
 
 /// How an indexed shape must relate to the shape in a query.
 #[derive(Clone, Copy, Debug)]
@@ -40,10 +36,12 @@ impl Relation {
 pub struct Shape {
     /// The closed outline, then the holes. A point is one ring with one vertex.
     rings: Vec<Vec<Point>>,
-    /// Opposite corners of the bounding box.
-    bounds: Edge,
-    /// The bounding box of each run of edges.
-    run_bounds: Box<[Edge]>,
+    coordinates: Coordinates,
+    bounds: Ball,
+    /// The bounds of each run of edges.
+    run_bounds: Box<[Ball]>,
+    /// The end of the rays that locate points.
+    outside: Point,
 }
 
 #[derive(Clone, Copy, PartialEq)]
@@ -59,19 +57,31 @@ impl Shape {
             return Err(format!("A shape is limited to {VERTICES_MAX} vertices"));
         }
         let rings = parse_rings(text).ok_or("Invalid WKT: expected a POINT or a POLYGON")?;
-        let run_bounds: Box<[Edge]> = runs(&rings).map(bounding_box).collect();
-        let bounds = bounding_box(run_bounds.as_flattened());
-        if coordinates == Coordinates::Spherical
-            && bounds
-                .iter()
-                .any(|[x, y]| x.abs() > 180.0 || y.abs() > 90.0)
-        {
-            return Err("Invalid geometry: longitude or latitude out of range".to_owned());
-        }
+        let convert = |ring: Vec<[f64; 2]>| {
+            let is_point = ring.len() == 1;
+            let points: Option<Vec<Point>> =
+                ring.into_iter().map(|it| coordinates.point(it)).collect();
+            let mut points =
+                points.ok_or("Invalid geometry: longitude or latitude out of range")?;
+            points.dedup();
+            points.shrink_to_fit();
+            (is_point || points.len() >= 4)
+                .then_some(points)
+                .ok_or("Invalid geometry: a ring needs three distinct points")
+        };
+        let rings: Vec<Vec<Point>> = rings
+            .into_iter()
+            .map(convert)
+            .collect::<Result<_, &str>>()?;
+        let bounds = coordinates
+            .bounds(&rings.concat())
+            .ok_or("Invalid geometry: a SPHERICAL polygon must fit into a hemisphere")?;
         Ok(Shape {
+            run_bounds: runs(&rings).map(Ball::of_path).collect(),
+            outside: coordinates.point_outside(bounds),
             rings,
+            coordinates,
             bounds,
-            run_bounds,
         })
     }
 
@@ -88,7 +98,7 @@ impl Shape {
 
     /// Whether the relation holds, and the approximate cost of finding out in nanoseconds.
     pub fn relates(&self, relation: Relation, other: &Shape) -> (bool, usize) {
-        if !boxes_overlap(self.bounds, other.bounds) {
+        if !self.bounds.overlaps(other.bounds) {
             return (matches!(relation, Relation::Disjoint), 20);
         }
         let holds = match relation {
@@ -108,24 +118,31 @@ impl Shape {
         self.rings.iter().flat_map(|ring| edges(ring))
     }
 
-    /// The edges whose bounding boxes overlap that of `area`.
-    fn edges_near(&self, area: Edge) -> impl Iterator<Item = Edge> {
-        let near = runs(&self.rings)
+    /// Includes all edges that touch `edge`.
+    fn edges_near(&self, edge: Edge) -> impl Iterator<Item = Edge> {
+        let ball = Ball::of_edge(edge);
+        runs(&self.rings)
             .zip(&self.run_bounds)
-            .filter(move |(_, bounds)| boxes_overlap(**bounds, area));
-        near.flat_map(|(run, _)| edges(run))
-            .filter(move |&edge| boxes_overlap(edge, area))
+            .filter(move |(_, bounds)| {
+                bounds.overlaps(ball) && self.coordinates.may_pass(edge, **bounds)
+            })
+            .flat_map(|(run, _)| edges(run))
     }
 
     /// Counts the edges that a ray from `point` crosses.
     fn locate(&self, point: Point) -> Location {
+        if !self.bounds.overlaps(Ball::of_edge([point; 2])) {
+            return Location::Outside;
+        }
+        let (space, ray) = (self.coordinates, [point, self.outside]);
         let mut inside = self.is_point() && self.rings[0][0] == point;
-        for edge @ [a, b] in self.edges_near([point, [f64::INFINITY, point[1]]]) {
-            let side = side(edge, point);
-            if side == 0.0 && boxes_overlap(edge, [point; 2]) {
+        for edge @ [a, b] in self.edges_near(ray) {
+            if space.is_on(edge, point) {
                 return Location::Boundary;
             }
-            inside ^= (a[1] > point[1]) != (b[1] > point[1]) && (side > 0.0) == (b[1] > a[1]);
+            let starts_left = space.side(ray, a) > 0.0;
+            inside ^= starts_left != (space.side(ray, b) > 0.0)
+                && starts_left == (space.side(edge, point) < 0.0);
         }
         if inside {
             Location::Inside
@@ -135,14 +152,15 @@ impl Shape {
     }
 
     fn intersects(&self, other: &Shape) -> bool {
-        let mut near = self.edges_near(other.bounds);
+        let space = self.coordinates;
+        // Rings are closed, so each vertex is the start of an edge.
+        let touch =
+            |a: Edge, b: Edge| space.crosses(a, b) || space.is_on(a, b[0]) || space.is_on(b, a[0]);
         other.locate(self.rings[0][0]) != Location::Outside
             || self.locate(other.rings[0][0]) != Location::Outside
-            || near.any(|a| {
-                other
-                    .edges_near(a)
-                    .any(|b| straddle(a, b) <= 0.0 && straddle(b, a) <= 0.0)
-            })
+            || self
+                .edges()
+                .any(|a| other.edges_near(a).any(|b| touch(a, b)))
     }
 
     fn is_within(&self, other: &Shape) -> bool {
@@ -164,21 +182,22 @@ impl Shape {
     /// Whether a part of `edge` lies strictly inside or outside this shape.
     fn reaches(&self, edge: Edge, location: Location) -> bool {
         let (mut cuts, mut collinear) = (edge.to_vec(), Vec::new());
+        let space = self.coordinates;
         for own in self.edges_near(edge) {
-            if straddle(own, edge) < 0.0 && straddle(edge, own) < 0.0 {
+            if space.crosses(edge, own) {
                 return true;
             }
-            if side(edge, own[0]) == 0.0 {
-                cuts.extend(boxes_overlap(edge, [own[0]; 2]).then_some(own[0]));
-                collinear.extend((side(edge, own[1]) == 0.0).then_some(own));
+            if space.side(edge, own[0]) == 0.0 {
+                cuts.extend(spans(edge, own[0]).then_some(own[0]));
+                collinear.extend((space.side(edge, own[1]) == 0.0).then_some(own));
             }
         }
-        cuts.cold_sort_by(|a, b| a[0].total_cmp(&b[0]).then(a[1].total_cmp(&b[1])));
-        edges(&cuts).any(|[a, b]| {
+        cuts.cold_sort_by(|a, b| distance(edge[0], *a).total_cmp(&distance(edge[0], *b)));
+        cuts.dedup();
+        edges(&cuts).any(|part| {
             // Rounding could move the middle of a shared edge off the boundary.
-            let middle = [a[0].midpoint(b[0]), a[1].midpoint(b[1])];
-            !collinear.iter().any(|&own| boxes_overlap(own, [middle; 2]))
-                && self.locate(middle) == location
+            let middle = space.middle(part);
+            !collinear.iter().any(|&own| spans(own, middle)) && self.locate(middle) == location
         })
     }
 }
@@ -186,18 +205,9 @@ impl Shape {
 /// Splits the rings into runs of edges. Consecutive runs share a vertex.
 fn runs(rings: &[Vec<Point>]) -> impl Iterator<Item = &[Point]> {
     rings.iter().flat_map(|ring| {
-        (0..ring.len())
+        (0..ring.len() - 1)
             .step_by(RUN_EDGES)
             .map(|at| &ring[at..ring.len().min(at + RUN_EDGES + 1)])
-    })
-}
-
-fn bounding_box(points: &[Point]) -> Edge {
-    points.iter().fold([points[0]; 2], |[low, high], &[x, y]| {
-        [
-            [low[0].min(x), low[1].min(y)],
-            [high[0].max(x), high[1].max(y)],
-        ]
     })
 }
 
@@ -205,23 +215,7 @@ fn edges(ring: &[Point]) -> impl Iterator<Item = Edge> {
     ring.windows(2).map(|pair| [pair[0], pair[1]])
 }
 
-/// Positive if `point` is left of the edge, and zero if it is on its line.
-fn side([a, b]: Edge, point: Point) -> f64 {
-    (b[0] - a[0]) * (point[1] - a[1]) - (b[1] - a[1]) * (point[0] - a[0])
-}
-
-/// Negative if the ends of `edge` are on opposite sides of `line`.
-fn straddle(line: Edge, edge: Edge) -> f64 {
-    side(line, edge[0]) * side(line, edge[1])
-}
-
-fn boxes_overlap([a, b]: Edge, [c, d]: Edge) -> bool {
-    (0..2).all(|axis| {
-        a[axis].min(b[axis]) <= c[axis].max(d[axis]) && c[axis].min(d[axis]) <= a[axis].max(b[axis])
-    })
-}
-
-fn parse_rings(text: &[u8]) -> Option<Vec<Vec<Point>>> {
+fn parse_rings(text: &[u8]) -> Option<Vec<Vec<[f64; 2]>>> {
     let (kind, mut rest) = str::from_utf8(text)
         .ok()?
         .trim()
@@ -234,12 +228,11 @@ fn parse_rings(text: &[u8]) -> Option<Vec<Vec<Point>>> {
     let mut rings = Vec::new();
     loop {
         let (ring, after) = rest.trim_start().strip_prefix('(')?.split_once(')')?;
-        let mut ring: Vec<Point> = ring.split(',').map(parse_point).collect::<Option<_>>()?;
+        let mut ring: Vec<[f64; 2]> = ring.split(',').map(parse_point).collect::<Option<_>>()?;
         if ring.first() != ring.last() {
             ring.push(ring[0]);
         }
-        ring.dedup();
-        ring.shrink_to_fit();
+
         rings.push((ring.len() >= 4).then_some(ring)?);
         match after.trim_start() {
             "" => return Some(rings),
@@ -248,7 +241,7 @@ fn parse_rings(text: &[u8]) -> Option<Vec<Vec<Point>>> {
     }
 }
 
-fn parse_point(text: &str) -> Option<Point> {
+fn parse_point(text: &str) -> Option<[f64; 2]> {
     let (x, y) = text.trim().split_once(char::is_whitespace)?;
     // Adding zero turns -0 into 0.
     let coordinate = |text: &str| {

@@ -24,6 +24,8 @@ pub enum Value {
     List(Arc<[Value]>),
     /// Alternating names and values.
     Map(Arc<[Value]>),
+    /// The matches of a JSONPath in dialect 3: the first value, with which steps compute, and the JSON array that replies show.
+    Matches(Arc<(Value, Vec<u8>)>),
 }
 
 impl Wire for Value {
@@ -42,6 +44,11 @@ impl Wire for Value {
                 out.push(3);
                 it.put(out);
             }
+            Value::Matches(it) => {
+                out.push(5);
+                it.0.put(out);
+                it.1.put(out);
+            }
             Value::Map(it) => {
                 out.push(4);
                 it.put(out);
@@ -51,6 +58,18 @@ impl Wire for Value {
 
     fn take(input: &mut Input<'_>) -> Option<Self> {
         match u8::take(input)? {
+            5 => {
+                let first = Value::take_plain(u8::take(input)?, input)?;
+                Some(Value::Matches(Arc::new((first, Wire::take(input)?))))
+            }
+            tag => Value::take_plain(tag, input),
+        }
+    }
+}
+
+impl Value {
+    fn take_plain(tag: u8, input: &mut Input<'_>) -> Option<Self> {
+        match tag {
             0 => Some(Value::Null),
             1 => Wire::take(input).map(Value::Number),
             2 => Wire::take(input).map(Value::Text),
@@ -61,9 +80,15 @@ impl Wire for Value {
             _ => None,
         }
     }
-}
 
-impl Value {
+    /// The value with which steps compute.
+    pub fn operand(&self) -> &Value {
+        match self {
+            Value::Matches(it) => &it.0,
+            _ => self,
+        }
+    }
+
     /// Copies the bytes.
     pub fn text(bytes: &[u8]) -> Value {
         Value::Text(bytes.into())
@@ -71,13 +96,14 @@ impl Value {
 
     /// Whether this is `Null`.
     pub fn is_null(&self) -> bool {
-        matches!(self, Value::Null)
+        matches!(self.operand(), Value::Null)
     }
 
     /// Null, zero and empty values are false.
     pub fn is_true(&self) -> bool {
         match self {
             Value::Null => false,
+            Value::Matches(it) => it.0.is_true(),
             Value::Number(number) => *number != 0.0,
             Value::Text(text) => !text.is_empty(),
             Value::List(items) | Value::Map(items) => !items.is_empty(),
@@ -86,18 +112,19 @@ impl Value {
 
     /// A number, or text that spells one.
     pub fn to_number(&self) -> Option<f64> {
-        match self {
+        match self.operand() {
             Value::Number(number) => Some(*number),
             Value::Text(text) => parse_f64(text),
             _ => None,
         }
     }
 
-    /// Text, or a number as replies show it.
+    /// Text, or a number or JSON matches as replies show them.
     pub fn to_text(&self) -> Option<Cow<'_, [u8]>> {
         match self {
             Value::Number(number) => Some(Cow::Owned(number_text(*number))),
             Value::Text(text) => Some(Cow::Borrowed(text)),
+            Value::Matches(it) => Some(Cow::Borrowed(&it.1)),
             _ => None,
         }
     }
@@ -116,6 +143,7 @@ impl Value {
         size_of::<Value>()
             + match self {
                 Value::Null | Value::Number(_) => 0,
+                Value::Matches(it) => ARC_HEADER + it.0.bytes() + it.1.len(),
                 Value::Text(text) => ARC_HEADER + text.len(),
                 Value::List(items) | Value::Map(items) => ARC_HEADER + total_bytes(items),
             }

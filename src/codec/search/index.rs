@@ -100,7 +100,7 @@ pub(super) fn write(out: &mut ModuleWriter<'_>, schema: &Schema, version: u16) {
     }
     if !schema.synonyms.is_empty() {
         out.unsigned(schema.synonyms.len() as u64);
-        for (term, groups) in &schema.synonyms {
+        for (term, groups) in schema.synonyms.iter() {
             write_text(out, term);
             write_texts(out, groups);
         }

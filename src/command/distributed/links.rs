@@ -42,9 +42,23 @@ static IDLE: Mutex<Vec<(Secret, Stream, Instant)>> = Mutex::new(Vec::new());
 
 /// The password of [`NODE_USER`] on this node, which it announces on the cluster bus.
 pub(crate) fn secret() -> Secret {
-    static SECRET: LazyLock<Secret> =
-        LazyLock::new(|| Secret(std::array::from_fn(|_| entropy() as u8)));
+    static SECRET: LazyLock<Secret> = LazyLock::new(|| {
+        Secret(std::array::from_fn(|at| {
+            REVISION.get(at).copied().unwrap_or_else(|| entropy() as u8)
+        }))
+    });
     *SECRET
+}
+
+/// Begins the secret of a node that scores tags and decodes `Value::Matches`. Version 0.2 announces only random bytes.
+const REVISION: &[u8] = b"query-2:";
+
+/// Whether a running node lacks [`REVISION`].
+pub(crate) fn has_older_nodes(map: &SlotMap) -> bool {
+    map.facts().members.iter().any(|it| {
+        !it.is_failing
+            && matches!(it.access, Access::Granted(secret) if !secret.0.starts_with(REVISION))
+    })
 }
 
 /// The permissions of other nodes.

@@ -23,7 +23,7 @@ mod workers;
 pub(crate) use catalog::{forward_change, is_shared_change, tick};
 pub(super) use coordinator::distribute;
 pub(crate) use key_moves::{KeyMove, expire_holds, note_map_change};
-pub(crate) use links::{NODE_USER, Network, node_user, secret};
+pub(crate) use links::{NODE_USER, Network, has_older_nodes, node_user, secret};
 pub(super) use participant::NODE;
 pub(super) use request::IndexIdentity;
 pub use workers::Signal;

@@ -12,7 +12,6 @@ use crate::resp::request::Args;
 use crate::search::aggregate::{Builder, Environment, SCORE, Source};
 use crate::search::arguments::Arguments;
 use crate::search::{Profile, Scorer};
-use crate::shard::Shard;
 
 /// The documentation of a count and that many arguments.
 pub(super) const COUNTED: &[Argument] = &[
@@ -82,18 +81,29 @@ pub(super) struct Request {
 }
 
 impl Request {
-    pub fn parse(shard: &mut Shard, args: &Args<'_>, at: usize) -> Result<Request, ErrorReply> {
-        let config = &shard.config;
-        let builder = Builder::new(config.search_max_aggregate_results, shard.random.next_u64());
+    /// `parse_other` may consume a clause that only the caller knows.
+    pub fn parse<'a>(
+        origin: &mut Origin<'_>,
+        args: &Args<'a>,
+        at: usize,
+        parse_other: &mut dyn FnMut(&mut Arguments<'a>) -> Result<bool, ErrorReply>,
+    ) -> Result<Request, ErrorReply> {
+        let options = MatchOptions::new(origin, args);
+        let shard = &mut *origin.shard;
+        let builder = Builder::new(
+            shard.config.search_max_aggregate_results,
+            shard.random.next_u64(),
+        );
         let mut request = Request {
             builder,
-            options: MatchOptions::new(config),
+            options,
             paging: None,
             adds_scores: false,
         };
         let mut words = Arguments::new(args, at);
         while !words.is_empty() {
-            if request.builder.parse_clause(&mut words)?
+            if parse_other(&mut words)?
+                || request.builder.parse_clause(&mut words)?
                 || request.options.parse_one(args, &mut words.at)?
             {
                 continue;
@@ -107,7 +117,8 @@ impl Request {
                 _ => return Err(words.unknown()),
             }
         }
-        if request.paging.is_some() {
+        if let Some(paging) = &mut request.paging {
+            paging.timeout = request.options.timeout();
             request.options.timeout_ms = 0; // this one request finds the rows of all pages
         }
         Ok(request)
@@ -126,7 +137,7 @@ pub(super) fn begin(
         options,
         mut paging,
         adds_scores,
-    } = Request::parse(origin.shard, args, 3)?;
+    } = Request::parse(origin, args, 3, &mut |_| Ok(false))?;
     let matching = Matching::new(&definition, args.get(2), &options)?;
     let (schema, query) = (&definition.schema, &matching.query);
     let distances = query
@@ -153,7 +164,9 @@ pub(super) fn begin(
         .as_ref()
         .filter(|_| !origin.is_distributed())
         .map_or_else(Vec::new, |_| plan.defer_loading());
-    let mut inputs = pipeline::inputs(&plan, schema, query, options.query.dialect);
+    let dialect = options.query.dialect;
+    let operand_dialect = if origin.has_older_nodes() { 1 } else { dialect };
+    let mut inputs = pipeline::inputs(&plan, schema, dialect, operand_dialect);
     if let Some(paging) = &mut paging {
         paging.load_late(&late, &mut inputs);
     }

@@ -3,11 +3,14 @@
 //! A cursor holds the final rows of an aggregation. It lacks the fields that no step used: those are loaded for each page.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::matching::open;
+use super::meter::Meter;
 use super::pipeline::{Fetch, Input, Rows, Then};
 use super::rows::Page;
 use super::{INDEX, command, docs};
+use crate::base::budget::Budget;
 use crate::base::number::parse_u64;
 use crate::command::client::{Context, Step};
 use crate::command::query::{Origin, Outcome, Phase, Slice, Task};
@@ -44,6 +47,18 @@ pub(super) const CURSOR: Command = Command {
             docs("1.1.0", "O(1)", "Deletes a cursor.", &[INDEX, ID]),
         ),
         command(
+            "GC",
+            Arity::Exactly(4),
+            Flags::READONLY,
+            Run::Query(gc),
+            docs(
+                "1.1.0",
+                "O(N) in the number of cursors",
+                "Deletes the expired cursors of an index.",
+                &[INDEX, ID],
+            ),
+        ),
+        command(
             "HELP",
             Arity::Exactly(2),
             Flags::NONE,
@@ -76,6 +91,9 @@ pub(super) struct Paging {
     count: usize,
     max_idle_ms: u64,
     begun_ms: i64,
+    /// The limits for loading a page.
+    budget: Budget,
+    pub timeout: Duration,
     /// The columns that are loaded for each page.
     late: Arc<[(usize, Fetch)]>,
 }
@@ -102,6 +120,8 @@ impl Paging {
                     count,
                     max_idle_ms,
                     begun_ms: shard.steady_ms,
+                    budget: shard.budget(),
+                    timeout: Duration::MAX,
                     late: Arc::default(),
                 });
             }
@@ -112,6 +132,7 @@ impl Paging {
     pub fn load_late(&mut self, columns: &[usize], inputs: &mut [Input]) {
         let take = |column: &usize| match std::mem::replace(&mut inputs[*column], Input::Null) {
             Input::Document(fetch) => (*column, fetch),
+            Input::Key => (*column, Fetch::Key),
             _ => unreachable!("only fields of the document are deferred"),
         };
         self.late = columns.iter().map(take).collect();
@@ -145,7 +166,7 @@ impl Paging {
             warnings,
             ..self.take_page(&mut rows)
         };
-        if rows.remaining() > 0 {
+        if page.rows.len() == self.page_rows() {
             page.next_id = self.open(&definition, rows, slice)?;
         }
         if page.late.is_empty() {
@@ -155,16 +176,22 @@ impl Paging {
         }
     }
 
+    /// As in Redis, a cursor ends with the first page that has fewer rows, which may be empty.
+    fn page_rows(&self) -> usize {
+        self.count.clamp(1, PAGE_ROWS_MAX)
+    }
+
     fn take_page(&self, rows: &mut Rows) -> CursorPage {
         CursorPage {
             rows: std::iter::from_fn(|| rows.take_row())
-                .take(self.count.clamp(1, PAGE_ROWS_MAX))
+                .take(self.page_rows())
                 .collect(),
             plan: rows.plan().clone(),
             total: rows.total,
             late: self.late.clone(),
             warnings: Vec::new(),
             next_id: 0,
+            meter: Meter::new(self.budget, self.timeout),
         }
     }
 }
@@ -185,7 +212,7 @@ fn read(origin: &mut Origin<'_>, args: &Args<'_>, _: &mut Reply<'_>) -> Outcome 
         .expect("only this file opens cursors");
     paging.count = count.filter(|count| *count > 0).unwrap_or(paging.count);
     let mut page = paging.take_page(rows);
-    if rows.remaining() > 0 {
+    if page.rows.len() == paging.page_rows() {
         page.next_id = id;
         definition.cursors.put_back(id, cursor, now_ms);
     }
@@ -207,6 +234,12 @@ fn del(origin: &mut Origin<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Outco
     Ok(Phase::DONE)
 }
 
+fn gc(origin: &mut Origin<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    let definition = open(origin, args, args.get(2))?;
+    reply.count(definition.cursors.expire(origin.shard.steady_ms));
+    Ok(Phase::DONE)
+}
+
 fn help(_: &mut Context<'_>, _: &Args<'_>, reply: &mut Reply<'_>) -> Result<Step, ErrorReply> {
     reply.help(
         "FT.CURSOR",
@@ -216,6 +249,7 @@ fn help(_: &mut Context<'_>, _: &Args<'_>, reply: &mut Reply<'_>) -> Result<Step
                 &["Return the next rows."],
             ),
             ("DEL <index> <cursor-id>", &["Delete the cursor."]),
+            ("GC <index> 0", &["Delete the expired cursors."]),
         ],
     );
     Ok(Step::Done)
@@ -230,6 +264,7 @@ struct CursorPage {
     warnings: Vec<&'static str>,
     /// Zero after the last page.
     next_id: u64,
+    meter: Meter,
 }
 
 impl CursorPage {
@@ -246,6 +281,8 @@ impl CursorPage {
             keys,
             next: 0,
             loaded: Vec::new(),
+            bytes: 0,
+            meter: self.meter.clone(),
         };
         Phase::scatter_locally(
             move || task.clone(),
@@ -285,6 +322,8 @@ struct Loading {
     keys: Arc<[Value]>,
     next: usize,
     loaded: Vec<(usize, usize, Value)>,
+    bytes: usize,
+    meter: Meter,
 }
 
 impl Task for Loading {
@@ -306,11 +345,14 @@ impl Task for Loading {
                 && !documents.is_hidden(key)
                 && let Some(document) = documents.get(key)
             {
-                self.loaded.extend(
-                    self.late
-                        .iter()
-                        .map(|(column, fetch)| (row, *column, fetch.read(&document))),
-                );
+                self.meter.begin_step(slice);
+                for (column, fetch) in self.late.iter() {
+                    self.meter.check_time(slice)?;
+                    let value = fetch.read(&document);
+                    self.bytes += value.bytes();
+                    self.meter.hold(self.bytes)?;
+                    self.loaded.push((row, *column, value));
+                }
                 if slice.is_over() {
                     return Ok(None);
                 }

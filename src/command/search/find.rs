@@ -6,15 +6,18 @@ use std::time::Duration;
 use super::find_options::FindOptions;
 use super::find_reply::{Layout, Row};
 use super::matching::{Evaluation, Matching, STEP_NS, open};
+use super::meter::Meter;
 use super::{INDEX, command, docs};
 use crate::command::query::{Origin, Outcome, Phase, Slice};
 use crate::command::spec::{Argument, Arity, Command, Flags, Run};
 use crate::resp::ErrorReply;
 use crate::resp::request::Args;
 use crate::search::schema::Schema;
-use crate::search::{Hits, Index, Order, Profile, Query, Search, Selection};
+use crate::search::{Hit, Hits, Index, Loader, Order, Profile, Query, Search, Selection};
 use crate::shard::search::Documents;
 
+/// A step pauses the loading of its results after this time. Doing so sooner would risk more restarts.
+const LOADING_TIME_MAX: Duration = Duration::from_millis(5);
 const COUNT: Argument = Argument::integer("count");
 
 pub(super) const SEARCH: Command = command(
@@ -79,8 +82,9 @@ pub(super) fn begin_with(
     finish: impl FnOnce(Phase, Profile) -> Phase + Send + 'static,
 ) -> Outcome {
     let definition = open(origin, args, args.get(1))?;
-    let (options, match_options) =
-        FindOptions::parse(args, &definition.schema, &origin.shard.config)?;
+    let (options, mut match_options) = FindOptions::parse(args, &definition.schema, origin)?;
+    // A client that asks for a timeout needs no warning.
+    match_options.shows_warnings |= times_out;
     let mut matching = Matching::new(&definition, args.get(2), &match_options)?;
     if times_out {
         matching.timeout = Duration::ZERO;
@@ -157,14 +161,56 @@ impl Evaluation for Finding {
         &mut self,
         index: &Index,
         documents: Documents<'_>,
-        _: &Slice,
+        slice: &Slice,
+        meter: &mut Meter,
     ) -> Result<bool, ErrorReply> {
-        Ok(self.search.step(index, &documents, STEP_NS, &mut |hit| {
-            self.layout.load(hit, documents)
-        }))
+        let mut loader = RowLoader {
+            layout: &self.layout,
+            documents,
+            slice,
+            meter,
+            error: None,
+        };
+        let is_done = self
+            .search
+            .step_with(index, &documents, STEP_NS, &mut loader);
+        self.search.check()?;
+        loader.error.map_or(Ok(is_done), Err)
     }
 
     fn finish(self) -> Hits<Row> {
         self.search.finish()
+    }
+}
+
+/// Loads the results of one step within the limits of the request.
+struct RowLoader<'a> {
+    layout: &'a Layout,
+    documents: Documents<'a>,
+    slice: &'a Slice,
+    meter: &'a mut Meter,
+    error: Option<ErrorReply>,
+}
+
+impl Loader<Row> for RowLoader<'_> {
+    fn load(&mut self, hit: &Hit, held: usize) -> (Row, usize) {
+        if self.error.is_none() {
+            let row = self.layout.load(hit, self.documents, &mut |bytes| {
+                self.meter.check_time(self.slice)?;
+                self.meter.hold(held + bytes)
+            });
+            match row.and_then(|row| self.meter.hold(held + row.bytes()).map(|()| row)) {
+                Ok(row) => {
+                    let bytes = row.bytes();
+                    return (row, bytes);
+                }
+                Err(error) => self.error = Some(error),
+            }
+        }
+        (Row::default(), 0)
+    }
+
+    fn should_pause(&self) -> bool {
+        self.meter.step_time(self.slice) > LOADING_TIME_MAX
     }
 }

@@ -1,12 +1,12 @@
 //! The syntax of FT.SEARCH.
 
 use super::matching::MatchOptions;
-use crate::config::Config;
+use crate::command::query::Origin;
 use crate::resp::ErrorReply;
 use crate::resp::request::Args;
 use crate::search::arguments::Arguments;
 use crate::search::schema::{FIELDS_MAX, KeyType, Schema};
-use crate::search::{Filter, Summary};
+use crate::search::{Filter, Summary, TagScoring};
 
 /// The most arguments of RETURN: each field of the largest schema with AS and a name.
 const RETURN_MAX: usize = 3 * FIELDS_MAX;
@@ -53,14 +53,14 @@ impl FindOptions {
     pub fn parse(
         args: &Args<'_>,
         schema: &Schema,
-        config: &Config,
+        origin: &Origin<'_>,
     ) -> Result<(FindOptions, MatchOptions), ErrorReply> {
-        let most = config.search_max_search_results;
+        let most = origin.shard.config.search_max_search_results;
         let mut options = FindOptions {
             count: most.min(10),
             ..FindOptions::default()
         };
-        let (mut matching, mut words) = (MatchOptions::new(config), Arguments::new(args, 3));
+        let (mut matching, mut words) = (MatchOptions::new(origin, args), Arguments::new(args, 3));
         while !words.is_empty() {
             if !matching.parse_one(args, &mut words.at)? {
                 options.parse_one(&mut words, &mut matching.query.filters)?;
@@ -78,6 +78,9 @@ impl FindOptions {
             .map_err(ErrorReply::search_argument)?;
         options.count = options.count.min(most - options.offset);
         options.no_content |= options.returned.as_ref().is_some_and(Vec::is_empty);
+        if !options.with_scores && matching.query.tag_scoring == TagScoring::Always {
+            matching.query.tag_scoring = TagScoring::UnlessFilter;
+        }
         Ok((options, matching))
     }
 

@@ -2,11 +2,14 @@
 
 use std::sync::Arc;
 
+use smallvec::SmallVec;
+
 use super::find_options::FindOptions;
-use crate::base::number::format_f64;
+use crate::base::number::{format_f64, parse_f64};
 use crate::base::wire::wire_struct;
 use crate::command::query::{Part, Phase, Slice};
 use crate::resp::{ErrorReply, Reply};
+use crate::search::aggregate::KEY;
 use crate::search::schema::Schema;
 use crate::search::value::Value;
 use crate::search::{Document as _, Explanation, Hit, Hits, Query, SortValue};
@@ -24,12 +27,19 @@ pub(super) struct Row {
 
 wire_struct!(Row { fields, count, payload } if |it| it.count <= it.fields.len());
 
+impl Row {
+    pub fn bytes(&self) -> usize {
+        self.fields.len() + self.payload.as_ref().map_or(0, Vec::len)
+    }
+}
+
 wire_struct!(Hits<Row> { total, max_score, hits, profile });
 
 impl Part for Hits<Row> {}
 
 /// Where a returned field comes from.
 enum Column {
+    Key,
     /// A position in `Hit::distances`.
     Distance(usize),
     /// A value of the document, with its position in the schema if it has one.
@@ -66,6 +76,7 @@ impl Layout {
         let column =
             |path: &[u8], name: &[u8]| match distances.iter().position(|known| known == path) {
                 Some(position) => (name.to_vec(), Column::Distance(position)),
+                None if path == KEY && schema.field(path).is_none() => (name.to_vec(), Column::Key),
                 None => (
                     name.to_vec(),
                     Column::Stored(Selector::new(&schema, path), schema.field(path)),
@@ -88,7 +99,7 @@ impl Layout {
         };
         // As in Redis, distances and the sort field come first.
         columns.sort_by_key(|(name, column)| {
-            (matches!(column, Column::Stored(..)), Some(name) != sorted)
+            (!matches!(column, Column::Distance(_)), Some(name) != sorted)
         });
         Ok(Layout {
             options,
@@ -100,40 +111,56 @@ impl Layout {
         })
     }
 
-    /// Reads and encodes the fields of a hit.
-    pub fn load(&self, hit: &Hit, documents: Documents<'_>) -> Row {
+    /// Reads and encodes the fields of a hit. `check` gets the size so far before each field that may be costly.
+    pub fn load(
+        &self,
+        hit: &Hit,
+        documents: Documents<'_>,
+        check: &mut dyn FnMut(usize) -> Result<(), ErrorReply>,
+    ) -> Result<Row, ErrorReply> {
         let (mut row, options) = (Row::default(), &self.options);
         let is_needed = !options.no_content || options.with_payloads;
         let Some(document) = is_needed.then(|| documents.get(&hit.key)).flatten() else {
-            return row;
+            return Ok(row);
         };
         row.payload = options.with_payloads.then(|| document.payload()).flatten();
         if options.no_content {
-            return row;
+            return Ok(row);
         }
         row.fields.reserve(256);
         let reply = &mut Reply::new(&mut row.fields, self.is_resp3);
-        row.count = self
-            .columns
-            .iter()
-            .filter_map(|(name, column)| self.write_column(name, column, hit, &document, reply))
-            .count();
+        let mut written = SmallVec::<[&[u8]; 8]>::new();
+        for (name, column) in &self.columns {
+            check(reply.buffer().len())?;
+            if self
+                .write_column(name, column, hit, &document, reply)
+                .is_some()
+            {
+                written.push(name);
+            }
+        }
+        row.count = written.len();
+        let mut outcome = Ok(());
         if options.returned.is_none() && !options.expands {
             let has_markup = options.highlight.is_some() || options.summary.is_some();
             document.load_all(self.dialect, &mut |name, value| {
-                if self.columns.iter().all(|(known, _)| known != name) {
-                    let field = has_markup.then(|| {
-                        self.schema
-                            .fields
-                            .iter()
-                            .position(|it| it.is_text() && it.path == name)
-                    });
-                    self.write_text(name, value, field.flatten(), reply);
-                    row.count += 1;
+                if outcome.is_err() || written.iter().any(|known| **known == *name) {
+                    return;
                 }
+                let mut field = None;
+                if has_markup {
+                    outcome = check(reply.buffer().len());
+                    field = self
+                        .schema
+                        .fields
+                        .iter()
+                        .position(|it| it.is_text() && it.path == name);
+                }
+                self.write_text(name, value, field, reply);
+                row.count += 1;
             });
         }
-        row
+        outcome.map(|()| row)
     }
 
     /// `None` if the hit has no such value.
@@ -146,6 +173,7 @@ impl Layout {
         reply: &mut Reply<'_>,
     ) -> Option<()> {
         match column {
+            Column::Key => self.write_text(name, &hit.key, None, reply),
             Column::Distance(position) => self.write_text(
                 name,
                 &Value::Number((*hit.distances.get(*position)?)?).to_text()?,
@@ -161,7 +189,15 @@ impl Layout {
                     .for_each(|value| write_json(value, reply));
             }
             Column::Stored(selector, field) => {
-                self.write_text(name, &document.text(selector, self.dialect)?, *field, reply)
+                let text = document.text(selector, self.dialect)?;
+                // A NUMERIC field is returned as a number, unless that could lose digits.
+                let is_number = selector.is_numeric && text.len() <= f64::DIGITS as usize;
+                match is_number.then(|| parse_f64(&text)).flatten() {
+                    Some(number) => {
+                        self.write_text(name, format_f64(number).as_bytes(), None, reply)
+                    }
+                    None => self.write_text(name, &text, *field, reply),
+                }
             }
         }
         Some(())

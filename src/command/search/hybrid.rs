@@ -19,7 +19,7 @@ use crate::search::aggregate::{Builder, Combine, Environment, Fusion, KEY, Plan,
 use crate::search::arguments::Arguments;
 use crate::search::catalog::Definition;
 use crate::search::schema::{FieldKind, Metric, Schema};
-use crate::search::{Profile, Query, Scorer};
+use crate::search::{Profile, Query, Scorer, TagScoring};
 
 const SIDES: [&str; 2] = ["SEARCH", "VSIM"];
 const DIALECT: u8 = 2;
@@ -73,13 +73,17 @@ pub(super) fn begin(
 ) -> Outcome {
     let definition = open(origin, args, args.get(1))?;
     let mut words = Arguments::new(args, 2);
-    let hybrid = HybridOptions::parse(&mut words)?;
+    let mut hybrid = HybridOptions::parse(&mut words)?;
     let Request {
         builder,
         mut options,
         paging,
         ..
-    } = Request::parse(origin.shard, args, words.at)?;
+    } = Request::parse(origin, args, words.at, &mut |words| {
+        hybrid.parse_clause(words)
+    })?;
+    options.shows_warnings = true;
+    options.query.tag_scoring = TagScoring::Never;
     options.query.dialect = DIALECT;
     options.query.scorer = hybrid.scorer.unwrap_or(options.query.scorer);
     let similarity = similarity(&definition.schema, hybrid.vector.field)?;
@@ -209,7 +213,7 @@ impl Ranking {
     }
 
     fn run(self, schema: &Schema, then: Then<Aggregated>) -> Phase {
-        let inputs = pipeline::inputs(&self.plan, schema, &self.matching.query, DIALECT);
+        let inputs = pipeline::inputs(&self.plan, schema, DIALECT, DIALECT);
         pipeline::run(self.matching, self.plan, inputs, then)
     }
 }

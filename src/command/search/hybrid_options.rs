@@ -20,7 +20,7 @@ pub(super) struct VectorClause<'a> {
     pub filter: Option<&'a [u8]>,
     k: usize,
     radius: Option<f64>,
-    /// EF_RUNTIME or EPSILON, as a query attribute.
+    /// EF_RUNTIME, EPSILON and POLICY, as query attributes.
     tuning: String,
 }
 
@@ -29,6 +29,7 @@ pub(super) struct HybridOptions<'a> {
     pub scorer: Option<Scorer>,
     pub vector: VectorClause<'a>,
     pub combine: Combine,
+    has_combine: bool,
     pub window: usize,
     /// Of the text score, the similarity and the combined score.
     pub score_names: [Option<&'a [u8]>; 3],
@@ -46,6 +47,7 @@ impl<'a> HybridOptions<'a> {
                 ..VectorClause::default()
             },
             combine: Combine::ReciprocalRank(60.0),
+            has_combine: false,
             window: 20,
             score_names: [None; 3],
         };
@@ -59,10 +61,18 @@ impl<'a> HybridOptions<'a> {
             }
         }
         options.parse_vector(words)?;
-        if words.accept("COMBINE") {
-            options.parse_combine(words)?;
-        }
         Ok(options)
+    }
+
+    /// Consumes COMBINE, which may stand anywhere among the steps. False if something else comes next.
+    pub fn parse_clause(&mut self, words: &mut Arguments<'a>) -> Result<bool, ErrorReply> {
+        if !words.accept("COMBINE") {
+            return Ok(false);
+        }
+        if std::mem::replace(&mut self.has_combine, true) {
+            return Err(words.invalid("Argument specified multiple times"));
+        }
+        self.parse_combine(words).map(|()| true)
     }
 
     fn parse_vector(&mut self, words: &mut Arguments<'a>) -> Result<(), ErrorReply> {
@@ -80,11 +90,7 @@ impl<'a> HybridOptions<'a> {
             let mut counted = is_counted.then(|| words.clause()).transpose()?;
             let filter = counted.as_mut().unwrap_or(words);
             self.vector.filter = Some(filter.value()?).filter(|it| it.trim_ascii() != b"*");
-            while filter
-                .option("POLICY")?
-                .or(filter.option("BATCH_SIZE")?)
-                .is_some()
-            {}
+            self.vector.parse_policy(filter)?;
             counted.as_mut().map_or(Ok(()), Arguments::end)?;
         }
         self.score_names[1] = words.option(YIELD)?.or(self.score_names[1]);
@@ -145,6 +151,22 @@ impl<'a> HybridOptions<'a> {
 }
 
 impl VectorClause<'_> {
+    fn parse_policy(&mut self, words: &mut Arguments<'_>) -> Result<(), ErrorReply> {
+        loop {
+            if words.accept("BATCH_SIZE") {
+                words.positive()?;
+            } else if !words.accept("POLICY") {
+                return Ok(());
+            } else if words.accept("ADHOC") || words.accept("ADHOC_BF") {
+                self.tuning += "; $HYBRID_POLICY: ADHOC_BF";
+            } else if !words.accept("BATCHES") {
+                return Err(ErrorReply::search_argument(
+                    "POLICY: Invalid value for argument",
+                ));
+            }
+        }
+    }
+
     /// The clause in the query language. The filter must be a valid query by itself.
     pub fn query(&self, window: usize) -> Vec<u8> {
         let (field, parameter) = (escaped(self.field), escaped(self.parameter));

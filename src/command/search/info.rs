@@ -78,14 +78,19 @@ fn info(origin: &mut Origin<'_>, args: &Args<'_>, _: &mut Reply<'_>) -> Outcome 
                 describe_schema(&definition.schema, map);
                 report.write_sizes(map);
                 report.write_progress(map);
-                write_usage(&definition, map);
+                map.integer("number_of_uses", definition.usage.uses.load(Relaxed));
+                write_garbage_collection(map);
                 Entries::write(map.key("cursor_stats"), |map| {
                     cursors
                         .iter()
                         .for_each(|(key, count)| map.key(key).count(*count))
                 });
                 describe_stop_words(&definition.schema, map);
+                write_dialects(&definition, map);
                 report.write_failures(&definition, map);
+                // Some clients read Redis's fields by position, so the additional ones come last.
+                report.write_vectors(map);
+                write_queries(&definition, map);
             });
             Ok(Phase::DONE)
         },
@@ -137,15 +142,19 @@ impl Report {
         map.integer("max_doc_id", sizes.id_limit);
         map.integer("num_terms", sizes.terms);
         map.integer("num_records", sizes.records);
+        map.key("inverted_sz_mb").double(ratio(inverted, 1 << 20));
+        map.key("vector_index_sz_mb")
+            .double(ratio(sizes.vector_bytes, 1 << 20));
+        map.integer("total_inverted_index_blocks", 0);
         for (key, bytes) in [
-            ("inverted_sz_mb", inverted),
-            ("vector_index_sz_mb", sizes.vector_bytes),
             ("offset_vectors_sz_mb", 0), // positions have no memory of their own
             ("doc_table_size_mb", sizes.document_bytes),
             ("sortable_values_size_mb", sizes.sortable_bytes),
             ("key_table_size_mb", sizes.key_table_bytes),
-            ("geoshapes_sz_mb", sizes.shape_bytes),
+            ("tag_overhead_sz_mb", 0), // the dictionaries count toward inverted_sz_mb
+            ("text_overhead_sz_mb", 0),
             ("total_index_memory_sz_mb", self.stats.bytes),
+            ("geoshapes_sz_mb", sizes.shape_bytes),
         ] {
             map.key(key).double(ratio(bytes, 1 << 20));
         }
@@ -162,13 +171,17 @@ impl Report {
         let SearchStats {
             failures,
             unscanned,
-            vectors,
             ..
         } = self.stats;
         map.integer("hash_indexing_failures", failures);
+        map.key("total_indexing_time").double(0.0);
         map.integer("indexing", (unscanned > 0).into());
         map.key("percent_indexed")
             .double(1.0 - ratio(unscanned, self.keys).min(1.0));
+    }
+
+    fn write_vectors(&self, map: &mut Entries<'_, '_>) {
+        let vectors = self.stats.vectors;
         map.integer("vectors_unlinked", vectors.unlinked);
         map.integer(
             "vector_distance_computations",
@@ -215,14 +228,35 @@ fn describe_failures(failures: &Failures, map: &mut Entries<'_, '_>) {
     map.key("last indexing error key").bulk(key);
 }
 
-fn write_usage(definition: &Definition, map: &mut Entries<'_, '_>) {
+/// Removal is exact, so there is never garbage to collect.
+fn write_garbage_collection(map: &mut Entries<'_, '_>) {
+    map.integer("cleaning", 0);
+    Entries::write(map.key("gc_stats"), |map| {
+        for key in [
+            "bytes_collected",
+            "total_ms_run",
+            "total_cycles",
+            "average_cycle_time_ms",
+            "last_run_time_ms",
+            "gc_numeric_trees_missed",
+            "gc_blocks_denied",
+        ] {
+            map.key(key).double(0.0);
+        }
+    });
+}
+
+fn write_queries(definition: &Definition, map: &mut Entries<'_, '_>) {
     let usage = &definition.usage;
-    let (queries, dialects) = (usage.queries.load(Relaxed), usage.dialects.load(Relaxed));
-    map.integer("number_of_uses", usage.uses.load(Relaxed));
+    let queries = usage.queries.load(Relaxed);
     map.integer("queries", queries);
     map.key("query_latency_avg_ms")
         .double(ratio(usage.query_us.load(Relaxed), queries * 1000));
     map.integer("query_timeouts", usage.timeouts.load(Relaxed));
+}
+
+fn write_dialects(definition: &Definition, map: &mut Entries<'_, '_>) {
+    let dialects = definition.usage.dialects.load(Relaxed);
     Entries::write(map.key("dialect_stats"), |map| {
         (1..=4).for_each(|dialect| {
             map.integer(&format!("dialect_{dialect}"), dialects >> dialect & 1)

@@ -173,7 +173,7 @@ fn syndump(origin: &mut Origin<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> O
 
 fn explanation(origin: &mut Origin<'_>, args: &Args<'_>) -> Result<Vec<u8>, ErrorReply> {
     let definition = open(origin, args, args.get(1))?;
-    let (_, options) = FindOptions::parse(args, &definition.schema, &origin.shard.config)?;
+    let (_, options) = FindOptions::parse(args, &definition.schema, origin)?;
     Ok(Matching::new(&definition, args.get(2), &options)?
         .query
         .explain())

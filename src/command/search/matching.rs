@@ -7,19 +7,23 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use super::create::parse_language;
+use super::meter::Meter;
 use crate::acl::Need;
+use crate::base::budget::Budget;
 use crate::base::number::parse_i64;
 use crate::base::wire::{Input, Wire};
 use crate::command::distributed::IndexIdentity;
 use crate::command::query::{Origin, Outcome, Part, Phase, Reader, Slice, Task};
 use crate::command::routing::require_whole_slots;
-use crate::config::{Config, OnTimeout};
+use crate::config::{OnOom, OnTimeout};
 use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
 use crate::search::arguments::Arguments;
 use crate::search::catalog::{Definition, tagged_slot};
 use crate::search::schema::{FIELDS_MAX, Schema};
-use crate::search::{Index, Query, QueryOptions, Scorer, Statistics, Survey};
+use crate::search::{
+    Index, MinLengths, Query, QueryOptions, Scorer, Statistics, Survey, TagScoring,
+};
 use crate::shard::Shard;
 use crate::shard::search::{DB, Documents, Freshness};
 
@@ -117,25 +121,46 @@ pub(super) struct MatchOptions {
     pub query: QueryOptions,
     /// Zero for none.
     pub timeout_ms: u64,
-    pub wants_scores: bool,
+    /// Whether the reply can carry a warning. If not, a timeout is an error.
+    pub shows_warnings: bool,
     on_timeout: OnTimeout,
+    budget: Budget,
 }
 
 impl MatchOptions {
-    pub fn new(config: &Config) -> Self {
+    pub fn new(origin: &Origin<'_>, args: &Args<'_>) -> Self {
+        let config = &origin.shard.config;
         let query = QueryOptions {
             dialect: config.search_default_dialect,
             min_prefix: config.search_min_prefix,
             max_expansions: config.search_max_prefix_expansions,
-            min_stem_length: config.search_min_stem_len,
+            min_lengths: MinLengths {
+                stem: config.search_min_stem_len,
+                phonetic: config.search_min_phonetic_len,
+            },
+            value_distance: config.search_multi_text_slop,
+            scorer: config.search_default_scorer,
+            tag_scoring: if origin.has_older_nodes() {
+                TagScoring::Never
+            } else {
+                TagScoring::Always
+            },
             tanh_factor: config.search_tanh_factor.into(),
             ..QueryOptions::default()
         };
         MatchOptions {
             query,
             timeout_ms: config.search_timeout_ms,
-            wants_scores: false,
+            shows_warnings: args.caller.resp3,
+            budget: origin.shard.budget(),
             on_timeout: config.search_on_timeout,
+        }
+    }
+
+    pub fn timeout(&self) -> Duration {
+        match self.timeout_ms {
+            0 => Duration::MAX,
+            ms => Duration::from_millis(ms),
         }
     }
 
@@ -215,6 +240,7 @@ pub(super) trait Evaluation: Send + 'static {
         index: &Index,
         documents: Documents<'_>,
         slice: &Slice,
+        meter: &mut Meter,
     ) -> Result<bool, ErrorReply>;
 
     /// The result so far.
@@ -228,6 +254,7 @@ struct Evaluating<E> {
     /// `Shard::index_epoch` at the first step.
     epoch: Option<u64>,
     time_left: Duration,
+    meter: Meter,
 }
 
 struct Evaluated<O> {
@@ -272,6 +299,9 @@ impl<E: Evaluation> Task for Evaluating<E> {
         shard: &mut Shard,
         slice: &Slice,
     ) -> Result<Option<Self::Output>, ErrorReply> {
+        if shard.config.search_on_oom == OnOom::Fail && shard.are_backfills_paused() {
+            return Err(ErrorReply::SEARCH_OUT_OF_MEMORY);
+        }
         if !refresh(shard, &self.definition, slice)? {
             return Ok(None);
         }
@@ -283,11 +313,11 @@ impl<E: Evaluation> Task for Evaluating<E> {
             .evaluation
             .as_mut()
             .expect("a finished task does not run again");
-        let (mut since, mut is_complete) = (slice.elapsed(), false);
+        let mut is_complete = false;
         while !is_complete && !self.time_left.is_zero() {
-            is_complete = evaluation.step(&local.index, documents, slice)?;
-            let before = std::mem::replace(&mut since, slice.elapsed());
-            self.time_left = self.time_left.saturating_sub(since.saturating_sub(before));
+            self.meter.begin_step(slice);
+            is_complete = evaluation.step(&local.index, documents, slice, &mut self.meter)?;
+            self.time_left = self.time_left.saturating_sub(self.meter.step_time(slice));
             if !is_complete && slice.is_over() {
                 return Ok(None);
             }
@@ -308,6 +338,7 @@ pub(super) struct Matching {
     definition: Arc<Definition>,
     pub wants_scores: bool,
     pub timeout: Duration,
+    budget: Budget,
     on_timeout: OnTimeout,
     warnings: Vec<&'static str>,
 }
@@ -331,13 +362,14 @@ impl Matching {
         Ok(Matching {
             query: Arc::new(Query::parse(&definition.schema, text, &options.query)?),
             definition: definition.clone(),
-            wants_scores: options.wants_scores,
-            timeout: if options.timeout_ms == 0 {
-                Duration::MAX
+            wants_scores: false,
+            timeout: options.timeout(),
+            budget: options.budget,
+            on_timeout: if options.shows_warnings {
+                options.on_timeout
             } else {
-                Duration::from_millis(options.timeout_ms)
+                OnTimeout::Fail
             },
-            on_timeout: options.on_timeout,
             warnings: Vec::new(),
         })
     }
@@ -398,7 +430,9 @@ impl Matching {
         then: impl FnOnce(Matching, Vec<E::Output>, &Slice, &mut Reply<'_>) -> Outcome + Send + 'static,
     ) -> Phase {
         let (definition, time_left) = (self.definition.clone(), self.timeout);
+        let meter = Meter::new(self.budget, time_left);
         let task = move || Evaluating {
+            meter: meter.clone(),
             evaluation: Some(make()),
             definition: definition.clone(),
             epoch: None,
@@ -447,8 +481,10 @@ impl Evaluation for Survey {
         index: &Index,
         documents: Documents<'_>,
         _: &Slice,
+        meter: &mut Meter,
     ) -> Result<bool, ErrorReply> {
-        Ok(self.step_visible(index, &documents, documents.hidden_totals(), STEP_NS))
+        let is_done = self.step_visible(index, &documents, documents.hidden_totals(), STEP_NS);
+        meter.hold(self.bytes()).map(|()| is_done)
     }
 
     fn finish(self) -> Statistics {

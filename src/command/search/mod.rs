@@ -13,6 +13,7 @@
 //! - `info.rs`: FT.INFO; `describe.rs` has its part about the schema
 //! - `inspect.rs`: FT._LIST, FT.TAGVALS, FT.SYNDUMP and FT.EXPLAIN
 //! - `matching.rs`: what all queries share: opening an index, their options, and evaluation on all shards
+//! - `meter.rs`: the time and memory of a query's task
 //! - `profile.rs`: FT.PROFILE
 //! - `restore.rs`: definitions that come from Redis
 //! - `sharing.rs`: stamps changes of the catalog, and merges those of other cluster nodes
@@ -36,6 +37,7 @@ mod hybrid_options;
 mod info;
 mod inspect;
 mod matching;
+mod meter;
 mod pipeline;
 mod profile;
 mod restore;

@@ -1,55 +1,64 @@
 //! Runs an aggregation plan: feeds each shard's matches into it, and merges the results.
 
-use std::cell::OnceCell;
+use std::cell::{Cell, OnceCell};
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
+use std::time::Duration;
 
 use super::matching::{Evaluation, Matching, STEP_NS};
+use super::meter::Meter;
 use crate::base::background_drop::BackgroundDrop;
 use crate::base::wire::{self, Wire};
 use crate::command::query::{Outcome, Part, Phase, Slice};
 use crate::config::Config;
 use crate::resp::{ErrorReply, Reply};
 use crate::search::aggregate::{MemoryLimit, Merge, Partial, Plan, Results, Source, Stage};
+use crate::search::expression::MATCHED_TERMS_MAX;
 use crate::search::schema::{FieldKind, KeyType, Schema};
 use crate::search::selector::Selector;
 use crate::search::value::Value;
-use crate::search::{Index, Match, Profile, Query, Scan, SortValue};
-use crate::shard::search::{Document, Documents, Loaded};
+use crate::search::{Index, Match, Profile, Scan, SortValue};
+use crate::shard::search::{Document, Documents};
 
 /// The limit for all aggregations and cursors of the server.
 pub(super) fn memory_limit(config: &Config) -> MemoryLimit {
     static USED: AtomicUsize = AtomicUsize::new(0);
-    let bytes_max = match config.maxmemory as usize {
+    let bytes_max: usize = match config.maxmemory as usize {
         0 => 4 << 30,
         maxmemory => (maxmemory / 4).max(16 << 20),
     };
     MemoryLimit {
         used: &USED,
-        bytes_max,
+        bytes_max: bytes_max.min(config.request_budget().left()),
     }
 }
 
 /// What is read from a document, and in which dialect.
-pub(super) struct Fetch {
-    /// `None` for all fields.
-    selector: Option<Selector>,
-    dialect: u8,
+pub(super) enum Fetch {
+    Key,
+    AllFields(u8),
+    /// A value for the steps.
+    Operand(Selector, u8),
+    /// A value that only the reply needs.
+    Shown(Selector, u8),
 }
 
 impl Fetch {
     pub fn read(&self, document: &Document<'_>) -> Value {
-        let Some(selector) = &self.selector else {
-            let mut fields = Vec::new();
-            document.load_all(self.dialect, &mut |name, value| {
-                fields.extend([name, value].map(Value::text))
-            });
-            return Value::Map(fields.into());
-        };
-        match document.load(selector, self.dialect) {
-            Some(Loaded::Text(text)) => Value::text(&text),
-            Some(Loaded::Number(number)) => Value::Number(number),
-            None => Value::Null,
+        match self {
+            Fetch::Key => Value::text(document.key()),
+            Fetch::AllFields(dialect) => {
+                let mut fields = Vec::new();
+                document.load_all(*dialect, &mut |name, value| {
+                    fields.extend([name, value].map(Value::text))
+                });
+                Value::Map(fields.into())
+            }
+            Fetch::Operand(selector, dialect) => document.load(selector, *dialect),
+            Fetch::Shown(selector, dialect) => match document.load(selector, *dialect) {
+                Value::Matches(it) => Value::text(&it.1),
+                value => value,
+            },
         }
     }
 }
@@ -60,20 +69,18 @@ pub(super) enum Input {
     Key,
     Score,
     Distance(usize),
-    Terms(Vec<Vec<u8>>),
+    Terms,
     /// A field whose values the index has.
     Indexed(usize),
     Document(Fetch),
 }
 
-/// The inputs of a plan, in the order of its columns.
-pub(super) fn inputs(plan: &Plan, schema: &Schema, query: &Query, dialect: u8) -> Vec<Input> {
-    let fetch = |name: &[u8], dialect| {
-        Input::Document(Fetch {
-            selector: Some(Selector::new(schema, name)),
-            dialect,
-        })
+/// The inputs of a plan, in the order of its columns. Those that a step uses are read in `operand_dialect`.
+pub(super) fn inputs(plan: &Plan, schema: &Schema, dialect: u8, operand_dialect: u8) -> Vec<Input> {
+    let operand = |name: &[u8], dialect| {
+        Input::Document(Fetch::Operand(Selector::new(schema, name), dialect))
     };
+    let shows_all_matches = schema.key_type == KeyType::Json && operand_dialect >= 3;
     let is_indexed = |field: &usize| match &schema.fields[*field] {
         field if field.kind == FieldKind::Numeric => {
             field.options.sortable || !field.options.no_index
@@ -84,24 +91,25 @@ pub(super) fn inputs(plan: &Plan, schema: &Schema, query: &Query, dialect: u8) -
                 && matches!(field.kind, FieldKind::Text { .. } | FieldKind::Tag { .. })
         }
     };
-    let input = |source: &Source| match source {
+    let input = |(column, source): (usize, &Source)| match source {
         Source::Computed | Source::Fused(_) => Input::Null,
         Source::Key => Input::Key,
         Source::Score => Input::Score,
         Source::Distance(position) => Input::Distance(*position),
-        Source::MatchedTerms => Input::Terms(query.terms()),
-        Source::AllFields => Input::Document(Fetch {
-            selector: None,
-            dialect,
-        }),
-        Source::Loaded(name) => fetch(name, dialect),
-        // Steps work on the value itself, not on dialect 3's array of matches.
-        Source::Attribute(name) => schema
-            .field(name)
-            .filter(is_indexed)
-            .map_or_else(|| fetch(name, 1), Input::Indexed),
+        Source::MatchedTerms => Input::Terms,
+        Source::AllFields => Input::Document(Fetch::AllFields(dialect)),
+        Source::Loaded(name) if plan.uses(column) => operand(name, operand_dialect),
+        Source::Loaded(name) => Input::Document(Fetch::Shown(Selector::new(schema, name), dialect)),
+        Source::Attribute(name) => match schema.field(name) {
+            Some(field) if shows_all_matches && !schema.fields[field].options.sortable => {
+                operand(name, operand_dialect)
+            }
+            field => field
+                .filter(is_indexed)
+                .map_or_else(|| operand(name, 1), Input::Indexed),
+        },
     };
-    plan.sources().map(input).collect()
+    plan.sources().enumerate().map(input).collect()
 }
 
 impl Input {
@@ -118,11 +126,11 @@ impl Input {
             Input::Distance(position) => {
                 found.distances[*position].map_or(Value::Null, Value::Number)
             }
-            Input::Terms(terms) => Value::List(
-                terms
-                    .iter()
-                    .filter(|it| index.has_term(found.id, it))
-                    .map(|it| Value::text(it))
+            Input::Terms => Value::List(
+                found
+                    .words(MATCHED_TERMS_MAX)
+                    .into_iter()
+                    .map(Value::text)
                     .collect(),
             ),
             Input::Indexed(field) => match index.sort_value(found.id, *field) {
@@ -163,26 +171,40 @@ impl Evaluation for Aggregating {
         index: &Index,
         documents: Documents<'_>,
         slice: &Slice,
+        meter: &mut Meter,
     ) -> Result<bool, ErrorReply> {
         const ROW_NS: usize = 200;
-        let mut outcome = Ok(());
+        let (mut outcome, mut deadline) = (Ok(()), None);
         let is_done = self.scan.step(index, &documents, STEP_NS, &mut |found| {
-            let document = OnceCell::new();
+            // Each step binds the query again. The rows get twice that time, or a long union would yield after each of them.
+            let deadline = *deadline.get_or_insert_with(|| {
+                3 * meter.step_time(slice) + Duration::from_nanos(STEP_NS as u64)
+            });
+            let (document, is_late) = (OnceCell::<Option<Document<'_>>>::new(), Cell::new(false));
             let load = |column: usize| {
                 self.inputs[column].read(&found, index, || {
+                    if document.get().is_some() && meter.check_time(slice).is_err() {
+                        is_late.set(true);
+                        return None;
+                    }
                     *document.get_or_init(|| documents.get(found.key))
                 })
             };
             if outcome.is_ok() {
                 outcome = self.stage.add_document(found.key, &load);
             }
-            if outcome.is_err() || slice.is_over() {
+            if is_late.get() {
+                outcome = Err(ErrorReply::SEARCH_TIMEOUT);
+            }
+            if outcome.is_err() || meter.step_time(slice) > deadline {
                 usize::MAX
             } else {
                 ROW_NS
             }
         });
-        outcome.map(|()| is_done)
+        self.scan.check()?;
+        outcome?;
+        meter.hold(self.stage.bytes()).map(|()| is_done)
     }
 
     fn finish(mut self) -> Self::Output {

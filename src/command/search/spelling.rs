@@ -18,7 +18,7 @@ use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
 use crate::search::arguments::Arguments;
 use crate::search::catalog::Definition;
-use crate::search::{Query, Source, VisibleCount, edit_distance, fold};
+use crate::search::{FieldMask, Query, VisibleCount, edit_distance, fold};
 use crate::shard::{Shard, Shards};
 
 const TERMS_MAX: usize = 256;
@@ -174,7 +174,8 @@ fn dictdump(origin: &mut Origin<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> 
 #[derive(Clone)]
 struct Check {
     definition: Arc<Definition>,
-    terms: Vec<Vec<u8>>,
+    /// Each with the fields in which it is searched.
+    terms: Vec<(Vec<u8>, FieldMask)>,
     distance: usize,
     included: Vec<Dictionary>,
 }
@@ -182,10 +183,7 @@ struct Check {
 impl Check {
     fn parse(origin: &mut Origin<'_>, args: &Args<'_>) -> Result<Check, ErrorReply> {
         let definition = open(origin, args, args.get(1))?;
-        let (mut words, mut options) = (
-            Arguments::new(args, 3),
-            MatchOptions::new(&origin.shard.config),
-        );
+        let (mut words, mut options) = (Arguments::new(args, 3), MatchOptions::new(origin, args));
         let (mut distance, mut included, mut excluded) = (1, Vec::new(), Vec::<Dictionary>::new());
         while !words.is_empty() {
             if words.accept("DISTANCE") {
@@ -218,9 +216,11 @@ impl Check {
         }
         let mut terms = Query::parse(&definition.schema, args.get(2), &options.query)?.terms();
         at_most(terms.len(), TERMS_MAX, "terms")?;
-        terms.iter().try_for_each(|term| limited(term).map(drop))?;
+        terms
+            .iter()
+            .try_for_each(|(term, _)| limited(term).map(drop))?;
         let mut seen = BTreeSet::new();
-        terms.retain(|term| {
+        terms.retain(|(term, _)| {
             seen.insert(term.clone()) && !excluded.iter().any(|it| it.contains(&term[..]))
         });
         Ok(Check {
@@ -251,20 +251,28 @@ impl Part for (usize, BTreeSet<Vec<u8>>) {
 fn spellcheck(origin: &mut Origin<'_>, args: &Args<'_>, _: &mut Reply<'_>) -> Outcome {
     let mut check = Check::parse(origin, args)?;
     let (definition, terms) = (check.definition.clone(), check.terms.clone());
+    let (mut known, mut next, mut count) =
+        (BTreeSet::<Vec<u8>>::new(), 0usize, VisibleCount::default());
     let find_known = move |shard: &mut Shard, slice: &Slice| {
         if !refresh(shard, &definition, slice)? {
             return Ok(None);
         }
         let (local, documents) = shard.local_index(&definition)?;
         let index = &local.index;
-        let known: BTreeSet<_> = terms
-            .iter()
-            .filter(|term| index.term_documents(term) > 0)
-            .cloned()
-            .collect();
+        while let Some((term, fields)) = terms.get(next) {
+            if let Some(found) =
+                count.step(index, None, term, *fields, &documents, &mut { STEP_NS })
+            {
+                known.extend((found > 0).then(|| term.clone()));
+                next += 1;
+            }
+            if slice.is_over() {
+                return Ok(None);
+            }
+        }
         Ok(Some((
             index.len() - documents.hidden_totals().0 as usize,
-            known,
+            std::mem::take(&mut known),
         )))
     };
     Ok(Phase::scatter(
@@ -272,7 +280,7 @@ fn spellcheck(origin: &mut Origin<'_>, args: &Args<'_>, _: &mut Reply<'_>) -> Ou
         move |parts, _, _| {
             check
                 .terms
-                .retain(|term| !parts.iter().any(|(_, known)| known.contains(term)));
+                .retain(|(term, _)| !parts.iter().any(|(_, known)| known.contains(term)));
             Ok(correct(
                 check,
                 parts.iter().map(|(documents, _)| documents).sum(),
@@ -293,7 +301,7 @@ struct Correcting {
     term: usize,
     cursor: Vec<u8>,
     found: Vec<Correction>,
-    /// How many of these have counts without hidden documents, and the progress of the next.
+    /// How many of these have counts without hidden documents and other fields, and the progress of the next.
     recounted: (usize, VisibleCount),
 }
 
@@ -309,15 +317,18 @@ impl Task for Correcting {
         let index = &local.index;
         loop {
             let (done, count) = &mut self.recounted;
-            while let Some((_, word, documents)) = self.found.get_mut(*done) {
-                if let Some(visible) = count.step(index, None, word, &source, &mut { STEP_NS }) {
+            while let Some((term, word, documents)) = self.found.get_mut(*done) {
+                let fields = self.check.terms[*term].1;
+                if let Some(visible) =
+                    count.step(index, None, word, fields, &source, &mut { STEP_NS })
+                {
                     (*documents, *done) = (visible, *done + 1);
                 }
                 if slice.is_over() {
                     return Ok(None);
                 }
             }
-            let Some(term) = self.check.terms.get(self.term) else {
+            let Some((term, _)) = self.check.terms.get(self.term) else {
                 break;
             };
             let mut keep =
@@ -332,14 +343,12 @@ impl Task for Correcting {
                 self.term += 1;
                 self.cursor.clear();
             }
-            if !source.hides_keys() {
-                self.recounted.0 = self.found.len();
-            }
             at_most(self.found.len(), CORRECTIONS_MAX, "corrections")?;
             if slice.is_over() {
                 return Ok(None);
             }
         }
+        self.found.retain(|(_, _, documents)| *documents > 0);
         Ok(Some(std::mem::take(&mut self.found)))
     }
 }
@@ -366,7 +375,7 @@ fn correct(check: Check, documents: usize) -> Phase {
                     .clone()
                     .into_iter()
                     .enumerate()
-                    .flat_map(move |(number, term)| {
+                    .flat_map(move |(number, (term, _))| {
                         let words = included.clone().into_iter().flat_map(words);
                         words.map(move |word| {
                             edit_distance(&term, &fold(&word), distance).map(|_| (number, word, 0))
@@ -390,7 +399,7 @@ fn correct(check: Check, documents: usize) -> Phase {
                 totals: BTreeMap::new(),
                 ranked: terms
                     .into_iter()
-                    .map(|term| (Some(term), BTreeSet::new()))
+                    .map(|(term, _)| (Some(term), BTreeSet::new()))
                     .collect(),
                 written: 0,
                 documents,

@@ -26,6 +26,8 @@ use crate::engine::core::Core;
 
 /// A job returns home after this many slices, where it ends if its client has gone or another job has failed.
 const SLICES_PER_ROUND: u32 = 64;
+/// It also does after a slice that has taken this long.
+const SLOW_SLICE_NS: u64 = 10_000_000;
 /// Jobs that take longer are worth waking the cores of their shards.
 const BORROW_NS_MAX: u64 = 40_000;
 /// With a single shard, queries start in the background once a turn has lasted this long.
@@ -217,6 +219,9 @@ impl Core {
         }
         if !connection.state.is_closed() {
             query.merge();
+            if connection.state.is_half_closed() {
+                query.cancel_if_abandoned();
+            }
             self.cx.clock.restart(ticks());
             if !query.is_done() {
                 self.begin_round(connection, running);
@@ -303,5 +308,6 @@ pub(crate) fn run_job(cx: &mut Context, shard: &mut Shard, fragment: &mut Fragme
     fragment.commit = fragment.commit.max(cx.uncommitted(shard));
     fragment.dependency.merge(cx.read_dependency(shard, None));
     fragment.ends.resize(1, 0);
-    job.is_done() || job.slices.is_multiple_of(SLICES_PER_ROUND)
+    let is_slow = cx.observatory.scale.ns(fragment.share_ticks) > SLOW_SLICE_NS;
+    job.is_done() || is_slow || job.slices.is_multiple_of(SLICES_PER_ROUND)
 }

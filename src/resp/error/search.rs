@@ -18,6 +18,12 @@ texts! {
     INDEX_DROPPED = "SEARCH_INDEX_DROPPED_BG The index was dropped or rebuilt while the query was running";
     /// A command that cannot wait needs an index that is being rebuilt.
     INDEX_LOADING = "LOADING The index is being rebuilt, and this command cannot wait for it";
+    /// A rebuild has paused.
+    INDEX_LACKS_MEMORY = "OOM The index cannot be rebuilt within 'maxmemory'. Raise the limit, delete keys, or drop an index without DD";
+    /// A query under `search-on-oom fail`.
+    SEARCH_OUT_OF_MEMORY = "SEARCH_OUT_OF_MEMORY Not enough memory available to execute the query";
+    /// A long query whose client has closed the connection, or its sending side.
+    QUERY_ABANDONED = "ERR The query was canceled because the client closed its side of the connection";
     /// An index over several slots, on a cluster node that lacks some.
     INDEX_LACKS_SLOTS = "ERR This cluster node serves only some hash slots, and the cluster has unassigned slots or a Redis, Valkey or older Slotwise node, so the name and all prefixes of an index must contain the same hash tag";
     /// FT.ALIASADD with a name that is taken.
@@ -28,7 +34,7 @@ texts! {
     NO_SUCH_ALIAS = "ERR Alias does not exist";
     /// An alias for something that is not an index.
     ALIAS_TARGET = "SEARCH_INDEX_NOT_FOUND Unknown index name (or name is an alias itself)";
-    /// A query has timed out under `search-on-timeout fail`.
+    /// A query has timed out under `search-on-timeout fail`, or its reply cannot carry a warning.
     SEARCH_TIMEOUT = "SEARCH_TIMEOUT Timeout limit was reached";
     /// FT.TAGVALS of an unknown field.
     TAGVALS_NO_FIELD = "SEARCH_ATTR_BAD No such field";

@@ -16,7 +16,7 @@ const CLAUSES_MAX: usize = 256;
 const PIPELINE_BYTES_MAX: usize = 256 << 10;
 const PIPELINE_ARGUMENTS_MAX: usize = 8192;
 /// The rows that a final SORTBY returns without MAX or LIMIT, as in Redis.
-const SORTED_ROWS_DEFAULT: usize = 10;
+pub(super) const SORTED_ROWS_DEFAULT: usize = 10;
 const ALL_FIELDS: &[u8] = b"*";
 
 /// What a plan needs to know about its index and query.
@@ -254,7 +254,9 @@ impl Builder {
 
     fn end_pipeline(&mut self, default_rows: Option<usize>) {
         let default_rows = match self.segments.last().map(|segment| &segment.barrier) {
-            Some(Barrier::Sort(sort)) => sort.count.is_none().then_some(SORTED_ROWS_DEFAULT),
+            Some(Barrier::Sort(sort)) if sort.count.is_some() || !sort.keys.is_empty() => {
+                sort.count.is_none().then_some(SORTED_ROWS_DEFAULT)
+            }
             _ => default_rows,
         };
         let rows_max = self.rows_max;

@@ -1,5 +1,6 @@
 //! Parses a REDUCE clause.
 
+use super::parse::SORTED_ROWS_DEFAULT;
 use super::plan::Sort;
 use super::reducer::{Collect, Function, Reducer, Statistic};
 use super::scope::Scope;
@@ -97,6 +98,7 @@ fn collect(list: &mut Arguments<'_>, scope: &mut Scope) -> Result<Collect, Error
             collect.is_distinct = true;
         } else if list.accept("SORTBY") {
             collect.sort.keys = scope.sort_keys(&mut list.clause()?)?;
+            collect.sort.count.get_or_insert(SORTED_ROWS_DEFAULT);
         } else if list.accept("LIMIT") {
             collect.sort.offset = list.count()?;
             collect.sort.count = Some(list.count()?);

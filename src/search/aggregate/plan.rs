@@ -127,11 +127,20 @@ impl Plan {
         self.inputs.iter().map(|column| &column.source)
     }
 
+    /// Whether a step reads or writes an input column.
+    pub fn uses(&self, column: usize) -> bool {
+        self.inputs[column].is_used
+    }
+
     /// Leaves the fields that no step uses to the caller, who loads them for the final rows. Returns their columns. If there
     /// are any, each row ends with its key.
     pub fn defer_loading(&mut self) -> Vec<usize> {
         let is_late = |column: &Column| {
-            !column.is_used && matches!(column.source, Source::Loaded(_) | Source::AllFields)
+            !column.is_used
+                && matches!(
+                    column.source,
+                    Source::Loaded(_) | Source::AllFields | Source::Key
+                )
         };
         let late: Vec<_> = (0..self.inputs.len())
             .filter(|it| is_late(&self.inputs[*it]))

@@ -301,6 +301,7 @@ impl Statistic {
         match self {
             Statistic::Min => state.extreme.unwrap_or(f64::INFINITY),
             Statistic::Max => state.extreme.unwrap_or(f64::NEG_INFINITY),
+            Statistic::Sum if state.count == 0 => f64::NAN,
             Statistic::Sum => state.sum.rounded(),
             Statistic::Mean => state.sum.rounded() / count,
             Statistic::Deviation if state.count < 2 => 0.0,

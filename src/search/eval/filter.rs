@@ -19,7 +19,7 @@ impl Plan<'_> {
     pub fn skip_to(&mut self, id: DocId) -> DocId {
         let children = self.children.iter_mut().map(|child| child.skip_to(id));
         let next = match &mut self.operator {
-            Operator::Words(terms) | Operator::Tags(terms) => {
+            Operator::Words(terms) | Operator::Tags(terms, _) => {
                 terms.iter_mut().map(|term| term.reader.seek(id)).min()
             }
             Operator::Ids(ids) => ids_from(ids, id).first().copied(),
@@ -76,10 +76,10 @@ impl Operator<'_> {
             Operator::And {
                 positions: Some(positions),
                 ..
-            } => positions.retain(&context.index.text, window, matches),
+            } => positions.retain(context, window, matches),
             Operator::All | Operator::Optional => matches.0 = candidates.0,
             Operator::Not => matches.combine(candidates, |excluded, _| !excluded),
-            Operator::Words(terms) | Operator::Tags(terms) => {
+            Operator::Words(terms) | Operator::Tags(terms, _) => {
                 match_terms(terms, context, window, candidates, matches)
             }
             Operator::Ids(ids) => {

@@ -33,7 +33,7 @@ pub use hits::{Hit, Hits, Order, Selection};
 pub use profile::Profile;
 pub use scan::{Match, Scan};
 pub use score::Explanation;
-pub use search::Search;
+pub use search::{Loader, Search};
 pub use statistics::{Statistics, Survey};
 
 /// The usual budget of a step, in estimated nanoseconds.

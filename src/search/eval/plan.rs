@@ -1,18 +1,19 @@
 //! Binds a query to one shard's posting lists and columns, for the duration of a step.
 
 use super::neighbors::Neighbors;
-use super::proximity::Positions;
+use super::proximity::{PositionWork, Positions};
 use super::window::Bitmap;
 use super::{LOOKUP_COST, Statistics, score};
 use crate::base::geo::{self, Probe};
 use crate::search::index::column::Column;
-use crate::search::index::dictionary::TermId;
+use crate::search::index::dictionary::{Dictionary, TermId};
 use crate::search::index::field::Store;
 use crate::search::index::numeric::{NumericIndex, encode};
 use crate::search::index::postings::{Postings, Reader};
 use crate::search::index::text::FieldMask;
 use crate::search::query::{Kind, Node};
 use crate::search::shape::{Relation, Shape};
+use crate::search::text::Pattern;
 use crate::search::{DocId, Index, Query, Source};
 
 /// A range with more values than this, or with more than one for this many documents, scans its column.
@@ -28,6 +29,7 @@ pub struct Context<'a> {
     pub statistics: &'a Statistics,
     /// The results of the vector clauses that have finished.
     pub neighbors: &'a [Neighbors],
+    pub position_work: &'a PositionWork,
 }
 
 pub struct Plan<'a> {
@@ -46,8 +48,8 @@ pub struct Plan<'a> {
 pub enum Operator<'a> {
     All,
     Words(Vec<Term<'a>>),
-    /// Posting lists that do not contribute to the score.
-    Tags(Vec<Term<'a>>),
+    /// Posting lists without frequencies. They contribute to the score only if their dictionary is given.
+    Tags(Vec<Term<'a>>, Option<&'a Dictionary>),
     Ids(Vec<DocId>),
     /// A scan for codes in any of the inclusive ranges.
     Ranges(&'a NumericIndex, Vec<(u64, u64)>),
@@ -72,6 +74,8 @@ pub struct Term<'a> {
     /// `FieldMask::MAX` if every field counts.
     pub fields: FieldMask,
     pub idf: f64,
+    /// The word of the query that it stands for, or its own text if it expands a pattern.
+    pub word: &'a [u8],
 }
 
 impl<'a> Term<'a> {
@@ -82,6 +86,7 @@ impl<'a> Term<'a> {
             reader: postings.reader(0),
             fields: FieldMask::MAX,
             idf: 0.0,
+            word: &[],
         }
     }
 }
@@ -147,7 +152,7 @@ impl<'a> Planner<'a> {
     fn plan(&mut self, operator: Operator<'a>, children: Vec<Plan<'a>>) -> Plan<'a> {
         let estimates = children.iter().map(|child| child.estimate);
         let estimate = match &operator {
-            Operator::Words(terms) | Operator::Tags(terms) => {
+            Operator::Words(terms) | Operator::Tags(terms, _) => {
                 terms.iter().map(|term| term.postings.len()).sum()
             }
             Operator::Ids(ids) => ids.len(),
@@ -188,9 +193,14 @@ impl<'a> Planner<'a> {
             Kind::Nothing => return None,
             Kind::All => Operator::All,
             Kind::Word { lookups, .. } => Operator::Words(self.terms(lookups.clone())?),
-            Kind::Tags { lookups, .. } => Operator::Tags(self.terms(lookups.clone())?),
+            Kind::Tags { field, lookups } => Operator::Tags(
+                self.terms(lookups.clone())?,
+                index
+                    .dictionary(Some(*field))
+                    .filter(|_| self.context.query.scores_tags),
+            ),
             Kind::Missing(field) => {
-                Operator::Tags(vec![Term::new(0, &index.fields.get(*field)?.missing)])
+                Operator::Tags(vec![Term::new(0, &index.fields.get(*field)?.missing)], None)
             }
             Kind::Numeric { field, min, max } => {
                 let range = (
@@ -238,7 +248,7 @@ impl<'a> Planner<'a> {
             ..
         } = self.context;
         let mut terms = Vec::new();
-        for number in lookups {
+        for number in lookups.clone() {
             let lookup = &query.lookups[number];
             let dictionary = index.dictionary(lookup.tag_field)?;
             let fields = if index.text.is_covered_by(lookup.fields) {
@@ -253,6 +263,10 @@ impl<'a> Planner<'a> {
                     terms.push(Term {
                         fields,
                         idf,
+                        word: match lookup.pattern {
+                            Pattern::Exact => &query.lookups[lookups.start].text[..],
+                            _ => text,
+                        },
                         ..Term::new(id, dictionary.postings(id))
                     });
                 }
@@ -302,6 +316,27 @@ impl<'a> Planner<'a> {
 }
 
 impl<'a> Plan<'a> {
+    /// Adds the words through which a document of the current window matches, until there are `most`.
+    pub fn matched_words(&self, index: &Index, id: DocId, most: usize, words: &mut Vec<&'a [u8]>) {
+        if !self.matches.contains(id) {
+            return;
+        }
+        if let Operator::Words(terms) = &self.operator {
+            for term in terms {
+                if words.len() < most
+                    && let Some(payload) = term.postings.get(id)
+                    && index.text.usage(term.id, id, payload).fields & term.fields != 0
+                    && !words.contains(&term.word)
+                {
+                    words.push(term.word);
+                }
+            }
+        }
+        for child in &self.children {
+            child.matched_words(index, id, most, words);
+        }
+    }
+
     /// Visits the text terms that are not negated.
     pub fn each_word(&self, visit: &mut dyn FnMut(&Term<'a>)) {
         match &self.operator {

@@ -3,18 +3,59 @@
 //! The positions of a clause are those of all words in it. Clauses without a position in a document, such as tags and absent
 //! optional words, are ignored.
 
+use std::cell::Cell;
 use std::cmp::Reverse;
 
-use super::plan::{Operator, Plan};
+use super::plan::{Context, Operator, Plan};
 use super::window::{Bitmap, Window};
 use crate::search::index::dictionary::TermId;
-use crate::search::index::text::{FieldMask, TextIndex, each_occurrence, has_pair};
+use crate::search::index::text::{FieldMask, each_occurrence, has_pair};
 use crate::search::query::Proximity;
 use crate::search::text::FIRST_WORD;
 use crate::structures::table::prefetch_all;
 
 /// How many documents ahead tokens are prefetched.
 const PREFETCH_DISTANCE: usize = 8;
+
+/// The estimated nanoseconds to store, sort and compare one occurrence. Reading a token takes one.
+const OCCURRENCE_COST: usize = 32;
+/// The limit of [`PositionWork`], and what each token of the longest document adds to it.
+const WORK_MAX: usize = 64 << 20;
+const WORK_PER_TOKEN_MAX: usize = 4 * OCCURRENCE_COST;
+/// The capacity that a clause keeps between windows.
+const KEPT_OCCURRENCES_MAX: usize = 256;
+
+/// Limits the time and memory that all clauses spend on the positions of one window.
+///
+/// Evaluation cannot yield within a document, whose cost is the product of a word's repetitions in it and in the query.
+#[derive(Default)]
+pub struct PositionWork {
+    spent: Cell<usize>,
+    longest: Cell<usize>,
+    is_exceeded: Cell<bool>,
+}
+
+impl PositionWork {
+    pub fn begin_window(&self) {
+        self.spent.set(0);
+        self.longest.set(0);
+    }
+
+    /// If so, the results are invalid.
+    pub fn is_exceeded(&self) -> bool {
+        self.is_exceeded.get()
+    }
+
+    /// False if the work must not be done.
+    #[inline]
+    fn charge(&self, cost: usize) -> bool {
+        self.spent.set(self.spent.get() + cost);
+        if self.spent.get() > WORK_MAX + WORK_PER_TOKEN_MAX * self.longest.get() {
+            self.is_exceeded.set(true);
+        }
+        !self.is_exceeded()
+    }
+}
 
 pub struct Positions {
     proximity: Proximity,
@@ -57,7 +98,8 @@ impl Positions {
     }
 
     /// Keeps the documents whose words are close enough.
-    pub fn retain(&mut self, text: &TextIndex, window: &mut Window, documents: &mut Bitmap) {
+    pub fn retain(&mut self, context: &Context<'_>, window: &mut Window, documents: &mut Bitmap) {
+        let text = &context.index.text;
         let pair = self.pair.filter(|pair| {
             pair.iter()
                 .all(|&term| text.dictionary.text(term) >= FIRST_WORD)
@@ -76,14 +118,21 @@ impl Positions {
                 return (false, 50 + tokens.len());
             }
             (
-                self.are_close(tokens),
+                self.are_close(context, tokens),
                 150 + 2 * tokens.len() + (10 + self.by_clause.len()) * self.occurrences.len(),
             )
         });
+        self.occurrences.clear();
+        self.occurrences.shrink_to(KEPT_OCCURRENCES_MAX);
+    }
+
+    /// The number of positions in the last document.
+    pub fn occurrences(&self) -> usize {
+        self.occurrences.len()
     }
 
     /// Fills `occurrences`, zeroes `by_clause`, and returns the number of clauses that occur.
-    fn read(&mut self, tokens: &[u32]) -> usize {
+    fn read(&mut self, context: &Context<'_>, tokens: &[u32]) -> usize {
         let Positions {
             terms,
             low_bytes,
@@ -93,19 +142,33 @@ impl Positions {
         } = self;
         occurrences.clear();
         by_clause.fill(0);
-        each_occurrence(tokens, |term, position, field| {
-            if low_bytes[term as usize % 256] {
-                let first = terms.partition_point(|entry| entry.0 < term);
-                for &(_, clause, fields) in
-                    terms[first..].iter().take_while(|entry| entry.0 == term)
-                {
-                    if fields >> field & 1 == 1 {
-                        occurrences.push((position, clause));
-                        by_clause[clause as usize] = 1;
+        let work = context.position_work;
+        work.longest.set(work.longest.get().max(tokens.len()));
+        if !work.charge(tokens.len()) {
+            return 0;
+        }
+        each_occurrence(
+            tokens,
+            context.query.value_distance,
+            |term, position, field| {
+                if low_bytes[term as usize % 256] {
+                    let first = terms.partition_point(|entry| entry.0 < term);
+                    for &(_, clause, fields) in terms[first..]
+                        .iter()
+                        .take_while(|entry| entry.0 == term && work.charge(OCCURRENCE_COST))
+                    {
+                        if fields >> field & 1 == 1 {
+                            occurrences.push((position, clause));
+                            by_clause[clause as usize] = 1;
+                        }
                     }
                 }
-            }
-        });
+            },
+        );
+        if work.is_exceeded() {
+            occurrences.clear();
+            return 0;
+        }
         let count = by_clause
             .iter_mut()
             .fold(0, |count, occurs| count + std::mem::replace(occurs, count));
@@ -116,8 +179,8 @@ impl Positions {
         count as usize
     }
 
-    fn are_close(&mut self, tokens: &[u32]) -> bool {
-        let count = self.read(tokens);
+    fn are_close(&mut self, context: &Context<'_>, tokens: &[u32]) -> bool {
+        let count = self.read(context, tokens);
         if count < 2 {
             return true;
         }
@@ -130,9 +193,15 @@ impl Positions {
         let fits = |start: u32, end: u32| start != 0 && end - start <= span;
         let latest = &mut self.by_clause[..count];
         if self.proximity.in_order != Some(true) {
+            // The clause that was too far away last time most likely still is.
+            let mut distant = 0;
             return self.occurrences.iter().any(|&(position, clause)| {
                 latest[clause as usize] = position;
-                latest.iter().all(|&start| fits(start, position))
+                let found = (distant..count)
+                    .chain(0..distant)
+                    .find(|&at| !fits(latest[at], position));
+                distant = found.unwrap_or(0);
+                found.is_none()
             });
         }
         // For each clause, track the latest start of a sequence up to it. This order keeps a word from serving two clauses.
@@ -149,11 +218,11 @@ impl Positions {
     }
 
     /// The Euclidean norm of the smallest distances between consecutive clauses, rounded down, and at least 1.
-    pub fn distance(&mut self, tokens: &[u32]) -> f64 {
+    pub fn distance(&mut self, context: &Context<'_>, tokens: &[u32]) -> f64 {
         if self.by_clause.len() < 2 {
             return 1.0;
         }
-        let mut gaps = vec![u32::MAX; self.read(tokens).saturating_sub(1)];
+        let mut gaps = vec![u32::MAX; self.read(context, tokens).saturating_sub(1)];
         for &(position, clause) in &self.occurrences {
             let clause = clause as usize;
             self.by_clause[clause] = position;

@@ -6,18 +6,19 @@ use roaring::RoaringBitmap;
 
 use super::neighbors::{NeighborSearch, Neighbors};
 use super::plan::{Context, Plan, Planner};
+use super::proximity::PositionWork;
 use super::score::Scores;
 use super::window::{Bitmap, Window};
 use super::{Profile, Statistics, spend};
 use crate::search::index::column::CHUNK;
 use crate::search::query::Kind;
-use crate::search::{DocId, Index, Query, Source};
+use crate::search::{DocId, Error, Index, Query, Source};
 
 /// The cost of matching and scoring one posting.
 const ENTRY_COST: usize = 8;
 
 /// A matching document.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy)]
 pub struct Match<'a> {
     /// Its ID, valid during this step.
     pub id: DocId,
@@ -27,6 +28,18 @@ pub struct Match<'a> {
     pub score: f64,
     /// Parallel to [`Query::distance_names`].
     pub distances: &'a [Option<f64>],
+    batch: &'a Batch<'a>,
+}
+
+impl<'a> Match<'a> {
+    /// The first `most` distinct words through which it matches, including the expansions of patterns.
+    pub fn words(&self, most: usize) -> Vec<&'a [u8]> {
+        let (batch, mut words) = (self.batch, Vec::new());
+        batch
+            .plan
+            .matched_words(batch.context.index, self.id, most, &mut words);
+        words
+    }
 }
 
 /// The matches of one window.
@@ -71,6 +84,7 @@ pub struct Scan {
     search: NeighborSearch,
     /// The documents among which KNN searches.
     knn_filter: Option<(Pass, RoaringBitmap)>,
+    position_work: PositionWork,
     pub(super) pass: Pass,
 }
 
@@ -88,6 +102,7 @@ impl Scan {
             neighbors: Vec::new(),
             search: NeighborSearch::default(),
             knn_filter: None,
+            position_work: PositionWork::default(),
             pass,
         }
     }
@@ -110,11 +125,30 @@ impl Scan {
                     key: batch.key(id),
                     score: batch.scores.get(id),
                     distances: &distances,
+                    batch,
                 });
                 spend(left, cost.saturating_add(10));
                 *left == 0
             })
         })
+    }
+
+    /// Fails if a step has met a document that is too costly to evaluate. The matches are then invalid.
+    pub fn check(&self) -> Result<(), Error> {
+        if self.position_work.is_exceeded() {
+            return Err(Error::limit(
+                "Too many word positions to compare in one document; repeat fewer words in the query",
+            ));
+        }
+        Ok(())
+    }
+
+    pub(super) fn restart(&mut self) {
+        *self = Scan::new(
+            self.query.clone(),
+            self.statistics.clone(),
+            self.pass.scored,
+        );
     }
 
     /// The counters so far.
@@ -137,6 +171,7 @@ impl Scan {
                 query,
                 statistics: &self.statistics,
                 neighbors: &self.neighbors,
+                position_work: &self.position_work,
             };
             let remaining = query.vectors.len() - self.neighbors.len();
             if remaining == 0 {
@@ -221,6 +256,7 @@ impl Pass {
                 cost: 0,
                 allowance,
             };
+            context.position_work.begin_window();
             let mut matches = match_window(context, &mut plan, &mut window);
             if self.scored && !matches.is_empty() {
                 scores.compute(context, &plan, &mut window, &mut matches);

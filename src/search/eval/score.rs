@@ -5,6 +5,7 @@ use super::proximity::Positions;
 use super::window::{Bitmap, Window};
 use crate::base::wire::wire_struct;
 use crate::search::index::column::CHUNK;
+use crate::search::index::dictionary::Dictionary;
 use crate::search::query::Proximity;
 use crate::search::text::display;
 use crate::search::{DocId, Scorer};
@@ -23,6 +24,14 @@ pub struct Explanation {
 }
 
 wire_struct!(Explanation { text, children });
+
+impl Explanation {
+    pub(super) fn bytes(&self) -> usize {
+        size_of::<Self>()
+            + self.text.capacity()
+            + self.children.iter().map(Self::bytes).sum::<usize>()
+    }
+}
 
 /// The inverse document frequency of a term that occurs in `matching` of all `documents`.
 pub fn idf(scorer: Scorer, documents: u64, matching: u64) -> f64 {
@@ -144,7 +153,7 @@ impl Plan<'_> {
                 .try_fold(0.0, |sum, child| Some(sum + child.constant_score()?))
         };
         match self.operator {
-            Operator::Words(_) => None,
+            Operator::Words(_) | Operator::Tags(_, Some(_)) => None,
             Operator::All => Some(self.weight),
             Operator::And { .. } => Some(self.weight * sum()?),
             Operator::Or | Operator::Optional => sum().filter(|&sum| sum == 0.0),
@@ -166,6 +175,9 @@ impl Plan<'_> {
         match &self.operator {
             _ if wanted.is_empty() => {}
             Operator::Words(terms) => add_terms(terms, context, window, &wanted, weight, scores),
+            Operator::Tags(tags, Some(_)) => {
+                add_tags(tags, context, window, &wanted, weight, scores)
+            }
             Operator::All => wanted
                 .ids(0)
                 .for_each(|offset| scores[offset as usize] += weight),
@@ -211,8 +223,32 @@ fn add_terms(
     }
 }
 
+/// A tag scores like a word that occurs once.
+fn add_tags(
+    tags: &[Term<'_>],
+    context: &Context<'_>,
+    window: &mut Window,
+    wanted: &Bitmap,
+    weight: f64,
+    scores: &mut [f64],
+) {
+    let (lengths, count) = (context.index.text.lengths.chunk(window.base), wanted.len());
+    let inverse_average = context.statistics.average_length().recip();
+    window.cost += 4 * count;
+    for tag in tags {
+        tag.each_posting(window, wanted, count, |id, _| {
+            if wanted.contains(id) {
+                let offset = id as usize % CHUNK;
+                let length = lengths.get(offset).copied().unwrap_or(0);
+                scores[offset] += bm25(weight * tag.idf, 1.0, length, inverse_average);
+            }
+        });
+    }
+}
+
 /// Explains the score of a match in the current window.
 pub fn explain(context: &Context<'_>, plan: &Plan<'_>, id: DocId) -> Option<Explanation> {
+    context.position_work.begin_window();
     let mut scorer = DocumentScorer::new(context, plan, true);
     scorer.score(id);
     scorer.explanations.pop()
@@ -297,8 +333,9 @@ impl<'a> DocumentScorer<'a> {
 
     fn slop(&mut self, id: DocId) -> f64 {
         let tokens = self.context.index.text.tokens(id);
-        self.cost += 2 * tokens.len();
-        self.positions.distance(tokens)
+        let distance = self.positions.distance(self.context, tokens);
+        self.cost += 2 * tokens.len() + 10 * self.positions.occurrences();
+        distance
     }
 
     fn hamming(&mut self, id: DocId) -> f64 {
@@ -353,7 +390,11 @@ impl<'a> DocumentScorer<'a> {
             Operator::All => 1.0,
             Operator::Words(terms) => terms
                 .iter()
-                .filter_map(|term| self.term(term, id))
+                .filter_map(|term| self.term(term, None, id))
+                .fold(0.0, combine),
+            Operator::Tags(terms, tags @ Some(_)) => terms
+                .iter()
+                .filter_map(|term| self.term(term, *tags, id))
                 .fold(0.0, combine),
             _ => plan
                 .children
@@ -375,14 +416,21 @@ impl<'a> DocumentScorer<'a> {
         weight * total
     }
 
-    fn term(&mut self, term: &Term<'_>, id: DocId) -> Option<f64> {
+    fn term(&mut self, term: &Term<'_>, tags: Option<&Dictionary>, id: DocId) -> Option<f64> {
         let (text, scorer) = (&self.context.index.text, self.context.query.scorer);
         self.cost += 50;
-        let usage = Some(text.usage(term.id, id, term.postings.get(id)?))
-            .filter(|usage| usage.fields & term.fields != 0)?;
+        let payload = term.postings.get(id)?;
+        let frequency = match tags {
+            Some(_) => 1.0,
+            None => {
+                Some(text.usage(term.id, id, payload))
+                    .filter(|usage| usage.fields & term.fields != 0)?
+                    .frequency
+            }
+        };
         let (idf, f, length, average) = (
             term.idf,
-            usage.frequency,
+            frequency,
             *text.lengths.get(id),
             self.context.statistics.average_length(),
         );
@@ -404,7 +452,7 @@ impl<'a> DocumentScorer<'a> {
                 _ => format!(
                     "{}: ({score:.2} = IDF {idf:.2} * (F {f:.2} * (k1 1.2 + 1)) / (F {f:.2} + k1 1.2 * \
                      (1 - b 0.75 + b 0.75 * Doc Len {length} / Average Doc Len {average:.2})))",
-                    display(text.dictionary.text(term.id))
+                    display(tags.unwrap_or(&text.dictionary).text(term.id))
                 ),
             };
             self.explanations.push(Explanation {

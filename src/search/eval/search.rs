@@ -1,7 +1,8 @@
 //! Counts one shard's matches and keeps the best.
 //!
 //! Most matches are rejected by comparing one integer with that of the worst result so far. A result is loaded at the end of
-//! the step that found it, so its content is the one that matched.
+//! the step that found it, so its content is the one that matched. Slow loading continues in further steps, and the search
+//! restarts if such a result changes meanwhile.
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BinaryHeap};
@@ -14,12 +15,33 @@ use crate::base::bits::ones;
 use crate::search::index::column::CHUNK;
 use crate::search::index::numeric::{ABSENT, decode, encode};
 use crate::search::index::values::as_text;
-use crate::search::{DocId, Index, Knn, Query, Scorer, SortValue, Source, compare_keys};
+use crate::search::{DocId, Error, Index, Knn, Query, Scorer, SortValue, Source, compare_keys};
 
 /// The cost of loading a result.
 const LOAD_COST: usize = 1500;
 /// Up to this many results are few enough to load in any step.
 const FEW_RESULTS: usize = 256;
+/// The cost of producing one byte of an explanation.
+const EXPLANATION_BYTE_COST: usize = 10;
+/// After this many restarts loading no longer pauses, so that writes cannot starve a search.
+const RESTARTS_MAX: u8 = 2;
+
+/// Reads the content of results.
+pub trait Loader<T> {
+    /// The content and its size. `held` is the size of the results so far.
+    fn load(&mut self, hit: &Hit, held: usize) -> (T, usize);
+
+    /// Whether the step should end before the next result is loaded.
+    fn should_pause(&self) -> bool {
+        false
+    }
+}
+
+impl<T, F: FnMut(&Hit) -> T> Loader<T> for F {
+    fn load(&mut self, hit: &Hit, _: usize) -> (T, usize) {
+        (self(hit), size_of::<T>())
+    }
+}
 
 /// One shard's part of FT.SEARCH. `T` is what the caller loads for a result.
 pub struct Search<T> {
@@ -29,6 +51,10 @@ pub struct Search<T> {
     version: Option<u64>,
     /// The keys of results that were written during the search. They may have been found before, under another ID.
     rewritten: hashbrown::HashMap<Vec<u8>, DocId>,
+    /// The index's version when the results that wait to be loaded were found.
+    fresh_version: u64,
+    is_scanned: bool,
+    restarts: u8,
 }
 
 impl<T> Search<T> {
@@ -42,19 +68,15 @@ impl<T> Search<T> {
             // Only the merge can tell which of them are among the nearest of all shards.
             selection.limit = knn.k;
         }
-        let best = Best {
-            selection,
-            knn,
-            loaded: BTreeMap::new(),
-            fresh: BinaryHeap::new(),
-            threshold: u64::MAX,
-            max_score: 0.0,
-        };
+        let best = Best::new(selection, knn);
         Search {
             scan,
             best,
             version: None,
             rewritten: Default::default(),
+            fresh_version: 0,
+            is_scanned: false,
+            restarts: 0,
         }
     }
 
@@ -64,23 +86,63 @@ impl<T> Search<T> {
         index: &Index,
         source: &dyn Source,
         budget: usize,
-        load: &mut dyn FnMut(&Hit) -> T,
+        mut load: &mut dyn FnMut(&Hit) -> T,
     ) -> bool {
+        self.step_with(index, source, budget, &mut load)
+    }
+
+    /// The same with a loader that may pause.
+    pub fn step_with(
+        &mut self,
+        index: &Index,
+        source: &dyn Source,
+        budget: usize,
+        loader: &mut dyn Loader<T>,
+    ) -> bool {
+        let documents = &index.documents;
+        let has_changed =
+            |id, since: u64| !documents.contains(id) || *documents.keys.value(id) > since;
+        if self
+            .best
+            .fresh
+            .iter()
+            .any(|entry| has_changed(entry.hit.id, self.fresh_version))
+        {
+            self.scan.restart();
+            self.best = Best::new(self.best.selection, self.best.knn);
+            self.rewritten.clear();
+            self.restarts += 1;
+        }
         let version = *self.version.get_or_insert(index.version);
-        let mut candidates = Vec::new();
-        let done = self
-            .scan
-            .step_batches(index, source, budget, &mut |batch, budget| {
-                self.best.collect(batch, &mut candidates, budget)
-            });
-        for entry in self.best.fresh.drain() {
-            if *index.documents.keys.value(entry.hit.id) > version {
+        if self.best.fresh.is_empty() {
+            let mut candidates = Vec::new();
+            self.fresh_version = index.version;
+            self.is_scanned =
+                self.scan
+                    .step_batches(index, source, budget, &mut |batch, budget| {
+                        self.best.collect(batch, &mut candidates, budget)
+                    });
+        }
+        let mut fresh = std::mem::take(&mut self.best.fresh).into_vec();
+        while let Some(mut entry) = fresh.pop() {
+            if has_changed(entry.hit.id, version) {
                 self.rewritten.insert(entry.hit.key.clone(), entry.hit.id);
             }
-            let row = load(&entry.hit);
+            let (row, bytes) = loader.load(&entry.hit, self.best.loaded_bytes + entry.bytes);
+            entry.bytes += bytes;
+            self.best.loaded_bytes += entry.bytes;
             self.best.loaded.insert(entry, row);
+            if self.restarts < RESTARTS_MAX && loader.should_pause() {
+                break;
+            }
         }
-        done
+        self.best.fresh = fresh.into();
+        self.is_scanned && self.best.fresh.is_empty()
+    }
+
+    /// See [`Scan::check`].
+    pub fn check(&self) -> Result<(), Error> {
+        self.scan.check()
     }
 
     /// The results so far, for [`Hits::merge`].
@@ -109,6 +171,8 @@ impl<T> Search<T> {
 
 struct Entry {
     hit: Hit,
+    /// Its estimated size, with the content once that is loaded.
+    bytes: usize,
     code: u64,
     distance: u64,
     order: Order,
@@ -157,7 +221,8 @@ struct Best<T> {
     knn: Option<Knn>,
     /// The results of earlier steps. They are kept sorted, so that finishing is quick.
     loaded: BTreeMap<Box<Entry>, T>,
-    /// The results of this step.
+    loaded_bytes: usize,
+    /// The results that wait to be loaded.
     fresh: BinaryHeap<Box<Entry>>,
     /// A match with a higher code cannot be a result.
     threshold: u64,
@@ -165,6 +230,18 @@ struct Best<T> {
 }
 
 impl<T> Best<T> {
+    fn new(selection: Selection, knn: Option<Knn>) -> Self {
+        Best {
+            selection,
+            knn,
+            loaded: BTreeMap::new(),
+            loaded_bytes: 0,
+            fresh: BinaryHeap::new(),
+            threshold: u64::MAX,
+            max_score: 0.0,
+        }
+    }
+
     /// The result that a match must beat, once there are enough.
     fn worst(&self) -> Option<&Entry> {
         if self.loaded.len() + self.fresh.len() < self.selection.limit {
@@ -206,7 +283,8 @@ impl<T> Best<T> {
             find_candidates(batch, order, self.threshold, candidates),
         );
         // With ascending timestamps and DESC, every match would otherwise be a result for a moment.
-        let preselects = limit <= FEW_RESULTS && candidates.len() > limit;
+        let preselects =
+            limit <= FEW_RESULTS && candidates.len() > limit && !self.selection.explain_scores;
         if preselects {
             let cutoff = candidates
                 .select_nth_unstable_by_key(limit - 1, |&(code, _)| code)
@@ -326,13 +404,17 @@ impl<T> Best<T> {
                 spend(budget, 200);
             }
             Some(_) => {
-                self.loaded.pop_last();
+                self.loaded_bytes -= self.loaded.pop_last().map_or(0, |(entry, _)| entry.bytes);
                 spend(budget, LOAD_COST);
             }
             None => spend(budget, LOAD_COST),
         }
+        let hit = make_hit(batch, id, text, &self.selection);
+        let explained = hit.explanation.as_ref().map_or(0, |it| it.bytes());
+        spend(budget, EXPLANATION_BYTE_COST * explained);
         self.fresh.push(Box::new(Entry {
-            hit: make_hit(batch, id, text, &self.selection),
+            bytes: size_of::<Entry>() + rank.key.len() + rank.text.len() + explained,
+            hit,
             code,
             distance,
             order,

@@ -10,7 +10,10 @@ use std::sync::Arc;
 use super::{LOOKUP_COST, spend};
 use crate::base::wire::wire_struct;
 use crate::search::text::{FIRST_WORD, Matcher, Pattern};
-use crate::search::{Index, Query, Source, VisibleCount};
+use crate::search::{FieldMask, Index, Query, Source, VisibleCount};
+
+/// The size of an expansion in its tree, without its text.
+const EXPANSION_BYTES: usize = 64;
 
 /// What one or more shards know about a query's terms.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -106,6 +109,7 @@ pub struct Survey {
     paused: Option<(Counts, Vec<u8>)>,
     /// The term whose visible documents are being counted.
     counting: Option<(Vec<u8>, VisibleCount)>,
+    bytes: usize,
 }
 
 impl Survey {
@@ -120,6 +124,7 @@ impl Survey {
             statistics,
             paused: None,
             counting: None,
+            bytes: 0,
         }
     }
 
@@ -147,6 +152,7 @@ impl Survey {
                     let mut matcher = Matcher::new(lookup.pattern, &lookup.text);
                     let next =
                         dictionary.expand(&mut matcher, start, budget, &mut |term, documents| {
+                            self.bytes += EXPANSION_BYTES + term.len();
                             counts.expansions.insert(term.to_vec(), documents);
                             if counts.expansions.len() > self.query.max_expansions {
                                 ControlFlow::Break(())
@@ -236,16 +242,31 @@ impl Survey {
     ) -> bool {
         let lookup = &self.query.lookups[self.statistics.lookups.len()];
         let (counts, _) = self.paused.get_or_insert_default();
-        match count.step(index, lookup.tag_field, &term, source, budget) {
+        match count.step(
+            index,
+            lookup.tag_field,
+            &term,
+            FieldMask::MAX,
+            source,
+            budget,
+        ) {
             None => self.counting = Some((term, count)),
             Some(documents) if lookup.pattern == Pattern::Exact => {
                 counts.documents = documents;
                 return true;
             }
             Some(0) => {}
-            Some(documents) => _ = counts.expansions.insert(term, documents),
+            Some(documents) => {
+                self.bytes += EXPANSION_BYTES + term.len();
+                counts.expansions.insert(term, documents);
+            }
         }
         counts.expansions.len() > self.query.max_expansions
+    }
+
+    /// The estimated size of the expansions so far.
+    pub fn bytes(&self) -> usize {
+        self.bytes
     }
 
     /// The result.

@@ -1,6 +1,7 @@
 //! The syntax tree of an expression, and its evaluation.
 //!
-//! An operation on a value of the wrong type gives null. The only error is too much work, because one evaluation cannot yield.
+//! An operation on a value of the wrong type gives null. The errors are an invalid format, and too much work, because one
+//! evaluation cannot yield.
 
 use std::cmp::Ordering;
 
@@ -46,15 +47,30 @@ impl Expression {
         &self.fields
     }
 
-    /// Whether the expression is true for these values of its [`fields`](Self::fields). An error counts as false.
+    /// Whether the expression is true for these values of its [`fields`](Self::fields). An error counts as false, and so
+    /// does the comparison of a missing field with anything but the literal NULL.
     pub fn accepts(&self, values: &[Value]) -> bool {
-        self.evaluate(&|field| values[field].clone())
-            .is_ok_and(|(value, _)| value.is_true())
+        let field = |field: usize| values[field].clone();
+        let mut evaluation = Evaluation {
+            field: &field,
+            bytes: 0,
+            compares_missing: false,
+        };
+        evaluation
+            .value(&self.root)
+            .is_ok_and(|value| value.is_true())
     }
 
     /// Returns the result and the number of bytes processed. `field` gets an index into [`fields`](Self::fields).
     pub fn evaluate(&self, field: &dyn Fn(usize) -> Value) -> Result<(Value, usize), ErrorReply> {
-        let mut evaluation = Evaluation { field, bytes: 0 };
+        if let Node::Field(index) = self.root {
+            return Ok((field(index), 0));
+        }
+        let mut evaluation = Evaluation {
+            field,
+            bytes: 0,
+            compares_missing: true,
+        };
         Ok((evaluation.value(&self.root)?, evaluation.bytes))
     }
 }
@@ -62,6 +78,7 @@ impl Expression {
 struct Evaluation<'a> {
     field: &'a dyn Fn(usize) -> Value,
     bytes: usize,
+    compares_missing: bool,
 }
 
 impl Evaluation<'_> {
@@ -80,13 +97,20 @@ impl Evaluation<'_> {
         self.charge(size_of::<Value>())?;
         match node {
             Node::Constant(value) => Ok(value.clone()),
-            Node::Field(index) => Ok((self.field)(*index)),
+            Node::Field(index) => Ok(match (self.field)(*index) {
+                Value::Matches(it) => it.0.clone(),
+                value => value,
+            }),
             Node::Not(operand) => Ok((!self.value(operand)?.is_true()).into()),
-            Node::Chain(first, rest) => rest
-                .iter()
-                .try_fold(self.value(first)?, |left, (operator, right)| {
-                    self.binary(&left, *operator, right)
-                }),
+            Node::Chain(first, rest) => {
+                rest.iter()
+                    .try_fold(self.value(first)?, |left, (operator, right)| {
+                        let is_null = |node: &Node| matches!(node, Node::Constant(Value::Null));
+                        let compares_null =
+                            self.compares_missing || is_null(first) || is_null(right);
+                        self.binary(&left, *operator, right, compares_null)
+                    })
+            }
             Node::Call(function, arguments) => self.call(function, arguments),
         }
     }
@@ -96,6 +120,7 @@ impl Evaluation<'_> {
         left: &Value,
         operator: Operator,
         right: &Node,
+        compares_null: bool,
     ) -> Result<Value, ErrorReply> {
         let right = match (operator, left.is_true()) {
             (Operator::Or, truth @ true) | (Operator::And, truth @ false) => {
@@ -106,6 +131,11 @@ impl Evaluation<'_> {
         self.charge(left.bytes() + right.bytes())?;
         Ok(match operator {
             Operator::Or | Operator::And => right.is_true().into(),
+            Operator::NotEqual | Operator::Compare(_)
+                if !compares_null && (left.is_null() || right.is_null()) =>
+            {
+                false.into()
+            }
             Operator::NotEqual => compare(left, &right).is_none_or(Ordering::is_ne).into(),
             Operator::Compare(holds) => compare(left, &right).is_some_and(holds).into(),
             Operator::Arithmetic(apply) => match (left.to_number(), right.to_number()) {
@@ -116,7 +146,7 @@ impl Evaluation<'_> {
     }
 
     fn call(&mut self, function: &Function, arguments: &[Node]) -> Result<Value, ErrorReply> {
-        let body = match function.body {
+        let result = match function.body {
             Body::Exists => return Ok((!self.value(&arguments[0])?.is_null()).into()),
             Body::Case => {
                 let branch = if self.value(&arguments[0])?.is_true() {
@@ -126,16 +156,22 @@ impl Evaluation<'_> {
                 };
                 return self.value(&arguments[branch]);
             }
-            Body::Eager(body) => body,
+            Body::Eager(body) => body(&self.values(arguments)?).unwrap_or_default(),
+            Body::Fallible(body) => {
+                body(&self.values(arguments)?).map_err(ErrorReply::search_argument)?
+            }
         };
+        self.charge(result.bytes())?;
+        Ok(result)
+    }
+
+    fn values(&mut self, arguments: &[Node]) -> Result<SmallVec<[Value; 4]>, ErrorReply> {
         let mut values = SmallVec::<[Value; 4]>::new();
         for argument in arguments {
             values.push(self.value(argument)?);
         }
         self.charge(total_bytes(&values))?;
-        let result = body(&values).unwrap_or_default();
-        self.charge(result.bytes())?;
-        Ok(result)
+        Ok(values)
     }
 }
 

@@ -12,7 +12,8 @@ use crate::base::geo::Point;
 use crate::base::number::parse_f64;
 use crate::search::value::Value;
 
-const MATCHED_TERMS_MAX: usize = 100;
+/// The most terms that `matched_terms()` returns.
+pub const MATCHED_TERMS_MAX: usize = 100;
 
 #[derive(Debug)]
 pub(super) struct Function {
@@ -27,6 +28,8 @@ pub(super) enum Body {
     Case,
     /// Gets all arguments evaluated. `None` stands for null.
     Eager(fn(&[Value]) -> Option<Value>),
+    /// The same for a function that can fail the query.
+    Fallible(fn(&[Value]) -> Result<Value, &'static str>),
 }
 
 const fn eager(
@@ -73,7 +76,11 @@ static FUNCTIONS: &[Function] = &[
     }),
     eager("contains", 2..=2, contains),
     eager("substr", 3..=3, substr),
-    eager("format", 1..=1024, format),
+    Function {
+        name: "format",
+        arity: 1..=1024,
+        body: Body::Fallible(format),
+    },
     eager("split", 1..=3, split),
     eager("matched_terms", 0..=1, matched_terms),
     eager("geodistance", 2..=4, geodistance),
@@ -116,8 +123,11 @@ fn math(args: &[Value], apply: fn(f64) -> f64) -> Option<Value> {
 }
 
 fn change_case(args: &[Value], convert: fn(&str) -> String) -> Option<Value> {
+    let Value::Text(text) = &args[0] else {
+        return None;
+    };
     let mut result = Vec::new();
-    for chunk in args[0].to_text()?.utf8_chunks() {
+    for chunk in text.utf8_chunks() {
         result.extend_from_slice(convert(chunk.valid()).as_bytes());
         result.extend_from_slice(chunk.invalid());
     }
@@ -149,23 +159,26 @@ fn substr(args: &[Value]) -> Option<Value> {
     Some(Value::text(&rest[..length]))
 }
 
-fn format(args: &[Value]) -> Option<Value> {
-    let template = args[0].to_text()?;
-    let (mut rest, mut values) = (&*template, args[1..].iter());
+fn format(args: &[Value]) -> Result<Value, &'static str> {
+    let Value::Text(template) = &args[0] else {
+        return Err("The first argument of format must be a string");
+    };
+    let (mut rest, mut values) = (&**template, args[1..].iter());
     let mut result = Vec::new();
     while let Some(at) = memchr::memchr(b'%', rest) {
         result.extend_from_slice(&rest[..at]);
-        match rest.get(at + 1)? {
+        match rest.get(at + 1).ok_or("Bad format string!")? {
             b'%' => result.push(b'%'),
             b's' => {
-                result.extend_from_slice(values.next()?.to_text().as_deref().unwrap_or(b"(null)"))
+                let value = values.next().ok_or("Not enough arguments for format")?;
+                result.extend_from_slice(value.to_text().as_deref().unwrap_or(b"(null)"))
             }
-            _ => return None,
+            _ => return Err("Unknown format specifier passed"),
         }
         rest = &rest[at + 2..];
     }
     result.extend_from_slice(rest);
-    Some(Value::text(&result))
+    Ok(Value::text(&result))
 }
 
 fn byte_set(bytes: &[u8]) -> [bool; 256] {

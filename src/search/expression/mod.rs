@@ -13,4 +13,5 @@ mod tests;
 mod time;
 
 pub use evaluate::Expression;
+pub use functions::MATCHED_TERMS_MAX;
 pub use parse::MATCHED_TERMS;

@@ -3,7 +3,7 @@
 use std::fmt::Write;
 
 use chrono::format::{Parsed, StrftimeItems, parse_and_remainder};
-use chrono::{DateTime, Datelike, NaiveDate, NaiveTime, Utc};
+use chrono::{DateTime, Datelike, Days, NaiveDate, NaiveTime, Utc};
 
 use super::functions::text_or;
 use crate::search::value::Value;
@@ -51,9 +51,27 @@ pub(super) fn timefmt(args: &[Value]) -> Option<Value> {
     Some(Value::text(text.as_bytes()))
 }
 
+/// Translates a format of strptime to one with which chrono accepts the same input.
+fn lenient_format(format: &str) -> String {
+    let (mut lenient, mut rest) = (String::new(), format.chars());
+    while let Some(character) = rest.next() {
+        lenient.push(character);
+        if character == '%' {
+            // The modifiers E and O select a locale's alternative forms, of which there are none.
+            match rest.find(|it| !matches!(it, 'E' | 'O')) {
+                Some('b' | 'h') => lenient.push('B'),
+                Some('a') => lenient.push('A'),
+                Some('z') => lenient.push_str("#z"),
+                other => lenient.extend(other),
+            }
+        }
+    }
+    lenient
+}
+
 /// Parts that the format lacks are those of the Unix epoch.
 pub(super) fn parsetime(args: &[Value]) -> Option<Value> {
-    let (text, format) = (args[0].to_text()?, format_argument(args)?);
+    let (text, format) = (args[0].to_text()?, lenient_format(&format_argument(args)?));
     let mut parsed = Parsed::new();
     parse_and_remainder(
         &mut parsed,
@@ -64,12 +82,23 @@ pub(super) fn parsetime(args: &[Value]) -> Option<Value> {
     if let Some(timestamp) = parsed.timestamp() {
         return Some(Value::Number(timestamp as f64));
     }
+    if let (None, Some(year)) = (parsed.year(), parsed.year_mod_100()) {
+        // POSIX puts the years from 69 on in the 20th century.
+        let century = parsed
+            .year_div_100()
+            .unwrap_or(if year < 69 { 20 } else { 19 });
+        parsed
+            .set_year(i64::from(century) * 100 + i64::from(year))
+            .ok()?;
+    }
     let date = parsed.to_naive_date().ok().or_else(|| {
-        NaiveDate::from_ymd_opt(
+        // Like timegm, this carries surplus days into the next month.
+        let first = NaiveDate::from_ymd_opt(
             parsed.year().unwrap_or(1970),
             parsed.month().unwrap_or(1),
-            parsed.day().unwrap_or(1),
-        )
+            1,
+        )?;
+        first.checked_add_days(Days::new(u64::from(parsed.day().unwrap_or(1)) - 1))
     })?;
     let hour = parsed.hour_div_12().unwrap_or(0) * 12 + parsed.hour_mod_12().unwrap_or(0);
     let seconds = hour * 3600 + parsed.minute().unwrap_or(0) * 60 + parsed.second().unwrap_or(0);

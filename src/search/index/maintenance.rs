@@ -125,7 +125,7 @@ impl Index {
             self.scores.get(id),
             self.text.lengths.get(id)
         );
-        each_occurrence(self.text.tokens(id), |term, position, field| {
+        each_occurrence(self.text.tokens(id), 2, |term, position, field| {
             text += &format!(
                 "{field}:{position}:{} ",
                 display(self.text.dictionary.text(term))

@@ -31,7 +31,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use super::schema::FieldKind;
-use super::text::{Derived, FIRST_WORD, Matcher, Pattern, stem};
+use super::text::{FIRST_WORD, Matcher, MinLengths, Pattern};
 use super::{DocId, Document, IndexingError, Schema, SortValue};
 use crate::structures::vector::VectorIndex;
 use column::Column;
@@ -59,11 +59,16 @@ pub struct Index {
 impl Index {
     /// An empty index for a schema that has passed [`Schema::validate`].
     pub fn new(schema: Arc<Schema>) -> Index {
+        Index::with_min_lengths(schema, MinLengths::default())
+    }
+
+    /// The same with other lengths from which words get stems and phonetic codes.
+    pub fn with_min_lengths(schema: Arc<Schema>, min_lengths: MinLengths) -> Index {
         let mut index = Index {
             schema: schema.clone(),
             documents: Documents::default(),
             scores: Column::new(schema.score),
-            text: TextIndex::new(&schema),
+            text: TextIndex::new(&schema, min_lengths),
             fields: Vec::new(),
             version: 0,
         };
@@ -246,22 +251,6 @@ impl Index {
                 },
             );
         }
-    }
-
-    /// The number of documents that contain a folded word.
-    pub fn term_documents(&self, term: &[u8]) -> u64 {
-        self.text.dictionary.documents(term)
-    }
-
-    /// Whether a document contains a folded word, or a word with the same stem.
-    pub fn has_term(&self, id: DocId, term: &[u8]) -> bool {
-        let dictionary = &self.text.dictionary;
-        let stem = stem(term, self.schema.language).unwrap_or_else(|| term.to_vec());
-        let forms = [term, &stem, &Derived::Stem.term(&stem)];
-        forms
-            .iter()
-            .filter_map(|form| dictionary.find(form))
-            .any(|term| dictionary.postings(term).get(id).is_some())
     }
 
     /// Visits the words within a Levenshtein distance of `term`, with their document counts, for about `budget` nanoseconds.

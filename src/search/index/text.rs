@@ -12,7 +12,7 @@ use super::dictionary::{CachedStem, Dictionary, TermId};
 use super::interner::Name;
 use crate::base::relocate::Relocator;
 use crate::search::schema::{Field, FieldKind};
-use crate::search::text::{self, Derived, StopWords, Tokenizer};
+use crate::search::text::{self, Derived, MinLengths, StopWords, Tokenizer};
 use crate::search::{DocId, Document, FieldValue, Language, Schema};
 
 /// One bit for each TEXT field, in schema order.
@@ -22,8 +22,6 @@ pub type FieldMask = u128;
 const DERIVED: u32 = 1 << 30;
 /// Flags a token that starts a value. Its low bits number the TEXT field.
 const VALUE_START: u32 = 1 << 31;
-/// The distance between the values of a JSON array, so that phrases do not span them.
-const VALUE_GAP: u32 = 100;
 /// The number of terms that are prefetched together. Cache misses are most of the cost of indexing.
 const BATCH: usize = 32;
 /// The size of the table of usages. Usages beyond it are computed from the document's tokens.
@@ -57,6 +55,7 @@ pub struct TextIndex {
     weights: Vec<f64>,
     counts_frequencies: bool,
     stop_words: StopWords,
+    min_lengths: MinLengths,
     /// Changes with the schema, which invalidates all fingerprints.
     generation: u64,
 }
@@ -81,7 +80,7 @@ fn each_value(schema: &Schema, document: &dyn Document, visit: &mut dyn FnMut(u3
 }
 
 impl TextIndex {
-    pub fn new(schema: &Schema) -> TextIndex {
+    pub fn new(schema: &Schema, min_lengths: MinLengths) -> TextIndex {
         TextIndex {
             dictionary: Dictionary::default(),
             lengths: Column::default(),
@@ -93,6 +92,7 @@ impl TextIndex {
             weights: Vec::new(),
             counts_frequencies: !schema.options.no_frequencies,
             stop_words: StopWords::new(schema),
+            min_lengths,
             generation: 0,
         }
     }
@@ -186,7 +186,9 @@ impl TextIndex {
     ) {
         let term = self.dictionary.intern(word);
         tokens.push(term);
-        if matches!(field.kind, FieldKind::Text { no_stem: false, .. }) {
+        if matches!(field.kind, FieldKind::Text { no_stem: false, .. })
+            && word.len() >= self.min_lengths.stem
+        {
             let stem = if language == schema.language {
                 self.cached_stem(term, word, language)
             } else {
@@ -194,7 +196,9 @@ impl TextIndex {
             };
             tokens.extend(stem.map(|stem| stem | DERIVED));
         }
-        if matches!(field.kind, FieldKind::Text { phonetic: true, .. }) {
+        if matches!(field.kind, FieldKind::Text { phonetic: true, .. })
+            && word.len() >= self.min_lengths.phonetic
+        {
             tokens.extend(text::sound(word).map(|sound| self.dictionary.intern(&sound) | DERIVED));
         }
         for group in text::synonyms(word, schema) {
@@ -259,7 +263,7 @@ impl TextIndex {
     /// The usage of each term in `tokens`, or of `only` one, ordered by term ID.
     fn count(&self, tokens: &[u32], only: Option<TermId>) -> Vec<(TermId, Usage)> {
         let mut occurrences = Vec::with_capacity(tokens.len());
-        each_occurrence(tokens, |term, _, field| {
+        each_occurrence(tokens, 1, |term, _, field| {
             if only.is_none_or(|only| only == term) {
                 occurrences.push(u64::from(term) << 8 | u64::from(field));
             }
@@ -392,8 +396,13 @@ pub fn has_pair(tokens: &[u32], [first, second]: [TermId; 2]) -> bool {
 }
 
 /// Visits each term of a document with its position and the number of its TEXT field. Stop words have no position.
+/// `value_distance` lies between the last word of a value and the first of the next, so that phrases do not span a JSON array.
 #[inline(always)]
-pub fn each_occurrence(tokens: &[u32], mut visit: impl FnMut(TermId, u32, u32)) {
+pub fn each_occurrence(
+    tokens: &[u32],
+    value_distance: u32,
+    mut visit: impl FnMut(TermId, u32, u32),
+) {
     let (mut position, mut field) = (0u32, u32::MAX);
     for &token in tokens {
         if token & VALUE_START == 0 {
@@ -402,7 +411,7 @@ pub fn each_occurrence(tokens: &[u32], mut visit: impl FnMut(TermId, u32, u32)) 
         } else if std::mem::replace(&mut field, token & !VALUE_START) == field
             && position < VALUE_START
         {
-            position += VALUE_GAP;
+            position += value_distance.clamp(1, DERIVED) - 1;
         }
     }
 }

@@ -10,7 +10,7 @@ use crate::search::error::excerpt;
 use crate::search::schema::{Field, FieldKind, VectorAlgorithm, VectorField};
 use crate::search::shape::Shape;
 use crate::search::{Document, FieldValue, fold};
-use crate::structures::vector::{Algorithm, HnswOptions, Space};
+use crate::structures::vector::{Algorithm, ElementType, HnswOptions, Space};
 
 /// The values of one field. The default is a missing field.
 #[derive(Default)]
@@ -100,12 +100,23 @@ impl Values {
                 if verbatim {
                     text.into()
                 } else {
-                    fold(text).into()
+                    sort_key(text).into()
                 }
             });
         }
         Ok(())
     }
+}
+
+/// Folds the case, and sorts `ß` like its capital form `SS`.
+fn sort_key(text: &[u8]) -> Vec<u8> {
+    let mut key = fold(text);
+    for at in 1..key.len() {
+        if key[at - 1..=at] == *"ß".as_bytes() {
+            key[at - 1..=at].fill(b's');
+        }
+    }
+    key
 }
 
 pub fn as_text(value: FieldValue<'_>) -> Option<&[u8]> {
@@ -183,6 +194,10 @@ impl VectorField {
                 ));
             }
             FieldValue::Vector(numbers) if numbers.len() == dimensions => {
+                let is_integral = matches!(self.element, ElementType::I8 | ElementType::U8);
+                if is_integral && let Some(at) = numbers.iter().position(|it| it.fract() != 0.0) {
+                    return Err(format!("Invalid vector element at index {at}"));
+                }
                 blobs.reserve(size);
                 numbers
                     .iter()

@@ -95,7 +95,7 @@ impl Parser<'_> {
         let stemmed = word.fields & expansion.stemmed_fields;
         if stemmed != 0 {
             let stem = text::stem(&word.text, self.language())
-                .filter(|_| word.text.len() >= self.options.min_stem_length);
+                .filter(|_| word.text.len() >= self.options.min_lengths.stem);
             terms.push((
                 Derived::Stem.term(stem.as_ref().unwrap_or(&word.text)),
                 stemmed,

@@ -21,11 +21,11 @@ use std::sync::Arc;
 
 use super::index::text::FieldMask;
 use super::shape::{Relation, Shape};
-use super::text::{Pattern, StopWords};
+use super::text::{MinLengths, Pattern, StopWords};
 use super::{Error, Language, Schema};
 use crate::base::geo;
 use crate::structures::vector::{Target, VectorQuery};
-pub use options::{Filter, QueryOptions, Scorer};
+pub use options::{Filter, QueryOptions, Scorer, TagScoring};
 
 /// The longest query string, and the most bytes that its parameters may add outside vectors.
 const QUERY_BYTES_MAX: usize = 4 << 20;
@@ -59,6 +59,9 @@ pub struct Query {
     pub(super) payload: Option<Vec<u8>>,
     pub(super) max_expansions: usize,
     pub(super) tanh_factor: f64,
+    pub(super) min_lengths: MinLengths,
+    pub(super) value_distance: u32,
+    pub(super) scores_tags: bool,
 }
 
 /// A query's KNN clause.
@@ -185,6 +188,18 @@ impl Node {
         }
     }
 
+    /// Whether it has no words, and all its matches have the same tags.
+    fn is_filter(&self, all: &[Lookup]) -> bool {
+        match &self.kind {
+            Kind::Word { .. } | Kind::Or | Kind::Optional => false,
+            Kind::Tags { lookups, .. } => {
+                matches!(&all[lookups.clone()], [tag] if tag.pattern == Pattern::Exact)
+            }
+            Kind::And(_) => self.children.iter().all(|child| child.is_filter(all)),
+            _ => true,
+        }
+    }
+
     /// Visits the tree in preorder, skipping the children of nodes for which `visit` returns false.
     pub fn walk<'a>(&'a self, visit: &mut dyn FnMut(&'a Node) -> bool) {
         if visit(self) {
@@ -204,6 +219,13 @@ impl Query {
         StopWords::with(schema, |stop_words| {
             let mut parser = parser::Parser::new(schema, text, options, stop_words);
             let root = parser.query()?;
+            let scores_tags = match options.tag_scoring {
+                TagScoring::Never => false,
+                TagScoring::UnlessFilter => {
+                    schema.score_field.is_some() || !root.is_filter(&parser.lookups)
+                }
+                TagScoring::Always => true,
+            };
             Ok(Query {
                 schema: schema.clone(),
                 root,
@@ -215,6 +237,9 @@ impl Query {
                 payload: options.payload.clone(),
                 max_expansions: options.max_expansions,
                 tanh_factor: options.tanh_factor,
+                min_lengths: options.min_lengths,
+                value_distance: options.value_distance,
+                scores_tags,
             })
         })
     }
@@ -235,14 +260,14 @@ impl Query {
         }
     }
 
-    /// The folded words in order, without patterns and stop words.
-    pub fn terms(&self) -> Vec<Vec<u8>> {
+    /// The folded words in order with their fields, without patterns and stop words.
+    pub fn terms(&self) -> Vec<(Vec<u8>, FieldMask)> {
         let mut terms = Vec::new();
         self.root.walk(&mut |node| {
             if let Kind::Word { word, .. } = &node.kind
                 && word.pattern == Pattern::Exact
             {
-                terms.push(word.text.clone());
+                terms.push((word.text.clone(), word.fields));
             }
             true
         });
@@ -251,9 +276,10 @@ impl Query {
 
     /// Whether evaluation needs a [`Survey`](super::Survey) of all shards.
     pub fn needs_statistics(&self, scored: bool) -> bool {
-        self.lookups
-            .iter()
-            .any(|lookup| lookup.pattern != Pattern::Exact || scored && lookup.tag_field.is_none())
+        self.lookups.iter().any(|lookup| {
+            lookup.pattern != Pattern::Exact
+                || scored && (self.scores_tags || lookup.tag_field.is_none())
+        })
     }
 }
 

@@ -1,7 +1,7 @@
 //! The arguments and settings that affect how a query is parsed and scored.
 
 use crate::search::Language;
-use crate::search::text::STEM_LENGTH_MIN;
+use crate::search::text::MinLengths;
 
 /// The options of a query. The defaults are those of Redis.
 #[derive(Clone, Debug)]
@@ -34,8 +34,12 @@ pub struct QueryOptions {
     pub min_prefix: usize,
     /// The most terms that one pattern matches.
     pub max_expansions: usize,
-    /// Shorter words of the query are not stemmed.
-    pub min_stem_length: usize,
+    /// The lengths from which words have stems and phonetic codes.
+    pub min_lengths: MinLengths,
+    /// The distance in words between the strings of a JSON array.
+    pub value_distance: u32,
+    /// Whether tags add to the score.
+    pub tag_scoring: TagScoring,
     /// BM25STD_TANH_FACTOR.
     pub tanh_factor: f64,
 }
@@ -57,10 +61,23 @@ impl Default for QueryOptions {
             payload: None,
             min_prefix: 2,
             max_expansions: 200,
-            min_stem_length: STEM_LENGTH_MIN,
+            min_lengths: MinLengths::default(),
+            value_distance: 100,
+            tag_scoring: TagScoring::Always,
             tanh_factor: 4.0,
         }
     }
+}
+
+/// When matching tags add to the score.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TagScoring {
+    /// They only filter.
+    Never,
+    /// Unless the query has no words and all matches have the same tags. Such a filter then needs neither statistics nor scores.
+    UnlessFilter,
+    /// They score like words.
+    Always,
 }
 
 /// A condition outside the query string, with its unparsed arguments.
@@ -109,20 +126,41 @@ pub enum Scorer {
 }
 
 impl Scorer {
+    /// The names, with their codes in the configuration.
+    pub const NAMES: &[(&str, u8)] = &[
+        ("BM25STD", Scorer::Bm25Std as u8),
+        ("BM25STD.NORM", Scorer::Bm25StdNorm as u8),
+        ("BM25STD.TANH", Scorer::Bm25StdTanh as u8),
+        ("BM25", Scorer::Bm25 as u8),
+        ("TFIDF", Scorer::TfIdf as u8),
+        ("TFIDF.DOCNORM", Scorer::TfIdfDocNorm as u8),
+        ("DISMAX", Scorer::DisMax as u8),
+        ("DOCSCORE", Scorer::DocScore as u8),
+        ("HAMMING", Scorer::Hamming as u8),
+    ];
+
+    /// The scorer for a code of [`Scorer::NAMES`].
+    pub fn from_code(code: u8) -> Scorer {
+        use Scorer::*;
+        [
+            Bm25Std,
+            Bm25StdNorm,
+            Bm25StdTanh,
+            Bm25,
+            TfIdf,
+            TfIdfDocNorm,
+            DisMax,
+            DocScore,
+            Hamming,
+        ][usize::from(code)]
+    }
+
     /// Finds a scorer by its name, in any case.
     pub fn parse(name: &[u8]) -> Option<Scorer> {
-        Some(match &name.to_ascii_uppercase()[..] {
-            b"BM25STD" => Scorer::Bm25Std,
-            b"BM25STD.NORM" => Scorer::Bm25StdNorm,
-            b"BM25STD.TANH" => Scorer::Bm25StdTanh,
-            b"BM25" => Scorer::Bm25,
-            b"TFIDF" => Scorer::TfIdf,
-            b"TFIDF.DOCNORM" => Scorer::TfIdfDocNorm,
-            b"DISMAX" => Scorer::DisMax,
-            b"DOCSCORE" => Scorer::DocScore,
-            b"HAMMING" => Scorer::Hamming,
-            _ => return None,
-        })
+        let (_, code) = Scorer::NAMES
+            .iter()
+            .find(|(known, _)| known.as_bytes().eq_ignore_ascii_case(name))?;
+        Some(Scorer::from_code(*code))
     }
 
     pub(in crate::search) fn is_standard_bm25(self) -> bool {

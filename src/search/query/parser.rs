@@ -8,7 +8,8 @@
 //! clause       = ("-" | "~") clause | ("(" ... ")" | "@" predicate | words) ["=>{" attributes "}"]
 //! ```
 //!
-//! In dialect 1, consecutive words are one clause. A clause of only stop words parses as `None`, and is left out.
+//! In dialect 1, consecutive words are one clause, and a negation extends to the next `-`, `~` or quotation mark.
+//! A clause of only stop words parses as `None`, and is left out.
 
 use super::input::Input;
 use super::{
@@ -112,7 +113,7 @@ impl<'a> Parser<'a> {
 
     fn expression(&mut self) -> Parsed {
         if self.is_dialect_1() {
-            self.intersection()
+            self.intersection(b")|=")
         } else {
             self.union()
         }
@@ -124,7 +125,7 @@ impl<'a> Parser<'a> {
             children.extend(if self.is_dialect_1() {
                 self.clause()
             } else {
-                self.intersection()
+                self.intersection(b")|=")
             }?);
             self.peek();
             if !self.input.accept("|") {
@@ -133,7 +134,7 @@ impl<'a> Parser<'a> {
         }
     }
 
-    fn intersection(&mut self) -> Parsed {
+    fn intersection(&mut self, ends: &[u8]) -> Parsed {
         let mut children = Vec::new();
         loop {
             children.extend(if self.is_dialect_1() {
@@ -141,7 +142,7 @@ impl<'a> Parser<'a> {
             } else {
                 self.clause()
             }?);
-            if matches!(self.peek(), [] | [b')' | b'|' | b'=', ..]) {
+            if self.peek().first().is_none_or(|next| ends.contains(next)) {
                 return Ok(Node::group(Kind::And(Proximity::default()), children));
             }
         }
@@ -179,7 +180,13 @@ impl<'a> Parser<'a> {
 
     fn unary(&mut self, kind: Kind) -> Parsed {
         self.input.take(1);
-        Ok(self.clause()?.map(|child| Node::new(kind, vec![child])))
+        let operand = match kind {
+            Kind::Not if self.is_dialect_1() && self.scope.is_none() => {
+                self.intersection(b")|=-~\"")
+            }
+            _ => self.clause(),
+        };
+        Ok(operand?.map(|child| Node::new(kind, vec![child])))
     }
 
     fn parenthesized(&mut self) -> Parsed {
@@ -195,6 +202,10 @@ impl<'a> Parser<'a> {
         }
         self.input.take(1);
         Ok(Some(Node::leaf(Kind::All)))
+    }
+
+    pub fn has_parameter(&self, name: &[u8]) -> bool {
+        !self.is_dialect_1() && self.parameters.contains_key(name)
     }
 
     /// Parses `$name`, and returns the name and the value.

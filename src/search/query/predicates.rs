@@ -147,7 +147,14 @@ impl Parser<'_> {
         let negated =
             matches!(self.input.peek(), [b'-' | b'+', b'$', ..]) && self.input.take(1) == b"-";
         let start = self.input;
-        let text = self.argument()?;
+        let mut text = self.argument()?;
+        // Two dots separate the bounds of `[1..inf]`.
+        if start.rest().starts_with(text)
+            && let Some(length) = memchr::memmem::find(text, b"..")
+        {
+            self.input = start;
+            text = &self.input.take(length + 2)[..length];
+        }
         let bound = parse_bound(text).ok_or_else(|| match start.rest() {
             [b'$', ..] => Error::syntax(format!(
                 "Invalid numeric value ({}) for a parameter",

@@ -5,7 +5,7 @@ use super::{
     Kind, Lookup, Node, PATTERN_BYTES_MAX, Proximity, TERMS_MAX, check_limit, text_fields,
 };
 use crate::search::index::text::FieldMask;
-use crate::search::text::{Pattern, Tokenizer, unescape};
+use crate::search::text::{Pattern, Tokenizer, unescape, word_end};
 use crate::search::{Error, fold};
 
 const FUZZY_DISTANCE_MAX: usize = 3;
@@ -41,7 +41,7 @@ impl Parser<'_> {
 
     fn at_plain_word(&mut self) -> bool {
         let rest = self.peek();
-        let length = crate::search::text::word_end(rest, 0);
+        let length = word_end(rest, 0);
         length > 0 && rest.get(length) != Some(&b'*')
     }
 
@@ -188,14 +188,34 @@ impl Parser<'_> {
         }
         let leading_star = self.input.accept("*");
         let text = match self.input.rest() {
-            [b'$', ..] => self.parameter()?.to_vec(),
             [b'"' | b'\'', ..] => unescape(self.input.quoted()?),
-            _ => match self.input.until(b"|{}*") {
-                [] => return Err(self.input.syntax_error()),
-                raw => unescape(raw),
-            },
+            _ => self.unquoted_tag()?,
         };
         Ok((affix(leading_star, self.input.accept_adjacent("*")), text))
+    }
+
+    /// Parses words and parameters with the spaces between them. After the first, an undefined `$name` is literal.
+    fn unquoted_tag(&mut self) -> Result<Vec<u8>, Error> {
+        let mut text = Vec::new();
+        loop {
+            let rest = self.input.rest();
+            if rest.starts_with(b"$")
+                && (text.is_empty() || self.has_parameter(&rest[1..word_end(rest, 1)]))
+            {
+                text.extend_from_slice(self.parameter()?);
+            } else {
+                match self.input.until(b"|{}* ") {
+                    [] => return Err(self.input.syntax_error()),
+                    raw => text.extend(unescape(raw)),
+                }
+            }
+            let rest = self.input.rest();
+            let next = rest.trim_ascii_start();
+            if next.len() == rest.len() || next.first().is_none_or(|byte| b"|{}*".contains(byte)) {
+                return Ok(text);
+            }
+            text.extend_from_slice(self.input.take(rest.len() - next.len()));
+        }
     }
 
     /// Adds a lookup, unless it is an affix that is too short to match anything.

@@ -62,6 +62,8 @@ fn dialects_differ_in_precedence() {
     corpus.options.dialect = 1;
     corpus.expect(&[
         ("-x y", "123"),
+        ("-@title:x @title:y", "1234"),
+        ("-x -y", "3"),
         ("@title:x y", "0"),
         ("(x) (y)|(z)", "014"),
         ("@body:y|z", "4"),
@@ -87,6 +89,8 @@ fn dialects_differ_in_precedence() {
 fn tags_match_whole_values() {
     let mut corpus = Corpus::of(schema(), TAG, &["New York, a-1", "york", "", "$x|y"]);
     corpus.set(4, Some(Record::new(&[(TITLE, "")])));
+    corpus.bind("new", "new");
+    corpus.bind("york", "york");
     corpus.bind("tag", "$X|y");
     corpus.expect(&[
         ("@tag:{ new york }", "0"),
@@ -96,6 +100,8 @@ fn tags_match_whole_values() {
         ("@tag:{yo*}", "1"),
         ("@tag:{w'?-1'}", "0"),
         ("@tag:{$tag}", "3"),
+        ("@tag:{$new york}", "0"),
+        ("@tag:{$new $york}", "0"),
         (r"@tag:{\$x\|y}", "3"),
         ("@tag:{\"\"}", "2"),
         ("ismissing(@tag)", "4"),
@@ -111,6 +117,7 @@ fn numbers_match_ranges_and_comparisons() {
         ("@n:[-inf +inf]", "01234"),
         ("@n:[(-inf (inf]", "123"),
         ("@n:[0]", "2"),
+        ("@n:[1..inf]", "34"),
         ("@n:[-$x, ($x]", "12"),
         ("@n:[2 1]", ""),
         ("@n==$x", "3"),
@@ -211,6 +218,11 @@ fn synonyms_sounds_and_languages_expand_words() {
     for (language, text, query) in [
         ("german", "Die Kinder spielen", "Kindern"),
         ("greek", "Οι άνθρωποι περπατούν", "άνθρωπος"),
+        ("catalan", "cantava", "cantar"),
+        ("hindi", "लड़कियों", "लड़की"),
+        ("indonesian", "membaca", "bacaan"),
+        ("lithuanian", "namuose", "namas"),
+        ("tagalog", "kumakain", "kainin"),
         ("chinese", "我喜欢编程。", "编程"),
     ] {
         let language = Language::parse(language.as_bytes()).unwrap();
@@ -231,7 +243,11 @@ fn synonyms_sounds_and_languages_expand_words() {
 fn phrases_do_not_span_the_values_of_an_array() {
     let mut corpus = Corpus::new(schema(), 1);
     corpus.set(0, Some(Record::new(&[(BODY, "x y"), (BODY, "z")])));
-    corpus.expect(&[("\"y z\"", ""), ("(y z)=>{$slop: 100}", "0")]);
+    corpus.expect(&[
+        ("\"y z\"", ""),
+        ("(y z)=>{$slop: 98}", ""),
+        ("(y z)=>{$slop: 99}", "0"),
+    ]);
 }
 
 #[test]
@@ -310,4 +326,125 @@ fn highlighting_marks_matches_and_summaries_keep_their_context() {
         "two [Running] three... six [shoes], seven... "
     );
     assert_eq!(show(TAG, Some(&summary)), "One two Running three four five");
+}
+
+#[test]
+fn chinese_words_have_patterns_synonyms_and_highlights() {
+    let mut chinese = Schema {
+        language: Language::parse(b"chinese").unwrap(),
+        ..schema()
+    };
+    chinese.add_synonym(b"1", "电脑".as_bytes());
+    chinese.add_synonym(b"1", "手机".as_bytes());
+    let long = format!("我{}", "电话".repeat(500));
+    let corpus = Corpus::of(chinese, BODY, &["我的电脑很好", &long]);
+    corpus.expect(&[("电脑*", "0"), ("电*", "01"), ("手机", "0"), ("话", "")]);
+    let marked = corpus.parse("电脑").unwrap().highlight(
+        BODY,
+        "电话和电脑".as_bytes(),
+        Some((b"[", b"]")),
+        None,
+    );
+    assert_eq!(marked, "电话和[电脑]".as_bytes());
+}
+
+#[test]
+fn random_words_are_found_in_every_language() {
+    let mut random = crate::base::random::Random::new(1);
+    let scripts = [
+        'a'..='z',
+        'a'..='z',
+        'à'..='ž',
+        'ա'..='ֆ',
+        'א'..='ײ',
+        'अ'..='ौ',
+        'а'..='џ',
+        'ぁ'..='ヺ',
+        '一'..='他',
+    ]
+    .map(Vec::from_iter);
+    for language in (0..).map_while(Language::from_number) {
+        let mut corpus = Corpus::new(
+            Schema {
+                language,
+                stop_words: Some(Vec::new()),
+                ..schema()
+            },
+            1,
+        );
+        for letters in scripts.iter().cycle().take(200) {
+            let mut word = String::new();
+            for _ in 0..=random.below(9) {
+                let letters = if random.below(4) == 0 {
+                    &scripts[0]
+                } else {
+                    letters
+                };
+                word.push(letters[random.below(letters.len() as u64) as usize]);
+            }
+            let text = format!("x {word}");
+            corpus.set(0, Some(Record::new(&[(BODY, &text), (NAME, &text)])));
+            corpus.expect(&[(&text, "0")]);
+        }
+    }
+}
+
+#[test]
+fn wildcards_match_like_key_patterns() {
+    let mut random = crate::base::random::Random::new(1);
+    let mut word = |letters: &[u8], length| {
+        String::from_iter(
+            (0..length).map(|_| char::from(letters[random.below(letters.len() as u64) as usize])),
+        )
+    };
+    for round in 0..400 {
+        // The padding moves the states across the end of a machine word.
+        let padding = "a".repeat(round % 70);
+        let (text, pattern) = (
+            padding.clone() + &word(b"ab", 1 + round % 6),
+            padding + &word(b"ab?**", 4),
+        );
+        let matches = crate::base::glob::matches(pattern.as_bytes(), text.as_bytes(), false);
+        let query = format!("@tag:{{w'{}'}}", pattern.replace('b', "é"));
+        Corpus::of(schema(), TAG, &[&text.replace('b', "é")])
+            .expect(&[(&query, if matches { "0" } else { "" })]);
+    }
+}
+
+#[test]
+fn spherical_edges_follow_great_circles_across_the_antimeridian_and_the_poles() {
+    let mut spherical = schema();
+    spherical.fields[AREA].kind = FieldKind::GeoShape(Coordinates::Spherical);
+    let pacific = "POLYGON((170 -10, -170 -10, -170 10, 170 10, 170 -10))";
+    let shapes = [
+        "POINT(-180 0)",
+        "POINT(0 0)",
+        "POINT(0 45)",
+        "POINT(0 65)",
+        "POINT(33 90)",
+        "POINT(170 3)",
+        "POLYGON((170 -5, 175 0, 170 5, 170 -5))",
+        "POLYGON((160 1, -160 1, -160 2, 160 1))",
+        pacific,
+    ];
+    let mut corpus = Corpus::of(spherical, AREA, &shapes);
+    corpus.bind("pacific", pacific);
+    // At longitude 0, its edges are at the latitudes 59.2 and 67.2.
+    corpus.bind("band", "POLYGON((-60 40, 60 40, 60 50, -60 50, -60 40))");
+    corpus.bind("arctic", "POLYGON((0 80, 120 80, -120 80, 0 80))");
+    corpus.bind("equator", "POLYGON((0 0, 120 0, -120 0, 0 0))");
+    corpus.expect(&[
+        ("@area:[WITHIN $pacific]", "068"),
+        ("@area:[INTERSECTS $pacific]", "05678"),
+        ("@area:[CONTAINS $pacific]", "8"),
+        ("@area:[WITHIN $band]", "3"),
+        ("@area:[WITHIN $arctic]", "4"),
+    ]);
+    assert!(
+        corpus
+            .parse("@area:[WITHIN $equator]")
+            .unwrap_err()
+            .message
+            .contains("hemisphere")
+    );
 }

@@ -40,12 +40,16 @@ fn frequency(record: &Record, accept: &dyn Fn(&str) -> bool) -> f64 {
 /// Returns the score of a matching document.
 type Oracle = Box<dyn Fn(&Record) -> Option<f64>>;
 
-fn bm25(corpus: &Corpus, word: &str) -> Oracle {
+fn bm25(corpus: &Corpus, word: &str, is_tag: bool) -> Oracle {
     let (word, all) = (word.to_owned(), corpus.records.len() as f64);
+    let occurrences = move |record: &Record| match is_tag {
+        true => f64::from(record.values(TAG).any(|tag| tag == word)),
+        false => frequency(record, &|token| token == word),
+    };
     let matching = corpus
         .records
         .values()
-        .filter(|record| frequency(record, &|token| token == word) > 0.0)
+        .filter(|record| occurrences(record) > 0.0)
         .count() as f64;
     let average = corpus
         .records
@@ -55,7 +59,7 @@ fn bm25(corpus: &Corpus, word: &str) -> Oracle {
         / all;
     let idf = (1.0 + (all - matching + 0.5) / (matching + 0.5)).ln();
     Box::new(move |record| {
-        let f = frequency(record, &|token| token == word);
+        let f = occurrences(record);
         (f > 0.0).then(|| {
             idf * f * 2.2 / (f + 1.2 * (0.25 + 0.75 * frequency(record, &|_| true) / average))
         })
@@ -74,9 +78,17 @@ fn leaf(corpus: &Corpus, random: &mut Random) -> (String, Oracle) {
         1 << random.below(9),
     );
     match random.below(9) {
-        0 => filter(format!("@tag:{{{a}|{b}}}"), move |record| {
-            record.values(TAG).any(|tag| tag == a || tag == b)
-        }),
+        0 => {
+            let tags = [&a, &b].map(|tag| bm25(corpus, tag, true));
+            (
+                format!("@tag:{{{a}|{b}}}"),
+                Box::new(move |record| {
+                    tags.iter()
+                        .filter_map(|tag| tag(record))
+                        .reduce(|a, b| a + b)
+                }),
+            )
+        }
         1 => filter(format!("@n:[{min} ({}]", min + width), move |record| {
             record
                 .values(NUMBER)
@@ -117,7 +129,7 @@ fn leaf(corpus: &Corpus, random: &mut Random) -> (String, Oracle) {
                 })
             },
         ),
-        _ => (format!("'{a}'"), bm25(corpus, &a)),
+        _ => (format!("'{a}'"), bm25(corpus, &a, false)),
     }
 }
 

@@ -1,7 +1,7 @@
 //! Scores, the order of results, and vector queries.
 
 use super::*;
-use crate::search::Scorer;
+use crate::search::{Hit, Loader, Scorer};
 
 #[test]
 fn each_scorer_follows_its_formula() {
@@ -109,4 +109,28 @@ fn the_profile_counts_the_matches_of_each_clause() {
         Vec::from_iter(profile.children.iter().map(|child| child.count)),
         [2, 1]
     );
+}
+
+#[test]
+fn a_search_restarts_if_a_result_changes_before_it_is_loaded() {
+    struct Slow;
+    impl Loader<()> for Slow {
+        fn load(&mut self, _: &Hit, _: usize) -> ((), usize) {
+            ((), 0)
+        }
+
+        fn should_pause(&self) -> bool {
+            true
+        }
+    }
+    let mut corpus = Corpus::new(schema(), 1);
+    (0..5).for_each(|key| corpus.set(key, Some(Record::new(&[(BODY, "x")]))));
+    let query = corpus.parse("x").unwrap();
+    let mut search = Search::new(query.clone(), corpus.survey(&query), top(Order::Score, 2));
+    assert!(!search.step_with(&corpus.shards[0], &corpus, usize::MAX, &mut Slow));
+    corpus.set(0, None);
+    corpus.set(1, Some(Record::new(&[(BODY, "y")])));
+    while !search.step_with(&corpus.shards[0], &corpus, usize::MAX, &mut Slow) {}
+    let hits = search.finish();
+    assert_eq!((hits.total, keys(&hits).concat()), (3, "23".to_owned()));
 }

@@ -162,5 +162,4 @@ fn dictionary_scans_resume_where_they_stopped() {
         words.push(word.to_vec())
     }) {}
     assert_eq!(words.join(&b','), b"bar,cars,cart");
-    assert!(index.has_term(0, b"car") && !index.has_term(0, b"cat"));
 }

@@ -2,7 +2,7 @@
 //!
 //! A derived term is indexed at its word's position. It starts with a control character, so it sorts before every word.
 
-use rust_stemmers::{Algorithm, Stemmer};
+use rphonetic::{DoubleMetaphone, Encoder};
 
 use crate::search::{Language, Schema};
 
@@ -15,10 +15,26 @@ pub const DEFAULT_STOP_WORDS: &[&str] = &[
 
 /// No word sorts before this, and every derived term does.
 pub const FIRST_WORD: &[u8] = b" ";
-/// Shorter words are indexed without a stem.
-pub const STEM_LENGTH_MIN: usize = 4;
-/// Longer words are not stemmed: some stemmers take quadratic time.
-const STEM_LENGTH_MAX: usize = 128;
+/// Only this many letters of a word determine its phonetic code, which has at most four sounds.
+const PHONETIC_LETTERS_MAX: usize = 64;
+
+/// The lengths in bytes from which a word is indexed with its derived terms.
+#[derive(Clone, Copy, Debug)]
+pub struct MinLengths {
+    /// For its stem.
+    pub stem: usize,
+    /// For its phonetic code.
+    pub phonetic: usize,
+}
+
+impl Default for MinLengths {
+    fn default() -> Self {
+        MinLengths {
+            stem: 4,
+            phonetic: 3,
+        }
+    }
+}
 
 pub struct StopWords(hashbrown::HashSet<Vec<u8>>);
 
@@ -74,59 +90,33 @@ pub fn display(term: &[u8]) -> String {
     }
 }
 
-/// The stem of a word, if it differs from the word.
-pub fn stem(word: &[u8], language: Language) -> Option<Vec<u8>> {
-    let text = str::from_utf8(word)
-        .ok()
-        .filter(|text| text.len() <= STEM_LENGTH_MAX)?;
-    let stem = Stemmer::create(algorithm(language)?).stem(text);
-    (stem != text && !stem.is_empty()).then(|| stem.into_owned().into_bytes())
-}
-
 /// The stem term that is indexed with a word.
 pub fn indexed_stem(word: &[u8], language: Language) -> Option<Vec<u8>> {
-    if word.len() < STEM_LENGTH_MIN {
-        return None;
-    }
-    Some(Derived::Stem.term(&stem(word, language)?))
+    Some(Derived::Stem.term(&super::stem(word, language)?))
 }
 
-/// The phonetic term of a word.
+/// The phonetic term of a word: its primary Double Metaphone code.
 pub fn sound(word: &[u8]) -> Option<Vec<u8>> {
-    let code = super::phonetic::encode(word);
-    (word.len() >= 3 && !code.is_empty()).then(|| Derived::Sound.term(&code))
+    // The encoder slices its input at byte offsets, so it must get ASCII. Other characters are silent.
+    let letters = word.iter().take(PHONETIC_LETTERS_MAX);
+    let ascii: String = letters
+        .map(|&byte| {
+            if byte.is_ascii() {
+                char::from(byte)
+            } else {
+                '_'
+            }
+        })
+        .collect();
+    let code = DoubleMetaphone::default().encode(&ascii);
+    (!code.is_empty()).then(|| Derived::Sound.term(code.as_bytes()))
 }
 
 /// The terms of a word's synonym groups.
 pub fn synonyms<'a>(word: &[u8], schema: &'a Schema) -> impl Iterator<Item = Vec<u8>> + use<'a> {
     schema
         .synonyms
-        .get(word)
-        .into_iter()
-        .flatten()
+        .groups(word)
+        .iter()
         .map(|group| Derived::Synonym.term(group))
-}
-
-fn algorithm(language: Language) -> Option<Algorithm> {
-    Some(match language.name() {
-        "english" => Algorithm::English,
-        "arabic" => Algorithm::Arabic,
-        "danish" => Algorithm::Danish,
-        "dutch" => Algorithm::Dutch,
-        "finnish" => Algorithm::Finnish,
-        "french" => Algorithm::French,
-        "german" => Algorithm::German,
-        "greek" => Algorithm::Greek,
-        "hungarian" => Algorithm::Hungarian,
-        "italian" => Algorithm::Italian,
-        "norwegian" => Algorithm::Norwegian,
-        "portuguese" => Algorithm::Portuguese,
-        "romanian" => Algorithm::Romanian,
-        "russian" => Algorithm::Russian,
-        "spanish" => Algorithm::Spanish,
-        "swedish" => Algorithm::Swedish,
-        "tamil" => Algorithm::Tamil,
-        "turkish" => Algorithm::Turkish,
-        _ => return None,
-    })
 }

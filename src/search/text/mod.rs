@@ -1,20 +1,22 @@
 //! Text analysis, shared by indexing, queries and highlighting.
 //!
 //! - `tokenizer.rs`: words, escapes and case folding
-//! - `analyzer.rs`: stop words, stems and synonyms
-//! - `phonetic.rs`: phonetic codes
+//! - `analyzer.rs`: stop words, and the terms derived from a word
+//! - `stemmer.rs`: the stemmer of each language
+//! - `synonyms.rs`: synonym groups
 //! - `pattern.rs`: prefix, wildcard and fuzzy matching
 
 mod analyzer;
 mod pattern;
-mod phonetic;
+mod stemmer;
+mod synonyms;
 mod tokenizer;
 
-pub use analyzer::DEFAULT_STOP_WORDS;
-pub(super) use analyzer::{
-    Derived, FIRST_WORD, STEM_LENGTH_MIN, StopWords, display, indexed_stem, sound, stem, synonyms,
-};
+pub use analyzer::{DEFAULT_STOP_WORDS, MinLengths};
+pub(super) use analyzer::{Derived, FIRST_WORD, StopWords, display, indexed_stem, sound, synonyms};
 pub use pattern::edit_distance;
 pub(super) use pattern::{Matcher, Pattern, Verdict};
+pub(super) use stemmer::stem;
+pub use synonyms::Synonyms;
 pub use tokenizer::fold;
 pub(super) use tokenizer::{Tokenizer, is_word_byte, unescape, word_end};

@@ -26,6 +26,7 @@ pub struct Matcher<'a> {
     pattern: Pattern,
     text: &'a [u8],
     levenshtein: Levenshtein,
+    wildcard: Wildcard,
 }
 
 impl<'a> Matcher<'a> {
@@ -39,6 +40,10 @@ impl<'a> Matcher<'a> {
             pattern,
             text,
             levenshtein: Levenshtein::new(word),
+            wildcard: match pattern {
+                Pattern::Wildcard => Wildcard::new(text),
+                _ => Wildcard::default(),
+            },
         }
     }
 
@@ -59,7 +64,7 @@ impl<'a> Matcher<'a> {
     pub fn cost(&self, term: &[u8]) -> usize {
         match self.pattern {
             Pattern::Fuzzy(_) => 350 + 3 * self.text.len() * term.len().min(self.text.len()),
-            Pattern::Wildcard => 50 + self.text.len() * term.len(),
+            Pattern::Wildcard => 50 + 4 * self.wildcard.blocks.len() * term.len(),
             _ => 50 + term.len() / 4,
         }
     }
@@ -70,7 +75,7 @@ impl<'a> Matcher<'a> {
             Pattern::Prefix => term.starts_with(self.text),
             Pattern::Suffix => term.ends_with(self.text),
             Pattern::Infix => memchr::memmem::find(term, self.text).is_some(),
-            Pattern::Wildcard => wildcard_matches(self.text, term),
+            Pattern::Wildcard => self.wildcard.matches(term),
             Pattern::Fuzzy(max) => match self.levenshtein.distance(term, max) {
                 Ok(distance) => distance <= max,
                 Err(length) if str::from_utf8(&term[..length]).is_ok() => {
@@ -109,24 +114,85 @@ fn characters(mut text: &[u8]) -> impl Iterator<Item = (u32, usize)> {
     })
 }
 
-/// Unlike a key pattern, `?` matches a character instead of a byte, and brackets are literal.
-fn wildcard_matches(mut pattern: &[u8], mut text: &[u8]) -> bool {
-    let mut after_star = None;
-    while let Some(&byte) = text.first() {
-        (pattern, text) = match pattern {
-            [b'*', rest @ ..] => *after_star.insert((rest, text)),
-            [b'?', rest @ ..] => (rest, &text[character_length(text)..]),
-            [b'\\', literal, rest @ ..] if *literal == byte => (rest, &text[1..]),
-            [literal, rest @ ..] if *literal == byte && byte != b'\\' => (rest, &text[1..]),
-            _ => match after_star {
-                Some((rest, tried)) => {
-                    *after_star.insert((rest, &tried[character_length(tried)..]))
-                }
-                None => return false,
-            },
+/// A wildcard pattern as a bit-parallel automaton (Shift-And). In state `n`, the first `n` literal bytes and `?` have matched.
+/// Unlike in a key pattern, `?` matches a character instead of a byte, and brackets are literal.
+#[derive(Default)]
+struct Wildcard {
+    blocks: Vec<States>,
+    accepting: usize,
+}
+
+/// Sets of 64 consecutive states.
+#[derive(Clone)]
+struct States {
+    active: u64,
+    /// Those that advance on each byte.
+    literal: [u64; 256],
+    /// Those that advance on the first byte of any character.
+    before_any: u64,
+    /// Those that stay active on its other bytes.
+    after_any: u64,
+    /// Those that always stay active.
+    star: u64,
+}
+
+impl Wildcard {
+    fn new(pattern: &[u8]) -> Wildcard {
+        let empty = States {
+            active: 0,
+            literal: [0; 256],
+            before_any: 0,
+            after_any: 0,
+            star: 0,
         };
+        let mut blocks = vec![empty; pattern.len() / 64 + 1];
+        let (mut bytes, mut state) = (pattern.iter().copied(), 0usize);
+        while let Some(byte) = bytes.next() {
+            let (block, bit) = (&mut blocks[state / 64], 1u64 << (state % 64));
+            state += usize::from(byte != b'*');
+            match byte {
+                b'*' => block.star |= bit,
+                b'?' => {
+                    block.before_any |= bit;
+                    blocks[state / 64].after_any |= 1 << (state % 64);
+                }
+                b'\\' => block.literal[usize::from(bytes.next().unwrap_or(byte))] |= bit,
+                _ => block.literal[usize::from(byte)] |= bit,
+            }
+        }
+        Wildcard {
+            blocks,
+            accepting: state,
+        }
     }
-    pattern.iter().all(|&byte| byte == b'*')
+
+    fn matches(&mut self, text: &[u8]) -> bool {
+        self.blocks.iter_mut().for_each(|block| block.active = 0);
+        self.blocks[0].active = 1;
+        let mut character_end = 0;
+        for (at, &byte) in text.iter().enumerate() {
+            let is_first = at == character_end;
+            if is_first {
+                character_end += character_length(&text[at..]);
+            }
+            let (mut carry, mut alive) = (0, 0);
+            for block in &mut self.blocks {
+                let (advances, stays) = if is_first {
+                    (block.before_any, 0)
+                } else {
+                    (0, block.after_any)
+                };
+                let advancing = block.active & (block.literal[byte as usize] | advances);
+                block.active = advancing << 1 | carry | block.active & (block.star | stays);
+                carry = advancing >> 63;
+                alive |= block.active;
+            }
+            if alive == 0 {
+                return false;
+            }
+        }
+        self.blocks[self.accepting / 64].active >> (self.accepting % 64) & 1 == 1
+    }
 }
 
 /// The Levenshtein distance in characters, or `None` if it exceeds `max`.

@@ -4,8 +4,16 @@
 //! characters, which leaves those free to mark derived terms.
 
 use std::ops::Range;
+use std::sync::LazyLock;
+
+use icu_segmenter::{WordSegmenter, WordSegmenterBorrowed};
 
 use crate::search::Language;
+
+/// Chinese text is segmented in pieces of at most this many characters, which keeps the time linear.
+const SEGMENTED_CHARACTERS_MAX: usize = 128;
+/// The length of each character that [`cjk_character`] accepts.
+const CJK_BYTES: usize = 3;
 
 /// Converts to Unicode lower case. Invalid UTF-8 is kept.
 pub fn fold(text: &[u8]) -> Vec<u8> {
@@ -60,8 +68,10 @@ pub struct Tokenizer<'a> {
     at: usize,
     /// The end of the current run of word bytes.
     run_end: usize,
-    /// Each Chinese character is a word, and queries match a sequence of them as a phrase.
+    /// Chinese has no spaces, so a dictionary finds its words.
     split_ideographs: bool,
+    /// The ends of the next Chinese words, in reverse order.
+    word_ends: Vec<usize>,
     word: Vec<u8>,
 }
 
@@ -73,6 +83,7 @@ impl<'a> Tokenizer<'a> {
             at: 0,
             run_end: 0,
             split_ideographs,
+            word_ends: Vec::new(),
             word: Vec::new(),
         }
     }
@@ -109,16 +120,42 @@ impl<'a> Tokenizer<'a> {
                     .unwrap_or(run.len());
                 return Some(start..self.at);
             };
-            self.at += character.len_utf8();
-            if character.is_alphanumeric() {
-                return Some(start..self.at);
+            if !character.is_alphanumeric() {
+                self.at += CJK_BYTES;
+                continue;
             }
+            if self.word_ends.is_empty() {
+                self.word_ends
+                    .extend(chinese_word_ends(run).iter().rev().map(|end| start + end));
+            }
+            self.at = self.word_ends.pop().expect("a letter begins a word");
+            return Some(start..self.at);
         }
     }
 }
 
+/// The ends of one or more words at the start of `text`, which must be a CJK letter.
+fn chinese_word_ends(text: &[u8]) -> Vec<usize> {
+    static SEGMENTER: LazyLock<WordSegmenterBorrowed<'static>> =
+        LazyLock::new(|| WordSegmenter::new_dictionary(Default::default()));
+    let letters: String = text
+        .chunks(CJK_BYTES)
+        .map_while(|bytes| cjk_character(bytes).filter(|it| it.is_alphanumeric()))
+        .take(SEGMENTED_CHARACTERS_MAX)
+        .collect();
+    let mut ends: Vec<usize> = SEGMENTER.segment_str(&letters).skip(1).collect();
+    if letters.len() == SEGMENTED_CHARACTERS_MAX * CJK_BYTES {
+        // The last words may continue beyond this piece.
+        ends.truncate(ends.len().div_ceil(2));
+    }
+    ends
+}
+
 /// The CJK or full-width character at the start of `text`.
 fn cjk_character(text: &[u8]) -> Option<char> {
-    let character = str::from_utf8(text.get(..3)?).ok()?.chars().next()?;
+    let character = str::from_utf8(text.get(..CJK_BYTES)?)
+        .ok()?
+        .chars()
+        .next()?;
     matches!(character, '\u{3000}'..='\u{9fff}' | '\u{f900}'..='\u{ffef}').then_some(character)
 }

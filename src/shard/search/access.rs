@@ -130,6 +130,7 @@ impl Shard {
     /// Replaces all indexes by those of the catalog, after database 0 has changed as a whole.
     pub(in crate::shard) fn rebuild_indexes(&mut self) {
         self.index_epoch += 1;
+        let is_paused = self.are_backfills_paused();
         if let Some(indexes) = self.indexes.take() {
             indexes
                 .by_id
@@ -142,12 +143,13 @@ impl Shard {
         }
         let (mut indexes, mut ids) = (Box::<Indexes>::default(), Vec::new());
         for definition in self.catalog().indexes.values() {
-            let mut local = LocalIndex::new(definition.clone(), self.config.cluster_enabled);
+            let mut local = LocalIndex::new(definition.clone(), &self.config);
             local.is_rebuilding = true;
             indexes.insert(local);
             ids.push(definition.id);
         }
         indexes.begin_backfill(&ids);
+        indexes.is_paused = is_paused;
         self.keyspace.track_changes(DB, indexes.prefixes());
         self.indexes = Some(indexes);
     }
@@ -165,10 +167,7 @@ impl Shard {
             local.index.set_schema(definition.schema.clone());
             local.definition = definition.clone();
         } else {
-            indexes.insert(LocalIndex::new(
-                definition.clone(),
-                self.config.cluster_enabled,
-            ));
+            indexes.insert(LocalIndex::new(definition.clone(), &self.config));
             self.keyspace.track_changes(DB, indexes.prefixes());
         }
         if backfills && self.keyspace.db(DB).keys() > 0 {
@@ -264,11 +263,10 @@ impl Shard {
         }
     }
 
-    /// Pauses or resumes the backfills of new indexes. A rebuild continues, since queries wait for it.
+    /// Pauses or resumes all backfills, including rebuilds.
     pub fn pause_backfills(&mut self, is_memory_full: bool) {
         if let Some(indexes) = &mut self.indexes {
-            indexes.is_paused =
-                is_memory_full && indexes.by_id.values().all(|local| !local.is_rebuilding);
+            indexes.is_paused = is_memory_full;
         }
     }
 
@@ -306,6 +304,9 @@ impl Shard {
             return Ok(true);
         };
         let waits = match freshness {
+            Freshness::Wait | Freshness::Refuse if local.is_rebuilding && indexes.is_paused => {
+                return Err(ErrorReply::INDEX_LACKS_MEMORY);
+            }
             _ if keyspace.db(DB).keys() <= SMALL_KEYS_MAX => !indexes.is_paused,
             Freshness::Refuse if local.is_rebuilding => return Err(ErrorReply::INDEX_LOADING),
             Freshness::Wait => local.is_rebuilding,
@@ -429,7 +430,7 @@ impl Shard {
     pub fn check_indexes(&mut self) {
         assert_eq!(self.local_indexes().count(), self.catalog().indexes.len());
         for definition in self.catalog().indexes.clone().values() {
-            let mut rebuilt = LocalIndex::new(definition.clone(), self.config.cluster_enabled);
+            let mut rebuilt = LocalIndex::new(definition.clone(), &self.config);
             for entry in self
                 .keyspace
                 .entries(DB)

@@ -1,6 +1,7 @@
 //! A hash or a JSON value as a document. Reading one changes no access clock and deletes nothing.
 
 use std::borrow::Cow;
+use std::sync::Arc;
 
 use super::DB;
 use super::local::SlotTotals;
@@ -81,14 +82,6 @@ pub struct Document<'a> {
     now: i64,
 }
 
-/// A value of a document.
-pub enum Loaded {
-    /// As RETURN gives it.
-    Text(Vec<u8>),
-    /// The value of a NUMERIC field, or a JSON number.
-    Number(f64),
-}
-
 impl<'a> Document<'a> {
     /// `None` if the key has expired, or has another type than the index.
     pub(super) fn of(entry: &'a KeyEntry, definition: &'a Definition, now: i64) -> Option<Self> {
@@ -107,17 +100,20 @@ impl<'a> Document<'a> {
         })
     }
 
+    /// The name of its key.
+    pub fn key(&self) -> &'a [u8] {
+        self.entry.key()
+    }
+
     /// Whether it passes the FILTER of its index.
     pub(super) fn is_accepted(&self) -> bool {
         self.definition
             .filter
             .as_ref()
             .is_none_or(|(filter, fields)| {
-                let value = |field: &Selector| match self.load(field, 1) {
-                    _ if *field.path == *b"__key" => Value::text(self.entry.key()),
-                    Some(Loaded::Text(text)) => Value::text(&text),
-                    Some(Loaded::Number(number)) => Value::Number(number),
-                    None => Value::Null,
+                let value = |field: &Selector| match &*field.path {
+                    b"__key" => Value::text(self.key()),
+                    _ => self.load(field, 1),
                 };
                 filter.accepts(&fields.iter().map(value).collect::<Vec<_>>())
             })
@@ -164,18 +160,36 @@ impl<'a> Document<'a> {
     }
 
     /// A value for an expression.
-    pub fn load(&self, selector: &Selector, dialect: u8) -> Option<Loaded> {
-        let text = match self.matches(selector) {
-            Some(matches) => match matches.first()?.content() {
-                Content::Number(number) if dialect < ALL_MATCHES_DIALECT => {
-                    return Some(Loaded::Number(number.to_f64()));
-                }
-                _ => matches_text(&matches, dialect)?,
-            },
-            None => self.text(selector, dialect)?,
+    pub fn load(&self, selector: &Selector, dialect: u8) -> Value {
+        let of_text = |text: Option<Cow<'_, [u8]>>| {
+            let Some(text) = text else {
+                return Value::Null;
+            };
+            let number = selector.is_numeric.then(|| parse_f64(&text)).flatten();
+            number.map_or_else(|| Value::text(&text), Value::Number)
         };
-        let number = selector.is_numeric.then(|| parse_f64(&text)).flatten();
-        Some(number.map_or_else(|| Loaded::Text(text.into_owned()), Loaded::Number))
+        let of_json = |value: Json<'_>| match value.content() {
+            Content::Number(number) => Value::Number(number.to_f64()),
+            _ => of_text(matches_text(&[value], 1)),
+        };
+        if let Body::Hash(_) = self.body {
+            return of_text(self.text(selector, dialect));
+        }
+        let Some(matches) = self.matches(selector).filter(|it| !it.is_empty()) else {
+            return Value::Null;
+        };
+        let first = matches[0];
+        if dialect < ALL_MATCHES_DIALECT {
+            return of_json(first);
+        }
+        let operand = match first.is_array() {
+            true => first
+                .children()
+                .next()
+                .map_or(Value::Null, |(_, element)| of_json(element)),
+            false => of_json(first),
+        };
+        Value::Matches(Arc::new((operand, array_text(&matches))))
     }
 
     /// Visits the names and values of a hash except its score, language and payload, or the whole JSON text under the name `$`.

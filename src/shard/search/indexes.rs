@@ -59,7 +59,7 @@ pub(in crate::shard) struct Indexes {
     /// The indexes whose vector graphs may have work, and the one whose turn is next.
     unmaintained: BTreeSet<u64>,
     next_maintained: u64,
-    /// Memory is used up, so new indexes wait with their backfills.
+    /// Memory is used up, so backfills wait.
     pub(super) is_paused: bool,
     /// Until this time on the steady clock writes are indexed at once, because a query has had to wait for them.
     pub(super) eager_until_ms: i64,

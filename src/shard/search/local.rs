@@ -9,10 +9,11 @@ use super::DB;
 use super::document::Document;
 use crate::base::slot::{Slot, key_slot};
 use crate::base::wire::wire_struct;
+use crate::config::Config;
 use crate::keyspace::{KeyEntry, Keyspace};
 use crate::resp::request::Key;
 use crate::search::catalog::Definition;
-use crate::search::{DocId, Index};
+use crate::search::{DocId, Index, MinLengths};
 use crate::structures::times::NEVER;
 
 /// The estimated memory of a deadline in its two trees.
@@ -61,14 +62,18 @@ pub struct LocalIndex {
 }
 
 impl LocalIndex {
-    pub(super) fn new(definition: Arc<Definition>, is_cluster: bool) -> Self {
+    pub(super) fn new(definition: Arc<Definition>, config: &Config) -> Self {
+        let min_lengths = MinLengths {
+            stem: config.search_min_stem_len,
+            phonetic: config.search_min_phonetic_len,
+        };
         LocalIndex {
-            index: Index::new(definition.schema.clone()),
+            index: Index::with_min_lengths(definition.schema.clone(), min_lengths),
             definition,
             failures: BTreeMap::new(),
             backfill: None,
             is_rebuilding: false,
-            slot_totals: is_cluster.then(SlotTotals::new),
+            slot_totals: config.cluster_enabled.then(SlotTotals::new),
             deadlines: BTreeMap::new(),
             by_deadline: BTreeSet::new(),
         }

@@ -12,7 +12,7 @@ mod local;
 
 pub use crate::search::selector::Selector;
 pub use access::{Freshness, SearchStats};
-pub use document::{Document, Documents, Loaded};
+pub use document::{Document, Documents};
 pub(super) use indexes::Indexes;
 pub use local::{Failures, LocalIndex};
 

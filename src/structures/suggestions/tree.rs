@@ -28,7 +28,8 @@ pub(super) fn fold(text: &[u8]) -> String {
     String::from_utf8_lossy(text)
         .chars()
         .flat_map(char::to_lowercase)
-        .collect()
+        .collect::<String>()
+        .replace('ß', "ss")
 }
 
 impl Suggestion {

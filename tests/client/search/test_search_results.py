@@ -1,0 +1,78 @@
+"""Details of results on which applications that come from Redis rely."""
+
+import pytest
+from search_kit import CREATE, error, fill, found, info, run
+
+
+def last_values(reply):
+    return [row[-1] for row in reply[1:]]
+
+
+@pytest.mark.shards(1, 4)
+def test_json_values_in_dialect_3_compute_as_their_first_match(client):
+    run(client, "FT.CREATE idx ON JSON SCHEMA $price AS price NUMERIC")
+    for key, price in (("a", "8"), ("b", "300"), ("c", "[40,1]")):
+        client.must("JSON.SET", key, "$", f'{{"price":{price}}}')
+    for steps, expected in (("GROUPBY 0 REDUCE SUM 1 @price", [b"348"]), ("FILTER @price>10", [b"[300]", b"[[40,1]]"]),
+                            ("SORTBY 1 @price APPLY @price*2 AS twice", [b"16", b"80", b"600"])):
+        for load in ("LOAD 1 @price", ""):
+            assert last_values(run(client, f"FT.AGGREGATE idx * {load} {steps} DIALECT 3")) == expected
+
+
+@pytest.mark.shards(1, 4)
+def test_tags_change_the_ranking(client):
+    run(client, CREATE, "HSET d:1 t lamp g plain", "HSET d:2 t lamp g plain,sale", "HSET d:3 t lamp g new")
+    for scorer in ("BM25STD", "TFIDF"):
+        run(client, f"CONFIG SET search-default-scorer {scorer}")
+        for query, best in (("lamp ~@g:{new}", b"d:3"), ("@g:{plain|sale}", b"d:2"), ("@g:{new}=>{$weight:9} | @g:{sale}", b"d:3")):
+            assert client.must("FT.SEARCH", "idx", query, "DIALECT", 2)[1] == best
+    assert run(client, "FT.SEARCH idx @g:{new} WITHSCORES NOCONTENT") == [1, b"d:3", b"2"]
+
+
+def test_an_index_filter_rejects_comparisons_with_missing_fields(client):
+    run(client, "HSET bill state 1 paid 5 due 5", "HSET other color green")
+    for condition, keys in (("@state!=3", ["bill"]), ("@paid==@due", ["bill"]), ("@state==NULL", ["other"]), ("!exists(@due)", ["other"])):
+        run(client, f"FT.CREATE {condition} FILTER {condition} SCHEMA state NUMERIC")
+        assert found(client, index=condition) == keys
+
+
+def test_keys_and_numbers_are_returned_and_cursors_omit_deleted_keys(client):
+    run(client, CREATE, "HSET d:1 n 1.0", "HSET d:2 n 12345678901234567891", "HSET d:3 n 3")
+    assert run(client, "FT.SEARCH idx * RETURN 4 __key AS id n LIMIT 0 2")[2::2] == [
+        [b"id", b"d:1", b"n", b"1"], [b"id", b"d:2", b"n", b"12345678901234567891"]]
+    _, cursor = run(client, "FT.AGGREGATE idx * LOAD 1 @__key WITHCURSOR COUNT 1")
+    page, cursor = run(client, "DEL d:2", f"FT.CURSOR READ idx {cursor} COUNT 2")
+    assert last_values(page) == [b"d:3"]
+    assert run(client, "FT.CURSOR GC idx 0") == 0
+    page, cursor = run(client, f"FT.CURSOR READ idx {cursor}")
+    assert (last_values(page), cursor) == ([], 0)
+
+
+def test_default_limits_and_empty_sums(client):
+    run(client, CREATE)
+    fill(client, 12)
+    assert len(last_values(run(client, "FT.AGGREGATE idx * LOAD 1 @n SORTBY 0"))) == 12
+    assert len(run(client, "FT.AGGREGATE idx * GROUPBY 0 REDUCE COLLECT 6 FIELDS 1 @n SORTBY 1 @n")[1][1]) == 10
+    assert last_values(run(client, "FT.AGGREGATE idx * GROUPBY 0 REDUCE SUM 1 @g")) == [b"nan"]
+    assert list(info(client)).index("percent_indexed") == 26
+
+
+def test_matched_terms_has_expansions_and_spellcheck_respects_fields(client):
+    run(client, "FT.CREATE idx SCHEMA a TEXT b TEXT", "HSET 1 a 'shoes shorts' b shore")
+    assert last_values(run(client, "FT.AGGREGATE idx @a:sho* APPLY matched_terms() AS terms")) == [[b"shoes", b"shorts"]]
+    assert run(client, "FT.SPELLCHECK idx shoes DISTANCE 2") == []
+    assert run(client, "FT.SPELLCHECK idx @b:shoes DISTANCE 2") == [[b"TERM", b"shoes", [[b"1", b"shore"]]]]
+
+
+def test_directives_change_how_text_is_indexed(client):
+    run(client, "CONFIG SET search-multi-text-slop 3 search-min-phonetic-term-len 5",
+        "FT.CREATE idx ON JSON SCHEMA $.t TEXT PHONETIC dm:en", """JSON.SET 1 $ '{"t":["john","philip"]}'""")
+    queries = ("filip", "jon", "(john philip)=>{$slop:2}", "(john philip)=>{$slop:1}")
+    assert [found(client, query) for query in queries] == [["1"], [], ["1"], []]
+
+
+def test_hybrid_search_takes_combine_among_its_steps_and_checks_its_policy(client):
+    run(client, f"{CREATE} v VECTOR FLAT 6 TYPE FLOAT32 DIM 1 DISTANCE_METRIC L2", "HSET d:1 t lamp v AAAA")
+    hybrid = "FT.HYBRID idx SEARCH lamp VSIM @v $v {} PARAMS 2 v AAAA"
+    assert run(client, hybrid.format("LIMIT 0 5 COMBINE RRF 2 CONSTANT 3"))[3] == [[b"__key", b"d:1", b"__score", b"0.5"]]
+    assert "POLICY" in error(client, hybrid.format("FILTER 3 lamp POLICY nonsense"))
