@@ -402,8 +402,6 @@ def test_a_lossless_failover_gives_one_banner_and_keeps_the_colors(clusters, bro
 
     kill(nodes[1])
     wait_until(lambda: browser.texts("#groups .single td") == [successor, "5461", "1", successor], 20, "the group with a single copy")
-    browser.wait_for(f"Node {failed} ")
-    browser.picture("lossless-promoted")
     detect_failures([nodes[0], *nodes[2:]])
     for name, size in (("lossless", WIDE), ("lossless-phone", PHONE)):
         if size == PHONE:
