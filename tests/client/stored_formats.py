@@ -109,15 +109,17 @@ def source(folder):
 
 
 def declared_formats():
-    """What only a cluster writes: the names of versioned formats, and the types from which the layout of nodes.conf.raft is derived."""
+    """What only a cluster writes: the names of versioned formats, and the types from which Borsh derives the layout of files."""
     formats = {
         "names": sorted(set(re.findall(r'"(slotwise-[a-z-]+[ -]\d+)', source("src")))),
         "cluster backup": re.search(r"const VERSION: \w+ = (\d+)", (ROOT / "src/backup/index.rs").read_text())[1],
     }
-    types = dict(re.findall(r"BorshSerialize[^;{]*?(?:struct|enum) (\w+) ?(\(.*?;|\{.*?\n\})", source("src/cluster"), re.S))
+    recovery = source("src/recovery")
+    types = dict(re.findall(r"BorshSerialize[^;{]*?(?:struct|enum) (\w+) ?(\(.*?;|\{.*?\n\})", source("src/cluster") + recovery, re.S))
     stored = ["DurableState", "Command"]  # an entry of the Raft log holds an encoded Command
+    stored += [name for name in types if f"struct {name} " in recovery]
     for name in stored:
-        formats[f"raft {name}"] = " ".join(re.sub(r"\bpub(\(.*?\))? |\w+: ", "", types[name]).split())
+        formats[f"type {name}"] = " ".join(re.sub(r"\bpub(\(.*?\))? |\w+: ", "", types[name]).split())
         stored += sorted(set(re.findall(r"\w+", types[name])).intersection(types).difference(stored))
     return formats
 
