@@ -186,7 +186,8 @@ impl Memory {
     /// Applies the configured limit.
     pub fn memory_configured(&mut self, cx: &mut Context, clients: &mut Clients) {
         // A replica does not evict. Its primary does, and sends the deletions.
-        let is_exempt = cx.role.is_replica && cx.config.replica_ignore_maxmemory;
+        let is_exempt = cx.role.is_replica
+            && (cx.config.replica_ignore_maxmemory || cx.config.cluster_lossless);
         self.is_limited = cx.config.maxmemory > 0 && !is_exempt;
         self.tolerance = Tolerance::new(cx.shards);
         self.threshold = Threshold::default();

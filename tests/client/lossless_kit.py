@@ -84,3 +84,14 @@ def delete_data(node):
     """Deletes the snapshot and the AOF of a stopped node. It keeps its identity."""
     Path(node.dir, "dump.rdb").unlink(missing_ok=True)
     shutil.rmtree(Path(node.dir, "appendonlydir"), ignore_errors=True)
+
+
+def wait_for_reply(node, words, part):
+    """Repeats a request until its reply contains `part`. A primary without a lease may hold or drop requests."""
+    def reply():
+        try:
+            with node.client(timeout=2) as client:
+                return part in (found := client.call(*words) or b"") and found
+        except OSError:
+            return None
+    return wait_until(reply, 20, f"{part} in the reply to {words}")

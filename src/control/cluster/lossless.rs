@@ -277,6 +277,7 @@ impl Bus {
                     self.lossless.unproven_until_ms = steady_ms() + SETTLE_MS;
                     cluster.revoke_proof()
                 }
+                ControlAsk::Cluster(ask) if is_word(ask, 1, "RESET") => cluster.revoke_proof(),
                 ControlAsk::Cluster(ask) => {
                     !is_turning
                         || ask.from_primary

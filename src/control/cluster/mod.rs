@@ -465,7 +465,7 @@ impl Bus {
                     replication.promote(cx, "this node is a primary of its cluster");
                 }
             }
-            Action::DropAllKeys => replication.upstream.drop_all_keys(cx),
+            Action::DropAllKeys => replication.drop_all_keys(cx),
             Action::DropSharedCatalog => cx.tell_core(0, CoreMessage::DropSharedCatalog),
             Action::DropKeys(slots) => trim_slots(cx, slots, None),
             Action::Migration(step) => self.perform_step(cx, replication, *step),

@@ -1,4 +1,4 @@
-//! A replica has *diverged* if it failed to apply a write of its primary.
+//! A replica has *diverged* if it failed to apply a write of its primary, or if DEBUG RELOAD has replaced its data.
 //!
 //! The core that sees the failure sets `Status::diverged`. The replica keeps applying the stream and serving reads, but it
 //! acknowledges no offset, reports priority 0, does not stand for election, and serves no full sync. A successful full sync
@@ -40,16 +40,16 @@ impl Context {
 
 impl Replication {
     /// Acts on changes of the flag. Runs in every event-loop iteration, and before a report or a PSYNC is answered.
-    pub(super) fn track_divergence(&mut self, cx: &Context) {
+    pub(super) fn track_divergence(&mut self, cx: &mut Context) {
         if cx.has_diverged() && !matches!(self.marker, Marker::At(_)) {
             self.on_diverged(cx);
         }
         if cx.has_diverged() && !self.upstream.is_replica() {
             // The other replicas have the writes that are missing here, so they must not continue with a partial resync.
             log::warn!(
-                "This primary lacks writes that it failed to apply as a replica. Its replicas will need a full sync."
+                "The data of this primary differs from its replication stream. Its replicas will need a full sync."
             );
-            self.stream.history.previous = None;
+            self.discard_history(cx);
             cx.observatory.replication.diverged.store(false, Relaxed);
         }
         if !cx.has_diverged()

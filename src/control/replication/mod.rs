@@ -2,8 +2,9 @@
 //!
 //! `role.rs` changes between primary and replica, `failover.rs` is FAILOVER. `replicas/` is for a server that others follow,
 //! `upstream/` for one that follows another. `divergence.rs` handles a replica that failed to apply a write.
-//! `lossless.rs` decides what is committed in lossless mode.
+//! `lossless.rs` decides what is committed in lossless mode. `data_set.rs` ties the replication ID to the data.
 
+mod data_set;
 mod divergence;
 mod failover;
 mod lossless;

@@ -44,7 +44,7 @@ pub(in crate::control) struct Upstream {
     /// The last link's number.
     generation: u64,
     /// The selected database, if the data are at a known offset of the history, from which a partial sync can continue.
-    cached_db: Option<u32>,
+    pub(super) cached_db: Option<u32>,
     /// Cores are applying the stream: the first one, or several of them.
     pub(super) feed: bool,
     /// The frames that several cores apply, if the stream comes in frames.
@@ -133,9 +133,8 @@ impl Upstream {
         self.loading || cx.observatory.snapshots.loading.current().is_some()
     }
 
-    /// Deletes all keys of a replica that is being reset. What its link applies or loads until it has ended is deleted then.
-    pub fn drop_all_keys(&mut self, cx: &Context) {
-        cx.tell_core(0, CoreMessage::DropAllKeys);
+    /// Makes the pending role change delete what the old link applies or loads until it has ended.
+    pub(super) fn drop_keys_when_unlinked(&mut self) {
         let last = self.changes.back_mut();
         if let Some(change) = last.filter(|last| matches!(last.step, Step::Waits | Step::Unlinks)) {
             change.drops_keys = true;
@@ -463,40 +462,6 @@ impl Upstream {
 }
 
 impl Replication {
-    /// Takes over the history of the snapshot that was loaded at start. `begun` is notified when the stream has begun,
-    /// or dropped if there is nothing to wait for.
-    pub fn restore_history(
-        &mut self,
-        cx: &Context,
-        (id, offset, db): (Replid, u64, u32),
-        ends: Backlog,
-        begun: mpsc::Sender<()>,
-    ) {
-        assert!(
-            self.upstream.link.is_none(),
-            "no link begins during startup"
-        );
-        let history = &mut self.stream.history;
-        if self.upstream.primary.is_some() {
-            history.id = id;
-            history.offset = offset;
-            self.upstream.cached_db = Some(db);
-            self.stream.backlog = Some(Backlog::new(offset + 1));
-        } else {
-            // Replicas that followed that history can continue under the new replication id.
-            history.previous = Some((id, offset + 1));
-            let backlog = ends.behind(offset);
-            history.offset = backlog.next() - 1;
-            self.stream.backlog = Some(backlog);
-        }
-        if self.upstream.primary.is_none() {
-            // The stream must hold what is written from the first command on, for these replicas.
-            let streaming = Streaming::On(cx.flow_limit());
-            let cut = self.stream.cut_stream(cx, streaming, None);
-            self.replicas.full_syncs.beginning = Some((cut, begun));
-        }
-    }
-
     /// REPLICAOF: begins the role change. The client's core waits for its end with [`Upstream::await_role`].
     pub fn replica_of(
         &mut self,
@@ -655,6 +620,7 @@ impl Replication {
         // Without a backlog the link has neither applied nor loaded anything.
         if drops_keys && self.stream.backlog.is_some() {
             cx.tell_core(0, CoreMessage::DropAllKeys);
+            self.discard_history(cx);
         }
         let step = match (was_replica, &new) {
             (false, Some(_)) => {
@@ -819,6 +785,7 @@ impl Replication {
                 (self.upstream.loading, self.upstream.flushed) = (true, empties);
                 if empties {
                     self.upstream.standing.drop_data();
+                    self.discard_history(cx);
                 }
                 self.replicas
                     .drop_replicas(cx, &mut self.stream, &self.upstream);
@@ -879,14 +846,8 @@ impl Replication {
             Some(position) => position,
             None => (cx.new_replid(), 0), // the primary knows no histories
         };
-        let ReplicationStream {
-            history, backlog, ..
-        } = &mut self.stream;
-        history.break_off(id);
-        history.offset = offset;
-        *backlog = Some(Backlog::new(offset + 1));
+        self.adopt_history(id, offset, db);
         self.upstream.loading = false;
-        self.upstream.cached_db = Some(db);
         if link.is_stopped() || !self.upstream.changes.is_empty() {
             self.continue_role(cx);
         } else {

@@ -6,6 +6,7 @@
 //! transaction, so none runs between the old data and the new. Inside MULTI the files are read on the core itself, and all
 //! clients wait.
 
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::mpsc;
 use std::thread::JoinHandle;
 use std::time::Duration;
@@ -174,6 +175,12 @@ fn prepare_to_reload(
     held: &mut Held,
     what: Reload,
 ) -> Result<Reading, ErrorReply> {
+    if matches!(what, Reload::Snapshot { saves: false, .. })
+        && cx.links.lossless.tracked_term().is_some()
+    {
+        return Err(ErrorReply::LOSSLESS_RELOAD);
+    }
+    let replication = cx.observatory.replication.clone();
     let status = cx.observatory.snapshots.clone();
     // Another load is running, from files or from a primary.
     if !status.loading.try_begin(Load::Reload) {
@@ -188,9 +195,16 @@ fn prepare_to_reload(
         } => with_all(held, total, |shards| prepare_reload(shards, saves, flushes)).map(
             |()| -> Reading {
                 Box::new(move |held| {
-                    with_all(held, total, |shards| {
+                    let outcome = with_all(held, total, |shards| {
                         reload_snapshot(shards, !flushes, merges)
-                    })
+                    });
+                    // After a failure on a primary, its replicas have the only complete data, which a full sync would destroy.
+                    let needs_full_sync = match outcome {
+                        Ok(()) => !saves,
+                        Err(_) => replication.is_replica.load(Relaxed),
+                    };
+                    replication.diverged.fetch_or(needs_full_sync, Relaxed);
+                    outcome
                 })
             },
         ),

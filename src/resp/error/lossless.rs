@@ -17,6 +17,8 @@ texts! {
     LOSSLESS_OUTDATED = "TRYAGAIN The role of a node has changed or is not confirmed yet. Check CLUSTER NODES and repeat the command";
     /// CLUSTER FAILOVER FORCE.
     LOSSLESS_NOT_IN_SYNC = "ERR This replica is not in sync and may lack acknowledged writes. Wait until it is, or accept the loss with CLUSTER FAILOVER TAKEOVER";
+    /// DEBUG RELOAD NOSAVE on a primary.
+    LOSSLESS_RELOAD = "ERR NOSAVE could discard acknowledged writes of this lossless primary. Omit it, or restore the snapshot with slotwise-dump";
     /// CLUSTER ADDSLOTS.
     LOSSLESS_SLOTS_ON_REPLICA = "ERR Slots can only be added to a master";
 }

@@ -5,23 +5,12 @@ import time
 import pytest
 from cluster_kit import ask, configure, is_primary, key_in, kill, node_id, shut_down
 from history_kit import History
-from lossless_kit import AOF, delete_data, in_sync, lossless_cluster, primary_first, status, wait_until_in_sync
+from lossless_kit import AOF, delete_data, in_sync, lossless_cluster, primary_first, status, wait_for_reply, wait_until_in_sync
 from support import ErrorReply, readable, wait_until
 
 pytestmark = pytest.mark.shards(2, soak=(1, 4, "2-epoll"))
 
 KEY = key_in(7)
-
-
-def wait_for_reply(node, words, part):
-    """Repeats a request until its reply contains `part`. A primary without a lease may hold or drop requests."""
-    def reply():
-        try:
-            with node.client(timeout=2) as client:
-                return part in (found := client.call(*words) or b"") and found
-        except OSError:
-            return None
-    return wait_until(reply, 20, f"{part} in the reply to {words}")
 
 
 @pytest.mark.parametrize("damage", [("RPOP", key_in(0), 1000), ("LSET", key_in(0), 0, "other")], ids=["stale", "lost"])

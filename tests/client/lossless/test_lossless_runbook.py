@@ -1,0 +1,51 @@
+"""The runbook of docs/failover.md, and other operator actions that change a node's data or membership."""
+
+import pytest
+from cluster_kit import address, ask, cli, configure, is_primary, kill, know_each_other, node_id
+from lossless_kit import lossless_cluster, primary_first, wait_for_reply, wait_until_in_sync
+from support import wait_until
+
+pytestmark = pytest.mark.shards(2, soak=(1, 4))
+
+
+def write(primary, value):
+    assert ask(primary, "SET", "key", value) == b"OK"
+
+
+def assert_all_have(nodes, value):
+    wait_until_in_sync(nodes)
+    wait_for_reply(primary_first(nodes)[0], ("GET", "key"), value)
+    wait_until(lambda: len({ask(node, "DEBUG", "DIGEST") for node in nodes}) == 1, 20, "equal data")
+
+
+def add_again(node, nodes):
+    """Makes a reset node a replica of the first of `nodes`."""
+    for other in nodes:
+        ask(node, "CLUSTER", "MEET", "127.0.0.1", other.port)
+    wait_until(lambda: know_each_other([*nodes, node]), 20, "the nodes to meet")
+    assert ask(node, "CLUSTER", "REPLICATE", node_id(nodes[0])) == b"OK"
+
+
+def test_a_replica_that_is_removed_and_added_again_gets_all_data(clusters):
+    primary, other, replica = nodes = primary_first(lossless_cluster(clusters))
+    write(primary, "value")
+    cli("--cluster", "del-node", address(primary), node_id(replica))
+    assert ask(replica, "CLUSTER", "RESET", "HARD") == b"OK"
+    add_again(replica, [primary, other])
+    wait_until_in_sync(nodes)
+    assert ask(replica, "DBSIZE") == 1
+    assert ask(replica, "CLUSTER", "FAILOVER", "FORCE") == b"OK"
+    wait_until(lambda: is_primary(replica), 20, "the failover")
+    assert_all_have(nodes, b"value")
+
+
+def test_local_commands_leave_no_member_without_its_data(clusters):
+    primary, replica, _ = nodes = primary_first(lossless_cluster(clusters))
+    assert ask(primary, "SAVE") == ask(replica, "SAVE") == b"OK"
+    write(primary, "value")
+    configure([replica], "replica-read-only", "no")
+    assert ask(replica, "FLUSHALL").startswith(b"READONLY")
+    assert ask(primary, "DEBUG", "RELOAD", "NOSAVE").startswith(b"ERR NOSAVE")
+    assert ask(replica, "DEBUG", "RELOAD", "NOSAVE") == b"OK"
+    ask(replica, "CLIENT", "KILL", "TYPE", "master")
+    assert_all_have(nodes, b"value")
