@@ -47,7 +47,7 @@ impl Cluster {
         if let Light::Module(message) = &light
             && let Some(envelope) = Envelope::from_packet(message)
         {
-            return self.on_envelope(envelope);
+            return self.on_envelope(link, envelope);
         }
         let bound = self.links.get(&link).and_then(|of| of.node);
         let Some(sender) = bound.filter(|key| !self.nodes[*key].is_in_handshake()) else {
@@ -153,7 +153,9 @@ impl Cluster {
         self.current_epoch = self.current_epoch.max(header.current_epoch);
         let (now_ms, has_recorded_epoch) = (self.now_ms, self.is_recorded_primary(sender));
         let node = &mut self.nodes[sender];
-        node.supports_lossless = Some(header.message.has(MessageFlags::LOSSLESS));
+        let supported = node
+            .supports_lossless
+            .replace(header.message.has(MessageFlags::LOSSLESS));
         node.data_received_ms = now_ms;
         node.repl_offset = header.offset;
         // A replica sends its primary's epoch, which says nothing of the replica and is no reason to save. Otherwise a
@@ -164,6 +166,10 @@ impl Cluster {
         {
             node.config_epoch = header.config_epoch;
             self.save_durably();
+        }
+        // A node that has forgotten this one sends no status, and corrects an outdated record only in reply to one.
+        if supported.is_none() {
+            self.send_status(sender);
         }
         if self.me().is_replica()
             && self.me().primary == Some(sender)

@@ -2,7 +2,7 @@
 
 import pytest
 from cluster_kit import address, ask, cli, configure, is_primary, kill, know_each_other, node_id
-from lossless_kit import lossless_cluster, primary_first, wait_for_reply, wait_until_in_sync
+from lossless_kit import AOF, lossless_cluster, primary_first, wait_for_reply, wait_until_in_sync
 from support import wait_until
 
 pytestmark = pytest.mark.shards(2, soak=(1, 4))
@@ -49,3 +49,25 @@ def test_local_commands_leave_no_member_without_its_data(clusters):
     assert ask(replica, "DEBUG", "RELOAD", "NOSAVE") == b"OK"
     ask(replica, "CLIENT", "KILL", "TYPE", "master")
     assert_all_have(nodes, b"value")
+
+
+def test_a_lost_majority_returns_after_takeover_and_forget(clusters):
+    *lost, survivor = nodes = primary_first(lossless_cluster(clusters, extra=AOF))
+    write(lost[0], "before")
+    names = [node_id(node) for node in lost]
+    for node in lost:
+        kill(node)
+    assert ask(survivor, "CLUSTER", "FAILOVER", "TAKEOVER") == b"OK"
+    for name in names:
+        assert ask(survivor, "CLUSTER", "FORGET", name) == b"OK"
+    wait_for_reply(survivor, ("GET", "key"), b"before")
+    write(survivor, "after")
+    for node in lost:
+        node.start()
+    for node in lost:
+        wait_for_reply(node, ("SET", "key", "split brain"), address(survivor).encode())
+    for node in lost:
+        assert ask(node, "CLUSTER", "RESET", "HARD") == b"OK"
+    for count, node in enumerate(lost):
+        add_again(node, [survivor, *lost[:count]])
+    assert_all_have(nodes, b"after")

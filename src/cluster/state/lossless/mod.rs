@@ -23,15 +23,15 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use super::Cluster;
-use crate::cluster::NodeId;
 use crate::cluster::lossless::change::Change;
 use crate::cluster::lossless::file::Proof;
 use crate::cluster::lossless::keeper::Keeper;
 use crate::cluster::lossless::message::Message;
 use crate::cluster::lossless::policy::ReplicationStatus;
 use crate::cluster::lossless::proposals::Proposals;
-use crate::cluster::lossless::record::{Group, Identity, Member, Phase, Record};
+use crate::cluster::lossless::record::{Group, Identity, Member, Phase, Record, Version};
 use crate::cluster::lossless::timing::Timing;
+use crate::cluster::{LinkId, NodeId};
 
 /// The state of lossless failover.
 #[derive(Default)]
@@ -51,6 +51,8 @@ pub(super) struct Lossless {
     /// On the Raft leader: when the record has to be sent to all nodes.
     broadcast_ms: Option<i64>,
     peers: BTreeMap<NodeId, transport::Peer>,
+    /// The links of unknown nodes that have been sent the record, with its version.
+    corrected: Vec<(LinkId, Version)>,
     /// Messages of this node to itself.
     loopback: VecDeque<Message>,
     clock: Clock,

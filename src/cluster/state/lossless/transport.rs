@@ -6,7 +6,7 @@ use crate::cluster::lossless::message::{Envelope, Message, Status};
 use crate::cluster::lossless::record::Version;
 use crate::cluster::packet::Kind;
 use crate::cluster::state::{Cluster, NodeKey};
-use crate::cluster::{Action, NodeFlags, NodeId};
+use crate::cluster::{Action, LinkId, NodeFlags, NodeId};
 
 /// Another node.
 #[derive(Default)]
@@ -96,6 +96,7 @@ impl Cluster {
     /// Handles a message from the bus.
     pub(in crate::cluster::state) fn on_envelope(
         &mut self,
+        link: LinkId,
         Envelope {
             sender,
             record: theirs,
@@ -103,7 +104,7 @@ impl Cluster {
         }: Envelope,
     ) {
         let Some(key) = self.nodes.find(&sender).filter(|key| *key != self.myself) else {
-            return;
+            return self.correct_forgotten_node(link, theirs);
         };
         self.nodes.aside(key).supports_lossless = Some(true);
         self.begin_using_lossless();
@@ -122,6 +123,25 @@ impl Cluster {
         // Raft itself updates keepers that agree on who the keepers are.
         if !agrees {
             self.compare_records(sender, theirs);
+        }
+    }
+
+    /// Sends the record to an unknown node with an older one of this cluster. Forgotten nodes that return would otherwise keep
+    /// their slots, and form a second cluster if most of their keepers are among them.
+    fn correct_forgotten_node(&mut self, link: LinkId, theirs: (u64, Version)) {
+        let latest = self.lossless.latest.clone();
+        let Some(record) = latest.filter(|it| it.cluster == theirs.0 && it.version > theirs.1)
+        else {
+            return;
+        };
+        let corrected = &mut self.lossless.corrected;
+        corrected
+            .retain(|(link, version)| *version == record.version && self.links.contains_key(link));
+        if !corrected.contains(&(link, record.version)) {
+            corrected.push((link, record.version));
+            let packet = self.packet_of(Message::Record(record));
+            self.counters.sent[usize::from(Kind::Module.number())] += 1;
+            self.act(Action::SendNow { link, packet });
         }
     }
 
