@@ -171,7 +171,8 @@ impl Control {
         self.cx.files.flush();
         logging::end_offload();
         let _ = relocate_aof(&self.cx.observatory, &self.cx.config); // it logs its error
-        self.bus?.finish(&self.cx, self.shutdown.has_snapshot())
+        self.bus?
+            .finish(&self.cx, &self.replication, self.shutdown.has_snapshot())
     }
 
     fn turn(&mut self) {

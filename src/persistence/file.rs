@@ -73,7 +73,7 @@ pub fn keep_spares(count: usize) {
 }
 
 /// Opens a file. If there is no descriptor left, frees a reserved one for it.
-pub(super) fn opened<T>(open: impl Fn() -> io::Result<T>) -> io::Result<T> {
+pub(crate) fn opened<T>(open: impl Fn() -> io::Result<T>) -> io::Result<T> {
     loop {
         match open() {
             Err(error)

@@ -57,6 +57,8 @@ pub struct Mend {
     manifest: Option<Manifest>,
     /// The files of those generations. A server reuses their names.
     dropped: Vec<PathBuf>,
+    /// The repair may drop acknowledged writes, not just an incomplete end.
+    loses_writes: bool,
 }
 
 impl Mend {
@@ -99,6 +101,9 @@ impl Mend {
         for path in self.cuts.iter().map(|(path, _)| path).chain(&self.dropped) {
             keep_copy(path)?;
         }
+        if self.loses_writes {
+            copy_access(&self.path, &fs::File::create(repair_marker(&self.path))?)?;
+        }
         sys::sync_directory(directory_of(&self.path))?;
         // The manifest comes first: if the repair is interrupted, later generations must not be loaded over truncated logs.
         if let Some(manifest) = &self.manifest {
@@ -116,6 +121,13 @@ impl Mend {
         }
         Ok(copies)
     }
+}
+
+/// The empty file by which a repair tells the next startup that the AOF with this manifest lacks acknowledged writes.
+pub fn repair_marker(manifest: &Path) -> PathBuf {
+    let mut path = manifest.as_os_str().to_owned();
+    path.push(".repaired");
+    path.into()
 }
 
 /// Keeps servers away from the AOF at a path until the result is dropped. Fails if one is using it.
@@ -354,6 +366,7 @@ fn explain(path: &Path, manifest: &Manifest, starts: bool) -> Result<Findings, H
             findings.mend = Some(Mend {
                 path: path.to_owned(),
                 cuts: all_cuts.clone(),
+                loses_writes: is_broken,
                 manifest,
                 dropped: dropped.filter(|file| file.is_file()).collect(),
             });

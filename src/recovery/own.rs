@@ -29,6 +29,7 @@ use super::examiner::Examiner;
 use super::executor::Executor;
 use super::feed::{Counted, Feed};
 use super::foreign::truncated;
+use super::watermark::Watermark;
 use super::{FunctionChange, Halt, Recovered, damage, empty, in_parallel};
 
 /// Epochs that may have been only partly on disk when power was lost. Each begins when the one before it is on disk.
@@ -69,7 +70,7 @@ pub(super) fn recover(
             report(&set, &judged, config)?;
             if files == Files::Cut {
                 for (path, length) in set.cuts(&judged.verdict.keep) {
-                    cut_file(&path, length)?;
+                    cut_at_startup(&path, length, config, status)?;
                 }
                 if power_lost {
                     note_whole(directory, &mut manifest)?;
@@ -382,7 +383,7 @@ impl<'a> Logs<'a> {
                 let is_last = self.is_last && at + 1 == files.len() && !is_surveyed;
                 truncated(path, end.offset, is_last, config)?;
                 if cut == Files::Cut {
-                    cut_file(path, end.offset)?;
+                    cut_at_startup(path, end.offset, config, status)?;
                 }
             }
             let failed_commands = feed.executor.errors;
@@ -395,6 +396,13 @@ impl<'a> Logs<'a> {
             })
         })
     }
+}
+
+/// Drops the incomplete end of a log.
+fn cut_at_startup(path: &Path, length: u64, config: &Config, status: &Status) -> Result<(), Halt> {
+    Watermark::remove(config).map_err(Halt::Fatal)?;
+    status.log.was_truncated.store(true, Relaxed);
+    cut_file(path, length)
 }
 
 /// Truncates a file and syncs it.

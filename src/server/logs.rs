@@ -19,6 +19,8 @@ use crate::persistence::aof::rewrite::{NUMBERS_OF_A_RUN, durability};
 use crate::persistence::aof::set::{Set, boot_id, is_full, latest, settle_name};
 use crate::persistence::file::{Disk, RealDisk};
 use crate::persistence::loading::StartupData;
+use crate::recovery::check::repair_marker;
+use crate::recovery::choice::Places;
 use crate::recovery::{self, Choice, Recovered, Skipped, export};
 
 use super::recover;
@@ -113,8 +115,9 @@ pub(super) fn start(
     let Some(recovered) = recover::bring_back(choice, config, shards, observatory)? else {
         return Ok(()); // told to stop meanwhile
     };
+    let was_repaired = std::fs::remove_file(repair_marker(&Places::of(config).manifest())).is_ok();
     // An empty AOF may have been created by a previous start that had lost the data.
-    if data == StartupData::Complete && recovered.keys == 0 {
+    if data == StartupData::Complete && (recovered.keys == 0 || was_repaired) {
         data = StartupData::UpTo(0);
     }
     observatory.snapshots.set_startup_data(data);

@@ -6,7 +6,8 @@ use borsh::{BorshDeserialize, BorshSerialize};
 
 use super::change::Proposal;
 use super::keeper::RaftMessage;
-use super::record::{Identity, Incarnation, Record, Version, encode};
+use super::policy::DataPosition;
+use super::record::{Identity, Incarnation, Member, Record, Version, encode};
 use crate::cluster::NodeId;
 use crate::cluster::packet::{self, ModuleMessage};
 
@@ -126,4 +127,10 @@ pub(in crate::cluster) enum Message {
     /// Checks that the receiver can be heard.
     Ping,
     Pong,
+    /// How much data a member has. One that has only loaded its files sends this to the others, which reply with theirs.
+    Position {
+        member: Member,
+        position: DataPosition,
+        is_from_files: bool,
+    },
 }

@@ -1,7 +1,20 @@
 //! The interface between the cluster state machine, which decides which replicas are in sync, and replication, which holds output
 //! until they have acknowledged it.
 
+use borsh::{BorshDeserialize, BorshSerialize};
+
 use crate::cluster::NodeId;
+
+/// How far a copy has got in the history of its group. The default means unknown, and precedes all others.
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize,
+)]
+pub struct DataPosition {
+    /// The last epoch in which the node has produced or applied the stream.
+    pub epoch: u64,
+    /// Its replication offset in that epoch.
+    pub offset: u64,
+}
 
 /// A replica, as its replication link identifies it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

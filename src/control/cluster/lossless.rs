@@ -168,6 +168,8 @@ impl Bus {
             .is_some_and(|due_ms| due_ms <= now_ms)
         {
             let proof = driver.proof(cx, replication, now_ms);
+            self.progress
+                .tick(cx, replication, &mut self.cluster, &proof, now_ms);
             self.cluster
                 .lossless_tick(now_ms, boot_ms(), &replication.lossless_status(), proof);
         }
@@ -291,7 +293,12 @@ impl Bus {
     }
 
     /// At shutdown: blocks until the files are saved, and returns the state of a lossless node whose data is intact.
-    pub fn finish(&self, cx: &Context, has_snapshot: bool) -> Option<FinalState> {
+    pub fn finish(
+        &self,
+        cx: &Context,
+        replication: &Replication,
+        has_snapshot: bool,
+    ) -> Option<FinalState> {
         self.flush();
         self.lossless.writer.iter().for_each(FileWriter::flush);
         let is_intact = self.cluster.is_lossless() && !cx.has_diverged() && !self.seen.is_loading;
@@ -299,6 +306,7 @@ impl Bus {
             state: self.cluster.durable_state(),
             config: cx.config.clone(),
             has_snapshot,
+            position: self.progress.finish(replication),
         })
     }
 }

@@ -10,6 +10,7 @@
 //! - `held.rs`: the actions and replies that wait until nodes.conf is saved
 //! - `lossless.rs`: the driver of lossless failover
 //! - `raft_file.rs`: its file at startup and shutdown
+//! - `progress.rs`: the position of a lossless node's data
 //! - `writer.rs`: the thread that saves a state file
 //! - `migration/`: atomic slot migration
 //! - `measure.rs`: the load of this node and of its slots
@@ -26,6 +27,7 @@ mod links;
 mod lossless;
 mod measure;
 mod migration;
+mod progress;
 mod raft_file;
 mod rebalance;
 mod setslot;
@@ -224,6 +226,7 @@ pub(in crate::control) struct Bus {
     silence: Option<Silence>,
     migration: migration::Driver,
     lossless: lossless::Driver,
+    progress: progress::Progress,
     meter: measure::Meter,
 }
 
@@ -286,6 +289,7 @@ impl Bus {
             handover: None,
             silence: None,
             migration: migration::Driver::default(),
+            progress: progress::Progress::new(&cx.config, &boot.boot_id),
             lossless: lossless::Driver::new(boot.boot_id),
             meter: measure::Meter::new(cx),
         };

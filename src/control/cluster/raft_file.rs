@@ -10,11 +10,14 @@ use std::sync::Arc;
 
 use super::file::LockedFile;
 use crate::cluster::lossless::file::{DurableState, Proof};
+use crate::cluster::lossless::policy::DataPosition;
 use crate::config::Config;
 use crate::persistence::aof::set::boot_id;
 use crate::persistence::file::RealDisk;
 use crate::persistence::parts;
-use crate::recovery::choice::{Places, own_manifest};
+use crate::recovery::check::repair_marker;
+use crate::recovery::choice::Places;
+use crate::recovery::watermark::Watermark;
 
 /// The file lies beside nodes.conf.
 pub(super) fn path(config: &Config) -> PathBuf {
@@ -32,16 +35,16 @@ pub(super) fn load(config: &Config) -> Result<Option<DurableState>, String> {
     let path = path(config);
     let shown = path.display();
     let mut state = match std::fs::read(&path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Watermark::remove(config).map(|()| None),
         Err(error) => return Err(format!("Can't read {shown}: {error}")),
         Ok(bytes) => DurableState::parse(&bytes).map_err(|defect| {
             format!("Can't use {shown}: {defect}. If you delete it, this node rejoins as one that has lost its data.")
         })?,
     };
     let has_aof = || {
-        let manifest = own_manifest(&Places::of(config).manifest());
         config.appendonly
-            && manifest.is_ok_and(|found| found.is_some_and(|it| !it.generations.is_empty()))
+            && !repair_marker(&Places::of(config).manifest()).exists()
+            && Watermark::read(config, &boot_id()).is_reached(config)
     };
     let holds = match &state.proof {
         Proof::None => true,
@@ -58,6 +61,9 @@ pub(super) fn load(config: &Config) -> Result<Option<DurableState>, String> {
         // Startup may create an empty AOF, which the next start must not take for the proven one.
         state.proof = Proof::None;
         write(config, &state)?;
+    }
+    if state.proof == Proof::None {
+        Watermark::remove(config)?;
     }
     Ok(Some(state))
 }
@@ -78,6 +84,7 @@ pub struct FinalState {
     pub(super) config: Arc<Config>,
     /// The shutdown has saved a snapshot.
     pub(super) has_snapshot: bool,
+    pub(super) position: DataPosition,
 }
 
 impl FinalState {
@@ -88,6 +95,9 @@ impl FinalState {
             false => snapshot_proof(&self.config).filter(|_| self.has_snapshot),
         };
         if let Some(proof) = proof {
+            if let Err(error) = Watermark::advance(&self.config, &boot_id(), self.position, true) {
+                log::warn!("Can't update the watermark: {error}");
+            }
             self.state.proof = proof;
             write(&self.config, &self.state).unwrap_or_else(|error| log::warn!("{error}"));
         }

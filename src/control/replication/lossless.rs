@@ -5,7 +5,8 @@ use std::sync::atomic::Ordering::SeqCst;
 
 use crate::base::clock::{boot_ms, uptime_us};
 use crate::cluster::lossless::policy::{
-    CommitRule, LinkToken, Policy, ReplicaId, ReplicaProgress, ReplicaState, ReplicationStatus,
+    CommitRule, DataPosition, LinkToken, Policy, ReplicaId, ReplicaProgress, ReplicaState,
+    ReplicationStatus,
 };
 use crate::control::context::Context;
 use crate::control::replication::Replication;
@@ -139,16 +140,29 @@ impl Replication {
                 is_caught_up,
             });
         }
+        ReplicationStatus {
+            offset: self.stream.offset_of_changes(),
+            replicas,
+            linked_epoch: self.linked_epoch(),
+        }
+    }
+
+    fn linked_epoch(&self) -> Option<u64> {
         let link = self
             .upstream
             .link
             .as_ref()
             .filter(|link| self.upstream.is_linked() && !link.is_stopped());
-        ReplicationStatus {
-            offset: self.stream.offset_of_changes(),
-            replicas,
-            linked_epoch: link.and_then(|link| Some(link.token?.epoch)),
-        }
+        Some(link?.token?.epoch)
+    }
+
+    /// The position of this node's data, while it produces or applies the stream of its group.
+    pub fn data_position(&self) -> Option<DataPosition> {
+        let led = self.lossless.rule().map(|rule| rule.epoch);
+        Some(DataPosition {
+            epoch: led.or(self.linked_epoch())?,
+            offset: self.stream.history.offset,
+        })
     }
 
     /// Whether all replicas that commits wait for have acknowledged this offset. Always true outside lossless mode.

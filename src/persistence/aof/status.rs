@@ -18,6 +18,8 @@ pub struct LogStatus {
     pub on: AtomicBool,
     /// The files contain the whole data set. After they were switched on at run time, that takes until all bases are written.
     pub complete: AtomicBool,
+    /// Startup has dropped the incomplete end of a log.
+    pub was_truncated: AtomicBool,
     /// Replies wait for the disk, as configured now.
     pub always: AtomicBool,
     /// The shards that the next epoch has to include.

@@ -1,9 +1,13 @@
 """The runbook of docs/failover.md, and other operator actions that change a node's data or membership."""
 
+import shutil
+import subprocess
+from pathlib import Path
+
 import pytest
-from cluster_kit import address, ask, cli, configure, is_primary, kill, know_each_other, node_id
+from cluster_kit import address, ask, cli, configure, is_primary, kill, know_each_other, node_id, shut_down
 from lossless_kit import AOF, lossless_cluster, primary_first, wait_for_reply, wait_until_in_sync
-from support import wait_until
+from support import default_slotwise, wait_until
 
 pytestmark = pytest.mark.shards(2, soak=(1, 4))
 
@@ -71,3 +75,72 @@ def test_a_lost_majority_returns_after_takeover_and_forget(clusters):
     for count, node in enumerate(lost):
         add_again(node, [survivor, *lost[:count]])
     assert_all_have(nodes, b"after")
+
+
+def log_with(node, value):
+    """The AOF file that contains `value`, and the offset of the command that wrote it."""
+    [path] = (path for path in Path(node.dir, "appendonlydir").glob("*.incr.aof") if value in path.read_bytes())
+    data = path.read_bytes()
+    return path, data.rindex(b"*3\r\n", 0, data.index(value))
+
+
+def corrupt_and_repair(node, value):
+    path, offset = log_with(node, value)
+    with path.open("r+b") as file:
+        file.seek(offset + 4)
+        file.write(b"?")
+    tool = Path(default_slotwise()).with_name("slotwise-dump")
+    subprocess.run([tool, "check", path.parent, "--fix", "--yes"], capture_output=True, check=True, timeout=60)
+    assert value not in path.read_bytes()
+
+
+def truncate(node, value, extra_bytes=0):
+    path, offset = log_with(node, value)
+    path.write_bytes(path.read_bytes()[:offset + extra_bytes])
+
+
+def stop_together(nodes):
+    """Stops a whole group cleanly, so that all its nodes stay in the in-sync set and keep their roles."""
+    configure(nodes, "min-replicas-to-write", len(nodes) - 1)
+    for node in reversed(primary_first(nodes)):
+        shut_down(node)
+
+
+@pytest.mark.parametrize("change", ["repaired", "torn", "older directory"])
+def test_a_primary_with_incomplete_files_does_not_overwrite_its_replicas(clusters, scratch, change):
+    primary, *_ = nodes = primary_first(lossless_cluster(clusters, extra=(*AOF, "--appendfsync", "always")))
+    write(primary, "first")
+    with primary.suspended():
+        shutil.copytree(primary.dir, scratch / "copy")
+    write(primary, "second")
+    stop_together(nodes)
+    if change == "older directory":
+        shutil.copytree(scratch / "copy", primary.dir, dirs_exist_ok=True)
+    elif change == "repaired":
+        corrupt_and_repair(primary, b"second")
+    else:
+        truncate(primary, b"second", 5)
+    for node in nodes:
+        node.command += ("--cluster-lossless-timeout", "800")
+        node.start()
+    assert_all_have(nodes, b"second")
+
+
+@pytest.mark.parametrize("change", [corrupt_and_repair, truncate])
+def test_the_only_copy_serves_a_shortened_aof_only_after_a_takeover(clusters, change):
+    [node] = lossless_cluster(clusters, 1, 0, AOF)
+    write(node, "first")
+    shut_down(node)
+    node.start()
+    wait_for_reply(node, ("SET", "key", "second"), b"OK")
+    shut_down(node)
+    change(node, b"second")
+    if change is corrupt_and_repair:
+        Path(node.dir, "nodes.conf.watermark").unlink()  # a repair is detected even without it
+    node.start()
+    wait_for_reply(node, ("GET", "key"), b"restarted without all")
+    assert ask(node, "CLUSTER", "FAILOVER", "TAKEOVER") == b"OK"
+    wait_for_reply(node, ("GET", "key"), b"first")
+    shut_down(node)
+    node.start()
+    wait_for_reply(node, ("GET", "key"), b"first")

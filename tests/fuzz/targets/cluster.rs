@@ -29,6 +29,7 @@ pub fn lossless(data: &[u8]) {
         assert_eq!(Envelope::from_payload(payload), Some(envelope));
     }
     let file = [data, &slotwise::base::crc64::crc64(data).to_le_bytes()].concat();
+    let _ = slotwise::recovery::watermark::Watermark::parse(&file);
     if let Ok(state) = DurableState::parse(&file) {
         assert_eq!(DurableState::parse(&state.to_bytes()), Ok(state));
     }

@@ -300,7 +300,7 @@ impl Cluster {
         }
     }
 
-    fn has_link_from(&self, node: NodeId) -> bool {
+    pub(super) fn has_link_from(&self, node: NodeId) -> bool {
         self.nodes
             .find(&node)
             .is_some_and(|key| key == self.myself || self.nodes[key].inbound.is_some())
@@ -315,6 +315,9 @@ impl Cluster {
 
     /// Proposes this node as the primary of its group, if it is in sync.
     pub(in crate::cluster::state) fn seek_promotion(&mut self, reason: &str) {
+        if self.lossless.comparison.must_wait() {
+            return;
+        }
         if let Some(epoch) = self.promotable_group().map(|group| group.epoch) {
             self.propose_and_log(vec![(
                 Change::Promote { epoch },

@@ -2,6 +2,7 @@
 //! owners, and gossip only spreads addresses and failure reports.
 //!
 //! - `commands.rs`: the CLUSTER subcommands that change the record
+//! - `comparison.rs`: a restarted member lets one with more data go first
 //! - `consensus.rs`: running the keeper, proposing changes, and learning new records
 //! - `durability.rs`: saving and restoring the state, and this node's incarnation
 //! - `failover.rs`: heartbeats, promotions, and the resulting replication policy
@@ -11,6 +12,7 @@
 //! - `transport.rs`: sending and dispatching messages
 
 mod commands;
+mod comparison;
 mod consensus;
 mod durability;
 mod failover;
@@ -57,6 +59,7 @@ pub(super) struct Lossless {
     loopback: VecDeque<Message>,
     clock: Clock,
     storage: durability::Storage,
+    comparison: comparison::Comparison,
     role: failover::Role,
     switch: switch::Switch,
     commands: commands::Commands,

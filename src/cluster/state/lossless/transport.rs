@@ -180,6 +180,11 @@ impl Cluster {
                 }
             }
             Message::Status(_) | Message::Record(_) | Message::Raft(_) | Message::Pong => {}
+            Message::Position {
+                member,
+                position,
+                is_from_files,
+            } => self.on_position(member, position, is_from_files),
             Message::Ping => self.tell(sender, Message::Pong),
             Message::Propose { proposal, relay } => self.on_proposal(proposal, relay),
             Message::Heartbeat(heartbeat) => self.on_heartbeat(sender, heartbeat),
