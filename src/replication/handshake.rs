@@ -63,6 +63,10 @@ pub fn step_level(is_quiet: bool) -> log::Level {
 
 /// The capability by which a replica asks for flows; their number follows. Other servers ignore it.
 pub const FLOWS: &[u8] = b"flows:";
+/// The capability by which a replica asks whether its primary is Slotwise. Other servers reply with a plain OK.
+pub const IDENTIFY: &[u8] = b"identify";
+/// The status with which Slotwise replies.
+pub const IDENTITY: &str = "OK slotwise";
 /// The word at the end of the reply to PSYNC that offers flows; their number and a name follow.
 pub const OFFER: &str = "FLOWS";
 /// The first argument of PSYNC to ask for one of them: the name follows. The flow's number is in the place of the offset.
@@ -166,6 +170,7 @@ pub struct Handshake {
     /// Replies that are missing, the next one at the end.
     awaits: Vec<Await>,
     offer: Option<Offer>,
+    is_slotwise: bool,
 }
 
 /// A request as it goes over the wire.
@@ -186,6 +191,7 @@ impl Handshake {
             settings,
             awaits: vec![Await::Ping],
             offer: None,
+            is_slotwise: false,
         };
         (handshake, command(&[b"PING"]))
     }
@@ -193,6 +199,11 @@ impl Handshake {
     /// The flows that the primary has offered with its reply to PSYNC.
     pub fn offer(&self) -> Option<Offer> {
         self.offer
+    }
+
+    /// Whether the primary has identified itself as Slotwise.
+    pub fn is_slotwise(&self) -> bool {
+        self.is_slotwise
     }
 
     /// Whether the reply to PSYNC comes next.
@@ -255,6 +266,7 @@ impl Handshake {
                     shown()
                 );
             }
+            Await::Option("capa") => self.is_slotwise = &line[1..] == IDENTITY.as_bytes(),
             Await::Auth | Await::Option(_) => {}
             Await::Psync => return self.on_psync_reply(line),
         }
@@ -287,7 +299,7 @@ impl Handshake {
         }
         let flows = [FLOWS, settings.flows.to_string().as_bytes()].concat();
         // Also when there are none: so a Slotwise knows that this is one, which reads all that it writes.
-        let capabilities: [&[u8]; 7] = [
+        let capabilities: [&[u8]; 9] = [
             b"REPLCONF",
             b"capa",
             b"eof",
@@ -295,6 +307,8 @@ impl Handshake {
             b"psync2",
             b"capa",
             &flows,
+            b"capa",
+            IDENTIFY,
         ];
         send.extend(command(&capabilities));
         awaits.push(Await::Option("capa"));
@@ -442,7 +456,7 @@ mod tests {
         assert_eq!(
             String::from_utf8(next.send).unwrap(),
             "*3\r\n$8\r\nREPLCONF\r\n$14\r\nlistening-port\r\n$5\r\n22010\r\n\
-             *7\r\n$8\r\nREPLCONF\r\n$4\r\ncapa\r\n$3\r\neof\r\n$4\r\ncapa\r\n$6\r\npsync2\r\n$4\r\ncapa\r\n$7\r\nflows:0\r\n\
+             *9\r\n$8\r\nREPLCONF\r\n$4\r\ncapa\r\n$3\r\neof\r\n$4\r\ncapa\r\n$6\r\npsync2\r\n$4\r\ncapa\r\n$7\r\nflows:0\r\n$4\r\ncapa\r\n$8\r\nidentify\r\n\
              *3\r\n$8\r\nREPLCONF\r\n$7\r\nversion\r\n$5\r\n9.1.0\r\n"
         );
         assert_eq!(handshake.on_line(b"+OK").unwrap(), Next::WAIT);

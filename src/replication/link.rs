@@ -24,6 +24,8 @@ pub struct PrimaryLink {
     pub token: Option<LinkToken>,
     /// With a token: the offset up to which the applied stream is in the AOF, which limits all acknowledgements.
     pub logged: AtomicU64,
+    /// The primary has identified itself as Slotwise.
+    pub is_slotwise: AtomicBool,
     /// The link has to end.
     pub stopped: AtomicBool,
     socket: Mutex<Option<Arc<Stream>>>,

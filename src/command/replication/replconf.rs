@@ -49,6 +49,7 @@ fn replconf(context: &mut Context<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -
         return Err(ErrorReply::SYNTAX);
     }
     let facts = context.client.peer_facts.get_or_insert_default();
+    let mut status = "OK";
     for at in (1..args.len()).step_by(2) {
         let value = args.get(at + 1);
         if args.is(at, "listening-port") {
@@ -63,6 +64,9 @@ fn replconf(context: &mut Context<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -
             // Unknown capabilities are ignored: more recent servers then do without them.
             facts.takes_marked |= value.eq_ignore_ascii_case(b"eof");
             facts.knows_two_histories |= value.eq_ignore_ascii_case(b"psync2");
+            if value == handshake::IDENTIFY {
+                status = handshake::IDENTITY;
+            }
             if let Some(flows) = value.strip_prefix(handshake::FLOWS) {
                 facts.is_slotwise = true;
                 facts.flows = parse_i64(flows).map_or(0, |flows| flows.clamp(0, 1 << 10) as u16);
@@ -89,7 +93,7 @@ fn replconf(context: &mut Context<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -
             return Err(ErrorReply::unrecognized_replconf(args.get(at)));
         }
     }
-    reply.ok();
+    reply.simple(status);
     Ok(Step::Done)
 }
 

@@ -18,7 +18,7 @@ use crate::control::context::Context;
 use crate::mesh::flow::Position;
 use crate::replication::{History, Replid};
 
-use divergence::Marker;
+use divergence::{Marker, Resync};
 use failover::Failover;
 use lossless::Lossless;
 pub(in crate::control) use replicas::replica::Replicas;
@@ -40,6 +40,7 @@ pub(in crate::control) struct Replication {
     failover: Option<Failover>,
     /// The file that records that this replica has diverged.
     marker: Marker,
+    resync: Resync,
     /// Requests that wait until the merge has passed a position, oldest first.
     waiting: VecDeque<(Option<Position>, Continuation)>,
 }
@@ -58,6 +59,7 @@ impl Replication {
             lossless: Lossless::default(),
             failover: None,
             marker: Marker::restore(cx),
+            resync: Resync::default(),
             waiting: VecDeque::new(),
         }
     }

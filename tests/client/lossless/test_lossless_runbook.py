@@ -51,7 +51,6 @@ def test_local_commands_leave_no_member_without_its_data(clusters):
     assert ask(replica, "FLUSHALL").startswith(b"READONLY")
     assert ask(primary, "DEBUG", "RELOAD", "NOSAVE").startswith(b"ERR NOSAVE")
     assert ask(replica, "DEBUG", "RELOAD", "NOSAVE") == b"OK"
-    ask(replica, "CLIENT", "KILL", "TYPE", "master")
     assert_all_have(nodes, b"value")
 
 

@@ -26,6 +26,7 @@ def diverge(primary, replica):
     primary.must("SET", "key", 1)
     wait_same_offset(primary, replica)
     assert state(replica) == HEALTHY
+    primary.config(repl_diskless_sync_delay=3600)  # postpones the repair
     primary.must("LPUSH", "{key}list", 1)
     wait_same_offset(primary, replica)
     assert state(replica) == DIVERGED
@@ -70,7 +71,9 @@ def test_wait_counts_the_replica_again_after_a_full_sync(topology, port, kind):
     direct = urllib.request.build_opener(urllib.request.ProxyHandler({}))
     with direct.open(f"http://127.0.0.1:{port}/metrics", timeout=WAIT_SECONDS_MIN) as response:
         assert b"\nslotwise_replica_diverged 1\n" in response.read(), "the metric"
-    replica.must("CLIENT", "KILL", "TYPE", "master")
+    if kind == "r":
+        replica.must("CLIENT", "KILL", "TYPE", "master")  # it drops the link to Slotwise by itself
+    primary.config(repl_diskless_sync_delay=0)
     assert primary.must("WAIT", 1, 0) == 1
     assert (state(replica), replica.must("LLEN", "{key}list")) == (HEALTHY, 1)
 
@@ -95,6 +98,7 @@ def test_the_state_survives_a_restart(topology):
     primary.stop_running()
     assert (state(replica.start()), replica.must("DBSIZE")) == (DIVERGED, 1)
     primary.go_on()
+    primary.config(repl_diskless_sync_delay=0)
     kit.wait_same(primary, replica)
     assert state(replica) == HEALTHY
     wait_until(lambda: not marker.exists(), 10, "the removal of the marker file")

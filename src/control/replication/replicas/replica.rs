@@ -803,6 +803,7 @@ impl Replication {
     /// Called ten times a second.
     pub fn replicas_cron(&mut self, cx: &mut Context, now: i64) {
         self.continue_failover(cx, now);
+        self.repair_divergence(cx, now);
         self.replicas
             .begin_due_full_sync(cx, &mut self.stream, &self.upstream, now);
         let is_replica = self.upstream.is_replica();

@@ -435,6 +435,9 @@ impl Thread {
                         send_all(&incoming.socket, &next.send)?;
                     }
                     if let Some(beginning) = next.begins {
+                        self.link
+                            .is_slotwise
+                            .store(handshake.is_slotwise(), Relaxed);
                         return Ok((beginning, handshake.offer()));
                     }
                 }
