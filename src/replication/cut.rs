@@ -2,8 +2,9 @@
 //! the data set as it is at that moment.
 
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
+use crate::cluster::SlotSet;
 use crate::persistence::background::{Consumer, Ending};
 use crate::persistence::file::Disk;
 use crate::persistence::rdb::Dialect;
@@ -50,4 +51,6 @@ pub struct Cut {
     pub streaming: Streaming,
     /// The copy to make, if any.
     pub copy: Option<Copy>,
+    /// Receives the slots of this node and their number of keys, before the barrier is sent.
+    pub key_count: Option<Arc<OnceLock<(SlotSet, usize)>>>,
 }

@@ -6,6 +6,7 @@
 //! - `cut.rs`: what the control core asks of the shards for the stream
 //! - `handshake.rs`: what a replica says to its primary until a full copy or the stream comes
 //! - `history.rs`: the history of changes that a server's data belong to, and their offset in it
+//! - `key_count.rs`: the check of a copy before it joins the in-sync set
 //! - `link.rs`: the state of a replica's link, which its thread, the control core and the applying cores share
 //! - `merge.rs`: appends the shards' segments to the backlog
 //! - `milestones.rs`: offsets of the stream at past moments, for WAIT
@@ -27,6 +28,7 @@ pub mod commit_latency;
 mod cut;
 pub mod handshake;
 mod history;
+mod key_count;
 pub mod link;
 mod merge;
 mod milestones;
@@ -43,6 +45,7 @@ pub use backlog::Backlog;
 pub use chunks::ChunkQueue;
 pub use cut::{Copy, Cut, OnEnd, Streaming};
 pub use history::{History, Replid};
+pub use key_count::KeyCount;
 pub use merge::Merge;
 pub use milestones::Milestones;
 pub use peer::{Filter, PeerFacts, SlotsRequest, SyncRequest, Wanted};

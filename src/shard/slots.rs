@@ -24,6 +24,14 @@ impl Shard {
         usize::from(slot) % self.keyspace.shards() == self.keyspace.index()
     }
 
+    /// The number of keys that this shard stores in `slots`, including expired and hidden ones.
+    pub fn keys_in(&self, slots: &SlotSet) -> usize {
+        let own = (0..self.keyspace.slots()).map(|index| self.keyspace.slot_at(index));
+        own.filter(|slot| slots.contains(*slot))
+            .map(|slot| self.keyspace.slot_len(DB, slot))
+            .sum()
+    }
+
     /// Replaces all data with loaded data.
     pub fn set_keyspace(&mut self, keyspace: Keyspace) {
         self.keyspace = keyspace;

@@ -43,7 +43,7 @@ pub struct CommitRule {
     pub primary: NodeId,
     /// The epoch in which it became the primary.
     pub epoch: u64,
-    /// A write is committed when all of these have acknowledged it, whether or not they are connected.
+    /// A write is committed when all of these have acknowledged it, whether or not they are connected. The in-sync set comes first.
     pub waits_for: Vec<ReplicaId>,
     /// The number of replicas that count for `min-replicas-to-write`.
     pub in_sync: usize,

@@ -7,9 +7,10 @@ use crate::base::number::parse_i64;
 use crate::base::words;
 use crate::command::client::{Context, Step};
 use crate::command::spec::{Acl, Arity, Command, Docs, Flags, Group, Run};
-use crate::replication::{Filter, PeerFacts, handshake};
+use crate::replication::{Filter, KeyCount, PeerFacts, handshake};
 use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
+use crate::shard::Shards;
 
 use super::Outcome;
 
@@ -47,6 +48,9 @@ pub(super) const REPLCONF: Command = Command {
 fn replconf(context: &mut Context<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     if args.len().is_multiple_of(2) {
         return Err(ErrorReply::SYNTAX);
+    }
+    if context.client.primary && args.opt(2).and_then(KeyCount::parse).is_some() {
+        return Ok(Step::Whole(check_key_count));
     }
     let facts = context.client.peer_facts.get_or_insert_default();
     let mut status = "OK";
@@ -95,6 +99,24 @@ fn replconf(context: &mut Context<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -
     }
     reply.simple(status);
     Ok(Step::Done)
+}
+
+/// Fails if this replica's key count differs from its primary's. Like any error in the stream, that marks it as diverged.
+fn check_key_count(
+    shards: &mut Shards<'_>,
+    args: &Args<'_>,
+    reply: &mut Reply<'_>,
+) -> Result<(), ErrorReply> {
+    let expected = KeyCount::parse(args.get(2)).ok_or(ErrorReply::SYNTAX)?;
+    let keys: usize = shards
+        .iter()
+        .map(|shard| shard.keys_in(&expected.slots))
+        .sum();
+    if keys != expected.keys {
+        return Err(ErrorReply::key_count_differs(keys, expected.keys));
+    }
+    reply.ok();
+    Ok(())
 }
 
 /// Sets what a copy has to hold: only what is named.

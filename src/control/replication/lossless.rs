@@ -50,6 +50,16 @@ impl Lossless {
             .is_some_and(|rule| (rule.primary, rule.epoch) == (token.primary, token.epoch))
     }
 
+    /// Whether commits wait for this replica, and it is new to the in-sync set or has taken a full sync.
+    pub fn is_joining(&self, replica: &Replica) -> bool {
+        let (Some(rule), Some(token)) = (self.rule(), replica.facts.token) else {
+            return false;
+        };
+        let index = rule.waits_for.iter().position(|id| *id == token.replica);
+        counts(replica)
+            && index.is_some_and(|index| index >= rule.in_sync || !replica.has_continued)
+    }
+
     /// Whether this node has been forbidden to act as a primary since its startup.
     pub fn was_never_confirmed(&self) -> bool {
         self.is_fenced() && !self.has_led
@@ -103,6 +113,10 @@ impl Replication {
             }
             self.publish_commits(cx);
         }
+        // A replica can leave the set and join it again without reconnecting.
+        let waits_for = self.lossless.rule().map_or(&[][..], |rule| &rule.waits_for);
+        self.replicas
+            .set_key_count_offset(|id| !waits_for.contains(&id), None);
         self.replicas.in_sync = self.lossless.rule().map(|rule| rule.in_sync as u32);
         self.replicas.publish_replicas(cx, &self.stream);
     }
@@ -131,8 +145,13 @@ impl Replication {
             };
             let reached = self.stream.milestones.stamp_at(replica.acked);
             let mut targets = self.lossless.catch_up_stamps.iter();
-            let is_caught_up =
-                counts(replica) && targets.any(|&(of, stamp)| of == id && reached >= Some(stamp));
+            let is_verified = !self.lossless.is_joining(replica)
+                || replica
+                    .key_count_offset
+                    .is_some_and(|offset| replica.acked >= offset);
+            let is_caught_up = counts(replica)
+                && is_verified
+                && targets.any(|&(of, stamp)| of == id && reached >= Some(stamp));
             replicas.push(ReplicaProgress {
                 id,
                 state,

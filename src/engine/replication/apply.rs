@@ -27,7 +27,7 @@ use crate::persistence::Trouble;
 use crate::persistence::aof::log::LogPosition;
 use crate::persistence::snapshot::StreamPlace;
 use crate::replication::link::{FeedMessage, PrimaryLink};
-use crate::replication::{ChunkQueue, Piece, Replid};
+use crate::replication::{ChunkQueue, KeyCount, Piece, Replid};
 use crate::resp::request::Args;
 
 use crate::engine::clients::Clients;
@@ -280,6 +280,14 @@ impl Following {
         match command.spec.name {
             "MULTI" => feed.multi_from = Some(from),
             "REPLCONF" => {
+                let own = feed.link.token.map(|token| token.replica.node);
+                if args
+                    .opt(2)
+                    .and_then(KeyCount::parse)
+                    .is_some_and(|count| Some(count.replica) == own)
+                {
+                    return false;
+                }
                 if args
                     .opt(1)
                     .is_some_and(|word| word.eq_ignore_ascii_case(b"getack"))

@@ -53,6 +53,15 @@ impl Core {
             Streaming::Anew(limit) => begin_flows(&self.cx, held, limit),
             _ => {}
         }
+        if let (Some(result), Some(map)) = (&cut.key_count, self.cx.slots.map()) {
+            let slots = map.own_slots();
+            result.get_or_init(|| {
+                (
+                    slots.clone(),
+                    held.iter().map(|shard| shard.keys_in(slots)).sum(),
+                )
+            });
+        }
         let mut has_flows = false;
         for shard in held.iter_mut() {
             let Shard { flow, effects, .. } = &mut **shard;

@@ -13,6 +13,13 @@ impl ErrorReply {
         "NOMASTERLINK Can't SYNC yet: this master has restarted, and a replica may have newer data",
     );
 
+    /// A replica has failed the check for the in-sync set.
+    pub fn key_count_differs(own: usize, expected: usize) -> Self {
+        Self::text(format!(
+            "ERR This replica has {own} keys at an offset at which its primary had {expected}"
+        ))
+    }
+
     /// An option that REPLCONF does not have.
     pub fn unrecognized_replconf(option: &[u8]) -> Self {
         Self::text(

@@ -5,8 +5,8 @@ import subprocess
 from pathlib import Path
 
 import pytest
-from cluster_kit import address, ask, cli, configure, is_primary, kill, know_each_other, node_id, shut_down
-from lossless_kit import AOF, lossless_cluster, primary_first, wait_for_reply, wait_until_in_sync
+from cluster_kit import address, ask, cli, configure, field, is_primary, kill, know_each_other, log_of, node_id, shut_down
+from lossless_kit import AOF, in_sync, lossless_cluster, primary_first, wait_for_reply, wait_until_in_sync
 from support import default_slotwise, wait_until
 
 pytestmark = pytest.mark.shards(2, soak=(1, 4))
@@ -143,3 +143,17 @@ def test_the_only_copy_serves_a_shortened_aof_only_after_a_takeover(clusters, ch
     shut_down(node)
     node.start()
     wait_for_reply(node, ("GET", "key"), b"first")
+
+
+@pytest.mark.parametrize("flows", ["no", "yes"])
+def test_a_replica_with_the_right_offset_but_other_keys_joins_only_after_a_full_sync(clusters, flows):
+    primary, replica, _ = nodes = primary_first(lossless_cluster(clusters, extra=("--repl-parallel-flows", flows)))
+    name, full_syncs = node_id(replica), field(primary, "sync_full")
+    assert ask(primary, "DEBUG", "SET-ACTIVE-EXPIRE", 0) == ask(primary, "SET", "expired", 1, "PX", 1) == b"OK"
+    assert ask(primary, "HSETEX", "expired fields", "PX", 1, "FIELDS", 1, "field", 1) == 1
+    ask(primary, "EVAL", "redis.set_repl(redis.REPL_NONE) redis.call('SET', KEYS[1], 1)", 1, "key")
+    with replica.suspended():
+        wait_until(lambda: name not in in_sync(primary), 20, "the replica to leave the set")
+    wait_until_in_sync(nodes)
+    assert "has 2 keys at an offset at which its primary had 3" in log_of(replica)
+    assert ask(replica, "DBSIZE") == 3 and field(primary, "sync_full") == full_syncs + 1

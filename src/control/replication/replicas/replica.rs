@@ -89,6 +89,8 @@ pub(in crate::control) struct Replica {
     pub has_continued: bool,
     /// It failed to apply a write, which it reports by acknowledging a negative offset.
     pub diverged: bool,
+    /// The offset after the key count that it has to confirm.
+    pub key_count_offset: Option<u64>,
     /// Rewrites the stream, if the replica is a Valkey.
     translator: Option<Translator>,
     parser: Parser,
@@ -568,6 +570,7 @@ impl Replication {
             has_acked: false,
             has_continued: false,
             diverged: false,
+            key_count_offset: None,
             parser: Parser::default(),
             input,
             receiving: true,
@@ -759,6 +762,7 @@ impl Replication {
             .answer_waiting(cx, &self.stream, &mut self.replicas);
         self.continue_role(cx); // the policy may have changed
         self.publish_commits(cx);
+        self.begin_key_count(cx);
         // No GETACK during a pause or a failover: it would move the offset that replicas have to reach.
         let pauses = || self.failover.is_some() || cx.pause_asked_for().0 > steady_ms();
         let is_wanted = self.replicas.ack_wanted && !pauses();

@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use crate::control::context::Context;
 use crate::control::replication::Replication;
+use crate::control::replication::replicas::verification::PendingCount;
 
 use crate::mesh::flow::{FlowEnd, Item, Position};
 use crate::mesh::message::CoreMessage;
@@ -42,6 +43,7 @@ pub(in crate::control) struct ReplicationStream {
     wants_flows: bool,
     /// The number of the last cut asked for.
     last_cut: u64,
+    pub(super) count: Option<PendingCount>,
     /// Bytes merged and sent since this core last yielded the processor.
     moved: usize,
     /// The backlog has more to free than was done at once.
@@ -62,6 +64,7 @@ impl ReplicationStream {
 
             wants_flows: false,
             last_cut: 0,
+            count: None,
             moved: 0,
             is_trimming: false,
         }
@@ -153,14 +156,20 @@ impl ReplicationStream {
         if streaming != Streaming::Same {
             self.wants_flows = streaming != Streaming::Off;
         }
-        self.last_cut += 1;
-        let number = self.last_cut;
-        let first = cx.links.core(0);
-        first.mail(CoreMessage::CutStream(Box::new(Cut {
+        self.request_cut(cx, |number| Cut {
             number,
             streaming,
             copy,
-        })));
+            key_count: None,
+        })
+    }
+
+    /// Sends the cut with the next number to the first core.
+    pub(super) fn request_cut(&mut self, cx: &Context, cut: impl FnOnce(u64) -> Cut) -> u64 {
+        self.last_cut += 1;
+        let number = self.last_cut;
+        let first = cx.links.core(0);
+        first.mail(CoreMessage::CutStream(Box::new(cut(number))));
         first.wake_by_event();
         number
     }
@@ -181,6 +190,7 @@ impl ReplicationStream {
         self.merge = Merge::default();
         self.milestones.clear();
         self.flows = Some(flows);
+        self.count = None;
     }
 
     /// The shards have stopped sending their changes.
@@ -188,6 +198,7 @@ impl ReplicationStream {
         self.merge = Merge::default();
         self.milestones.clear();
         self.flows = None;
+        self.count = None;
     }
 }
 
@@ -236,21 +247,37 @@ impl Replication {
 
     /// Merges about `most` bytes, and sends them to the replicas. True if nothing is left.
     fn merge_up_to(&mut self, cx: &mut Context, most: usize) -> bool {
+        let sends_count = self.stream.count.is_some() && self.may_send_count(cx);
         let ReplicationStream {
             history,
             backlog,
             merge,
             flows,
             budget,
+            count,
             ..
         } = &mut self.stream;
         let Some(flows) = flows else {
             return true;
         };
         let (before, mut left, mut barriers) = (history.offset, most, Vec::new());
+        let mut counted = None;
         let is_merged = flows.receive(&mut left, |item| match item {
             Item::Segment(segment) => history.offset += merge.append(segment, backlog.as_mut()),
-            Item::Barrier(number) => barriers.push((number, history.offset, merge.barrier())),
+            Item::Barrier(number) => match count.take_if(|count| count.cut == number) {
+                None => barriers.push((number, history.offset, merge.barrier())),
+                Some(count) => {
+                    if sends_count
+                        && let Some(request) = count.request()
+                        && let Some(backlog) = backlog.as_mut()
+                    {
+                        backlog.begin_run(None, Some(merge.db()));
+                        backlog.append(&request);
+                        history.offset += request.len() as u64;
+                        counted = Some((count.replica, history.offset));
+                    }
+                }
+            },
         });
         *budget = budget.saturating_sub(most - left);
         if flows.is_lost() {
@@ -263,6 +290,10 @@ impl Replication {
             self.stream.offset_of_changes(),
         );
         self.stream.milestones.note(stamp, offset);
+        if let Some((node, offset)) = counted {
+            self.replicas
+                .set_key_count_offset(|id| id.node == node, Some(offset));
+        }
         for (number, offset, db) in barriers {
             self.on_barrier(cx, number, offset, db);
         }
