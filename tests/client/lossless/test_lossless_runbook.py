@@ -24,10 +24,9 @@ def assert_all_have(nodes, value):
 
 def add_again(node, nodes):
     """Makes a reset node a replica of the first of `nodes`."""
-    for other in nodes:
-        ask(node, "CLUSTER", "MEET", "127.0.0.1", other.port)
+    wait_until_in_sync(nodes)
+    cli("--cluster", "add-node", address(node), address(nodes[0]), "--cluster-slave", "--cluster-master-id", node_id(nodes[0]))
     wait_until(lambda: know_each_other([*nodes, node]), 20, "the nodes to meet")
-    assert ask(node, "CLUSTER", "REPLICATE", node_id(nodes[0])) == b"OK"
 
 
 def test_a_replica_that_is_removed_and_added_again_gets_all_data(clusters):
