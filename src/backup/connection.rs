@@ -141,7 +141,7 @@ impl Connection {
         }
     }
 
-    fn refused(&self, name: &[u8], error: &[u8]) -> String {
+    pub fn refused(&self, name: &[u8], error: &[u8]) -> String {
         let advice = match error.split(|byte| *byte == b' ').next() {
             Some(b"NOAUTH") => "\nGive the password in REDISCLI_AUTH or with --pass.",
             Some(b"NOPERM") => {

@@ -8,6 +8,7 @@
 //! - `destination.rs`: the data directory that a restore writes to
 //! - `index.rs`: the file that lists the nodes of a cluster backup
 //! - `memory.rs`: reports that memory has run out, or is about to
+//! - `preflight.rs`: checks a running Redis before a migration
 //! - `progress.rs`: the progress bar
 //! - `restore.rs`: restores a backup, or an earlier state of an AOF
 //! - `settings.rs`: the file names and limits of the server that a restore is for
@@ -20,6 +21,7 @@ mod connection;
 mod destination;
 mod index;
 mod memory;
+mod preflight;
 mod progress;
 mod restore;
 mod settings;
@@ -31,6 +33,7 @@ pub use cluster::back_up_cluster;
 pub use connection::{Access, Address};
 pub use index::{is_cluster_backup, refuse_incomplete};
 pub use memory::{ReportingAllocator, warn_near_memory_limit};
+pub use preflight::{Preflight, preflight};
 pub use progress::Progress;
 pub use restore::{RestoreOptions, Restored, restore};
 pub use settings::{ServerConfig, Settings};

@@ -57,19 +57,15 @@ fn compress_option() -> Arg {
     .value_parser(|name: &str| Compression::named(name).ok_or("expected gzip, zstd or none"))
 }
 
-fn backup_command() -> Command {
+/// A subcommand with the options for connecting to a server.
+fn client_command(name: &'static str) -> Command {
     let tls_file = |name, value, help| {
         option(name, value, help)
             .value_parser(value_parser!(PathBuf))
             .requires("tls-or-uri")
     };
-    Command::new("backup")
-        .about("Writes a verified snapshot of a running server, or of every primary of a cluster")
+    Command::new(name)
         .disable_help_flag(true) // -h is the host, as in redis-cli
-        .arg(operand(
-            "OUT",
-            "The file to write, or - for standard output; with --cluster, a new or empty directory",
-        ))
         .arg(
             option("host", "HOST", "The server's host")
                 .short('h')
@@ -127,11 +123,6 @@ fn backup_command() -> Command {
                 .args(["tls", "uri"])
                 .multiple(true),
         )
-        .arg(compress_option())
-        .arg(flag(
-            "cluster",
-            "Back up every primary of the server's cluster",
-        ))
         .arg(
             option(
                 "timeout",
@@ -141,6 +132,32 @@ fn backup_command() -> Command {
             .value_parser(value_parser!(u32).range(1..))
             .default_value("60"),
         )
+        .arg(
+            Arg::new("help")
+                .long("help")
+                .help("Print help")
+                .action(ArgAction::Help),
+        )
+}
+
+fn preflight_command() -> Command {
+    client_command("preflight")
+        .about("Lists what a running Redis uses that Slotwise would refuse or do differently")
+        .after_help("It only reads. The exit status is 0 if every check ran and found nothing.")
+}
+
+fn backup_command() -> Command {
+    client_command("backup")
+        .about("Writes a verified snapshot of a running server, or of every primary of a cluster")
+        .arg(operand(
+            "OUT",
+            "The file to write, or - for standard output; with --cluster, a new or empty directory",
+        ))
+        .arg(compress_option())
+        .arg(flag(
+            "cluster",
+            "Back up every primary of the server's cluster",
+        ))
         .arg(flag(
             "progress",
             "Show the progress bar even if standard error is not a terminal",
@@ -151,12 +168,6 @@ fn backup_command() -> Command {
                 "Replace the file OUT once the new backup is complete",
             )
             .conflicts_with("cluster"),
-        )
-        .arg(
-            Arg::new("help")
-                .long("help")
-                .help("Print help")
-                .action(ArgAction::Help),
         )
 }
 
@@ -230,7 +241,7 @@ fn command_line() -> Command {
         .about("Backs up and restores servers; inspects, repairs and converts RDB and AOF files")
         .subcommand_required(true)
         .arg_required_else_help(true)
-        .subcommands([backup_command(), restore_command(), log_command()])
+        .subcommands([backup_command(), restore_command(), log_command(), preflight_command()])
         .subcommand(
             Command::new("merge")
                 .about("Merges the files into one RDB snapshot")
@@ -282,6 +293,7 @@ fn main() -> ExitCode {
     let outcome = match matches.subcommand() {
         Some(("backup", matches)) => run_backup(matches),
         Some(("restore", matches)) => run_restore(matches),
+        Some(("preflight", matches)) => run_preflight(matches),
         Some(("log", matches)) => run_log(matches),
         Some(("merge", matches)) => merge(matches),
         Some(("export", matches)) => run_export(matches),
@@ -375,7 +387,8 @@ fn access(matches: &ArgMatches, uri: Uri) -> Result<Access, String> {
     })
 }
 
-fn run_backup(matches: &ArgMatches) -> Result<bool, String> {
+/// The server that the options of `client_command` name.
+fn target(matches: &ArgMatches) -> Result<(Address, Access), String> {
     // Not parsed by clap, whose error would quote the password.
     let uri = value::<String>(matches, "uri")
         .map(|text| Uri::parse(&text))
@@ -391,7 +404,18 @@ fn run_backup(matches: &ArgMatches) -> Result<bool, String> {
             port,
         ),
     };
-    let (access, out) = (access(matches, uri)?, path(matches, "OUT"));
+    Ok((address, access(matches, uri)?))
+}
+
+fn run_preflight(matches: &ArgMatches) -> Result<bool, String> {
+    let (address, access) = target(matches)?;
+    let report = backup::preflight(&address, &access)?;
+    println!("{report}");
+    Ok(report.problems() == 0)
+}
+
+fn run_backup(matches: &ArgMatches) -> Result<bool, String> {
+    let ((address, access), out) = (target(matches)?, path(matches, "OUT"));
     let (compression, force) = (compression(matches, out), matches.get_flag("force"));
     let progress = Progress::new(matches.get_flag("progress") || std::io::stderr().is_terminal());
     let files = match matches.get_flag("cluster") {

@@ -1,0 +1,58 @@
+"""slotwise-dump preflight."""
+
+from contextlib import closing
+
+import pytest
+from persistence_kit import fails, succeeds, tool
+from replication_kit import FakePrimary
+from search_kit import run
+
+
+def resp(value):
+    if isinstance(value, list):
+        return b"*%d\r\n" % len(value) + b"".join(map(resp, value))
+    return f"${len(value)}\r\n{value}\r\n".encode()
+
+
+@pytest.mark.parametrize("kind", ["redis7", "redis8", "valkey9"])
+def test_an_ordinary_server_passes_and_only_gets_reads(servers, kind):
+    with getattr(servers, kind)() as peer, peer.client() as client:
+        run(client, "CONFIG RESETSTAT")
+        assert "No problems" in succeeds("preflight", "-u", f"redis://127.0.0.1:{peer.port}").stdout
+        sent = {line.split(":")[0].removeprefix("cmdstat_") for line in run(client, "INFO commandstats").decode().splitlines()[1:]}
+        assert sent == {"config|resetstat", "info", "config|get", "module|list"}
+
+
+def test_supported_indexes_pass(server, client):
+    run(client, "FT.CREATE idx ON JSON FILTER @n>1 LANGUAGE german SCHEMA $.n AS n NUMERIC SORTABLE $.t TEXT NOSTEM "
+                "$.v AS v VECTOR HNSW 6 TYPE FLOAT32 DIM 2 DISTANCE_METRIC L2")
+    assert "No problems" in succeeds("preflight", "-p", server.port).stdout
+
+
+def test_a_check_that_cannot_run_fails(server, client):
+    run(client, "ACL SETUSER default resetpass >secret -config")
+    assert "REDISCLI_AUTH" in fails("preflight", "-p", server.port)
+    done = tool("preflight", "-p", str(server.port), "-a", "secret")
+    assert done.returncode == 1 and "Not checked: the configuration" in done.stdout
+
+
+def test_every_kind_of_problem_is_listed():
+    vector = ["identifier", "v", "type", "VECTOR", "algorithm", "SVS-VAMANA", "data_type", "FLOAT32", "dim", "2", "distance_metric", "L2"]
+    replies = {
+        b"INFO": "redis_version:9.0.1\r\ncmdstat_get:calls=5,usec=1\r\ncmdstat_CL.THROTTLE:calls=3,usec=1\r\ncmdstat_script|debug:calls=1,usec=1",
+        b"CONFIG": ["maxmemory", "100", "preload-file", "rdb:/secret", "invented", "secret"],
+        b"MODULE": [["name", "cell"], ["name", "search", "args", ["INVENTED", "1"]]],
+        b"FT._LIST": ["idx"],
+        b"FT.INFO": ["index_definition", ["key_type", "HASH", "default_language", "klingon"], "attributes", [vector]],
+    }
+
+    def serve(link):
+        while True:
+            link.raw(resp(replies[link.request()[0]]))
+
+    with closing(FakePrimary(serve)) as peer:
+        done = tool("preflight", "-p", str(peer.port))
+    refused = ["command CL.THROTTLE", "directive invented", "directive preload-file", "index idx", "module cell", "module search", "version"]
+    expected = [*(f"Refused: {it}" for it in refused), "Different: command SCRIPT DEBUG", "Different: index idx", "Problems found: 9"]
+    assert [line[: len(start)] for line, start in zip(done.stdout.splitlines()[1:], expected, strict=True)] == expected
+    assert done.returncode == 1 and "secret" not in done.stdout
