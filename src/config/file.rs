@@ -148,6 +148,7 @@ pub fn load(
     let mut loader = Loader {
         values: default_values(&working_directory),
         renamed: Vec::new(),
+        explicit: Vec::new(),
         save_was_read: false,
         warnings: Vec::new(),
         users: Vec::new(),
@@ -189,6 +190,8 @@ pub fn check_directive(
 struct Loader<'a> {
     values: Vec<Value>,
     renamed: Vec<RenamedCommand>,
+    /// The directives that have had a line. As in Redis, module arguments do not override them.
+    explicit: Vec<usize>,
     /// The first `save` replaces the default save points, each further one adds to them.
     save_was_read: bool,
     warnings: Vec<String>,
@@ -259,7 +262,10 @@ impl Loader<'_> {
             return Ok(Next::Line);
         };
         let taken = match directive::find(name) {
-            Some(place) => self.take_directive(place, rest).map(|()| Next::Line),
+            Some(place) => {
+                self.explicit.push(place);
+                self.take_directive(place, rest).map(|()| Next::Line)
+            }
             None => {
                 self.take_file_directive(&String::from_utf8_lossy(name).to_ascii_lowercase(), rest)
             }
@@ -356,6 +362,9 @@ impl Loader<'_> {
         let reason = match Module::of_library(path) {
             Some(module) => {
                 for (index, value) in module_directives(module, arguments)? {
+                    if self.explicit.contains(&index) {
+                        continue;
+                    }
                     let name = directive::all()[index].name;
                     self.take_directive(index, &[value])
                         .map_err(|reason| format!("{name}: {reason}"))?;

@@ -456,7 +456,7 @@ fn loadmodule_of_a_built_in_module_is_accepted_with_a_message() {
 fn module_arguments_set_directives_and_do_not_undo_a_rewrite() {
     let text = b"loadmodule redistimeseries.so RETENTION_POLICY 20 chunk_type UNCOMPRESSED OSS_GLOBAL_PASSWORD x\n\
                  loadmodule redisearch.so NOGC MAXEXPANSIONS 7 MAXSEARCHRESULTS -1 MT_MODE MT_MODE_FULL\n\
-                 loadmodule redisbloom.so INITIAL_SIZE 400 CF_MAX_EXPANSIONS 9\n\
+                 cf-max-expansions 9\nloadmodule redisbloom.so INITIAL_SIZE 400 CF_MAX_EXPANSIONS 5\n\
                  loadmodule /lib/redisgears.so v8-plugin-path /lib/v8.so\n";
     let config = load_with(text, Around::default()).unwrap().config;
     for (name, value) in [

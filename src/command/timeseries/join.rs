@@ -144,6 +144,7 @@ pub(super) fn nrange(
         reply.integer(time);
         reply.array(width);
         columns.iter_mut().for_each(|it| it.write(reply, time));
+        reply.check()?;
         count += 1;
     }
     reply.array_at(start, count);

@@ -87,7 +87,9 @@ impl RangeReply {
                 .map_err(|_| ErrorReply::TS_TOO_MANY_BUCKETS);
             write_rows(reply, &rows, 0..rows.times.len());
             work += step.as_ref().unwrap_or(&0) + ROW_COST * rows.values.len();
-            self.count = step.map(|_| count + rows.times.len());
+            self.count = step
+                .and_then(|_| Ok(reply.check()?))
+                .map(|()| count + rows.times.len());
             rows.times.clear();
             rows.values.clear();
         }

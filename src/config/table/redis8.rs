@@ -1,4 +1,5 @@
-//! The directives that Redis 7.4 to 8.10 added to those of 7.2. CONFIG GET shows them when asked for by name.
+//! The directives that Redis 7.4 to 8.10 added to those of 7.2, and one that 7.0 dropped.
+//! CONFIG GET shows them when asked for by name.
 
 use super::{INT_MAX, LONG_COUNT, LONG_MAX, refused};
 use crate::config::directive::Change::AtRunTime;
@@ -48,6 +49,12 @@ pub(super) const DIRECTIVES: &[Directive] = &[
         refused("preloading a backup", ""),
     ),
     hidden("ts-libmr-protocol", Kind::TEXT, "INTERNAL", CLUSTER_QUERIES),
+    hidden(
+        "gopher-enabled",
+        Kind::YesNo,
+        "no",
+        refused("the Gopher protocol of Redis 6", "no"),
+    ),
     hidden("ts-topology-events", Kind::YesNo, "yes", CLUSTER_QUERIES),
     Directive::new(
         "slowlog-entry-max-argc",

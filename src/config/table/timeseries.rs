@@ -1,7 +1,7 @@
 //! The defaults of new time series.
 
 use crate::base::number::{parse_f64, parse_i64};
-use crate::config::directive::Change::{AtRunTime, Settled};
+use crate::config::directive::Change::AtRunTime;
 use crate::config::directive::Directive;
 use crate::config::directive::Role::{Accepted, Honoured};
 use crate::config::value::{Kind, Value};
@@ -53,7 +53,7 @@ pub(super) const DIRECTIVES: &[Directive] = &[
         None,
         Kind::Number(1, 16),
         "3",
-        Settled,
+        AtRunTime,
         Accepted("queries run on all shards"),
     ),
 ];

@@ -24,7 +24,7 @@ errors! {
     TS_INCREMENT = "invalid increase/decrease value";
     TS_INCREMENT_TOO_OLD = "timestamp must be equal to or higher than the maximum existing timestamp";
     TS_INCREMENT_NAN = "cannot increment/decrement NaN value";
-    TS_DELETE_BEYOND_RETENTION = "cannot delete from a compaction bucket that begins before the retention period";
+    TS_DELETE_BEYOND_RETENTION = "When a series has compactions, deleting samples or compaction buckets beyond the series retention period is not possible";
     TS_RETENTION = "Couldn't parse RETENTION";
     TS_CHUNK_SIZE = "Couldn't parse CHUNK_SIZE";
     TS_CHUNK_SIZE_RANGE = "CHUNK_SIZE value must be a multiple of 8 in the range [48 .. 1048576]";

@@ -134,7 +134,11 @@ impl Summary {
         let (sum, count) = (self.sum + value, self.count + 1.0);
         if !sum.is_finite() {
             let earlier = if count > 1.0 { self.average() } else { 0.0 };
-            self.mean = earlier * (self.count / count) + value / count;
+            // Unlike a weighted sum, this is exact for equal values.
+            self.mean = match earlier.is_finite() {
+                true => earlier + (value / count - earlier / count),
+                false => earlier + value,
+            };
         }
         (self.sum, self.count) = (sum, count);
         self.squares += value * value;

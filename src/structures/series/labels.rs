@@ -82,6 +82,11 @@ impl Matcher {
         let name = left.strip_suffix(b"!").unwrap_or(left);
         let mut values: Vec<Box<[u8]>> = match &right[1..] {
             [] => Vec::new(),
+            [b'(', list @ .., b')']
+                if !list.is_empty() && list.split(|byte| *byte == b',').any(<[u8]>::is_empty) =>
+            {
+                return None;
+            }
             [b'(', list @ .., b')'] => list
                 .split(|byte| *byte == b',')
                 .map(|it| unquoted(it).into())

@@ -127,6 +127,7 @@ def test_bad_input_is_refused_and_changes_nothing(rooms):
         "TS.ADD new 1 inf": "invalid value",
         "TS.ADD new 1 1 CHUNK_SIZE 50": "multiple of 8",
         "TS.ADD new 1 1 LABELS " + "a b " * 5000: "4096 labels",
+        "TS.QUERYINDEX kind=(temp,,wind)": "parsing labels",
         "TS.ALTER a RETENTION 5 IGNORE -1 0": "negative",
         "TS.INCRBY a 1 TIMESTAMP 5": "equal to or higher",
         "TS.MADD a 50 1 b": "wrong number",
@@ -174,6 +175,11 @@ def test_options_take_effect_after_labels(client):
 def test_ignore_applies_whenever_the_policy_of_a_write_is_last(client):
     run(client, "TS.ADD a 200 20 IGNORE 50 2", "TS.ADD a 210 21 ON_DUPLICATE LAST", "TS.INCRBY a 1 TIMESTAMP 220", "TS.ADD a 230 21")
     assert rows(client, "TS.RANGE a - +") == "200:20 230:21"
+
+
+def test_the_average_of_the_greatest_values_is_exact(client):
+    run(client, *(f"TS.ADD a {time} 1.7976931348623157E308" for time in range(3)))
+    assert rows(client, "TS.RANGE a - + AGGREGATION avg 5") == "0:1.7976931348623157E308"
 
 
 def test_values_that_redis_refuses_are_refused(client):
