@@ -212,6 +212,14 @@ pub fn is_open_elsewhere(file: &std::fs::File) -> bool {
     got != 0
 }
 
+/// Whether a write has failed for lack of space, or at a quota or size limit.
+pub fn is_disk_full(error: &io::Error) -> bool {
+    matches!(
+        error.raw_os_error(),
+        Some(libc::ENOSPC | libc::EDQUOT | libc::EFBIG)
+    )
+}
+
 /// Waits until the names in a directory are on the disk. Some file systems know no sync of directories and answer EINVAL or
 /// EBADF (9p, vboxsf, some of networks): there is nothing more to be done for the names there, and what needs them goes on.
 pub fn sync_directory(directory: &std::path::Path) -> std::io::Result<()> {

@@ -477,8 +477,12 @@ fn run(
         signal_hook::flag::register(signal, flag.clone())
             .map_err(|error| format!("Can't handle signals: {error}"))?;
     }
-    // Registered and never looked at: SIGHUP and SIGPIPE end nothing.
-    for signal in [signal_hook::consts::SIGHUP, signal_hook::consts::SIGPIPE] {
+    // Registered and never looked at: these signals end nothing. A file size limit then acts like a full disk.
+    for signal in [
+        signal_hook::consts::SIGHUP,
+        signal_hook::consts::SIGPIPE,
+        signal_hook::consts::SIGXFSZ,
+    ] {
         signal_hook::flag::register(signal, Arc::new(AtomicBool::new(false)))
             .map_err(|error| format!("Can't handle signals: {error}"))?;
     }

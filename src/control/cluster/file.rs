@@ -2,6 +2,9 @@
 //!
 //! A new version is written beside the file and renamed, so that a crash leaves the old one or the new one. The lock is
 //! on the file itself: the new one is locked before it replaces the old one, so there is no moment without a lock.
+//!
+//! A node must be able to vote and to record a failover on a full disk. So a spare file reserves the space for one version. When
+//! no new file can be written, the spare is overwritten in place, and the two files swap their names.
 
 use std::fs::{File, OpenOptions, TryLockError};
 use std::io::{self, Write};
@@ -9,6 +12,10 @@ use std::path::{Path, PathBuf};
 use std::sync::mpsc;
 
 use crate::base::affinity::Helper;
+use crate::base::sys::{is_disk_full, sync_directory};
+
+/// The spare has room for twice the content, in multiples of this.
+const SPARE_UNIT: usize = 16 * 1024;
 
 /// A file that only this process may write. Its methods block.
 #[derive(Debug)]
@@ -65,18 +72,46 @@ impl LockedFile {
     pub fn save(&mut self, bytes: &[u8], is_durable: bool) -> io::Result<()> {
         // CONFIG SET dir may change the working directory during the save.
         let path = std::path::absolute(&self.path)?;
-        let directory = path.parent().unwrap_or(&path);
-        let mut temporary = path.as_os_str().to_owned();
-        temporary.push(format!(".tmp-{}", std::process::id()));
-        let temporary = PathBuf::from(temporary);
+        match self.save_to_new_file(&path, bytes, is_durable) {
+            Err(error) if is_disk_full(&error) => {
+                self.save_to_spare(&path, bytes).or(Err(error))?
+            }
+            saved => saved?,
+        }
+        let _ = reserve_spare(&path, bytes.len()); // the next save tries again
+        Ok(())
+    }
+
+    fn save_to_spare(&mut self, path: &Path, bytes: &[u8]) -> io::Result<()> {
+        let (spare, old) = (sibling(path, "spare"), sibling(path, "spare-next"));
+        let mut file = OpenOptions::new().write(true).open(&spare)?;
+        file.try_lock().map_err(io::Error::from)?;
+        file.write_all(bytes)?;
+        file.set_len(bytes.len() as u64)?;
+        file.sync_all()?;
+        let _ = std::fs::remove_file(&old); // left by a crash
+        let is_kept = std::fs::hard_link(path, &old).is_ok();
+        std::fs::rename(&spare, path)?;
+        self.held = Some(file);
+        // The previous version must not be overwritten while a power loss could bring it back.
+        sync_directory(path.parent().unwrap_or(path))?;
+        if is_kept {
+            std::fs::rename(&old, &spare)?;
+        }
+        Ok(())
+    }
+
+    fn save_to_new_file(&mut self, path: &Path, bytes: &[u8], is_durable: bool) -> io::Result<()> {
+        let directory = path.parent().unwrap_or(path);
+        let temporary = sibling(path, &format!("tmp-{}", std::process::id()));
         let written = (|| {
             let mut file = File::create(&temporary)?;
             file.try_lock().map_err(io::Error::from)?;
             file.write_all(bytes)?;
             file.sync_all()?; // otherwise a power loss could leave an empty file
-            std::fs::rename(&temporary, &path)?;
+            std::fs::rename(&temporary, path)?;
             if is_durable {
-                crate::base::sys::sync_directory(directory)?;
+                sync_directory(directory)?;
             }
             Ok(file)
         })();
@@ -94,6 +129,23 @@ impl LockedFile {
             }
         }
     }
+}
+
+fn sibling(path: &Path, suffix: &str) -> PathBuf {
+    let mut name = path.as_os_str().to_owned();
+    name.push(format!(".{suffix}"));
+    name.into()
+}
+
+/// Creates or extends the spare of a file with `length` bytes.
+fn reserve_spare(path: &Path, length: usize) -> io::Result<()> {
+    let mut spare = OpenOptions::new()
+        .append(true)
+        .create(true)
+        .open(sibling(path, "spare"))?;
+    let wanted = (2 * length).next_multiple_of(SPARE_UNIT);
+    let missing = wanted.saturating_sub(spare.metadata()?.len() as usize);
+    spare.write_all(&vec![b'\n'; missing])
 }
 
 /// Starts a thread that closes the files sent to it, and ends when the sender is dropped.
