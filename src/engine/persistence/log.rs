@@ -102,7 +102,11 @@ impl Aof {
         if self.slow || !self.gates.is_empty() {
             self.gates_tick(cx, clients);
         }
-        if cx.index == 0 && cx.observatory.snapshots.log.write_error.load(Relaxed) != 0 {
+        let has_failed = cx.observatory.snapshots.log.write_error.load(Relaxed) != 0;
+        if self.always {
+            cx.gates.notes_reads = has_failed; // INFO and CONFIG must not wait for a full disk
+        }
+        if cx.index == 0 && has_failed {
             self.retry_appends(cx);
         }
     }
@@ -200,7 +204,7 @@ impl Aof {
             return;
         };
         if !log.may_try(cx.clock.steady_ms()) {
-            return;
+            return self.hold_unwritten(shard);
         }
         if shard.effects.is_empty() && !log.has_left() && !log.has_to_seal() {
             return;
@@ -265,7 +269,11 @@ impl Aof {
         if !is_repeated {
             log::warn!("Error writing to the AOF file: {error}");
         }
-        if self.always {
+        // A cluster node has to stay, because the others need its vote. After a failed sync the file has a gap.
+        let can_wait = cx.config.cluster_enabled
+            && sys::is_disk_full(error)
+            && cx.observatory.snapshots.log.sync_error.load(Relaxed) == 0;
+        if self.always && !can_wait {
             log::error!(
                 "Can't recover from AOF write error when the AOF fsync policy is 'always'. Exiting..."
             );
@@ -277,6 +285,20 @@ impl Aof {
             .log
             .write_error
             .store(errno, Relaxed);
+        self.hold_unwritten(shard);
+    }
+
+    /// Under `always`: makes the replies that depend on a shard wait for the commands that its log could not write.
+    #[cold]
+    fn hold_unwritten(&self, shard: &mut Shard) {
+        if let Some(log) = &mut shard.log
+            && self.always
+            && log.has_file()
+            && (!shard.effects.recorded().is_empty() || log.has_to_seal())
+        {
+            log.queue_unwritten(shard.effects.recorded());
+            shard.effects.clear();
+        }
     }
 
     /// Makes this turn's replies depend on what is in the shard's log.
@@ -378,6 +400,7 @@ impl Aof {
         };
         let status = &cx.observatory.snapshots.log;
         status.pending_syncs.fetch_sub(1, Relaxed);
+        status.completed_syncs.fetch_add(1, Relaxed);
         match -completion.result {
             error if error > 0 => self.sync_failed(cx, error),
             _ => sync.file.on_synced(sync.to),

@@ -140,6 +140,19 @@ impl Rewriting {
             return;
         }
         aof.flush_all(cx, held);
+        let is_stuck = |shard: &Shard| {
+            shard
+                .log
+                .as_ref()
+                .is_some_and(|log| log.is_stuck() && log.has_file())
+        };
+        if aof.is_always() && held.iter().any(|shard| is_stuck(shard)) {
+            log::warn!(
+                "Can't rewrite the AOF while replies wait for a failed write. Free disk space first."
+            );
+            status.log.rewrites.end(cx.clock.steady_ms(), false);
+            return;
+        }
         // Recovery cannot tell that a power failure has taken the end of an old file, and would replay the new one after the gap. The
         // other policies go back to an epoch, which a new file gets only when the old one is on disk.
         let positions = aof.sync_if_always(cx, held);
@@ -292,7 +305,9 @@ pub fn end_logs(cx: &mut Context, aof: &mut Aof, held: &mut Held) {
     let log = &cx.observatory.snapshots.log;
     for shard in held.iter_mut() {
         shard.effects.set_logged(false);
-        shard.log = None;
+        if let Some(mut ended) = shard.log.take() {
+            ended.drop_left();
+        }
         log.dirty.remove(shard.index);
         let counters = cx.observatory.core(shard.index);
         counters.log_bytes.set(0);

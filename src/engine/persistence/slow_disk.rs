@@ -15,6 +15,7 @@ use crate::base::slot::{Slot, key_slot};
 use crate::command::keys::key_places;
 use crate::command::spec::{Command, Flags, Group, Run};
 use crate::command::table::{CommandTable, Registered};
+use crate::config::AppendFsync;
 use crate::mesh::fragment::Fragment;
 use crate::net::Connection;
 use crate::persistence::aof::log::LogPosition;
@@ -305,7 +306,13 @@ fn read_slots(spec: &Command, args: &Args<'_>) -> Slots {
 
 fn is_clean(own: Option<&Shard>, slot: Slot) -> bool {
     own.is_some_and(|shard| {
-        shard.uncommitted == 0 && shard.log.as_ref().is_none_or(|log| log.is_clean(slot))
+        // A log knows which slots are written, but not which are synced.
+        let needs_sync = shard.config.appendfsync == AppendFsync::Always;
+        shard.uncommitted == 0
+            && shard
+                .log
+                .as_ref()
+                .is_none_or(|log| !needs_sync && log.is_clean(slot))
     })
 }
 

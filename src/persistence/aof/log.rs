@@ -467,6 +467,12 @@ impl Log {
         self.length = length;
     }
 
+    /// After a failed append: queues whole commands for the next one. Replies that need them synced wait until then.
+    pub fn queue_unwritten(&mut self, bytes: &[u8]) {
+        self.queue_sealed(bytes);
+        self.file.give_up(true);
+    }
+
     /// Updates the state after commands were appended, or given to the thread.
     fn take_over(&mut self, frame: Frame, bytes: &[u8]) {
         self.length += (frame.before.len() + bytes.len() + frame.behind.len()) as u64;

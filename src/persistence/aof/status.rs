@@ -40,6 +40,10 @@ pub struct LogStatus {
     pub delayed_syncs: AtomicU64,
     /// Running syncs (`aof_pending_bio_fsync`).
     pub pending_syncs: AtomicI64,
+    /// Syncs that have ended.
+    pub completed_syncs: AtomicU64,
+    /// Writes that the threads of slow logs have completed.
+    pub background_writes: AtomicU64,
     /// Size of all files after the last rewrite, or of the base at start (`aof_base_size`).
     pub base_bytes: AtomicU64,
     /// Size of all files except those that the shards append to.

@@ -166,6 +166,7 @@ impl Writer {
             }
             let length = chunk.bytes.len();
             self.done.fetch_add(length as u64, SeqCst);
+            self.status.log.background_writes.fetch_add(1, Relaxed);
             let mut queue = self.queue();
             queue.busy = false;
             queue.bytes -= length as u64;
