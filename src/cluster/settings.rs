@@ -51,6 +51,8 @@ pub struct Settings {
     pub hostname: String,
     /// cluster-announce-human-nodename; empty if there is none.
     pub node_name: String,
+    /// availability-zone; empty if there is none.
+    pub zone: String,
     /// cluster-lossless.
     pub lossless: bool,
     /// cluster-lossless-timeout, milliseconds.
@@ -91,6 +93,7 @@ impl Default for Settings {
             client_address: ClientAddress::default(),
             hostname: String::new(),
             node_name: String::new(),
+            zone: String::new(),
             lossless: false,
             lossless_timeout_ms: 400,
             replicas_min: 0,

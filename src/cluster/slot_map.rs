@@ -113,6 +113,17 @@ fn range_digest(first: usize, end: usize) -> i64 {
 }
 
 impl SlotMap {
+    /// This map with the cluster down.
+    pub fn to_down(&self) -> Self {
+        let facts = MapFacts {
+            is_down: true,
+            ..self.facts.clone()
+        };
+        SlotMap::new(facts, |slot| {
+            Some(self.owners[usize::from(slot)]).filter(|at| *at != NOBODY)
+        })
+    }
+
     /// A map in which `owner` gives each slot's owner as a place in `facts.nodes`.
     pub fn new(facts: MapFacts, owner: impl Fn(Slot) -> Option<u16>) -> Self {
         let nodes = facts.nodes.len();

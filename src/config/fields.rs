@@ -16,8 +16,8 @@ use super::choice::{
 };
 use super::directive::{self, Directive};
 use super::special::{
-    BufferLimits, SHUTDOWN_FORCE, SHUTDOWN_NOSAVE, SHUTDOWN_NOW, SHUTDOWN_SAVE, SLOT_STATS_CPU,
-    SLOT_STATS_NET,
+    BufferLimits, SHUTDOWN_FAILOVER, SHUTDOWN_FORCE, SHUTDOWN_NOSAVE, SHUTDOWN_NOW, SHUTDOWN_SAFE,
+    SHUTDOWN_SAVE, SLOT_STATS_CPU, SLOT_STATS_NET,
 };
 use super::table::timeseries::DefaultRule;
 use super::value::{Kind, Value};
@@ -42,7 +42,7 @@ pub enum ClientMemory {
     Percent(u8),
 }
 
-/// How a signal stops the server (`shutdown-on-sigterm`, `shutdown-on-sigint`).
+/// How the server stops (SHUTDOWN, `shutdown-on-sigterm`, `shutdown-on-sigint`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ShutdownWay {
     /// Whether a snapshot is written first; unless said, when there are save points.
@@ -51,6 +51,10 @@ pub struct ShutdownWay {
     pub now: bool,
     /// Also when the snapshot cannot be written.
     pub force: bool,
+    /// Not while this cluster node owns slots, unless `force`.
+    pub safe: bool,
+    /// A cluster primary first hands over to a replica.
+    pub failover: bool,
 }
 
 /// The optional metrics that CLUSTER SLOT-STATS reports (`cluster-slot-stats-enabled`).
@@ -170,6 +174,8 @@ impl FromValue for ShutdownWay {
             save,
             now: flags & SHUTDOWN_NOW != 0,
             force: flags & SHUTDOWN_FORCE != 0,
+            safe: flags & SHUTDOWN_SAFE != 0,
+            failover: flags & SHUTDOWN_FAILOVER != 0,
         })
     }
 }

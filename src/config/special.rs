@@ -32,8 +32,8 @@ pub(super) const SHUTDOWN_NOSAVE: u8 = 2;
 pub(super) const SHUTDOWN_NOW: u8 = 4;
 /// The bit of `force`.
 pub(super) const SHUTDOWN_FORCE: u8 = 8;
-const SHUTDOWN_SAFE: u8 = 16;
-const SHUTDOWN_FAILOVER: u8 = 32;
+pub(super) const SHUTDOWN_SAFE: u8 = 16;
+pub(super) const SHUTDOWN_FAILOVER: u8 = 32;
 
 /// The values of `cluster-slot-stats-enabled`, with their bits.
 pub(super) const SLOT_STATS: &[(&str, u8)] = &[
@@ -82,11 +82,6 @@ const EVENT_LETTERS: [(u8, u32); 21] = [
 const EVENTS_ALL: u32 = 0x2_27fc;
 /// `n`, `o` and `c`. CONFIG GET of Redis omits them next to `A`, although `A` does not include them.
 const EVENTS_HIDDEN_BY_ALL: u32 = 0b111 << 14;
-
-/// Whether shutdown flags include those that Valkey has for cluster nodes.
-pub(super) fn has_cluster_shutdown_flags(value: &Value) -> bool {
-    matches!(value, Value::Choice(flags) if flags & (SHUTDOWN_SAFE | SHUTDOWN_FAILOVER) != 0)
-}
 
 pub(super) fn parse(kind: &Kind, words: &[Vec<u8>], old: &Value) -> Result<Value, String> {
     match kind {

@@ -37,8 +37,8 @@ use super::logging;
 use super::oom::OomScore;
 use super::replication::Replication;
 use super::retention::Pruning;
+use super::shutdown::Shutdown;
 use super::shutdown::stop;
-use super::shutdown::{Shutdown, ShutdownOrder};
 use super::title::ProcessTitle;
 
 /// How often signals are checked and periodic work is done.
@@ -228,8 +228,13 @@ impl Control {
             bus.continue_slot_changes(&mut self.cx, &mut self.replication);
         }
         let now = steady_ms();
-        self.shutdown
-            .continue_shutdown(&mut self.cx, &self.acceptor, &mut self.replication, now);
+        self.shutdown.continue_shutdown(
+            &mut self.cx,
+            &self.acceptor,
+            &mut self.replication,
+            self.bus.as_deref_mut(),
+            now,
+        );
         if now >= self.next_cron_ms {
             let begun = ticks();
             self.next_cron_ms = now + CRON.as_millis() as i64;
@@ -251,7 +256,12 @@ impl Control {
             ));
             let hangs = self.heartbeat.check_cores(&self.cx);
             if let Some(bus) = &mut self.bus {
-                bus.set_silence(hangs);
+                bus.check_health(
+                    &mut self.cx,
+                    &mut self.replication,
+                    hangs,
+                    self.shutdown.is_under_way(),
+                );
             }
             self.pruning.prune_retained(&self.cx, now);
             self.cx.observatory.snapshots.set_key_delay(&self.cx.config);
@@ -528,13 +538,12 @@ impl Control {
                 };
                 self.cx.answer(from, ticket, answer);
             }
-            ControlAsk::Shutdown { save, now, force } => {
-                let order = ShutdownOrder { save, now, force };
+            ControlAsk::Shutdown(way) => {
                 self.shutdown.shut_down(
                     &mut self.cx,
                     &self.acceptor,
                     &mut self.replication,
-                    order,
+                    way,
                     Some((from, ticket)),
                 );
             }

@@ -1,5 +1,6 @@
 //! SHUTDOWN: waiting for replicas, the last snapshot, the stop.
 //!
+//! A cluster node first hands over (`cluster/departure.rs`).
 //! The server waits for replicas that lag, for `shutdown-timeout` seconds at most, and pauses writes meanwhile;
 //! SHUTDOWN ABORT cancels the stop. Then it writes the last snapshot, if one is wanted, and stops the cores.
 
@@ -8,12 +9,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::base::clock::steady_ms;
 use crate::base::sys;
-use crate::config::Supervised;
+use crate::config::{ShutdownWay, Supervised};
 use crate::mesh::message::{CoreAnswer, CoreAsk, CoreMessage};
 use crate::persistence::file;
 use crate::persistence::status::Purpose;
 use crate::resp::ErrorReply;
 
+use super::cluster::{Bus, Departure};
 use super::context::Context;
 use super::core::FINAL_SAVE;
 use super::listen::Acceptor;
@@ -24,22 +26,32 @@ const INSIST_MS: i64 = 1000;
 
 /// A stop that waits for replicas.
 struct Waiting {
-    save: Option<bool>,
-    force: bool,
+    way: ShutdownWay,
+    departure: Option<Departure>,
+    has_departed: bool,
+    holds_writes: bool,
     askers: Vec<(u16, u64)>,
     /// When to stop waiting, in milliseconds on the steady clock.
     until_ms: i64,
 }
 
-/// The arguments of SHUTDOWN.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct ShutdownOrder {
-    /// `Some(true)` SAVE, `Some(false)` NOSAVE.
-    pub save: Option<bool>,
-    /// Do not wait for replicas.
-    pub now: bool,
-    /// Stop even if saving fails.
-    pub force: bool,
+impl Waiting {
+    /// Pauses writes, which replicas might not get. A replica that is leaving its in-sync set has to apply its stream instead.
+    /// A former primary redirects the paused clients once its successor is ready for them.
+    fn update_pause(&mut self, cx: &mut Context, replication: &Replication) {
+        let holds = match self.departure {
+            _ if !replication.upstream.is_replica() => true,
+            Some(_) => self.holds_writes && !replication.upstream.is_linked(),
+            None => !self.has_departed,
+        };
+        if std::mem::replace(&mut self.holds_writes, holds) != holds {
+            match holds {
+                true => cx.hold_writes(),
+                false => cx.release_write_hold(),
+            }
+            cx.spread_pause();
+        }
+    }
 }
 
 /// The progress of a shutdown, and the signals that request one.
@@ -72,15 +84,15 @@ impl Shutdown {
         cx: &mut Context,
         acceptor: &Acceptor,
         replication: &mut Replication,
-        order: ShutdownOrder,
+        way: ShutdownWay,
         asker: Option<(u16, u64)>,
     ) {
-        if order.save == Some(false) && self.waits_for_script(cx) {
+        if way.save == Some(false) && self.waits_for_script(cx) {
             let waiting = self.end_wait(cx);
             let before = waiting.map(|waiting| waiting.askers);
             let before = before.or(self.end_final_save(cx)).unwrap_or_default();
             let askers = before.into_iter().chain(asker).collect();
-            self.finish_shutdown(cx, acceptor, replication, Some(false), order.force, askers);
+            self.finish_shutdown(cx, acceptor, replication, Some(false), way.force, askers);
             return;
         }
         if let Some(askers) = &mut self.stopping_for {
@@ -91,7 +103,7 @@ impl Shutdown {
             waiting.askers.extend(asker);
             return;
         }
-        let ShutdownOrder { save, now, force } = order;
+        let ShutdownWay { save, force, .. } = way;
         if save != Some(false)
             && let Some((from, ticket)) = asker
         {
@@ -111,16 +123,23 @@ impl Shutdown {
             cx.files.submit(|| sys::notify_systemd("STOPPING=1\n"));
         }
         let askers = asker.into_iter().collect();
-        let timeout = i64::from(cx.config.shutdown_timeout_s);
-        if now || timeout == 0 || replication.replicas.without_backups().count() == 0 {
+        let timeout = if way.now {
+            0
+        } else {
+            i64::from(cx.config.shutdown_timeout_s)
+        };
+        let departure = Departure::begin(cx, way.failover).filter(|_| timeout > 0 || way.failover);
+        let has_replicas = replication.replicas.without_backups().count() > 0;
+        if departure.is_none() && !way.safe && (timeout == 0 || !has_replicas) {
             self.finish_shutdown(cx, acceptor, replication, save, force, askers);
             return;
         }
         let until_ms = steady_ms().saturating_add(timeout * 1000);
-        cx.hold_writes();
-        self.waiting_to_stop = Some(Waiting {
-            save,
-            force,
+        let waiting = self.waiting_to_stop.insert(Waiting {
+            way,
+            departure,
+            has_departed: false,
+            holds_writes: false,
             askers,
             until_ms,
         });
@@ -128,9 +147,8 @@ impl Shutdown {
         status
             .stop_waits_until_ms
             .store(until_ms, Ordering::Relaxed);
-        // Pause writes: replicas might not get what is acknowledged to a client from here on.
-        cx.spread_pause();
-        if !replicas_are_ready(cx, replication) {
+        waiting.update_pause(cx, replication);
+        if waiting.departure.is_none() && !replicas_are_ready(cx, replication) {
             replication.replicas.ack_wanted = true;
             log::info!("Waiting for replicas before shutting down.");
         }
@@ -139,14 +157,19 @@ impl Shutdown {
     /// Whether a stop that is under way, asked for by a signal, cannot save before a script ends that runs too long.
     /// SHUTDOWN NOSAVE, which clients are told to send then, does not wait for the script.
     fn waits_for_script(&self, cx: &Context) -> bool {
-        let is_under_way = self.stopping_for.is_some() || self.waiting_to_stop.is_some();
-        is_under_way && !cx.observatory.scripts.busy_ones().is_empty()
+        self.is_under_way() && !cx.observatory.scripts.busy_ones().is_empty()
+    }
+
+    pub(super) fn is_under_way(&self) -> bool {
+        self.stopping_for.is_some() || self.waiting_to_stop.is_some()
     }
 
     /// Ends the wait for replicas, if there is one.
     fn end_wait(&mut self, cx: &mut Context) -> Option<Waiting> {
         let waiting = self.waiting_to_stop.take()?;
-        cx.release_write_hold();
+        if waiting.holds_writes {
+            cx.release_write_hold();
+        }
         Some(waiting)
     }
 
@@ -162,25 +185,43 @@ impl Shutdown {
         cx: &mut Context,
         acceptor: &Acceptor,
         replication: &mut Replication,
+        mut bus: Option<&mut Bus>,
         now: i64,
     ) {
-        let Some(waiting) = &self.waiting_to_stop else {
+        let Some(waiting) = &mut self.waiting_to_stop else {
             return;
         };
+        if let (Some(departure), Some(bus)) = (&mut waiting.departure, &mut bus) {
+            if departure.advance(cx, bus, replication) {
+                (waiting.departure, waiting.has_departed) = (None, true);
+                if !replication.upstream.is_replica() && !replicas_are_ready(cx, replication) {
+                    replication.replicas.ack_wanted = true;
+                }
+            }
+            waiting.update_pause(cx, replication);
+            if !waiting.has_departed {
+                return;
+            }
+        }
         let is_over = waiting.until_ms <= now;
-        if !is_over && (cx.is_spreading_pause() || !replicas_are_ready(cx, replication)) {
+        if !is_over
+            && (cx.is_spreading_pause()
+                || waiting.holds_writes && !replicas_are_ready(cx, replication))
+        {
             return;
         }
         log_lagging_replicas(replication, now);
-        if let Some(Waiting {
-            save,
-            force,
-            askers,
-            ..
-        }) = self.end_wait(cx)
-        {
-            self.finish_shutdown(cx, acceptor, replication, save, force, askers);
+        let Some(Waiting { way, askers, .. }) = self.end_wait(cx) else {
+            return;
+        };
+        if way.safe && !way.force && bus.is_some_and(|bus| bus.owns_slots()) {
+            log::warn!(
+                "This node owns slots, so a safe shutdown is refused. Fail over first, or add FORCE."
+            );
+            cx.spread_pause();
+            return fail_shutdown(cx, askers);
         }
+        self.finish_shutdown(cx, acceptor, replication, way.save, way.force, askers);
     }
 
     /// Begins the stop that a signal has asked for.
@@ -204,18 +245,12 @@ impl Shutdown {
             if name == "SIGINT" {
                 let now = steady_ms();
                 let last = std::mem::replace(&mut self.interrupted_ms, now);
-                let is_under_way = self.stopping_for.is_some() || self.waiting_to_stop.is_some();
-                if is_under_way || now - last < INSIST_MS {
+                if self.is_under_way() || now - last < INSIST_MS {
                     exit_at_once(cx);
                 }
             }
             log::warn!("Received {name} scheduling shutdown...");
-            let order = ShutdownOrder {
-                save: way.save,
-                now: way.now,
-                force: way.force,
-            };
-            self.shut_down(cx, acceptor, replication, order, None);
+            self.shut_down(cx, acceptor, replication, way, None);
         }
     }
 

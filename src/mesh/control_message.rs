@@ -5,6 +5,7 @@ use std::sync::{Arc, mpsc};
 use std::time::Instant;
 
 use crate::acl::User;
+use crate::config::ShutdownWay;
 use crate::replication::{Backlog, PeerFacts, Replid, SyncRequest};
 use crate::tls::Secured;
 
@@ -180,14 +181,7 @@ pub enum ControlAsk {
         waits: bool,
     },
     /// SHUTDOWN.
-    Shutdown {
-        /// `Some(true)` for SAVE, `Some(false)` for NOSAVE.
-        save: Option<bool>,
-        /// NOW: do not wait for replicas.
-        now: bool,
-        /// FORCE: stop even if saving fails.
-        force: bool,
-    },
+    Shutdown(ShutdownWay),
     /// DEBUG REPLICATE with a command that is put into the stream unchanged; `None` for DEBUG
     /// CHANGE-REPL-ID.
     DebugStream(Option<Vec<u8>>),
@@ -357,9 +351,10 @@ pub enum Replicated {
 impl ClusterAsk {
     fn may_change_role(&self) -> bool {
         let subcommand = self.args.get(1).map_or(&[][..], Vec::as_slice);
-        ["REPLICATE", "RESET", "FAILOVER"]
-            .iter()
-            .any(|name| subcommand.eq_ignore_ascii_case(name.as_bytes()))
+        !self.from_primary
+            && ["REPLICATE", "RESET", "FAILOVER"]
+                .iter()
+                .any(|name| subcommand.eq_ignore_ascii_case(name.as_bytes()))
     }
 }
 

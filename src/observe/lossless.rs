@@ -97,7 +97,15 @@ impl<'a> LosslessInfo<'a> {
         for (name, help) in [
             ("record_version", "Version of the membership record"),
             ("keepers", "Nodes that keep the membership record"),
-            ("keepers_reachable", "Keepers that this node can reach"),
+            ("keepers_reachable", "Reachable keepers that can vote"),
+            (
+                "survives_host_loss",
+                "Whether all slots stay up if any one host fails",
+            ),
+            (
+                "survives_zone_loss",
+                "Whether all slots stay up if any one zone fails",
+            ),
             ("in_sync", "Whether this node is in its in-sync set"),
             ("groups", "Primaries with slots"),
             ("single_copy_groups", "Groups without an in-sync replica"),
@@ -105,6 +113,16 @@ impl<'a> LosslessInfo<'a> {
             if let Some(count) = self.count(name) {
                 put(name, Gauge.word(), help, &[], Count(count));
             }
+        }
+        if let Some(health) = self.text("health") {
+            let help = "Whether this node can do its job";
+            put(
+                "healthy",
+                Gauge.word(),
+                help,
+                &[],
+                Count((health == "ok").into()),
+            );
         }
         if let Some(count) = self.count("commits") {
             let help = "Batches of writes committed";

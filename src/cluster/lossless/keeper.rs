@@ -19,6 +19,8 @@ const LEADER_TICKS: usize = 8;
 const ELECTION_TICKS: std::ops::Range<usize> = 9..17;
 /// Repeated failed elections double the timeout up to this many times, so that keepers with slow disks can still elect a leader.
 const BACKOFF_MAX: u64 = 4;
+/// A leader steps down if its save takes this much longer than those of a majority. It applies only entries that it has saved.
+const OUTPACED_TICKS: usize = 32;
 /// The most bytes of entries in one message.
 const APPEND_BYTES_MAX: u64 = 1 << 20;
 
@@ -41,6 +43,8 @@ pub struct Keeper {
     unsaved: Option<Unsaved>,
     outbox: Vec<RaftMessage>,
     election_ticks: usize,
+    /// For how long the other keepers have committed entries that the running save of this leader has yet to store.
+    outpaced_ticks: usize,
     /// The last term in which a leader was known.
     led_term: u64,
     /// The term, index and ID of each proposal that this leader has appended but not applied.
@@ -70,6 +74,7 @@ impl Keeper {
             unsaved: None,
             outbox: Vec::new(),
             election_ticks: ELECTION_TICKS.start,
+            outpaced_ticks: 0,
             appended: Vec::new(),
         }
     }
@@ -118,6 +123,14 @@ impl Keeper {
     }
 
     pub fn tick(&mut self, random: &mut Random) {
+        if self.is_leader() && self.node.raft.raft_log.committed > self.node.raft.raft_log.persisted
+        {
+            self.outpaced_ticks += 1;
+            if self.outpaced_ticks >= OUTPACED_TICKS {
+                let term = self.node.raft.term;
+                self.node.raft.become_follower(term, raft::INVALID_ID);
+            }
+        }
         // A candidate's requests are sent only after the save, so its timeout must not run meanwhile.
         if !self.is_leader() && (self.saving.is_some() || self.unsaved.is_some()) {
             return;
@@ -283,6 +296,7 @@ impl Keeper {
 
     /// That save is on disk.
     pub fn end_save(&mut self) {
+        self.outpaced_ticks = 0;
         if let Some(saved) = self.saving.take() {
             self.node.on_persist_ready(saved.ready);
             self.outbox.extend(saved.messages);

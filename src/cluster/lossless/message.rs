@@ -8,6 +8,7 @@ use super::change::Proposal;
 use super::keeper::RaftMessage;
 use super::policy::DataPosition;
 use super::record::{Identity, Incarnation, Member, Record, Version, encode};
+use super::report::Report;
 use crate::cluster::NodeId;
 use crate::cluster::packet::{self, ModuleMessage};
 
@@ -132,5 +133,11 @@ pub(in crate::cluster) enum Message {
         member: Member,
         position: DataPosition,
         is_from_files: bool,
+    },
+    /// The answer to a status, and sent to all nodes when it changes. Releases that do not know a message ignore it.
+    Report(Report),
+    /// The primary of this epoch invites the receiver to replace it.
+    HandOver {
+        epoch: u64,
     },
 }

@@ -11,6 +11,7 @@
 //! - `proposals.rs`: this node's changes on their way into the record
 //! - `raft_log.rs`: the storage that the Raft library reads
 //! - `record.rs`: the membership record
+//! - `report.rs`: each node's verdict on its own health
 //! - `suspicion.rs`: failure detection on replicas and keepers
 //! - `tenure.rs`: a primary's lease and in-sync set
 //! - `timing.rs`: the intervals that derive from `cluster-lossless-timeout`
@@ -24,6 +25,7 @@ pub mod policy;
 pub(super) mod proposals;
 mod raft_log;
 pub(super) mod record;
+pub mod report;
 pub(super) mod suspicion;
 pub(super) mod tenure;
 pub(super) mod timing;

@@ -9,6 +9,7 @@ use super::change::Change;
 use super::message::{Grant, Heartbeat};
 use super::policy::{CommitRule, ReplicaProgress, ReplicaState, ReplicationStatus};
 use super::record::{Group, Member};
+use super::report::{NodeHealth, Reports};
 use super::timing::Timing;
 use crate::cluster::NodeId;
 use crate::resp::ErrorReply;
@@ -23,6 +24,7 @@ const PATIENCE_DIVISOR: i64 = 5;
 pub struct Inputs<'a> {
     pub group: &'a Group,
     pub replication: &'a ReplicationStatus,
+    pub reports: &'a Reports,
     pub timing: Timing,
     /// The clock of timeouts, which stands still while this node is not scheduled.
     pub now_ms: i64,
@@ -34,6 +36,22 @@ pub struct Inputs<'a> {
     pub is_sole_primary: bool,
     /// A change of the in-sync set is waiting for its outcome.
     pub is_proposing: bool,
+}
+
+impl Inputs<'_> {
+    fn health(&self, member: &Member) -> NodeHealth {
+        self.reports.of(member.node).health
+    }
+
+    /// How long the primary waits for a replica that applies nothing. A busy one gets more time than one whose disk is at fault.
+    fn progress_limit_ms(&self, member: &Member) -> i64 {
+        match (self.health(&self.group.primary.member), self.health(member)) {
+            (NodeHealth::Ok, NodeHealth::DiskSlow | NodeHealth::DiskStalled) => {
+                self.timing.removal_ms()
+            }
+            _ => self.timing.stall_ms(),
+        }
+    }
 }
 
 /// A replica that is in sync or connected.
@@ -101,7 +119,9 @@ impl Replica {
             Some(ReplicaState::FullSync) => "needs a full sync",
             Some(ReplicaState::Diverged) => "has failed to apply a write",
             _ if now_ms - self.online_ms >= timing.removal_ms() => "is disconnected",
-            _ if now_ms - self.progress_ms >= timing.stall_ms() => "makes no progress",
+            _ if now_ms - self.progress_ms >= inputs.progress_limit_ms(member) => {
+                "makes no progress"
+            }
             _ => return None,
         })
     }
@@ -115,7 +135,8 @@ impl Replica {
         };
         let patience_ms =
             ((inputs.now_ms - self.offline_ms) / PATIENCE_DIVISOR).min(timing.stall_ms() / 2);
-        let qualifies = self.lag_ms? <= timing.suspicion_ms().max(patience_ms)
+        let qualifies = self.lag_ms? <= timing.heartbeat_ms().max(patience_ms)
+            && inputs.health(&member) != NodeHealth::Stopping
             && grant.is_linked
             && member.replica_id() == link.id
             && self.lease_until_ms > inputs.boot_ms
@@ -135,6 +156,8 @@ pub struct Tenure {
     replicas: BTreeMap<NodeId, Replica>,
     /// Earlier primaries have stopped, and the in-sync replicas have all data that this node had at its promotion.
     is_established: bool,
+    /// When the tenure began, until it has had its first lease.
+    starting_ms: Option<i64>,
     /// When the primary last had a lease.
     leased_ms: i64,
     /// The reply to clients while no output can be released in the near future.
@@ -148,6 +171,7 @@ impl Tenure {
             epoch,
             replicas: BTreeMap::new(),
             is_established: is_first,
+            starting_ms: Some(now_ms),
             leased_ms: now_ms,
             outage: None,
         }
@@ -157,6 +181,12 @@ impl Tenure {
     pub fn assume_failed(&mut self, node: NodeId, now_ms: i64, timing: Timing) {
         self.replicas
             .insert(node, Replica::new(now_ms - timing.removal_ms()));
+    }
+
+    /// Whether the promotion is recent, and clients wait for the first lease.
+    pub fn is_starting(&self, now_ms: i64, timing: Timing) -> bool {
+        self.starting_ms
+            .is_some_and(|since_ms| now_ms - since_ms < timing.lease_ms)
     }
 
     /// A heartbeat for each replica.
@@ -205,13 +235,21 @@ impl Tenure {
         let mut changes: Vec<_> = group.replicas.iter().filter_map(removal).collect();
         let removable = group.replicas.len().saturating_sub(inputs.replicas_min);
         if changes.is_empty() && self.rule(group).lease_until_ms > inputs.boot_ms {
-            self.leased_ms = now_ms;
+            (self.leased_ms, self.starting_ms) = (now_ms, None);
         }
         self.outage = match changes.len() > removable {
             true => Some(ErrorReply::LOSSLESS_NO_REPLICAS),
             false => (now_ms - self.leased_ms >= inputs.timing.stall_ms())
                 .then_some(ErrorReply::LOSSLESS_NO_LEASE),
         };
+        // An earlier primary that is stopping ends its lease only by following this one, so it stays until it has.
+        if self.is_established && inputs.health(&group.primary.member) != NodeHealth::Stopping {
+            let is_leaving = |member: &&Member| {
+                inputs.health(member) == NodeHealth::Stopping && fault(member).is_none()
+            };
+            let leaving = group.replicas.iter().filter(is_leaving);
+            changes.extend(leaving.map(|member| (Change::RemoveReplica(*member), "is stopping")));
+        }
         changes.truncate(removable);
         if inputs.is_proposing {
             return Vec::new();

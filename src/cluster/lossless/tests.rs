@@ -6,9 +6,10 @@ use super::change::{Change, Command, Proposal, Rejection, SlotChange};
 use super::file::{DurableState, Proof};
 use super::keeper::RaftLog;
 use super::message::{Envelope, Grant, Message};
-use super::placement::{Candidate, choose};
+use super::placement::{Candidate, Location, choose};
 use super::policy::{ReplicaProgress, ReplicaState, ReplicationStatus};
 use super::record::{Generation, Handoff, Identity, Incarnation, Member, Record, encode};
+use super::report::{NodeHealth, Report, Reports};
 use super::tenure::{Inputs, Tenure};
 use super::timing::Timing;
 use crate::base::random::Random;
@@ -240,6 +241,7 @@ struct Primary {
     tenure: Tenure,
     is_caught_up: bool,
     replicas_min: usize,
+    reports: Reports,
     is_sole_primary: bool,
 }
 
@@ -250,6 +252,7 @@ impl Primary {
             tenure: Tenure::new(1, false, 0),
             is_caught_up: true,
             replicas_min: 0,
+            reports: Reports::default(),
             is_sole_primary: true,
         }
     }
@@ -268,6 +271,7 @@ impl Primary {
                 replicas: vec![link],
                 linked_epoch: None,
             },
+            reports: &self.reports,
             timing: TIMING,
             now_ms,
             boot_ms: now_ms,
@@ -362,7 +366,8 @@ fn keepers_are_odd_in_number_and_spread_over_hosts() {
         let candidates = hosts.chars().zip(0..).map(|(host, number)| Candidate {
             node: id(number),
             disk: number.into(),
-            host: IpText::new(&format!("10.0.0.{host}")).unwrap(),
+            location: Location::new(None, IpText::new(&format!("10.0.0.{host}")).unwrap()),
+            is_primary: false,
             is_keeper: false,
             has_failed: false,
         });
@@ -372,6 +377,51 @@ fn keepers_are_odd_in_number_and_spread_over_hosts() {
             .map(|(_, disk)| char::from(hosts.as_bytes()[*disk as usize]))
             .collect();
         assert_eq!(chosen, expected);
+    }
+}
+
+#[test]
+fn keepers_leave_a_zone_or_subnet_that_has_most_of_them() {
+    for has_zones in [true, false] {
+        let candidates = (0..9).map(|number: u8| {
+            let subnet = if has_zones { number } else { number / 3 };
+            let host = IpText::new(&format!("10.0.{subnet}.{number}")).unwrap();
+            Candidate {
+                node: id(number),
+                disk: number.into(),
+                location: Location::new(has_zones.then_some(u64::from(number / 3)), host),
+                is_keeper: number < 5,
+                is_primary: false,
+                has_failed: false,
+            }
+        });
+        let chosen: Vec<u64> = choose(candidates.collect())
+            .iter()
+            .map(|(_, disk)| *disk)
+            .collect();
+        assert_eq!(chosen, [0, 3, 6, 1, 4]);
+    }
+}
+
+#[test]
+fn a_stopping_replica_is_removed_at_once_unless_it_is_required() {
+    for (replicas_min, removals) in [(0, 1), (1, 0)] {
+        let mut primary = Primary {
+            replicas_min,
+            ..Primary::new()
+        };
+        primary.tick(0);
+        primary.grant(0);
+        let report = Report {
+            health: NodeHealth::Stopping,
+            ..Report::default()
+        };
+        primary.reports.update(id(2), report);
+        assert_eq!(
+            primary.tick(25),
+            vec![Change::RemoveReplica(node(2).member); removals]
+        );
+        assert_eq!((primary.rule(), primary.tenure.outage), ((1, 380), None));
     }
 }
 

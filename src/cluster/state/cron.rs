@@ -56,7 +56,7 @@ impl Cluster {
             self.election_step();
             self.migrate_if_needed();
         }
-        if self.health.is_down {
+        if self.health.needs_ticks() {
             self.todo.health = true;
         }
     }

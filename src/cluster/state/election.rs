@@ -238,7 +238,7 @@ impl Cluster {
     }
 
     /// The replicas of `primary` that may stand for election, except this node.
-    fn candidates(&self, primary: NodeKey) -> impl Iterator<Item = &Node> {
+    pub(super) fn candidates(&self, primary: NodeKey) -> impl Iterator<Item = &Node> {
         let excluded = NodeFlags::MYSELF | NodeFlags::NO_FAILOVER | NodeFlags::FAIL;
         let replicas = self.nodes[primary].replicas.iter();
         replicas

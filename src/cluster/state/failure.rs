@@ -10,6 +10,13 @@ use super::table::NodeKey;
 const TIMEOUTS: i64 = 2;
 
 impl Cluster {
+    /// Whether this node is a primary whose failure the others could answer with an election.
+    pub fn is_replaceable(&self) -> bool {
+        self.me().is_voter()
+            && self.health.size > self.health.quorum()
+            && self.candidates(self.myself).next().is_some()
+    }
+
     /// `from` says that it cannot reach `about`.
     pub(super) fn add_report(&mut self, about: NodeKey, from: NodeKey) {
         let now_ms = self.now_ms;
@@ -129,6 +136,7 @@ impl Cluster {
     /// `key` has answered on the link that this node opened to it.
     pub(super) fn reached(&mut self, key: NodeKey) {
         let (now_ms, undo_ms) = (self.now_ms, self.settings.timeout_ms() * TIMEOUTS);
+        let is_lossless = self.is_lossless();
         let node = &mut self.nodes[key];
         node.answered_ping_ms = node.answered_ping_ms.max(node.ping_sent_ms);
         (node.pong_received_ms, node.ping_sent_ms) = (now_ms, 0);
@@ -144,6 +152,8 @@ impl Cluster {
             "replica is reachable again"
         } else if node.slot_count == 0 {
             "master without slots is reachable again"
+        } else if is_lossless {
+            "master is reachable again" // no election depends on the flag
         } else if now_ms - node.fail_ms > undo_ms {
             "is reachable again and nobody is serving its slots after some time"
         } else {

@@ -68,7 +68,11 @@ impl Cluster {
             .has(NodeFlags::PFAIL | NodeFlags::FAIL);
         if is_lost && !is_failing && !flags.has(NodeFlags::NO_ADDRESS) {
             // The sender can reach it, maybe at another address.
-            if let Some(address) = self.entry_address(&told.entry()) {
+            let entry = told.entry();
+            if entry.ping_sent_s == 0 {
+                self.on_reached_by_other(key);
+            }
+            if let Some(address) = self.entry_address(&entry) {
                 self.move_to(key, address);
             }
         }

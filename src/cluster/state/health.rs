@@ -1,12 +1,15 @@
 //! Whether the cluster is up, which decides what clients get (specification, 5.6).
 
 use super::super::flags::NodeFlags;
-use super::Cluster;
+use super::super::node_id::NodeId;
+use super::{Cluster, Node, NodeKey};
 
 /// How long a primary does not serve clients after its start, in milliseconds: it may have been replaced.
 pub(super) const WRITABLE_MS: i64 = 2000;
 /// Bounds of the time after a partition during which a primary does not serve either.
 const REJOIN_MS: (i64, i64) = (500, 5000);
+/// Another node's contact with a primary counts for this many node timeouts.
+const INDIRECT_TIMEOUTS: i64 = 2;
 
 /// What is known of the cluster as a whole.
 #[derive(Debug)]
@@ -19,6 +22,8 @@ pub(in crate::cluster) struct Health {
     first_ms: Option<i64>,
     /// When this node last reached only a minority.
     pub(super) minority_ms: Option<i64>,
+    /// In lossless mode: the primaries that only other nodes reach, and until when that counts.
+    indirect: Vec<(NodeId, i64)>,
 }
 
 impl Default for Health {
@@ -28,11 +33,21 @@ impl Default for Health {
             size: 1,
             first_ms: None,
             minority_ms: None,
+            indirect: Vec::new(),
         }
     }
 }
 
 impl Health {
+    /// Whether the state can change by time alone.
+    pub(super) fn needs_ticks(&self) -> bool {
+        self.is_down || !self.indirect.is_empty()
+    }
+
+    fn is_missing(&self, node: &Node, flags: NodeFlags) -> bool {
+        node.flags.has(flags) && self.indirect.iter().all(|(id, _)| *id != node.id)
+    }
+
     /// Votes that are a majority.
     pub(in crate::cluster) fn quorum(&self) -> usize {
         self.size / 2 + 1
@@ -40,18 +55,37 @@ impl Health {
 }
 
 impl Cluster {
+    /// Another node gets answers from one that this node cannot reach. A lossless primary then still serves, and leases rule out a
+    /// split brain, so the cluster stays up.
+    pub(super) fn on_reached_by_other(&mut self, key: NodeKey) {
+        let node = &self.nodes[key];
+        if self.is_lossless() && node.is_voter() && self.is_overdue(key) {
+            let until_ms = self.now_ms + INDIRECT_TIMEOUTS * self.settings.timeout_ms();
+            self.health.indirect.retain(|(id, _)| *id != node.id);
+            self.health.indirect.push((node.id, until_ms));
+        }
+    }
+
     /// Checks whether the cluster is up.
     pub(super) fn check_health(&mut self) {
         self.todo.health = false;
         let now_ms = self.now_ms;
+        let is_lossless = self.is_lossless();
+        self.health
+            .indirect
+            .retain(|(_, until_ms)| is_lossless && *until_ms > now_ms);
         let voters = self.nodes.iter().filter(|(_, node)| node.is_voter());
         let (mut size, mut reachable) = (0, 0);
         for (_, node) in voters {
             size += 1;
-            reachable += usize::from(!node.flags.has(NodeFlags::PFAIL | NodeFlags::FAIL));
+            reachable += usize::from(
+                !self
+                    .health
+                    .is_missing(node, NodeFlags::PFAIL | NodeFlags::FAIL),
+            );
         }
         // Without a lease, a primary waits after a start or a partition to hear whether it has been replaced.
-        let must_wait = self.me().is_primary() && !self.is_lossless();
+        let must_wait = self.me().is_primary() && !is_lossless;
         let first_ms = *self.health.first_ms.get_or_insert(now_ms);
         if must_wait && self.health.is_down && now_ms - first_ms < WRITABLE_MS {
             return;
@@ -95,7 +129,7 @@ impl Cluster {
                 return false;
             };
             // Neighbouring slots mostly have the same owner.
-            if last != Some(*key) && self.nodes[*key].has_failed() {
+            if last != Some(*key) && self.health.is_missing(&self.nodes[*key], NodeFlags::FAIL) {
                 return false;
             }
             last = Some(*key);

@@ -51,8 +51,9 @@ fn in_cluster(config: &Config) -> Result<(), ErrorReply> {
 
 /// Asks the control core.
 fn ask(context: &mut Context<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    if args.caller.primary && !(context.core.config.cluster_enabled && args.is(1, "SETSLOT")) {
-        // Only a cluster node has a use for its primary's SETSLOT.
+    let is_replicated = || args.is(1, "SETSLOT") || args.is(1, "FAILOVER");
+    if args.caller.primary && !(context.core.config.cluster_enabled && is_replicated()) {
+        // Only a cluster node has a use for its primary's SETSLOT and FAILOVER.
         reply.ok();
         return Ok(Step::Done);
     }

@@ -44,6 +44,7 @@ pub(in crate::command) use command::access_of;
 pub use snapshot::{prepare_reload, reload_snapshot, save_here};
 
 use crate::base::clock::unix_us;
+use crate::config::ShutdownWay;
 use crate::mesh::control_message::ControlAsk;
 use crate::mesh::message::{Ask, CoreAnswer};
 use crate::resp::request::Args;
@@ -370,16 +371,20 @@ fn monitor_begins(
 
 /// Where all goes well there is no answer: the connection closes.
 fn shutdown(_: &mut Context<'_>, args: &Args<'_>, _: &mut Reply<'_>) -> Outcome {
-    let (mut save, mut now, mut force, mut abort) = (None, false, false, false);
+    let (mut way, mut abort) = (ShutdownWay::default(), false);
     for place in 1..args.len() {
-        if args.is(place, "NOSAVE") && save != Some(true) {
-            save = Some(false);
-        } else if args.is(place, "SAVE") && save != Some(false) {
-            save = Some(true);
+        if args.is(place, "NOSAVE") && way.save != Some(true) {
+            way.save = Some(false);
+        } else if args.is(place, "SAVE") && way.save != Some(false) {
+            way.save = Some(true);
         } else if args.is(place, "NOW") {
-            now = true;
+            way.now = true;
         } else if args.is(place, "FORCE") {
-            force = true;
+            way.force = true;
+        } else if args.is(place, "SAFE") {
+            way.safe = true;
+        } else if args.is(place, "FAILOVER") {
+            way.failover = true;
         } else if args.is(place, "ABORT") {
             abort = true;
         } else {
@@ -392,7 +397,7 @@ fn shutdown(_: &mut Context<'_>, args: &Args<'_>, _: &mut Reply<'_>) -> Outcome 
     let ask = if abort {
         ControlAsk::AbortShutdown
     } else {
-        ControlAsk::Shutdown { save, now, force }
+        ControlAsk::Shutdown(way)
     };
     Ok(Step::Ask {
         ask: Ask::Control(ask),

@@ -2,6 +2,7 @@
 
 use crate::command::client::Step;
 use crate::command::desk::Desk;
+use crate::config::ShutdownWay;
 use crate::mesh::control_message::ControlAsk;
 use crate::mesh::message::{Ask, CoreAnswer};
 use crate::observe::slowlog::shortened;
@@ -270,11 +271,13 @@ fn shutdown_and_monitor_ask_the_control_core() {
     desk.line("SHUTDOWN NOSAVE NOW FORCE");
     assert!(matches!(
         desk.asked.pop(),
-        Some(Ask::Control(ControlAsk::Shutdown {
+        Some(Ask::Control(ControlAsk::Shutdown(ShutdownWay {
             save: Some(false),
             now: true,
-            force: true
-        }))
+            force: true,
+            safe: false,
+            failover: false
+        })))
     ));
     desk.line("SHUTDOWN ABORT");
     assert!(matches!(

@@ -1,6 +1,6 @@
 //! The process, its log, what it measures about itself, and who may do what.
 
-use super::{COUNT, INT_MAX, LONG_COUNT, only};
+use super::{COUNT, INT_MAX, LONG_COUNT};
 use crate::config::choice::{
     ChannelDefault, CompatVersion, LogLevel, OomScoreAdj, PropagationErrors, ProtectedAction,
     Supervised, SyslogFacility,
@@ -8,18 +8,13 @@ use crate::config::choice::{
 use crate::config::directive::Change::{AtRunTime, AtStart, Settled};
 use crate::config::directive::Directive;
 use crate::config::directive::Role::{self, Accepted, Honoured};
+use crate::config::title;
 use crate::config::value::Kind;
-use crate::config::{special, title};
 
 const SANITIZE: &[(&str, u8)] = &[("no", 0), ("yes", 1), ("clients", 2)];
 const PROTECTED: Kind = Kind::Choice(ProtectedAction::NAMES);
 
 const FOR_DEBUGGING_REDIS: Role = Accepted("it exists to debug Redis itself");
-const SHUTDOWN: Role = only(
-    special::has_cluster_shutdown_flags,
-    "the shutdown options safe and failover",
-    "default",
-);
 
 pub(super) const DIRECTIVES: &[Directive] = &[
     Directive::new(
@@ -47,18 +42,16 @@ pub(super) const DIRECTIVES: &[Directive] = &[
         Kind::ShutdownFlags,
         "default",
         AtRunTime,
-        SHUTDOWN,
-    )
-    .refused_in_cluster_only(),
+        Honoured,
+    ),
     Directive::new(
         "shutdown-on-sigterm",
         None,
         Kind::ShutdownFlags,
         "default",
         AtRunTime,
-        SHUTDOWN,
-    )
-    .refused_in_cluster_only(),
+        Honoured,
+    ),
     Directive::new("shutdown-timeout", None, COUNT, "10", AtRunTime, Honoured),
     Directive::new(
         "set-proc-title",

@@ -140,6 +140,10 @@ impl Bus {
             });
             return;
         }
+        if ask.from_primary && is_word(&ask, 1, "FAILOVER") {
+            self.on_failover_of_primary(&ask);
+            return cx.answer(asker.0, asker.1, CoreAnswer::Done);
+        }
         if ask.from_primary && is_word(&ask, 1, "SETSLOT") {
             self.set_slot_of_primary(&ask);
             return cx.answer(asker.0, asker.1, CoreAnswer::Done);

@@ -3,11 +3,15 @@
 //! No node, client or data core may learn of a change that a crash could undo. So everything that the state machine decides
 //! after a durable save waits for that save, and then happens in its original order.
 
-use crate::cluster::{Action, Save};
+use std::sync::Arc;
+
+use crate::cluster::{Action, Save, SlotMap};
 use crate::control::context::Context;
 use crate::control::replication::Replication;
+use crate::mesh::message::CoreAsk;
 
 use super::Bus;
+use super::health::Stall;
 use super::writer::{FileWriter, SaveQueue};
 
 type Call = Box<dyn FnOnce(&mut Bus, &mut Context)>;
@@ -28,8 +32,9 @@ pub(super) struct Saves {
     last_durable: u64,
     /// The number of held actions that change the role.
     role_changes: usize,
-    /// The last completed save at the previous tick, if a durable one was pending then.
-    completed_at_tick: Option<u64>,
+    stall: Stall,
+    /// The last map that the state machine has sent to the cores, and whether a stall has replaced it.
+    map: Option<(Arc<SlotMap>, bool)>,
 }
 
 impl Saves {
@@ -40,7 +45,8 @@ impl Saves {
             replies: SaveQueue::new(),
             last_durable: 0,
             role_changes: 0,
-            completed_at_tick: None,
+            stall: Stall::default(),
+            map: None,
         }
     }
 
@@ -61,11 +67,36 @@ impl Saves {
         self.role_changes > 0
     }
 
-    /// Whether actions have been held since the previous call, with no save completing. Called once per tick.
-    pub fn check_stall(&mut self) -> bool {
+    pub fn on_published(&mut self, map: &Arc<SlotMap>) {
+        self.map = Some((map.clone(), false));
+    }
+
+    /// Returns how long actions have been held with no save completing. Called once per tick.
+    ///
+    /// Pongs are among them, so after the node timeout this node may have been replaced. It then answers CLUSTERDOWN until it
+    /// has caught up, as in a partition.
+    pub fn check_stall(&mut self, cx: &mut Context, has_peers: bool) -> i64 {
         let completed = Some(self.writer.completed()).filter(|done| *done < self.last_durable);
-        std::mem::replace(&mut self.completed_at_tick, completed) == completed
-            && completed.is_some()
+        let (stalled_ms, is_holding) = (self.stall.tick(completed), self.is_holding());
+        match &mut self.map {
+            Some((map, is_down @ false))
+                if has_peers && stalled_ms > cx.config.cluster_node_timeout_ms =>
+            {
+                *is_down = true;
+                cx.ask_all(CoreAsk::TakeSlotMap(Arc::new(map.to_down())), None);
+            }
+            Some((map, is_down @ true)) if !is_holding => {
+                *is_down = false;
+                cx.ask_all(CoreAsk::TakeSlotMap(map.clone()), None);
+            }
+            _ => {}
+        }
+        stalled_ms
+    }
+
+    /// Whether the last check has found a stall.
+    pub fn is_stalled(&self) -> bool {
+        self.stall.ms > 0
     }
 }
 
@@ -148,7 +179,7 @@ impl Bus {
         has_released
     }
 
-    /// Blocks until nodes.conf is up to date. For startup and shutdown only.
+    /// Blocks until nodes.conf is up to date, or the disk is full. For startup and shutdown only.
     pub fn flush(&self) {
         self.saves.writer.flush();
     }

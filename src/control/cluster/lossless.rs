@@ -92,6 +92,11 @@ impl Driver {
         self.saving = Some(writer.submit(bytes, true));
     }
 
+    /// The sequence number of the running save.
+    pub fn running_save(&self) -> Option<u64> {
+        self.saving
+    }
+
     pub fn set_policy(&mut self, cx: &mut Context, replication: &mut Replication, policy: Policy) {
         self.releases_output = policy == Policy::Asynchronous;
         if !self.releases_output {
@@ -100,9 +105,17 @@ impl Driver {
     }
 
     /// Why this node would have all its writes after a crash at this moment.
-    fn proof(&self, cx: &Context, replication: &Replication, now_ms: i64) -> Proof {
+    fn proof(&mut self, cx: &Context, replication: &Replication, now_ms: i64) -> Proof {
         let (config, log) = (&cx.config, &cx.observatory.snapshots.log);
-        let is_logged = config.appendonly && log.complete.load(Relaxed) && log.trouble().is_none();
+        if now_ms < self.unproven_until_ms && log.trouble().is_some() {
+            self.unproven_until_ms = now_ms + SETTLE_MS; // the writes under the earlier settings are still missing
+        }
+        // Under `always`, a write that the disk has refused is not acknowledged.
+        let has_gap = match config.appendfsync {
+            AppendFsync::Always => log.sync_error.load(Relaxed) != 0,
+            _ => log.trouble().is_some(),
+        };
+        let is_logged = config.appendonly && log.complete.load(Relaxed) && !has_gap;
         let is_changing = now_ms < self.unproven_until_ms
             || !self.deferred.is_empty()
             || replication.upstream.is_loading(cx);
@@ -300,7 +313,9 @@ impl Bus {
         has_snapshot: bool,
     ) -> Option<FinalState> {
         self.flush();
-        self.lossless.writer.iter().for_each(FileWriter::flush);
+        if !self.lossless.writer.as_ref().is_none_or(FileWriter::flush) {
+            return None; // the writer thread is still retrying
+        }
         let is_intact = self.cluster.is_lossless() && !cx.has_diverged() && !self.seen.is_loading;
         is_intact.then(|| FinalState {
             state: self.cluster.durable_state(),

@@ -7,6 +7,8 @@
 //! the connections, `asks.rs` the subcommands of CLUSTER, `file.rs` nodes.conf.
 //!
 //! - `cached.rs`: CLUSTER SLOTS, SHARDS and NODES, which clients ask for by the thousand when they connect again
+//! - `departure.rs`: the handover at the start of a shutdown
+//! - `health.rs`: judges this node by the progress of its disk
 //! - `held.rs`: the actions and replies that wait until nodes.conf is saved
 //! - `lossless.rs`: the driver of lossless failover
 //! - `raft_file.rs`: its file at startup and shutdown
@@ -16,12 +18,13 @@
 //! - `measure.rs`: the load of this node and of its slots
 //! - `rebalance.rs`: CLUSTER REBALANCE
 //! - `setslot.rs`: CLUSTER SETSLOT, which replicas apply before their primary does
-//! - `silence.rs`: a node with a shard that hangs is cut off from the bus in both directions, like one behind a broken
-//!   cable
+//! - `silence.rs`: cuts a node that cannot serve off from the bus
 
 mod asks;
 mod cached;
+mod departure;
 mod file;
+mod health;
 mod held;
 mod links;
 mod lossless;
@@ -57,6 +60,7 @@ use crate::persistence::aof::set::boot_id;
 use super::listen::{Listener, listen_bus};
 use asks::{Counting, Holding, LateReplies};
 use cached::Cache;
+pub(super) use departure::Departure;
 use file::LockedFile;
 use held::Saves;
 use links::{PendingOperations, Wire};
@@ -173,6 +177,7 @@ fn settings(config: &Config, bus_port: u16) -> Settings {
         },
         hostname: config.cluster_announce_hostname.clone(),
         node_name: config.cluster_announce_human_nodename.clone(),
+        zone: config.availability_zone.clone(),
         lossless: config.cluster_lossless,
         lossless_timeout_ms: config.cluster_lossless_timeout_ms,
         replicas_min: match config.min_replicas_max_lag {
@@ -222,8 +227,9 @@ pub(in crate::control) struct Bus {
     dropped_kind: Option<u16>,
     /// The packet by which a replica asks to take over. It waits until all cores have paused writes.
     handover: Option<(LinkId, Vec<u8>)>,
-    /// Set while a shard hangs: nothing is sent and nothing is read.
+    /// Set while this node has to appear failed: nothing is sent and nothing is read.
     silence: Option<Silence>,
+    disk: health::DiskMonitor,
     migration: migration::Driver,
     lossless: lossless::Driver,
     progress: progress::Progress,
@@ -288,6 +294,7 @@ impl Bus {
             dropped_kind: None,
             handover: None,
             silence: None,
+            disk: health::DiskMonitor::default(),
             migration: migration::Driver::default(),
             progress: progress::Progress::new(&cx.config, &boot.boot_id),
             lossless: lossless::Driver::new(boot.boot_id),
@@ -324,7 +331,7 @@ impl Bus {
         self.observe_resources(cx, replication, now);
         self.close_overflowing(cx.config.cluster_link_sendbuf_limit, now);
         // Pings that are held cannot be answered, so a tick would blame other nodes for this node's disk.
-        if !self.saves.check_stall() {
+        if !self.saves.is_stalled() {
             self.cluster.tick(now);
         }
         let links = &cx.observatory.replication.cluster_links;
@@ -483,6 +490,7 @@ impl Bus {
                 cx.spread_pause();
             }
             Action::PublishMap(map) => {
+                self.saves.on_published(&map);
                 let round = cx.ask_all(CoreAsk::TakeSlotMap(map), None);
                 self.map_round = Some(round);
                 self.late.begin(round, steady_ms());

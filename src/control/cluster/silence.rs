@@ -1,4 +1,4 @@
-//! A node with a shard that hangs is cut off from the bus in both directions, like one behind a broken cable.
+//! A node that cannot serve, for example because a shard hangs, is cut off from the bus in both directions.
 //!
 //! Leaving pings unanswered would be enough for the other nodes to replace it. But its other shards still run, and
 //! would accept writes that are then lost. A node that hears no other node stops serving by the rule for minorities,
@@ -32,8 +32,9 @@ impl Silence {
 }
 
 impl Bus {
-    /// Begins or ends the silence.
-    pub fn set_silence(&mut self, silent: bool) {
+    /// Begins the silence, or ends it if there is no `reason`.
+    pub(super) fn set_silence(&mut self, reason: Option<&str>) {
+        let silent = reason.is_some();
         if self.silence.is_some() == silent {
             return;
         }
@@ -41,13 +42,11 @@ impl Bus {
         self.silence = silent.then(Silence::default);
         self.broken.extend(self.wires.keys().copied());
         self.handover = None;
-        log::warn!(
-            "The cluster bus {}.",
-            match silent {
-                true =>
-                    "is suspended: a shard is unresponsive, so other nodes will see this node as failed",
-                false => "is active again: all shards respond",
-            }
-        );
+        match reason {
+            Some(reason) => log::warn!(
+                "The cluster bus is suspended: {reason}, so other nodes will see this node as failed."
+            ),
+            None => log::warn!("The cluster bus is active again."),
+        }
     }
 }

@@ -2,14 +2,18 @@
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::time::Duration;
 
 use crate::base::affinity::Helper;
+use crate::base::sys::is_disk_full;
 use crate::mesh::sync::lock;
 
 use super::file::LockedFile;
 
 /// The exit status when a state file cannot be written.
 const EXIT_UNSAVED: i32 = 1;
+/// The interval between attempts on a full disk.
+const RETRY: Duration = Duration::from_millis(100);
 
 #[derive(Default)]
 struct State {
@@ -17,6 +21,8 @@ struct State {
     pending: Option<(Vec<u8>, bool)>,
     submitted: u64,
     completed: u64,
+    /// The running save has found the disk full.
+    is_retrying: bool,
     is_closed: bool,
 }
 
@@ -27,7 +33,7 @@ struct Shared {
 }
 
 /// Writes one file. Saves are numbered from 1 and complete in order; those submitted during a write are coalesced.
-/// A failed save ends the process.
+/// On a full disk a save is retried. Any other failure ends the process.
 pub(super) struct FileWriter(Arc<Shared>);
 
 impl FileWriter {
@@ -44,10 +50,21 @@ impl FileWriter {
             };
             let sequence = state.submitted;
             drop(state);
-            if let Err(error) = file.save(&bytes, is_durable) {
-                exit_unsaved(&error);
+            while let Err(error) = file.save(&bytes, is_durable) {
+                if !is_disk_full(&error) {
+                    exit_unsaved(&error);
+                }
+                if !std::mem::replace(&mut lock(&shared.state).is_retrying, true) {
+                    log::warn!(
+                        "Can't update cluster config file: {error}. Retrying until there is free space."
+                    );
+                }
+                shared.changed.notify_all();
+                std::thread::sleep(RETRY);
             }
-            lock(&shared.state).completed = sequence;
+            let mut state = lock(&shared.state);
+            (state.completed, state.is_retrying) = (sequence, false);
+            drop(state);
             shared.changed.notify_all();
             wake();
         };
@@ -77,10 +94,11 @@ impl FileWriter {
         lock(&self.0.state).completed
     }
 
-    /// Blocks until all submitted saves are complete. For startup and shutdown only.
-    pub fn flush(&self) {
-        let is_busy = |state: &mut State| state.completed < state.submitted;
-        drop(self.0.changed.wait_while(lock(&self.0.state), is_busy));
+    /// Blocks until all submitted saves are complete, or returns false if the disk is full. For startup and shutdown only.
+    pub fn flush(&self) -> bool {
+        let is_busy = |state: &mut State| state.completed < state.submitted && !state.is_retrying;
+        let state = self.0.changed.wait_while(lock(&self.0.state), is_busy);
+        !state.unwrap_or_else(PoisonError::into_inner).is_retrying
     }
 }
 

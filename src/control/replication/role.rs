@@ -41,6 +41,8 @@ pub(in crate::control) struct Upstream {
     /// The link's thread could not be started. The next tick allows another attempt.
     cannot_link: bool,
     pub(super) link_policy: LinkPolicy,
+    /// This cluster node keeps no link, because its AOF cannot be written.
+    pub is_suspended: bool,
     /// The last link's number.
     generation: u64,
     /// The selected database, if the data are at a known offset of the history, from which a partial sync can continue.
@@ -268,6 +270,7 @@ impl Upstream {
             return;
         };
         let token = match self.link_policy {
+            _ if self.is_suspended => return,
             LinkPolicy::Plain => None,
             LinkPolicy::Token(token) => Some(token),
             LinkPolicy::Forbidden => return,
@@ -293,7 +296,8 @@ impl Upstream {
     /// Whether the policy no longer allows the link.
     fn is_link_outdated(&self) -> bool {
         self.link.as_ref().is_some_and(|link| {
-            link.token.map_or(LinkPolicy::Plain, LinkPolicy::Token) != self.link_policy
+            self.is_suspended
+                || link.token.map_or(LinkPolicy::Plain, LinkPolicy::Token) != self.link_policy
         })
     }
 

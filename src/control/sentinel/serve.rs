@@ -276,7 +276,7 @@ impl SentinelProcess {
                     CoreAnswer::Found((0, *token as u64))
                 })
             }
-            Ask::Control(ControlAsk::Shutdown { .. }) => {
+            Ask::Control(ControlAsk::Shutdown(_)) => {
                 self.stops = true;
                 CoreAnswer::Done
             }

@@ -84,8 +84,7 @@ def test_newer_values_survive_a_rewrite(servers):
 @pytest.mark.parametrize(("config", "message"), [
     ("repl-rdb-chanel no", "Bad directive"),
     ("cluster-slot-stats-enabled cpu nett", "must be one of"),
-    ("cluster-enabled yes\nshutdown-on-sigterm failover", "does not support the shutdown options"),
-    ("shutdown-on-sigterm safe\ncluster-enabled yes", "'shutdown-on-sigterm' in cluster mode"),
+    ("cluster-databases 4\ncluster-enabled yes", "'cluster-databases' in cluster mode"),
     ("user app -json.sett", "Unknown command"),
 ])
 def test_typos_and_missing_features_stop_the_startup(servers, config, message):

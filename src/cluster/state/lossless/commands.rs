@@ -358,6 +358,7 @@ impl Cluster {
     /// A node has left the node table.
     pub(in crate::cluster::state) fn remove_lossless_peer(&mut self, node: NodeId) {
         self.lossless.peers.remove(&node);
+        self.lossless.reports.remove(node);
         self.lossless.has_unknown_nodes = true;
     }
 }

@@ -100,6 +100,7 @@ impl Cluster {
         // Others must not wait for a node that will not seek promotion.
         let abstains = self.led_group().is_some()
             || self.observed.has_diverged
+            || !self.own_health().can_take_role()
             || self.me().is_replica() && self.settings.replica_no_failover;
         let state = &self.lossless.comparison;
         let message = Message::Position {

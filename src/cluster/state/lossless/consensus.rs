@@ -5,9 +5,10 @@ use std::sync::Arc;
 use crate::cluster::lossless::change::{Command, Proposal};
 use crate::cluster::lossless::keeper::{Keeper, RaftMessage};
 use crate::cluster::lossless::message::Message;
-use crate::cluster::lossless::placement::{self, Candidate};
+use crate::cluster::lossless::placement::{self, Candidate, Location};
 use crate::cluster::lossless::record::{Generation, Phase, Record, Voter};
-use crate::cluster::state::Cluster;
+use crate::cluster::lossless::report::NodeHealth;
+use crate::cluster::state::{Cluster, Node};
 use crate::cluster::{NodeFlags, NodeId};
 
 /// An unreachable keeper is replaced after this long, which leaves time for a restart.
@@ -236,23 +237,36 @@ impl Cluster {
             let is_unreachable = node
                 .flags
                 .has(NodeFlags::PFAIL | NodeFlags::FAIL | NodeFlags::NO_ADDRESS);
-            (!retired.contains(&disk) && (is_keeper || !is_unreachable)).then_some(Candidate {
+            let health = self.lossless.reports.of(node.id).health;
+            let is_eligible = is_keeper || !is_unreachable && health.can_take_role();
+            (!retired.contains(&disk) && is_eligible).then_some(Candidate {
                 node: node.id,
                 disk,
-                host: node.address.ip,
+                location: self.location(node),
+                is_primary: node.is_voter(),
                 is_keeper,
-                has_failed: is_unreachable && !self.was_heard(node.id, REPLACE_MS),
+                has_failed: health == NodeHealth::DiskStalled
+                    || is_unreachable && !self.was_heard(node.id, REPLACE_MS),
             })
         });
         placement::choose(candidates.collect())
     }
 
-    /// Whether a keeper has been heard in the last `ms` milliseconds, and still has its file.
-    pub(super) fn is_running(&self, voter: &Voter, ms: i64) -> bool {
-        self.was_heard(voter.node, ms)
+    pub(super) fn location(&self, node: &Node) -> Location {
+        Location::new(self.lossless.reports.of(node.id).zone, node.address.ip)
+    }
+
+    /// Whether a keeper still has its file and can save it, as far as this node knows.
+    pub(super) fn can_vote(&self, voter: &Voter) -> bool {
+        self.lossless.reports.of(voter.node).health != NodeHealth::DiskStalled
             && self
                 .status_of(voter.node)
                 .is_none_or(|status| status.disk == voter.disk)
+    }
+
+    /// Whether a keeper can vote, and has been heard in the last `ms` milliseconds.
+    pub(super) fn is_running(&self, voter: &Voter, ms: i64) -> bool {
+        self.was_heard(voter.node, ms) && self.can_vote(voter)
     }
 
     /// The next step toward the best keepers. No step leaves the running keepers without a majority.

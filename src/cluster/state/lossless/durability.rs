@@ -7,6 +7,7 @@ use crate::cluster::Action;
 use crate::cluster::lossless::file::{DurableState, Proof};
 use crate::cluster::lossless::keeper::Keeper;
 use crate::cluster::lossless::record::{Group, Incarnation, Record};
+use crate::cluster::lossless::report::NodeHealth;
 use crate::cluster::state::Cluster;
 
 /// A record that changes nothing for this node's group is saved after at most this long.
@@ -176,9 +177,17 @@ impl Cluster {
             let group = record.group_of(&member).or(record.led_by(primary));
             (record.version.generation, record.phase, epoch(group))
         };
+        // A deposed primary cannot resume after a crash, so one with a stalled disk redirects its clients without the save.
+        let is_deposed = |adopted: &Record| {
+            self.own_health() == NodeHealth::DiskStalled
+                && self.led_group().is_some()
+                && latest.led_by(member.node).is_none()
+                && (latest.version.generation, latest.phase)
+                    == (adopted.version.generation, adopted.phase)
+        };
         match &self.lossless.adopted {
             Some(adopted) if Arc::ptr_eq(adopted, &latest) => {}
-            Some(adopted) if essence(adopted) == essence(&latest) => {
+            Some(adopted) if essence(adopted) == essence(&latest) || is_deposed(adopted) => {
                 self.lossless
                     .storage
                     .due_ms

@@ -6,6 +6,7 @@ use crate::cluster::lossless::policy::{
     CommitRule, LinkToken, Policy, ReplicaState, ReplicationStatus,
 };
 use crate::cluster::lossless::record::{Group, Record};
+use crate::cluster::lossless::report::NodeHealth;
 use crate::cluster::lossless::suspicion::{Probes, Suspicion};
 use crate::cluster::lossless::tenure::{Inputs, Tenure};
 use crate::cluster::state::Cluster;
@@ -19,6 +20,8 @@ const RESTARTED_PRIMARY_LEASES: i64 = 2;
 const RESTARTED_REPLICA_LEASES: i64 = 5;
 /// How long a primary that loses its group without becoming a replica keeps closing connections with held output.
 const ENDING_MS: i64 = 1000;
+/// The interval of ticks and heartbeats while a new primary waits for its first lease.
+const STARTING_TICK_MS: i64 = 3;
 
 /// This node's part in its group.
 #[derive(Default)]
@@ -184,6 +187,7 @@ impl Cluster {
         let inputs = Inputs {
             group,
             replication,
+            reports: &self.lossless.reports,
             timing: self.timing(),
             now_ms: self.lossless.clock.now_ms,
             boot_ms,
@@ -196,16 +200,26 @@ impl Cluster {
         let role = &mut self.lossless.role;
         let tenure = role.tenure.as_mut().expect("a promotion begins a tenure");
         let mut changes = tenure.tick(&inputs);
-        if inputs.now_ms >= role.heartbeat_ms {
-            role.heartbeat_ms =
-                inputs.now_ms + inputs.timing.heartbeat_ms() - inputs.timing.tick_ms() / 2;
-            for (node, heartbeat) in tenure.heartbeats(inputs.now_ms, boot_ms) {
+        let Inputs { now_ms, timing, .. } = inputs;
+        let is_starting = tenure.is_starting(now_ms, timing);
+        if is_starting {
+            let clock = &mut self.lossless.clock;
+            clock.due_ms = clock.due_ms.min(self.now_ms + STARTING_TICK_MS);
+        }
+        if is_starting || now_ms >= role.heartbeat_ms {
+            role.heartbeat_ms = now_ms + timing.heartbeat_ms() - timing.tick_ms() / 2;
+            for (node, heartbeat) in tenure.heartbeats(now_ms, boot_ms) {
                 self.tell(node, Message::Heartbeat(heartbeat));
             }
         }
+        // A primary that is at fault itself, or has not completed its promotion, keeps the replicas that could replace it.
+        let health = self.own_health();
+        if self.observed.is_replicating || health.gives_way() && health != NodeHealth::Stopping {
+            changes.retain(|(change, _)| !matches!(change, Change::RemoveReplica(member) if self.is_successor(member.node)));
+        }
         // A primary that can send but not receive would remove the replicas that could replace it, and never learn the outcome.
         let is_removal = |(change, _): &(Change, _)| matches!(change, Change::RemoveReplica(_));
-        let recent_ms = inputs.timing.lease_ms;
+        let recent_ms = timing.lease_ms;
         if changes.iter().any(is_removal)
             && !record.has_majority(|keeper| self.was_heard(keeper.node, recent_ms))
         {
@@ -262,6 +276,7 @@ impl Cluster {
             true => timing.suspicion_ms(),
             false => timing.suspicion_ms() / 2,
         };
+        let can_serve = self.own_health().can_take_role();
         let role = &mut self.lossless.role;
         if role.suspicion.epoch != epoch {
             role.suspicion = Suspicion::new(epoch, now_ms);
@@ -272,6 +287,7 @@ impl Cluster {
             _ => 0,
         };
         if group.is_empty()
+            || !can_serve
             || self.observed.is_loading
             || self.observed.has_diverged
             || now_ms - role.loaded_ms < leases * timing.lease_ms

@@ -3,6 +3,7 @@
 use std::fmt::Display;
 
 use crate::base::sort::ColdSort;
+use crate::cluster::lossless::placement::{Domain, Location};
 use crate::cluster::state::Cluster;
 use crate::cluster::{NodeFlags, NodeId};
 use crate::resp::ErrorReply;
@@ -13,6 +14,13 @@ impl Cluster {
         self.nodes
             .find(&node)
             .is_some_and(|key| !self.nodes[key].flags.has(unreachable))
+    }
+
+    fn reachable_locations(&self, nodes: impl Iterator<Item = NodeId>) -> Vec<Location> {
+        let keys = nodes
+            .filter(|node| self.is_reachable(*node))
+            .filter_map(|node| self.nodes.find(&node));
+        keys.map(|key| self.location(&self.nodes[key])).collect()
     }
 
     /// Explains why the cluster, or this replica's group, is down, if an unreachable primary has not been replaced.
@@ -48,14 +56,10 @@ impl Cluster {
         }
         put("record_version", &record.version.index);
         put("keepers", &record.keepers.len());
-        put(
-            "keepers_reachable",
-            &record
-                .keepers
-                .iter()
-                .filter(|voter| self.is_reachable(voter.node))
-                .count(),
-        );
+        let voters = record.keepers.iter().filter(|voter| self.can_vote(voter));
+        let voters = self.reachable_locations(voters.map(|voter| voter.node));
+        put("keepers_reachable", &voters.len());
+        put("health", &self.own_health().word());
         let role = match &self.lossless.keeper {
             Some(keeper) if keeper.is_leader() => "leader",
             Some(_) => "keeper",
@@ -81,6 +85,21 @@ impl Cluster {
                 .filter(|group| group.replicas.is_empty())
                 .count(),
         );
+        let survives = |domain: Domain| {
+            let mut copies = groups
+                .iter()
+                .map(|group| self.reachable_locations(group.members().map(|member| member.node)));
+            2 * domain.survivors(&voters) > record.keepers.len()
+                && copies.all(|copies| domain.survivors(&copies) > self.settings.replicas_min)
+        };
+        put("survives_host_loss", &u8::from(survives(Domain::Host)));
+        if self
+            .nodes
+            .iter()
+            .any(|(_, node)| self.lossless.reports.of(node.id).zone.is_some())
+        {
+            put("survives_zone_loss", &u8::from(survives(Domain::Zone)));
+        }
         for (at, group) in groups.iter().enumerate() {
             let members: Vec<String> = group
                 .members()

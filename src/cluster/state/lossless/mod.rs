@@ -6,6 +6,7 @@
 //! - `consensus.rs`: running the keeper, proposing changes, and learning new records
 //! - `durability.rs`: saving and restoring the state, and this node's incarnation
 //! - `failover.rs`: heartbeats, promotions, and the resulting replication policy
+//! - `handover.rs`: this node's health, and giving way to a replica
 //! - `info.rs`: the fields of CLUSTER INFO
 //! - `switch.rs`: turning the mode on and off
 //! - `topology.rs`: applying a record to the node table
@@ -16,6 +17,7 @@ mod comparison;
 mod consensus;
 mod durability;
 mod failover;
+mod handover;
 mod info;
 mod switch;
 mod topology;
@@ -32,6 +34,7 @@ use crate::cluster::lossless::message::Message;
 use crate::cluster::lossless::policy::ReplicationStatus;
 use crate::cluster::lossless::proposals::Proposals;
 use crate::cluster::lossless::record::{Group, Identity, Member, Phase, Record, Version};
+use crate::cluster::lossless::report::Reports;
 use crate::cluster::lossless::timing::Timing;
 use crate::cluster::{LinkId, NodeId};
 
@@ -55,12 +58,14 @@ pub(super) struct Lossless {
     peers: BTreeMap<NodeId, transport::Peer>,
     /// The links of unknown nodes that have been sent the record, with its version.
     corrected: Vec<(LinkId, Version)>,
+    reports: Reports,
     /// Messages of this node to itself.
     loopback: VecDeque<Message>,
     clock: Clock,
     storage: durability::Storage,
     comparison: comparison::Comparison,
     role: failover::Role,
+    handover: handover::Handover,
     switch: switch::Switch,
     commands: commands::Commands,
 }
@@ -174,6 +179,7 @@ impl Cluster {
         }
         self.tick_switch();
         self.tick_role(boot_ms, replication);
+        self.tick_handover(replication);
         self.tick_commands();
     }
 
@@ -198,6 +204,7 @@ impl Cluster {
             }
         }
         self.broadcast_status_change();
+        self.broadcast_report_change();
         self.publish_policy();
         self.begin_lossless_save();
     }

@@ -114,7 +114,10 @@ impl Cluster {
         let agrees = match message {
             Message::Record(record) => return self.learn(record),
             Message::Raft(message) => is_same_generation && self.on_raft_message(message),
-            message if is_same_generation || matches!(message, Message::Status(_)) => {
+            message
+                if is_same_generation
+                    || matches!(message, Message::Status(_) | Message::Report(_)) =>
+            {
                 self.dispatch(sender, message);
                 false
             }
@@ -178,7 +181,16 @@ impl Cluster {
                 if old != Some(status) {
                     self.tick_soon();
                 }
+                self.lossless.reports.on_run(sender, status.identity.run);
+                // Not sent with pongs: an older release closes a link on which it gets an unknown message during the handshake.
+                self.tell(sender, Message::Report(self.report()));
             }
+            Message::Report(report) => {
+                if self.lossless.reports.update(sender, report) {
+                    self.tick_soon();
+                }
+            }
+            Message::HandOver { epoch } => self.on_hand_over(sender, epoch),
             Message::Status(_) | Message::Record(_) | Message::Raft(_) | Message::Pong => {}
             Message::Position {
                 member,

@@ -1,0 +1,184 @@
+//! This node's health report, and the handover by which a primary that cannot do its job gives way.
+//!
+//! A handover is an ordinary promotion that the primary invites, so it is safe at any moment. The primary keeps serving until a
+//! successor is recorded, and invites only a healthy one. A fault that all members share therefore causes no failover.
+
+use std::cmp::Reverse;
+
+use crate::base::crc64::crc64;
+use crate::base::sort::ColdSort;
+use crate::cluster::NodeId;
+use crate::cluster::lossless::message::Message;
+use crate::cluster::lossless::policy::ReplicationStatus;
+use crate::cluster::lossless::record::Group;
+use crate::cluster::lossless::report::{NodeHealth, Report};
+use crate::cluster::lossless::timing::Timing;
+use crate::cluster::state::Cluster;
+
+/// The leases after which the next replica is invited. The first may be unable to reach the keepers.
+const INVITATION_LEASES: i64 = 4;
+
+/// This node's health, and the progress of its handover.
+#[derive(Default)]
+pub(super) struct Handover {
+    health: NodeHealth,
+    /// The shutdown has paused writes, and all are committed.
+    is_drained: bool,
+    /// When the first invitation is or was due.
+    due_ms: Option<i64>,
+}
+
+impl Handover {
+    /// The number of the current invitation, if one is due. A fault has to last for a lease.
+    fn attempt(&mut self, now_ms: i64, timing: Timing) -> Option<usize> {
+        let delay_ms = match self.health {
+            NodeHealth::Stopping => self.is_drained.then_some(0)?,
+            _ => timing.lease_ms,
+        };
+        let waited_ms = now_ms - *self.due_ms.get_or_insert(now_ms + delay_ms);
+        (waited_ms >= 0).then(|| (waited_ms / (INVITATION_LEASES * timing.lease_ms)) as usize)
+    }
+}
+
+impl Cluster {
+    /// The verdict on this node.
+    pub fn own_health(&self) -> NodeHealth {
+        self.lossless.handover.health
+    }
+
+    /// Sets the verdict from what the driver has observed, and from this node's view of the cluster.
+    pub fn observe_health(&mut self, observed: NodeHealth) {
+        let health = match self.is_lossless() && self.is_isolated() {
+            true => observed.max(NodeHealth::Isolated),
+            false => observed,
+        };
+        if health != self.own_health() {
+            self.lossless.handover = Handover {
+                health,
+                ..Handover::default()
+            };
+            let level = match health {
+                NodeHealth::Ok | NodeHealth::Stopping => log::Level::Info,
+                _ => log::Level::Warn,
+            };
+            self.note(level, format!("Node health changed: {}", health.word()));
+            self.adopt_when_durable();
+            self.tick_soon();
+        }
+    }
+
+    /// Whether this node is in a minority as a primary, or would be. A replica concludes that sooner, so that it is not invited when
+    /// the other primaries have failed for its whole group.
+    fn is_isolated(&self) -> bool {
+        let (own, is_replica) = (self.primary_of(self.myself), self.me().is_replica());
+        let (mut voters, mut lost) = (0, 0);
+        for (key, node) in self.nodes.iter().filter(|(_, node)| node.is_voter()) {
+            let is_lost = !self.is_reachable(node.id) || is_replica && self.is_overdue(key);
+            voters += 1;
+            lost += usize::from(key != own && is_lost);
+        }
+        lost > 0 && 2 * lost >= voters
+    }
+
+    pub(super) fn report(&self) -> Report {
+        let (health, zone) = (self.own_health(), &self.settings.zone);
+        Report {
+            run: self.identity().run,
+            health,
+            can_lead: health == NodeHealth::Ok
+                && !self.settings.replica_no_failover
+                && !self.lossless.comparison.must_wait()
+                && self.promotable_group().is_some(),
+            zone: (!zone.is_empty()).then(|| crc64(zone.as_bytes())),
+        }
+    }
+
+    pub(super) fn broadcast_report_change(&mut self) {
+        let (node, report) = (self.my_id(), self.report());
+        if self.lossless.reports.update(node, report) {
+            self.tell_all(Message::Report(report));
+        }
+    }
+
+    /// Whether a member of this node's group would accept a handover.
+    pub(super) fn is_successor(&self, node: NodeId) -> bool {
+        self.lossless.reports.of(node).can_lead && self.was_heard(node, self.timing().lease_ms)
+    }
+
+    /// Invites a replica if this primary has to give way. A node that cannot even save its promotion does so too.
+    pub(super) fn tick_handover(&mut self, replication: &ReplicationStatus) {
+        let (record, timing) = (self.lossless.latest.clone(), self.timing());
+        let group = record
+            .as_ref()
+            .and_then(|record| record.led_by(self.my_id()));
+        let Some(group) = group.filter(|it| self.own_health().gives_way() && !it.is_empty()) else {
+            self.lossless.handover.due_ms = None;
+            return;
+        };
+        let mut replicas: Vec<NodeId> = group.replicas.iter().map(|member| member.node).collect();
+        if self.led_group().is_none() {
+            // There are no heartbeats to show who is alive.
+            replicas
+                .iter()
+                .for_each(|node| self.tell(*node, Message::Ping));
+        }
+        replicas.retain(|node| self.is_successor(*node));
+        replicas.cold_sort_by_key(|node| {
+            let link = replication
+                .replicas
+                .iter()
+                .find(|link| link.id.node == *node);
+            Reverse(link.map(|link| link.acked))
+        });
+        let attempt = self
+            .lossless
+            .handover
+            .attempt(self.lossless.clock.now_ms, timing);
+        if let Some(at) = attempt.and_then(|attempt| attempt.checked_rem(replicas.len())) {
+            self.tell(replicas[at], Message::HandOver { epoch: group.epoch });
+        }
+    }
+
+    pub(super) fn on_hand_over(&mut self, sender: NodeId, epoch: u64) {
+        let is_current = |group: &Group| (group.primary_node(), group.epoch) == (sender, epoch);
+        if self.report().can_lead && self.promotable_group().is_some_and(is_current) {
+            let health = self.lossless.reports.of(sender).health.word();
+            self.seek_promotion(&format!("the primary hands over ({health})"));
+        }
+    }
+
+    /// Whether this node is in an in-sync set with others, which wait for it.
+    pub fn is_awaited(&self) -> bool {
+        let group = self
+            .record()
+            .and_then(|record| record.group_of(&self.identity().member));
+        group.is_some_and(|group| !group.replicas.is_empty())
+    }
+
+    /// Continues to take a stopping node out of its in-sync set. `is_drained` says that a primary has paused and committed its writes.
+    /// Returns false once that is complete, or if it is impossible.
+    pub fn continue_leaving(&mut self, is_drained: bool) -> bool {
+        if is_drained && !std::mem::replace(&mut self.lossless.handover.is_drained, true) {
+            self.tick_soon();
+        }
+        let (Some(record), Some(group)) = (self.record(), self.promotable_group()) else {
+            return false;
+        };
+        let primary = group.primary_node();
+        let can_leave = if primary == self.my_id() {
+            group
+                .replicas
+                .iter()
+                .any(|member| self.is_successor(member.node))
+        } else {
+            let report = self.lossless.reports.of(primary);
+            report != Report::default()
+                && report.health.can_take_role()
+                && self.has_link_from(primary)
+                && group.replicas.len() > self.settings.replicas_min
+        };
+        can_leave
+            && !group.is_empty()
+            && record.has_majority(|voter| self.can_vote(voter) && self.has_link_from(voter.node))
+    }
+}

@@ -1,0 +1,142 @@
+//! Judges this node by the progress of its disk, and acts on the verdict (docs/design/failover.md, "Health").
+//!
+//! Only work that something waits for counts, and any completion is progress. A slow disk with a long queue is therefore healthy.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use super::Bus;
+use crate::cluster::lossless::report::NodeHealth;
+use crate::config::AppendFsync;
+use crate::control::context::Context;
+use crate::control::core::CRON;
+use crate::control::replication::Replication;
+
+/// A disk is slow after this many times `cluster-lossless-timeout` without progress.
+const SLOW_LEASES: i64 = 4;
+
+/// Measures how long one kind of disk work has made no progress. It counts ticks, so a pause of the process adds nothing.
+#[derive(Default)]
+pub(super) struct Stall {
+    completed: Option<u64>,
+    pub ms: i64,
+}
+
+impl Stall {
+    /// Called once per tick, with the number of completed operations if another is pending. Returns the length of the stall.
+    pub fn tick(&mut self, completed: Option<u64>) -> i64 {
+        let is_stalled = completed.is_some() && completed == self.completed;
+        self.completed = completed;
+        self.ms = if is_stalled {
+            self.ms + CRON.as_millis() as i64
+        } else {
+            0
+        };
+        self.ms
+    }
+}
+
+/// The disk work of a cluster node.
+#[derive(Default)]
+pub(super) struct DiskMonitor {
+    aof_writes: Stall,
+    aof_syncs: Stall,
+    raft_file: Stall,
+}
+
+impl DiskMonitor {
+    /// `raft_save` is the running save of the Raft file, and `held_ms` the stall of nodes.conf.
+    fn tick(&mut self, cx: &Context, raft_save: Option<u64>, held_ms: i64) -> NodeHealth {
+        let (config, status) = (&cx.config, &cx.observatory.snapshots);
+        let log = &status.log;
+        let awaits_write = log.queued_memory.load(Relaxed) > 0;
+        let awaits_sync =
+            config.appendfsync == AppendFsync::Always && log.pending_syncs.load(Relaxed) > 0;
+        let stalled_ms = held_ms
+            .max(self.raft_file.tick(raft_save))
+            .max(
+                self.aof_writes
+                    .tick(awaits_write.then(|| log.background_writes.load(Relaxed))),
+            )
+            .max(
+                self.aof_syncs
+                    .tick(awaits_sync.then(|| log.completed_syncs.load(Relaxed))),
+            );
+        let slow_ms = SLOW_LEASES * config.cluster_lossless_timeout_ms;
+        let lacks_snapshot = status.saves.has_failed()
+            && config.stop_writes_on_bgsave_error
+            && !config.save.is_empty();
+        if stalled_ms >= slow_ms.max(config.cluster_node_timeout_ms / 2) {
+            NodeHealth::DiskStalled
+        } else if log.trouble().is_some() || lacks_snapshot {
+            NodeHealth::DiskError
+        } else if stalled_ms >= slow_ms {
+            NodeHealth::DiskSlow
+        } else {
+            NodeHealth::Ok
+        }
+    }
+}
+
+impl Bus {
+    /// Called ten times a second, before [`Bus::cron`]. `hangs` says that a shard is unresponsive.
+    pub fn check_health(
+        &mut self,
+        cx: &mut Context,
+        replication: &mut Replication,
+        hangs: bool,
+        is_stopping: bool,
+    ) {
+        let is_lossless = self.cluster.is_lossless();
+        let held_ms = self.saves.check_stall(cx, self.cluster.nodes().len() > 1);
+        let disk = self.disk.tick(cx, self.lossless.running_save(), held_ms);
+        self.cluster.observe_health(match is_stopping {
+            true => disk.max(NodeHealth::Stopping),
+            false => disk,
+        });
+
+        // What a replica applies but cannot log would pile up in memory.
+        let cannot_log = cx.observatory.snapshots.log.write_error.load(Relaxed) != 0;
+        let ignores_errors = cx.config.replica_ignore_disk_write_errors && !is_lossless;
+        replication.upstream.is_suspended = cannot_log && !ignores_errors;
+
+        // Without a handover, the only way to be replaced is to appear failed. A stall of nodes.conf has that effect by itself.
+        let holds_replies = disk == NodeHealth::DiskStalled && held_ms == 0
+            || cannot_log && cx.config.appendfsync == AppendFsync::Always;
+        self.set_silence(if hangs {
+            Some("a shard is unresponsive")
+        } else if is_lossless {
+            (cx.is_in_final_save && self.cluster.is_awaited())
+                .then_some("the final snapshot is being saved")
+        } else {
+            let stays_silent =
+                self.silence.is_some() && (holds_replies || disk == NodeHealth::DiskStalled);
+            (stays_silent || holds_replies && self.cluster.is_replaceable())
+                .then_some("the disk accepts no data")
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_pending_work_without_a_completion_is_a_stall() {
+        let mut stall = Stall::default();
+        let ticks = [
+            None,
+            None,
+            Some(1),
+            Some(2),
+            Some(2),
+            Some(2),
+            Some(3),
+            Some(3),
+            None,
+        ];
+        assert_eq!(
+            ticks.map(|it| stall.tick(it)),
+            [0, 0, 0, 0, 100, 200, 0, 100, 0]
+        );
+    }
+}
