@@ -166,6 +166,30 @@ groups:
           summary: "{{ $labels.instance }} cannot reach a majority of the keepers"
           description: "Failovers and slot changes are impossible. Start the missing nodes and check the network."
 
+      - alert: SlotwiseLosslessDependsOnOneHost
+        expr: min by (job) (slotwise_lossless_survives_host_loss{job=~".*slotwise.*"}) == 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "The loss of one host would stop slots of {{ $labels.job }}"
+          description: "Run nodes on at least three hosts, and keep the copies of each group apart."
+
+      - alert: SlotwiseLosslessDependsOnOneZone
+        expr: min by (job) (slotwise_lossless_survives_zone_loss{job=~".*slotwise.*"}) == 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "The loss of one zone would stop slots of {{ $labels.job }}"
+          description: "Run nodes in at least three zones, and keep the copies of each group apart."
+
+      - alert: SlotwiseLosslessUnhealthy
+        expr: slotwise_lossless_healthy{job=~".*slotwise.*"} == 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has a failing disk, or cannot reach most primaries"
+          description: "See cluster_lossless_health in CLUSTER INFO."
+
       - alert: SlotwiseLosslessSlowCommits
         expr: rate(slotwise_lossless_commit_seconds_total{job=~".*slotwise.*"}[5m]) / rate(slotwise_lossless_commits_total[5m]) > 0.05
         for: 10m

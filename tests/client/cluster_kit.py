@@ -2,9 +2,11 @@
 
 import binascii
 import contextlib
+import fcntl
 import functools
 import itertools
 import re
+import signal
 import subprocess
 import threading
 import time
@@ -109,6 +111,22 @@ def shut_down(node):
     """Stops a node cleanly, and keeps its directory."""
     node.process.terminate()
     assert node.process.wait(support.STOP_SECONDS_MAX) == 0
+
+
+@contextlib.contextmanager
+def stalled_file(node, name):
+    """Blocks the saves of a state file, with a lease on its temporary file."""
+    def lease():
+        with contextlib.suppress(FileExistsError, BlockingIOError):  # a save is running
+            file = files.enter_context(Path(node.dir, f"{name}.tmp-{node.pid}").open("xb"))
+            fcntl.fcntl(file, fcntl.F_SETSIG, signal.SIGURG)  # ignored by default, unlike SIGIO
+            fcntl.fcntl(file, fcntl.F_SETLEASE, fcntl.F_WRLCK)
+            return True
+        return False
+
+    with contextlib.ExitStack() as files:
+        wait_until(lease, 10, "the lease")
+        yield
 
 
 def log_of(server):

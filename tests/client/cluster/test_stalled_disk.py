@@ -3,13 +3,14 @@
 import contextlib
 import fcntl
 import os
+import resource
 import signal
 from pathlib import Path
 
 import pytest
 import support
 import tls_kit
-from cluster_kit import ask, configure, gossip_quickly, is_ok, is_primary, lines, node_id
+from cluster_kit import DEBUG, ask, configure, detect_failures, first_slot, gossip_quickly, is_ok, is_primary, key_in, kill, lines, node_id
 from support import readable, wait_until
 
 NODE_TIMEOUT_MS = 5000
@@ -59,6 +60,33 @@ def test_a_primary_is_not_failed_over(clusters, scratch):
         until_ms = last_pong_ms() + NODE_TIMEOUT_MS * 3 // 2
         wait_until(lambda: last_pong_ms() > until_ms, 8, "pongs for longer than the node timeout")
         assert (is_primary(primary), is_primary(replica), is_ok(replica)) == (True, False, True)
+
+
+def test_a_primary_whose_aof_stalls_is_failed_over(clusters):
+    nodes = clusters.cluster("sss", extra=[*DEBUG, "--appendonly", "yes"])
+    primary, key = nodes[0], key_in(first_slot(nodes[0]))
+    replica = clusters.add_replica(nodes, primary)
+    detect_failures([*nodes, replica], replica, NODE_TIMEOUT_MS // 2)
+    with primary.client() as client:
+        client.must("DEBUG", "AOF-FLUSH-SLEEP", 200_000)
+        client.must("INCR", key)  # a thread writes the log from here on, so no shard hangs
+        client.must("DEBUG", "AOF-FLUSH-SLEEP", 600_000_000)
+        client.send("INCR", key)
+        wait_until(lambda: is_primary(replica), 30, "a failover")
+    kill(primary)
+
+
+def test_a_node_that_cannot_save_nodes_conf_refuses_clients_until_it_can(clusters):
+    node = clusters.cluster("sss")[0]
+    key, limits = key_in(first_slot(node)), resource.getrlimit(resource.RLIMIT_FSIZE)
+    configure([node], "cluster-node-timeout", 1000)
+    resource.prlimit(node.pid, resource.RLIMIT_FSIZE, (10, limits[1]))
+    with node.client() as client:
+        client.send("CLUSTER", "SAVECONFIG")
+        wait_until(lambda: ask(node, "SET", key, 1).startswith(b"CLUSTERDOWN"), 20, "CLUSTERDOWN")
+        resource.prlimit(node.pid, resource.RLIMIT_FSIZE, limits)
+        assert client.read()[0].value() == b"OK"
+    wait_until(lambda: ask(node, "SET", key, 1) == b"OK", 20, "writes to resume")
 
 
 @pytest.mark.parametrize("command", ["CONFIG REWRITE", "ACL LOAD", "dir", "tls"])

@@ -3,7 +3,7 @@
 import random
 
 import pytest
-from cluster_kit import configure, fail_over, is_primary, node_id
+from cluster_kit import configure, fail_over, flags, is_primary, node_id
 from history_kit import History
 from lossless_kit import LOSSLESS, PATIENT, in_sync, join, primary_first, status, wait_until_in_sync
 from partition_kit import PORT, running_hosts
@@ -65,6 +65,21 @@ def test_a_primary_that_can_only_send_does_not_remove_its_successor(cluster, siz
     configure(hosts, "cluster-lossless-timeout", size(2000, 400))  # the shorter it is, the less likely a ping blocks the link first
     with History(hosts, SLOTS) as history:
         partition_and_heal(network, hosts, history, "primary cannot receive", node.number % 2)
+
+
+@pytest.mark.parametrize("has_successor", [True, False])
+def test_a_primary_that_cannot_reach_the_other_primaries_stops_no_slot(servers, has_successor):
+    with running_hosts(servers, "ssss", (*LOSSLESS, *PATIENT, "--cluster-node-timeout", "4000")) as (network, hosts):
+        join(hosts, 3, lambda host: (host.address, PORT))
+        wait_until_in_sync(hosts)
+        primary, replica = primary_first(hosts[::3])
+        name = node_id(primary)
+        configure([replica], "cluster-replica-no-failover", "no" if has_successor else "yes")
+        pairs = [pair for other in hosts[1:3] for pair in ((primary.number, other.number), (other.number, primary.number))]
+        with History(hosts, SLOTS) as history, network.dropping(pairs):
+            wait_until(lambda: "fail" in flags(hosts[2], name).split(",") and status(primary)["health"] == "isolated", 30, "the failure reports")
+            wait_until(lambda: is_primary(replica) == has_successor, 30, "the handover")
+            history.advance()
 
 
 @pytest.mark.soak

@@ -49,6 +49,9 @@ FAULTS = {
     "SlotwiseLosslessNotInSync": {"slotwise_lossless_in_sync": "0"},
     "SlotwiseLosslessKeeperUnreachable": {"slotwise_lossless_keepers_reachable": "2"},
     "SlotwiseLosslessNoMajority": {"slotwise_lossless_keepers_reachable": "1"},
+    "SlotwiseLosslessDependsOnOneHost": {"slotwise_lossless_survives_host_loss": "0"},
+    "SlotwiseLosslessDependsOnOneZone": {"slotwise_lossless_survives_zone_loss": "0"},
+    "SlotwiseLosslessUnhealthy": {"slotwise_lossless_healthy": "0"},
     "SlotwiseLosslessSlowCommits": {"slotwise_lossless_commit_seconds_total": "0+1000"},
     "SlotwiseClusterNodeFailed": {"slotwise_cluster_nodes_failed": "1"},
     "SlotwiseClusterNodeUnreachable": {"slotwise_cluster_nodes_unreachable": "1"},
@@ -75,7 +78,7 @@ def scrape(name, port):
 
 def is_protected(samples):
     values = {series.split("{")[0].removeprefix("slotwise_lossless_"): value for series, value in samples.items()}
-    return [values.get(name) for name in ("keepers_reachable", "group_copies", "unavailable")] == [3, 3, 0]
+    return [values.get(name) for name in ("keepers_reachable", "group_copies", "unavailable", "survives_host_loss", "survives_zone_loss")] == [3, 3, 0, 1, 1]
 
 
 @pytest.fixture
@@ -84,7 +87,9 @@ def healthy(servers, clusters):
     ports = {name: support.free_port() for name in ("primary", "replica", "node")}
     primary = servers.slotwise("--http-port", str(ports["primary"]), "--appendonly", "yes", "--maxmemory", "1gb", "--repl-diskless-sync-delay", "0").start()
     servers.slotwise("--http-port", str(ports["replica"]), "--replicaof", f"127.0.0.1 {primary.port}").start()
-    nodes = [clusters.node(extra=(*LOSSLESS, *PATIENT, *extra)) for extra in (("--http-port", str(ports["node"])), (), ())]
+    hosts = {"127.0.0.2": ("--http-port", str(ports["node"])), "127.0.0.3": (), "127.0.0.4": ()}
+    nodes = [clusters.node(extra=(*LOSSLESS, *PATIENT, "--bind", "127.0.0.1", ip, "--cluster-announce-ip", ip, "--availability-zone", ip, *extra))
+             for ip, extra in hosts.items()]
     join(nodes, 1)
     wait_until_in_sync(nodes)
 
@@ -295,7 +300,7 @@ def test_the_faults_of_a_lossless_cluster_raise_their_alerts(clusters, fires):
     fires(ports[0], "ClusterDown LosslessNotOn", redis_cluster_state=0, slotwise_lossless_starting=1)
     join(nodes, 2)
     wait_until_in_sync(nodes)
-    fires(ports[0], "LosslessSingleCopy", slotwise_lossless_single_copy_groups=1)
+    fires(ports[0], "LosslessSingleCopy LosslessDependsOnOneHost", slotwise_lossless_single_copy_groups=1)
     kill(nodes[1])
     fires(ports[0], "LosslessKeeperUnreachable", slotwise_lossless_keepers_reachable=2)
     kill(nodes[2])
