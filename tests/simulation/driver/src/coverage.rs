@@ -10,6 +10,7 @@ use crate::world::World;
 const EVENTS: &[(&str, &str)] = &[
     ("rounds that must not lose writes", "must not lose writes"),
     ("rounds that may lose writes", "may lose writes"),
+    ("checks of availability", "served during the fault"),
     ("full syncs", "Full resync from master"),
     ("partial syncs", "Successful partial resynchronization"),
     ("links with parallel flows", "parallel flows"),

@@ -5,9 +5,10 @@ use kernel::{MS, SECOND, Time, with};
 
 use crate::executor::{Task, join, now, sleep, until};
 use crate::health::Node;
-use crate::operator::{attempt, migrate, promote, replace, set_lossless, standalone_primary};
-use crate::setup::Mode;
-use crate::world::{World, note};
+use crate::operator::{attempt, migrate, promote, set_lossless, standalone_primary};
+use crate::setup::{Mode, Setup};
+use crate::world::{Result, World, note};
+use crate::{availability, data_files, runbook};
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Fault {
@@ -35,15 +36,30 @@ pub enum Fault {
     KeyMigration,
     /// The lossless mode is turned off and on again.
     ModeSwitch,
+    /// One node has other timeouts than the rest.
+    MixedTimeouts,
+    // See `runbook.rs`.
+    Reset,
+    MajorityLoss,
+    RollingRestart,
+    // See `data_files.rs`.
+    Repair,
+    Restore,
+    // See `availability.rs`.
+    HostLoss,
+    StalledDisk,
+    StalledLeader,
+    FullDisk,
+    LastingPartition,
 }
 
 use Fault::*;
 
 /// Each fault with its relative frequency.
-pub const FAULTS: [(Fault, usize); 19] = [
+pub const FAULTS: &[(Fault, usize)] = &[
     (GroupOutage, 2),
-    (ModeSwitch, 1),
-    (Replacement, 1),
+    (ModeSwitch, 2),
+    (Replacement, 3),
     (Crash, 5),
     (PowerLoss, 3),
     (DiskLoss, 2),
@@ -60,31 +76,99 @@ pub const FAULTS: [(Fault, usize); 19] = [
     (ForcedFailover, 2),
     (AtomicMigration, 4),
     (KeyMigration, 2),
+    (MixedTimeouts, 1),
+    (Reset, 4),
+    (MajorityLoss, 2),
+    (RollingRestart, 1),
+    (Repair, 3),
+    (Restore, 3),
+    (HostLoss, 2),
+    (StalledDisk, 2),
+    (StalledLeader, 12),
+    (FullDisk, 2),
+    (LastingPartition, 2),
 ];
+
+impl Fault {
+    pub fn named(name: &str) -> Option<Fault> {
+        FAULTS
+            .iter()
+            .map(|it| it.0)
+            .find(|it| format!("{it:?}") == name)
+    }
+
+    /// Whether a deployment can have this fault, and is meant to survive it.
+    pub fn suits(self, setup: &Setup) -> bool {
+        let is_lossless = setup.mode == Mode::Lossless;
+        let has_spare = setup.groups[0].len() > setup.copies_min();
+        match self {
+            AtomicMigration | KeyMigration => setup.groups.len() > 1,
+            Failover | MixedTimeouts | RollingRestart => setup.mode != Mode::Standalone,
+            Replacement | ModeSwitch | Reset => is_lossless,
+            MajorityLoss => is_lossless && setup.copies_min() == 1,
+            Repair | Restore => is_lossless && setup.appendfsync.is_some(),
+            // In the default mode, an election needs most primaries.
+            HostLoss | StalledDisk => has_spare && (is_lossless || setup.groups.len() > 2),
+            FullDisk | LastingPartition => has_spare && is_lossless,
+            StalledLeader => is_lossless && setup.copies_min() == 1 && setup.hosts().len() >= 5,
+            _ => true,
+        }
+    }
+
+    /// Whether it uses up the deployment's redundancy, so that no other fault may stop a node in the same round.
+    fn is_exclusive(self) -> bool {
+        matches!(
+            self,
+            Replacement
+                | Reset
+                | MajorityLoss
+                | RollingRestart
+                | Repair
+                | Restore
+                | HostLoss
+                | StalledDisk
+                | StalledLeader
+                | FullDisk
+                | LastingPartition
+        )
+    }
+
+    /// Whether it can be added to a round that has `earlier`.
+    fn combines_with(self, earlier: Fault, mode: Mode) -> bool {
+        match (earlier, self) {
+            (
+                Reset | RollingRestart,
+                Partition | OneWayPartition | BrokenConnections | SlowDisk,
+            ) => true,
+            _ if earlier.is_exclusive() || self.is_exclusive() => false,
+            (AtomicMigration | KeyMigration, AtomicMigration | KeyMigration)
+            | (ModeSwitch, KeyMigration)
+            | (_, ModeSwitch) => false,
+            // In the default mode, a failover forgets open slots.
+            (KeyMigration, _) | (_, KeyMigration) => mode != Mode::Cluster,
+            (ForcedFailover, ForcedFailover) => mode != Mode::Standalone,
+            _ => true,
+        }
+    }
+}
 
 /// Chooses the faults of a round.
 pub fn choose(world: &World, random: &mut Random) -> Vec<Fault> {
-    let setup = &world.setup;
-    let weighted: Vec<_> = FAULTS
-        .iter()
-        .flat_map(|&(fault, weight)| vec![fault; weight])
-        .collect();
-    let count = random.pick(&[1, 2, 2, 3, 3, 4]);
-    let mut faults: Vec<Fault> = Vec::new();
-    while faults.len() < count {
-        match (random.pick(&weighted), setup.mode) {
-            (AtomicMigration | KeyMigration, _)
-                if setup.groups.len() == 1
-                    || faults.contains(&AtomicMigration)
-                    || faults.contains(&KeyMigration) => {}
-            // In the default mode, a failover forgets open slots.
-            (KeyMigration, Mode::Cluster) => return vec![KeyMigration],
-            (Replacement, Mode::Lossless) => return vec![Replacement],
-            (ModeSwitch, Mode::Lossless) if faults.is_empty() => faults.push(ModeSwitch),
-            (KeyMigration, _) if faults.contains(&ModeSwitch) => {}
-            (Replacement | ModeSwitch, _) | (Failover, Mode::Standalone) => {}
-            (ForcedFailover, Mode::Standalone) if faults.contains(&ForcedFailover) => {}
-            (fault, _) => faults.push(fault),
+    let mut faults = Vec::from_iter(world.forced_fault);
+    for _ in faults.len()..random.pick(&[1, 2, 2, 3, 3, 4]) {
+        let fits = |fault: Fault| {
+            fault.suits(&world.setup)
+                && faults
+                    .iter()
+                    .all(|&it| fault.combines_with(it, world.setup.mode))
+        };
+        let weighted: Vec<_> = FAULTS
+            .iter()
+            .filter(|it| fits(it.0))
+            .flat_map(|&(fault, weight)| vec![fault; weight])
+            .collect();
+        if !weighted.is_empty() {
+            faults.push(random.pick(&weighted));
         }
     }
     faults
@@ -127,7 +211,23 @@ pub async fn inject(world: &World, cluster: &[Node], fault: Fault, random: &mut 
             sleep(duration..duration).await;
             set_lossless(world, "yes").await;
         }
-        Replacement => replace(world, &cluster[host - 1]).await,
+        Replacement => runbook::replace(world, &cluster[host - 1]).await,
+        Reset => runbook::reset(world, &cluster[host - 1], random).await,
+        MajorityLoss => runbook::lose_majority(world, cluster, random).await,
+        RollingRestart => runbook::rolling_restart(world, host, random).await,
+        Repair => data_files::repair(world, host, random).await,
+        Restore => data_files::restore(world, host, random).await,
+        HostLoss => availability::host_loss(world, host).await,
+        StalledDisk => availability::stalled_disk(world, host, random).await,
+        StalledLeader => availability::stalled_leader(world, cluster).await,
+        FullDisk => availability::full_disk(world, host).await,
+        LastingPartition => availability::lasting_partition(world, host, random).await,
+        MixedTimeouts => {
+            let (lease, node) = (random.pick(&[200, 800]), random.pick(&[500, 1500]));
+            let command =
+                format!("CONFIG SET cluster-lossless-timeout {lease} cluster-node-timeout {node}");
+            attempt(world, host, &command).await
+        }
         Pause | Suspend => {
             sleep(duration..duration).await;
             burst(world);
@@ -182,8 +282,9 @@ fn victim(world: &World, cluster: &[Node], fault: Fault, random: &mut Random) ->
         .collect();
     let (replica, any) = (random.pick(&replicas), world.setup.random_host(random));
     match fault {
-        Failover | ForcedFailover => replica,
+        Failover | ForcedFailover | Reset => replica,
         Replacement => random.pick(&[primary, replica]),
+        _ if fault.is_exclusive() => random.pick(&[primary, primary, replica]),
         _ => random.pick(&[primary, primary, replica, any]),
     }
 }
@@ -201,7 +302,13 @@ async fn pause_at_work(host: usize) {
     });
 }
 
-async fn restart(world: &World, host: usize, fault: Fault, downtime: Time, random: &mut Random) {
+pub async fn restart(
+    world: &World,
+    host: usize,
+    fault: Fault,
+    downtime: Time,
+    random: &mut Random,
+) {
     let machine = world.machine(host);
     // After a full sync, the AOF is incomplete until it has been rewritten.
     let has_synced_lately = || {
@@ -222,8 +329,12 @@ async fn restart(world: &World, host: usize, fault: Fault, downtime: Time, rando
     match fault {
         Shutdown => {
             machine.is_stopping.set(true);
+            let by_signal = random.one_in(2);
             let stop = async || {
-                let reply = world.call(host, "SHUTDOWN SAVE").await;
+                let reply = match by_signal {
+                    true => terminate(world, host).await,
+                    false => world.call(host, "SHUTDOWN SAVE").await.map(drop),
+                };
                 if machine.is_running() {
                     Err(format!("node {host} does not stop: {reply:?}"))
                 } else {
@@ -252,6 +363,18 @@ async fn restart(world: &World, host: usize, fault: Fault, downtime: Time, rando
     // A cold cache makes a small data set load as long as a large one.
     let latency = random.pick(&[0, 50 * MS, SECOND, SECOND]);
     with(|kernel| kernel.hosts[host].disk.next_read_latency = latency);
+}
+
+/// Sends SIGTERM, and gives the process time to save and exit.
+async fn terminate(world: &World, host: usize) -> Result {
+    world
+        .call(host, "CONFIG SET shutdown-on-sigterm save")
+        .await?;
+    with(|kernel| kernel.hosts[host].process.signal = Some(libc::SIGTERM));
+    let has_ended = || (!world.machine(host).is_running()).then_some(());
+    until(now() + 20 * SECOND, has_ended)
+        .await
+        .ok_or("SIGTERM has no effect".to_owned())
 }
 
 /// One node may also lose its disk, so that the group depends on the files of the others.
@@ -284,15 +407,20 @@ async fn partition(world: &World, host: usize, fault: Fault, duration: Time, ran
             links.extend((fault == Partition || !is_outbound).then_some((b, a)));
         }
     }
+    block_links(&links, sleep(duration..duration)).await;
+}
+
+/// Drops the packets on these links until `meanwhile` has ended.
+pub async fn block_links(links: &[(usize, usize)], meanwhile: impl Future<Output = ()>) {
     note(format!("blocked links: {links:?}"));
-    with(|kernel| kernel.network.blocked.extend(&links));
-    sleep(duration..duration).await;
+    with(|kernel| kernel.network.blocked.extend(links));
+    meanwhile.await;
     with(|kernel| {
         for link in links {
             kernel
                 .network
                 .blocked
-                .extract_if(.., |it| *it == link)
+                .extract_if(.., |it| it == link)
                 .next();
         }
         kernel.retransmit();

@@ -11,7 +11,7 @@ pub struct Node {
     pub id: String,
     pub is_primary: bool,
     /// The ID of its primary, or its own.
-    group: String,
+    pub group: String,
     is_suspected: bool,
     /// Zero for a replica.
     epoch: u64,
@@ -117,7 +117,7 @@ pub async fn converged(world: &World) -> Result<Vec<Node>> {
     Ok(nodes)
 }
 
-async fn agreed_cluster(world: &World) -> Result<Vec<Node>> {
+pub async fn agreed_cluster(world: &World) -> Result<Vec<Node>> {
     for host in world.setup.hosts() {
         let info = world.call(host, "CLUSTER INFO").await?;
         expect(host, &info, "cluster_state", "ok")?;

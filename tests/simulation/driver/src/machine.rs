@@ -17,6 +17,7 @@ pub fn prepare(directory: &Path, server: &Path) {
     env::set_current_dir(directory).unwrap();
     // The lengths of the real paths would shift the stack, whose address seeds some hash maps.
     symlink(server, "slotwise").unwrap();
+    symlink(server.with_file_name("slotwise-dump"), "slotwise-dump").unwrap();
     symlink(
         env::current_exe().unwrap().with_file_name("libpreload.so"),
         "preload.so",
@@ -59,10 +60,11 @@ pub struct Machine {
     pub is_busy: Cell<bool>,
     /// Writers cannot reach it. Their uncommitted writes would hold back reads, and so hide stale ones.
     pub has_only_readers: Cell<bool>,
-    /// It has been sent SHUTDOWN.
+    /// It has been sent SHUTDOWN or SIGTERM.
     pub is_stopping: Cell<bool>,
     /// A fault of this round may have destroyed data.
     pub has_lost_data: Cell<bool>,
+    pub bus_port: Cell<u16>,
     /// An idle connection for administrative commands.
     pub connection: Cell<Option<Connection>>,
     process: RefCell<Option<Child>>,
@@ -72,6 +74,7 @@ impl Machine {
     pub fn new(host: usize) -> Self {
         let machine = Machine {
             host,
+            bus_port: Cell::new(PORT + 10_000),
             ..Machine::default()
         };
         fs::create_dir_all(machine.path("data")).unwrap();
@@ -82,7 +85,7 @@ impl Machine {
         machine
     }
 
-    fn path(&self, name: &str) -> PathBuf {
+    pub fn path(&self, name: &str) -> PathBuf {
         format!("{}/{name}", self.host).into()
     }
 
@@ -101,7 +104,11 @@ impl Machine {
     }
 
     pub fn start(&self, arguments: &str) {
-        let mut arguments = format!("{arguments} --bind {} --port {PORT}", address(self.host));
+        let mut arguments = format!(
+            "{arguments} --bind {} --port {PORT} --cluster-port {}",
+            address(self.host),
+            self.bus_port.get()
+        );
         if let Some(upstream) = self.upstream.get() {
             arguments += &format!(" --replicaof {} {PORT}", address(upstream));
         }
@@ -184,7 +191,7 @@ impl Machine {
 }
 
 /// All files below a directory, sorted.
-fn files(directory: &Path) -> Vec<PathBuf> {
+pub fn files(directory: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(directory)
         .unwrap()
         .map(|it| it.unwrap().path());

@@ -1,14 +1,17 @@
 //! The command line. Each seed runs in a process of its own, which shares one CPU with its servers.
 
+mod availability;
 mod checker;
 mod connection;
 mod coverage;
+mod data_files;
 mod deletions;
 mod executor;
 mod faults;
 mod health;
 mod machine;
 mod operator;
+mod runbook;
 mod scenario;
 mod setup;
 mod workload;
@@ -24,6 +27,7 @@ use std::{env, fs, thread};
 const USAGE: &str = "usage: simulate SERVER SEED|FROM-TO [OPTION]...
   FROM-TO excludes TO. Odd seeds use the lossless mode.
   --mode default|lossless   skip the seeds of the other mode
+  --fault NAME              inject this fault in every round, and skip the seeds that cannot have it
   --jobs N                  seeds to run in parallel (default: one per CPU)
   --twice                   run each seed twice, and fail if the traces differ
   --covering                fail unless the seeds reach every event of the summary
@@ -38,11 +42,19 @@ struct Options {
     server: PathBuf,
     seeds: Range<u64>,
     lossless: Option<bool>,
+    fault: Option<faults::Fault>,
     jobs: Option<usize>,
     twice: bool,
     covering: bool,
     brief: bool,
     verbose: bool,
+}
+
+impl Options {
+    fn fault_option(&self) -> String {
+        self.fault
+            .map_or(String::new(), |it| format!(" --fault {it:?}"))
+    }
 }
 
 #[derive(Default)]
@@ -59,7 +71,11 @@ fn main() -> ExitCode {
     };
     if let Some(directory) = env::var_os(DIRECTORY) {
         machine::prepare(Path::new(&directory), &options.server);
-        scenario::run(&world::World::new(options.seeds.start, options.verbose));
+        scenario::run(&world::World::new(
+            options.seeds.start,
+            options.verbose,
+            options.fault,
+        ));
         return ExitCode::SUCCESS;
     }
     let totals = run_all(&options);
@@ -103,6 +119,7 @@ fn parse(mut args: impl Iterator<Item = String>) -> Option<Options> {
                 "lossless" => options.lossless = Some(true),
                 _ => return None,
             },
+            "--fault" => options.fault = Some(faults::Fault::named(&args.next()?)?),
             "--jobs" => options.jobs = Some(args.next()?.parse().ok()?),
             "--twice" => options.twice = true,
             "--covering" => options.covering = true,
@@ -119,6 +136,9 @@ fn run_all(options: &Options) -> Totals {
         options
             .lossless
             .is_none_or(|it| it == setup::is_lossless(*seed))
+            && options
+                .fault
+                .is_none_or(|it| it.suits(&setup::Setup::choose(*seed).0))
     };
     let seeds = Mutex::new(options.seeds.clone().filter(is_selected));
     let totals = Mutex::new(Totals::default());
@@ -152,6 +172,7 @@ fn run_seed(options: &Options, seed: u64, job: usize) -> Result<String, String> 
         .arg(&options.server)
         .arg(seed.to_string())
         .args(options.verbose.then_some("--verbose"))
+        .args(options.fault_option().split_whitespace())
         .env(DIRECTORY, &directory)
         .output()
         .unwrap();
@@ -180,8 +201,9 @@ impl Totals {
                     report.trim_end().rsplit_once('\n').unwrap_or(("", &report));
                 if !options.brief {
                     println!(
-                        "{details}\nReplay: tools/simulate.sh {} {seed}",
-                        options.server.display()
+                        "{details}\nReplay: tools/simulate.sh {} {seed}{}",
+                        options.server.display(),
+                        options.fault_option()
                     );
                 }
                 println!("FAILED seed {seed}: {reason}");

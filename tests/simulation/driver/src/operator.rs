@@ -56,7 +56,7 @@ pub async fn deploy(world: &World) {
 }
 
 /// Repeats a command until it succeeds.
-async fn insist(world: &World, host: usize, command: &str) -> Reply {
+pub async fn insist(world: &World, host: usize, command: &str) -> Reply {
     world
         .eventually(async || world.call(host, command).await)
         .await
@@ -100,40 +100,6 @@ pub async fn set_lossless(world: &World, value: &str) {
     for host in world.setup.hosts() {
         insist(world, host, &format!("CONFIG SET cluster-lossless {value}")).await;
     }
-}
-
-/// Destroys a node, removes it from the cluster, and adds an empty replica in its place.
-pub async fn replace(world: &World, node: &Node) {
-    let (machine, group) = (world.machine(node.host), world.setup.group_of(node.host));
-    machine.cut_power();
-    machine.delete_files(|_| true);
-    let primary = world
-        .eventually(async || primary_of(world, &group).await)
-        .await;
-    for host in world.setup.hosts().filter(|&it| it != node.host) {
-        let forget = async || match world
-            .call(host, &format!("CLUSTER FORGET {}", node.id))
-            .await
-        {
-            Err(error) if !error.contains("Unknown node") => Err(error),
-            _ => Ok(()),
-        };
-        world.eventually(forget).await;
-    }
-    machine.boot();
-    world.start(node.host);
-    insist(
-        world,
-        node.host,
-        &format!("CLUSTER MEET {} {PORT}", address(primary.host)),
-    )
-    .await;
-    insist(
-        world,
-        node.host,
-        &format!("CLUSTER REPLICATE {}", primary.id),
-    )
-    .await;
 }
 
 /// Moves the slot of a random tag to another group. `cluster` is the state before the round.
@@ -182,7 +148,7 @@ pub async fn migrate(world: &World, cluster: &[Node], is_atomic: bool) {
 }
 
 /// A node of the group that considers itself primary.
-async fn primary_of(world: &World, group: &Range<usize>) -> Result<Node> {
+pub async fn primary_of(world: &World, group: &Range<usize>) -> Result<Node> {
     for host in group.clone() {
         let mut nodes = nodes(world, host).await.unwrap_or_default().into_iter();
         if let Some(node) = nodes.find(|it| it.host == host && it.is_primary) {

@@ -47,7 +47,9 @@ pub fn is_lossless(seed: u64) -> bool {
 }
 
 impl Setup {
-    pub fn choose(seed: u64, random: &mut Random) -> Self {
+    /// Also returns the generator for the rest of the run.
+    pub fn choose(seed: u64) -> (Self, Random) {
+        let mut random = Random(Random(seed).bits());
         let mode = match is_lossless(seed) {
             true => Mode::Lossless,
             false if random.one_in(4) => Mode::Standalone,
@@ -108,12 +110,18 @@ impl Setup {
                 arguments += " --min-replicas-to-write 1";
             }
         }
-        Setup {
+        let setup = Setup {
             mode,
             groups,
             appendfsync,
             arguments,
-        }
+        };
+        (setup, random)
+    }
+
+    /// The number of nodes that a group needs to acknowledge writes.
+    pub fn copies_min(&self) -> usize {
+        1 + usize::from(self.arguments.contains("--min-replicas-to-write"))
     }
 
     pub fn hosts(&self) -> Range<usize> {

@@ -34,6 +34,7 @@ const REFUSALS: &[&str] = &[
     "READONLY",
     "MASTERDOWN",
     "NOREPLICAS",
+    "MISCONF",
     "EXECABORT",
 ];
 

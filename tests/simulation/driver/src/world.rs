@@ -3,13 +3,13 @@
 use std::cell::{Cell, RefCell};
 use std::fmt::Write;
 
-use kernel::random::Random;
 use kernel::{DRIVER, MS, SECOND, Time, with};
 
 use crate::checker::Operation;
 use crate::connection::{Connection, Reply};
 use crate::deletions::Deletions;
 use crate::executor::{now, random, sleep};
+use crate::faults::Fault;
 use crate::machine::Machine;
 use crate::setup::Setup;
 
@@ -36,12 +36,13 @@ pub struct World {
     /// A takeover may have lost some keys of a migrating slot. No round follows.
     pub is_slot_partial: Cell<bool>,
     pub is_verbose: bool,
+    /// The first fault of every round, if the command line names one.
+    pub forced_fault: Option<Fault>,
 }
 
 impl World {
-    pub fn new(seed: u64, is_verbose: bool) -> Self {
-        let mut random = Random(Random(seed).bits());
-        let setup = Setup::choose(seed, &mut random);
+    pub fn new(seed: u64, is_verbose: bool, forced_fault: Option<Fault>) -> Self {
+        let (setup, random) = Setup::choose(seed);
         kernel::shared::install(setup.kernel(random));
         World {
             machines: setup.hosts().map(Machine::new).collect(),
@@ -54,6 +55,7 @@ impl World {
             is_migration_unprotected: Cell::default(),
             is_slot_partial: Cell::default(),
             is_verbose,
+            forced_fault,
         }
     }
 
@@ -120,7 +122,7 @@ impl World {
         }
     }
 
-    async fn log_state(&self) {
+    pub async fn log_state(&self) {
         for host in self.setup.hosts() {
             for command in ["INFO replication", "CLUSTER INFO", "CLUSTER NODES"] {
                 if let Ok(Reply::Text(text)) = self.call(host, command).await {

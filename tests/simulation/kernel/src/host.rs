@@ -23,6 +23,8 @@ pub struct Process {
     /// The process is paused after this many more I/O calls, so that a fault hits it in the middle of its work.
     pub pause_after: Option<u64>,
     pub is_paused: bool,
+    /// A signal that the next call of `epoll_wait` delivers.
+    pub signal: Option<i32>,
     /// The objects of the simulated descriptors.
     pub(crate) descriptors: Vec<Option<usize>>,
     /// Addresses with the threads that wait on them, oldest first.
@@ -37,6 +39,11 @@ pub struct Disk {
     pub next_read_latency: Time,
     pub write_latency: Time,
     pub sync_latency: Time,
+    /// These calls do not return while the flag is set.
+    pub stalls_syncs: bool,
+    pub stalls_writes: bool,
+    /// Writes fail with ENOSPC.
+    pub is_full: bool,
     /// By inode, the length that survives a power loss.
     pub synced: BTreeMap<u64, u64>,
 }

@@ -4,7 +4,7 @@ use std::ffi::CStr;
 
 use kernel::host::Disk;
 use kernel::scheduler::block;
-use kernel::{Result, Time, descriptor, with};
+use kernel::{MS, Result, Time, descriptor, with};
 
 use crate::{Args, real, time};
 
@@ -54,7 +54,13 @@ pub unsafe fn call(number: i64, args: Args) -> Result<usize> {
         libc::SYS_read if is_data == Some(true) => {
             wait_for_disk(|disk| std::mem::take(&mut disk.next_read_latency))
         }
-        libc::SYS_write | libc::SYS_writev => wait_for_disk(|disk| disk.write_latency),
+        libc::SYS_write | libc::SYS_writev => {
+            wait_for_disk(|disk| disk.write_latency);
+            stall_while(|disk| disk.stalls_writes);
+            if with(|kernel| kernel.host().disk.is_full) {
+                return Err(libc::ENOSPC);
+            }
+        }
         libc::SYS_close => drop(with(|kernel| kernel.host().process.files.remove(&fd))),
         _ => {}
     }
@@ -68,6 +74,12 @@ fn wait_for_disk(latency: fn(&mut Disk) -> Time) {
             kernel.thread().disk_waits += 1;
             kernel.now + kernel.random.range(0..limit)
         }));
+    }
+}
+
+fn stall_while(is_stalled: fn(&Disk) -> bool) {
+    while with(|kernel| is_stalled(&kernel.host().disk)) {
+        wait_for_disk(|_| 200 * MS);
     }
 }
 
@@ -85,6 +97,7 @@ unsafe fn sync(fd: i32) -> Result<usize> {
     let (inode, length) = inode_and_length(fd)?;
     libc::futimens(fd, [time::now(libc::CLOCK_REALTIME); 2].as_ptr()); // recovery compares modification times
     wait_for_disk(|disk| disk.sync_latency);
+    stall_while(|disk| disk.stalls_syncs);
     with(|kernel| {
         let synced = kernel.host().disk.synced.entry(inode).or_default();
         *synced = length.max(*synced);

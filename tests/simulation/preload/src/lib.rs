@@ -119,6 +119,11 @@ unsafe fn simulate(number: i64, args: Args) -> Result<usize> {
     if let Some(until) = with(|kernel| kernel.preemption(number != SYS_clock_gettime)) {
         block(until);
     }
+    if number == SYS_epoll_wait
+        && let Some(signal) = with(|kernel| kernel.host().process.signal.take())
+    {
+        raise(signal);
+    }
     let [a, b, c, d, ..] = args;
     match number {
         SYS_futex => return threads::futex(args),
