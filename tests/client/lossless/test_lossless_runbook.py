@@ -5,8 +5,8 @@ import subprocess
 from pathlib import Path
 
 import pytest
-from cluster_kit import address, ask, cli, configure, field, is_primary, kill, know_each_other, log_of, node_id, shut_down
-from lossless_kit import AOF, in_sync, lossless_cluster, primary_first, wait_for_reply, wait_until_in_sync
+from cluster_kit import address, ask, cli, configure, field, is_primary, kill, know_each_other, log_of, node_id, ready, shut_down, up_to_date
+from lossless_kit import AOF, in_sync, join, lossless_cluster, primary_first, wait_for_reply, wait_until_in_sync
 from support import default_slotwise, wait_until
 
 pytestmark = pytest.mark.shards(2, soak=(1, 4))
@@ -142,6 +142,19 @@ def test_the_only_copy_serves_a_shortened_aof_only_after_a_takeover(clusters, ch
     shut_down(node)
     node.start()
     wait_for_reply(node, ("GET", "key"), b"first")
+
+
+def test_a_repaired_primary_yields_to_its_replica_in_the_default_mode_too(clusters):
+    primary, replica = nodes = [clusters.node(extra=(*AOF, "--cluster-ping-interval", "500")) for _ in range(2)]
+    join(nodes, 1)
+    ready(nodes, 1)
+    wait_for_reply(primary, ("SET", "key", "first"), b"OK")
+    write(primary, "second")
+    up_to_date(primary)
+    kill(primary)
+    corrupt_and_repair(primary, b"second")
+    primary.start()
+    wait_for_reply(replica, ("GET", "key"), b"second")
 
 
 @pytest.mark.parametrize("flows", ["no", "yes"])
