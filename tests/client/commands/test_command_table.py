@@ -16,7 +16,7 @@ pytestmark = [pytest.mark.shards(1), pytest.mark.parametrize("resp", [2, 3], ids
 def explained():
     """What docs/compatibility.md says differs: (command, field) of the rows of its table."""
     text_of = (ROOT / "docs" / "compatibility.md").read_text()
-    section = re.search(r"^## The command table beside.*?(?=^## )", text_of, re.S | re.M)
+    section = re.search(r"^## The command table beside.*?(?=^## |\Z)", text_of, re.S | re.M)
     assert section, "docs/compatibility.md has no section about the command table"
     rows = re.findall(r"^\| (`.*`) \| ([a-z_, ]+) \| (.+) \|$", section[0], re.M)
     found = {

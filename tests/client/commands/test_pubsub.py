@@ -382,7 +382,7 @@ def events_of(server, classes, commands):
 def test_events_of_the_keyspace_are_those_of_redis(servers, classes):
     commands = [line.split() for line in EVENTS.replace("\n", " | ").split(" | ") if line.split()]
     arguments = ["--enable-debug-command", "yes"]
-    with servers.redis7(*arguments) as redis, servers.slotwise(*arguments) as server:
+    with servers.redis7(*arguments) as redis, servers.slotwise(*arguments, "--compat-version", "7.2") as server:
         expected = events_of(redis, classes, commands)
         found = events_of(server, classes, commands)
     for n, (one, other) in enumerate(zip(expected, found)):

@@ -253,7 +253,7 @@ def both(servers, request):
     """A connection to Slotwise and one to Redis."""
     # The slow log is off because SLOWLOG LEN would count a SLOWLOG RESET that happened to be slow.
     settings = ("--enable-debug-command", "yes", "--slowlog-log-slower-than", "-1")
-    other, one = servers.redis7(*settings).start(), servers.slotwise(*settings).start()
+    other, one = servers.redis7(*settings).start(), servers.slotwise(*settings, "--compat-version", "7.2").start()
     with one.client(request.param) as ours, other.client(request.param) as theirs:
         yield ours, theirs
 
