@@ -515,7 +515,11 @@ impl Execution<'_> {
                     .as_mut()
                     .expect("a script comes with its client");
                 client.db = args.caller.db;
-                self.needs_all = !core.run_script(client, self.held, command, &args, out);
+
+                self.needs_all = !match fragment.is_sequential {
+                    true => core.run_script(client, self.held, command, &args, out),
+                    false => core.run_confined_script(client, self.held, command, &args, out),
+                };
                 return match args.caller.deny_blocking {
                     true => self.shown.append(core.cx.scripting.lines()),
                     false => show_script(&mut core.cx),

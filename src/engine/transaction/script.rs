@@ -165,7 +165,35 @@ impl Core {
         args: &Args<'_>,
         out: &mut Vec<u8>,
     ) -> bool {
+        let can_restart = !args.caller.deny_blocking || self.clients.outbox.is_buffering();
+        if !can_restart {
+            return self.run_confined_script(client, held, command, args, out);
+        }
         let found = self.cx.scripting.scripts().script_of(command, args);
+        self.run_found_script(client, held, command, args, found, out)
+    }
+
+    /// The same for a request that cannot restart, because its script was confined when it was planned. A function may have been
+    /// replaced since.
+    #[must_use]
+    pub(crate) fn run_confined_script(
+        &mut self,
+        client: &Client,
+        held: &mut Held,
+        command: &'static Registered,
+        args: &Args<'_>,
+        out: &mut Vec<u8>,
+    ) -> bool {
+        let found = match self.cx.scripting.scripts().script_of(command, args) {
+            Ok(it)
+                if it.kind() == Kind::Functions
+                    && !it.known.is_confined
+                    && held.len() < self.cx.shards =>
+            {
+                Err(ErrorReply::LIBRARY_REPLACED)
+            }
+            found => found,
+        };
         self.run_found_script(client, held, command, args, found, out)
     }
 
@@ -244,13 +272,8 @@ impl Core {
         };
         let is_shared = found.known.is_stateful && self.cx.shards > 1;
         let mut interpreter = match is_shared {
-            // The library was replaced after the request was planned. Only some transactions can restart.
-            true if held.len() < self.cx.shards => {
-                let can_restart = !args.caller.deny_blocking || self.clients.outbox.is_buffering();
-                return can_restart
-                    .then_some(false)
-                    .ok_or(ErrorReply::LIBRARY_REPLACED);
-            }
+            // The library was replaced after the request was planned.
+            true if held.len() < self.cx.shards => return Ok(false),
             true => self.cx.scripting.scripts.take_stateful()?,
             false => self.cx.scripting.scripts.take(kind)?,
         };

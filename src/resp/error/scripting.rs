@@ -3,8 +3,8 @@
 use super::ErrorReply;
 
 texts! {
-    /// A function in a transaction needs other shards than when EXEC was planned.
-    LIBRARY_REPLACED = "TRYAGAIN The function was not called, because its library was replaced during EXEC";
+    /// A function may need other shards than when its request was planned.
+    LIBRARY_REPLACED = "TRYAGAIN The function was not called, because its library was replaced while the request was queued";
     /// EVALSHA of a script that is not cached.
     NO_SCRIPT = "NOSCRIPT No matching script. Please use EVAL.";
     /// SCRIPT SHOW of an unknown digest.

@@ -3,6 +3,7 @@
 import contextlib
 
 import pytest
+from support import encode
 
 pytestmark = pytest.mark.shards(4)
 
@@ -28,6 +29,26 @@ def test_a_library_variable_has_one_value_until_the_library_is_replaced(clients)
     assert clients[2].transaction([("FCALL", "next_id", 0)]) == [161]
     clients[3].must("FUNCTION", "LOAD", "REPLACE", LIBRARY)
     assert [client.must("FCALL", "next_id", 0) for client in clients] == list(range(1, 9))
+
+
+@pytest.mark.parametrize("extra", ["n = n + 1", "redis.call('DBSIZE')"], ids=["variable", "other shards"])
+def test_calls_in_flight_run_once_or_not_at_all_when_a_function_is_replaced(clients, extra):
+    versions = [f"#!lua name=l\nlocal n = 0 redis.register_function('f', function(k) {it} return redis.call('INCR', k[1]) end)" for it in ("", extra)]
+    calls, replies = [("FCALL", "f", 1, key) for key in "abcd"], []
+    batches = [calls, [("MULTI",), *calls, ("EXEC",)]] * 3
+    for _ in range(30):
+        clients[7].must("FUNCTION", "LOAD", "REPLACE", versions[0])
+        clients[7].pipeline(calls)
+        clients[7].send("FUNCTION", "LOAD", "REPLACE", versions[1])
+        for client, batch in zip(clients, batches):
+            client.send_raw(b"".join(encode(*command) for command in batch))
+        for client, batch in zip(clients, batches):
+            values = [client.read()[0].value() for _ in batch]
+            replies += values if batch is calls else values[-1]
+        assert clients[7].read()[0].value() == b"l"
+    failed = [reply for reply in replies if not isinstance(reply, int)]
+    assert all(reply.startswith(b"TRYAGAIN") for reply in failed)
+    assert sum(map(int, clients[0].must("MGET", *"abcd"))) == 30 * len(calls) + len(replies) - len(failed)
 
 
 def test_cjson_settings_apply_to_all_connections_until_script_flush(clients):
