@@ -9,6 +9,17 @@ use crate::structures::hash::Hash;
 
 use super::state::{Class, Shard};
 
+/// What finds that fields have expired. As in Redis 8.8, it decides on the events if no field is left.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum FieldAccess {
+    /// A read. For a single field it sends only `del`.
+    Read,
+    /// HSETEX, which sets the fields again. It sends only `hexpired`.
+    Overwrite,
+    /// Any other write, or active expiry. It sends both.
+    Other,
+}
+
 impl Shard {
     /// The time against which field TTLs are compared, in Unix milliseconds. No field expires while the AOF or a replication stream
     /// is replayed, because it contains the deletions.
@@ -24,16 +35,7 @@ impl Shard {
         db: usize,
         key: &Key<'_>,
         fields: impl Iterator<Item = &'a [u8]>,
-    ) {
-        self.drop_due_fields(db, key, fields, false);
-    }
-
-    fn drop_due_fields<'a>(
-        &mut self,
-        db: usize,
-        key: &Key<'_>,
-        fields: impl Iterator<Item = &'a [u8]>,
-        is_read: bool,
+        access: FieldAccess,
     ) {
         let now = self.fields_now();
         let Some(hash) = self.hash_to_edit(db, key) else {
@@ -43,9 +45,7 @@ impl Shard {
         let dropped: Vec<&[u8]> = fields
             .filter(|field| is_due(hash.time(field)) && hash.remove(field))
             .collect();
-        // As in Redis 8.8, a read that finds only the last field expired sends just `del`.
-        let notifies = !(is_read && hash.is_empty() && dropped.len() == 1);
-        self.on_fields_expired(db, key, &dropped, notifies);
+        self.on_fields_expired(db, key, &dropped, access);
     }
 
     /// The same for a read command, unless this shard may not expire anything now.
@@ -57,7 +57,7 @@ impl Shard {
         fields: impl Iterator<Item = &'a [u8]>,
     ) {
         if !(self.expiry_paused || self.is_replica) {
-            self.drop_due_fields(db, key, fields, true);
+            self.expire_fields(db, key, fields, FieldAccess::Read);
         }
     }
 
@@ -69,7 +69,7 @@ impl Shard {
         };
         let mut dropped = Vec::new();
         let is_done = value.expire_parts(now, budget, &mut dropped);
-        self.on_fields_expired(db, key, &dropped, true);
+        self.on_fields_expired(db, key, &dropped, FieldAccess::Other);
         is_done
     }
 
@@ -89,7 +89,7 @@ impl Shard {
         db: usize,
         key: &Key<'_>,
         fields: &[impl AsRef<[u8]>],
-        notifies: bool,
+        access: FieldAccess,
     ) {
         if fields.is_empty() {
             return;
@@ -100,17 +100,20 @@ impl Shard {
             effect.extend(fields.iter().map(AsRef::as_ref));
             self.effects.record_aside(db, &effect);
         }
+        let hash = self.keyspace.find(db, key).and_then(|entry| entry.boxed());
+        let is_empty = hash.and_then(Hash::of).is_some_and(Hash::is_empty);
         let (_, mut hooks) = self.split();
         hooks.signal_key(db, key);
         hooks.invalidate_tracked(key);
-        if notifies {
+        if !(is_empty && access == FieldAccess::Read && fields.len() == 1) {
             hooks.notify(db, key, Class::Hash, "hexpired");
             self.notify_subkeys(db, key, "hexpired", || {
                 fields.iter().map(AsRef::as_ref).collect()
             });
         }
-        let hash = self.keyspace.find(db, key).and_then(|entry| entry.boxed());
-        if hash.and_then(Hash::of).is_some_and(Hash::is_empty) {
+        if is_empty && access == FieldAccess::Overwrite {
+            self.delete(db, key);
+        } else if is_empty {
             self.delete_emptied(db, key);
         }
     }

@@ -62,6 +62,7 @@ mod upkeep;
 
 pub use access::{ExpiryChange, Ttl, usage};
 pub use evict::{Eviction, QUANTILES, threshold};
+pub use field_expiry::FieldAccess;
 pub use hot_keys::{Cost, HotKeys, HotKeysOptions};
 pub use hottest::{Hot, Hottest};
 pub use key_size::key_bytes;

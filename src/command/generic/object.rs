@@ -303,9 +303,11 @@ mod tests {
     }
 
     #[test]
-    fn small_integers_look_shared() {
+    fn small_integers_look_shared_in_redis_7() {
         let mut h = Harness::new(1);
         h.line("MSET a 9999 b 10000 c -1 d x");
+        assert_eq!(h.line("OBJECT REFCOUNT a"), ":1\r\n");
+        h.configure(|config| config.compat_version = crate::config::CompatVersion::Redis7_2);
         assert_eq!(h.line("OBJECT REFCOUNT a"), ":2147483647\r\n");
         for key in ["b", "c", "d"] {
             assert_eq!(h.line(&format!("OBJECT REFCOUNT {key}")), ":1\r\n");

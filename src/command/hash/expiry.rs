@@ -7,7 +7,7 @@ use smallvec::SmallVec;
 use crate::base::number::{format_i64, format_u64, parse_i64};
 use crate::resp::request::{Args, Key};
 use crate::resp::{ErrorReply, Reply};
-use crate::shard::{Class, Shard};
+use crate::shard::{Class, FieldAccess, Shard};
 use crate::structures::hash::Hash;
 
 use super::super::deadline::{CONDITION, Unit};
@@ -317,6 +317,7 @@ fn settle<'a>(
     args: &Args<'_>,
     key: &Key<'_>,
     fields: impl Iterator<Item = &'a [u8]>,
+    access: FieldAccess,
 ) -> Result<bool, ErrorReply> {
     let now = shard.fields_now();
     match shard.write_as::<Hash>(&args.caller, key)? {
@@ -324,7 +325,7 @@ fn settle<'a>(
         Some(hash) if hash.earliest() > now => return Ok(true),
         Some(_) => {}
     }
-    shard.expire_fields(args.db(), key, fields);
+    shard.expire_fields(args.db(), key, fields, access);
     Ok(shard.write_as::<Hash>(&args.caller.again(), key)?.is_some())
 }
 
@@ -425,7 +426,7 @@ fn set_times(
     let time = time(shard, args.get(2), unit, name)?;
     let options = Options::parse(shard, args, Syntax::Expire)?;
     let (condition, fields) = (options.condition, options.fields(args));
-    let is_there = settle(shard, args, &key, fields.clone())?;
+    let is_there = settle(shard, args, &key, fields.clone(), FieldAccess::Other)?;
     let is_past = shard.is_past(time);
     let (mut done, mut answers) = (Timed::default(), SmallVec::<[i64; 8]>::new());
     let hash = shard.write_as::<Hash>(&args.caller.again(), &key)?;
@@ -501,7 +502,7 @@ fn hpersist(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result
     let (db, key) = (args.db(), args.key(1));
     shard.write_as::<Hash>(&args.caller, &key)?;
     let fields = fields(args)?;
-    settle(shard, args, &key, fields.clone())?;
+    settle(shard, args, &key, fields.clone(), FieldAccess::Other)?;
     let (mut done, mut answers) = (Names::new(), SmallVec::<[i64; 8]>::new());
     let mut hash = shard.write_as::<Hash>(&args.caller.again(), &key)?;
     for field in fields {
@@ -533,7 +534,7 @@ fn hgetex(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(
     shard.write_as::<Hash>(&args.caller, &key)?;
     let options = Options::parse(shard, args, Syntax::GetEx)?;
     let (expiry, fields) = (options.expiry, options.fields(args));
-    settle(shard, args, &key, fields.clone())?;
+    settle(shard, args, &key, fields.clone(), FieldAccess::Other)?;
     let now = shard.fields_now();
     reply.set_budget(shard.reply_budget());
     let hash = shard.write_as::<Hash>(&args.caller.again(), &key)?;
@@ -581,7 +582,11 @@ fn hsetex(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(
     let (db, key, limits) = (args.db(), args.key(1), limits(shard));
     let options = Options::parse(shard, args, Syntax::SetEx)?;
     let names = options.fields(args).step_by(2);
-    settle(shard, args, &key, names.clone())?;
+    let access = match options.wanted {
+        Some(true) => FieldAccess::Other,
+        _ => FieldAccess::Overwrite,
+    };
+    settle(shard, args, &key, names.clone(), access)?;
     if let Some(wanted) = options.wanted {
         let hash = shard.write_as::<Hash>(&args.caller.again(), &key)?;
         let is_there = |field: &[u8]| hash.as_ref().is_some_and(|hash| hash.time(field).is_some());
@@ -645,7 +650,7 @@ fn hgetdel(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<
     let (db, key) = (args.db(), args.key(1));
     shard.write_as::<Hash>(&args.caller, &key)?;
     let fields = fields(args)?;
-    settle(shard, args, &key, fields.clone())?;
+    settle(shard, args, &key, fields.clone(), FieldAccess::Other)?;
     let now = shard.fields_now();
     let mut hash = shard.write_as::<Hash>(&args.caller.again(), &key)?;
     let mut removed = Names::new();

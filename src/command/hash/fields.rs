@@ -4,7 +4,7 @@ use crate::base::long_double::LongDouble;
 use crate::base::number::{format_i64, parse_i64};
 use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
-use crate::shard::{Class, Shard};
+use crate::shard::{Class, FieldAccess, Shard};
 use crate::structures::hash::Hash;
 use crate::structures::listpack::Item;
 
@@ -96,7 +96,12 @@ pub(in crate::command) fn set_pairs(
     let (pairs, now) = ((args.len() - 2) / 2, shard.fields_now());
     let mut hash = shard.create_as(&args.caller, &key, Hash::new)?;
     if hash.earliest() <= now {
-        shard.expire_fields(args.db(), &key, args.iter_from(2).step_by(2));
+        shard.expire_fields(
+            args.db(),
+            &key,
+            args.iter_from(2).step_by(2),
+            FieldAccess::Other,
+        );
         hash = shard.create_as(&args.caller.again(), &key, Hash::new)?;
     }
     hash.expect(pairs, limits);
@@ -141,7 +146,12 @@ fn hsetnx(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(
     let (key, limits, now) = (args.key(1), limits(shard), shard.fields_now());
     let mut hash = shard.create_as(&args.caller, &key, Hash::new)?;
     if hash.earliest() <= now {
-        shard.expire_fields(args.db(), &key, std::iter::once(args.get(2)));
+        shard.expire_fields(
+            args.db(),
+            &key,
+            std::iter::once(args.get(2)),
+            FieldAccess::Other,
+        );
         hash = shard.create_as(&args.caller.again(), &key, Hash::new)?;
     }
     if !hash.set_if_absent(args.get(2), args.get(3), limits) {
@@ -258,7 +268,7 @@ fn hdel(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(),
     let mut names = shard.wants_subkeys().then(Vec::new);
     let mut hash = shard.write_as::<Hash>(&args.caller, &key)?;
     if hash.as_ref().is_some_and(|hash| hash.earliest() <= now) {
-        shard.expire_fields(args.db(), &key, args.iter_from(2));
+        shard.expire_fields(args.db(), &key, args.iter_from(2), FieldAccess::Other);
         hash = shard.write_as::<Hash>(&args.caller.again(), &key)?;
     }
     let Some(hash) = hash else {
@@ -397,7 +407,7 @@ fn hincrby(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<
     let (increment, now) = (parse::integer(args, 3)?, shard.fields_now());
     let mut hash = shard.write_as::<Hash>(&args.caller, &key)?;
     if hash.as_ref().is_some_and(|hash| hash.earliest() <= now) {
-        shard.expire_fields(args.db(), &key, std::iter::once(field));
+        shard.expire_fields(args.db(), &key, std::iter::once(field), FieldAccess::Other);
         hash = shard.write_as::<Hash>(&args.caller.again(), &key)?;
     }
     let time = hash.as_ref().and_then(|hash| time_kept(hash, field));
@@ -459,7 +469,7 @@ fn hincrbyfloat(
     let now = shard.fields_now();
     let mut hash = shard.write_as::<Hash>(&args.caller, &key)?;
     if hash.as_ref().is_some_and(|hash| hash.earliest() <= now) {
-        shard.expire_fields(args.db(), &key, std::iter::once(field));
+        shard.expire_fields(args.db(), &key, std::iter::once(field), FieldAccess::Other);
         hash = shard.write_as::<Hash>(&args.caller.again(), &key)?;
     }
     let time = hash.as_ref().and_then(|hash| time_kept(hash, field));

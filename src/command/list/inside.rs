@@ -2,6 +2,7 @@
 
 use std::ops::ControlFlow;
 
+use crate::config::CompatVersion;
 use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
 use crate::shard::{BatchLimit, Class, Elements, Shard};
@@ -205,6 +206,15 @@ pub(super) const LREM: Command = Command {
 fn lrem(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
     let (key, fill) = (args.key(1), fill(shard));
     let count = parse::integer(args, 2)?;
+    if count == i64::MIN
+        && !shard.replaying
+        && shard
+            .config
+            .compat_version
+            .is_at_least(CompatVersion::Redis8_2)
+    {
+        return Err(ErrorReply::out_of_range(-i64::MAX, i64::MAX));
+    }
     let Some(list) = shard.write_as::<List>(&args.caller, &key)? else {
         reply.integer(0);
         return Ok(());

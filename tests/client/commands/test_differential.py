@@ -39,7 +39,7 @@ USUAL = [("hash-max-listpack-entries", 128), ("hash-max-listpack-value", 64), ("
 SMALL_7_2 = [("set-max-listpack-entries", 8), ("set-max-listpack-value", 20)]
 USUAL_7_2 = [("set-max-listpack-entries", 128), ("set-max-listpack-value", 64)]
 
-# Differences between the reference (7.0) and 7.2, which Slotwise follows. Each: why, and what may then be accepted.
+# Differences between the reference (7.0) and 7.2, which `compat-version 7.2` follows. Each: why, and what may then be accepted.
 KNOWN_DIFFERENCES = {
     "scores": "7.2 writes a double in its shortest form, 7.0 with 17 digits: a score may differ in text, not in value",
     "set encoding": "7.2 keeps small sets of any members as listpack, where 7.0 says hashtable",
@@ -48,6 +48,7 @@ KNOWN_DIFFERENCES = {
                         " commands that can show it are left out of strict rounds, and encodings compare loosely in the others",
     "SORT of numbers": "Redis does not clear errno, so a SORT after some other command met a number near zero says that scores"
                        " cannot be converted, whatever they are; results of numbers are thus not stored",
+    "access counters": "Redis 8 resets the counter of a key that it renames or moves, and Slotwise keeps it: not sent under LFU",
     "LPOS with the least RANK": "7.2 refuses a rank that it could not negate, 7.0 takes it: not sent",
     "XREAD with more keys than ids": "7.2 names the command in question and the sign it knows, 7.0 always XREAD and $",
     "COMMAND GETKEYS of PFMERGE without sources": "8.8 and Slotwise name the destination, 7.0 calls the arguments invalid: not sent",
@@ -635,7 +636,7 @@ def pair(servers, reference, monkeypatch):
     # With a memory limit and a policy that needs each key's own clock, the reference shares no integers between keys: a
     # shared one has one access time for all of them.
     other = servers.of_kind(reference, "--maxmemory", "8gb", "--maxmemory-policy", "volatile-lru").start()
-    both = Pair(servers.slotwise().start(), other)
+    both = Pair(servers.slotwise("--compat-version", "7.2" if reference == "r" else "8.8").start(), other)
     left_out = grammar_streams.LEFT_OUT.union(*(labels for since, labels in grammar_newer.LABELS.items() if both.version < since))
     if both.version < (8, 0):
         left_out |= {b"lag", b"entries-read"}  # what a group has yet to read is counted as Redis 8 does
@@ -646,7 +647,7 @@ def pair(servers, reference, monkeypatch):
     both.close()
 
 
-with_redis_7 = pytest.mark.parametrize("reference", ["r"], ids=["redis7"])
+with_both = pytest.mark.parametrize("reference", ["r", "r8"], ids=["redis7", "redis8"])
 with_redis_8 = pytest.mark.parametrize("reference", ["r8"], ids=["redis8"])
 
 
@@ -673,14 +674,15 @@ def compare_rounds(pair, table, seed, rounds, length, specials):
         generator = random.Random(seed + number)
         mode = Mode.drawn(generator)
         draw = Draw(generator, mode.strict)
-        names, weights = mode.table(table)
+        resets_counter = ("RENAME", "RENAMENX", "MOVE") if mode.lfu and pair.version >= (8, 0) else ()  # see KNOWN_DIFFERENCES
+        names, weights = mode.table([entry for entry in table if entry[0] not in resets_counter])
         steps = [draw_step(draw, names, weights) for _ in range(length)]
         steps = [step for step in steps if specials or step[0] == "pipeline"]
         if failed := play(pair, mode, steps):
             pytest.fail(f"round {number}, which comes first if {number} is added to --seed: {report(pair, mode, steps, failed)}", pytrace=False)
 
 
-@with_redis_7
+@with_both
 @pytest.mark.shards(1, 3, soak=(2, 5, 8))
 def test_raw_inputs_get_the_replies_of_redis(pair):
     compare_raw_inputs(pair, grammar.RAW_INPUTS)
@@ -693,7 +695,7 @@ def test_raw_inputs_with_newer_commands_get_the_replies_of_redis(pair):
     compare_raw_inputs(pair, grammar_newer.RAW_INPUTS + later)
 
 
-@with_redis_7
+@with_both
 @pytest.mark.shards(3, soak=(1, 2, 5, 8))
 @pytest.mark.timeout(1800)  # for --soak
 def test_random_commands_get_the_replies_of_redis(pair, shards, seed, size):
