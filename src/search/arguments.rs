@@ -133,6 +133,21 @@ impl<'a> Arguments<'a> {
         )
     }
 
+    /// The same within a clause.
+    pub fn unknown_in(&self, clause: &str) -> ErrorReply {
+        let option = ErrorReply::excerpt(self.option);
+        ErrorReply::search(
+            "SEARCH_ARG_UNRECOGNIZED",
+            format_args!("Unknown argument `{option}` in {clause}"),
+        )
+    }
+
+    /// The error for a keyword that belongs to another command.
+    pub fn unsupported(&self, command: &str) -> ErrorReply {
+        let option = ErrorReply::excerpt(self.option).to_ascii_uppercase();
+        ErrorReply::search_argument(format_args!("{option} is not supported on {command}"))
+    }
+
     fn missing(&self) -> ErrorReply {
         self.invalid("Expected an argument, but none provided")
     }

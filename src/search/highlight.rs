@@ -130,7 +130,10 @@ impl Query {
                 })
         };
         let mut known: HashMap<Vec<u8>, Option<usize>> = HashMap::new();
-        let (mut tokenizer, mut words) = (Tokenizer::new(text, self.language), Vec::new());
+        let (mut tokenizer, mut words) = (
+            Tokenizer::new(text, self.language, &self.schema.synonyms),
+            Vec::new(),
+        );
         while let Some((word, bytes)) = tokenizer.next_word() {
             let matches = *known.entry_ref(word).or_insert_with(|| {
                 if stop_words.contains(word) {
@@ -188,17 +191,22 @@ impl Writer<'_> {
     }
 
     fn write(&mut self, mut bytes: Range<usize>, words: &[Word]) {
-        for word in words {
-            if word.matches.is_some() && self.has_space() {
+        // Chinese words that match without a gap share their tags.
+        let is_joined = |a: &Word, b: &Word| {
+            a.bytes.end == b.bytes.start && a.matches.is_some() && b.matches.is_some()
+        };
+        for run in words.chunk_by(is_joined) {
+            if run[0].matches.is_some() && self.has_space() {
+                let marked = run[0].bytes.start..run[run.len() - 1].bytes.end;
                 for part in [
-                    &self.text[bytes.start..word.bytes.start],
+                    &self.text[bytes.start..marked.start],
                     self.tags.0,
-                    &self.text[word.bytes.clone()],
+                    &self.text[marked.clone()],
                     self.tags.1,
                 ] {
                     self.out.extend_from_slice(part);
                 }
-                bytes.start = word.bytes.end;
+                bytes.start = marked.end;
             }
         }
         self.out.extend_from_slice(&self.text[bytes]);

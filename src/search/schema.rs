@@ -227,6 +227,11 @@ impl Language {
         self.0.into()
     }
 
+    /// Whether its words are found with a dictionary.
+    pub fn is_chinese(self) -> bool {
+        self != Language::default() && self.name() == "chinese"
+    }
+
     /// The name, in lower case.
     pub fn name(self) -> &'static str {
         LANGUAGES

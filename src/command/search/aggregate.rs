@@ -114,6 +114,9 @@ impl Request {
                 b"FORMAT" => words.require("STRING")?,
                 // Rows are always counted and ordered.
                 b"WITHCOUNT" | b"WITHOUTCOUNT" | b"NOSORT" => {}
+                b"RETURN" | b"HIGHLIGHT" | b"SUMMARIZE" => {
+                    return Err(words.unsupported(origin.reader.command));
+                }
                 _ => return Err(words.unknown()),
             }
         }

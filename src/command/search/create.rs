@@ -76,7 +76,7 @@ pub(super) fn parse_schema(args: &Args<'_>) -> Result<Schema, ErrorReply> {
             b"NOFREQS" => options.no_frequencies = true,
             b"MAXTEXTFIELDS" => options.max_text_fields = true,
             b"SKIPINITIALSCAN" => options.skip_initial_scan = true,
-            b"ASYNC" => {}
+            b"ASYNC" | b"NOSCOREIDX" => {}
             _ => return Err(words.unknown()),
         }
     }

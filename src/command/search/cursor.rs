@@ -348,7 +348,7 @@ impl Task for Loading {
                 self.meter.begin_step(slice);
                 for (column, fetch) in self.late.iter() {
                     self.meter.check_time(slice)?;
-                    let value = fetch.read(&document);
+                    let value = fetch.read(&document)?;
                     self.bytes += value.bytes();
                     self.meter.hold(self.bytes)?;
                     self.loaded.push((row, *column, value));

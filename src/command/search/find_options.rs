@@ -66,6 +66,9 @@ impl FindOptions {
                 options.parse_one(&mut words, &mut matching.query.filters)?;
             }
         }
+        if options.count == 0 && options.offset > 0 {
+            return Err(ErrorReply::LIMIT_OFFSET_WITHOUT_COUNT);
+        }
         for (name, number) in [("LIMIT", options.count), ("OFFSET", options.offset)] {
             if number > most {
                 return Err(ErrorReply::search_limit(format_args!(
@@ -138,6 +141,7 @@ impl FindOptions {
             b"FORMAT" if words.accept("STRING") => self.expands = false,
             b"FORMAT" if words.accept("EXPAND") => self.expands = true,
             b"FORMAT" => return Err(words.invalid("The format must be STRING or EXPAND")),
+            b"ADDSCORES" => return Err(words.unsupported("FT.SEARCH")),
             _ => return Err(words.unknown()),
         }
         Ok(())
@@ -146,10 +150,6 @@ impl FindOptions {
     fn validate(&self, schema: &Schema, is_resp3: bool) -> Result<(), &'static str> {
         let has_markup = self.highlight.is_some() || self.summary.is_some();
         let conflicts = [
-            (
-                self.count == 0 && self.offset > 0,
-                "The `offset` of the LIMIT must be 0 when `num` is 0",
-            ),
             (
                 self.explain_scores && !self.with_scores,
                 "EXPLAINSCORE must be accompanied with WITHSCORES",

@@ -132,10 +132,7 @@ impl Layout {
         let mut written = SmallVec::<[&[u8]; 8]>::new();
         for (name, column) in &self.columns {
             check(reply.buffer().len())?;
-            if self
-                .write_column(name, column, hit, &document, reply)
-                .is_some()
-            {
+            if self.write_column(name, column, hit, &document, reply)? {
                 written.push(name);
             }
         }
@@ -163,7 +160,7 @@ impl Layout {
         outcome.map(|()| row)
     }
 
-    /// `None` if the hit has no such value.
+    /// False if the hit has no such value.
     fn write_column(
         &self,
         name: &[u8],
@@ -171,17 +168,26 @@ impl Layout {
         hit: &Hit,
         document: &Document<'_>,
         reply: &mut Reply<'_>,
-    ) -> Option<()> {
+    ) -> Result<bool, ErrorReply> {
         match column {
             Column::Key => self.write_text(name, &hit.key, None, reply),
-            Column::Distance(position) => self.write_text(
-                name,
-                &Value::Number((*hit.distances.get(*position)?)?).to_text()?,
-                None,
-                reply,
-            ),
+            Column::Distance(position) => {
+                let distance = hit
+                    .distances
+                    .get(*position)
+                    .copied()
+                    .flatten()
+                    .map_or(Value::Null, Value::Number);
+                let Some(text) = distance.to_text() else {
+                    return Ok(false);
+                };
+                self.write_text(name, &text, None, reply);
+            }
             Column::Stored(selector, _) if self.options.expands => {
-                let matches = document.matches(selector).filter(|it| !it.is_empty())?;
+                let matches = document.matches(selector)?;
+                if matches.is_empty() {
+                    return Ok(false);
+                }
                 reply.bulk(name);
                 reply.array(matches.len());
                 matches
@@ -189,9 +195,13 @@ impl Layout {
                     .for_each(|value| write_json(value, reply));
             }
             Column::Stored(selector, field) => {
-                let text = document.text(selector, self.dialect)?;
-                // A NUMERIC field is returned as a number, unless that could lose digits.
-                let is_number = selector.is_numeric && text.len() <= f64::DIGITS as usize;
+                let Some(text) = document.text(selector, self.dialect)? else {
+                    return Ok(false);
+                };
+                // RETURN gives a NUMERIC field as a number, unless that could lose digits.
+                let is_number = selector.is_numeric
+                    && self.options.returned.is_some()
+                    && text.len() <= f64::DIGITS as usize;
                 match is_number.then(|| parse_f64(&text)).flatten() {
                     Some(number) => {
                         self.write_text(name, format_f64(number).as_bytes(), None, reply)
@@ -200,7 +210,7 @@ impl Layout {
                 }
             }
         }
-        Some(())
+        Ok(true)
     }
 
     fn write_text(&self, name: &[u8], value: &[u8], field: Option<usize>, reply: &mut Reply<'_>) {

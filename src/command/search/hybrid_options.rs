@@ -83,7 +83,7 @@ impl<'a> HybridOptions<'a> {
             parameter.ok_or_else(|| words.invalid("Expected a parameter name starting with $"))?;
         let is_knn = words.accept("KNN");
         if is_knn || words.accept("RANGE") {
-            self.parse_method(words.clause()?, is_knn)?;
+            self.parse_method(method_arguments(words)?, is_knn)?;
         }
         if words.accept("FILTER") {
             let is_counted = parse_u64(words.clone().value()?).is_some();
@@ -99,25 +99,43 @@ impl<'a> HybridOptions<'a> {
 
     fn parse_method(&mut self, mut list: Arguments<'a>, is_knn: bool) -> Result<(), ErrorReply> {
         let vector = &mut self.vector;
+        let invalid = |name: &'static str| {
+            move |_: ErrorReply| ErrorReply::search_argument(format_args!("Invalid {name} value"))
+        };
         while let Some(keyword) = list.keyword() {
             match (&keyword[..], is_knn) {
-                (b"K", true) => vector.k = list.positive()?,
+                (b"K", true) => vector.k = list.positive().map_err(invalid("K"))?,
                 (b"EF_RUNTIME", true) => {
-                    vector.tuning = format!("; $EF_RUNTIME: {}", list.positive()?)
+                    vector.tuning = format!(
+                        "; $EF_RUNTIME: {}",
+                        list.positive().map_err(invalid("EF_RUNTIME"))?
+                    )
                 }
-                (b"SHARD_K_RATIO", true) => _ = list.float(f64::MIN_POSITIVE..=1.0)?,
-                (b"RADIUS", false) => vector.radius = Some(list.float(NON_NEGATIVE)?),
+                (b"SHARD_K_RATIO", true) => {
+                    _ = list
+                        .float(f64::MIN_POSITIVE..=1.0)
+                        .map_err(invalid("shard k ratio"))?
+                }
+                (b"RADIUS", false) => {
+                    vector.radius = Some(list.float(NON_NEGATIVE).map_err(invalid("RADIUS"))?)
+                }
                 (b"EPSILON", false) => {
-                    vector.tuning = format!("; $EPSILON: {}", list.float(NON_NEGATIVE)?)
+                    vector.tuning = format!(
+                        "; $EPSILON: {}",
+                        list.float(f64::MIN_POSITIVE..=f64::MAX)
+                            .map_err(invalid("EPSILON"))?
+                    )
                 }
                 (b"YIELD_SCORE_AS", _) => self.score_names[1] = Some(list.value()?),
-                _ => return Err(list.unknown()),
+                _ => return Err(list.unknown_in(if is_knn { "KNN" } else { "RANGE" })),
             }
         }
         if is_knn || vector.radius.is_some() {
             Ok(())
         } else {
-            list.require("RADIUS")
+            Err(ErrorReply::search_argument(
+                "Missing required argument RADIUS",
+            ))
         }
     }
 
@@ -200,6 +218,21 @@ impl VectorClause<'_> {
             }
         }
     }
+}
+
+/// Takes the count and the arguments of KNN or RANGE.
+fn method_arguments<'a>(words: &mut Arguments<'a>) -> Result<Arguments<'a>, ErrorReply> {
+    let mut ahead = words.clone();
+    let count = ahead.count().map_err(|_| {
+        ErrorReply::search_argument("Invalid argument count: expected an unsigned integer")
+    })?;
+    let provided = (0..count).take_while(|_| ahead.value().is_ok()).count();
+    if provided < count {
+        return Err(ErrorReply::search_argument(format_args!(
+            "Expected arguments {count}, but {provided} were provided"
+        )));
+    }
+    words.clause()
 }
 
 fn escaped(name: &[u8]) -> Vec<u8> {

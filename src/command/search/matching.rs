@@ -183,6 +183,9 @@ impl MatchOptions {
             b"SCORER" => query.scorer = parse_scorer(words.value()?)?,
             b"BM25STD_TANH_FACTOR" => query.tanh_factor = words.float(1.0..=10_000.0)?,
             b"TIMEOUT" => self.timeout_ms = words.count()? as u64,
+            b"DIALECT" if words.is_empty() => {
+                return Err(ErrorReply::search_argument("Need an argument for DIALECT"));
+            }
             b"DIALECT" => {
                 let error = |_| {
                     ErrorReply::search_argument(

@@ -1,6 +1,6 @@
 //! Runs an aggregation plan: feeds each shard's matches into it, and merges the results.
 
-use std::cell::{Cell, OnceCell};
+use std::cell::OnceCell;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
@@ -41,11 +41,13 @@ pub(super) enum Fetch {
     Operand(Selector, u8),
     /// A value that only the reply needs.
     Shown(Selector, u8),
+    /// A SORTABLE attribute without LOAD. Only several values are shown as a JSON array.
+    Sortable(Selector, u8),
 }
 
 impl Fetch {
-    pub fn read(&self, document: &Document<'_>) -> Value {
-        match self {
+    pub fn read(&self, document: &Document<'_>) -> Result<Value, ErrorReply> {
+        Ok(match self {
             Fetch::Key => Value::text(document.key()),
             Fetch::AllFields(dialect) => {
                 let mut fields = Vec::new();
@@ -54,12 +56,24 @@ impl Fetch {
                 });
                 Value::Map(fields.into())
             }
-            Fetch::Operand(selector, dialect) => document.load(selector, *dialect),
-            Fetch::Shown(selector, dialect) => match document.load(selector, *dialect) {
+            Fetch::Operand(selector, dialect) => document.load(selector, *dialect)?,
+            Fetch::Shown(selector, dialect) => match document.load(selector, *dialect)? {
                 Value::Matches(it) => Value::text(&it.1),
                 value => value,
             },
-        }
+            Fetch::Sortable(selector, dialect) => match document.load(selector, *dialect)? {
+                Value::Matches(it)
+                    if !it.1.starts_with(b"[[")
+                        && selector
+                            .json_path
+                            .as_ref()
+                            .is_some_and(|path| path.is_static()) =>
+                {
+                    it.0.clone()
+                }
+                value => value,
+            },
+        })
     }
 }
 
@@ -104,6 +118,10 @@ pub(super) fn inputs(plan: &Plan, schema: &Schema, dialect: u8, operand_dialect:
             Some(field) if shows_all_matches && !schema.fields[field].options.sortable => {
                 operand(name, operand_dialect)
             }
+            Some(_) if shows_all_matches => Input::Document(Fetch::Sortable(
+                Selector::new(schema, name),
+                operand_dialect,
+            )),
             field => field
                 .filter(is_indexed)
                 .map_or_else(|| operand(name, 1), Input::Indexed),
@@ -113,12 +131,7 @@ pub(super) fn inputs(plan: &Plan, schema: &Schema, dialect: u8, operand_dialect:
 }
 
 impl Input {
-    fn read<'a>(
-        &self,
-        found: &Match<'_>,
-        index: &Index,
-        document: impl FnOnce() -> Option<Document<'a>>,
-    ) -> Value {
+    fn read(&self, found: &Match<'_>, index: &Index, read: impl FnOnce(&Fetch) -> Value) -> Value {
         match self {
             Input::Null => Value::Null,
             Input::Key => Value::text(found.key),
@@ -138,9 +151,7 @@ impl Input {
                 SortValue::Number(number) => Value::Number(number),
                 SortValue::Text(text) => Value::text(&text),
             },
-            Input::Document(fetch) => {
-                document().map_or(Value::Null, |document| fetch.read(&document))
-            }
+            Input::Document(fetch) => read(fetch),
         }
     }
 }
@@ -180,21 +191,32 @@ impl Evaluation for Aggregating {
             let deadline = *deadline.get_or_insert_with(|| {
                 3 * meter.step_time(slice) + Duration::from_nanos(STEP_NS as u64)
             });
-            let (document, is_late) = (OnceCell::<Option<Document<'_>>>::new(), Cell::new(false));
+            let (document, failure) = (
+                OnceCell::<Option<Document<'_>>>::new(),
+                OnceCell::<ErrorReply>::new(),
+            );
+            let read = |fetch: &Fetch| -> Result<Value, ErrorReply> {
+                if document.get().is_some() {
+                    meter.check_time(slice)?;
+                }
+                match document.get_or_init(|| documents.get(found.key)) {
+                    Some(document) if failure.get().is_none() => fetch.read(document),
+                    _ => Ok(Value::Null),
+                }
+            };
             let load = |column: usize| {
-                self.inputs[column].read(&found, index, || {
-                    if document.get().is_some() && meter.check_time(slice).is_err() {
-                        is_late.set(true);
-                        return None;
-                    }
-                    *document.get_or_init(|| documents.get(found.key))
+                self.inputs[column].read(&found, index, |fetch| {
+                    read(fetch).unwrap_or_else(|error| {
+                        failure.get_or_init(|| error);
+                        Value::Null
+                    })
                 })
             };
             if outcome.is_ok() {
                 outcome = self.stage.add_document(found.key, &load);
             }
-            if is_late.get() {
-                outcome = Err(ErrorReply::SEARCH_TIMEOUT);
+            if let Some(error) = failure.into_inner() {
+                outcome = Err(error);
             }
             if outcome.is_err() || meter.step_time(slice) > deadline {
                 usize::MAX

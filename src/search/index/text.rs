@@ -148,7 +148,7 @@ impl TextIndex {
             tokens.push(self.dictionary.intern(b""));
         }
         let (mut tokenizer, mut batch, mut words) = (
-            Tokenizer::new(value, language),
+            Tokenizer::new(value, language, &schema.synonyms),
             SmallVec::<[Name; BATCH]>::new(),
             0,
         );

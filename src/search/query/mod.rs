@@ -188,14 +188,19 @@ impl Node {
         }
     }
 
-    /// Whether it has no words, and all its matches have the same tags.
-    fn is_filter(&self, all: &[Lookup]) -> bool {
+    /// Whether it has no words, weights or optional clauses. If it `ranks_unions`, all its matches must also have the same tags.
+    fn is_filter(&self, all: &[Lookup], ranks_unions: bool) -> bool {
         match &self.kind {
-            Kind::Word { .. } | Kind::Or | Kind::Optional => false,
-            Kind::Tags { lookups, .. } => {
+            _ if self.weight != 1.0 => false,
+            Kind::Word { .. } | Kind::Optional => false,
+            Kind::Or if ranks_unions => false,
+            Kind::Tags { lookups, .. } if ranks_unions => {
                 matches!(&all[lookups.clone()], [tag] if tag.pattern == Pattern::Exact)
             }
-            Kind::And(_) => self.children.iter().all(|child| child.is_filter(all)),
+            Kind::And(_) | Kind::Or => self
+                .children
+                .iter()
+                .all(|child| child.is_filter(all, ranks_unions)),
             _ => true,
         }
     }
@@ -222,7 +227,9 @@ impl Query {
             let scores_tags = match options.tag_scoring {
                 TagScoring::Never => false,
                 TagScoring::UnlessFilter => {
-                    schema.score_field.is_some() || !root.is_filter(&parser.lookups)
+                    let ranks_unions = !options.scorer.is_standard_bm25()
+                        || schema.fields.iter().any(|it| it.is_text());
+                    schema.score_field.is_some() || !root.is_filter(&parser.lookups, ranks_unions)
                 }
                 TagScoring::Always => true,
             };

@@ -75,6 +75,7 @@ pub enum TagScoring {
     /// They only filter.
     Never,
     /// Unless the query has no words and all matches have the same tags. Such a filter then needs neither statistics nor scores.
+    /// As in Redis, BM25STD does not rank a plain union of tags either if the index has no TEXT field.
     UnlessFilter,
     /// They score like words.
     Always,

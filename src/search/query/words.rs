@@ -64,13 +64,15 @@ impl Parser<'_> {
             [b'"' | b'\'', ..] => (self.input.quoted()?, true, false),
             _ => (self.input.word()?, false, false),
         };
-        let pattern = affix(leading_star, self.input.accept_adjacent("*"));
+        let trailing_star = self.input.accept_adjacent("*");
+        let pattern = affix(leading_star, trailing_star);
         if pattern != Pattern::Exact {
-            return Ok(Some(self.word(
-                pattern,
-                &if literal { raw.to_vec() } else { unescape(raw) },
-                true,
-            )));
+            let text = if literal { raw.to_vec() } else { unescape(raw) };
+            let mut alternatives = vec![self.word(pattern, &text, true)];
+            if self.language().is_chinese() && !raw.is_ascii() {
+                alternatives.extend(self.compound_affix(raw, leading_star, trailing_star)?);
+            }
+            return Ok(Node::group(Kind::Or, alternatives));
         }
         if raw.is_empty() {
             return self.empty_text();
@@ -78,9 +80,30 @@ impl Parser<'_> {
         self.phrase(raw, quoted)
     }
 
+    /// The phrase with open ends for a Chinese prefix, suffix or infix of several words. `None` for a single word.
+    fn compound_affix(&mut self, text: &[u8], leading_star: bool, trailing_star: bool) -> Parsed {
+        let Some(mut phrase) = self
+            .phrase(text, true)?
+            .filter(|it| !it.children.is_empty())
+        else {
+            return Ok(None);
+        };
+        let last = phrase.children.len() - 1;
+        for (at, child) in phrase.children.iter_mut().enumerate() {
+            if let Kind::Word { word, .. } = &mut child.kind {
+                word.pattern = affix(leading_star && at == 0, trailing_star && at == last);
+            }
+        }
+        Ok(Some(phrase))
+    }
+
     /// Tokenizes like a document. Several words must be adjacent.
     fn phrase(&mut self, text: &[u8], verbatim: bool) -> Parsed {
-        let (mut tokenizer, mut words) = (Tokenizer::new(text, self.language()), Vec::new());
+        let schema = self.schema;
+        let (mut tokenizer, mut words) = (
+            Tokenizer::new(text, self.language(), &schema.synonyms),
+            Vec::new(),
+        );
         while let Some((word, _)) = tokenizer.next_word() {
             if self.options.no_stop_words || !self.stop_words.contains(word) {
                 if !words.is_empty() {

@@ -335,10 +335,17 @@ fn chinese_words_have_patterns_synonyms_and_highlights() {
         ..schema()
     };
     chinese.add_synonym(b"1", "电脑".as_bytes());
-    chinese.add_synonym(b"1", "手机".as_bytes());
+    chinese.add_synonym(b"1", "计算机".as_bytes());
     let long = format!("我{}", "电话".repeat(500));
     let corpus = Corpus::of(chinese, BODY, &["我的电脑很好", &long]);
-    corpus.expect(&[("电脑*", "0"), ("电*", "01"), ("手机", "0"), ("话", "")]);
+    corpus.expect(&[
+        ("电脑*", "0"),
+        ("电*", "01"),
+        ("计算机", "0"),
+        ("话", ""),
+        ("我的电*", "0"),
+        ("*脑很好", "0"),
+    ]);
     let marked = corpus.parse("电脑").unwrap().highlight(
         BODY,
         "电话和电脑".as_bytes(),

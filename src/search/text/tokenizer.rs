@@ -8,12 +8,15 @@ use std::sync::LazyLock;
 
 use icu_segmenter::{WordSegmenter, WordSegmenterBorrowed};
 
+use super::Synonyms;
 use crate::search::Language;
 
 /// Chinese text is segmented in pieces of at most this many characters, which keeps the time linear.
 const SEGMENTED_CHARACTERS_MAX: usize = 128;
 /// The length of each character that [`cjk_character`] accepts.
 const CJK_BYTES: usize = 3;
+/// The most words of the dictionary that are joined into a synonym.
+const COMPOUND_WORDS_MAX: usize = 8;
 
 /// Converts to Unicode lower case. Invalid UTF-8 is kept.
 pub fn fold(text: &[u8]) -> Vec<u8> {
@@ -72,18 +75,21 @@ pub struct Tokenizer<'a> {
     split_ideographs: bool,
     /// The ends of the next Chinese words, in reverse order.
     word_ends: Vec<usize>,
+    /// They extend the dictionary.
+    synonyms: &'a Synonyms,
     word: Vec<u8>,
 }
 
 impl<'a> Tokenizer<'a> {
-    pub fn new(text: &'a [u8], language: Language) -> Self {
-        let split_ideographs = language != Language::default() && language.name() == "chinese";
+    pub fn new(text: &'a [u8], language: Language, synonyms: &'a Synonyms) -> Self {
+        let split_ideographs = language.is_chinese();
         Tokenizer {
             text,
             at: 0,
             run_end: 0,
             split_ideographs,
             word_ends: Vec::new(),
+            synonyms,
             word: Vec::new(),
         }
     }
@@ -127,6 +133,16 @@ impl<'a> Tokenizer<'a> {
             if self.word_ends.is_empty() {
                 self.word_ends
                     .extend(chinese_word_ends(run).iter().rev().map(|end| start + end));
+            }
+            let nearest = self.word_ends.len().saturating_sub(COMPOUND_WORDS_MAX);
+            let synonym = (nearest..self.word_ends.len()).find(|&at| {
+                !self
+                    .synonyms
+                    .groups(&self.text[start..self.word_ends[at]])
+                    .is_empty()
+            });
+            if let Some(at) = synonym {
+                self.word_ends.truncate(at + 1);
             }
             self.at = self.word_ends.pop().expect("a letter begins a word");
             return Some(start..self.at);

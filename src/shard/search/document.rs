@@ -7,6 +7,7 @@ use super::DB;
 use super::local::SlotTotals;
 use crate::base::number::{format_f64, format_i64, parse_f64};
 use crate::keyspace::{Downcast, KeyEntry, Keyspace};
+use crate::resp::ErrorReply;
 use crate::resp::request::Key;
 use crate::search::catalog::Definition;
 use crate::search::schema::{FieldKind, KeyType, Language};
@@ -113,7 +114,7 @@ impl<'a> Document<'a> {
             .is_none_or(|(filter, fields)| {
                 let value = |field: &Selector| match &*field.path {
                     b"__key" => Value::text(self.key()),
-                    _ => self.load(field, 1),
+                    _ => self.load(field, 1).unwrap_or_default(),
                 };
                 filter.accepts(&fields.iter().map(value).collect::<Vec<_>>())
             })
@@ -137,30 +138,31 @@ impl<'a> Document<'a> {
         }
     }
 
-    /// The JSON values that a selector matches. `None` for a hash, or if the path is too costly.
-    pub fn matches(&self, selector: &Selector) -> Option<Matches<'a>> {
-        let Body::Json(root) = self.body else {
-            return None;
+    /// The JSON values that a selector matches. It has none in a hash. Fails if the path is too costly.
+    pub fn matches(&self, selector: &Selector) -> Result<Matches<'a>, ErrorReply> {
+        let (Body::Json(root), Some(path)) = (self.body, &selector.json_path) else {
+            return Ok(Matches::new());
         };
         let mut budget = Budget::of(root);
-        let matches = selector
-            .json_path
-            .as_ref()?
-            .select(root, &mut budget)
-            .ok()?;
-        budget.charge_reading(matches.iter()).ok().map(|()| matches)
+        let matches = path.select(root, &mut budget)?;
+        budget.charge_reading(matches.iter())?;
+        Ok(matches)
     }
 
     /// A value as RETURN gives it.
-    pub fn text(&self, selector: &Selector, dialect: u8) -> Option<Cow<'a, [u8]>> {
-        match self.body {
+    pub fn text(
+        &self,
+        selector: &Selector,
+        dialect: u8,
+    ) -> Result<Option<Cow<'a, [u8]>>, ErrorReply> {
+        Ok(match self.body {
             Body::Hash(hash) => hash.get(&selector.path, self.now).map(item_text),
             Body::Json(_) => matches_text(&self.matches(selector)?, dialect),
-        }
+        })
     }
 
     /// A value for an expression.
-    pub fn load(&self, selector: &Selector, dialect: u8) -> Value {
+    pub fn load(&self, selector: &Selector, dialect: u8) -> Result<Value, ErrorReply> {
         let of_text = |text: Option<Cow<'_, [u8]>>| {
             let Some(text) = text else {
                 return Value::Null;
@@ -173,14 +175,14 @@ impl<'a> Document<'a> {
             _ => of_text(matches_text(&[value], 1)),
         };
         if let Body::Hash(_) = self.body {
-            return of_text(self.text(selector, dialect));
+            return Ok(of_text(self.text(selector, dialect)?));
         }
-        let Some(matches) = self.matches(selector).filter(|it| !it.is_empty()) else {
-            return Value::Null;
+        let matches = self.matches(selector)?;
+        let Some(&first) = matches.first() else {
+            return Ok(Value::Null);
         };
-        let first = matches[0];
         if dialect < ALL_MATCHES_DIALECT {
-            return of_json(first);
+            return Ok(of_json(first));
         }
         let operand = match first.is_array() {
             true => first
@@ -189,7 +191,7 @@ impl<'a> Document<'a> {
                 .map_or(Value::Null, |(_, element)| of_json(element)),
             false => of_json(first),
         };
-        Value::Matches(Arc::new((operand, array_text(&matches))))
+        Ok(Value::Matches(Arc::new((operand, array_text(&matches)))))
     }
 
     /// Visits the names and values of a hash except its score, language and payload, or the whole JSON text under the name `$`.
@@ -258,7 +260,7 @@ impl search::Document for Document<'_> {
             }
             return;
         }
-        let Some(matches) = self.matches(selector) else {
+        let Ok(matches) = self.matches(selector) else {
             return visit(FieldValue::Unsupported);
         };
         for value in matches {
@@ -273,15 +275,16 @@ impl search::Document for Document<'_> {
     }
 
     fn score(&self) -> Option<f64> {
-        parse_f64(&self.text(self.definition.score.as_ref()?, 1)?)
+        parse_f64(&self.text(self.definition.score.as_ref()?, 1).ok()??)
     }
 
     fn language(&self) -> Option<Language> {
-        Language::parse(&self.text(self.definition.language.as_ref()?, 1)?)
+        Language::parse(&self.text(self.definition.language.as_ref()?, 1).ok()??)
     }
 
     fn payload(&self) -> Option<Vec<u8>> {
         self.text(self.definition.payload.as_ref()?, 1)
+            .ok()?
             .map(Cow::into_owned)
     }
 }

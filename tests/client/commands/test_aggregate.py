@@ -185,7 +185,7 @@ def test_hybrid_search_fuses_the_rankings_of_all_shards(sales):
 def test_bad_hybrid_requests_name_the_problem(sales):
     for clauses, message in {
         "VSIM @v $v": b"SEARCH", "SEARCH gift": b"VSIM", "SEARCH gift VSIM @price $v": b"VECTOR", "SEARCH gift VSIM @v $w": b"`w`",
-        "SEARCH gift VSIM @v $v KNN 2 K 0": b"for K", "SEARCH gift VSIM @v $v RANGE 0": b"RADIUS",
+        "SEARCH gift VSIM @v $v KNN 2 K 0": b"Invalid K value", "SEARCH gift VSIM @v $v RANGE 0": b"RADIUS",
         "SEARCH gift VSIM @v $v COMBINE RRF 2 ALPHA 1": b"`ALPHA`", "SEARCH gift VSIM @v $v FILTER a)|(b": b"Syntax",
     }.items():
         assert message in sales.call("FT.HYBRID", "sales", *clauses.split(), *near(0)), clauses

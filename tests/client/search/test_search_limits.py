@@ -42,6 +42,12 @@ def test_a_query_without_a_timeout_ends_when_its_client_leaves(server, client):
         assert leaving.recv(100).startswith(b"-ERR The query was canceled")
 
 
+def test_a_path_that_is_too_costly_is_an_error_and_not_a_missing_field(client):
+    add_slow_documents(client, 1)
+    for query in ("FT.SEARCH idx * RETURN", "FT.AGGREGATE idx * LOAD"):
+        assert "too complex" in error(client, f"{query} 1 ${'..*' * 12} TIMEOUT 0")
+
+
 def test_a_query_that_multiplies_a_document_is_refused(client):
     run(client, CREATE, "CONFIG SET request-memory-limit 64mb search-timeout 0")
     client.must("HSET", "d:1", "t", "aa bb " * 5000, "large", "x" * 1_000_000)

@@ -40,6 +40,7 @@ def test_keys_and_numbers_are_returned_and_cursors_omit_deleted_keys(client):
     run(client, CREATE, "HSET d:1 n 1.0", "HSET d:2 n 12345678901234567891", "HSET d:3 n 3")
     assert run(client, "FT.SEARCH idx * RETURN 4 __key AS id n LIMIT 0 2")[2::2] == [
         [b"id", b"d:1", b"n", b"1"], [b"id", b"d:2", b"n", b"12345678901234567891"]]
+    assert run(client, "FT.SEARCH idx * SORTBY n")[2] == [b"n", b"1.0"]
     _, cursor = run(client, "FT.AGGREGATE idx * LOAD 1 @__key WITHCURSOR COUNT 1")
     page, cursor = run(client, "DEL d:2", f"FT.CURSOR READ idx {cursor} COUNT 2")
     assert last_values(page) == [b"d:3"]
