@@ -58,6 +58,11 @@ impl WriteStamps {
         (self.last, self.of_all) = (stamp, self.of_all.min(stamp));
     }
 
+    /// Whether the writes that concern all slots, such as FUNCTION LOAD, have stamps below `bound`.
+    pub fn are_global_below(&self, bound: u64) -> bool {
+        self.of_all < bound
+    }
+
     /// Whether all writes to one slot, or to any, have stamps below `bound`.
     #[inline]
     pub fn are_below(&self, slot: Option<Slot>, bound: u64) -> bool {

@@ -67,7 +67,7 @@ pub(super) const FUNCTION: Command = Command {
                 arguments: &[],
                 ..Docs::PLAIN
             },
-            run: Run::Client(function_dump),
+            run: Run::Whole(function_dump),
             ..Command::PLAIN
         },
         Command {
@@ -150,7 +150,7 @@ pub(super) const FUNCTION: Command = Command {
                 tips: &["nondeterministic_output_order"],
                 ..Docs::PLAIN
             },
-            run: Run::Client(function_list),
+            run: Run::Whole(function_list),
             ..Command::PLAIN
         },
         Command {
@@ -334,7 +334,7 @@ fn function_kill(context: &mut Context<'_>, _: &Args<'_>, reply: &mut Reply<'_>)
     kill(context, reply, false)
 }
 
-fn function_list(context: &mut Context<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+fn function_list(shards: &mut Shards<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Done {
     let (mut with_code, mut pattern) = (false, None);
     let mut at = 2;
     while at < args.len() {
@@ -351,7 +351,7 @@ fn function_list(context: &mut Context<'_>, args: &Args<'_>, reply: &mut Reply<'
         }
         at += 1;
     }
-    let libraries = context.core.scripting.scripts.libraries();
+    let libraries = shards.any().scripts.libraries();
     let fits = |library: &&Arc<Library>| {
         pattern.is_none_or(|pattern| glob::matches(pattern, library.name.as_bytes(), true))
     };
@@ -360,7 +360,7 @@ fn function_list(context: &mut Context<'_>, args: &Args<'_>, reply: &mut Reply<'
     for library in shown {
         list_library(library, with_code, reply);
     }
-    Ok(Step::Done)
+    Ok(())
 }
 
 fn list_library(library: &Library, with_code: bool, reply: &mut Reply<'_>) {
@@ -425,11 +425,11 @@ fn function_stats(context: &mut Context<'_>, _: &Args<'_>, reply: &mut Reply<'_>
     Ok(Step::Done)
 }
 
-fn function_dump(context: &mut Context<'_>, _: &Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let libraries = context.core.scripting.scripts.libraries();
-    let compress = context.core.config.rdbcompression;
+fn function_dump(shards: &mut Shards<'_>, _: &Args<'_>, reply: &mut Reply<'_>) -> Done {
+    let libraries = shards.any().scripts.libraries();
+    let compress = shards.any().config.rdbcompression;
     reply.bulk(&dump_functions(libraries.codes(), compress));
-    Ok(Step::Done)
+    Ok(())
 }
 
 /// What FUNCTION RESTORE does with libraries that exist already.

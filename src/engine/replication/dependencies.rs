@@ -111,6 +111,22 @@ impl Context {
         self.depend_on(self.read_dependency(shard, None));
     }
 
+    /// The same for the function libraries, which change while all shards are held. A library that `is_stateful` may also have kept
+    /// any value that an earlier call has read.
+    pub fn depend_on_functions(&self, shard: &Shard, is_stateful: bool) {
+        let state = &self.links.lossless;
+        if let Some(writes) = &shard.effects.write_stamps
+            && !state.is_fenced.load(SeqCst)
+        {
+            let bound = state.bound.load(SeqCst);
+            let is_committed = match is_stateful {
+                true => writes.are_below(None, bound),
+                false => writes.are_global_below(bound),
+            };
+            self.depend_on(Dependency::new(writes.term, !is_committed));
+        }
+    }
+
     /// The same for a redirection, if it reveals that a key is missing.
     pub fn note_redirection(&self, shard: &Shard, key: &[u8], error: &ErrorReply) {
         if error.as_bytes().starts_with(b"ASK ") || error.as_bytes().starts_with(b"TRYAGAIN ") {
@@ -148,12 +164,13 @@ impl Context {
                 self.note_access(shard, Some(slot), has_written);
             }
         }
-        if places.is_empty() {
-            let writes = has_written || spec.keys.is_empty() && spec.flags.has(Flags::WRITE);
-            let reads = spec.flags.has(Flags::READONLY) || matches!(spec.run, Run::Every { .. });
-            if writes || reads && !self.links.lossless.is_fenced.load(SeqCst) {
-                self.note_access(shard, None, writes);
-            }
+        // Without declared keys, assume that the command has read everything. Those that write a snapshot reply with no data.
+        let reads_all = (places.is_empty() || matches!(spec.run, Run::Whole(_)))
+            && !matches!(spec.name, "SAVE" | "BGSAVE" | "BGREWRITEAOF");
+        let writes_all = places.is_empty()
+            && (has_written || spec.keys.is_empty() && spec.flags.has(Flags::WRITE));
+        if writes_all || reads_all && !self.links.lossless.is_fenced.load(SeqCst) {
+            self.note_access(shard, None, writes_all);
         }
     }
 

@@ -124,6 +124,18 @@ impl Core {
                 {
                     return self.add_request(connection, &plan, owner.into(), command, args);
                 }
+                // The deletion of the function may be uncommitted, which only a shard knows.
+                if !is_eval && self.cx.links.lossless.tracked_term().is_some() {
+                    let Some(shard) = &self.cx.shard else {
+                        return self.add_sequential(
+                            connection,
+                            &[self.cx.index as u16],
+                            command,
+                            args,
+                        );
+                    };
+                    self.cx.depend_on_functions(shard, false);
+                }
                 return refuse_script(
                     &mut self.cx,
                     &mut self.command_log,
@@ -211,6 +223,18 @@ impl Core {
         let start = out.len();
         let shown = self.cx.scripting.lines.len();
         note_script(&mut self.cx, client, command, args);
+        if matches!(
+            command.spec.run,
+            Run::Script {
+                source: Source::Function,
+                ..
+            }
+        ) {
+            let is_stateful = found.as_ref().is_ok_and(|it| it.known.is_stateful);
+            for shard in held.iter() {
+                self.cx.depend_on_functions(shard, is_stateful);
+            }
+        }
         let outcome = found
             .and_then(|found| self.run_script_checked(client, held, command, args, &found, out));
         match outcome {

@@ -111,6 +111,70 @@ def test_every_kind_of_write_waits(group):
             held.run(("GET", key), None)
 
 
+#: Commands that report on connections, the server or the cluster, or that control them. All others must wait for uncommitted data.
+WITHOUT_DATA = """acl asking auth bgrewriteaof bgsave client cluster command commandlog config debug discard echo exec failover ft.config
+    function|kill function|stats hello hotkeys info lastsave latency lolwut memory module monitor multi pfselftest ping psubscribe psync
+    pubsub punsubscribe quit readonly readwrite replconf replicaof reset role save script select shutdown slaveof slowlog ssubscribe
+    subscribe sunsubscribe sync time unsubscribe unwatch wait waitaof watch""".split()
+READ = "return redis.call('GET', KEYS[1])"
+
+
+def every_data_command(node):
+    """Valid requests for the commands that need special arguments, and one for each entry of the command table. Writes come last."""
+    sha = ask(node, "SCRIPT", "LOAD", READ)
+    special = [("eval", READ, 1, 1), ("eval_ro", READ, 1, 1), ("evalsha", sha, 1, 1), ("evalsha_ro", sha, 1, 1),
+               ("fcall", "get", 1, 1), ("fcall_ro", "get", 1, 1), ("migrate", "127.0.0.1", node.port, "{1}missing", 0, 1),
+               ("memory", "usage", 1), ("debug", "digest"), ("debug", "object", 1), ("cluster", "slot-stats", "orderby", "key-count")]
+    table = [entry for command in ask(node, "COMMAND") for entry in command[9] or [command]]
+    generic = []
+    for name, arity, *_ in sorted(table, key=lambda entry: b"write" in entry[2]):
+        words = name.decode().split("|")
+        if not {words[0], name.decode()} & {*WITHOUT_DATA, *(request[0] for request in special)} and words[-1] != "help":
+            generic.append((*words, *[1] * (abs(arity) - len(words))))
+    return special + generic
+
+
+@pytest.mark.parametrize("in_multi", [False, True], ids=["alone", "multi"])
+def test_no_command_reveals_an_uncommitted_write(group, in_multi):
+    primary, replica, held = group
+    ask(primary, "FUNCTION", "LOAD", "#!lua name=reader\nredis.register_function{function_name='get', flags={'no-writes'}, "
+        f"callback=function(KEYS) {READ} end}}")
+    clients = {request: held.connect() for request in every_data_command(primary)}
+    if in_multi:
+        clients = {request: client for request, client in clients.items() if client.pipeline([("MULTI",), request])[1] == b"QUEUED"}
+    assert len(clients) > 300
+    with held.without(replica):
+        held.run(("SET", 1, "uncommitted"), b"OK")
+        for request, client in clients.items():
+            client.send(*(("EXEC",) if in_multi else request))
+        held.run(("GET", "{1}missing"), None)
+        held.assert_silent()
+        answered = {request: client.read()[0].value() for request, client in clients.items() if readable(client, 0)}
+    assert not answered
+
+
+def test_a_function_call_waits_for_its_library_and_for_the_values_that_it_keeps(group):
+    primary, replica, held = group
+    calls = [("FCALL", "one", 0), *(("FCALL", "one", 1, key) for key in KEYS)]
+    with held.without(replica):
+        held.run(("FUNCTION", "LOAD", LIBRARY), b"library")
+        for call in calls:
+            held.run(call, 1)
+    with held.without(replica):
+        held.run(("SET", KEYS[0], "unrelated"), b"OK")
+        assert ask(primary, *calls[-1]) == 1
+        held.run(("FUNCTION", "DELETE", "library"), b"OK")
+        held.run(("FUNCTION", "LIST"), [])
+        for call in calls:
+            held.run(call, b"ERR Function not found")
+    ask(primary, "FUNCTION", "LOAD", "#!lua name=cache\nlocal kept\n"
+        "redis.register_function('cached', function(keys) kept = kept or redis.call('GET', keys[1]) return kept end)")
+    with held.without(replica):
+        held.run(("SET", KEYS[0], "new"), b"OK")
+        for key in KEYS:
+            held.run(("FCALL", "cached", 1, key), b"new")
+
+
 def test_a_search_waits_for_the_writes_that_it_can_see(group):
     primary, replica, held = group
     with held.without(replica):
@@ -193,7 +257,7 @@ def test_other_nodes_learn_only_of_committed_writes(clusters):
             mover.send("MIGRATE", "127.0.0.1", target.port, moved, 0, 20000)
             held.expect(mover, b"OK")
             held.assert_silent()
-            assert ask(target, "CLUSTER", "COUNTKEYSINSLOT", 1) == 0
+            assert ask(target, "DBSIZE") == 0
     with target.client() as client:
         assert client.pipeline([("ASKING",), ("GET", moved)])[1] == b"new"
 
