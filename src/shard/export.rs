@@ -201,7 +201,8 @@ impl Export {
     /// Copies some keys. All writes so far must have been passed to [`Export::on_write`] and flushed.
     pub(super) fn step(&mut self, shard: &mut Shard) {
         let peer = self.peer.get().expect("the export is ready");
-        self.is_peer_limited = peer.is_valkey || peer.modules != built_in_modules();
+        self.is_peer_limited =
+            peer.is_valkey || !peer.has_arrays || peer.modules != built_in_modules();
         let batch_bytes = if self.transfer.is_slowed() {
             PACED_BATCH_BYTES
         } else {

@@ -54,7 +54,8 @@ impl ValueType for Stream {
     }
 
     fn unsupported_by(&self, peer: &Peer) -> Option<String> {
-        (peer.is_valkey && Stream::extras(self) != Extras::default())
+        // Redis 8.8, which added arrays, is the first version that reads all of these.
+        ((peer.is_valkey || !peer.has_arrays) && Stream::extras(self) != Extras::default())
             .then(|| "a stream with idempotent producers or NACKed entries".into())
     }
 
