@@ -37,6 +37,8 @@ pub struct Gates {
     pub lacks_replicas: bool,
     /// The running snapshot has used up `snapshot-memory-limit`. Writes that would need more of it wait for the disk.
     pub snapshot_memory_full: bool,
+    /// The control core is behind with the replication stream, so writes wait.
+    pub stream_backpressure: bool,
 }
 
 /// The command that `args` name, checked for existence and arity: what is wrong with the request itself.

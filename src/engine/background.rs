@@ -201,6 +201,7 @@ impl Core {
             self.schedule_tick();
             tick_at_end_of_pause(&mut self.cx);
         }
+        self.update_backpressure();
         let until = start + (waited / SHARE_DIVISOR).min(scale.ticks(BURST_MAX_NS));
         self.run_jobs(until);
         if self.rewriting.is_synced() {

@@ -7,8 +7,8 @@
 //! No reply is sent before the effects that it depends on have left their shard, and the transactions before them are complete. So
 //! whatever a client does after a reply follows them in the stream, on any shard.
 //!
-//! Producers never wait for the control core. If one shard's unmerged effects exceed the limit, the stream is *lost*: nothing more
-//! is forwarded, and replicas need a full sync.
+//! Producers never wait for the control core. Instead, cores admit no writes while the stream has backpressure. If writes that were
+//! already admitted take a shard over the limit, the stream is *lost*: nothing more is forwarded, and replicas need a full sync.
 
 use std::sync::Arc;
 
@@ -21,6 +21,8 @@ use crate::structures::entry::class_size;
 
 /// A shard adds to the shared byte counts in units of at least this, so that most messages do not touch them.
 const CHARGE_MIN: usize = 16 * 1024;
+/// With more unmerged bytes than this, from all shards together, new writes wait.
+const BACKPRESSURE_BYTES: usize = 32 << 20;
 /// The capacity for marks that a flow keeps.
 const MARKS_KEPT: usize = 256;
 /// Distinguishes the group IDs of barriers from those of transactions.
@@ -149,6 +151,12 @@ impl Flow {
     #[inline]
     pub fn hand_on(&mut self, effects: &mut Effects) -> bool {
         effects.has_to_hand_on() && self.forward(effects)
+    }
+
+    /// Whether new writes should wait for the control core.
+    #[inline]
+    pub fn has_backpressure(&self) -> bool {
+        self.unmerged.total.load(Ordering::Relaxed) > BACKPRESSURE_BYTES
     }
 
     /// Called after `hand_on` in lossless mode. Reserves a stamp for new writes that could not be sent: those of an open unit, behind

@@ -97,6 +97,7 @@ fn may_change_data(cx: &Context) -> bool {
     !(cx.pause.is_on()
         || cx.gates.loading
         || cx.gates.snapshot_memory_full
+        || cx.gates.stream_backpressure
         || cx.gates.trouble == Some(Trouble::Behind)
         || is_being_promoted(cx))
 }

@@ -21,6 +21,7 @@ impl Context {
             || self.gates.stale
             || self.gates.trouble.is_some()
             || self.gates.lacks_replicas
+            || self.gates.stream_backpressure
             || self.pause.is_on()
             || self.has_monitors()
     }

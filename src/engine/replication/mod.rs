@@ -4,8 +4,10 @@
 //! copy of the primary's; `cuts.rs` marks the offset of a copy for our replicas in our own stream; `handover.rs` passes a
 //! replica's connection to the control core. In lossless mode, `dependencies.rs` finds out what output depends on, and
 //! `commit_gates.rs` holds it until that is committed.
+//! `backpressure.rs` makes writers wait while the control core is behind with the stream.
 
 pub(crate) mod apply;
+mod backpressure;
 pub(crate) mod commit_gates;
 pub(crate) mod cuts;
 mod dependencies;

@@ -233,6 +233,8 @@ impl Core {
             return Some(Flow::Hold);
         }
         if is_paused(&self.cx, command, args, &connection.client)
+            || self.cx.gates.stream_backpressure
+                && may_write(&self.cx, command, args, &connection.client)
             || self.cx.gates.snapshot_memory_full
                 && waits_for_snapshot(&self.cx, command, args, &connection.client)
         {

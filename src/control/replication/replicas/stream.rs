@@ -13,15 +13,15 @@ use crate::mesh::flow::{FlowEnd, Item, Position};
 use crate::mesh::message::CoreMessage;
 use crate::replication::{Backlog, Copy, Cut, History, Merge, Milestones, Streaming};
 
-/// Bytes of one shard's effects that may wait for this core, at least. Otherwise a replica that is fed through a short
-/// backlog would need a full sync whenever this core did not run for a moment.
-const FLOW_LIMIT_MIN: usize = 64 << 20;
+/// Bytes of one shard's effects that may wait for this core, at least. Backpressure begins far earlier, so only a huge transaction
+/// or script reaches it.
+const FLOW_LIMIT_MIN: usize = 2 << 30;
 /// The work of the merge in one turn of this core, in bytes, so that replicas, the bus and other threads on its processor get their turn.
 const MERGED_AT_ONCE: usize = 256 * 1024;
 /// Bytes merged and sent before this core yields the processor: some hundred microseconds of work.
 const MOVED_AT_ONCE: usize = 256 * 1024;
 /// This core does not yield while this many bytes wait for it.
-const HURRY_FROM: usize = FLOW_LIMIT_MIN / 8;
+const HURRY_FROM: usize = 8 << 20;
 
 /// The replication stream: its history, its backlog, and the merge that produces it.
 pub(in crate::control) struct ReplicationStream {

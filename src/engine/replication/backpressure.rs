@@ -1,0 +1,24 @@
+//! Makes writers wait while the control core is behind with the replication stream, so that a burst costs no full sync.
+
+use crate::engine::core::Core;
+
+/// How often a core checks whether its writers may continue.
+const POLL_MS: i64 = 5;
+
+impl Core {
+    /// Called between requests, after the next tick has been scheduled. While the home shard is lent, the last state holds.
+    #[inline]
+    pub(crate) fn update_backpressure(&mut self) {
+        let cx = &mut self.cx;
+        let was_on = cx.gates.stream_backpressure;
+        if let Some(shard) = &cx.shard {
+            cx.gates.stream_backpressure =
+                shard.flow.as_ref().is_some_and(|it| it.has_backpressure());
+        }
+        if cx.gates.stream_backpressure {
+            cx.cron.bring_forward(cx.clock.steady_ms() + POLL_MS);
+        } else if was_on {
+            self.clients.resume_paused(cx);
+        }
+    }
+}
