@@ -335,6 +335,10 @@ pub struct ClusterAsk {
     pub replication: Replicated,
     /// The sender may hold shards, so the control core must not wait for any.
     pub in_transaction: bool,
+    /// In a transaction: the keys that it depends on, counted on the held shards.
+    pub held_keys: usize,
+    /// A later command of its transaction assigns slots or takes an epoch.
+    pub is_continued: bool,
 }
 
 /// How far a CLUSTER SETSLOT has been replicated.

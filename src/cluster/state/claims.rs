@@ -11,7 +11,20 @@ use super::Cluster;
 use super::table::NodeKey;
 use crate::base::slot::{SLOTS, Slot};
 
+/// The longest that one transaction defers claims.
+const DEFERRAL_MS_MAX: i64 = 5000;
+
 impl Cluster {
+    /// Begins or ends a transaction like DELSLOTS, ADDSLOTS, BUMPEPOCH, within which the old owner must not regain the slots. Claims
+    /// are repeated in every ping, so none is lost.
+    pub fn defer_claims(&mut self, now_ms: i64, begins: bool) {
+        self.claims_deferred_until_ms = if begins { now_ms + DEFERRAL_MS_MAX } else { 0 };
+    }
+
+    fn defers_claims(&self) -> bool {
+        self.now_ms < self.claims_deferred_until_ms
+    }
+
     /// Handles the slots that the sender's header claims: binds those that it may have, and corrects wrong claims.
     pub(super) fn on_claims(&mut self, sender: NodeKey, header: &Header) {
         let is_primary = self.nodes[sender].is_primary();
@@ -21,7 +34,7 @@ impl Cluster {
             false => self.nodes[sender].primary,
         };
         let differs = owner.is_some_and(|owner| self.nodes[owner].slots != header.slots);
-        if !differs {
+        if !differs || self.defers_claims() {
             return;
         }
         if is_primary {
@@ -59,7 +72,10 @@ impl Cluster {
             return;
         };
         // This node knows its own slots best.
-        if key == self.myself || self.nodes[key].config_epoch >= config_epoch {
+        if key == self.myself
+            || self.nodes[key].config_epoch >= config_epoch
+            || self.defers_claims()
+        {
             return;
         }
         self.set_as_primary(key);

@@ -142,6 +142,8 @@ pub struct Cluster {
     pub(in crate::cluster) slots: Box<[Option<NodeKey>; SLOTS]>,
     /// Slots whose owner has stopped claiming them: any node may take them, and UPDATE does not name their owner.
     unclaimed: SlotSet,
+    /// Claims are ignored until this time, because a client's transaction is reassigning slots.
+    claims_deferred_until_ms: i64,
     pub(in crate::cluster) migrating: BTreeMap<Slot, NodeKey>,
     pub(in crate::cluster) importing: BTreeMap<Slot, NodeKey>,
     pub(in crate::cluster) current_epoch: u64,

@@ -73,6 +73,7 @@ impl Cluster {
             myself,
             slots: Box::new([None; SLOTS]),
             unclaimed: SlotSet::default(),
+            claims_deferred_until_ms: 0,
             migrating: BTreeMap::new(),
             importing: BTreeMap::new(),
             current_epoch: 0,

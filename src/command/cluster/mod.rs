@@ -70,6 +70,8 @@ fn ask_control(args: &Args<'_>) -> Step {
             from_primary: args.caller.primary,
             replication: Replicated::No,
             in_transaction: args.caller.deny_blocking,
+            held_keys: 0,
+            is_continued: false,
         }))),
         then: answered,
     }

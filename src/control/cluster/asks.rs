@@ -134,6 +134,13 @@ impl Bus {
         asker: Asker,
         ask: ClusterAsk,
     ) {
+        if ask.in_transaction
+            && (is_word(&ask, 1, "DELSLOTS")
+                || is_word(&ask, 1, "DELSLOTSRANGE")
+                || !ask.is_continued)
+        {
+            self.cluster.defer_claims(steady_ms(), ask.is_continued);
+        }
         if let Some(reply) = self.cached_reply(cx, replication, &ask) {
             self.defer(cx, move |bus, cx| {
                 bus.answer_with_map(cx, asker, CoreAnswer::Reply(reply))
@@ -170,10 +177,8 @@ impl Bus {
             return self.finish_cluster(cx, replication, asker, answer);
         };
         if ask.in_transaction {
-            // A transaction holds the shards, so they cannot be asked. Use the last published count of the whole
-            // node: it may see keys where the slot has none, not the other way round.
-            let keys = published_keys(cx);
-            let answer = answer_of(self.run_cluster(cx, replication, &ask, keys));
+            // The transaction holds all shards until they have the new map, and has counted the keys itself.
+            let answer = answer_of(self.run_cluster(cx, replication, &ask, ask.held_keys));
             return self.finish_cluster(cx, replication, asker, answer);
         }
         let cluster = &self.cluster;

@@ -8,14 +8,15 @@ use std::time::{Duration, Instant};
 use crate::command::client::{ClientFn, Context as Invocation, Step};
 use crate::command::spec::Flags;
 use crate::command::table::Registered;
-use crate::mesh::control_message::ControlMessage;
-use crate::mesh::message::CoreMessage;
+use crate::mesh::control_message::{ControlAsk, ControlMessage};
+use crate::mesh::message::{Ask, CoreMessage};
 use crate::net::Connection;
 use crate::resp::request::{Args, OwnedArgs};
 use crate::resp::{ErrorReply, Reply};
 
 use crate::engine::clients::monitor::{feed_monitors, monitor_ended};
 use crate::engine::clients::permissions::note_refused_password;
+use crate::engine::cluster::exec::describe_transaction;
 use crate::engine::context::{Context, Held, shard_refs};
 use crate::engine::core::Core;
 use crate::engine::persistence::reload::reload_held;
@@ -183,7 +184,10 @@ impl Core {
     ) -> Option<Box<Exec>> {
         match step {
             Step::Close => connection.state.close_after_replies(),
-            Step::Ask { ask, then } => {
+            Step::Ask { mut ask, then } => {
+                if let Ask::Control(ControlAsk::Cluster(ask)) = &mut ask {
+                    describe_transaction(&mut exec, command, args, ask);
+                }
                 let requests = vec![Asked::new(command, args, then)];
                 self.aof.flush_all(&mut self.cx, &mut exec.held); // the EXEC's unit stays open
                 self.ask(connection, ask, requests, Some(exec));

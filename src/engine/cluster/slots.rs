@@ -63,6 +63,15 @@ impl Slots {
         self.reset_due = true;
     }
 
+    /// Gives a held shard this core's map, which must not be older than its own.
+    pub fn share_map(&self, shard: &mut Shard) {
+        if let Some(map) = &self.map
+            && let Some(old) = shard.slot_map.replace(map.clone())
+        {
+            note_map_change(&old, map);
+        }
+    }
+
     /// Applies to the home shard what has changed while it was away: the slot map, and a reset of its statistics.
     #[inline]
     pub fn update(&mut self, shard: &mut Shard) {
@@ -76,9 +85,7 @@ impl Slots {
         else {
             return;
         };
-        if let Some(old) = shard.slot_map.replace(map.clone()) {
-            note_map_change(&old, map);
-        }
+        self.share_map(shard);
         if let Some(costs) = &mut shard.slot_costs {
             costs.retain(shard.index, |slot| map.is_of_my_group(slot));
         }

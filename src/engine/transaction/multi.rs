@@ -23,6 +23,7 @@ use crate::transaction::plan::{self, Order};
 use crate::engine::clients::Clients;
 use crate::engine::clients::monitor::{monitor_lines, send_to_monitors};
 use crate::engine::clients::permissions::{check_again, may_still_run};
+use crate::engine::cluster::exec::needs_key_count;
 use crate::engine::cluster::slots::redirection_on_held;
 use crate::engine::context::{Context, Held, begin_unit_on, shard_for};
 use crate::engine::core::Core;
@@ -44,6 +45,8 @@ pub(crate) struct Exec {
     /// Messages to the client itself, which are sent after the reply.
     pub messages: Vec<u8>,
     pub started: bool,
+    /// Its shards need the new slot map before they are released.
+    pub changes_slots: bool,
     /// Barriers of its commands, awaited last to first once its shards are released ([`ControlAsk::barrier`]).
     pub barriers: Vec<ControlAsk>,
     /// CLIENT REPLY suppresses replies at present.
@@ -190,6 +193,9 @@ impl Core {
                 Run::Client(_) if !queued.command.spec.keys.is_empty() => {
                     (travels, all) = (false, true) // MIGRATE
                 }
+                Run::Client(_) if needs_key_count(queued.command, &args) => {
+                    (travels, all) = (false, true)
+                }
                 Run::Client(_) | Run::Container => {
                     travels = false;
                     // Subscriptions affect what is published later in the transaction.
@@ -246,6 +252,7 @@ impl Core {
             out: Vec::new(),
             messages: Vec::new(),
             started: false,
+            changes_slots: false,
             barriers: Vec::new(),
             muted: false,
             command,
@@ -377,6 +384,10 @@ impl Core {
     fn end_exec(&mut self, connection: &mut Connection, mut exec: Exec) -> Option<Held> {
         let mut held = std::mem::take(&mut exec.held);
         end_unit_on(&self.cx, &mut held);
+        if exec.changes_slots {
+            held.iter_mut()
+                .for_each(|shard| self.cx.slots.share_map(shard));
+        }
         if connection.client.primary {
             replay_held(&mut held, false);
         }

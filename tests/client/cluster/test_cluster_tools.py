@@ -84,13 +84,7 @@ def test_redis_cli_mends_slots_that_a_move_left_open(clusters):
     ask(source, "CLUSTER", "SETSLOT", 12182, "MIGRATING", node_id(target))
     assert ask(source, "MIGRATE", "127.0.0.1", target.port, key, 0, 60000) == b"OK"
     assert ask(source, "GET", key).startswith(b"ASK 12182 "), "the key is asked for elsewhere"
-    # This repair sends DELSLOTS and ADDSLOTS in one MULTI, and Slotwise may process gossip between them (docs/compatibility.md).
-    # While both sides drop PINGs, the source's claim on the slot does not reach the target.
-    for node in (source, target):
-        assert ask(node, "DEBUG", "DROP-CLUSTER-PACKET-FILTER", 0) == b"OK"
     cli(*fix)
-    for node in (source, target):
-        assert ask(node, "DEBUG", "DROP-CLUSTER-PACKET-FILTER", -1) == b"OK"
     is_mended(target)
     follower.check()
 
