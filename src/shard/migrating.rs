@@ -1,6 +1,6 @@
 //! Keys that MIGRATE may have copied to another node. This node serves them, even once deleted, until that copy is current.
 //!
-//! A *claim* lasts while its MIGRATE runs. An *intent* (lossless mode) is stored and replicated, so it also covers a MIGRATE that
+//! A *claim* lasts while its MIGRATE runs. An *intent* is stored and replicated, so it also covers a MIGRATE that
 //! was interrupted. It must end atomically with the deletion of the moved key, or the next MIGRATE would delete the only copy.
 
 use std::collections::BTreeMap;
@@ -67,6 +67,12 @@ impl Shard {
             && (self.slot_map.as_ref()).is_some_and(|map| map.is_migrating(key_slot(name)))
     }
 
+    /// The keys that an interrupted MIGRATE may have left on the target too.
+    pub fn interrupted_keys(&self) -> impl Iterator<Item = &[u8]> {
+        let names = self.keyspace.intents.iter().map(|name| &**name);
+        names.filter(|name| !self.claimed.contains(*name) && self.has_intent(name))
+    }
+
     /// Begins or ends an intent, and propagates the change.
     pub fn set_intent(&mut self, name: &[u8], is_set: bool) {
         let (has_changed, word) = match is_set {
@@ -92,9 +98,11 @@ impl Shard {
 
     /// The deleted keys of a slot that the target may still have. While there are any, the slot is not empty.
     pub fn pending_deletions(&self, slot: Slot) -> impl Iterator<Item = &[u8]> {
-        let interrupted = (self.keyspace.intents.iter())
-            .filter(|name| !self.claimed.contains(*name) && self.has_intent(name));
-        let names = self.claimed.iter().chain(interrupted).map(|name| &**name);
+        let names = self
+            .claimed
+            .iter()
+            .map(|name| &**name)
+            .chain(self.interrupted_keys());
         names.filter(move |name| {
             key_slot(name) == slot && self.keyspace.find(DB, &Key::new(name)).is_none()
         })

@@ -29,6 +29,9 @@ wire_struct!(Expectation { is_held, digest });
 impl Expectation {
     pub fn check(&self, shard: &Shard) -> Result<(), ErrorReply> {
         let map = serving_map(shard)?;
+        if self.is_held && shard.interrupted_keys().next().is_some() {
+            return Err(ErrorReply::QUERY_AFTER_FAILED_MIGRATE);
+        }
         let is_met = match self.is_held {
             true => map.hidden_digest() == self.digest,
             false => map.own_digest() == self.digest && map.facts().open.is_empty(),

@@ -65,6 +65,11 @@ impl KeyMove {
         KeyMove(ticket)
     }
 
+    /// Whether a MIGRATE is waiting or running on any core.
+    pub fn is_any_running() -> bool {
+        !lock(&TURNS).migrations.is_empty()
+    }
+
     /// Whether it may send keys now. One that cannot wait makes the queries repeat their phase.
     pub fn may_proceed(&self, can_wait: bool) -> bool {
         let mut turns = lock(&TURNS);

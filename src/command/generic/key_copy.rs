@@ -17,6 +17,8 @@ use std::sync::Arc;
 use hashbrown::{HashMap, HashSet};
 
 use crate::base::number::format_i64;
+use crate::base::slot::key_slot;
+use crate::cluster::SlotMap;
 use crate::cluster::node_id::NodeId;
 use crate::command::client::Migration;
 use crate::config::Config;
@@ -165,6 +167,9 @@ impl KeyCopy {
         if held.iter().any(|shard| self.is_demoted(shard)) {
             return self.finish(held, Err(ErrorReply::READONLY));
         }
+        if self.is_in_exec && self.source.is_some() {
+            return Progress::Done(Err(ErrorReply::MIGRATE_IN_MULTI));
+        }
         if !self.has_claimed && !self.claim_keys(caller, held) {
             return match self.is_in_exec {
                 true => Progress::Done(Err(ErrorReply::KEY_IS_MIGRATING)),
@@ -188,6 +193,13 @@ impl KeyCopy {
     /// Whether the server has become a replica, whose keys only its primary may delete.
     fn is_demoted(&self, shard: &Shard) -> bool {
         self.was_primary && shard.is_replica
+    }
+
+    /// Whether a key keeps an intent if its copy may remain on the other server. Redis and Valkey replicas cannot apply one.
+    fn leaves_intent(&self, shard: &Shard, name: &[u8]) -> bool {
+        let is_supported = |map: &SlotMap| map.is_migrating(key_slot(name)) && !map.is_mixed();
+        self.source.is_some()
+            || !self.what.copy && shard.slot_map.as_deref().is_some_and(is_supported)
     }
 
     /// Claims the keys that exist or have an intent, and drops the others. If another MIGRATE has one, it claims none, which avoids deadlocks.
@@ -220,18 +232,18 @@ impl KeyCopy {
         true
     }
 
-    /// Removes the remaining watches and claims, and the intents of keys that were not copied.
+    /// Removes the remaining watches and claims. Only keys that may have been copied have an intent afterwards.
     fn finish(&mut self, held: &mut Held, outcome: Result<&'static str, ErrorReply>) -> Progress {
         let copying = self.copying.take().map(|it| (it.name, it.token));
         for (name, token) in self.sent.drain(..).chain(copying) {
             let shard = shard_for(held, &name).expect("watched keys are claimed");
             shard.watched.remove(self.what.db as usize, &name, &token);
         }
-        for (name, is_copied) in self.claimed.drain() {
+        for (name, is_copied) in std::mem::take(&mut self.claimed) {
             let shard = shard_for(held, &name).expect("the shards of all claimed keys are held");
             shard.release_claim(&name);
-            if self.source.is_some() && !is_copied && !shard.is_replica {
-                shard.set_intent(&name, false);
+            if self.leaves_intent(shard, &name) && !shard.is_replica {
+                shard.set_intent(&name, is_copied);
             }
         }
         Progress::Done(outcome)
@@ -396,7 +408,7 @@ impl KeyCopy {
             shard.watched.remove(db, &name, &token);
             let line = of_keys.nth(self.asking.remove(&name).into());
             let may_be_stored = line.map_or(failure != Some(Failure::Connect), |it| !refused(&it));
-            if self.source.is_some() && may_be_stored {
+            if may_be_stored && self.leaves_intent(shard, &name) {
                 self.claimed.insert(name.clone(), true);
             }
             let superseding = line.and_then(|line| ErrorReply::superseding_token(line));

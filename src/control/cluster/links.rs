@@ -21,6 +21,7 @@ use crate::cluster::LinkId;
 use crate::cluster::address::IpText;
 use crate::cluster::packet::{Frame, Kind, frame, layout};
 use crate::cluster::render::LinkUse;
+use crate::command::distributed::KeyMove;
 use crate::control::context::Context;
 use crate::control::replication::Replication;
 use crate::engine::SharedLinks;
@@ -254,7 +255,14 @@ impl Bus {
         };
         replication.drain_stream(cx);
         self.observe_for(cx, replication);
-        self.cluster.packet(steady_ms(), link, &packet);
+        // Only lossless mode tells the replica in advance which keys may have been copied.
+        if KeyMove::is_any_running() && !self.cluster.is_lossless() {
+            log::warn!(
+                "Manual failover refused: MIGRATE is waiting for its target. Repeat CLUSTER FAILOVER when it has ended."
+            );
+        } else {
+            self.cluster.packet(steady_ms(), link, &packet);
+        }
         if !self.cluster.pauses_writes() {
             // The replica may not take over, or has gone.
             cx.bus_pause_until_ms = 0;

@@ -23,6 +23,10 @@ texts! {
     QUERY_DURING_MIGRATION = "TRYAGAIN This command needs all keys of a hash slot that is being migrated";
     /// MIGRATE in EXEC, which cannot wait for another MIGRATE.
     KEY_IS_MIGRATING = "TRYAGAIN Another MIGRATE is moving one of these keys";
+    /// The intents of a MIGRATE must be committed before it sends keys, which a transaction prevents.
+    MIGRATE_IN_MULTI = "ERR In lossless mode, MIGRATE cannot move keys of a migrating slot within MULTI. Send it outside the transaction";
+    /// A cluster query could see a key twice.
+    QUERY_AFTER_FAILED_MIGRATE = "TRYAGAIN An interrupted MIGRATE may have left keys on two nodes. Repeat it, or run redis-cli --cluster fix";
     /// A client has sent MIGRATE-INTENT.
     INTENT_IS_INTERNAL = "ERR MIGRATE-INTENT is only accepted from a primary or an append-only file";
     /// A RESTORE whose sender has lost the slot, or has gained it too recently.

@@ -5,7 +5,7 @@ import queue
 import threading
 
 import pytest
-from cluster_kit import address, ask, cli, configure, fail_over, field, is_ok, is_primary, kill, node_id, shut_down, up_to_date
+from cluster_kit import address, ask, cli, configure, fail_over, field, is_ok, is_primary, kill, log_of, node_id, shut_down, up_to_date
 from lossless_kit import AOF, delete_data, lossless_cluster, primary_first, status, wait_until_in_sync
 from migration_kit import form, key
 from replication_kit import Proxy
@@ -255,6 +255,49 @@ def test_a_key_stays_deleted_after_lossless_mode_is_turned_off(clusters):
     configure(nodes, "cluster-lossless", "no")
     wait_until(lambda: all(status(node)["state"] == "off" for node in nodes), 20, "the default mode")
     check_completion(source, target)
+
+
+def test_a_key_stays_deleted_after_a_timeout_and_a_manual_failover_in_the_default_mode(clusters):
+    source, target, replica = nodes = form(clusters, "ss", replicas=[("s", 0)])
+    interrupt_migrate(source, target)
+    assert b"keys on two nodes" in ask(target, "TS.QUERYINDEX", "a=b")
+    fail_over(nodes, replica)
+    wait_until(lambda: is_ok(replica) and is_ok(target), 20, "a working cluster")
+    check_completion(replica, target)
+    assert ask(target, "TS.QUERYINDEX", "a=b") == []
+
+
+def test_a_manual_failover_is_refused_while_migrate_is_stuck(clusters):
+    source, target, replica = form(clusters, "ss", replicas=[("s", 0)])
+    open_slot(source, target, ("SET", KEY, 1))
+    with held_migrate(source, target, "KEYS", KEY) as held:
+        assert ask(replica, "CLUSTER", "FAILOVER") == b"OK"
+        wait_until(lambda: "Manual failover refused" in log_of(source), 20, "the refusal")
+        assert ask(source, "DEL", KEY) == 1
+        assert finish(*held) == b"OK"
+    assert asking(target, "GET", KEY) is None
+
+
+def test_lossless_mode_refuses_migrate_within_multi(clusters):
+    source, target = lossless_cluster(clusters, 2, 0)
+    open_slot(source, target, ("SET", KEY, 1))
+    with source.client() as client:
+        assert b"outside the transaction" in client.transaction([migrate(target, "KEYS", KEY)])[0]
+    assert [ask(node, "DBSIZE") for node in (source, target)] == [1, 0]
+
+
+def test_setslot_within_multi_leaves_no_concurrent_write_behind(clusters):
+    source, target = form(clusters, "ss")
+    name = node_id(target)
+    ask(source, "SET", KEY, 1)
+    with source.client() as operator, source.client() as writer:
+        assert b"still hold keys" in operator.transaction([("CLUSTER", "SETSLOT", SLOT, "NODE", name)])[0]
+        assert operator.transaction([("CLUSTER", "SETSLOT", 2, "NODE", name)]) == [b"OK"]
+        for slot in range(3, 40):
+            operator.pipeline([("MULTI",), ("CLUSTER", "SETSLOT", slot, "NODE", name)])
+            operator.send("EXEC")
+            is_written = writer.call("SET", key(slot), 1) == b"OK"
+            assert (operator.read()[0].value() == [b"OK"]) != is_written
 
 
 def test_only_a_copied_key_keeps_its_intent(clusters):
