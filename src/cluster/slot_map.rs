@@ -65,6 +65,8 @@ pub struct MapFacts {
     pub is_replica: bool,
     /// Slots that are being moved, ascending.
     pub open: Vec<OpenSlot>,
+    /// An atomic migration is running.
+    pub has_jobs: bool,
     /// Slots whose writers wait for an atomic migration.
     pub held: SlotSet,
     /// Some of these are being handed off, so that no write may reach them by any way.
@@ -295,9 +297,9 @@ impl SlotMap {
         self.has_frozen_slots
     }
 
-    /// Whether this node has open, held or hidden slots.
+    /// Whether this node takes part in a migration of either kind.
     pub fn is_moving(&self) -> bool {
-        !self.facts.open.is_empty() || self.holds_writes || self.hidden_digest != 0
+        !self.facts.open.is_empty() || self.holds_writes || self.facts.has_jobs
     }
 
     /// Fails unless every slot has an owner, and the state of the cluster allows reads.

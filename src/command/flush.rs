@@ -1,6 +1,6 @@
 //! Whole databases: counting, emptying and exchanging them. COMMAND DOCS files these under `server`.
 
-use super::search::{flush_tombstones, set_stamps};
+use super::search::note_flush;
 use crate::base::number::parse_i64;
 use crate::persistence::status::Purpose;
 use crate::resp::request::Args;
@@ -160,7 +160,7 @@ fn flush(
         _ => return Err(ErrorReply::SYNTAX),
     };
     let parts: Vec<&[u8]> = args.iter_from(0).collect();
-    let tombstones = flush_tombstones(shards.any());
+    let catalog = shards.any().keyspace.catalog.clone();
     shards.any().pushes.flushed(true);
     for shard in shards.iter_mut() {
         shard.pushes.flushed(false);
@@ -176,7 +176,7 @@ fn flush(
             let _ = dbs.clone().any(|_| shard.free_some(FREE_BEFORE_REPLY));
         }
     }
-    set_stamps(shards, tombstones);
+    note_flush(shards, &catalog);
     reply.ok();
     Ok(())
 }

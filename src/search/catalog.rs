@@ -11,7 +11,7 @@ use super::cursors::Cursors;
 use super::expression::Expression;
 use super::schema::{Field, FieldKind, KeyType, Schema};
 use super::selector::Selector;
-use super::stamps::{Kind, Stamps};
+use super::stamps::{Flushed, Kind, Stamps};
 use crate::base::slot::{Slot, hash_tag, key_slot};
 use crate::resp::ErrorReply;
 use crate::structures::vector::{Algorithm, EF_MAX, M_MAX};
@@ -30,6 +30,8 @@ pub struct Catalog {
     pub dictionaries: Dictionaries,
     /// In a cluster: the versions of all these, and of deleted ones.
     pub stamps: Stamps,
+    /// In a cluster: the entries that a flush has removed from this node only. This is not persisted.
+    pub flushed: Flushed,
 }
 
 impl Catalog {

@@ -78,7 +78,23 @@ impl Stamp {
     }
 }
 
+/// The entries that a flush has removed from one node. The cluster restores them, or deletes them if no other node needs them.
+#[derive(Clone, Debug, Default)]
+pub struct Flushed {
+    /// The tombstones that would delete them.
+    pub tombstones: Stamps,
+    /// The Unix time of the flush in milliseconds.
+    pub at_ms: i64,
+}
+
 impl Catalog {
+    /// The tombstones of the flushed entries that have been neither restored nor deleted.
+    pub fn undecided(&self) -> Stamps {
+        let mut tombstones = self.flushed.tombstones.clone();
+        tombstones.retain(|name, _| !self.stamps.contains_key(name));
+        tombstones
+    }
+
     /// The stamp of an entry. Its version is zero if there is none.
     pub fn stamp(&self, name: &Name) -> Stamp {
         self.stamps.get(name).copied().unwrap_or_default()

@@ -138,6 +138,7 @@ impl Cluster {
             open,
             held: self.jobs.held().iter().chain(frozen.iter()).collect(),
             frozen,
+            has_jobs: !self.jobs.active().is_empty(),
             outage: self.outage().cloned(),
             down_reason: self.missing_primary(),
             is_handing_off: self.jobs.is_handing_off(),

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use super::flushes;
 use super::links::{Network, command_request, decoded, is_transient, node_request, with_retries};
 use super::request::words_of;
 use super::workers::{CATALOG, REQUESTS};
@@ -283,7 +284,7 @@ fn reachable(network: &Network) -> impl Iterator<Item = &Member> {
         .filter(|it| !it.is_failing)
 }
 
-fn merge_request(entries: &[u8]) -> Vec<u8> {
+pub(super) fn merge_request(entries: &[u8]) -> Vec<u8> {
     command_request(&[MERGE_WORDS[0], MERGE_WORDS[1], entries])
 }
 
@@ -324,16 +325,20 @@ fn reconcile(
         .iter()
         .any(|(_, it)| it.has_unstamped || it.digest != summaries[0].1.digest)
     {
-        let mut all = Vec::new();
+        let (mut all, mut flushing) = (Vec::new(), Vec::new());
         for (node, summary) in &summaries {
             if summary.has_unstamped {
                 let stamped = network.call(node.id, merge_request(&encode(&Vec::<Entry>::new())));
                 stamped.map(drop).or_else(|error| skip(node, error))?;
             }
-            all.push((*node, stamps_of(network, node.id, Vec::new())?));
+            let mut stamps = stamps_of(network, node.id, Vec::new())?;
+            if flushes::settle(network, node.id, &mut stamps)? && !needs_owners {
+                flushing.push(node.id);
+            }
+            all.push((*node, stamps));
         }
         let newest = newest_versions(&all);
-        for (node, stamps) in &all {
+        for (node, stamps) in all.iter().filter(|it| !flushing.contains(&it.0.id)) {
             update(network, node.id, stamps, &newest).or_else(|error| skip(node, error))?;
         }
     }
@@ -382,14 +387,19 @@ fn update(
 /// Starts a reconciliation each second, and when the nodes change: the leader with all primaries, any other with the leader.
 pub(crate) fn tick(shard: &Shard) {
     static LAST: Mutex<(i64, Vec<Member>)> = Mutex::new((0, Vec::new()));
+    let is_urgent = flushes::is_urgent(shard);
     let takes_part = |map: &&Arc<SlotMap>| {
-        map.shares_catalog() && !map.facts().is_replica && !shard.catalog().is_empty()
+        map.shares_catalog()
+            && !map.facts().is_replica
+            && (is_urgent || !shard.catalog().is_empty())
     };
     let Some(map) = shard.slot_map.as_ref().filter(takes_part) else {
         return;
     };
     let mut last = lock(&LAST);
-    if shard.steady_ms - last.0 < RECONCILE_INTERVAL_MS && last.1 == map.facts().members
+    if !is_urgent
+        && shard.steady_ms - last.0 < RECONCILE_INTERVAL_MS
+        && last.1 == map.facts().members
         || !CATALOG.is_idle()
     {
         return;

@@ -3,6 +3,7 @@
 //! - `catalog.rs`: orders changes of the catalog, and copies them to all primaries
 //! - `coordinator.rs`: runs each phase of a query on all primaries
 //! - `coverage.rs`: proves that a phase has seen every key exactly once
+//! - `flushes.rs`: restores or deletes the definitions that one primary has flushed
 //! - `fuzzing.rs`: the exchange of messages without a network, for `tests/fuzz`
 //! - `key_moves.rs`: makes MIGRATE and queries take turns
 //! - `links.rs`: connections to other nodes
@@ -13,6 +14,7 @@
 mod catalog;
 mod coordinator;
 mod coverage;
+mod flushes;
 pub mod fuzzing;
 mod key_moves;
 mod links;

@@ -6,6 +6,7 @@
 //! | HOLD, RELEASE | ID of the hold | the node's claim; its count of moves |
 //! | SUMMARY | | the state of its catalog |
 //! | STAMPS | names, or none for all | their stamps |
+//! | FLUSHED | | the entries that it has flushed, and whether it has keys |
 //! | EXPORT | names | their entries |
 //! | SCOPE | a command | the prefixes of the indexes that it names |
 //! | CHANGE | a command that changes the catalog | its reply |
@@ -14,10 +15,10 @@ use std::time::Duration;
 
 use super::catalog::{self, Summary};
 use super::coverage::{Claim, Expectation};
-use super::key_moves;
 use super::links::{PROTOCOL, decoded};
 use super::request::Request;
 use super::workers::{CATALOG, ENCODING, Pool};
+use super::{flushes, key_moves};
 use crate::base::wire::encode;
 use crate::command::query::{
     Codec, MakeTask, Origin, Outcome, Pending, Phase, Reach, Reader, Work,
@@ -69,6 +70,7 @@ fn node(origin: &mut Origin<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Outc
         b"HOLD" => encode(&Claim::hold(shard, decoded(payload)?)?),
         b"RELEASE" => encode(&key_moves::release(decoded(payload)?)),
         b"SCOPE" => catalog::scope(shard.catalog(), &decoded::<Vec<_>>(payload)?),
+        b"FLUSHED" => return Ok(flushes::report(shard)),
         b"SUMMARY" => {
             let (is_moving, now) = (
                 shard.slot_map.as_ref().is_some_and(|map| map.is_moving()),

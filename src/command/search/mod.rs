@@ -54,7 +54,7 @@ pub(crate) use define::{
     drop_expired_indexes, guarded, is_guarded, is_permitted, will_delete_documents,
 };
 pub(crate) use restore::check_definition;
-pub(crate) use sharing::{Entry, MERGE_WORDS, flush_tombstones, set_stamps};
+pub(crate) use sharing::{Entry, MERGE_WORDS, note_flush};
 
 pub(super) const COMMANDS: &[Command] = &[
     aggregate::AGGREGATE,

@@ -14,7 +14,7 @@ use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
 use crate::search::catalog::{Catalog, Definition};
 use crate::search::schema::Schema;
-use crate::search::stamps::{Kind, Name, RANDOM_BITS, Stamp};
+use crate::search::stamps::{Flushed, Kind, Name, RANDOM_BITS, Stamp};
 use crate::shard::search::DB;
 use crate::shard::{Shard, Shards};
 
@@ -120,7 +120,7 @@ pub(super) fn stamp(shards: &mut Shards<'_>, kind: Kind, name: &[u8], affects_do
 }
 
 /// Stores and propagates stamps.
-pub(crate) fn set_stamps(shards: &mut Shards<'_>, stamps: Vec<(Name, Stamp)>) {
+fn set_stamps(shards: &mut Shards<'_>, stamps: Vec<(Name, Stamp)>) {
     let mut entries = Vec::new();
     for (name, stamp) in stamps {
         edit_catalog(shards, |catalog| catalog.set_stamp(name.clone(), stamp));
@@ -140,20 +140,29 @@ fn record_entries(shards: &mut Shards<'_>, entries: Vec<Entry>) {
     }
 }
 
-/// The tombstones that must outlast a flush. A node without slots leaves none, so that it can be emptied before its removal.
-pub(crate) fn flush_tombstones(shard: &Shard) -> Vec<(Name, Stamp)> {
-    let has_slots = shard
+/// Keeps what must outlast a flush of the catalog `old`. A node without slots keeps nothing, so that it can be emptied before its removal.
+pub(crate) fn note_flush(shards: &mut Shards<'_>, old: &Catalog) {
+    let any = shards.any();
+    let has_slots = any
         .slot_map
         .as_ref()
         .is_some_and(|map| map.own_digest() != 0);
-    let stamps = shard
-        .catalog()
-        .stamps
-        .iter()
-        .filter(|_| has_slots && !is_follower(shard));
-    stamps
-        .map(|(name, stamp)| (name.clone(), stamp.deleted()))
-        .collect()
+    if !has_slots || is_follower(any) {
+        return;
+    }
+    let mut flushed = Flushed {
+        tombstones: old.undecided(),
+        at_ms: any.now,
+    };
+    let mut deleted = Vec::new();
+    for (name, stamp) in &old.stamps {
+        match stamp.is_live && any.shares_catalog() {
+            true => _ = flushed.tombstones.insert(name.clone(), stamp.deleted()),
+            false => deleted.push((name.clone(), stamp.deleted())),
+        }
+    }
+    edit_catalog(shards, |catalog| catalog.flushed = flushed);
+    set_stamps(shards, deleted);
 }
 
 /// Gives the entries without a stamp versions below those of all changes.

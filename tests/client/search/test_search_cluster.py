@@ -133,6 +133,7 @@ def test_every_node_answers_like_a_single_server_also_during_migrations(clusters
         must(node, f"CLUSTER SETSLOT 0 NODE {node_id(third)}")
     query_during(lambda: reshard(nodes, target, source, 10), nodes, single)
     assert answers(third) == expected
+    must(third, "FT.DROPINDEX idx DD")
 
 
 def test_replicas_answer_and_queries_survive_a_failover_and_a_new_node(clusters, single):
@@ -151,8 +152,12 @@ def test_replicas_answer_and_queries_survive_a_failover_and_a_new_node(clusters,
     query_during(lambda: migration_kit.migrate(REDIS, replica, new), nodes, single)
     assert answers(new) == answers(primaries[0]) == expected
 
+    remaining = DOCUMENTS - len(call(replica, "KEYS d:*"))
     must(replica, "FLUSHALL")
-    wait_until(lambda: all(call(node, "FT._LIST") == [] for node in nodes), 20, "the flush to drop the index everywhere")
+    wait_until(lambda: all(call(node, "FT.SEARCH live * LIMIT 0 0") == [remaining] for node in nodes), 20, "the other documents")
+    for node in (new, *primaries[1:]):
+        must(node, "FLUSHDB")
+    wait_until(lambda: all(call(node, "FT._LIST") == [] for node in nodes), 20, "the last flush to drop the index everywhere")
 
 
 def test_a_change_on_any_primary_is_on_all_when_it_returns(clusters):
@@ -179,6 +184,8 @@ def test_a_change_on_any_primary_is_on_all_when_it_returns(clusters):
             client.hset(f"d:{n}", "t", "red")
         assert client.ft("idx").search("red").total == 10
         assert len(client.ts().mrange(0, 20, ["kind=raw"])) == len(client.ts().mget(["kind=raw"])) == 12
+        client.flushall()
+        must(second, CREATE)
 
 
 @pytest.mark.parametrize("storage", [("--appendonly", "yes"), ("--save", "3600 1")], ids=["aof", "snapshot"])

@@ -486,6 +486,7 @@ impl Cluster {
         self.enter(at, Stage::Ended(outcome));
         let job = self.jobs.active.remove(at);
         self.note_job_end(job.id, (outcome != Outcome::Completed).then_some(reason));
+        self.todo.map = true;
         self.jobs.history.push_front(job);
         self.jobs.prune();
     }
