@@ -3,10 +3,14 @@
 use super::acks::Acks;
 use super::step::{ChannelId, Progress, Ticket};
 use super::wire::SourceSettings;
+use crate::base::random::Random;
 use crate::cluster::{NodeId, SlotSet};
 
 /// Names a job on both nodes. It has the form of a node ID.
 pub type JobId = NodeId;
+
+/// The IDs of the rebalancer's jobs start with these digits.
+const AUTOMATIC_PREFIX: &[u8] = b"ba1a9ce0";
 
 /// The protocol of a job, which the command that starts it selects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -181,6 +185,18 @@ pub(in crate::cluster) struct Attempt {
 }
 
 impl Job {
+    /// A new ID for a job of the rebalancer.
+    pub fn automatic_id(random: &mut Random) -> JobId {
+        let mut id = JobId::random(random);
+        id.0[..AUTOMATIC_PREFIX.len()].copy_from_slice(AUTOMATIC_PREFIX);
+        id
+    }
+
+    /// Whether the rebalancer has started it.
+    pub fn is_automatic(&self) -> bool {
+        self.id.as_bytes().starts_with(AUTOMATIC_PREFIX)
+    }
+
     /// Whether it has not ended.
     pub fn is_active(&self) -> bool {
         !matches!(self.stage, Stage::Ended(_))

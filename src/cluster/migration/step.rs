@@ -2,8 +2,8 @@
 //! data, and reports how far it has come.
 
 use super::wire::Message;
-use crate::cluster::SlotSet;
 use crate::cluster::address::IpText;
+use crate::cluster::{NodeId, SlotSet};
 
 /// Unsent writes, in bytes, above which writers of the migrating slots wait.
 pub const BACKLOG_HIGH: u64 = 4 << 20;
@@ -82,11 +82,20 @@ pub enum Step {
         with_functions: bool,
         /// For an automatic job, which is also paced: the most memory that the keys may take on the target.
         budget_bytes: Option<u64>,
+        /// For an automatic job: the target, which must have this node's functions and search definitions before the handoff.
+        definitions_to: Option<NodeId>,
     },
     /// Send an export's further writes to this channel.
     Redirect(Ticket, ChannelId),
     /// Prepare the shards for commands on these slots.
-    Import(Ticket, SlotSet),
+    Import {
+        /// The attempt.
+        ticket: Ticket,
+        /// Its slots.
+        slots: SlotSet,
+        /// The source's function libraries do not replace those of the same name.
+        keeps_functions: bool,
+    },
     /// Apply the commands that arrive on this channel. Its messages are reported only after the commands before them have run.
     Receive(Ticket, ChannelId),
     /// Report [`Event::Secured`] when the data imported so far is on disk and on the replicas.

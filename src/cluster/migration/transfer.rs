@@ -9,8 +9,8 @@ use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
 
-use crate::cluster::SlotSet;
 use crate::cluster::migration::{BACKLOG_HIGH, ChannelId, Event, Message, Progress, Ticket};
+use crate::cluster::{NodeId, SlotSet};
 use crate::keyspace::Peer;
 use crate::persistence::aof::log::LogPosition;
 use crate::persistence::rdb::Restoring;
@@ -82,6 +82,11 @@ impl Countdown {
             event,
             signals: signals.clone(),
         }
+    }
+
+    /// Waits for one more arrival. Only a shard that has not arrived may call this.
+    pub fn extend(&self) {
+        self.left.fetch_add(1, SeqCst);
     }
 
     /// One shard has finished.
@@ -220,9 +225,14 @@ pub enum Way {
         peer: Arc<OnceLock<Peer>>,
         /// The memory that further keys may take on the target, if that is limited.
         budget_bytes: Option<AtomicU64>,
+        /// The target, if it needs this node's functions and search definitions.
+        definitions_to: Option<NodeId>,
     },
     /// From another node.
-    Import,
+    Import {
+        /// The source's function libraries do not replace those of the same name.
+        keeps_functions: bool,
+    },
 }
 
 /// The data side of one attempt of a migration.
@@ -366,7 +376,15 @@ impl Transfer {
     fn outbox(&self) -> Option<MutexGuard<'_, Arc<Outbox>>> {
         match &self.way {
             Way::Export { outbox, .. } => Some(lock(outbox)),
-            Way::Import => None,
+            Way::Import { .. } => None,
+        }
+    }
+
+    /// The target, if it needs this node's functions and search definitions.
+    pub fn definitions_to(&self) -> Option<NodeId> {
+        match self.way {
+            Way::Export { definitions_to, .. } => definitions_to,
+            Way::Import { .. } => None,
         }
     }
 

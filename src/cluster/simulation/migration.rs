@@ -230,7 +230,7 @@ impl Run {
                     .export
                     .iter_mut()
                     .for_each(|export| export.1 = channel),
-                Step::Import(ticket, _) => server.import = Some((ticket, None)),
+                Step::Import { ticket, .. } => server.import = Some((ticket, None)),
                 Step::Receive(ticket, channel) => server.import = Some((ticket, Some(channel))),
                 Step::Commit(_) => unreachable!("lossless failover is off"),
                 Step::Secure(ticket) => server.work.push_back((ticket, Event::Secured)),

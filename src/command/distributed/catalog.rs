@@ -275,6 +275,16 @@ fn await_replicas(network: &Network) -> Result<(), ErrorReply> {
     Ok(())
 }
 
+/// Fails unless `node` has the same entries as this one afterwards.
+pub(super) fn reconcile_with(network: &Network, node: NodeId) -> Result<(), ErrorReply> {
+    let me = network.map.my_id();
+    reconcile(network, &|it| it == me || it == node, true)?;
+    match summary_of(network, me)?.digest == summary_of(network, node)?.digest {
+        true => Ok(()),
+        false => Err(ErrorReply::INDEX_DIFFERS),
+    }
+}
+
 fn reachable(network: &Network) -> impl Iterator<Item = &Member> {
     network
         .map

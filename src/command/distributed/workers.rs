@@ -52,6 +52,16 @@ pub(super) struct Promise<T> {
 }
 
 impl<T: Send + 'static> Promise<T> {
+    /// Calls `then` with the result, on any thread.
+    pub fn on_result(self, then: impl FnOnce(Result<T, ErrorReply>) + Send + 'static) {
+        self.signal.subscribe(Box::new(move || {
+            then(std::mem::replace(
+                &mut *lock(&self.result),
+                Err(ErrorReply::NO_QUERY_THREAD),
+            ));
+        }));
+    }
+
     /// A phase that waits for the result.
     pub fn then(
         self,

@@ -373,7 +373,7 @@ impl Bus {
             }
             return true;
         }
-        if self.migration.on_drained(ticket) {
+        if self.migration.on_drained(cx, ticket) {
             return true;
         }
         if let Some(Holding { ask, wanted, asker }) = self.holding.remove(&ticket) {

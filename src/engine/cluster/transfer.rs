@@ -9,6 +9,7 @@ use crate::cluster::SlotMap;
 use crate::cluster::migration::transfer::{Batch, Countdown, Order, Transfer};
 use crate::command::admit;
 use crate::command::client::Client;
+use crate::command::distributed::send_definitions;
 use crate::command::routing::{Keys, keys_of};
 use crate::command::spec::{Flags, Run};
 use crate::command::table::{Registered, commands};
@@ -121,6 +122,9 @@ pub fn step(core: &mut Core) {
     };
     forward(&mut shard);
     for transfer in core.cx.slots.transfers.joining.drain(..) {
+        if shard.index == 0 {
+            send_definitions(&shard, &transfer);
+        }
         shard.begin_transfer(transfer);
     }
     shard.step_transfers();

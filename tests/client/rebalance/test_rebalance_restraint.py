@@ -74,11 +74,13 @@ def test_a_slot_with_a_search_index_stays_in_a_mixed_cluster(clusters):
     drained, other, *_ = form(clusters, "sssr")
     tag = f"{{{key_in(70)}}}"
     assert ask(drained, "FT.CREATE", f"{tag}index", "PREFIX", 1, tag, "SCHEMA", "title", "TEXT") == b"OK"
+    assert ask(drained, "FT.DICTADD", "slang", "gr8") == 1
     configure([drained, other], "cluster-rebalance-interval", 200)
     configure([drained, other], "cluster-rebalance", "on")
     set_weight(drained, 0)
     wait_for_status(drained, "blocked", "A search index needs slot 70")
     assert slots_of(drained) == {70}
+    assert ask(other, "FT.DICTDUMP", "slang") == [b"gr8"]
     assert ask(drained, "FT.DROPINDEX", f"{tag}index") == b"OK"
     eventually(drained, lambda: not slots_of(drained), "the drain")
 
@@ -91,6 +93,22 @@ def test_search_indexes_follow_their_slots_to_a_new_node(clusters):
     ask(new, "CLUSTER", "MEET", "127.0.0.1", old.port)
     eventually(old, lambda: len(slots_of(new)) > 7000, "the new node to have its share")
     wait_until(lambda: ask(new, "FT.SEARCH", "index", "word", "LIMIT", 0, 0) == [16], 20, "all documents")
+
+
+def test_a_target_gets_the_libraries_that_it_lacks_and_keeps_its_own(clusters):
+    def load(node, name, version):
+        ask(node, "FUNCTION", "LOAD", f"#!lua name={name}\nredis.register_function('{name}', function() return {version} end)")
+
+    source, target = form(clusters, "ss", ON)
+    load(source, "upgraded", 1)
+    load(target, "upgraded", 2)
+    prevent_pause(source)
+    set_weight(target, 3)
+    wait_for_state(VALKEY, target, "waiting-for-paused")
+    load(source, "late", 3)
+    prevent_pause(source, False)
+    eventually(source, lambda: len(slots_of(target)) > 8192, "the first move")
+    assert [ask(target, "FCALL", name, 0) for name in ("upgraded", "late")] == [2, 3]
 
 
 def test_nothing_starts_while_a_node_is_failing(clusters):

@@ -485,7 +485,8 @@ impl Cluster {
         }
         self.enter(at, Stage::Ended(outcome));
         let job = self.jobs.active.remove(at);
-        self.note_job_end(job.id, (outcome != Outcome::Completed).then_some(reason));
+        let is_reported = job.is_automatic() && outcome != Outcome::Completed;
+        self.note_job_end(job.id, is_reported.then(|| reason.to_owned()));
         self.todo.map = true;
         self.jobs.history.push_front(job);
         self.jobs.prune();
@@ -657,7 +658,6 @@ impl Cluster {
             Direction::Export => (self.my_id(), peer),
             Direction::Import => (peer, self.my_id()),
         };
-        self.note_job_start(id);
         // A Redis-dialect target retries under the same name.
         let history = &mut self.jobs.history;
         let earlier = history.iter().position(|job| job.id == id);
@@ -680,7 +680,9 @@ impl Cluster {
             pause_ms: 0,
             attempt: Default::default(),
         });
-        self.jobs.active.len() - 1
+        let at = self.jobs.active.len() - 1;
+        self.note_job_start(self.jobs.active[at].is_automatic());
+        at
     }
 
     /// Begins an attempt, and marks the keys of its slots as copies.

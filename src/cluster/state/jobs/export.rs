@@ -144,6 +144,7 @@ impl Cluster {
             foreign,
             with_functions: job.dialect == Dialect::Redis,
             budget_bytes: job.attempt.budget_bytes,
+            definitions_to: job.is_automatic().then_some(job.target),
         });
         self.announce(at);
         self.enter(at, Stage::Snapshot);

@@ -103,7 +103,12 @@ impl Cluster {
         match (job.stage, event) {
             (Stage::Preparing, Event::Trimmed) => {
                 let (source, main) = (job.source, job.attempt.main);
-                self.step(Step::Import(ticket, job.slots.clone()));
+                self.step(Step::Import {
+                    ticket,
+                    slots: job.slots.clone(),
+                    // A deployment may already have given this node a newer version.
+                    keeps_functions: job.is_automatic() && self.me().slot_count > 0,
+                });
                 self.announce(at);
                 if let Some(channel) = main {
                     self.step(Step::Receive(ticket, channel));

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use crate::cluster::NodeId;
+use crate::cluster::migration::Job;
 use crate::cluster::migration::transfer::NO_MEMORY;
 use crate::cluster::migration::wire::ranges_text;
 use crate::cluster::rebalance::history::{
@@ -312,7 +313,7 @@ impl Cluster {
             source_epoch: epoch(transfer.source),
             target_epoch: epoch(transfer.target),
             budget_bytes: 0,
-            id: self.automatic_job_id(),
+            id: Job::automatic_id(&mut self.random),
             transfer,
         };
         it.job = Some((order.clone(), self.now_ms));

@@ -8,28 +8,16 @@ use crate::cluster::rebalance::planner::headroom;
 use crate::cluster::state::Cluster;
 use crate::config::RebalanceMode;
 
-/// The IDs of automatic jobs start with these digits.
-const ID_PREFIX: &[u8] = b"ba1a9ce0";
 /// Sizes are estimates, so a job ends before its target exceeds this part of the limit.
 const FILL_ABORT: f64 = 0.9;
 pub(super) const MANUAL: &str = "A manual migration has priority";
 const NOT_ON: &str = "cluster-rebalance is not on";
 
-fn is_automatic(id: JobId) -> bool {
-    id.as_bytes().starts_with(ID_PREFIX)
-}
-
 impl Cluster {
-    pub(super) fn automatic_job_id(&mut self) -> JobId {
-        let random = JobId::random(&mut self.random);
-        let id = [ID_PREFIX, &random.as_bytes()[ID_PREFIX.len()..]].concat();
-        JobId::parse(&id).expect("the prefix is hexadecimal")
-    }
-
     pub(super) fn on_order(&mut self, order: Order) {
         let is_source = order.transfer.source == self.my_id();
         match self.check_order(&order, is_source) {
-            Err(reason) => self.note_job_end(order.id, Some(&reason)),
+            Err(reason) => self.note_job_end(order.id, Some(reason)),
             Ok(()) if is_source => self.begin_export(
                 order.id,
                 order.transfer.target,
@@ -85,18 +73,18 @@ impl Cluster {
     }
 
     /// Called when any atomic migration begins here.
-    pub(in crate::cluster::state) fn note_job_start(&mut self, id: JobId) {
+    pub(in crate::cluster::state) fn note_job_start(&mut self, is_automatic: bool) {
         self.rebalance.has_changed = true;
-        if !is_automatic(id) {
+        if !is_automatic {
             self.rebalance.manual_ms = Some(self.now_ms);
         }
     }
 
-    /// Called when one ends, with the reason if its slots have not moved.
-    pub(in crate::cluster::state) fn note_job_end(&mut self, id: JobId, failure: Option<&str>) {
+    /// Called when one ends, with the reason if it is automatic and its slots have not moved.
+    pub(in crate::cluster::state) fn note_job_end(&mut self, id: JobId, failure: Option<String>) {
         self.rebalance.has_changed = true;
-        if let Some(reason) = failure.filter(|_| is_automatic(id)) {
-            self.rebalance.failure = Some((id, reason.to_owned()));
+        if let Some(reason) = failure {
+            self.rebalance.failure = Some((id, reason));
         }
     }
 
@@ -111,7 +99,7 @@ impl Cluster {
     }
 
     pub(super) fn cancel_automatic_jobs(&mut self, reason: &str) {
-        self.cancel_jobs_for(reason, |job| is_automatic(job.id));
+        self.cancel_jobs_for(reason, Job::is_automatic);
     }
 
     /// Cancels automatic jobs that must not continue.
@@ -119,7 +107,7 @@ impl Cluster {
         let jobs = self.jobs.active();
         let has_open_slots =
             self.me().is_primary() && !(self.migrating.is_empty() && self.importing.is_empty());
-        if has_open_slots || jobs.iter().any(|job| !is_automatic(job.id)) {
+        if has_open_slots || jobs.iter().any(|job| !job.is_automatic()) {
             self.yield_to_operator(self.now_ms);
         } else if self.settings.rebalance != RebalanceMode::On {
             self.cancel_automatic_jobs(NOT_ON);

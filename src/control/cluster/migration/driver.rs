@@ -70,11 +70,15 @@ pub(in crate::control::cluster) struct Driver {
 
 impl Driver {
     /// Handles the answer to a pause, if it precedes a seal: no write to the slots is running any more.
-    pub(in crate::control::cluster) fn on_drained(&self, answer_ticket: u64) -> bool {
+    pub(in crate::control::cluster) fn on_drained(&self, cx: &Context, answer_ticket: u64) -> bool {
         if answer_ticket >> DRAIN.ilog2() != 1 {
             return false;
         }
         if let Some(transfer) = self.transfers.get(&Ticket(answer_ticket & !DRAIN)) {
+            // Sent last, so that a library that was loaded during the job is included.
+            if transfer.definitions_to().is_some() {
+                transfer.send(Cargo::Writes, functions_command(cx));
+            }
             transfer.seal();
         }
         true
@@ -119,6 +123,7 @@ impl Bus {
                 foreign,
                 with_functions,
                 budget_bytes,
+                definitions_to,
             } => {
                 let outbox = self
                     .migration
@@ -141,10 +146,15 @@ impl Bus {
                         outbox,
                         peer,
                         budget_bytes: budget_bytes.map(Into::into),
+                        definitions_to,
                     },
                 );
             }
-            Step::Import(ticket, slots) => self.begin_transfer(cx, ticket, slots, Way::Import),
+            Step::Import {
+                ticket,
+                slots,
+                keeps_functions,
+            } => self.begin_transfer(cx, ticket, slots, Way::Import { keeps_functions }),
             Step::Redirect(ticket, channel) => {
                 if let Some((transfer, channel)) = self
                     .migration
@@ -185,7 +195,7 @@ impl Bus {
                 self.migration.committing.insert(ticket, committing);
             }
             Step::Seal(ticket) => match self.migration.transfers.get(&ticket) {
-                Some(transfer) if matches!(transfer.way, Way::Import) => transfer.seal(),
+                Some(transfer) if matches!(transfer.way, Way::Import { .. }) => transfer.seal(),
                 // The cores have the map that holds writes back. They answer a pause when earlier commands have finished.
                 _ => cx.pause_cores(DRAIN | ticket.0),
             },
@@ -336,7 +346,11 @@ fn signals(cx: &Context) -> Arc<dyn Signals> {
 
 /// The command that gives a target this node's function libraries, if there are any.
 fn functions_command(cx: &Context) -> Option<Vec<u8>> {
-    let sources = cx.observatory.snapshots.functions.sources();
+    restore_command(&cx.observatory.snapshots.functions.sources())
+}
+
+/// The FUNCTION RESTORE of these libraries, if there are any.
+pub(super) fn restore_command(sources: &[Vec<u8>]) -> Option<Vec<u8>> {
     (!sources.is_empty()).then(|| {
         let payload = rdb::dump_functions(sources.iter().map(|source| &source[..]), false);
         let mut command = Vec::new();

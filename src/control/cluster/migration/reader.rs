@@ -6,10 +6,11 @@ use std::os::fd::AsRawFd;
 use std::sync::Arc;
 
 use super::channel::{Channel, Surroundings};
+use super::driver::restore_command;
 use crate::base::slot::key_slot;
 use crate::base::sys;
 use crate::cluster::migration::Message;
-use crate::cluster::migration::transfer::{Batch, Order, Report, Signals, Transfer};
+use crate::cluster::migration::transfer::{Batch, Order, Report, Signals, Transfer, Way};
 use crate::cluster::migration::wire::SourceSettings;
 use crate::command::admit;
 use crate::command::keys::routed_places;
@@ -18,6 +19,7 @@ use crate::mesh::message::CoreMessage;
 use crate::persistence::rdb::{self, Restoring};
 use crate::resp::parser::{Limits, Parsed, Parser};
 use crate::resp::request::{Args, Caller};
+use crate::script::Metadata;
 use crate::tls::Stream;
 
 /// Bytes read at a time, which also bounds a batch of ordinary commands.
@@ -180,6 +182,10 @@ impl<'a> Reader<'a> {
             self.send(0, bytes.to_vec(), None);
             return self.dispatch(0);
         }
+        if let Some(missing) = self.missing_libraries(args) {
+            self.batches[0].extend(restore_command(&missing).unwrap_or_default());
+            return Ok(());
+        }
         // The core checks the command. One without keys, or an unknown one, goes to the first.
         let key = match first_key {
             0 => find_key(args),
@@ -196,6 +202,26 @@ impl<'a> Reader<'a> {
         }
         self.batches[shard].extend_from_slice(bytes);
         Ok(())
+    }
+
+    /// The libraries of a FUNCTION RESTORE that this node lacks, if the import must not replace the others.
+    fn missing_libraries(&self, args: &Args<'_>) -> Option<Vec<Vec<u8>>> {
+        let way = &self.import.as_ref()?.way;
+        if !matches!(
+            way,
+            Way::Import {
+                keeps_functions: true
+            }
+        ) || !args.is(0, "FUNCTION")
+        {
+            return None;
+        }
+        let name = |code: &Vec<u8>| Metadata::of_library(code).map(|it| it.name);
+        let own = self.around.observatory.snapshots.functions.sources();
+        let names: Vec<_> = own.iter().map(name).collect();
+        let mut libraries = rdb::restore_functions(args.opt(2)?).ok()?;
+        libraries.retain(|code| !names.contains(&name(code)));
+        Some(libraries)
     }
 
     fn on_message(&mut self, args: &Args<'_>) -> Result<(), String> {

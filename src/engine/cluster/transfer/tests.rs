@@ -36,6 +36,7 @@ impl Pair {
         };
         let export = transfer(Way::Export {
             budget_bytes: None,
+            definitions_to: None,
             outbox: Mutex::new(outbox.clone()),
             peer: Arc::new(peer.into()),
         });
@@ -44,7 +45,9 @@ impl Pair {
             source,
             target: Harness::new(1),
             export,
-            import: transfer(Way::Import),
+            import: transfer(Way::Import {
+                keeps_functions: false,
+            }),
             outbox,
             recorder,
         }

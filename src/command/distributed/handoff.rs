@@ -1,0 +1,56 @@
+//! Gives the target of an automatic migration this node's search definitions. The copy of the slots is incomplete until it has them.
+
+use std::sync::Arc;
+
+use super::catalog::reconcile_with;
+use super::links::{Network, command_request, with_retries};
+use super::workers::CATALOG;
+use crate::cluster::NodeId;
+use crate::cluster::migration::transfer::Transfer;
+use crate::resp::ErrorReply;
+use crate::search::catalog::Catalog;
+use crate::shard::Shard;
+
+/// The terms of one FT.DICTADD, which holds all shards of the target.
+const TERMS_MAX: usize = 1000;
+
+/// Called by one shard, before it joins the transfer.
+pub(crate) fn send_definitions(shard: &Shard, transfer: &Arc<Transfer>) {
+    let Some(target) = transfer
+        .definitions_to()
+        .filter(|_| shard.catalog().has_entries())
+    else {
+        return;
+    };
+    let (catalog, transfer) = (shard.keyspace.catalog.clone(), transfer.clone());
+    transfer.copied.extend();
+    let sent = CATALOG.run(move || {
+        with_retries(&mut |network| match network.map.is_mixed() {
+            true => add_dictionaries(network, target, &catalog),
+            false => reconcile_with(network, target),
+        })
+    });
+    sent.on_result(move |result| match result {
+        Ok(()) => transfer.copied.arrive(),
+        Err(error) => {
+            let error = String::from_utf8_lossy(error.as_bytes());
+            transfer.fail(format!("Cannot copy the search definitions: {error}"));
+        }
+    });
+}
+
+/// A mixed cluster shares no catalog. There the slots of an index stay on its node, so only dictionaries have to follow.
+fn add_dictionaries(
+    network: &Network,
+    target: NodeId,
+    catalog: &Catalog,
+) -> Result<(), ErrorReply> {
+    for (name, terms) in &catalog.dictionaries {
+        let terms: Vec<&[u8]> = terms.iter().map(|term| &term[..]).collect();
+        let head: [&[u8]; 2] = [b"FT.DICTADD", name];
+        for batch in terms.chunks(TERMS_MAX) {
+            network.call(target, command_request(&[&head[..], batch].concat()))?;
+        }
+    }
+    Ok(())
+}
