@@ -42,7 +42,10 @@ impl Shard {
     /// Hides the slots whose keys are only copies, according to the slot map.
     pub fn hide_copies(&mut self) {
         if let Some(map) = &self.slot_map {
-            self.keyspace.hide(map.facts().hidden.iter());
+            // An open slot may have been taken before all its keys had moved.
+            let open = map.facts().open.iter().map(|open| open.slot);
+            let lost = open.filter(|slot| !map.is_here(*slot));
+            self.keyspace.hide(map.facts().hidden.iter().chain(lost));
         }
     }
 

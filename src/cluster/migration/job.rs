@@ -64,7 +64,7 @@ pub enum Stage {
     Paused,
     /// The target may take the slots. The source cannot withdraw that.
     Granted,
-    /// A Redis-dialect import has failed and will start again.
+    /// An attempt has failed, and the node that connects will start another.
     Retrying,
     /// The job is only kept for the status commands.
     Ended(Outcome),

@@ -27,6 +27,7 @@ fn state_names(job: &Job) -> (&'static str, &'static str) {
         (Import, Stage::Granted) => ("takeover", "failover-granted"),
         (_, Stage::Ended(Outcome::Completed)) => ("completed", "success"),
         (_, Stage::Ended(Outcome::Cancelled)) => ("canceled", "cancelled"),
+        (Export, Stage::Retrying) => ("connecting", "connecting"),
         (_, Stage::Retrying | Stage::Ended(Outcome::Failed)) => ("failed", "failed"),
     }
 }

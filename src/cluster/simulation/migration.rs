@@ -126,8 +126,7 @@ pub(super) struct Run {
     /// Items on their way to each end.
     queues: BTreeMap<End, VecDeque<Item>>,
     stalled_until_ms: i64,
-    /// The client avoids the target until then. A target that took the slot while it was cut off has to learn that it has lost.
-    avoids_target_until_ms: i64,
+
     acknowledged: u64,
     /// The stage at which the fault strikes, and its victim.
     plan: Option<(Direction, Stage, Fault, usize)>,
@@ -152,7 +151,7 @@ impl Run {
             peers: BTreeMap::new(),
             queues: BTreeMap::new(),
             stalled_until_ms: 0,
-            avoids_target_until_ms: 0,
+
             acknowledged: 0,
             plan: None,
             repair_ms: None,
@@ -342,8 +341,7 @@ impl Run {
     }
 
     fn write(&mut self, at: usize) {
-        let is_avoided = at == TARGET && self.world.now_ms() < self.avoids_target_until_ms;
-        if is_avoided || !self.world.accepts_writes(at, SLOT) || !self.world.is_in_majority(at) {
+        if !self.world.accepts_writes(at, SLOT) || !self.world.is_in_majority(at) {
             return;
         }
         assert_eq!(
@@ -476,9 +474,6 @@ impl Run {
             Fault::LateDelivery => {
                 self.world.machines[victim].side = 1;
                 self.repair_ms = Some(now_ms + NODE_TIMEOUT_MS - 20);
-                if victim == TARGET {
-                    self.avoids_target_until_ms = now_ms + NODE_TIMEOUT_MS + PAUSE_TIMEOUT_MS;
-                }
             }
             Fault::BreakChannels => self
                 .queues
@@ -509,7 +504,10 @@ impl Run {
     pub(super) fn is_quiet(&self) -> bool {
         let is_idle = |(at, cluster): (usize, &Cluster)| {
             let machine = &self.world.machines[at];
-            cluster.jobs().active().is_empty() && cluster.jobs().trims() == 0 && !machine.drops_keys
+            cluster.jobs().active().is_empty()
+                && cluster.jobs().trims() == 0
+                && cluster.jobs().held().is_empty()
+                && !machine.drops_keys
         };
         self.repair_ms.is_none()
             && self.servers.iter().all(|server| server.work.is_empty())

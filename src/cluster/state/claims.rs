@@ -92,7 +92,7 @@ impl Cluster {
         self.defend_takeovers(claimer, config_epoch, claimed);
         self.redirect_open_slots(claimer, config_epoch);
         let my_owner = self.primary_of(self.myself);
-        let (mut taken, mut taken_from_us) = (SlotSet::default(), 0);
+        let (mut taken, mut lost) = (SlotSet::default(), SlotSet::default());
         let mut claimed_count = 0;
         for slot in 0..SLOTS as Slot {
             let owner = self.owner(slot);
@@ -125,13 +125,18 @@ impl Cluster {
             if self.me().is_replica() && owner.map(group) != Some(group(claimer)) {
                 self.close_slot(slot);
             }
-            taken_from_us += usize::from(owner == Some(my_owner));
+            if owner == Some(my_owner) {
+                lost.insert(slot);
+            }
             self.unbind(slot);
             self.bind(slot, claimer);
             self.save_by_tick();
             self.check_health_soon();
         }
-        self.settle(claimer, my_owner, taken, taken_from_us, claimed_count);
+        self.settle(claimer, my_owner, taken, lost.len(), claimed_count);
+        if !lost.is_empty() {
+            self.note_lost_slots(claimer, &lost);
+        }
     }
 
     /// After a failover in another replica group, its new primary is the other end of the open slots.

@@ -2,14 +2,15 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use super::import::Takeover;
 use super::replica::Tracked;
+use super::takeover::Takeover;
 use crate::base::slot::Slot;
 use crate::cluster::migration::wire::{REFUSED, ranges_text};
 use crate::cluster::migration::{
     ChannelId, Dialect, Direction, Event, Job, JobId, Limits, Message, Outcome, Progress, Stage,
     Step, Task, Ticket,
 };
+use crate::cluster::packet::Kind;
 use crate::cluster::state::{Node, NodeKey};
 use crate::cluster::{Action, Cluster, NodeFlags, NodeId, SlotSet};
 use crate::resp::ErrorReply;
@@ -20,6 +21,15 @@ pub const JOBS_MAX: usize = 64;
 const CALLERS_MAX: usize = 64;
 /// The interval of keepalives, retries and reminders to replicas.
 pub(super) const SECOND_MS: i64 = 1000;
+/// How long after its PONG a node's UPDATE may arrive. It is sent on another link.
+pub(super) const UPDATE_WAIT_MS: i64 = 300;
+
+/// The two refusals that a concurrent migration can cause.
+pub(super) const TARGET_HANDS_OFF: &str =
+    "The target is handing off other slots at the same moment";
+pub(super) const SOURCE_EPOCH_CHANGED: &str = "The source has taken a new epoch during the handoff";
+/// How often a Valkey-dialect source starts again after one of them.
+const CONFLICT_RETRIES_MAX: u64 = 10;
 
 /// Counters since the start of the server.
 #[derive(Clone, Copy, Debug, Default)]
@@ -61,8 +71,13 @@ pub struct Jobs {
     pub(in crate::cluster) copies: SlotSet,
     /// Imports whose source still claims the slots.
     pub(super) takeovers: Vec<Takeover>,
+    /// On a primary that has been replaced but still has slots: when it next offers them to its successor.
+    pub(super) rejoin_ms: Option<i64>,
     /// On a replica: its primary's jobs.
     pub(super) tracked: Vec<Tracked>,
+    /// On a replica: slots that have recently left the group, and when the last one did.
+    pub(super) leftovers: SlotSet,
+    pub(super) leftovers_ms: i64,
     /// DEBUG SLOTMIGRATION PREVENT-PAUSE: exports do not begin their handoff.
     pub(super) prevents_pause: bool,
     /// DEBUG SLOTMIGRATION PREVENT-FAILOVER: imports do not take their slots.
@@ -124,7 +139,11 @@ impl Jobs {
             .active
             .iter()
             .filter(|job| job.attempt.held_ms.is_some());
-        holding.flat_map(|job| job.slots.iter()).collect()
+        let taken = self.takeovers.iter().filter(|it| it.holds_writes);
+        holding
+            .flat_map(|job| job.slots.iter())
+            .chain(taken.flat_map(|it| it.slots.iter()))
+            .collect()
     }
 
     fn position(&self, ticket: Ticket) -> Option<usize> {
@@ -288,6 +307,15 @@ impl Cluster {
             // The target has ended its attempt, so it will never take the slots.
             (Direction::Export, Message::Error(text)) if text.starts_with(REFUSED) => {
                 let reason = format!("The target has given up:{}", &text[REFUSED.len()..]);
+                let job = &self.jobs.active[at];
+                if (text.ends_with(TARGET_HANDS_OFF) || text.ends_with(SOURCE_EPOCH_CHANGED))
+                    && job.dialect == Dialect::Valkey
+                    && job.retries < CONFLICT_RETRIES_MAX
+                    && !(job.is_automatic() || job.attempt.is_recorded)
+                {
+                    self.end_attempt(at, Outcome::Failed, &reason);
+                    return self.enter(at, Stage::Retrying);
+                }
                 return self.end_job(at, Outcome::Failed, &reason);
             }
             (Direction::Export, message) => self.on_export_message(at, message),
@@ -409,6 +437,8 @@ impl Cluster {
                 Direction::Import => self.tick_import(at),
             }
         }
+        self.tick_takeovers();
+        self.rejoin_group();
         self.expire_tracked();
         self.jobs.ticked_ms = now_ms;
     }
@@ -451,6 +481,15 @@ impl Cluster {
                 self.fail_job(at, "Slots are no longer owned by source node");
             }
         }
+        // A slot can also return by ADDSLOTS or SETSLOT.
+        let is_back = |slot: &Slot| self.me().slots.contains(*slot) && !self.jobs.includes(*slot);
+        let copies = self
+            .jobs
+            .copies
+            .iter()
+            .filter(|slot| !is_back(slot))
+            .collect();
+        self.jobs.copies = copies;
         self.follow_role();
     }
 
@@ -619,6 +658,20 @@ impl Cluster {
             }
         });
         votes.sum::<i64>() > 0
+    }
+
+    /// Pings the selected nodes, unless a ping is unanswered.
+    pub(super) fn ping(&mut self, selects: impl Fn(&Node) -> bool) {
+        let nodes = self
+            .nodes
+            .iter()
+            .filter(|(_, node)| selects(node) && node.ping_sent_ms == 0);
+        for link in nodes
+            .filter_map(|(_, node)| node.outbound)
+            .collect::<Vec<_>>()
+        {
+            self.send_gossip(link, Kind::Ping);
+        }
     }
 
     pub(super) fn sole_owner(&self, slots: &SlotSet) -> Result<NodeKey, NoOwner> {

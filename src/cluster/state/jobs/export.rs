@@ -1,12 +1,12 @@
 //! The source of a migration: it copies the slots, throttles their writers, pauses them, and grants them to the target.
 
-use super::common::{Handled, SECOND_MS, unexpected};
+use super::common::{Handled, SECOND_MS, UPDATE_WAIT_MS, unexpected};
 use crate::cluster::migration::wire::{ESTABLISHED, SNAPSHOT_FOLLOWS, SYNC_ACCEPTED};
 use crate::cluster::migration::{
     BACKLOG_HIGH, ChannelId, Dialect, Direction, Event, ForeignTarget, JobId, Message, Outcome,
     Stage, Step,
 };
-use crate::cluster::packet::Kind;
+use crate::cluster::state::Node;
 use crate::cluster::{Cluster, NodeId, SlotSet};
 use crate::resp::ErrorReply;
 
@@ -17,8 +17,8 @@ const BACKLOG_LOW: u64 = BACKLOG_HIGH / 2;
 const BACKLOG_MAX: u64 = 1 << 30;
 /// How long the target may try to catch up before writers are throttled for it.
 const CATCH_UP_MS: i64 = SECOND_MS;
-/// How long after its PONG a node's UPDATE may arrive. It is sent on another link.
-const UPDATE_WAIT_MS: i64 = 300;
+/// How long a job waits after a conflict with another one, plus a random time of up to twice as much.
+const RETRY_MS: i64 = 200;
 
 impl Cluster {
     /// CLUSTER MIGRATESLOTS, with the slots and the node name of each job. Starts all jobs or none.
@@ -62,14 +62,15 @@ impl Cluster {
         slots: SlotSet,
         budget_bytes: Option<u64>,
     ) {
-        let at = self.add_job(
-            id,
-            (Dialect::Valkey, Direction::Export),
-            target,
-            slots.clone(),
-        );
-        self.begin_attempt(at);
+        let at = self.add_job(id, (Dialect::Valkey, Direction::Export), target, slots);
         self.jobs.active[at].attempt.budget_bytes = budget_bytes;
+        self.propose_export(at);
+    }
+
+    fn propose_export(&mut self, at: usize) {
+        let job = &self.jobs.active[at];
+        let (id, target, slots) = (job.id, job.target, job.slots.clone());
+        self.begin_attempt(at);
         self.jobs.active[at].attempt.main = self.connect(target, Dialect::Valkey).ok();
         self.send_on_main(at, Message::Establish(self.my_id(), id, slots));
         self.enter(at, Stage::Proposing);
@@ -268,7 +269,12 @@ impl Cluster {
         let (now_ms, limits) = (self.now_ms, self.jobs.limits);
         let job = &self.jobs.active[at];
         let is_over = |since_ms: Option<i64>, ms| since_ms.is_some_and(|since| now_ms - since > ms);
-        if job.stage == Stage::Granted && !job.attempt.is_recorded {
+        if job.stage == Stage::Retrying {
+            if now_ms - job.changed_ms > RETRY_MS + self.random.below(2 * RETRY_MS as u64) as i64 {
+                self.jobs.active[at].retries += 1;
+                self.propose_export(at);
+            }
+        } else if job.stage == Stage::Granted && !job.attempt.is_recorded {
             self.await_takeover(at, reminds);
         } else if is_over(job.attempt.held_ms, limits.pause_timeout_ms) {
             self.fail_job(
@@ -290,16 +296,7 @@ impl Cluster {
         );
         let ending_ms = granted_ms.saturating_add((timeout_ms - UPDATE_WAIT_MS).max(0));
         if reminds || self.now_ms > ending_ms {
-            let voters = self
-                .nodes
-                .iter()
-                .filter(|(_, node)| node.is_voter() && node.ping_sent_ms == 0);
-            for link in voters
-                .filter_map(|(_, node)| node.outbound)
-                .collect::<Vec<_>>()
-            {
-                self.send_gossip(link, Kind::Ping);
-            }
+            self.ping(Node::is_voter);
         }
         if !self.has_majority(|node| node.answered_ping_ms > ending_ms) {
             return;

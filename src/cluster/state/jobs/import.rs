@@ -1,11 +1,11 @@
 //! The target of a migration: it empties the slots, applies what the source sends, and takes the slots under a new epoch.
 
-use super::common::{Handled, SECOND_MS, unexpected};
+use super::common::{Handled, SECOND_MS, SOURCE_EPOCH_CHANGED, TARGET_HANDS_OFF, unexpected};
+use super::takeover::Takeover;
 use crate::cluster::migration::wire::{ESTABLISHED, SNAPSHOT_FOLLOWS, SYNC_ACCEPTED};
 use crate::cluster::migration::{
     ChannelId, Dialect, Direction, Event, Job, JobId, Message, Outcome, Stage, Step,
 };
-use crate::cluster::state::NodeKey;
 use crate::cluster::{Cluster, NodeId, SlotSet};
 use crate::resp::ErrorReply;
 
@@ -15,13 +15,6 @@ const SECURE_MS_MAX: i64 = 5 * SECOND_MS;
 const HANDOFF_WAIT_MS: i64 = 800;
 /// Valkey 9 keeps writes paused for at least this long after its grant, whatever its configuration.
 const VALKEY_PAUSE_MS: i64 = 2 * SECOND_MS;
-
-/// Slots that this node has taken.
-pub(super) struct Takeover {
-    source: NodeId,
-    slots: SlotSet,
-    paused_ms: i64,
-}
 
 impl Cluster {
     /// CLUSTER MIGRATION IMPORT. Returns the name of the job.
@@ -262,7 +255,7 @@ impl Cluster {
     }
 
     /// Whether so much time has passed that the source may have resumed writes.
-    fn is_stale(&self, since_ms: i64) -> bool {
+    pub(super) fn is_stale(&self, since_ms: i64) -> bool {
         self.now_ms - since_ms > (self.jobs.limits.pause_timeout_ms / 2).max(SECOND_MS / 2)
     }
 
@@ -281,19 +274,18 @@ impl Cluster {
             let wait_ms = HANDOFF_WAIT_MS / if job.target < job.source { 2 } else { 1 };
             return match self.now_ms - job.changed_ms < wait_ms {
                 true => Ok(()), // the next tick tries again
-                false => Err("The target is handing off other slots at the same moment".to_owned()),
+                false => Err(TARGET_HANDS_OFF.to_owned()),
             };
         }
         let job = &self.jobs.active[at];
-        // A Slotwise source that gives up waiting takes a new epoch.
-        if self.is_too_late(job) || job.attempt.source_epoch != self.source_epoch(at) {
+        if self.is_too_late(job) {
             return Err("The source may have resumed writes before the takeover".to_owned());
         }
-        let takeover = Takeover {
-            source: job.source,
-            slots: job.slots.clone(),
-            paused_ms: job.attempt.paused_ms,
-        };
+        // A Slotwise source that gives up waiting takes a new epoch. For other servers, a new epoch says nothing about this job.
+        if job.attempt.accepts_refusal && job.attempt.source_epoch != self.source_epoch(at) {
+            return Err(SOURCE_EPOCH_CHANGED.to_owned());
+        }
+        let (source, takeover) = (job.source, Takeover::of(job, self.now_ms));
         for slot in takeover.slots.iter() {
             self.unbind(slot);
             self.bind(slot, self.myself);
@@ -306,48 +298,9 @@ impl Cluster {
         self.check_health();
         // The cores must serve the slots before any node redirects clients here.
         self.publish_map();
-        self.todo.pong = true;
+        self.broadcast_pong();
+        self.ping(|node| node.id == source);
         Ok(())
-    }
-
-    /// Forgets the takeovers that `sender` has accepted, and those whose source may have resumed writes.
-    pub(in crate::cluster::state) fn confirm_takeovers(
-        &mut self,
-        sender: NodeKey,
-        claimed: &SlotSet,
-    ) {
-        let mut takeovers = std::mem::take(&mut self.jobs.takeovers);
-        takeovers.retain(|it| {
-            let is_claimed = || it.slots.iter().any(|slot| claimed.contains(slot));
-            !self.is_stale(it.paused_ms) && (it.source != self.nodes[sender].id || is_claimed())
-        });
-        self.jobs.takeovers = takeovers;
-    }
-
-    /// A source may have taken a new epoch just before its grant, for another migration or after a collision. It still holds its
-    /// writers, while this node has acknowledged writes. So this node outbids the source instead of returning the slots.
-    pub(in crate::cluster::state) fn defend_takeovers(
-        &mut self,
-        claimer: NodeKey,
-        epoch: u64,
-        claimed: &SlotSet,
-    ) {
-        let is_contested = |slot| {
-            claimed.contains(slot)
-                && self.owner(slot) == Some(self.myself)
-                && !self.jobs.includes(slot)
-                && !self.migrating.contains_key(&slot)
-        };
-        let must_win = self.jobs.takeovers.iter().any(|it| {
-            it.source == self.nodes[claimer].id
-                && !self.is_stale(it.paused_ms)
-                && it.slots.iter().any(is_contested)
-        });
-        if must_win && epoch >= self.me().config_epoch {
-            self.current_epoch = self.highest_epoch().max(epoch);
-            self.me_mut().config_epoch = self.next_epoch();
-            self.todo.pong = true;
-        }
     }
 
     pub(super) fn tick_import(&mut self, at: usize) {

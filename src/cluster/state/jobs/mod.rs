@@ -7,13 +7,17 @@
 //! - `common.rs`: what both sides share: events, timeouts, the end of a job, trimming
 //! - `export.rs`: the source
 //! - `import.rs`: the target
+//! - `lost.rs`: slots that the claim of another node has taken
 //! - `recorded.rs`: the handoff in a lossless cluster
 //! - `replica.rs`: replicas of either
+//! - `takeover.rs`: the target, until its claim is accepted
 
 mod common;
 mod export;
 mod import;
+mod lost;
 mod recorded;
 mod replica;
+mod takeover;
 
 pub use common::{JOBS_MAX, Jobs, Totals};

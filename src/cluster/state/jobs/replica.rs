@@ -62,7 +62,12 @@ impl Cluster {
             .tracked
             .iter()
             .flat_map(|job| job.task.slots.iter());
-        self.jobs.copies.iter().chain(tracked).collect()
+        self.jobs
+            .copies
+            .iter()
+            .chain(self.jobs.leftovers.iter())
+            .chain(tracked)
+            .collect()
     }
 
     /// Restores them at startup.
@@ -70,6 +75,7 @@ impl Cluster {
         if !self.me().is_replica() {
             self.jobs.copies = slots;
         } else if !slots.is_empty() {
+            self.jobs.leftovers_ms = self.now_ms;
             let id = JobId::random(&mut self.random);
             self.track(Task {
                 id,
@@ -82,6 +88,22 @@ impl Cluster {
         }
     }
 
+    /// Slots have left the group. If this replica is promoted before the deletion of their keys has reached it, it deletes them itself.
+    /// Beside Redis or Valkey it might not learn that a slot is imported again, so there it leaves the keys to the operator.
+    pub(super) fn track_leftovers(&mut self, slots: &SlotSet) {
+        if !slots.is_empty()
+            && !self.is_lossless()
+            && self
+                .nodes
+                .iter()
+                .all(|(_, node)| node.supports_lossless != Some(false))
+        {
+            self.jobs.leftovers = self.jobs.leftovers.iter().chain(slots.iter()).collect();
+            self.jobs.leftovers_ms = self.now_ms;
+            self.todo.map = true;
+        }
+    }
+
     fn tracked_changed(&mut self) {
         self.todo.map = true;
         self.save_durably();
@@ -89,14 +111,16 @@ impl Cluster {
 
     /// A full sync replaces the data that the tracked jobs refer to.
     pub fn forget_tracked(&mut self) {
-        if !std::mem::take(&mut self.jobs.tracked).is_empty() {
+        if !std::mem::take(&mut self.jobs.leftovers).is_empty()
+            | !std::mem::take(&mut self.jobs.tracked).is_empty()
+        {
             self.tracked_changed();
         }
     }
 
     /// A slot is imported key by key: its keys are no copies from now on, and neither a restart nor a promotion may delete them.
     pub(in crate::cluster::state) fn forget_copies_in(&mut self, slot: Slot) {
-        let mut was_copy = self.jobs.copies.remove(slot);
+        let mut was_copy = self.jobs.copies.remove(slot) | self.jobs.leftovers.remove(slot);
         for job in &mut self.jobs.tracked {
             was_copy |= job.task.slots.remove(slot);
         }
@@ -127,7 +151,8 @@ impl Cluster {
         if (tracked[at].task.direction, outcome) == (Direction::Import, Outcome::Completed) {
             tracked[at].completed_ms = Some(self.now_ms);
         } else {
-            tracked.remove(at);
+            let slots = tracked.remove(at).task.slots;
+            self.track_leftovers(&slots); // a crash can undo the deletions
             self.tracked_changed();
         }
     }
@@ -138,7 +163,18 @@ impl Cluster {
             let times = job.completed_ms.zip(seen_ms);
             times.is_none_or(|(completed_ms, seen_ms)| seen_ms - completed_ms < CLAIM_MS)
         });
-        if self.jobs.tracked.len() != before {
+        let has_caught_up = seen_ms.is_some_and(|ms| ms - self.jobs.leftovers_ms >= CLAIM_MS)
+            && self.observed.is_linked;
+        // A Slotwise primary has announced its running jobs again by now, which replaces those from nodes.conf.
+        if has_caught_up && self.nodes[self.primary_of(self.myself)].supports_lossless == Some(true)
+        {
+            self.jobs
+                .tracked
+                .retain(|job| job.task.source != NodeId::NONE);
+        }
+        if has_caught_up && !std::mem::take(&mut self.jobs.leftovers).is_empty()
+            || self.jobs.tracked.len() != before
+        {
             self.tracked_changed();
         }
     }
@@ -152,14 +188,24 @@ impl Cluster {
             for job in std::mem::take(&mut self.jobs.tracked) {
                 self.inherit(job);
             }
+            let leftovers = std::mem::take(&mut self.jobs.leftovers);
+            if !leftovers.is_empty() {
+                let claimed: SlotSet = leftovers
+                    .iter()
+                    .filter(|slot| !self.is_free(*slot) && !self.importing.contains_key(slot))
+                    .collect();
+                self.jobs.copies = self.jobs.copies.iter().chain(claimed.iter()).collect();
+                self.trim_unowned(&claimed, None);
+            }
             return;
         }
-        // The new primary deletes the keys of unfinished trims. It may also import the slots key by key, so no mark may stay.
+        // The new primary deletes the keys of unfinished trims. It may also import the slots key by key, so no mark may stay for long.
         for trim in std::mem::take(&mut self.jobs.trims) {
             trim.notice.into_iter().for_each(|task| self.track(task));
         }
         if !self.jobs.copies.is_empty() {
-            self.jobs.copies.clear();
+            let copies = std::mem::take(&mut self.jobs.copies);
+            self.track_leftovers(&copies);
             self.save_durably();
         }
     }
