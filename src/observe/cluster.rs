@@ -30,7 +30,11 @@ impl Health {
             Health::Failed
         } else if node.flags.has(NodeFlags::PFAIL | NodeFlags::NO_ADDRESS) {
             Health::Unreachable
-        } else if cluster.summary_of(node.id).is_some_and(|it| it.is_syncing) {
+        } else if cluster
+            .rebalancer()
+            .summary_of(node.id)
+            .is_some_and(|it| it.is_syncing)
+        {
             Health::Syncing
         } else {
             Health::Ok
@@ -51,7 +55,10 @@ impl Health {
 /// The summary of a node, unless the node has since become silent.
 fn current_summary<'a>(cluster: &'a Cluster, node: &Node) -> Option<&'a Summary> {
     let responds = matches!(Health::of(cluster, node), Health::Ok | Health::Syncing);
-    cluster.summary_of(node.id).filter(|_| responds)
+    cluster
+        .rebalancer()
+        .summary_of(node.id)
+        .filter(|_| responds)
 }
 
 /// One node.

@@ -165,10 +165,12 @@ impl Run {
     fn boot(&mut self, at: usize) {
         let with_keys: SlotSet = self.servers[at].counter.map(|_| SLOT).into_iter().collect();
         self.act(at, |cluster, now_ms| {
-            cluster.configure_jobs(Limits {
-                pause_timeout_ms: PAUSE_TIMEOUT_MS,
-                silence_timeout_ms: 2 * NODE_TIMEOUT_MS,
-                ..Limits::default()
+            cluster.with_jobs(now_ms, |jobs, _| {
+                jobs.configure(Limits {
+                    pause_timeout_ms: PAUSE_TIMEOUT_MS,
+                    silence_timeout_ms: 2 * NODE_TIMEOUT_MS,
+                    ..Limits::default()
+                })
             });
             cluster.adopt_keys(now_ms, &with_keys);
         });
@@ -200,7 +202,13 @@ impl Run {
                         .position(|machine| machine.ip == ip)
                         .unwrap();
                     self.queues.insert((at, channel), VecDeque::new());
-                    match self.world.act_on(to, Cluster::channel_accepted).flatten() {
+                    match self
+                        .world
+                        .act_on(to, |it, now_ms| {
+                            it.with_jobs(now_ms, |jobs, cx| jobs.channel_accepted(cx))
+                        })
+                        .flatten()
+                    {
                         Some(accepted) => {
                             self.queues.insert((to, accepted), VecDeque::new());
                             self.peers.insert((at, channel), (to, accepted));
@@ -242,7 +250,9 @@ impl Run {
                 Step::Notify(message) => {
                     for replica in self.replicas_of(at) {
                         let notify = |cluster: &mut Cluster, now_ms| {
-                            cluster.primary_notice(now_ms, message.clone())
+                            cluster.with_jobs(now_ms, |jobs, cx| {
+                                jobs.primary_notice(cx, message.clone())
+                            })
                         };
                         self.world.act_on(replica, notify);
                     }
@@ -311,7 +321,7 @@ impl Run {
             _ => {}
         }
         self.act(at, |cluster, now_ms| {
-            cluster.transfer_event(now_ms, ticket, event)
+            cluster.with_jobs(now_ms, |jobs, cx| jobs.transfer_event(cx, ticket, event))
         });
     }
 
@@ -331,10 +341,14 @@ impl Run {
         {
             Some(Item::Value(counter)) => self.store(at, Some(counter)),
             Some(Item::Message(message)) => self.act(at, |it, now_ms| {
-                it.channel_message(now_ms, channel, message)
+                it.with_jobs(now_ms, |jobs, cx| {
+                    jobs.channel_message(cx, channel, message)
+                })
             }),
             Some(Item::Closed) => self.act(at, |it, now_ms| {
-                it.channel_closed(now_ms, channel, "closed")
+                it.with_jobs(now_ms, |jobs, cx| {
+                    jobs.channel_closed(cx, channel, "closed")
+                })
             }),
             None => {}
         }
@@ -379,7 +393,9 @@ impl Run {
                     ..Progress::default()
                 };
                 self.act(at, |cluster, now_ms| {
-                    cluster.transfer_progress(now_ms, ticket, progress)
+                    cluster.with_jobs(now_ms, |jobs, cx| {
+                        jobs.transfer_progress(cx, ticket, progress)
+                    })
                 });
             }
         }
@@ -423,7 +439,7 @@ impl Run {
         let now_ms = self.world.now_ms();
         match fault {
             Fault::Cancel => self.act(victim, |cluster, now_ms| {
-                _ = cluster.cancel_jobs(now_ms, |_| true)
+                _ = cluster.with_jobs(now_ms, |jobs, cx| jobs.cancel(cx, |_| true))
             }),
             Fault::TransferFails => {
                 let server = &self.servers[victim];
@@ -434,7 +450,8 @@ impl Run {
                 {
                     let failed = Event::Failed("injected".to_owned());
                     self.act(victim, |cluster, now_ms| {
-                        cluster.transfer_event(now_ms, ticket, failed)
+                        cluster
+                            .with_jobs(now_ms, |jobs, cx| jobs.transfer_event(cx, ticket, failed))
                     });
                 }
             }
@@ -490,12 +507,16 @@ impl Run {
         let (slots, target) = (SlotSet::range(SLOT, SLOT + 1), self.id(TARGET));
         match dialect {
             Dialect::Redis => self.act(TARGET, |it, now_ms| {
-                _ = it.import_slots(now_ms, slots).unwrap()
+                _ = it
+                    .with_jobs(now_ms, |jobs, cx| jobs.import_slots(cx, slots))
+                    .unwrap()
             }),
             Dialect::Valkey => {
                 self.act(SOURCE, |it, now_ms| {
-                    it.migrate_slots(now_ms, vec![(slots, target.as_bytes())])
-                        .unwrap()
+                    it.with_jobs(now_ms, |jobs, cx| {
+                        jobs.migrate_slots(cx, vec![(slots, target.as_bytes())])
+                    })
+                    .unwrap()
                 });
             }
         }

@@ -27,12 +27,15 @@ fn rebalancing(node_timeout_ms: i64, rebalance_interval_ms: i64) -> Settings {
 
 /// Answers the requests for measurements with an even but noisy load.
 fn measure(world: &mut World) {
+    let now_ms = world.now_ms();
     for at in 0..world.machines.len() {
         let machine = &mut world.machines[at];
         let Some(cluster) = &mut machine.cluster else {
             continue;
         };
-        cluster.observe_resources(RESOURCES, Vec::new());
+        cluster.with_rebalancer(now_ms, |it, _, _| {
+            it.observe_resources(RESOURCES, Vec::new())
+        });
         if std::mem::take(&mut machine.measures) {
             let drift = 83 + world.random.below(35);
             let load = |slot| SlotLoad {
@@ -47,7 +50,9 @@ fn measure(world: &mut World) {
                 hot_keys: Vec::new(),
                 busiest_core_percent: 80,
             };
-            world.act_on(at, |cluster, now_ms| cluster.slots_measured(now_ms, loads));
+            world.act_on(at, |cluster, now_ms| {
+                cluster.with_rebalancer(now_ms, |it, cx, jobs| it.slots_measured(cx, jobs, loads))
+            });
         }
     }
 }
@@ -95,8 +100,10 @@ fn reweigh(world: World, weight: u16, fault: Fault) {
     let mut run = Run::of(world);
     let primaries = find(&run, |it| it.me().is_voter()).len();
     measure(&mut run.world);
-    run.world
-        .act_on(0, |it, now_ms| it.set_weight(now_ms, weight).unwrap());
+    run.world.act_on(0, |it, now_ms| {
+        it.with_rebalancer(now_ms, |it, cx, jobs| it.set_weight(cx, jobs, weight))
+            .unwrap()
+    });
     let earliest_ms = run.world.now_ms() + 100;
     run_until(&mut run, "job", |run| {
         run.world.now_ms() > earliest_ms && !involved(run).is_empty()

@@ -28,7 +28,9 @@ impl Cluster {
     /// Handles the slots that the sender's header claims: binds those that it may have, and corrects wrong claims.
     pub(super) fn on_claims(&mut self, sender: NodeKey, header: &Header) {
         let is_primary = self.nodes[sender].is_primary();
-        self.confirm_takeovers(sender, &header.slots);
+        self.with_jobs(self.now_ms, |jobs, cx| {
+            jobs.confirm_takeovers(cx, sender, &header.slots)
+        });
         let owner = match is_primary {
             true => Some(sender),
             false => self.nodes[sender].primary,
@@ -89,7 +91,9 @@ impl Cluster {
         if claimer == self.myself {
             return;
         }
-        self.defend_takeovers(claimer, config_epoch, claimed);
+        self.with_jobs(self.now_ms, |jobs, cx| {
+            jobs.defend_takeovers(cx, claimer, config_epoch, claimed)
+        });
         self.redirect_open_slots(claimer, config_epoch);
         let my_owner = self.primary_of(self.myself);
         let (mut taken, mut lost) = (SlotSet::default(), SlotSet::default());
@@ -135,7 +139,9 @@ impl Cluster {
         }
         self.settle(claimer, my_owner, taken, lost.len(), claimed_count);
         if !lost.is_empty() {
-            self.note_lost_slots(claimer, &lost);
+            self.with_jobs(self.now_ms, |jobs, cx| {
+                jobs.note_lost_slots(cx, claimer, &lost)
+            });
         }
     }
 

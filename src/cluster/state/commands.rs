@@ -199,7 +199,7 @@ impl Cluster {
             SetSlot::Migrating(_) => drop(self.migrating.insert(slot, peer)),
             SetSlot::Importing(_) => {
                 self.importing.insert(slot, peer);
-                self.forget_copies_in(slot);
+                self.with_jobs(self.now_ms, |jobs, cx| jobs.forget_copies_in(cx, slot));
             }
             SetSlot::Stable => self.close_slot(slot),
             SetSlot::Node { .. } if self.me().is_replica() => self.assign_on_replica(slot, peer),
@@ -399,7 +399,7 @@ impl Cluster {
             return Err(ErrorReply::RESET_NOT_EMPTY);
         }
         if self.me().is_replica() {
-            self.forget_tracked();
+            self.with_jobs(self.now_ms, |jobs, cx| jobs.forget_tracked(cx));
             self.set_as_primary(self.myself);
             self.act(Action::StopReplicating);
             self.act(Action::DropAllKeys);

@@ -46,8 +46,8 @@ impl Cluster {
             }
         }
         self.check_manual_timeout();
-        self.tick_jobs();
-        self.tick_rebalance();
+        self.with_jobs(self.now_ms, |jobs, cx| jobs.tick(cx));
+        self.with_rebalancer(self.now_ms, |it, cx, jobs| it.tick(cx, jobs));
         self.tick_members();
         self.poll_replicas();
         if self.me().is_replica() {

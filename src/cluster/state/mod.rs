@@ -8,6 +8,7 @@
 //! `receive.rs` reads packets; `claims.rs`, `failure.rs`, `vote.rs` and `election.rs` hold the rules that keep two
 //! nodes from serving one slot for long; `commands.rs` is what an operator can ask for.
 //!
+//! - `context.rs`: what the migration jobs and the rebalancer can read and request
 //! - `cron.rs`: work done ten times a second
 //! - `epoch.rs`: epochs
 //! - `gossip.rs`: what a packet tells of other nodes, and what its sender adds about itself (specification, 3.3 and
@@ -32,6 +33,7 @@
 
 mod claims;
 mod commands;
+mod context;
 mod cron;
 mod election;
 mod epoch;
@@ -64,9 +66,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 pub use commands::{Failover, SetSlot};
+pub use context::Context;
 pub use jobs::{JOBS_MAX, Jobs, Totals};
 pub use links::Link;
 pub use node::Node;
+pub use rebalance::Rebalancer;
 pub use table::{NodeKey, Nodes};
 
 use super::action::{Action, LinkId, Save, Turn};
@@ -154,7 +158,7 @@ pub struct Cluster {
     restart: Option<restart::Restart>,
     jobs: Jobs,
     lossless: lossless::Lossless,
-    rebalance: rebalance::Rebalance,
+    rebalance: Rebalancer,
     /// Nodes that gossip must not add again before the given time.
     forgotten: BTreeMap<NodeId, i64>,
     pub(in crate::cluster) counters: Counters,
@@ -263,7 +267,7 @@ impl Cluster {
         }
         self.end_lossless_turn();
         if self.todo.map {
-            self.check_jobs();
+            self.with_jobs(self.now_ms, |jobs, cx| jobs.check_owners(cx));
         }
         if self.todo.health {
             self.check_health();

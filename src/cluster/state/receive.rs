@@ -60,7 +60,9 @@ impl Cluster {
             Light::Publish(message) => self.deliver(message),
             Light::Module(packet) => {
                 if let Some(message) = RebalanceMessage::from_packet(&packet) {
-                    self.on_rebalance(sender, message);
+                    self.with_rebalancer(self.now_ms, |it, cx, jobs| {
+                        it.on_message(cx, jobs, sender, message)
+                    });
                 }
             }
         }

@@ -52,7 +52,9 @@ impl Cluster {
         cluster.current_epoch = conf.current_epoch.max(cluster.highest_epoch());
         cluster.restart = Some(Restart::new(now_ms));
         cluster.last_vote_epoch = conf.last_vote_epoch;
-        cluster.restore_migrated_slots(conf.migrated_slots.clone());
+        cluster.with_jobs(cluster.now_ms, |jobs, cx| {
+            jobs.restore_migrated_slots(cx, conf.migrated_slots.clone())
+        });
         cluster.rebalance.weight = conf.rebalance_weight;
         let id = cluster.my_id();
         cluster.note(
@@ -158,7 +160,7 @@ impl Cluster {
             nodes: nodes.map(|(key, _)| self.line(key)).collect(),
             current_epoch: self.current_epoch,
             last_vote_epoch: self.last_vote_epoch,
-            migrated_slots: self.migrated_slots(),
+            migrated_slots: self.jobs.migrated_slots(),
             rebalance_weight: self.rebalance.weight,
         }
     }
@@ -243,7 +245,8 @@ impl Cluster {
         if self.me().is_replica() {
             return;
         }
-        for slot in self.trim_copies(with_keys).iter() {
+        let kept = self.with_jobs(now_ms, |jobs, cx| jobs.trim_copies(cx, with_keys));
+        for slot in kept.iter() {
             let owner = self.owner(slot);
             if owner == Some(self.myself) || self.importing.contains_key(&slot) {
                 continue;

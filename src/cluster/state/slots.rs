@@ -142,7 +142,9 @@ impl Cluster {
             outage: self.outage().cloned(),
             down_reason: self.missing_primary(),
             is_handing_off: self.jobs.is_handing_off(),
-            hidden: self.hidden_slots(),
+            hidden: self
+                .jobs
+                .hidden_slots(&self.nodes[self.primary_of(self.myself)]),
             is_down: self.health.is_down,
             reads_when_down: self.settings.reads_when_down && !self.may_be_stale(),
             pubsubshard_when_down: self.settings.pubsubshard_when_down,

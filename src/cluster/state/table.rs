@@ -136,6 +136,12 @@ impl Nodes {
         self.order.iter().map(|key| (*key, &self[*key]))
     }
 
+    /// Whether this is the internal secret of a known node.
+    pub fn knows_secret(&self, password: &[u8]) -> bool {
+        let mut secrets = self.iter().filter_map(|(_, node)| node.secret);
+        secrets.any(|secret| secret.matches(password))
+    }
+
     /// A random node.
     pub fn draw(&self, random: &mut Random) -> NodeKey {
         self.order[random.below(self.order.len() as u64) as usize]

@@ -156,7 +156,8 @@ impl Bus {
             return cx.answer(asker.0, asker.1, CoreAnswer::Done);
         }
         if rebalance::is_manual_migration(&ask) {
-            self.cluster.yield_to_operator(steady_ms());
+            self.cluster
+                .with_rebalancer(steady_ms(), |it, cx, jobs| it.yield_to_operator(cx, jobs));
         }
         match !self.cluster.is_lossless() && replicates_first(replication, &ask) {
             true => self.begin_replicated(cx, replication, Changes::one(asker, ask)),
@@ -201,7 +202,8 @@ impl Bus {
         asks: Vec<ClusterAsk>,
     ) {
         if asks.iter().any(rebalance::is_manual_migration) {
-            self.cluster.yield_to_operator(steady_ms());
+            self.cluster
+                .with_rebalancer(steady_ms(), |it, cx, jobs| it.yield_to_operator(cx, jobs));
         }
         match !self.cluster.is_lossless()
             && asks.iter().any(|ask| replicates_first(replication, ask))
@@ -369,7 +371,9 @@ impl Bus {
     ) -> bool {
         if let CoreAnswer::Loads(part) = answer {
             if let Some(loads) = self.meter.on_measured(cx, part) {
-                self.cluster.slots_measured(steady_ms(), loads);
+                self.cluster.with_rebalancer(steady_ms(), |it, cx, jobs| {
+                    it.slots_measured(cx, jobs, loads)
+                });
             }
             return true;
         }

@@ -266,7 +266,9 @@ impl Bus {
             None => Cluster::fresh(settings, seed, now),
         };
         cluster.announce_query_secret(distributed::secret());
-        cluster.configure_jobs(migration::limits(&cx.config));
+        cluster.with_jobs(steady_ms(), |jobs, _| {
+            jobs.configure(migration::limits(&cx.config))
+        });
         let primary = cluster.me().primary.filter(|_| cluster.me().is_replica());
         let primary = primary.map(|key| cluster.nodes()[key].address);
         cluster.start_lossless(boot.lossless);
@@ -507,7 +509,9 @@ impl Bus {
             self.cluster.save_config(steady_ms());
         }
         self.rebind(cx);
-        self.cluster.configure_jobs(migration::limits(&cx.config));
+        self.cluster.with_jobs(steady_ms(), |jobs, _| {
+            jobs.configure(migration::limits(&cx.config))
+        });
         let settings = settings(&cx.config, self.port);
         let differs = *self.cluster.settings() != settings;
         if differs {

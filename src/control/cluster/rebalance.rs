@@ -27,15 +27,13 @@ pub(super) fn run(
     match *args {
         [word] if is(word, "STATUS") => status(cluster, reply),
         [word] if is(word, "PLAN") => plan(cluster, reply)?,
-        [word] if is(word, "WEIGHT") => reply.count(cluster.weight().into()),
+        [word] if is(word, "WEIGHT") => reply.count(cluster.rebalancer().weight().into()),
         [word, weight] if is(word, "WEIGHT") => {
             let weight = parse_i64(weight).and_then(|it| u16::try_from(it).ok());
-            cluster.set_weight(
-                now_ms,
-                weight
-                    .filter(|it| *it <= WEIGHT_MAX)
-                    .ok_or(ErrorReply::INVALID_WEIGHT)?,
-            )?;
+            let weight = weight
+                .filter(|it| *it <= WEIGHT_MAX)
+                .ok_or(ErrorReply::INVALID_WEIGHT)?;
+            cluster.with_rebalancer(now_ms, |it, cx, jobs| it.set_weight(cx, jobs, weight))?;
             reply.ok();
         }
         _ => return Err(ErrorReply::REBALANCE_SYNTAX),
@@ -73,7 +71,7 @@ fn status(cluster: &Cluster, reply: &mut Reply<'_>) {
             "coordinator",
             coordinator.as_ref().map_or(Null, |id| Text(id.as_bytes())),
         ),
-        ("weight", Number(cluster.weight().into())),
+        ("weight", Number(cluster.rebalancer().weight().into())),
         (
             "planned-slots",
             Number(status.moves.iter().map(|it| it.slots.len() as u64).sum()),

@@ -10,9 +10,9 @@ use crate::cluster::migration::{
     ChannelId, Dialect, Direction, Event, Job, JobId, Limits, Message, Outcome, Progress, Stage,
     Step, Task, Ticket,
 };
-use crate::cluster::packet::Kind;
-use crate::cluster::state::{Node, NodeKey};
-use crate::cluster::{Action, Cluster, NodeFlags, NodeId, SlotSet};
+use crate::cluster::state::context::Request;
+use crate::cluster::state::{Context, Node, NodeKey};
+use crate::cluster::{Action, NodeFlags, NodeId, SlotSet};
 use crate::resp::ErrorReply;
 
 /// Most jobs that run at a time. Each has up to four threads.
@@ -206,397 +206,392 @@ pub(super) fn task_of(job: &Job, outcome: Option<Outcome>) -> Task {
     }
 }
 
-impl Cluster {
-    /// This node's migrations.
-    pub fn jobs(&self) -> &Jobs {
-        &self.jobs
-    }
-
+impl Jobs {
     /// Applies the migration directives.
-    pub fn configure_jobs(&mut self, limits: Limits) {
-        self.jobs.limits = limits;
-        self.jobs.prune();
+    pub fn configure(&mut self, limits: Limits) {
+        self.limits = limits;
+        self.prune();
     }
 
     /// DEBUG SLOTMIGRATION: for tests, stops exports before the pause, or else imports before the takeover.
     pub fn prevent_handoff(&mut self, at_pause: bool, is_on: bool) {
         match at_pause {
-            true => self.jobs.prevents_pause = is_on,
-            false => self.jobs.prevents_takeover = is_on,
+            true => self.prevents_pause = is_on,
+            false => self.prevents_takeover = is_on,
         }
     }
 
     /// Cancels the jobs that `is_meant` selects, and returns their number. A source that has granted its slots continues.
-    pub fn cancel_jobs(&mut self, now_ms: i64, is_meant: impl Fn(&Job) -> bool) -> usize {
-        self.now_ms = now_ms;
-        self.cancel_jobs_for("Cancelled due to user request", is_meant)
+    pub fn cancel(&mut self, cx: &mut Context<'_>, is_meant: impl Fn(&Job) -> bool) -> usize {
+        self.cancel_for(cx, "Cancelled due to user request", is_meant)
     }
 
-    pub(in crate::cluster::state) fn cancel_jobs_for(
+    pub(in crate::cluster::state) fn cancel_for(
         &mut self,
+        cx: &mut Context<'_>,
         reason: &str,
         is_meant: impl Fn(&Job) -> bool,
     ) -> usize {
-        let before = self.jobs.active.len();
+        let before = self.active.len();
         for at in (0..before).rev() {
-            let job = &self.jobs.active[at];
+            let job = &self.active[at];
             if is_meant(job)
                 && !job.attempt.is_recorded
                 && !(job.is_handing_off() && job.stage == Stage::Granted)
             {
-                self.end_job(at, Outcome::Cancelled, reason);
+                self.end_job(cx, at, Outcome::Cancelled, reason);
             }
         }
-        before - self.jobs.active.len()
+        before - self.active.len()
     }
 
     /// Registers a connection that another node has opened for a migration. `None` if there are too many.
-    pub fn channel_accepted(&mut self, now_ms: i64) -> Option<ChannelId> {
-        if self.jobs.callers.len() >= CALLERS_MAX {
+    pub fn channel_accepted(&mut self, cx: &Context<'_>) -> Option<ChannelId> {
+        if self.callers.len() >= CALLERS_MAX {
             return None;
         }
-        let channel = ChannelId(self.jobs.number());
+        let channel = ChannelId(self.number());
         let caller = Caller {
-            since_ms: now_ms,
+            since_ms: cx.now_ms,
             node: None,
         };
-        self.jobs.callers.insert(channel, caller);
+        self.callers.insert(channel, caller);
         Some(channel)
     }
 
-    /// Whether this is the internal secret of a known node.
-    pub fn knows_secret(&self, password: &[u8]) -> bool {
-        let mut secrets = self.nodes.iter().filter_map(|(_, node)| node.secret);
-        secrets.any(|secret| secret.matches(password))
-    }
-
     /// A channel has broken, or could not be opened.
-    pub fn channel_closed(&mut self, now_ms: i64, channel: ChannelId, reason: &str) {
-        self.begin_event(now_ms);
-        self.jobs.callers.remove(&channel);
-        let Some(at) = self.jobs.position_of_channel(channel) else {
+    pub fn channel_closed(&mut self, cx: &mut Context<'_>, channel: ChannelId, reason: &str) {
+        self.begin_event(cx);
+        self.callers.remove(&channel);
+        let Some(at) = self.position_of_channel(channel) else {
             return;
         };
-        let job = &self.jobs.active[at];
+        let job = &self.active[at];
         // A target closes the snapshot channel when it has read it, and the main channel when it has taken the slots.
         let is_expected = job.direction == Direction::Export
             && (job.stage == Stage::Granted && !job.attempt.is_recorded
                 || job.attempt.snapshot == Some(channel) && job.stage != Stage::Snapshot);
         if !is_expected {
-            self.fail_job(at, reason);
+            self.fail_job(cx, at, reason);
         }
     }
 
     /// A message has arrived on a channel.
-    pub fn channel_message(&mut self, now_ms: i64, channel: ChannelId, message: Message) {
-        self.begin_event(now_ms);
-        if self.jobs.callers.contains_key(&channel) {
-            if let Err(error) = self.on_caller_message(channel, message) {
-                self.jobs.callers.remove(&channel);
-                self.step(Step::Send(channel, Message::refusal(&error)));
-                self.step(Step::Close(channel));
+    pub fn channel_message(&mut self, cx: &mut Context<'_>, channel: ChannelId, message: Message) {
+        self.begin_event(cx);
+        if self.callers.contains_key(&channel) {
+            if let Err(error) = self.on_caller_message(cx, channel, message) {
+                self.callers.remove(&channel);
+                cx.step(Step::Send(channel, Message::refusal(&error)));
+                cx.step(Step::Close(channel));
             }
             return;
         }
-        let Some(at) = self.jobs.position_of_channel(channel) else {
+        let Some(at) = self.position_of_channel(channel) else {
             return;
         };
-        self.jobs.active[at].heard_ms = now_ms;
-        let handled = match (self.jobs.active[at].direction, message) {
+        self.active[at].heard_ms = cx.now_ms;
+        let handled = match (self.active[at].direction, message) {
             (_, Message::Alive | Message::Hint) => Ok(()),
             // The target has ended its attempt, so it will never take the slots.
             (Direction::Export, Message::Error(text)) if text.starts_with(REFUSED) => {
                 let reason = format!("The target has given up:{}", &text[REFUSED.len()..]);
-                let job = &self.jobs.active[at];
+                let job = &self.active[at];
                 if (text.ends_with(TARGET_HANDS_OFF) || text.ends_with(SOURCE_EPOCH_CHANGED))
                     && job.dialect == Dialect::Valkey
                     && job.retries < CONFLICT_RETRIES_MAX
                     && !(job.is_automatic() || job.attempt.is_recorded)
                 {
-                    self.end_attempt(at, Outcome::Failed, &reason);
-                    return self.enter(at, Stage::Retrying);
+                    self.end_attempt(cx, at, Outcome::Failed, &reason);
+                    return self.enter(cx, at, Stage::Retrying);
                 }
-                return self.end_job(at, Outcome::Failed, &reason);
+                return self.end_job(cx, at, Outcome::Failed, &reason);
             }
-            (Direction::Export, message) => self.on_export_message(at, message),
-            (Direction::Import, message) => self.on_import_message(at, message),
+            (Direction::Export, message) => self.on_export_message(cx, at, message),
+            (Direction::Import, message) => self.on_import_message(cx, at, message),
         };
-        self.conclude(at, handled);
+        self.conclude(cx, at, handled);
     }
 
     fn on_caller_message(
         &mut self,
+        cx: &mut Context<'_>,
         channel: ChannelId,
         message: Message,
     ) -> Result<(), ErrorReply> {
         match message {
             Message::Introduce(node) => {
-                self.nodes
+                cx.nodes
                     .find(&node)
                     .ok_or_else(|| ErrorReply::node_not_in_cluster(node.as_bytes()))?;
-                self.jobs
-                    .callers
+                self.callers
                     .entry(channel)
                     .and_modify(|caller| caller.node = Some(node));
-                self.step(Step::Send(channel, Message::Status("OK".to_owned())));
+                cx.step(Step::Send(channel, Message::Status("OK".to_owned())));
                 return Ok(());
             }
             Message::Hint => return Ok(()),
-            Message::Sync(id, slots) => self.accept_export(channel, id, slots)?,
-            Message::OpenSnapshot(id) => self.accept_snapshot_channel(channel, id)?,
+            Message::Sync(id, slots) => self.accept_export(cx, channel, id, slots)?,
+            Message::OpenSnapshot(id) => self.accept_snapshot_channel(cx, channel, id)?,
             Message::Establish(source, id, slots) => {
-                self.accept_import(channel, source, id, slots)?
+                self.accept_import(cx, channel, source, id, slots)?
             }
             _ => return Err(ErrorReply::NOT_A_MIGRATION_LINK),
         }
-        self.jobs.callers.remove(&channel);
+        self.callers.remove(&channel);
         Ok(())
     }
 
     /// The driver reports on a transfer or a trim.
-    pub fn transfer_event(&mut self, now_ms: i64, ticket: Ticket, event: Event) {
-        self.begin_event(now_ms);
-        if let Some(at) = self
-            .jobs
-            .trims
-            .iter()
-            .position(|trim| trim.ticket == ticket)
-        {
-            if let Some(task) = self.jobs.trims.remove(at).notice {
-                self.notify_replicas(task);
+    pub fn transfer_event(&mut self, cx: &mut Context<'_>, ticket: Ticket, event: Event) {
+        self.begin_event(cx);
+        if let Some(at) = self.trims.iter().position(|trim| trim.ticket == ticket) {
+            if let Some(task) = self.trims.remove(at).notice {
+                cx.notify_replicas(task);
             }
             return;
         }
-        let Some(at) = self.jobs.position(ticket) else {
+        let Some(at) = self.position(ticket) else {
             return;
         };
-        let handled = match (self.jobs.active[at].direction, event) {
+        let handled = match (self.active[at].direction, event) {
             (_, Event::Failed(reason)) => Err(reason),
-            (Direction::Export, event) => self.on_export_event(at, &event),
-            (Direction::Import, event) => self.on_import_event(at, &event),
+            (Direction::Export, event) => self.on_export_event(cx, at, &event),
+            (Direction::Import, event) => self.on_import_event(cx, at, &event),
         };
-        self.conclude(at, handled);
+        self.conclude(cx, at, handled);
     }
 
     /// The driver reports the counters of a transfer.
-    pub fn transfer_progress(&mut self, now_ms: i64, ticket: Ticket, progress: Progress) {
-        self.begin_event(now_ms);
-        let Some(at) = self.jobs.position(ticket) else {
+    pub fn transfer_progress(&mut self, cx: &mut Context<'_>, ticket: Ticket, progress: Progress) {
+        self.begin_event(cx);
+        let Some(at) = self.position(ticket) else {
             return;
         };
-        let job = &mut self.jobs.active[at];
+        let job = &mut self.active[at];
         if std::mem::replace(&mut job.progress, progress).bytes != progress.bytes {
-            job.heard_ms = now_ms;
+            job.heard_ms = cx.now_ms;
         }
         if job.direction == Direction::Export {
-            let handled = self.pace_export(at);
-            self.conclude(at, handled);
+            let handled = self.pace_export(cx, at);
+            self.conclude(cx, at, handled);
         }
     }
 
     /// A packet earlier in this turn may have changed the owners, which must be known before a job advances.
-    fn begin_event(&mut self, now_ms: i64) {
-        self.now_ms = now_ms;
-        if self.todo.map {
-            self.check_jobs();
+    fn begin_event(&mut self, cx: &mut Context<'_>) {
+        if cx.todo.map {
+            self.check_owners(cx);
         }
     }
 
-    pub(super) fn conclude(&mut self, at: usize, handled: Handled) {
+    pub(super) fn conclude(&mut self, cx: &mut Context<'_>, at: usize, handled: Handled) {
         if let Err(reason) = handled {
-            self.fail_job(at, &reason);
+            self.fail_job(cx, at, &reason);
         }
     }
 
     /// Called ten times a second: timeouts, keepalives and retries.
-    pub(in crate::cluster::state) fn tick_jobs(&mut self) {
-        self.begin_event(self.now_ms);
-        let (now_ms, timeout_ms) = (self.now_ms, self.jobs.limits.silence_timeout_ms);
-        let callers = self.jobs.callers.iter();
+    pub(in crate::cluster::state) fn tick(&mut self, cx: &mut Context<'_>) {
+        self.begin_event(cx);
+        let (now_ms, timeout_ms) = (cx.now_ms, self.limits.silence_timeout_ms);
+        let callers = self.callers.iter();
         let late = callers.filter(|(_, caller)| now_ms - caller.since_ms > timeout_ms);
         for channel in late.map(|(channel, _)| *channel).collect::<Vec<_>>() {
-            self.jobs.callers.remove(&channel);
-            self.step(Step::Close(channel));
+            self.callers.remove(&channel);
+            cx.step(Step::Close(channel));
         }
-        let reminds = now_ms - self.jobs.reminded_ms >= SECOND_MS;
+        self.tick_takeovers(cx); // before the jobs, whose new claims the node table does not show yet
+        let reminds = now_ms - self.reminded_ms >= SECOND_MS;
         if reminds {
-            self.jobs.reminded_ms = now_ms;
+            self.reminded_ms = now_ms;
         }
-        for at in (0..self.jobs.active.len()).rev() {
-            let job = &self.jobs.active[at];
+        for at in (0..self.active.len()).rev() {
+            let job = &self.active[at];
             let is_granted = job.stage == Stage::Granted;
             if job.is_running() && !is_granted && now_ms - job.heard_ms > timeout_ms {
-                self.fail_job(at, "Timed out after too long with no interaction");
+                self.fail_job(cx, at, "Timed out after too long with no interaction");
                 continue;
             }
             if reminds && !is_granted {
-                self.remind(at);
+                self.remind(cx, at);
             }
-            match self.jobs.active[at].direction {
-                Direction::Export => self.tick_export(at, reminds),
-                Direction::Import => self.tick_import(at),
+            match self.active[at].direction {
+                Direction::Export => self.tick_export(cx, at, reminds),
+                Direction::Import => self.tick_import(cx, at),
             }
         }
-        self.tick_takeovers();
-        self.rejoin_group();
-        self.expire_tracked();
-        self.jobs.ticked_ms = now_ms;
+        self.rejoin_group(cx);
+        self.expire_tracked(cx);
+        self.ticked_ms = now_ms;
     }
 
     /// Sends the Valkey dialect's keepalive, and describes the job again for replicas that have connected since it began.
-    fn remind(&mut self, at: usize) {
-        let job = &self.jobs.active[at];
+    fn remind(&mut self, cx: &mut Context<'_>, at: usize) {
+        let job = &self.active[at];
         let is_established = !matches!(job.stage, Stage::Preparing | Stage::Proposing);
         let task = job.attempt.is_announced.then(|| task_of(job, None));
         if job.dialect == Dialect::Valkey && is_established {
-            self.send_on_main(at, Message::Alive);
+            self.send_on_main(cx, at, Message::Alive);
         }
         // The replication offset must stand still during a manual failover.
-        if let Some(task) = task.filter(|_| !self.manual.is_running()) {
-            self.step(Step::Notify(Message::Task(Box::new(task))));
+        if let Some(task) = task.filter(|_| !cx.is_failing_over) {
+            cx.step(Step::Notify(Message::Task(Box::new(task))));
         }
     }
 
     /// Called when the owners or this node's role may have changed: ends the jobs that this decides.
-    pub(in crate::cluster::state) fn check_jobs(&mut self) {
-        for at in (0..self.jobs.active.len()).rev() {
-            if self.follow_record(at) {
+    pub(in crate::cluster::state) fn check_owners(&mut self, cx: &mut Context<'_>) {
+        for at in (0..self.active.len()).rev() {
+            if self.follow_record(cx, at) {
                 continue;
             }
-            let job = &self.jobs.active[at];
-            let owner = self.sole_owner(&job.slots).ok();
-            let owner = owner.map(|key| self.nodes[key].id);
-            let knows = |id| self.nodes.find(id).is_some();
+            let job = &self.active[at];
+            let owner = cx.sole_owner(&job.slots).ok();
+            let owner = owner.map(|key| cx.nodes[key].id);
+            let knows = |id| cx.nodes.find(id).is_some();
             if job.is_handing_off() && job.stage == Stage::Granted && owner == Some(job.target) {
-                self.end_job(at, Outcome::Completed, "");
-            } else if self.me().is_replica() {
-                self.end_job(at, Outcome::Failed, "This node has become a replica");
+                self.end_job(cx, at, Outcome::Completed, "");
+            } else if cx.me().is_replica() {
+                self.end_job(cx, at, Outcome::Failed, "This node has become a replica");
             } else if !knows(&job.source) || !knows(&job.target) {
                 self.end_job(
+                    cx,
                     at,
                     Outcome::Failed,
                     "The other node was removed from the cluster",
                 );
             } else if job.is_running() && owner != Some(job.source) {
-                self.fail_job(at, "Slots are no longer owned by source node");
+                self.fail_job(cx, at, "Slots are no longer owned by source node");
             }
         }
-        // A slot can also return by ADDSLOTS or SETSLOT.
-        let is_back = |slot: &Slot| self.me().slots.contains(*slot) && !self.jobs.includes(*slot);
-        let copies = self
-            .jobs
+        self.follow_role(cx);
+        let is_settled = |slot: &Slot| cx.me().slots.contains(*slot) && !self.includes(*slot);
+        self.copies = self
             .copies
             .iter()
-            .filter(|slot| !is_back(slot))
+            .filter(|slot| !is_settled(slot))
             .collect();
-        self.jobs.copies = copies;
-        self.follow_role();
     }
 
     /// Fails the current attempt. A Redis-dialect import starts again; a source that has granted its slots must wait for the
     /// outcome.
-    pub(super) fn fail_job(&mut self, at: usize, reason: &str) {
-        if self.defers_failure(at, reason) {
+    pub(super) fn fail_job(&mut self, cx: &mut Context<'_>, at: usize, reason: &str) {
+        if self.defers_failure(cx, at, reason) {
             return;
         }
-        let job = &self.jobs.active[at];
-        let still_owns = || {
-            self.sole_owner(&job.slots)
-                .is_ok_and(|key| key == self.myself)
-        };
+        let job = &self.active[at];
+        let still_owns = || cx.sole_owner(&job.slots).is_ok_and(|key| key == cx.myself);
         match (job.direction, job.dialect) {
             (Direction::Export, _) if job.stage == Stage::Granted && still_owns() => {}
             (Direction::Import, Dialect::Redis) => {
-                self.end_attempt(at, Outcome::Failed, reason);
-                self.enter(at, Stage::Retrying);
+                self.end_attempt(cx, at, Outcome::Failed, reason);
+                self.enter(cx, at, Stage::Retrying);
             }
-            _ => self.end_job(at, Outcome::Failed, reason),
+            _ => self.end_job(cx, at, Outcome::Failed, reason),
         }
     }
 
-    pub(super) fn end_job(&mut self, at: usize, outcome: Outcome, reason: &str) {
-        if self.defers_failure(at, reason) {
+    pub(super) fn end_job(
+        &mut self,
+        cx: &mut Context<'_>,
+        at: usize,
+        outcome: Outcome,
+        reason: &str,
+    ) {
+        if self.defers_failure(cx, at, reason) {
             return;
         }
-        match self.jobs.active[at].is_running() {
-            true => self.end_attempt(at, outcome, reason),
-            false => self.jobs.active[at].error = reason.to_owned(),
+        match self.active[at].is_running() {
+            true => self.end_attempt(cx, at, outcome, reason),
+            false => self.active[at].error = reason.to_owned(),
         }
-        self.enter(at, Stage::Ended(outcome));
-        let job = self.jobs.active.remove(at);
+        self.enter(cx, at, Stage::Ended(outcome));
+        let job = self.active.remove(at);
         let is_reported = job.is_automatic() && outcome != Outcome::Completed;
-        self.note_job_end(job.id, is_reported.then(|| reason.to_owned()));
-        self.todo.map = true;
-        self.jobs.history.push_front(job);
-        self.jobs.prune();
+        cx.request(Request::JobEnded(
+            job.id,
+            is_reported.then(|| reason.to_owned()),
+        ));
+        cx.todo.map = true;
+        self.history.push_front(job);
+        self.prune();
     }
 
     /// Releases everything that the current attempt holds, and deletes the keys of the slots that this node does not own.
-    fn end_attempt(&mut self, at: usize, outcome: Outcome, reason: &str) {
-        let job = &mut self.jobs.active[at];
+    fn end_attempt(&mut self, cx: &mut Context<'_>, at: usize, outcome: Outcome, reason: &str) {
+        let job = &mut self.active[at];
         let attempt = std::mem::take(&mut job.attempt);
         if outcome == Outcome::Completed && job.direction == Direction::Export {
-            job.pause_ms = self.now_ms - attempt.paused_ms;
+            job.pause_ms = cx.now_ms - attempt.paused_ms;
         }
         (job.error, job.progress.backlog) = (reason.to_owned(), 0);
-        self.jobs.totals.add_bytes(job);
+        self.totals.add_bytes(job);
         let task = task_of(job, Some(outcome));
         if outcome == Outcome::Completed {
-            self.jobs.totals.completed += 1;
-            self.log_job(at, log::Level::Info, "completed");
+            self.totals.completed += 1;
+            self.log_job(cx, at, log::Level::Info, "completed");
         } else {
-            self.jobs.totals.failed += 1;
-            self.log_job(at, log::Level::Warn, &format!("failed: {reason}"));
+            self.totals.failed += 1;
+            self.log_job(cx, at, log::Level::Warn, &format!("failed: {reason}"));
         }
         if let Some(ticket) = attempt.ticket {
-            self.step(Step::Stop(ticket));
+            cx.step(Step::Stop(ticket));
         }
         // A source that has granted the slots would otherwise hold their writers until its timeout.
         if let Some(main) = attempt.main.filter(|_| attempt.accepts_refusal)
             && outcome != Outcome::Completed
         {
-            self.step(Step::Send(
+            cx.step(Step::Send(
                 main,
                 Message::Error(format!("{REFUSED} {reason}")),
             ));
         }
         for channel in [attempt.main, attempt.snapshot].into_iter().flatten() {
-            self.step(Step::Close(channel));
+            cx.step(Step::Close(channel));
         }
-        self.todo.map = true;
-        let slots = task.slots.clone();
-        self.trim_unowned(&slots, attempt.is_announced.then_some(task));
+        cx.todo.map = true;
+        // The slots of a completed import are this node's, even if the node table does not show that yet.
+        let slots = match (task.direction, outcome) {
+            (Direction::Import, Outcome::Completed) => SlotSet::default(),
+            _ => task.slots.clone(),
+        };
+        self.trim_unowned(cx, &slots, attempt.is_announced.then_some(task));
     }
 
     /// Deletes the keys of those slots that this node does not own, and then tells the replicas.
-    pub(super) fn trim_unowned(&mut self, slots: &SlotSet, notice: Option<Task>) {
-        let mut unowned = SlotSet::default();
-        for slot in slots.iter() {
-            match self.owner(slot) == Some(self.myself) {
-                true => self.jobs.copies.remove(slot),
-                false => unowned.insert(slot),
-            };
-        }
+    pub(super) fn trim_unowned(
+        &mut self,
+        cx: &mut Context<'_>,
+        slots: &SlotSet,
+        notice: Option<Task>,
+    ) {
+        let unowned: SlotSet = slots
+            .iter()
+            .filter(|slot| !cx.me().slots.contains(*slot))
+            .collect();
         if unowned.is_empty() {
-            return notice
-                .into_iter()
-                .for_each(|task| self.notify_replicas(task));
+            return notice.into_iter().for_each(|task| cx.notify_replicas(task));
         }
-        let ticket = Ticket(self.jobs.number());
-        self.jobs.trims.push(Trim { ticket, notice });
-        self.step(Step::Trim(ticket, unowned));
+        let ticket = Ticket(self.number());
+        self.trims.push(Trim { ticket, notice });
+        cx.step(Step::Trim(ticket, unowned));
     }
 
     /// At startup: deletes the copies that an interrupted migration has left, and returns the other slots with keys.
-    pub(in crate::cluster::state) fn trim_copies(&mut self, with_keys: &SlotSet) -> SlotSet {
-        let hidden = self.hidden_slots();
-        let is_left = |slot: &Slot| hidden.contains(*slot) && !self.jobs.includes(*slot);
+    pub(in crate::cluster::state) fn trim_copies(
+        &mut self,
+        cx: &mut Context<'_>,
+        with_keys: &SlotSet,
+    ) -> SlotSet {
+        let hidden = self.hidden_slots(cx.me());
+        let is_left = |slot: &Slot| hidden.contains(*slot) && !self.includes(*slot);
         let left: SlotSet = with_keys.iter().filter(is_left).collect();
         if !left.is_empty() {
             let slots = ranges_text(&left, " ");
             let text = format!("Deleting the keys that a slot migration has left in slots {slots}");
-            self.note(log::Level::Info, text);
-            self.trim_unowned(&left, None);
+            cx.note(log::Level::Info, text);
+            self.trim_unowned(cx, &left, None);
         }
         with_keys
             .iter()
@@ -605,12 +600,11 @@ impl Cluster {
     }
 
     /// The slots whose keys clients must not see, and that neither expire nor are evicted.
-    pub(in crate::cluster::state) fn hidden_slots(&self) -> SlotSet {
-        let group = Some(self.primary_of(self.myself));
+    pub(in crate::cluster::state) fn hidden_slots(&self, primary: &Node) -> SlotSet {
         let copies = self.migrated_slots();
         copies
             .iter()
-            .filter(|slot| self.owner(*slot) != group)
+            .filter(|slot| !primary.slots.contains(*slot))
             .collect()
     }
 
@@ -619,26 +613,135 @@ impl Cluster {
     /// Checks what any new job requires of this node, with the errors of the dialect.
     pub(in crate::cluster::state) fn check_can_migrate(
         &self,
+        cx: &Context<'_>,
         dialect: Dialect,
         jobs: usize,
     ) -> Result<(), ErrorReply> {
-        let is_open = !self.importing.is_empty() || !self.migrating.is_empty();
+        let is_open = !cx.importing.is_empty() || !cx.migrating.is_empty();
         Err(match dialect {
-            Dialect::Redis if self.me().is_replica() => ErrorReply::MIGRATION_ON_REPLICA,
-            Dialect::Valkey if self.me().is_replica() => ErrorReply::MIGRATESLOTS_ON_REPLICA,
+            Dialect::Redis if cx.me().is_replica() => ErrorReply::MIGRATION_ON_REPLICA,
+            Dialect::Valkey if cx.me().is_replica() => ErrorReply::MIGRATESLOTS_ON_REPLICA,
             Dialect::Redis if is_open => ErrorReply::SLOTS_NOT_STABLE,
-            Dialect::Valkey if !self.importing.is_empty() => ErrorReply::MANUALLY_IMPORTED,
+            Dialect::Valkey if !cx.importing.is_empty() => ErrorReply::MANUALLY_IMPORTED,
             Dialect::Valkey if is_open => ErrorReply::MANUALLY_MIGRATED,
-            _ if self.observed.is_loading => ErrorReply::LOADING,
-            _ if self.awaits_confirmation() || self.may_be_stale() => ErrorReply::LOSSLESS_OUTDATED,
-            _ if self.jobs.active.len() + jobs > JOBS_MAX => ErrorReply::TOO_MANY_MIGRATIONS,
+            _ if cx.observed.is_loading => ErrorReply::LOADING,
+            _ if cx.awaits_confirmation || cx.may_be_stale => ErrorReply::LOSSLESS_OUTDATED,
+            _ if self.active.len() + jobs > JOBS_MAX => ErrorReply::TOO_MANY_MIGRATIONS,
             _ => return Ok(()),
         })
     }
 
+    /// Adds a job with another node, and returns its index.
+    pub(super) fn add_job(
+        &mut self,
+        cx: &mut Context<'_>,
+        id: JobId,
+        (dialect, direction): (Dialect, Direction),
+        peer: NodeId,
+        slots: SlotSet,
+    ) -> usize {
+        let (source, target) = match direction {
+            Direction::Export => (cx.my_id(), peer),
+            Direction::Import => (peer, cx.my_id()),
+        };
+        // A Redis-dialect target retries under the same name.
+        let history = &mut self.history;
+        let earlier = history.iter().position(|job| job.id == id);
+        let earlier = earlier.and_then(|at| history.remove(at));
+        self.active.push(Job {
+            id,
+            dialect,
+            direction,
+            slots,
+            source,
+            target,
+            stage: Stage::Preparing,
+            error: String::new(),
+            retries: earlier.as_ref().map_or(0, |job| job.retries + 1),
+            progress: Progress::default(),
+            created_ms: earlier.map_or(cx.now_ms, |job| job.created_ms),
+            started_ms: cx.now_ms,
+            changed_ms: cx.now_ms,
+            heard_ms: cx.now_ms,
+            pause_ms: 0,
+            attempt: Default::default(),
+        });
+        let at = self.active.len() - 1;
+        cx.request(Request::JobStarted {
+            is_automatic: self.active[at].is_automatic(),
+        });
+        at
+    }
+
+    /// Begins an attempt, and marks the keys of its slots as copies.
+    pub(super) fn begin_attempt(&mut self, cx: &mut Context<'_>, at: usize) -> Ticket {
+        let ticket = Ticket(self.number());
+        let job = &mut self.active[at];
+        job.attempt.ticket = Some(ticket);
+        (job.started_ms, job.heard_ms) = (cx.now_ms, cx.now_ms);
+        job.progress = Progress::default();
+        for slot in job.slots.iter() {
+            self.copies.insert(slot);
+        }
+        cx.todo.map = true;
+        self.log_job(cx, at, log::Level::Info, "started");
+        ticket
+    }
+
+    /// Tells the replicas that an attempt has begun.
+    pub(super) fn announce(&mut self, cx: &mut Context<'_>, at: usize) {
+        self.active[at].attempt.is_announced = true;
+        cx.notify_replicas(task_of(&self.active[at], None));
+    }
+
+    pub(super) fn connect(
+        &mut self,
+        cx: &mut Context<'_>,
+        peer: NodeId,
+        dialect: Dialect,
+    ) -> Result<ChannelId, String> {
+        let key = cx.nodes.find(&peer).ok_or("The other node is not known")?;
+        let (channel, node) = (ChannelId(self.number()), &cx.nodes[key]);
+        cx.step(Step::Connect {
+            channel,
+            ip: node.address.ip,
+            port: node.address.client_port(self.limits.tls),
+            secret: node.secret.filter(|_| dialect == Dialect::Redis),
+        });
+        Ok(channel)
+    }
+
+    pub(super) fn send_on_main(&mut self, cx: &mut Context<'_>, at: usize, message: Message) {
+        if let Some(channel) = self.active[at].attempt.main {
+            cx.step(Step::Send(channel, message));
+        }
+    }
+
+    pub(super) fn ticket_of(&self, at: usize) -> Ticket {
+        let ticket = self.active[at].attempt.ticket;
+        ticket.expect("a running job has a ticket")
+    }
+
+    pub(super) fn enter(&mut self, cx: &Context<'_>, at: usize, stage: Stage) {
+        let job = &mut self.active[at];
+        (job.stage, job.changed_ms) = (stage, cx.now_ms);
+    }
+
+    fn log_job(&self, cx: &mut Context<'_>, at: usize, level: log::Level, what: &str) {
+        let job = &self.active[at];
+        let (id, slots) = (job.id, ranges_text(&job.slots, " "));
+        let text = match job.direction {
+            Direction::Export => format!("Export {id} of slots {slots} to {} {what}", job.target),
+            Direction::Import => format!("Import {id} of slots {slots} from {} {what}", job.source),
+        };
+        cx.note(level, text);
+    }
+}
+
+impl Context<'_> {
     /// Fails if the slots must not change hands now, because another node may be taking this node's place.
     pub(super) fn check_can_hand_off(&self) -> Handled {
-        if self.manual.is_running() {
+        if self.is_failing_over {
             return Err("A manual failover is in progress".to_owned());
         }
         match self.has_majority(|node| !node.flags.has(NodeFlags::PFAIL | NodeFlags::FAIL)) {
@@ -670,7 +773,7 @@ impl Cluster {
             .filter_map(|(_, node)| node.outbound)
             .collect::<Vec<_>>()
         {
-            self.send_gossip(link, Kind::Ping);
+            self.request(Request::Ping(link));
         }
     }
 
@@ -699,66 +802,6 @@ impl Cluster {
         })
     }
 
-    /// Adds a job with another node, and returns its index.
-    pub(super) fn add_job(
-        &mut self,
-        id: JobId,
-        (dialect, direction): (Dialect, Direction),
-        peer: NodeId,
-        slots: SlotSet,
-    ) -> usize {
-        let (source, target) = match direction {
-            Direction::Export => (self.my_id(), peer),
-            Direction::Import => (peer, self.my_id()),
-        };
-        // A Redis-dialect target retries under the same name.
-        let history = &mut self.jobs.history;
-        let earlier = history.iter().position(|job| job.id == id);
-        let earlier = earlier.and_then(|at| history.remove(at));
-        self.jobs.active.push(Job {
-            id,
-            dialect,
-            direction,
-            slots,
-            source,
-            target,
-            stage: Stage::Preparing,
-            error: String::new(),
-            retries: earlier.as_ref().map_or(0, |job| job.retries + 1),
-            progress: Progress::default(),
-            created_ms: earlier.map_or(self.now_ms, |job| job.created_ms),
-            started_ms: self.now_ms,
-            changed_ms: self.now_ms,
-            heard_ms: self.now_ms,
-            pause_ms: 0,
-            attempt: Default::default(),
-        });
-        let at = self.jobs.active.len() - 1;
-        self.note_job_start(self.jobs.active[at].is_automatic());
-        at
-    }
-
-    /// Begins an attempt, and marks the keys of its slots as copies.
-    pub(super) fn begin_attempt(&mut self, at: usize) -> Ticket {
-        let ticket = Ticket(self.jobs.number());
-        let job = &mut self.jobs.active[at];
-        job.attempt.ticket = Some(ticket);
-        (job.started_ms, job.heard_ms) = (self.now_ms, self.now_ms);
-        job.progress = Progress::default();
-        for slot in job.slots.iter() {
-            self.jobs.copies.insert(slot);
-        }
-        self.todo.map = true;
-        self.log_job(at, log::Level::Info, "started");
-        ticket
-    }
-
-    /// Tells the replicas that an attempt has begun.
-    pub(super) fn announce(&mut self, at: usize) {
-        self.jobs.active[at].attempt.is_announced = true;
-        self.notify_replicas(task_of(&self.jobs.active[at], None));
-    }
-
     /// Sends a notice in both dialects, since any kind of server may be a replica.
     fn notify_replicas(&mut self, task: Task) {
         if task.direction == Direction::Import {
@@ -770,55 +813,14 @@ impl Cluster {
         self.step(Step::Notify(Message::Task(Box::new(task))));
     }
 
-    pub(super) fn connect(&mut self, peer: NodeId, dialect: Dialect) -> Result<ChannelId, String> {
-        let key = self
-            .nodes
-            .find(&peer)
-            .ok_or("The other node is not known")?;
-        let (channel, node) = (ChannelId(self.jobs.number()), &self.nodes[key]);
-        self.step(Step::Connect {
-            channel,
-            ip: node.address.ip,
-            port: node.address.client_port(self.jobs.limits.tls),
-            secret: node.secret.filter(|_| dialect == Dialect::Redis),
-        });
-        Ok(channel)
-    }
-
     /// Whether a node is Redis 8. No other server announces an internal secret.
     pub(super) fn is_redis(&self, node: NodeId) -> bool {
         let key = self.nodes.find(&node);
         key.is_some_and(|key| self.nodes[key].secret.is_some())
     }
 
-    pub(super) fn send_on_main(&mut self, at: usize, message: Message) {
-        if let Some(channel) = self.jobs.active[at].attempt.main {
-            self.step(Step::Send(channel, message));
-        }
-    }
-
-    pub(super) fn ticket_of(&self, at: usize) -> Ticket {
-        let ticket = self.jobs.active[at].attempt.ticket;
-        ticket.expect("a running job has a ticket")
-    }
-
-    pub(super) fn enter(&mut self, at: usize, stage: Stage) {
-        let job = &mut self.jobs.active[at];
-        (job.stage, job.changed_ms) = (stage, self.now_ms);
-    }
-
     pub(super) fn step(&mut self, step: Step) {
         self.act(Action::Migration(Box::new(step)));
-    }
-
-    fn log_job(&mut self, at: usize, level: log::Level, what: &str) {
-        let job = &self.jobs.active[at];
-        let (id, slots) = (job.id, ranges_text(&job.slots, " "));
-        let text = match job.direction {
-            Direction::Export => format!("Export {id} of slots {slots} to {} {what}", job.target),
-            Direction::Import => format!("Import {id} of slots {slots} from {} {what}", job.source),
-        };
-        self.note(level, text);
     }
 }
 

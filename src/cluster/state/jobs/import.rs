@@ -6,7 +6,9 @@ use crate::cluster::migration::wire::{ESTABLISHED, SNAPSHOT_FOLLOWS, SYNC_ACCEPT
 use crate::cluster::migration::{
     ChannelId, Dialect, Direction, Event, Job, JobId, Message, Outcome, Stage, Step,
 };
-use crate::cluster::{Cluster, NodeId, SlotSet};
+use crate::cluster::state::context::Request;
+use crate::cluster::state::{Context, Jobs};
+use crate::cluster::{NodeId, SlotSet};
 use crate::resp::ErrorReply;
 
 /// How long the handoff waits for the disk and the replicas. Replication is asynchronous, so a slow replica must not prevent it.
@@ -16,13 +18,15 @@ const HANDOFF_WAIT_MS: i64 = 800;
 /// Valkey 9 keeps writes paused for at least this long after its grant, whatever its configuration.
 const VALKEY_PAUSE_MS: i64 = 2 * SECOND_MS;
 
-impl Cluster {
+impl Jobs {
     /// CLUSTER MIGRATION IMPORT. Returns the name of the job.
-    pub fn import_slots(&mut self, now_ms: i64, slots: SlotSet) -> Result<JobId, ErrorReply> {
-        self.now_ms = now_ms;
-        self.check_can_migrate(Dialect::Redis, 1)?;
+    pub fn import_slots(
+        &mut self,
+        cx: &mut Context<'_>,
+        slots: SlotSet,
+    ) -> Result<JobId, ErrorReply> {
+        self.check_can_migrate(cx, Dialect::Redis, 1)?;
         let imports = self
-            .jobs
             .active
             .iter()
             .filter(|job| job.direction == Direction::Import);
@@ -32,104 +36,108 @@ impl Cluster {
                 return Err(ErrorReply::overlapping_import(first, last));
             }
         }
-        let source = self.source_of(&slots)?;
+        let source = cx.source_of(&slots)?;
         // Replicas that are Redis servers follow one job at a time.
-        let mut jobs = self.jobs.active.iter();
+        let mut jobs = self.active.iter();
         if let Some(at) = jobs.position(|job| job.dialect == Dialect::Redis) {
-            if self.jobs.active[at].is_running() {
+            if self.active[at].is_running() {
                 return Err(ErrorReply::TARGET_IS_BUSY);
             }
             self.end_job(
+                cx,
                 at,
                 Outcome::Cancelled,
                 "Cancelled due to new import requested",
             );
         }
-        let id = JobId::random(&mut self.random);
-        let at = self.add_job(id, (Dialect::Redis, Direction::Import), source, slots);
-        self.prepare_import(at);
+        let id = JobId::random(cx.random);
+        let at = self.add_job(cx, id, (Dialect::Redis, Direction::Import), source, slots);
+        self.prepare_import(cx, at);
         Ok(id)
-    }
-
-    fn source_of(&self, slots: &SlotSet) -> Result<NodeId, ErrorReply> {
-        match self.owner_for(Dialect::Redis, slots)? {
-            owner if owner == self.myself => Err(ErrorReply::ALREADY_OWNER_OF_SLOTS),
-            owner => Ok(self.nodes[owner].id),
-        }
     }
 
     /// A Valkey-dialect source offers slots.
     pub(super) fn accept_import(
         &mut self,
+        cx: &mut Context<'_>,
         channel: ChannelId,
         source: NodeId,
         id: JobId,
         slots: SlotSet,
     ) -> Result<(), ErrorReply> {
-        self.check_can_migrate(Dialect::Valkey, 1)?;
-        let key = self.nodes.find(&source).ok_or(ErrorReply::UNKNOWN_SOURCE)?;
-        if key == self.myself {
+        self.check_can_migrate(cx, Dialect::Valkey, 1)?;
+        let key = cx.nodes.find(&source).ok_or(ErrorReply::UNKNOWN_SOURCE)?;
+        if key == cx.myself {
             return Err(ErrorReply::SOURCE_IS_TARGET);
         }
-        if self.owner_for(Dialect::Valkey, &slots)? != key {
+        if cx.owner_for(Dialect::Valkey, &slots)? != key {
             return Err(ErrorReply::OWNERS_DIFFER);
         }
-        if slots.iter().any(|slot| self.jobs.includes(slot)) {
+        if slots.iter().any(|slot| self.includes(slot)) {
             return Err(ErrorReply::ALREADY_IMPORTING);
         }
-        let at = self.add_job(id, (Dialect::Valkey, Direction::Import), source, slots);
-        self.jobs.active[at].attempt.main = Some(channel);
-        self.prepare_import(at);
+        let at = self.add_job(cx, id, (Dialect::Valkey, Direction::Import), source, slots);
+        self.active[at].attempt.main = Some(channel);
+        self.prepare_import(cx, at);
         Ok(())
     }
 
     /// Begins an attempt. The slots are marked in nodes.conf before the first key arrives, so that a restart deletes their keys.
-    fn prepare_import(&mut self, at: usize) {
-        let ticket = self.begin_attempt(at);
-        self.save_durably();
-        self.step(Step::Trim(ticket, self.jobs.active[at].slots.clone()));
-        self.enter(at, Stage::Preparing);
+    fn prepare_import(&mut self, cx: &mut Context<'_>, at: usize) {
+        let ticket = self.begin_attempt(cx, at);
+        cx.save_durably();
+        cx.step(Step::Trim(ticket, self.active[at].slots.clone()));
+        self.enter(cx, at, Stage::Preparing);
     }
 
-    pub(super) fn on_import_event(&mut self, at: usize, event: &Event) -> Handled {
-        let (job, ticket) = (&self.jobs.active[at], self.ticket_of(at));
+    pub(super) fn on_import_event(
+        &mut self,
+        cx: &mut Context<'_>,
+        at: usize,
+        event: &Event,
+    ) -> Handled {
+        let (job, ticket) = (&self.active[at], self.ticket_of(at));
         match (job.stage, event) {
             (Stage::Preparing, Event::Trimmed) => {
                 let (source, main) = (job.source, job.attempt.main);
-                self.step(Step::Import {
+                cx.step(Step::Import {
                     ticket,
                     slots: job.slots.clone(),
                     // A deployment may already have given this node a newer version.
-                    keeps_functions: job.is_automatic() && self.me().slot_count > 0,
+                    keeps_functions: job.is_automatic() && cx.me().slot_count > 0,
                 });
-                self.announce(at);
+                self.announce(cx, at);
                 if let Some(channel) = main {
-                    self.step(Step::Receive(ticket, channel));
-                    self.send_on_main(at, Message::Status(ESTABLISHED.to_owned()));
-                    self.enter(at, Stage::Snapshot);
+                    cx.step(Step::Receive(ticket, channel));
+                    self.send_on_main(cx, at, Message::Status(ESTABLISHED.to_owned()));
+                    self.enter(cx, at, Stage::Snapshot);
                 } else {
-                    self.jobs.active[at].attempt.main = Some(self.connect(source, Dialect::Redis)?);
-                    if self.is_redis(source) {
-                        self.jobs.active[at].attempt.awaits_settings = true;
-                        self.send_on_main(at, Message::AskSettings);
+                    self.active[at].attempt.main =
+                        Some(self.connect(cx, source, Dialect::Redis)?);
+                    if cx.is_redis(source) {
+                        self.active[at].attempt.awaits_settings = true;
+                        self.send_on_main(cx, at, Message::AskSettings);
                     }
-                    self.send_on_main(at, Message::Introduce(self.my_id()));
-                    self.enter(at, Stage::Introducing);
+                    self.send_on_main(cx, at, Message::Introduce(cx.my_id()));
+                    self.enter(cx, at, Stage::Introducing);
                 }
             }
-            (Stage::Securing, Event::Secured) => self.request_pause(at),
-            (Stage::Granted, Event::Sealed) if self.is_lossless() => {
-                self.step(Step::Commit(ticket))
-            }
-            (Stage::Granted, Event::Sealed | Event::Committed) => self.take_over_slots(at)?,
+            (Stage::Securing, Event::Secured) => self.request_pause(cx, at),
+            (Stage::Granted, Event::Sealed) if cx.is_lossless() => cx.step(Step::Commit(ticket)),
+            (Stage::Granted, Event::Sealed | Event::Committed) => self.take_over_slots(cx, at)?,
             _ => {}
         }
         Ok(())
     }
 
-    pub(super) fn on_import_message(&mut self, at: usize, message: Message) -> Handled {
+    pub(super) fn on_import_message(
+        &mut self,
+        cx: &mut Context<'_>,
+        at: usize,
+        message: Message,
+    ) -> Handled {
         let ticket = self.ticket_of(at);
-        let job = &mut self.jobs.active[at];
+        let job = &mut self.active[at];
         let (id, source) = (job.id, job.source);
         match (job.dialect, job.stage, message) {
             (Dialect::Redis, Stage::Introducing, Message::Settings(settings)) => {
@@ -144,51 +152,51 @@ impl Cluster {
             }
             (Dialect::Redis, Stage::Introducing, Message::Status(_)) => {
                 let request = Message::Sync(id, job.slots.clone());
-                self.jobs.active[at].attempt.accepts_refusal = !self.is_redis(source);
-                self.send_on_main(at, request);
-                self.enter(at, Stage::Proposing);
+                self.active[at].attempt.accepts_refusal = !cx.is_redis(source);
+                self.send_on_main(cx, at, request);
+                self.enter(cx, at, Stage::Proposing);
             }
             (Dialect::Redis, Stage::Proposing, Message::Status(status))
                 if status.starts_with(SYNC_ACCEPTED) =>
             {
-                let channel = self.connect(source, Dialect::Redis)?;
-                self.jobs.active[at].attempt.snapshot = Some(channel);
-                self.step(Step::Receive(ticket, channel));
-                self.step(Step::Send(channel, Message::OpenSnapshot(id)));
-                self.enter(at, Stage::Opening);
+                let channel = self.connect(cx, source, Dialect::Redis)?;
+                self.active[at].attempt.snapshot = Some(channel);
+                cx.step(Step::Receive(ticket, channel));
+                cx.step(Step::Send(channel, Message::OpenSnapshot(id)));
+                self.enter(cx, at, Stage::Opening);
             }
             (Dialect::Redis, Stage::Opening, Message::Status(status))
                 if status.starts_with(SNAPSHOT_FOLLOWS) =>
             {
-                self.enter(at, Stage::Snapshot);
+                self.enter(cx, at, Stage::Snapshot);
             }
             (_, Stage::Snapshot, Message::SnapshotEnd) => {
                 if let (Some(main), Some(snapshot)) =
                     (job.attempt.main, job.attempt.snapshot.take())
                 {
                     job.progress.offset = 0;
-                    self.step(Step::Close(snapshot));
-                    self.step(Step::Receive(ticket, main));
+                    cx.step(Step::Close(snapshot));
+                    cx.step(Step::Receive(ticket, main));
                 }
-                self.step(Step::Secure(ticket));
-                self.enter(at, Stage::Securing);
+                cx.step(Step::Secure(ticket));
+                self.enter(cx, at, Stage::Securing);
             }
             (Dialect::Valkey, Stage::Snapshot, Message::Status(_)) => {
                 job.attempt.accepts_refusal = true
             }
             (Dialect::Valkey, Stage::Streaming, Message::Paused) => {
-                self.jobs.active[at].attempt.source_epoch = self.source_epoch(at);
-                self.send_on_main(at, Message::RequestTakeover);
-                self.enter(at, Stage::Paused);
+                self.active[at].attempt.source_epoch = self.source_epoch(cx, at);
+                self.send_on_main(cx, at, Message::RequestTakeover);
+                self.enter(cx, at, Stage::Paused);
             }
             (Dialect::Redis, Stage::Streaming, Message::GrantedAfter(ms)) => {
                 job.attempt.granted_after_ms = Some(ms);
             }
             (Dialect::Valkey, Stage::Paused, Message::Granted)
             | (Dialect::Redis, Stage::Streaming, Message::StreamEnd) => {
-                self.jobs.active[at].attempt.paused_ms = self.earliest_pause_ms(at);
-                self.step(Step::Seal(ticket));
-                self.enter(at, Stage::Granted);
+                self.active[at].attempt.paused_ms = self.earliest_pause_ms(cx, at);
+                cx.step(Step::Seal(ticket));
+                self.enter(cx, at, Stage::Granted);
             }
             (_, _, message) => return Err(unexpected(&message)),
         }
@@ -196,41 +204,41 @@ impl Cluster {
     }
 
     /// Tells the source that this node has the snapshot.
-    fn request_pause(&mut self, at: usize) {
-        let source_epoch = self.source_epoch(at);
-        let job = &mut self.jobs.active[at];
+    fn request_pause(&mut self, cx: &mut Context<'_>, at: usize) {
+        let source_epoch = self.source_epoch(cx, at);
+        let job = &mut self.active[at];
         job.attempt.source_epoch = source_epoch;
         match job.dialect {
-            Dialect::Redis => self.acknowledge(at),
-            Dialect::Valkey => self.send_on_main(at, Message::RequestPause),
+            Dialect::Redis => self.acknowledge(cx, at),
+            Dialect::Valkey => self.send_on_main(cx, at, Message::RequestPause),
         }
-        self.enter(at, Stage::Streaming);
+        self.enter(cx, at, Stage::Streaming);
     }
 
-    fn acknowledge(&mut self, at: usize) {
+    fn acknowledge(&mut self, cx: &mut Context<'_>, at: usize) {
         let lag_max = self.source_lag_max(at);
-        let job = &mut self.jobs.active[at];
+        let job = &mut self.active[at];
         let offset = job.attempt.applied.max(job.progress.offset);
         job.attempt.applied = offset;
-        job.attempt.acks.add(offset, self.now_ms, lag_max);
-        self.send_on_main(at, Message::Applied(offset));
+        job.attempt.acks.add(offset, cx.now_ms, lag_max);
+        self.send_on_main(cx, at, Message::Applied(offset));
     }
 
     /// The lag at which a Redis-dialect source pauses writes.
     fn source_lag_max(&self, at: usize) -> u64 {
-        let settings = self.jobs.active[at].attempt.source_settings;
-        settings.map_or(self.jobs.limits.unapplied_max, |it| it.unapplied_max)
+        let settings = self.active[at].attempt.source_settings;
+        settings.map_or(self.limits.unapplied_max, |it| it.unapplied_max)
     }
 
     /// On the grant: the earliest time at which the source's pause timeout can have started. The grant may have been delayed for
     /// any time, in the network or on this node, so the result derives from the send time of a message that caused it.
-    fn earliest_pause_ms(&mut self, at: usize) -> i64 {
+    fn earliest_pause_ms(&mut self, cx: &Context<'_>, at: usize) -> i64 {
         let lag_max = self.source_lag_max(at);
-        let job = &mut self.jobs.active[at];
+        let job = &mut self.active[at];
         let requested_ms = job.changed_ms; // the stage began with REQUEST-FAILOVER, or with the first ACK
         match (job.dialect, job.attempt.granted_after_ms) {
             (Dialect::Valkey, _) => requested_ms,
-            (Dialect::Redis, Some(ms)) => requested_ms.saturating_add(ms.max(0)).min(self.now_ms),
+            (Dialect::Redis, Some(ms)) => requested_ms.saturating_add(ms.max(0)).min(cx.now_ms),
             (Dialect::Redis, None) => {
                 let sent_ms = job.attempt.acks.earliest_ms(job.progress.offset, lag_max);
                 sent_ms.unwrap_or(requested_ms)
@@ -239,103 +247,102 @@ impl Cluster {
     }
 
     /// Whether half of the source's pause may have passed. The other half is for the claim to reach the source.
-    fn is_too_late(&self, job: &Job) -> bool {
+    fn is_too_late(&self, cx: &Context<'_>, job: &Job) -> bool {
         let attempt = &job.attempt;
         let source_timeout_ms = match job.dialect {
             Dialect::Redis => attempt.source_settings.map(|it| it.pause_timeout_ms),
             Dialect::Valkey => (!attempt.accepts_refusal).then_some(VALKEY_PAUSE_MS),
         };
-        self.is_stale(attempt.paused_ms)
-            || source_timeout_ms.is_some_and(|ms| self.now_ms - attempt.paused_ms > ms / 2)
+        self.is_stale(cx, attempt.paused_ms)
+            || source_timeout_ms.is_some_and(|ms| cx.now_ms - attempt.paused_ms > ms / 2)
     }
 
-    fn source_epoch(&self, at: usize) -> u64 {
-        let key = self.nodes.find(&self.jobs.active[at].source);
-        key.map_or(0, |key| self.nodes[key].config_epoch)
+    fn source_epoch(&self, cx: &Context<'_>, at: usize) -> u64 {
+        let key = cx.nodes.find(&self.active[at].source);
+        key.map_or(0, |key| cx.nodes[key].config_epoch)
     }
 
     /// Whether so much time has passed that the source may have resumed writes.
-    pub(super) fn is_stale(&self, since_ms: i64) -> bool {
-        self.now_ms - since_ms > (self.jobs.limits.pause_timeout_ms / 2).max(SECOND_MS / 2)
+    pub(super) fn is_stale(&self, cx: &Context<'_>, since_ms: i64) -> bool {
+        cx.now_ms - since_ms > (self.limits.pause_timeout_ms / 2).max(SECOND_MS / 2)
     }
 
-    fn take_over_slots(&mut self, at: usize) -> Handled {
-        self.jobs.active[at].attempt.is_sealed = true;
-        if self.jobs.prevents_takeover {
+    fn take_over_slots(&mut self, cx: &mut Context<'_>, at: usize) -> Handled {
+        self.active[at].attempt.is_sealed = true;
+        if self.prevents_takeover {
             return Ok(());
         }
-        if self.is_lossless() {
-            return self.complete_handoff(at);
+        if cx.is_lossless() {
+            return self.complete_handoff(cx, at);
         }
-        self.check_can_hand_off()?;
+        cx.check_can_hand_off()?;
         // A new epoch would beat the claim of a node to which this one has granted other slots.
-        if self.jobs.has_granted() {
-            let job = &self.jobs.active[at];
+        if self.has_granted() {
+            let job = &self.active[at];
             let wait_ms = HANDOFF_WAIT_MS / if job.target < job.source { 2 } else { 1 };
-            return match self.now_ms - job.changed_ms < wait_ms {
+            return match cx.now_ms - job.changed_ms < wait_ms {
                 true => Ok(()), // the next tick tries again
                 false => Err(TARGET_HANDS_OFF.to_owned()),
             };
         }
-        let job = &self.jobs.active[at];
-        if self.is_too_late(job) {
+        let job = &self.active[at];
+        if self.is_too_late(cx, job) {
             return Err("The source may have resumed writes before the takeover".to_owned());
         }
         // A Slotwise source that gives up waiting takes a new epoch. For other servers, a new epoch says nothing about this job.
-        if job.attempt.accepts_refusal && job.attempt.source_epoch != self.source_epoch(at) {
+        if job.attempt.accepts_refusal && job.attempt.source_epoch != self.source_epoch(cx, at) {
             return Err(SOURCE_EPOCH_CHANGED.to_owned());
         }
-        let (source, takeover) = (job.source, Takeover::of(job, self.now_ms));
-        for slot in takeover.slots.iter() {
-            self.unbind(slot);
-            self.bind(slot, self.myself);
-        }
-        self.jobs.takeovers.push(takeover);
-        // Always a new epoch: voters then refuse a replica of this node that does not know of the slots, and send it an UPDATE.
-        self.current_epoch = self.highest_epoch();
-        self.me_mut().config_epoch = self.next_epoch();
-        self.end_job(at, Outcome::Completed, "");
-        self.check_health();
-        // The cores must serve the slots before any node redirects clients here.
-        self.publish_map();
-        self.broadcast_pong();
-        self.ping(|node| node.id == source);
+        let (source, takeover) = (job.source, Takeover::of(job, cx.now_ms));
+        cx.request(Request::ClaimSlots(Box::new(takeover.slots.clone())));
+        self.takeovers.push(takeover);
+        self.end_job(cx, at, Outcome::Completed, "");
+        cx.ping(|node| node.id == source);
         Ok(())
     }
 
-    pub(super) fn tick_import(&mut self, at: usize) {
-        let job = &self.jobs.active[at];
-        let waited_ms = self.now_ms - job.changed_ms;
+    pub(super) fn tick_import(&mut self, cx: &mut Context<'_>, at: usize) {
+        let job = &self.active[at];
+        let waited_ms = cx.now_ms - job.changed_ms;
         match job.stage {
-            Stage::Retrying if waited_ms >= SECOND_MS => self.retry_import(at),
-            Stage::Securing if waited_ms >= SECURE_MS_MAX => self.request_pause(at),
+            Stage::Retrying if waited_ms >= SECOND_MS => self.retry_import(cx, at),
+            Stage::Securing if waited_ms >= SECURE_MS_MAX => self.request_pause(cx, at),
             // After a stall of this process, a STREAM-EOF in the socket may be older than the source's pause timeout.
-            Stage::Streaming if self.is_stale(self.jobs.ticked_ms.max(job.changed_ms)) => {
-                self.fail_job(at, "This node was stalled during the handoff");
+            Stage::Streaming if self.is_stale(cx, self.ticked_ms.max(job.changed_ms)) => {
+                self.fail_job(cx, at, "This node was stalled during the handoff");
             }
-            Stage::Streaming if job.dialect == Dialect::Redis => self.acknowledge(at),
+            Stage::Streaming if job.dialect == Dialect::Redis => self.acknowledge(cx, at),
             Stage::Granted if job.attempt.is_sealed => {
-                let handled = self.take_over_slots(at);
-                self.conclude(at, handled);
+                let handled = self.take_over_slots(cx, at);
+                self.conclude(cx, at, handled);
             }
             _ => {}
         }
     }
 
-    fn retry_import(&mut self, at: usize) {
-        let slots = &self.jobs.active[at].slots;
-        let checked = self.check_can_migrate(Dialect::Redis, 0);
-        match checked.and_then(|()| self.source_of(slots)) {
+    fn retry_import(&mut self, cx: &mut Context<'_>, at: usize) {
+        let slots = &self.active[at].slots;
+        let checked = self.check_can_migrate(cx, Dialect::Redis, 0);
+        match checked.and_then(|()| cx.source_of(slots)) {
             Ok(source) => {
-                let job = &mut self.jobs.active[at];
+                let job = &mut self.active[at];
                 (job.source, job.retries) = (source, job.retries + 1);
-                self.prepare_import(at);
+                self.prepare_import(cx, at);
             }
             Err(error) => {
                 let error = String::from_utf8_lossy(error.as_bytes());
                 let reason = format!("Cancelled due to {}", error.trim_start_matches("ERR "));
-                self.end_job(at, Outcome::Cancelled, &reason);
+                self.end_job(cx, at, Outcome::Cancelled, &reason);
             }
+        }
+    }
+}
+
+impl Context<'_> {
+    fn source_of(&self, slots: &SlotSet) -> Result<NodeId, ErrorReply> {
+        match self.owner_for(Dialect::Redis, slots)? {
+            owner if owner == self.myself => Err(ErrorReply::ALREADY_OWNER_OF_SLOTS),
+            owner => Ok(self.nodes[owner].id),
         }
     }
 }

@@ -5,44 +5,48 @@
 
 use super::common::SECOND_MS;
 use crate::base::slot::Slot;
+use crate::cluster::SlotSet;
 use crate::cluster::migration::{Dialect, JobId};
-use crate::cluster::state::NodeKey;
-use crate::cluster::{Cluster, SlotSet};
+use crate::cluster::state::{Context, Jobs, NodeKey};
 
-impl Cluster {
+impl Jobs {
     /// Marks the keys of lost slots as copies. A slot that has moved key by key has left none.
-    pub(in crate::cluster::state) fn note_lost_slots(&mut self, claimer: NodeKey, slots: &SlotSet) {
-        let is_unplanned =
-            |slot: &Slot| !self.migrating.contains_key(slot) && !self.jobs.includes(*slot);
+    pub(in crate::cluster::state) fn note_lost_slots(
+        &mut self,
+        cx: &mut Context<'_>,
+        claimer: NodeKey,
+        slots: &SlotSet,
+    ) {
+        let is_unplanned = |slot: &Slot| !cx.migrating.contains_key(slot) && !self.includes(*slot);
         let slots: SlotSet = slots.iter().filter(is_unplanned).collect();
-        let is_of_group = self.nodes[claimer].shard_id == self.me().shard_id;
-        if self.me().is_replica() {
+        let is_of_group = cx.nodes[claimer].shard_id == cx.me().shard_id;
+        if cx.me().is_replica() {
             if !is_of_group {
-                self.track_leftovers(&slots);
+                self.track_leftovers(cx, &slots);
             }
             return;
         }
-        self.jobs.copies = self.jobs.copies.iter().chain(slots.iter()).collect();
+        self.copies = self.copies.iter().chain(slots.iter()).collect();
         // A node keeps its shard ID after CLUSTER RESET SOFT, so only the loss of most slots at once shows a failover.
-        if is_of_group && (1..=slots.len()).contains(&self.me().slot_count) {
-            self.jobs.rejoin_ms = Some(self.now_ms);
+        if is_of_group && (1..=slots.len()).contains(&cx.me().slot_count) {
+            self.rejoin_ms = Some(cx.now_ms);
         }
     }
 
     /// On a replaced primary: starts the migration of its remaining slots, and repeats it until it succeeds.
-    pub(super) fn rejoin_group(&mut self) {
-        if self.me().slot_count == 0 {
-            self.jobs.rejoin_ms = None;
+    pub(super) fn rejoin_group(&mut self, cx: &mut Context<'_>) {
+        if cx.me().slot_count == 0 {
+            self.rejoin_ms = None;
         }
-        if self.jobs.rejoin_ms.is_none_or(|at_ms| self.now_ms < at_ms)
-            || !self.jobs.active.is_empty()
-            || !self.jobs.held().is_empty()
-            || self.check_can_migrate(Dialect::Valkey, 1).is_err()
+        if self.rejoin_ms.is_none_or(|at_ms| cx.now_ms < at_ms)
+            || !self.active.is_empty()
+            || !self.held().is_empty()
+            || self.check_can_migrate(cx, Dialect::Valkey, 1).is_err()
         {
             return;
         }
-        let me = self.me();
-        let peers = self.nodes.iter().map(|(_, node)| node).filter(|node| {
+        let me = cx.me();
+        let peers = cx.nodes.iter().map(|(_, node)| node).filter(|node| {
             node.shard_id == me.shard_id
                 && node.id != me.id
                 && node.is_voter()
@@ -52,12 +56,12 @@ impl Cluster {
             .max_by_key(|node| node.config_epoch)
             .map(|node| node.id)
         else {
-            self.jobs.rejoin_ms = None;
+            self.rejoin_ms = None;
             return;
         };
-        let (slots, id) = (me.slots.clone(), JobId::random(&mut self.random));
-        self.jobs.rejoin_ms = Some(self.now_ms + self.settings.timeout_ms().max(SECOND_MS));
-        self.note(log::Level::Warn, format!("Node {successor} has replaced this primary without all of its slots. Moving the others there."));
-        self.begin_export(id, successor, slots, None);
+        let (slots, id) = (me.slots.clone(), JobId::random(cx.random));
+        self.rejoin_ms = Some(cx.now_ms + cx.settings.timeout_ms().max(SECOND_MS));
+        cx.note(log::Level::Warn, format!("Node {successor} has replaced this primary without all of its slots. Moving the others there."));
+        self.begin_export(cx, id, successor, slots, None);
     }
 }

@@ -5,25 +5,15 @@
 //! service or deletes keys before the record shows the outcome.
 
 use super::common::Handled;
-use crate::cluster::Cluster;
 use crate::cluster::lossless::change::Change;
 use crate::cluster::lossless::record::Handoff;
 use crate::cluster::migration::{Direction, Job, Outcome, Stage};
+use crate::cluster::state::{Context, Jobs};
 
-impl Cluster {
-    fn is_handoff_open(&self, job: &Job) -> bool {
-        self.record()
-            .is_some_and(|record| record.handoffs.iter().any(|open| open.job == job.id))
-    }
-
-    /// Whether an import has to wait before it asks for the handoff, because the record has no group for this node yet.
-    pub fn lacks_group(&self) -> bool {
-        self.is_lossless() && self.led_group().is_none()
-    }
-
+impl Jobs {
     /// On the source, with its grant.
-    pub(super) fn open_handoff(&mut self, at: usize) {
-        let job = &mut self.jobs.active[at];
+    pub(super) fn open_handoff(&mut self, cx: &mut Context<'_>, at: usize) {
+        let job = &mut self.active[at];
         job.attempt.is_recorded = true;
         let handoff = Handoff {
             job: job.id,
@@ -31,82 +21,84 @@ impl Cluster {
             target: job.target,
             slots: job.slots.clone(),
         };
-        self.propose(Change::OpenHandoff(handoff));
+        cx.propose(Change::OpenHandoff(handoff));
     }
 
     /// On the target, when its group has all keys.
-    pub(super) fn complete_handoff(&mut self, at: usize) -> Handled {
-        let job = &self.jobs.active[at];
+    pub(super) fn complete_handoff(&mut self, cx: &mut Context<'_>, at: usize) -> Handled {
+        let job = &self.active[at];
         if job.attempt.is_recorded {
             return Ok(());
         }
-        if self.is_handoff_open(job) {
-            self.propose(Change::CompleteHandoff(job.id));
-            self.jobs.active[at].attempt.is_recorded = true;
-        } else if self.now_ms - job.changed_ms > self.jobs.limits.pause_timeout_ms {
+        if cx.is_handoff_open(job) {
+            cx.propose(Change::CompleteHandoff(job.id));
+            self.active[at].attempt.is_recorded = true;
+        } else if cx.now_ms - job.changed_ms > self.limits.pause_timeout_ms {
             return Err("The source has not recorded the handoff".to_owned());
         }
         Ok(())
     }
 
     /// Returns true if the job cannot fail yet, because the record decides its outcome. The handoff is cancelled if it is still open.
-    pub(super) fn defers_failure(&mut self, at: usize, reason: &str) -> bool {
-        let job = &mut self.jobs.active[at];
+    pub(super) fn defers_failure(&mut self, cx: &mut Context<'_>, at: usize, reason: &str) -> bool {
+        let job = &mut self.active[at];
         if !job.attempt.is_recorded {
             return false;
         }
         if job.attempt.failure.is_none() {
             job.attempt.failure = Some(reason.to_owned());
             let id = job.id;
-            self.propose(Change::CancelHandoff(id));
+            cx.propose(Change::CancelHandoff(id));
         }
         true
     }
 
     /// Continues a job after a change of the record. Returns false if the record has no part in it.
-    pub(super) fn follow_record(&mut self, at: usize) -> bool {
-        let job = &self.jobs.active[at];
+    pub(super) fn follow_record(&mut self, cx: &mut Context<'_>, at: usize) -> bool {
+        let job = &self.active[at];
         if !job.attempt.is_recorded {
             if job.stage == Stage::Granted
                 && job.attempt.is_sealed
-                && !self.jobs.prevents_takeover
-                && self.is_handoff_open(job)
+                && !self.prevents_takeover
+                && cx.is_handoff_open(job)
             {
-                let handled = self.complete_handoff(at);
-                self.conclude(at, handled);
+                let handled = self.complete_handoff(cx, at);
+                self.conclude(cx, at, handled);
                 return true;
             }
             return false;
         }
-        let is_undecided = self.is_pending(|change| match change {
-            Change::OpenHandoff(handoff) => handoff.job == job.id,
-            Change::CompleteHandoff(id) => *id == job.id,
-            _ => false,
-        });
-        if (is_undecided || self.is_handoff_open(job)) && self.led_group().is_some() {
+        let is_undecided = cx.proposed_handoffs.contains(&job.id);
+        if (is_undecided || cx.is_handoff_open(job)) && cx.leads_group {
             return true;
         }
-        let group = self.primary_of(self.myself);
-        let is_here = self
-            .sole_owner(&job.slots)
-            .is_ok_and(|owner| owner == group);
+        let group = cx.primary_of(cx.myself);
+        let is_here = cx.sole_owner(&job.slots).is_ok_and(|owner| owner == group);
         let is_import = job.direction == Direction::Import;
-        let attempt = &mut self.jobs.active[at].attempt;
+        let attempt = &mut self.active[at].attempt;
         attempt.is_recorded = false;
         let reason = attempt
             .failure
             .take()
             .unwrap_or("The handoff was cancelled by a failover or a timeout".to_owned());
-        if is_here && !is_import && !self.is_lossless() {
+        if is_here && !is_import && !cx.is_lossless() {
             return false; // the mode was turned off, so the target may take the slots by gossip
         }
         if is_here == is_import {
-            self.end_job(at, Outcome::Completed, "");
-        } else if is_import && self.me().is_primary() {
-            self.fail_job(at, &reason);
+            self.end_job(cx, at, Outcome::Completed, "");
+        } else if is_import && cx.me().is_primary() {
+            self.fail_job(cx, at, &reason);
         } else {
-            self.end_job(at, Outcome::Failed, &reason);
+            self.end_job(cx, at, Outcome::Failed, &reason);
         }
         true
+    }
+}
+
+impl Context<'_> {
+    fn is_handoff_open(&self, job: &Job) -> bool {
+        self.record
+            .as_ref()
+            .is_some_and(|record| record.handoffs.iter().any(|open| open.job == job.id))
     }
 }

@@ -3,8 +3,9 @@
 
 use super::common::UPDATE_WAIT_MS;
 use crate::cluster::migration::Job;
-use crate::cluster::state::NodeKey;
-use crate::cluster::{Cluster, NodeId, SlotSet};
+use crate::cluster::state::context::Request;
+use crate::cluster::state::{Context, Jobs, NodeKey};
+use crate::cluster::{NodeId, SlotSet};
 
 /// Slots that this node has taken, and that their source may still claim.
 pub(super) struct Takeover {
@@ -30,64 +31,66 @@ impl Takeover {
     }
 }
 
-impl Cluster {
+impl Jobs {
     /// Ends the takeovers that `sender` has accepted.
     pub(in crate::cluster::state) fn confirm_takeovers(
         &mut self,
+        cx: &mut Context<'_>,
         sender: NodeKey,
         claimed: &SlotSet,
     ) {
-        let (id, before) = (self.nodes[sender].id, self.jobs.takeovers.len());
-        self.jobs
-            .takeovers
+        let (id, before) = (cx.nodes[sender].id, self.takeovers.len());
+        self.takeovers
             .retain(|it| it.source != id || it.slots.iter().any(|slot| claimed.contains(slot)));
-        self.todo.map |= self.jobs.takeovers.len() != before;
+        cx.todo.map |= self.takeovers.len() != before;
     }
 
     /// Without an answer from the source, writes begin when a majority has had time to contest the claim.
-    pub(super) fn tick_takeovers(&mut self) {
-        let mut takeovers = std::mem::take(&mut self.jobs.takeovers);
+    pub(super) fn tick_takeovers(&mut self, cx: &mut Context<'_>) {
+        let mut takeovers = std::mem::take(&mut self.takeovers);
         for it in takeovers.iter_mut().filter(|it| it.holds_writes) {
-            self.ping(|node| node.is_voter() || node.id == it.source);
-            if self.has_majority(|node| node.answered_ping_ms > it.taken_ms) {
-                it.confirmed_ms.get_or_insert(self.now_ms);
+            cx.ping(|node| node.is_voter() || node.id == it.source);
+            if cx.has_majority(|node| node.answered_ping_ms > it.taken_ms) {
+                it.confirmed_ms.get_or_insert(cx.now_ms);
             }
-            let is_lost = !it.slots.iter().any(|slot| self.me().slots.contains(slot));
+            let is_lost = !it.slots.iter().any(|slot| cx.me().slots.contains(slot));
             if is_lost
                 || it
                     .confirmed_ms
-                    .is_some_and(|ms| self.now_ms - ms >= UPDATE_WAIT_MS)
+                    .is_some_and(|ms| cx.now_ms - ms >= UPDATE_WAIT_MS)
             {
-                (it.holds_writes, self.todo.map) = (false, true);
+                (it.holds_writes, cx.todo.map) = (false, true);
             }
         }
-        takeovers.retain(|it| it.holds_writes || !self.is_stale(it.paused_ms));
-        self.jobs.takeovers = takeovers;
+        takeovers.retain(|it| it.holds_writes || !self.is_stale(cx, it.paused_ms));
+        self.takeovers = takeovers;
     }
 
     /// A source may have taken a new epoch just before its grant, for another migration or after a collision. It still holds its
     /// writers, while this node may have acknowledged writes. So this node outbids the source instead of returning the slots.
     pub(in crate::cluster::state) fn defend_takeovers(
         &mut self,
+        cx: &mut Context<'_>,
         claimer: NodeKey,
         epoch: u64,
         claimed: &SlotSet,
     ) {
         let is_contested = |slot| {
             claimed.contains(slot)
-                && self.owner(slot) == Some(self.myself)
-                && !self.jobs.includes(slot)
-                && !self.migrating.contains_key(&slot)
+                && cx.owner(slot) == Some(cx.myself)
+                && !self.includes(slot)
+                && !cx.migrating.contains_key(&slot)
         };
-        let must_win = self.jobs.takeovers.iter().any(|it| {
-            it.source == self.nodes[claimer].id
-                && !self.is_stale(it.paused_ms)
+        let must_win = self.takeovers.iter().any(|it| {
+            it.source == cx.nodes[claimer].id
+                && !self.is_stale(cx, it.paused_ms)
                 && it.slots.iter().any(is_contested)
         });
-        if must_win && epoch >= self.me().config_epoch {
-            self.current_epoch = self.highest_epoch().max(epoch);
-            self.me_mut().config_epoch = self.next_epoch();
-            self.todo.pong = true;
+        if must_win && epoch >= cx.me().config_epoch {
+            cx.request(Request::NewEpoch {
+                above: epoch,
+                skips: 0,
+            });
         }
     }
 }

@@ -200,7 +200,7 @@ impl Cluster {
             }
             self.advance_keeper();
             if self.todo.map {
-                self.check_jobs(); // a new record may let a migration propose its next step
+                self.with_jobs(self.now_ms, |jobs, cx| jobs.check_owners(cx)); // a new record may let a migration propose its next step
             }
         }
         self.broadcast_status_change();

@@ -141,9 +141,9 @@ impl Cluster {
         let migrating = resolve(own.map(|group| &group.migrating));
         let importing = resolve(own.map(|group| &group.importing));
         if (&migrating, &importing) != (&self.migrating, &self.importing) {
-            importing
-                .keys()
-                .for_each(|slot| self.forget_copies_in(*slot));
+            importing.keys().for_each(|slot| {
+                self.with_jobs(self.now_ms, |jobs, cx| jobs.forget_copies_in(cx, *slot))
+            });
             (self.migrating, self.importing) = (migrating, importing);
             self.save_by_tick();
         }

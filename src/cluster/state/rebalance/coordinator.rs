@@ -10,7 +10,7 @@ use crate::cluster::rebalance::history::{
     COOLDOWN_ROUNDS, History, Review, SMOOTHING_ROUNDS, Verdict,
 };
 use crate::cluster::rebalance::message::{Loads, Message, Move, Order, State, Status};
-use crate::cluster::state::Cluster;
+use crate::cluster::state::{Context, Jobs, Rebalancer};
 
 /// An order counts as lost when neither node has reported its job for this long, plus one poll.
 const ORDER_TIMEOUT_MS: i64 = 3000;
@@ -174,46 +174,54 @@ fn describe(
     )
 }
 
-impl Cluster {
+impl Rebalancer {
     /// Takes or leaves the role of the coordinator, and performs it.
-    pub(super) fn update_coordinator(&mut self) {
+    pub(super) fn update_coordinator(&mut self, cx: &mut Context<'_>, jobs: &mut Jobs) {
         // Before the first summaries, every node would elect itself.
         let is_informed = self
-            .rebalance
             .enabled_ms
-            .is_some_and(|at_ms| self.now_ms - at_ms > 2 * self.poll_ms());
-        let current = self.rebalance.coordinator.take();
-        if !(is_informed || current.is_some()) || self.elect_coordinator() != Some(self.my_id()) {
-            self.rebalance.has_changed |= current.is_some();
+            .is_some_and(|at_ms| cx.now_ms - at_ms > 2 * cx.poll_ms());
+        let current = self.coordinator.take();
+        if !(is_informed || current.is_some())
+            || self.elect_coordinator(cx.nodes) != Some(cx.my_id())
+        {
+            self.has_changed |= current.is_some();
             return;
         }
         let mut coordinator =
-            current.unwrap_or_else(|| Box::new(Coordinator::new(self.rebalance.inherited_run)));
-        let (state, reason) = self.coordinate(&mut coordinator);
+            current.unwrap_or_else(|| Box::new(Coordinator::new(self.inherited_run)));
+        let (state, reason) = self.coordinate(cx, jobs, &mut coordinator);
         if state != coordinator.state {
-            self.rebalance.has_changed = true;
-            self.note(
+            self.has_changed = true;
+            cx.note(
                 log::Level::Info,
                 format!("Rebalancer is {}: {reason}", state.name()),
             );
         }
         (coordinator.state, coordinator.reason) = (state, reason);
-        self.rebalance.coordinator = Some(coordinator);
+        self.coordinator = Some(coordinator);
     }
 
-    fn coordinate(&mut self, it: &mut Coordinator) -> (State, String) {
-        self.follow_job(it);
-        let has_new_round = self.advance_round(it);
-        let is_dry_run = self.participants().any(|(_, summary)| summary.is_dry_run);
+    fn coordinate(
+        &mut self,
+        cx: &mut Context<'_>,
+        jobs: &mut Jobs,
+        it: &mut Coordinator,
+    ) -> (State, String) {
+        self.follow_job(cx, it);
+        let has_new_round = self.advance_round(cx, jobs, it);
+        let is_dry_run = self
+            .participants(cx.nodes)
+            .any(|(_, summary)| summary.is_dry_run);
         let backoff = it
             .backoff
             .as_ref()
-            .filter(|backoff| backoff.until_ms > self.now_ms);
+            .filter(|backoff| backoff.until_ms > cx.now_ms);
         let obstacle = self
-            .obstacle()
+            .obstacle(cx)
             .or(backoff.map(|backoff| backoff.reason.clone()));
-        let pause_ms = self.manual_pause_ms(COOLDOWN_ROUNDS);
-        let (members, exclusion) = self.members();
+        let pause_ms = self.manual_pause_ms(cx, COOLDOWN_ROUNDS);
+        let (members, exclusion) = self.members(cx);
         if it.history.update_members(&members) {
             it.drop_plan();
             (it.round_ms, it.pending) = (None, None);
@@ -222,21 +230,19 @@ impl Cluster {
         } else if has_new_round
             && !it.is_executing
             && it.job.is_none()
-            && self.migrating_node().is_none()
+            && self.migrating_node(cx).is_none()
         {
-            let review = it.history.review(
-                &members,
-                self.settings.rebalance_cpu_threshold,
-                pause_ms == 0,
-            );
-            self.adopt_review(it, review, is_dry_run);
+            let review =
+                it.history
+                    .review(&members, cx.settings.rebalance_cpu_threshold, pause_ms == 0);
+            self.adopt_review(cx, it, review, is_dry_run);
         }
         if is_dry_run || pause_ms > 0 {
             it.history.run = None;
         }
-        let migrating = self.migrating_node();
+        let migrating = self.migrating_node(cx);
         if it.is_executing && it.job.is_none() && migrating.is_none() {
-            self.order_job(it);
+            self.order_job(cx, jobs, it);
         }
         let (state, reason) = it.explain();
         match (&it.job, obstacle, exclusion, migrating) {
@@ -263,8 +269,16 @@ impl Cluster {
     }
 
     /// Asks for loads when that is due. Returns whether a round has just been completed.
-    fn advance_round(&mut self, it: &mut Coordinator) -> bool {
-        let nodes: BTreeSet<NodeId> = self.participants().map(|(node, _)| node.id).collect();
+    fn advance_round(
+        &mut self,
+        cx: &mut Context<'_>,
+        jobs: &mut Jobs,
+        it: &mut Coordinator,
+    ) -> bool {
+        let nodes: BTreeSet<NodeId> = self
+            .participants(cx.nodes)
+            .map(|(node, _)| node.id)
+            .collect();
         let is_complete = it
             .pending
             .take_if(|pending| pending.is_disjoint(&nodes))
@@ -272,17 +286,23 @@ impl Cluster {
         it.history.rounds += u64::from(is_complete);
         if it
             .round_ms
-            .is_none_or(|at_ms| self.now_ms - at_ms >= self.settings.rebalance_interval_ms)
+            .is_none_or(|at_ms| cx.now_ms - at_ms >= cx.settings.rebalance_interval_ms)
         {
-            it.round_ms = Some(self.now_ms);
+            it.round_ms = Some(cx.now_ms);
             for node in it.pending.get_or_insert(nodes).iter() {
-                self.send_rebalance(*node, Message::Measure);
+                self.send(cx, jobs, *node, Message::Measure);
             }
         }
         is_complete
     }
 
-    fn adopt_review(&mut self, it: &mut Coordinator, review: Review, is_dry_run: bool) {
+    fn adopt_review(
+        &mut self,
+        cx: &mut Context<'_>,
+        it: &mut Coordinator,
+        review: Review,
+        is_dry_run: bool,
+    ) {
         // A dry run repeats nearly the same plan in every round.
         if !is_dry_run
             || it.review.verdict != Verdict::Move
@@ -295,33 +315,33 @@ impl Cluster {
                     describe(planned),
                     ranges_text(&planned.slots, " ")
                 );
-                self.note(log::Level::Info, text);
+                cx.note(log::Level::Info, text);
             }
         }
         it.is_executing = review.verdict == Verdict::Move && !is_dry_run;
         it.review = review;
     }
 
-    fn order_job(&mut self, it: &mut Coordinator) {
+    fn order_job(&mut self, cx: &mut Context<'_>, jobs: &mut Jobs, it: &mut Coordinator) {
         let transfer = it.history.first_job(&it.review.plan.moves[0]);
         let epoch = |id| {
-            self.nodes
+            cx.nodes
                 .find(&id)
-                .map_or(0, |key| self.nodes[key].config_epoch)
+                .map_or(0, |key| cx.nodes[key].config_epoch)
         };
         let order = Order {
             source_epoch: epoch(transfer.source),
             target_epoch: epoch(transfer.target),
             budget_bytes: 0,
-            id: Job::automatic_id(&mut self.random),
+            id: Job::automatic_id(cx.random),
             transfer,
         };
-        it.job = Some((order.clone(), self.now_ms));
-        self.send_rebalance(order.transfer.target, Message::Order(order));
+        it.job = Some((order.clone(), cx.now_ms));
+        self.send(cx, jobs, order.transfer.target, Message::Order(order));
     }
 
     /// Learns the outcome of the running job from the slot map and the summaries.
-    fn follow_job(&mut self, it: &mut Coordinator) {
+    fn follow_job(&mut self, cx: &mut Context<'_>, it: &mut Coordinator) {
         let Some((order, mut seen_ms)) = it.job.take() else {
             return;
         };
@@ -331,14 +351,14 @@ impl Cluster {
             slots,
             ..
         } = &order.transfer;
-        let owner = self.nodes.find(target);
-        if owner.is_some() && slots.iter().all(|slot| self.owner(slot) == owner) {
+        let owner = cx.nodes.find(target);
+        if owner.is_some() && slots.iter().all(|slot| cx.owner(slot) == owner) {
             return it.complete(&order.transfer);
         }
         let mut causes = Vec::new();
         for (summary, at_ms) in [source, target]
             .into_iter()
-            .filter_map(|id| self.rebalance.summaries.get(id))
+            .filter_map(|id| self.summaries.get(id))
         {
             if summary.jobs.iter().any(|job| job.id == order.id) {
                 seen_ms = seen_ms.max(*at_ms);
@@ -352,12 +372,9 @@ impl Cluster {
             );
         }
         // The first node to report may only have seen the connection close.
-        let patience_ms = [
-            ORDER_TIMEOUT_MS + self.poll_ms(),
-            self.poll_ms() + REPORT_MS,
-            0,
-        ][causes.len()];
-        if self.now_ms - seen_ms < patience_ms {
+        let patience_ms =
+            [ORDER_TIMEOUT_MS + cx.poll_ms(), cx.poll_ms() + REPORT_MS, 0][causes.len()];
+        if cx.now_ms - seen_ms < patience_ms {
             it.job = Some((order, seen_ms));
             return;
         }
@@ -374,20 +391,20 @@ impl Cluster {
             .backoff
             .as_ref()
             .map_or(0, |last| BACKOFF_DOUBLINGS_MAX.min(last.doublings + 1));
-        let pause_ms = self.settings.rebalance_interval_ms << doublings;
+        let pause_ms = cx.settings.rebalance_interval_ms << doublings;
         let reason = format!(
             "Could not move {}. {}. Pausing for {} s.",
             describe(&order.transfer),
             cause.trim_end_matches('.'),
             (pause_ms + 999) / 1000
         );
-        self.note(log::Level::Warn, format!("Rebalancer: {reason}"));
+        cx.note(log::Level::Warn, format!("Rebalancer: {reason}"));
         it.backoff = Some(Backoff {
             doublings,
-            until_ms: self.now_ms + pause_ms,
+            until_ms: cx.now_ms + pause_ms,
             reason,
         });
-        it.failed_jobs += u64::from(self.manual_pause_ms(1) == 0);
+        it.failed_jobs += u64::from(self.manual_pause_ms(cx, 1) == 0);
         it.drop_plan();
     }
 }

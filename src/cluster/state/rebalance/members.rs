@@ -2,7 +2,7 @@
 
 use crate::cluster::rebalance::message::Summary;
 use crate::cluster::rebalance::planner::Member;
-use crate::cluster::state::{Cluster, Node};
+use crate::cluster::state::{Context, Node, Nodes, Rebalancer};
 use crate::cluster::{NodeFlags, NodeId};
 
 /// A drain must leave this many primaries, since fewer cannot agree on a failure.
@@ -13,23 +13,26 @@ fn is_unreachable(node: &Node) -> bool {
         .has(NodeFlags::PFAIL | NodeFlags::FAIL | NodeFlags::NO_ADDRESS)
 }
 
-impl Cluster {
-    fn summaries(&self) -> impl Iterator<Item = (&Node, &Summary)> {
-        self.nodes
+impl Rebalancer {
+    fn summaries<'a>(&'a self, nodes: &'a Nodes) -> impl Iterator<Item = (&'a Node, &'a Summary)> {
+        nodes
             .iter()
             .filter_map(|(_, node)| Some((node, self.summary_of(node.id)?)))
     }
 
     /// The reachable primaries whose `cluster-rebalance` is not `off`.
-    pub(super) fn participants(&self) -> impl Iterator<Item = (&Node, &Summary)> {
-        self.summaries().filter(|(node, summary)| {
+    pub(super) fn participants<'a>(
+        &'a self,
+        nodes: &'a Nodes,
+    ) -> impl Iterator<Item = (&'a Node, &'a Summary)> {
+        self.summaries(nodes).filter(|(node, summary)| {
             summary.participates && node.is_primary() && !is_unreachable(node)
         })
     }
 
     /// The current coordinator stays, since it has the history. Otherwise it is the participant with slots and the lowest ID.
-    pub(super) fn elect_coordinator(&self) -> Option<NodeId> {
-        let candidates = self.participants().filter(|(node, _)| node.is_voter());
+    pub(super) fn elect_coordinator(&self, nodes: &Nodes) -> Option<NodeId> {
+        let candidates = self.participants(nodes).filter(|(node, _)| node.is_voter());
         candidates
             .map(|(node, summary)| (summary.status.is_none(), node.id))
             .min()
@@ -37,19 +40,17 @@ impl Cluster {
     }
 
     /// The primaries that give and receive slots, and the reason if one has to be left out.
-    pub(super) fn members(&self) -> (Vec<Member<'_>>, Option<String>) {
-        let owners = self.participants().filter(|(node, _)| node.is_voter());
+    pub(super) fn members<'a>(&'a self, cx: &Context<'a>) -> (Vec<Member<'a>>, Option<String>) {
+        let owners = self
+            .participants(cx.nodes)
+            .filter(|(node, _)| node.is_voter());
         let replicas_min = owners
             .map(|(node, _)| node.replicas.len())
             .min()
             .unwrap_or_default();
         let (mut members, mut exclusion) = (Vec::new(), None);
-        let mut remaining = self
-            .nodes
-            .iter()
-            .filter(|(_, node)| node.is_voter())
-            .count();
-        for (node, summary) in self.participants() {
+        let mut remaining = cx.nodes.iter().filter(|(_, node)| node.is_voter()).count();
+        for (node, summary) in self.participants(cx.nodes) {
             match (node.is_voter(), summary.weight) {
                 (false, 0) => continue,
                 (false, _) if node.replicas.len() < replicas_min => {
@@ -63,7 +64,7 @@ impl Cluster {
                 (true, 0) => remaining -= 1,
                 (true, _) => {}
             }
-            members.push(self.member(node, summary));
+            members.push(self.member(cx, node, summary));
         }
         if let Some(id) = members.iter().find(|it| it.weight == 0).map(|it| it.id)
             && (remaining < PRIMARIES_MIN || members.iter().all(|it| it.weight == 0))
@@ -77,11 +78,11 @@ impl Cluster {
         (members, exclusion)
     }
 
-    fn member<'a>(&self, node: &'a Node, summary: &Summary) -> Member<'a> {
+    fn member<'a>(&self, cx: &Context<'_>, node: &'a Node, summary: &Summary) -> Member<'a> {
         let replicas = node
             .replicas
             .iter()
-            .filter_map(|key| self.summary_of(self.nodes[*key].id));
+            .filter_map(|key| self.summary_of(cx.nodes[*key].id));
         let limits = replicas.map(|it| it.resources.limit_bytes);
         Member {
             id: node.id,
@@ -94,23 +95,23 @@ impl Cluster {
     }
 
     /// Why no job may start in the cluster, as far as this node can tell.
-    pub(super) fn obstacle(&self) -> Option<String> {
-        let mut nodes = self.nodes.iter().map(|(_, node)| node);
+    pub(super) fn obstacle(&self, cx: &Context<'_>) -> Option<String> {
+        let mut nodes = cx.nodes.iter().map(|(_, node)| node);
         if let Some(node) = nodes.find(|it| is_unreachable(it) && !it.is_in_handshake()) {
             return Some(format!(
                 "Node {} is failing. Start it, or remove it with CLUSTER FORGET.",
                 node.id
             ));
         }
-        if self.is_down() {
+        if cx.is_down {
             return Some("The cluster is down.".to_owned());
         }
-        if self.manual.is_running() || self.is_turning_lossless() {
+        if cx.is_failing_over || cx.is_turning_lossless {
             return Some(
                 "A manual failover or the switch to lossless mode is in progress.".to_owned(),
             );
         }
-        let busy = self.summaries().find_map(|(node, summary)| match summary.open_slots.first() {
+        let busy = self.summaries(cx.nodes).find_map(|(node, summary)| match summary.open_slots.first() {
             Some(open) => Some(format!(
                 "Slot {} is open on node {}. Finish its manual migration, or run redis-cli --cluster fix.",
                 open.slot, node.id
@@ -118,28 +119,28 @@ impl Cluster {
             None => summary.is_syncing.then(|| format!("Node {} is loading, or is not in sync with its primary.", node.id)),
         });
         busy.or_else(|| {
-            (self.manual_pause_ms(1) > 0).then(|| format!("{}.", super::orders::MANUAL))
+            (self.manual_pause_ms(cx, 1) > 0).then(|| format!("{}.", super::orders::MANUAL))
         })
     }
 
     /// The time until the last manual migration is this many intervals old.
-    pub(super) fn manual_pause_ms(&self, intervals: u64) -> i64 {
-        let summaries = self.rebalance.summaries.values();
+    pub(super) fn manual_pause_ms(&self, cx: &Context<'_>, intervals: u64) -> i64 {
+        let summaries = self.summaries.values();
         let ages = summaries.filter_map(|(summary, at_ms)| {
             Some(
                 summary
                     .manual_age_ms?
                     .max(0)
-                    .saturating_add(self.now_ms - at_ms),
+                    .saturating_add(cx.now_ms - at_ms),
             )
         });
-        let pause_ms = intervals as i64 * self.settings.rebalance_interval_ms;
+        let pause_ms = intervals as i64 * cx.settings.rebalance_interval_ms;
         ages.min().map_or(0, |age_ms| (pause_ms - age_ms).max(0))
     }
 
     /// A node that reports a running atomic migration.
-    pub(super) fn migrating_node(&self) -> Option<NodeId> {
-        self.summaries()
+    pub(super) fn migrating_node(&self, cx: &Context<'_>) -> Option<NodeId> {
+        self.summaries(cx.nodes)
             .find(|(_, summary)| !summary.jobs.is_empty())
             .map(|(node, _)| node.id)
     }

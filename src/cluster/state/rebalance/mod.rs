@@ -1,5 +1,4 @@
-//! Automatic rebalancing in the cluster state machine (docs/design/rebalance.md). It only starts atomic migrations, so the safety of
-//! data never depends on it.
+//! Automatic rebalancing in the cluster state machine (docs/design/rebalance.md). It only starts atomic migrations.
 //!
 //! - `coordinator.rs`: rounds of measurements, and the execution of plans
 //! - `members.rs`: which primaries take part, which one coordinates, and what stops all moves
@@ -15,15 +14,16 @@ use std::collections::BTreeMap;
 
 use crate::cluster::migration::JobId;
 use crate::cluster::rebalance::message::{Loads, Message, Resources, State, Status, Summary};
-use crate::cluster::state::{Cluster, NodeKey};
+use crate::cluster::state::{Context, Jobs, NodeKey, Nodes};
 use crate::cluster::{Action, NodeId};
 use crate::config::RebalanceMode;
 use crate::resp::ErrorReply;
 
+/// A node's part in rebalancing, and the summaries of the others.
 #[derive(Default)]
-pub(super) struct Rebalance {
+pub struct Rebalancer {
     /// The weight of this node's group, unless it is 1. Saved in nodes.conf.
-    pub weight: Option<u16>,
+    pub(super) weight: Option<u16>,
     resources: Resources,
     replica_lags: Vec<(NodeId, u64)>,
     /// The last summary of each node, this one included, and when it arrived.
@@ -43,54 +43,57 @@ pub(super) struct Rebalance {
     inherited_run: Option<bool>,
 }
 
-impl Cluster {
-    fn takes_part(&self) -> bool {
-        self.settings.rebalance != RebalanceMode::Off
-    }
-
+impl Rebalancer {
     /// Takes the current state of the server. The lags are the bytes that each online replica has not acknowledged.
     pub fn observe_resources(&mut self, resources: Resources, replica_lags: Vec<(NodeId, u64)>) {
-        (self.rebalance.resources, self.rebalance.replica_lags) = (resources, replica_lags);
+        (self.resources, self.replica_lags) = (resources, replica_lags);
     }
 
     /// The result of `Action::MeasureSlots`.
-    pub fn slots_measured(&mut self, now_ms: i64, mut loads: Loads) {
-        self.now_ms = now_ms;
-        loads.slots.retain(|it| self.me().slots.contains(it.slot));
-        if let Some(node) = self.rebalance.measuring_for.take() {
-            self.send_rebalance(node, Message::Loads(loads));
+    pub fn slots_measured(&mut self, cx: &mut Context<'_>, jobs: &mut Jobs, mut loads: Loads) {
+        loads.slots.retain(|it| cx.me().slots.contains(it.slot));
+        if let Some(node) = self.measuring_for.take() {
+            self.send(cx, jobs, node, Message::Loads(loads));
         }
     }
 
     /// The weight of this node's group.
     pub fn weight(&self) -> u16 {
-        self.rebalance.weight.unwrap_or(1)
+        self.weight.unwrap_or(1)
     }
 
     /// CLUSTER REBALANCE WEIGHT.
-    pub fn set_weight(&mut self, now_ms: i64, weight: u16) -> Result<(), ErrorReply> {
-        self.now_ms = now_ms;
-        if self.me().is_replica() {
+    pub fn set_weight(
+        &mut self,
+        cx: &mut Context<'_>,
+        jobs: &mut Jobs,
+        weight: u16,
+    ) -> Result<(), ErrorReply> {
+        if cx.me().is_replica() {
             return Err(ErrorReply::WEIGHT_ON_REPLICA);
         }
-        self.store_weight(weight);
-        self.broadcast_summary();
+        self.store_weight(cx, weight);
+        self.broadcast_summary(cx, jobs);
         Ok(())
     }
 
-    fn store_weight(&mut self, weight: u16) {
+    fn store_weight(&mut self, cx: &mut Context<'_>, weight: u16) {
         if weight != self.weight() {
-            self.rebalance.weight = Some(weight).filter(|it| *it != 1);
-            self.save_durably();
+            self.weight = Some(weight).filter(|it| *it != 1);
+            cx.save_durably();
         }
     }
 
     /// The coordinator and its status, as far as this node knows them.
-    pub fn rebalance_status(&self) -> (Option<NodeId>, Status) {
-        let coordinator = self.elect_coordinator().filter(|_| self.takes_part());
+    pub fn status(&self, nodes: &Nodes, mode: RebalanceMode) -> (Option<NodeId>, Status) {
+        let coordinator = self
+            .elect_coordinator(nodes)
+            .filter(|_| mode != RebalanceMode::Off);
         let known = coordinator.and_then(|id| self.summary_of(id)?.status.clone());
         let (state, reason) = match coordinator {
-            _ if !self.takes_part() => (State::Off, "This node has 'cluster-rebalance off'."),
+            _ if mode == RebalanceMode::Off => {
+                (State::Off, "This node has 'cluster-rebalance off'.")
+            }
             None => (
                 State::Blocked,
                 "No reachable primary with slots has cluster-rebalance enabled.",
@@ -105,46 +108,61 @@ impl Cluster {
         (coordinator, status)
     }
 
-    pub(super) fn tick_rebalance(&mut self) {
-        let was_enabled = self.rebalance.enabled_ms.is_some();
-        self.rebalance.enabled_ms = self
+    pub(super) fn tick(&mut self, cx: &mut Context<'_>, jobs: &mut Jobs) {
+        let was_enabled = self.enabled_ms.is_some();
+        self.enabled_ms = cx
             .takes_part()
-            .then(|| self.rebalance.enabled_ms.unwrap_or(self.now_ms));
-        self.supervise_jobs();
-        self.poll_summaries();
-        self.update_coordinator();
-        if was_enabled != self.takes_part()
-            || std::mem::take(&mut self.rebalance.has_changed) && was_enabled
-        {
-            self.broadcast_summary();
+            .then(|| self.enabled_ms.unwrap_or(cx.now_ms));
+        self.supervise_jobs(cx, jobs);
+        self.poll_summaries(cx, jobs);
+        self.update_coordinator(cx, jobs);
+        if was_enabled != cx.takes_part() || std::mem::take(&mut self.has_changed) && was_enabled {
+            self.broadcast_summary(cx, jobs);
         }
     }
 
-    fn send_rebalance(&mut self, node: NodeId, message: Message) {
-        match self.nodes.find(&node) {
-            Some(key) if key == self.myself => self.on_rebalance(key, message),
-            Some(key) => self.send_to_slotwise(key, message.to_packet().into()),
+    fn send(&mut self, cx: &mut Context<'_>, jobs: &mut Jobs, node: NodeId, message: Message) {
+        match cx.nodes.find(&node) {
+            Some(key) if key == cx.myself => self.on_message(cx, jobs, key, message),
+            Some(key) => cx.send_to_slotwise(key, message.to_packet().into()),
             None => {}
         }
     }
 
     /// Handles a message of another node or of this one.
-    pub(super) fn on_rebalance(&mut self, sender: NodeKey, message: Message) {
-        let id = self.nodes[sender].id;
+    pub(super) fn on_message(
+        &mut self,
+        cx: &mut Context<'_>,
+        jobs: &mut Jobs,
+        sender: NodeKey,
+        message: Message,
+    ) {
+        let id = cx.nodes[sender].id;
         match message {
-            Message::Poll => self.send_rebalance(id, Message::Summary(Box::new(self.summary()))),
-            Message::Summary(summary) => self.on_summary(sender, *summary),
+            Message::Poll => self.send(
+                cx,
+                jobs,
+                id,
+                Message::Summary(Box::new(self.summary(cx, jobs))),
+            ),
+            Message::Summary(summary) => self.on_summary(cx, jobs, sender, *summary),
             Message::Measure => {
-                if self.takes_part() && self.rebalance.measuring_for.replace(id).is_none() {
-                    self.act(Action::MeasureSlots);
+                if cx.takes_part() && self.measuring_for.replace(id).is_none() {
+                    cx.act(Action::MeasureSlots);
                 }
             }
             Message::Loads(loads) => {
-                if let Some(coordinator) = &mut self.rebalance.coordinator {
+                if let Some(coordinator) = &mut self.coordinator {
                     coordinator.on_loads(id, loads);
                 }
             }
-            Message::Order(order) => self.on_order(order),
+            Message::Order(order) => self.on_order(cx, jobs, order),
         }
+    }
+}
+
+impl Context<'_> {
+    fn takes_part(&self) -> bool {
+        self.settings.rebalance != RebalanceMode::Off
     }
 }

@@ -5,7 +5,7 @@ use crate::cluster::migration::transfer::NO_MEMORY;
 use crate::cluster::migration::{Dialect, Direction, Job, JobId};
 use crate::cluster::rebalance::message::{Message, Order};
 use crate::cluster::rebalance::planner::headroom;
-use crate::cluster::state::Cluster;
+use crate::cluster::state::{Context, Jobs, Rebalancer};
 use crate::config::RebalanceMode;
 
 /// Sizes are estimates, so a job ends before its target exceeds this part of the limit.
@@ -13,18 +13,21 @@ const FILL_ABORT: f64 = 0.9;
 pub(super) const MANUAL: &str = "A manual migration has priority";
 const NOT_ON: &str = "cluster-rebalance is not on";
 
-impl Cluster {
-    pub(super) fn on_order(&mut self, order: Order) {
-        let is_source = order.transfer.source == self.my_id();
-        match self.check_order(&order, is_source) {
+impl Rebalancer {
+    pub(super) fn on_order(&mut self, cx: &mut Context<'_>, jobs: &mut Jobs, order: Order) {
+        let is_source = order.transfer.source == cx.my_id();
+        match self.check_order(cx, jobs, &order, is_source) {
             Err(reason) => self.note_job_end(order.id, Some(reason)),
-            Ok(()) if is_source => self.begin_export(
+            Ok(()) if is_source => jobs.begin_export(
+                cx,
                 order.id,
                 order.transfer.target,
                 order.transfer.slots,
                 Some(order.budget_bytes),
             ),
-            Ok(()) => self.send_rebalance(
+            Ok(()) => self.send(
+                cx,
+                jobs,
                 order.transfer.source,
                 Message::Order(Order {
                     budget_bytes: self.import_budget(),
@@ -35,17 +38,23 @@ impl Cluster {
     }
 
     fn import_budget(&self) -> u64 {
-        let resources = self.rebalance.resources;
+        let resources = self.resources;
         ((FILL_ABORT * resources.limit_bytes as f64) as u64).saturating_sub(resources.used_bytes)
     }
 
-    fn check_order(&self, order: &Order, is_source: bool) -> Result<(), String> {
-        let (me, transfer, resources) = (self.me(), &order.transfer, self.rebalance.resources);
+    fn check_order(
+        &self,
+        cx: &Context<'_>,
+        jobs: &Jobs,
+        order: &Order,
+        is_source: bool,
+    ) -> Result<(), String> {
+        let (me, transfer, resources) = (cx.me(), &order.transfer, self.resources);
         let is_current = match is_source {
             true => {
                 me.config_epoch == order.source_epoch
                     && transfer.target != me.id
-                    && self.nodes.find(&transfer.target).is_some()
+                    && cx.nodes.find(&transfer.target).is_some()
                     && transfer.slots.iter().all(|slot| me.slots.contains(slot))
                     && (self.weight() == 0 || transfer.slots.len() < me.slot_count)
             }
@@ -54,12 +63,12 @@ impl Cluster {
                     && self.weight() > 0
             }
         };
-        let reason = if self.settings.rebalance != RebalanceMode::On {
+        let reason = if cx.settings.rebalance != RebalanceMode::On {
             NOT_ON
         } else if !is_current {
             "The plan is outdated"
-        } else if !self.jobs.active().is_empty()
-            || self.check_can_migrate(Dialect::Valkey, 1).is_err()
+        } else if !jobs.active().is_empty()
+            || jobs.check_can_migrate(cx, Dialect::Valkey, 1).is_err()
         {
             "The node is busy"
         } else if !is_source
@@ -67,52 +76,48 @@ impl Cluster {
         {
             NO_MEMORY
         } else {
-            return self.obstacle().map_or(Ok(()), Err);
+            return self.obstacle(cx).map_or(Ok(()), Err);
         };
         Err(reason.to_owned())
     }
 
     /// Called when any atomic migration begins here.
-    pub(in crate::cluster::state) fn note_job_start(&mut self, is_automatic: bool) {
-        self.rebalance.has_changed = true;
+    pub(in crate::cluster::state) fn note_job_start(&mut self, now_ms: i64, is_automatic: bool) {
+        self.has_changed = true;
         if !is_automatic {
-            self.rebalance.manual_ms = Some(self.now_ms);
+            self.manual_ms = Some(now_ms);
         }
     }
 
     /// Called when one ends, with the reason if it is automatic and its slots have not moved.
     pub(in crate::cluster::state) fn note_job_end(&mut self, id: JobId, failure: Option<String>) {
-        self.rebalance.has_changed = true;
+        self.has_changed = true;
         if let Some(reason) = failure {
-            self.rebalance.failure = Some((id, reason));
+            self.failure = Some((id, reason));
         }
     }
 
     /// Called before an operator's command that migrates slots, which an automatic job must not make fail.
-    pub fn yield_to_operator(&mut self, now_ms: i64) {
-        self.now_ms = now_ms;
-        let last_ms = self.rebalance.manual_ms.replace(now_ms);
-        self.cancel_automatic_jobs(MANUAL);
-        if self.takes_part() && last_ms.is_none_or(|at_ms| now_ms - at_ms > self.poll_ms()) {
-            self.broadcast_summary();
+    pub fn yield_to_operator(&mut self, cx: &mut Context<'_>, jobs: &mut Jobs) {
+        let last_ms = self.manual_ms.replace(cx.now_ms);
+        jobs.cancel_for(cx, MANUAL, Job::is_automatic);
+        if cx.takes_part() && last_ms.is_none_or(|at_ms| cx.now_ms - at_ms > cx.poll_ms()) {
+            self.broadcast_summary(cx, jobs);
         }
     }
 
-    pub(super) fn cancel_automatic_jobs(&mut self, reason: &str) {
-        self.cancel_jobs_for(reason, Job::is_automatic);
-    }
-
     /// Cancels automatic jobs that must not continue.
-    pub(super) fn supervise_jobs(&mut self) {
-        let jobs = self.jobs.active();
+    pub(super) fn supervise_jobs(&mut self, cx: &mut Context<'_>, jobs: &mut Jobs) {
         let has_open_slots =
-            self.me().is_primary() && !(self.migrating.is_empty() && self.importing.is_empty());
-        if has_open_slots || jobs.iter().any(|job| !job.is_automatic()) {
-            self.yield_to_operator(self.now_ms);
-        } else if self.settings.rebalance != RebalanceMode::On {
-            self.cancel_automatic_jobs(NOT_ON);
+            cx.me().is_primary() && !(cx.migrating.is_empty() && cx.importing.is_empty());
+        if has_open_slots || jobs.active().iter().any(|job| !job.is_automatic()) {
+            self.yield_to_operator(cx, jobs);
+        } else if cx.settings.rebalance != RebalanceMode::On {
+            jobs.cancel_for(cx, NOT_ON, Job::is_automatic);
         } else if self.import_budget() == 0 {
-            self.cancel_jobs_for(NO_MEMORY, |job: &Job| job.direction == Direction::Import);
+            jobs.cancel_for(cx, NO_MEMORY, |job: &Job| {
+                job.direction == Direction::Import
+            });
         }
     }
 }

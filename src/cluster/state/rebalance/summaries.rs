@@ -2,9 +2,10 @@
 
 use bytes::Bytes;
 
+use crate::cluster::migration::Job;
 use crate::cluster::packet::Kind;
 use crate::cluster::rebalance::message::{Message, Move, OpenSlot, RunningJob, Summary};
-use crate::cluster::state::{Cluster, NodeKey};
+use crate::cluster::state::{Context, Jobs, NodeKey, Rebalancer};
 use crate::cluster::{Action, NodeFlags, NodeId};
 use crate::config::RebalanceMode;
 
@@ -14,20 +15,15 @@ const POLL_MS_PER_NODE: i64 = 100;
 /// The most open slots in a summary.
 const OPEN_SLOTS_MAX: usize = 64;
 
-impl Cluster {
-    pub(super) fn poll_ms(&self) -> i64 {
-        let usual_ms = POLL_MS.max(POLL_MS_PER_NODE * self.nodes.len() as i64);
-        usual_ms.min(self.settings.rebalance_interval_ms)
-    }
-
+impl Rebalancer {
     /// A recent summary of a node, which may be this one. Redis and Valkey nodes have none.
     pub fn summary_of(&self, node: NodeId) -> Option<&Summary> {
-        self.rebalance.summaries.get(&node).map(|it| &it.0)
+        self.summaries.get(&node).map(|it| &it.0)
     }
 
-    pub(super) fn summary(&self) -> Summary {
-        let (me, state) = (self.me(), &self.rebalance);
-        let jobs = self.jobs.active().iter().map(|job| RunningJob {
+    pub(super) fn summary(&self, cx: &Context<'_>, jobs: &Jobs) -> Summary {
+        let me = cx.me();
+        let jobs = jobs.active().iter().map(|job| RunningJob {
             id: job.id,
             transfer: Move {
                 source: job.source,
@@ -36,24 +32,24 @@ impl Cluster {
                 bytes: job.progress.bytes,
             },
         });
-        let leaving = self
+        let leaving = cx
             .migrating
             .iter()
-            .map(|(slot, to)| (*slot, me.id, self.nodes[*to].id));
-        let arriving = self
+            .map(|(slot, to)| (*slot, me.id, cx.nodes[*to].id));
+        let arriving = cx
             .importing
             .iter()
-            .map(|(slot, from)| (*slot, self.nodes[*from].id, me.id));
+            .map(|(slot, from)| (*slot, cx.nodes[*from].id, me.id));
         let open = leaving
             .chain(arriving)
             .take(if me.is_primary() { OPEN_SLOTS_MAX } else { 0 });
         Summary {
-            participates: self.takes_part(),
-            is_dry_run: self.settings.rebalance == RebalanceMode::DryRun,
+            participates: cx.takes_part(),
+            is_dry_run: cx.settings.rebalance == RebalanceMode::DryRun,
             weight: self.weight(),
-            resources: state.resources,
-            is_syncing: self.observed.is_loading || me.is_replica() && !self.observed.is_linked,
-            replica_lags: state.replica_lags.clone(),
+            resources: self.resources,
+            is_syncing: cx.observed.is_loading || me.is_replica() && !cx.observed.is_linked,
+            replica_lags: self.replica_lags.clone(),
             jobs: jobs.collect(),
             open_slots: open
                 .map(|(slot, source, target)| OpenSlot {
@@ -62,50 +58,60 @@ impl Cluster {
                     target,
                 })
                 .collect(),
-            manual_age_ms: state.manual_ms.map(|at_ms| self.now_ms - at_ms),
-            failure: state.failure.clone(),
-            status: state.coordinator.as_ref().map(|it| it.status()),
+            manual_age_ms: self.manual_ms.map(|at_ms| cx.now_ms - at_ms),
+            failure: self.failure.clone(),
+            status: self.coordinator.as_ref().map(|it| it.status()),
         }
     }
 
-    pub(super) fn poll_summaries(&mut self) {
-        if !(self.takes_part() || self.settings.has_dashboard) {
-            return self.rebalance.summaries.clear();
+    pub(super) fn poll_summaries(&mut self, cx: &mut Context<'_>, jobs: &mut Jobs) {
+        if !(cx.takes_part() || cx.settings.has_dashboard) {
+            return self.summaries.clear();
         }
-        self.send_rebalance(self.my_id(), Message::Poll);
-        if self.now_ms - self.rebalance.polled_ms >= self.poll_ms() {
-            self.rebalance.polled_ms = self.now_ms;
+        self.send(cx, jobs, cx.my_id(), Message::Poll);
+        if cx.now_ms - self.polled_ms >= cx.poll_ms() {
+            self.polled_ms = cx.now_ms;
             // A silent node is suspected before its summary expires.
-            let oldest_ms = self.now_ms - 3 * self.poll_ms() - 2 * self.settings.timeout_ms();
-            self.rebalance
-                .summaries
-                .retain(|_, (_, at_ms)| *at_ms >= oldest_ms);
-            self.send_to_all_slotwise(&Message::Poll);
+            let oldest_ms = cx.now_ms - 3 * cx.poll_ms() - 2 * cx.settings.timeout_ms();
+            self.summaries.retain(|_, (_, at_ms)| *at_ms >= oldest_ms);
+            cx.send_to_all_slotwise(&Message::Poll);
         }
     }
 
-    pub(super) fn broadcast_summary(&mut self) {
-        let message = Message::Summary(Box::new(self.summary()));
-        self.send_to_all_slotwise(&message);
-        self.on_rebalance(self.myself, message);
+    pub(super) fn broadcast_summary(&mut self, cx: &mut Context<'_>, jobs: &mut Jobs) {
+        let message = Message::Summary(Box::new(self.summary(cx, jobs)));
+        cx.send_to_all_slotwise(&message);
+        self.on_message(cx, jobs, cx.myself, message);
     }
 
-    pub(super) fn on_summary(&mut self, sender: NodeKey, summary: Summary) {
-        if self.me().is_replica() && self.me().primary == Some(sender) {
-            self.store_weight(summary.weight);
+    pub(super) fn on_summary(
+        &mut self,
+        cx: &mut Context<'_>,
+        jobs: &mut Jobs,
+        sender: NodeKey,
+        summary: Summary,
+    ) {
+        if cx.me().is_replica() && cx.me().primary == Some(sender) {
+            self.store_weight(cx, summary.weight);
         }
         if let Some(status) = &summary.status {
-            self.rebalance.inherited_run = status.run;
+            self.inherited_run = status.run;
         }
         if summary
             .manual_age_ms
-            .is_some_and(|age_ms| age_ms < self.settings.rebalance_interval_ms)
+            .is_some_and(|age_ms| age_ms < cx.settings.rebalance_interval_ms)
         {
-            self.cancel_automatic_jobs(super::orders::MANUAL);
+            jobs.cancel_for(cx, super::orders::MANUAL, Job::is_automatic);
         }
-        self.rebalance
-            .summaries
-            .insert(self.nodes[sender].id, (summary, self.now_ms));
+        self.summaries
+            .insert(cx.nodes[sender].id, (summary, cx.now_ms));
+    }
+}
+
+impl Context<'_> {
+    pub(super) fn poll_ms(&self) -> i64 {
+        let usual_ms = POLL_MS.max(POLL_MS_PER_NODE * self.nodes.len() as i64);
+        usual_ms.min(self.settings.rebalance_interval_ms)
     }
 
     fn send_to_all_slotwise(&mut self, message: &Message) {

@@ -30,7 +30,7 @@ pub(in crate::control::cluster) fn run_subcommand(
             if !cluster.jobs().active().iter().any(is_export) {
                 return Some(Err(ErrorReply::NO_MIGRATIONS));
             }
-            cluster.cancel_jobs(now.steady_ms, is_export);
+            cluster.with_jobs(now.steady_ms, |jobs, cx| jobs.cancel(cx, is_export));
             reply.ok();
             Ok(())
         }
@@ -40,14 +40,16 @@ pub(in crate::control::cluster) fn run_subcommand(
             if !at_pause && !is(args[2], "PREVENT-FAILOVER") {
                 return Some(Err(ErrorReply::SYNTAX));
             }
-            cluster.prevent_handoff(at_pause, args[3] != b"0");
+            cluster.with_jobs(now.steady_ms, |jobs, _| {
+                jobs.prevent_handoff(at_pause, args[3] != b"0")
+            });
             reply.ok();
             Ok(())
         }
         // From this replica's primary, which must never get an error. A client's connection is handed over instead.
         b"SYNCSLOTS" => {
             if let Ok(notice) = Message::parse(&args[2..]) {
-                cluster.primary_notice(now.steady_ms, notice);
+                cluster.with_jobs(now.steady_ms, |jobs, cx| jobs.primary_notice(cx, notice));
             }
             reply.ok();
             Ok(())
@@ -64,7 +66,9 @@ fn migration(
     reply: &mut Reply<'_>,
 ) -> Result<(), ErrorReply> {
     if is(args[0], "IMPORT") {
-        let id = cluster.import_slots(now.steady_ms, wire::ranges(&args[1..])?)?;
+        let id = cluster.with_jobs(now.steady_ms, |jobs, cx| {
+            jobs.import_slots(cx, wire::ranges(&args[1..])?)
+        })?;
         reply.bulk(id.as_bytes());
         return Ok(());
     }
@@ -81,7 +85,7 @@ fn migration(
     };
     let is_meant = |job: &Job| id.is_none_or(|id| id == job.id.as_bytes());
     if is(args[0], "CANCEL") {
-        reply.count(cluster.cancel_jobs(now.steady_ms, is_meant));
+        reply.count(cluster.with_jobs(now.steady_ms, |jobs, cx| jobs.cancel(cx, is_meant)));
         return Ok(());
     }
     let jobs: Vec<&Job> = cluster.jobs().iter().filter(|job| is_meant(job)).collect();
@@ -110,5 +114,5 @@ fn migrate_slots(cluster: &mut Cluster, now: Moment, mut args: &[&[u8]]) -> Resu
             return Err(ErrorReply::TOO_MANY_MIGRATIONS);
         }
     }
-    cluster.migrate_slots(now.steady_ms, orders)
+    cluster.with_jobs(now.steady_ms, |jobs, cx| jobs.migrate_slots(cx, orders))
 }

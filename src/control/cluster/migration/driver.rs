@@ -240,12 +240,12 @@ impl Bus {
         );
         let now = steady_ms();
         let id = match &request {
-            SlotsRequest::Auth(password) if !self.cluster.knows_secret(password) => {
+            SlotsRequest::Auth(password) if !self.cluster.nodes().knows_secret(password) => {
                 Err(ErrorReply::WRONG_PASS)
             }
             _ => self
                 .cluster
-                .channel_accepted(now)
+                .with_jobs(now, |jobs, cx| jobs.channel_accepted(cx))
                 .ok_or(ErrorReply::TOO_MANY_MIGRATIONS),
         };
         let id = match id {
@@ -258,7 +258,9 @@ impl Bus {
         let channel = open_channel(cx, id, Origin::Accepted(stream, input));
         match request {
             SlotsRequest::Auth(_) => channel.send(&Message::Status("OK".to_owned())),
-            SlotsRequest::Message(message) => self.cluster.channel_message(now, id, *message),
+            SlotsRequest::Message(message) => self
+                .cluster
+                .with_jobs(now, |jobs, cx| jobs.channel_message(cx, id, *message)),
         }
         self.migration.channels.insert(id, channel);
     }
@@ -268,13 +270,16 @@ impl Bus {
         self.observe_transfers(replication);
         let now = steady_ms();
         match report {
-            Report::Event(ticket, event) => self.cluster.transfer_event(now, ticket, event),
-            Report::Message(channel, message) => {
-                self.cluster.channel_message(now, channel, message)
-            }
+            Report::Event(ticket, event) => self
+                .cluster
+                .with_jobs(now, |jobs, cx| jobs.transfer_event(cx, ticket, event)),
+            Report::Message(channel, message) => self
+                .cluster
+                .with_jobs(now, |jobs, cx| jobs.channel_message(cx, channel, message)),
             Report::Closed(channel, reason) => {
                 self.migration.close(channel);
-                self.cluster.channel_closed(now, channel, &reason);
+                self.cluster
+                    .with_jobs(now, |jobs, cx| jobs.channel_closed(cx, channel, &reason));
             }
             Report::Progress => {}
         }
@@ -283,8 +288,9 @@ impl Bus {
     /// Tells the state machine the counters of the transfers, and which imports are secured. Called in every turn.
     pub(in crate::control::cluster) fn observe_transfers(&mut self, replication: &Replication) {
         for (ticket, transfer) in &self.migration.transfers {
-            self.cluster
-                .transfer_progress(steady_ms(), *ticket, transfer.progress());
+            self.cluster.with_jobs(steady_ms(), |jobs, cx| {
+                jobs.transfer_progress(cx, *ticket, transfer.progress())
+            });
             transfer.watch(
                 self.cluster
                     .jobs()
@@ -297,8 +303,9 @@ impl Bus {
                 && replication.replicas.have_replicas_reached(securing.offset)
                 && !self.cluster.lacks_group();
             if is_secured {
-                self.cluster
-                    .transfer_event(steady_ms(), *ticket, Event::Secured);
+                self.cluster.with_jobs(steady_ms(), |jobs, cx| {
+                    jobs.transfer_event(cx, *ticket, Event::Secured)
+                });
             }
             !is_secured
         });
@@ -313,8 +320,9 @@ impl Bus {
                 .is_some_and(|offset| replication.is_committed(offset))
                 && committing.logs.iter().all(LogPosition::is_reached);
             if is_committed {
-                self.cluster
-                    .transfer_event(steady_ms(), *ticket, Event::Committed);
+                self.cluster.with_jobs(steady_ms(), |jobs, cx| {
+                    jobs.transfer_event(cx, *ticket, Event::Committed)
+                });
             }
             !is_committed
         });
@@ -322,10 +330,12 @@ impl Bus {
 
     /// A full sync has replaced the data. `tasks` are the migrations that its snapshot describes.
     pub fn on_migrations_of_full_sync(&mut self, tasks: &[Vec<u8>]) {
-        self.cluster.forget_tracked();
+        self.cluster
+            .with_jobs(steady_ms(), |jobs, cx| jobs.forget_tracked(cx));
         for task in tasks.iter().filter_map(|text| Task::parse(text)) {
-            self.cluster
-                .primary_notice(steady_ms(), Message::Task(Box::new(task)));
+            self.cluster.with_jobs(steady_ms(), |jobs, cx| {
+                jobs.primary_notice(cx, Message::Task(Box::new(task)))
+            });
         }
     }
 }
