@@ -42,6 +42,8 @@ pub struct NodesConf {
     pub migrated_slots: SlotSet,
     /// The weight of this node's group, unless it is 1. Other servers skip this variable too.
     pub rebalance_weight: Option<u16>,
+    /// This primary has been replaced, and has to move its remaining slots to its successor. Other servers skip this variable too.
+    pub is_replaced: bool,
 }
 
 /// Fields and variables that were ignored, for the log.
@@ -206,7 +208,7 @@ impl NodesConf {
         }
         let _ = writeln!(
             text,
-            "vars currentEpoch {} lastVoteEpoch {}{}{}",
+            "vars currentEpoch {} lastVoteEpoch {}{}{}{}",
             self.current_epoch,
             self.last_vote_epoch,
             match self.migrated_slots.is_empty() {
@@ -215,7 +217,8 @@ impl NodesConf {
             },
             self.rebalance_weight
                 .map(|it| format!(" rebalanceWeight {it}"))
-                .unwrap_or_default()
+                .unwrap_or_default(),
+            if self.is_replaced { " replaced 1" } else { "" }
         );
         text
     }
@@ -303,6 +306,8 @@ impl Reading {
             } else if name.eq_ignore_ascii_case("migratedSlots") {
                 let slots = parse_ranges_text(value, ',');
                 conf.migrated_slots = slots.ok_or_else(|| format!("invalid slots \"{value}\""))?;
+            } else if name.eq_ignore_ascii_case("replaced") {
+                conf.is_replaced = *value == "1";
             } else if name.eq_ignore_ascii_case("rebalanceWeight") {
                 conf.rebalance_weight = Some(number::<u16>(value, WEIGHT_MAX.into(), name)?);
             } else {

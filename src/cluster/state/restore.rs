@@ -55,6 +55,7 @@ impl Cluster {
         cluster.with_jobs(cluster.now_ms, |jobs, cx| {
             jobs.restore_migrated_slots(cx, conf.migrated_slots.clone())
         });
+        cluster.jobs.rejoin_ms = conf.is_replaced.then_some(now_ms);
         cluster.rebalance.weight = conf.rebalance_weight;
         let id = cluster.my_id();
         cluster.note(
@@ -162,6 +163,7 @@ impl Cluster {
             last_vote_epoch: self.last_vote_epoch,
             migrated_slots: self.jobs.migrated_slots(),
             rebalance_weight: self.rebalance.weight,
+            is_replaced: self.jobs.rejoin_ms.is_some() && self.me().is_voter(),
         }
     }
 

@@ -164,8 +164,8 @@ impl Bus {
                 replication.unacknowledged_by(node.address.ip.as_str(), port)?,
             ))
         });
-        self.cluster.with_rebalancer(now_ms, |it, _, _| {
-            it.observe_resources(resources, lags.collect())
-        });
+        let lags = lags.collect();
+        self.cluster
+            .with_rebalancer(now_ms, |it, _, _| it.observe_resources(resources, lags));
     }
 }

@@ -311,23 +311,19 @@ def test_the_internal_user_needs_the_secret_of_a_known_node(clusters):
 
 
 @pytest.mark.parametrize("routes", [((0, 1), (0, 2), (1, 0), (2, 0)), ((0, 1), (1, 2), (1, 0), (2, 1))], ids=["fan", "chain"])
-def test_concurrent_jobs_keep_the_slots_that_they_report_as_moved(clusters, routes):
+def test_concurrent_jobs_all_succeed(clusters, routes):
     nodes = form(clusters, "sss")
     for turn in range(6):
         slots = [16384 * source // 3 + 2 * turn + index for index, (source, _) in enumerate(routes[:2])]
         for pair in (routes[:2], routes[2:]):
             moves = [(nodes[source], nodes[target], slot) for (source, target), slot in zip(pair, slots)]
-            while moves:
-                for source, _, slot in moves:
-                    assert ask(source, "SET", key(slot), 0) == b"OK"
-                for source, target, slot in moves:
-                    start(VALKEY, source, target, (slot, slot))
-                wait_until(lambda: all(job["state"] in FINAL_STATES for node in nodes for job in jobs(VALKEY, node)), 20, "the jobs")
-                assert not any("timeout" in (reason(job) or "") for node in nodes for job in jobs(VALKEY, node))
-                wait_until(lambda: agree(nodes), 10, "one view of the slots")
-                moves = [(source, target, slot) for source, target, slot in moves if ask(target, "INCR", key(slot)) != 1]
-                for _, target, slot in moves:  # a target may refuse the handoff, but not lose the slot after it
-                    assert next(job for job in jobs(VALKEY, target) if job["slot_ranges"] == f"{slot}-{slot}")["state"] == "failed"
+            for source, _, slot in moves:
+                assert ask(source, "SET", key(slot), 0) == b"OK"
+            for source, target, slot in moves:
+                start(VALKEY, source, target, (slot, slot))
+            wait_until(lambda: all(job["state"] in FINAL_STATES for node in nodes for job in jobs(VALKEY, node)), 20, "the jobs")
+            wait_until(lambda: agree(nodes), 10, "one view of the slots")
+            assert [ask(target, "INCR", key(slot)) for _, target, slot in moves] == [1, 1], [jobs(VALKEY, node) for node in nodes]
 
 
 def test_a_replica_that_restarts_during_an_import_deletes_the_keys_when_it_is_promoted(clusters):

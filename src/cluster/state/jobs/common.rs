@@ -72,7 +72,7 @@ pub struct Jobs {
     /// Imports whose source still claims the slots.
     pub(super) takeovers: Vec<Takeover>,
     /// On a primary that has been replaced but still has slots: when it next offers them to its successor.
-    pub(super) rejoin_ms: Option<i64>,
+    pub(in crate::cluster::state) rejoin_ms: Option<i64>,
     /// On a replica: its primary's jobs.
     pub(super) tracked: Vec<Tracked>,
     /// On a replica: slots that have recently left the group, and when the last one did.

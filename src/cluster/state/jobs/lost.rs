@@ -30,6 +30,7 @@ impl Jobs {
         // A node keeps its shard ID after CLUSTER RESET SOFT, so only the loss of most slots at once shows a failover.
         if is_of_group && (1..=slots.len()).contains(&cx.me().slot_count) {
             self.rejoin_ms = Some(cx.now_ms);
+            cx.save_durably();
         }
     }
 

@@ -191,6 +191,24 @@ fn a_flush_fails_the_export() {
 }
 
 #[test]
+fn a_newer_stream_needs_redis_8_8() {
+    let mut source = Harness::new(1);
+    source.caller.client = 1; // client 0 replays a log
+    source.line("XADD s IDMP producer 1 * field value");
+    let entry = source.shards[0].keyspace.entries(0).next().unwrap();
+    for has_arrays in [false, true] {
+        let peer = Peer {
+            has_arrays,
+            ..Peer::default()
+        };
+        assert_eq!(
+            entry.boxed().unwrap().unsupported_by(&peer).is_none(),
+            has_arrays
+        );
+    }
+}
+
+#[test]
 fn a_value_that_valkey_would_truncate_fails_the_export() {
     let mut source = Harness::new(1);
     source.caller.client = 1; // client 0 replays a log
