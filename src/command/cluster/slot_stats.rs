@@ -3,13 +3,12 @@
 use crate::base::number::parse_i64;
 use crate::base::slot::{SLOTS, Slot};
 use crate::base::sort::ColdSort;
-use crate::command::client::{Context, Step};
 use crate::config::SlotMetrics;
 use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
 use crate::shard::{Shard, Shards};
 
-use super::{Outcome, in_cluster};
+use super::in_cluster;
 
 /// Names in the order of the reply. The first is there without `cluster-slot-stats-enabled` too.
 const METRICS: [&str; 4] = [
@@ -38,12 +37,12 @@ enum Wanted {
     },
 }
 
-pub(super) fn slot_stats(context: &mut Context<'_>, _: &Args<'_>, _: &mut Reply<'_>) -> Outcome {
-    in_cluster(context.core.config)?;
-    Ok(Step::Whole(plan))
-}
-
-fn plan(shards: &mut Shards<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
+pub(super) fn slot_stats(
+    shards: &mut Shards<'_>,
+    args: &Args<'_>,
+    reply: &mut Reply<'_>,
+) -> Result<(), ErrorReply> {
+    in_cluster(&shards.any().config)?;
     let SlotMetrics { cpu, net } = shards.any().config.cluster_slot_metrics;
     let enabled = [true, cpu, net, net];
     let shown: Vec<usize> = (0..METRICS.len()).filter(|at| enabled[*at]).collect();

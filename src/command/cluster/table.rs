@@ -603,7 +603,7 @@ pub(super) const CLUSTER: Command = Command {
                 tips: &["nondeterministic_output", "request_policy:all_shards"],
                 ..Docs::PLAIN
             },
-            run: Run::Client(slot_stats),
+            run: Run::Whole(slot_stats),
             ..Command::PLAIN
         },
         Command {
