@@ -129,7 +129,7 @@ impl Core {
                     let Some(shard) = &self.cx.shard else {
                         return self.add_sequential(
                             connection,
-                            &[self.cx.index as u16],
+                            (&plan, &[self.cx.index as u16]),
                             command,
                             args,
                         );

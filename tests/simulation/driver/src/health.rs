@@ -29,9 +29,6 @@ impl Node {
 
 /// The cluster as `host` sees it, ordered by host.
 pub async fn nodes(world: &World, host: usize) -> Result<Vec<Node>> {
-    // A promoted replica that has missed a migration marks the slot as importing, and leaves its keys to the operator.
-    let is_compared =
-        |slots: &&&str| !(world.is_migration_unprotected.get() && slots.contains("-<-"));
     let parse = |line: &str| {
         let fields: Vec<_> = line.split(' ').collect();
         let is_primary = fields[2].contains("master");
@@ -51,11 +48,7 @@ pub async fn nodes(world: &World, host: usize) -> Result<Vec<Node>> {
             } else {
                 0
             },
-            slots: fields[8..]
-                .iter()
-                .filter(is_compared)
-                .map(|&it| it.to_owned())
-                .collect(),
+            slots: fields[8..].iter().map(|&it| it.to_owned()).collect(),
         }
     };
     let mut nodes: Vec<_> = world
@@ -85,24 +78,12 @@ pub async fn converged(world: &World) -> Result<Vec<Node>> {
         Mode::Standalone => Vec::new(),
         _ => agreed_cluster(world).await?,
     };
-    let mut groups: Vec<Vec<_>> = world
+    let groups: Vec<Vec<_>> = world
         .setup
         .groups
         .iter()
         .map(|it| it.clone().collect())
         .collect();
-    // In the default mode, a primary that imports a slot while it is being replaced keeps that slot, as a group of its own.
-    let owners: Vec<_> = nodes.iter().filter(|it| !it.slots.is_empty()).collect();
-    if world.is_migration_unprotected.get() && owners.len() > groups.len() {
-        let members = |owner: &&Node| {
-            nodes
-                .iter()
-                .filter(|it| it.group == owner.id)
-                .map(|it| it.host)
-                .collect()
-        };
-        groups = owners.iter().map(members).collect();
-    }
     for group in &groups {
         replicated(world, group).await?;
     }

@@ -36,7 +36,7 @@ pub fn run(world: &World) {
             .await;
         for seed in seeds {
             cluster = round(world, &mut clients, &cluster, Random(seed)).await;
-            if world.is_migration_unprotected.get() || world.is_slot_partial.get() {
+            if world.is_slot_partial.get() {
                 break;
             }
         }
@@ -60,10 +60,6 @@ async fn round(
     let first = world.history.borrow().len();
     access_all_keys(world, &mut clients[0]).await;
     let faults = faults::choose(world, &mut random);
-    let has_record = world.setup.mode == Mode::Lossless && !faults.contains(&Fault::ModeSwitch);
-    world
-        .is_migration_unprotected
-        .set(!has_record && faults.len() > 1 && faults.contains(&Fault::AtomicMigration));
     let (pending, is_done) = (Cell::new(faults.len()), Cell::new(false));
     let mut takeovers = Vec::new();
     let mut tasks: Vec<Task> = Vec::new();

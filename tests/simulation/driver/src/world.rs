@@ -31,8 +31,6 @@ pub struct World {
     /// The hash tag whose slot migrates in this round.
     pub migrating: Cell<Option<usize>>,
     pub deletions: Deletions,
-    /// A migration has coincided with other faults in the default mode. That can change the groups, so no round follows.
-    pub is_migration_unprotected: Cell<bool>,
     /// A takeover may have lost some keys of a migrating slot. No round follows.
     pub is_slot_partial: Cell<bool>,
     pub is_verbose: bool,
@@ -52,7 +50,6 @@ impl World {
             round_start: Cell::default(),
             migrating: Cell::default(),
             deletions: Deletions::default(),
-            is_migration_unprotected: Cell::default(),
             is_slot_partial: Cell::default(),
             is_verbose,
             forced_fault,
