@@ -126,7 +126,6 @@ pub(super) struct Run {
     /// Items on their way to each end.
     queues: BTreeMap<End, VecDeque<Item>>,
     stalled_until_ms: i64,
-
     acknowledged: u64,
     /// The stage at which the fault strikes, and its victim.
     plan: Option<(Direction, Stage, Fault, usize)>,
@@ -151,7 +150,6 @@ impl Run {
             peers: BTreeMap::new(),
             queues: BTreeMap::new(),
             stalled_until_ms: 0,
-
             acknowledged: 0,
             plan: None,
             repair_ms: None,

@@ -5,7 +5,7 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from cluster_kit import ask, configure, fail_over, field, key_in, key_slot, node_id
+from cluster_kit import ask, configure, fail_over, field, key_in, node_id
 from lossless_kit import lossless_cluster
 from support import readable, wait_until
 
@@ -124,7 +124,7 @@ def every_data_command(node):
     sha = ask(node, "SCRIPT", "LOAD", READ)
     special = [("eval", READ, 1, 1), ("eval_ro", READ, 1, 1), ("evalsha", sha, 1, 1), ("evalsha_ro", sha, 1, 1),
                ("fcall", "get", 1, 1), ("fcall_ro", "get", 1, 1), ("migrate", "127.0.0.1", node.port, "{1}missing", 0, 1),
-               ("scan", key_slot("1")), ("json.debug", "memory", 1), ("xread", "streams", 1, 0),
+               ("scan", 0), ("json.debug", "memory", 1), ("xread", "streams", 1, 0),
                ("xreadgroup", "group", 1, 1, "streams", 1, 0),
                ("memory", "usage", 1), ("debug", "digest"), ("debug", "object", 1), ("cluster", "slot-stats", "orderby", "key-count")]
     table = [entry for command in ask(node, "COMMAND") for entry in command[9] or [command]]
@@ -146,7 +146,8 @@ def test_no_command_reveals_an_uncommitted_write(group, in_multi):
         clients = {request: client for request, client in clients.items() if client.pipeline([("MULTI",), request])[1] == b"QUEUED"}
     assert len(clients) > 300
     with held.without(replica):
-        held.run(("SET", 1, "uncommitted"), b"OK")
+        for key in (1, *KEYS):  # a command without keys may read any one shard
+            held.run(("SET", key, "uncommitted"), b"OK")
         for request, client in clients.items():
             client.send(*(("EXEC",) if in_multi else request))
         held.run(("GET", "{1}missing"), None)
