@@ -67,13 +67,13 @@ def mixed_pipelines(server, generator, rounds):
                     assert client.read()[0].value() == expected, f"command {number} {command}"
 
 
-def test_a_pipeline_of_every_kind_of_command_keeps_the_order_of_its_replies(servers, size, seed):
-    with servers.slotwise("--pipeline-order", "strict") as server:
-        mixed_pipelines(server, random.Random(seed), size(2, 40))
+def test_a_pipeline_of_every_kind_of_command_keeps_the_order_of_its_replies(server, size, seed):
+    mixed_pipelines(server, random.Random(seed), size(2, 40))
 
 
-def test_a_relaxed_pipeline_on_own_keys_keeps_the_order_of_its_replies(server, size, seed):
-    mixed_pipelines(server, random.Random(seed + 1), size(2, 40))
+def test_a_relaxed_pipeline_on_own_keys_keeps_the_order_of_its_replies(servers, size, seed):
+    with servers.slotwise("--pipeline-order", "relaxed") as server:
+        mixed_pipelines(server, random.Random(seed + 1), size(2, 40))
 
 
 def moves(client):
