@@ -209,6 +209,7 @@ fn time_series_values() {
 
 #[test]
 fn probabilistic_values_and_headers() {
+    use slotwise::base::budget::Budget;
     use slotwise::keyspace::Downcast;
     use slotwise::persistence::rdb::dump;
     use slotwise::structures::entry::Payload;
@@ -220,8 +221,8 @@ fn probabilistic_values_and_headers() {
     let mut top_k = TopK::new(3, 2, 2, 0.9).unwrap();
     let mut digest = TDigest::new(10).unwrap();
     for number in 0..9 {
-        bloom.add(&[number]).unwrap();
-        cuckoo.insert(&[number]).unwrap();
+        bloom.add(&[number], Budget::UNLIMITED).unwrap();
+        cuckoo.insert(&[number], Budget::UNLIMITED).unwrap();
         count_min.increment(&[number], 3);
         top_k.add(&[number], 2);
         digest.add(&[number.into()], false).unwrap();

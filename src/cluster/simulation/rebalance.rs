@@ -119,7 +119,8 @@ fn reweigh(world: World, weight: u16, fault: Fault) {
     });
     let per_weight = 16384.0 / (primaries - 1 + usize::from(weight)) as f64;
     for (at, node) in run.world.running().filter(|(_, it)| it.me().is_voter()) {
-        let share = node.me().slot_count as f64 / (per_weight * f64::from(node.weight()));
+        let share =
+            node.me().slot_count as f64 / (per_weight * f64::from(node.rebalancer().weight()));
         assert!(
             (0.8..1.2).contains(&share),
             "machine {at} has {share} of its share"
