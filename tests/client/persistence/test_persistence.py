@@ -278,7 +278,7 @@ def told(server):
 
 
 def test_replies_during_debug_reload_are_those_of_redis(servers):
-    with servers.slotwise(*DEBUG) as ours:
+    with servers.slotwise(*DEBUG, "--compat-version", "7.2") as ours:
         mine = told(ours)
     with servers.redis7(*DEBUG, "--loading-process-events-interval-bytes", "1024") as theirs:
         assert mine == told(theirs)

@@ -47,16 +47,17 @@ def test_writes_keep_their_order_and_wait_covers_them_when_the_queues_overflow(t
 
 
 @pytest.mark.ends("both", default=("s2:s1",), soak=("s16:r",))
-def test_a_primary_that_is_demoted_while_its_stream_overflows_follows_its_new_primary(topology):
+def test_a_primary_that_is_demoted_while_its_stream_is_behind_follows_its_new_primary(topology, size):
     old, _ = topology.pair()
     new = topology.primary()
     with old.client() as client:
         client.must("SET", "large", "x" * (4 << 20))
-        # Each command records the whole value, and the stream may fall behind by 64 MB.
+        # Each command records the whole value, so 9 cause backpressure and 512 overflow the stream.
+        count = size(17, 513)
         rewrite = ("EVAL", "redis.call('SET', KEYS[1], redis.call('GET', KEYS[1]))", 1, "large")
-        client.transaction([*[rewrite] * 17, ("REPLICAOF", "127.0.0.1", new.port)])
-    old.logged("fell behind the replication stream")
+        client.transaction([*[rewrite] * count, ("REPLICAOF", "127.0.0.1", new.port)])
     old.wait_up()
+    assert ("fell behind the replication stream" in old.log()) == (count >= 512)
     with new.client() as client:
         client.pipeline([("RPUSH", name, "element") for name in LISTS])
     wait_same_offset(new, old)

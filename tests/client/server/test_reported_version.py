@@ -27,7 +27,10 @@ def test_the_default_version_behaves_like_redis_8_8(servers):
     def transcript(server):
         with server.start().client() as client, server.client() as listener:
             client.pipeline([("DEBUG", "SET-ACTIVE-EXPIRE", 0), ("SET", "k", 1), ("HSETEX", "h", "PX", 1, "FIELDS", 1, "f", "v")])
-            wait_until(lambda: client.must("HTTL", "h", "FIELDS", 1, "f") == [-2], 10, "the field to expire")
+            # Redis's HTTL reports the expiry before HGET acts on it, so wait for a key that expires later.
+            client.must("SET", "later", 1, "PX", 5)
+            wait_until(lambda: not client.must("EXISTS", "later"), 10, "the field to expire")
+            assert client.must("HTTL", "h", "FIELDS", 1, "f") == [-2]
             listener.must("SUBSCRIBE", "__keyspace@0__:h")
             calls = ["call('WAITAOF', 0, 1, 0)", "call('XREAD', 'BLOCK', 0, 'STREAMS', 's', '$')", "acl_check_cmd('GET')"]
             return client.pipeline([
