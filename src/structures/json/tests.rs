@@ -370,7 +370,7 @@ fn a_failed_operation_changes_no_match() {
     for padding in [0, 5000] {
         let text = format!(
             r#"{{"a":[1,2],"b":[{}],"c":"{}"}}"#,
-            i64::MAX,
+            u64::MAX,
             "x".repeat(padding)
         );
         let mut document = document(&text);
